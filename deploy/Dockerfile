@@ -7,7 +7,9 @@
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
+# Leaves out fs-node's feature demo: in the image, its demo and bench start the dlm-server beside it.
 RUN cargo build --release --locked -p dlm-server -p dlm-client -p fs-node --bins \
+    --no-default-features --features dlm-client/default,fs-node/laboratory \
     && strip --strip-debug target/release/dlm-server target/release/dlm target/release/fs-node
 
 FROM debian:bookworm-slim

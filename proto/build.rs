@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 
 /// What lock servers serve.
-const SERVER: [&str; 7] = [
+const SERVER: [&str; 8] = [
     "lock.proto",
     "link.proto",
     "inspect.proto",
@@ -14,6 +14,7 @@ const SERVER: [&str; 7] = [
     "peer.proto",
     "founding.proto",
     "fault.proto",
+    "rights.proto",
 ];
 /// What filesystem nodes serve.
 const NODE: [&str; 1] = ["node.proto"];

@@ -1,111 +1,79 @@
-//! Who may do what: from the names in a peer's certificate to what it may ask for.
+//! Access control: maps the names in a peer's certificate to its rights.
 //!
-//! Everybody who can connect shows a certificate of the configured authority, so the names in it are true.
-//! Rules give rights to names; whoever is named by several has the rights of all of them, and whoever is
-//! named by none may only look. Without TLS nobody is known, and everything is allowed to everybody: that is
-//! for loopback, or for networks where an operator says so (`--insecure`).
+//! Every peer presents a certificate from the configured authority, so its names are trusted. Rules give rights to
+//! names. A peer has the rights of all rules that match it, and none if no rule does. Without TLS, peers are anonymous
+//! and may do everything. That is meant for loopback, or for a network that the operator trusts (`--insecure`).
+
+mod grants;
+mod looking;
+pub(crate) mod owners;
+mod rule;
+mod session_names;
 
 use std::net::IpAddr;
 
 use dlm_core::call::Call;
 use dlm_core::cluster::Text;
+use glockwork_net::ConnectInfo;
 use ring::digest::{SHA256, digest};
 use thiserror::Error;
 use tonic::codegen::http::Extensions;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tonic::{Code, Status};
-use wildmatch::WildMatch;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::gate;
 
-/// A pattern for names: `*` stands for any text, the empty one too and dots as well, `?` for one character.
-/// Capital letters count.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Pattern(WildMatch);
-
-impl Pattern {
-    /// Any text is a pattern.
-    #[must_use]
-    pub fn new(pattern: &str) -> Self {
-        Self(WildMatch::new(pattern))
-    }
-
-    /// Whether the whole of `name` is as the pattern says.
-    #[must_use]
-    pub fn matches(&self, name: &str) -> bool {
-        self.0.matches(name)
-    }
-
-    /// As it was written.
-    #[must_use]
-    pub fn text(&self) -> String {
-        self.0.pattern()
-    }
-}
-
-/// What certificates of a name give.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Rule {
-    /// The certificates: those with a name like this, be it the common name of their subject or one of
-    /// their alternative names.
-    pub name: Pattern,
-    /// Their holders may lock in these lockspaces.
-    pub lockspaces: Vec<Pattern>,
-    /// Their holders may do what changes the cluster: evict sessions, add and remove servers, make faults.
-    pub admin: bool,
-}
+pub use rule::{Grants, Pattern, Rule, SESSIONS_DEFAULT};
 
 /// The rules of a server.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Access {
-    /// Nobody is known, and everything is allowed: plain text.
+    /// No TLS: callers are anonymous and may do everything.
     #[default]
     Everything,
-    /// What the certificate gives.
+    /// Rights depend on the caller's certificate.
     ByCertificate {
-        /// Of clients.
+        /// The rules for clients.
         rules: Vec<Rule>,
         /// The names of the cluster's servers.
         servers: Vec<Pattern>,
     },
 }
 
-/// Why something is not allowed. The text is what the caller gets, under `PERMISSION_DENIED`.
+/// Why access is denied. The caller gets the text with `PERMISSION_DENIED`.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AccessError {
-    /// It is not for this certificate.
     #[error(
-        "the certificate of \"{name}\" gives no access to lockspace \"{lockspace}\"; \
-         a rule [[access]] in the servers' files can"
+        "the certificate of {name:?} gives no access to lockspace {lockspace:?}; \
+         a rule [[access]] with lockspaces = [{lockspace:?}] in the servers' files can"
     )]
     Lockspace {
-        /// Whose certificate.
+        /// The name in the certificate.
         name: String,
-        /// Which lockspace.
         lockspace: String,
     },
-    /// It is for operators.
+    /// The action needs operator rights.
     #[error(
-        "the certificate of \"{name}\" does not allow to {what}; \
+        "the certificate of {name:?} does not allow to {what}; \
          a rule [[access]] with admin = true in the servers' files can"
     )]
     Operator {
-        /// Whose certificate.
+        /// The name in the certificate.
         name: String,
-        /// To do what.
+        /// The denied action.
         what: &'static str,
     },
-    /// It is for servers.
+    /// Only servers may make this call.
     #[error(
-        "the certificate of \"{name}\" is not that of a server of the cluster; \
+        "the certificate of {name:?} is not that of a server of the cluster; \
          its name has to be among `servers` in the servers' files"
     )]
     Server {
-        /// Whose certificate.
+        /// The name in the certificate.
         name: String,
     },
-    /// There is none, or it cannot be read.
+    /// The certificate is missing or cannot be parsed.
     #[error(
         "the connection has no certificate that can be read; connect with one of the authority"
     )]
@@ -118,41 +86,43 @@ impl From<AccessError> for Status {
     }
 }
 
-/// Who asks, and what that one may do.
+/// A caller's identity and rights.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Caller(Option<Known>);
 
 #[derive(Clone, Debug, PartialEq)]
 struct Known {
     name: String,
+    names: Vec<String>,
+    grants: Grants,
     lockspaces: Vec<Pattern>,
     admin: bool,
     server: bool,
 }
 
 impl Access {
-    /// Who is behind a request or a stream; `extensions` are the request's. Those of a request that did not
-    /// come over the server's TLS have no certificate in them.
-    ///
-    /// # Errors
-    /// [`AccessError::NoCertificate`].
+    /// Identifies the caller of a request or stream from the request's `extensions`. They contain a certificate only if
+    /// the request came over the server's TLS.
     pub fn authorized(&self, extensions: &Extensions) -> Result<Caller, AccessError> {
-        // Behind a gate, as the server's connections are, or straight from the socket.
+        if let Some(ours) = extensions.get::<ConnectInfo<gate::Caller>>() {
+            return self.holder(ours.certificate.as_deref().map(AsRef::as_ref));
+        }
+        // A program that embeds these services may leave TLS to tonic, with or without a gate.
         let gated = extensions.get::<TlsConnectInfo<gate::Caller>>();
         let plain = || extensions.get::<TlsConnectInfo<TcpConnectInfo>>();
         let certificates = match gated {
             Some(gated) => gated.peer_certs(),
             None => plain().and_then(TlsConnectInfo::peer_certs),
         };
-        // The holder's own comes first.
+        // The peer's own certificate is first in the chain.
         let first = certificates.as_deref().and_then(|all| all.first());
         self.holder(first.map(|first| first.as_ref()))
     }
 
-    /// What the holder of this certificate (DER) may do, or whoever shows none.
+    /// Returns the rights of the holder of this DER certificate.
     ///
     /// # Errors
-    /// [`AccessError::NoCertificate`].
+    /// [`AccessError::NoCertificate`] if rules apply and the certificate is missing or cannot be parsed.
     pub fn holder(&self, certificate: Option<&[u8]>) -> Result<Caller, AccessError> {
         if matches!(self, Self::Everything) {
             return Ok(Caller(None));
@@ -161,7 +131,7 @@ impl Access {
         Ok(self.caller(&names.ok_or(AccessError::NoCertificate)?))
     }
 
-    /// What the holder of a certificate with these names may do.
+    /// Returns the rights of a certificate with these names.
     #[must_use]
     pub fn caller(&self, names: &[String]) -> Caller {
         let Self::ByCertificate { rules, servers } = self else {
@@ -173,6 +143,8 @@ impl Access {
         Caller(Some(Known {
             name: Text::<NAME_SHOWN_BYTES_MAX>::lossy(shown).as_str().into(),
             lockspaces: of_it().flat_map(|rule| rule.lockspaces.clone()).collect(),
+            names: names.to_vec(),
+            grants: Grants::sum(of_it().map(Rule::grants)),
             admin: of_it().any(|rule| rule.admin),
             server: servers.iter().any(is),
         }))
@@ -180,26 +152,18 @@ impl Access {
 }
 
 impl Caller {
-    /// Whether it may join, open, lock in and leave this lockspace.
-    ///
-    /// # Errors
-    /// [`AccessError::Lockspace`].
+    /// Checks that the caller may join, open, lock in and leave this lockspace.
     pub fn lockspace(&self, lockspace: &str) -> Result<(), AccessError> {
         match &self.0 {
-            Some(known) if !known.lockspaces.iter().any(|one| one.matches(lockspace)) => {
-                Err(AccessError::Lockspace {
-                    name: known.name.clone(),
-                    lockspace: lockspace.into(),
-                })
-            }
+            Some(known) if !covers(&known.lockspaces, lockspace) => Err(AccessError::Lockspace {
+                name: known.name.clone(),
+                lockspace: lockspace.into(),
+            }),
             _ => Ok(()),
         }
     }
 
-    /// Whether it may do what changes the cluster. `what` says what, as in "evict a session".
-    ///
-    /// # Errors
-    /// [`AccessError::Operator`].
+    /// Checks that the caller may change the cluster. `what` names the action for the error, as in "evict a session".
     pub fn operator(&self, what: &'static str) -> Result<(), AccessError> {
         match &self.0 {
             Some(known) if !known.admin => {
@@ -210,10 +174,7 @@ impl Caller {
         }
     }
 
-    /// Whether it may speak as a server of the cluster.
-    ///
-    /// # Errors
-    /// [`AccessError::Server`].
+    /// Checks that the caller may act as a server of the cluster.
     pub fn server(&self) -> Result<(), AccessError> {
         match &self.0 {
             Some(known) if !known.server => {
@@ -224,9 +185,9 @@ impl Caller {
         }
     }
 
-    /// What the servers know a session's nonce as. With certificates it is a digest of the nonce and of the name
-    /// of whoever uses it, so that a session is that name's which joined: in another's hands its nonce is
-    /// another one. (Whoever knows the nonce cannot make one up that would do: that is what a digest is for.)
+    /// Returns the form of a session's nonce that the servers store. With certificates, this is a digest of the nonce
+    /// and the caller's name, which binds the session to the name that joined. A caller with another name gets another
+    /// digest, and cannot forge a match even if it knows the nonce.
     #[must_use]
     pub fn nonce(&self, nonce: u128) -> u128 {
         let Some(known) = &self.0 else {
@@ -240,7 +201,7 @@ impl Caller {
         bytes.fold(0, |sum, &byte| sum << 8 | u128::from(byte))
     }
 
-    /// A call with nonces as the servers know them.
+    /// Binds all nonces in a call to this caller's name.
     #[must_use]
     pub fn of_its_own(&self, mut call: Call) -> Call {
         match &mut call {
@@ -264,21 +225,38 @@ impl Caller {
         call
     }
 
-    /// What it is called, for logs; none without a certificate.
+    /// Returns the caller's name for logs, or `None` without a certificate.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         self.0.as_ref().map(|known| known.name.as_str())
     }
 }
 
-/// What a digest of a nonce and a name begins with, so that it is none of anything else.
+/// Nodes open extra lockspaces, named after their volume's lockspace plus one of these suffixes.
+const BESIDE_A_VOLUME: [&str; 2] = [".nodes", ".ranges"];
+
+/// Returns whether the patterns match a lockspace, or the volume that it belongs to.
+fn covers(patterns: &[Pattern], lockspace: &str) -> bool {
+    let volume = BESIDE_A_VOLUME
+        .iter()
+        .filter_map(|end| lockspace.strip_suffix(end));
+    volume
+        .chain([lockspace])
+        .any(|name| any_matches(patterns, name))
+}
+
+fn any_matches(patterns: &[Pattern], name: &str) -> bool {
+    patterns.iter().any(|one| one.matches(name))
+}
+
+/// The domain separation prefix for the digest of a nonce and a name.
 const NONCE_OF_NAME: &[u8] = b"glockwork session nonce\0";
 
-/// As much of a name is shown; a domain name has up to 253 bytes.
+/// Longer names are truncated. A domain name has up to 253 bytes.
 const NAME_SHOWN_BYTES_MAX: usize = 253;
 
-/// The names in a certificate (DER): the common names of its subject, then its alternative names: of hosts,
-/// of people, URIs and addresses. None where it does not parse.
+/// Returns the names in a DER certificate: the subject's common names, then its alternative names (DNS, email, URI and
+/// IP address). Returns `None` if it cannot be parsed.
 #[must_use]
 pub fn names(certificate: &[u8]) -> Option<Vec<String>> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
@@ -347,6 +325,17 @@ mod tests {
         assert_eq!(node2.lockspace("vol7"), Ok(()));
         let refused = node2.lockspace("scratch").unwrap_err().to_string();
         assert!(refused.contains("\"node2.example\"") && refused.contains("\"scratch\""));
+    }
+
+    #[test]
+    fn a_volume_includes_the_lockspaces_beside_it() {
+        let node1 = caller("node1.example");
+        for name in ["scratch.nodes", "scratch.ranges"] {
+            assert_eq!(node1.lockspace(name), Ok(()));
+        }
+        for name in ["scratch.other", "scratch.nodes.nodes", ".nodes"] {
+            assert!(node1.lockspace(name).is_err(), "{name}");
+        }
     }
 
     #[test]
@@ -435,7 +424,7 @@ mod tests {
         assert_eq!(names(b"no certificate"), None);
     }
 
-    /// An authority may sign what it likes; it still gets no line of its own into a log.
+    /// An authority can sign any name, but a name must not inject lines into a log.
     #[test]
     fn a_name_is_shown_in_one_line() {
         let named = access().caller(&[format!("a\nb{}", "c".repeat(1000))]);

@@ -8,7 +8,7 @@ use dlm_server::settings::Flags;
 /// Glockwork's lock server: a distributed lock manager with the VMS lock modes, spoken over gRPC.
 ///
 /// Without arguments it serves this machine only, where `dlm` and `fs-node` look for it. It stops on
-/// SIGINT and SIGTERM. docs/operations.md says how to run several of them as one cluster.
+/// SIGINT and SIGTERM. docs/servers.md says how to run several of them as one cluster.
 #[derive(Debug, Parser)]
 #[command(version, max_term_width = 100, args_conflicts_with_subcommands = true)]
 pub(crate) struct Cli {

@@ -1,17 +1,26 @@
 //! A lock server inside another program: the one door through which others use this crate.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 
+use glockwork_net::files;
+use glockwork_net::tls::renew_on_hangup;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing::info;
+use tracing::{error, info};
+
+use crate::stall;
+use crate::tls::Tls;
+use crate::vital::Vital;
 
 pub use crate::error::ServeError;
 pub use crate::runtime::{Cluster, Server};
-pub use crate::settings::Settings;
+pub use crate::settings::{Settings, log_filter};
 
 /// Serves until the process gets SIGINT or SIGTERM. `ready` is called once, with the address, as soon as
 /// clients can connect: at once where the server is alone, and otherwise when its cluster knows it.
+///
+/// SIGHUP reloads the certificates. The process's soft limit on open files is raised to the hard one.
 ///
 /// It makes its own runtime with one thread: the loop is one task anyhow, and a message that does not
 /// change threads costs a fifth of one that does.
@@ -19,6 +28,20 @@ pub use crate::settings::Settings;
 /// # Errors
 /// [`ServeError`], each in one line that says what to do.
 pub fn run(settings: &Settings, ready: impl FnOnce(SocketAddr)) -> Result<(), ServeError> {
+    run_watched(settings, ready, None)
+}
+
+/// Serves as [`run`] does. If the server's thread stalls for good, another thread calls `stalled` with how long it
+/// has stood still; that function should end the process.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_watched(
+    settings: &Settings,
+    ready: impl FnOnce(SocketAddr),
+    stalled: Option<fn(Duration)>,
+) -> Result<(), ServeError> {
+    files::raise_limit();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -26,13 +49,39 @@ pub fn run(settings: &Settings, ready: impl FnOnce(SocketAddr)) -> Result<(), Se
     let result = runtime.block_on(async {
         let mut interrupted = signal(SignalKind::interrupt()).map_err(ServeError::Runtime)?;
         let mut terminated = signal(SignalKind::terminate()).map_err(ServeError::Runtime)?;
-        let mut server = Server::start_with(settings).await?;
+        let mut told = pin!(async {
+            tokio::select! {
+                _ = interrupted.recv() => info!("interrupted"),
+                _ = terminated.recv() => info!("terminated"),
+            }
+        });
+        let mut vital = Vital::default();
+        let renewing = renew_on_hangup(settings.tls.as_ref().map(Tls::credentials));
+        vital.spawn(
+            "reloads certificates",
+            renewing.map_err(ServeError::Runtime)?,
+        );
+        let mut server = tokio::select! {
+            started = Server::start_with(settings) => started?,
+            () = &mut told => return Ok(()),
+        };
+        if let Some(stalled) = stalled {
+            let running = server.running();
+            vital.spawn("watches the loop", async move {
+                // Until then the thread reads the storage, which takes as long as it takes.
+                running.await;
+                let error = stall::watch(stalled).await;
+                error!("cannot start a thread: {error}");
+            });
+            // Lets the watch begin before `ready`, which may block.
+            tokio::task::yield_now().await;
+        }
         let mut ready = Some(ready);
         loop {
             let announced = server.announcement();
             tokio::select! {
-                _ = interrupted.recv() => info!("interrupted"),
-                _ = terminated.recv() => info!("terminated"),
+                () = &mut told => {}
+                failure = vital.failure() => return Err(failure),
                 ended = server.ended() => return ended,
                 () = announced, if ready.is_some() => {
                     if let Some(ready) = ready.take() {

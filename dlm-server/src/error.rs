@@ -1,4 +1,4 @@
-//! What can go wrong with the server, and with one session of it.
+//! Errors of the server, of a session's stream, and of inspection requests.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,41 +10,42 @@ use thiserror::Error;
 use tonic::{Code, Status};
 
 use crate::founding::FoundingError;
-use crate::limits::{HELLO_WAIT_MAX, LOOKS_MAX, WATCHES_MAX};
-use crate::node::OrderRefusal;
+use crate::limits::{HELLO_WAIT_MAX, WATCHES_MAX};
+use crate::machine::OrderRefusal;
 use crate::replica::ReplicaError;
-use crate::runtime::{EngineError, Stopping};
 use crate::settings::Key;
 use crate::storage::StorageError;
 
-/// Why the server does not serve (any more).
+/// Why the loop ended without being stopped.
+#[derive(Debug, Error)]
+pub enum EngineError {
+    /// A write that must be durable has failed.
+    #[error("the server stops, since it cannot keep what it agrees to: {0}")]
+    Disk(#[from] StorageError),
+}
+
+/// The loop has ended because the server is stopping.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("the lock server is stopping; ask another one, or again when it is back")]
+pub(crate) struct Stopping;
+
+/// Why the server failed to start, or stopped serving.
 #[derive(Debug, Error)]
 pub enum ServeError {
-    /// Somebody else has the port.
     #[error(
         "cannot listen on {addr}: another program listens there, a lock server perhaps; \
          stop it, or give another address with --listen"
     )]
-    AddressInUse {
-        /// Which.
-        addr: SocketAddr,
-    },
-    /// The address is not one of this machine, or may not be listened on.
+    AddressInUse { addr: SocketAddr },
+    /// The address is not local, or binding it is not permitted.
     #[error("cannot listen on {addr}: {source}; give another address with --listen")]
-    Listen {
-        /// Which.
-        addr: SocketAddr,
-        /// Why.
-        source: io::Error,
-    },
+    Listen { addr: SocketAddr, source: io::Error },
     /// The page or the metrics cannot be served.
     #[error("cannot listen on {addr} over HTTP: {source}; give another address with --{setting}")]
     Http {
         /// Which setting the address is from.
         setting: Key,
-        /// Which address.
         addr: SocketAddr,
-        /// Why.
         source: io::Error,
     },
     /// Spans cannot be exported.
@@ -53,7 +54,7 @@ pub enum ServeError {
     /// The process has too few resources to start.
     #[error("cannot start the server's runtime: {0}; raise the limits on threads and open files")]
     Runtime(io::Error),
-    /// A rule that must always hold did not: going on could give two sessions the same lock.
+    /// An invariant was violated. Continuing could give two sessions the same lock.
     #[error("the server found itself broken (the log says how) and stopped; start it again")]
     Broken,
     /// The data directory is another server's.
@@ -62,26 +63,22 @@ pub enum ServeError {
          the right --id", of.0, started_as.0
     )]
     OtherServer {
-        /// Which directory.
         dir: PathBuf,
-        /// Whose it is.
         of: ServerId,
-        /// What the server was started as.
         started_as: ServerId,
     },
-    /// What is on the disk is not whole, or cannot be made.
+    /// The storage is damaged or cannot be created.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// It cannot become one of a cluster as it was started.
+    /// The server cannot found or join a cluster with its settings.
     #[error(transparent)]
     Founding(#[from] FoundingError),
-    /// The log cannot be taken up.
+    /// The Raft replica cannot start.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    /// It cannot go on.
+    /// The server's loop failed.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The transport gave up.
     #[error("the server stopped: {0}; start it again")]
     Transport(#[from] tonic::transport::Error),
 }
@@ -95,8 +92,8 @@ impl ServeError {
     }
 }
 
-/// Why the server ends a session's stream, where it is not the machine that does. The text is what the
-/// client gets; what the session has stays as it is.
+/// Why the server ends a session's stream, if the state machine did not decide it. The client gets the text, and the
+/// session keeps its locks.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub(crate) enum LinkError {
     #[error(transparent)]
@@ -138,56 +135,43 @@ impl From<LinkError> for Status {
     }
 }
 
-/// Why somebody who looks at the server, or looks after it, gets nothing.
+/// Why an inspection or administration request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LookError {
-    /// No lockspace is called so.
     #[error("no lockspace \"{0}\" is open; ask for the status to see those that are")]
     NoSuchLockspace(String),
-    /// No session has this number.
     #[error("there is no session {0}; ask for the status to see those that are")]
     NoSuchSession(u64),
-    /// What it left goes when it is fenced.
+    /// The session's locks are released when it is fenced.
     #[error("session {0} is dead; its locks go when it is fenced, which dlm status shows")]
     SessionDead(u64),
-    /// Too many look.
-    #[error("{LOOKS_MAX} graphs are being collected already; try again in a second")]
+    /// Too many concurrent inspection requests.
+    #[error("too many are looking at this server at once; ask another one, or again in a moment")]
     Looks,
-    /// Too many watch.
+    /// Too many concurrent watches.
     #[error("{WATCHES_MAX} watch this server already; ask another one, or end one of those")]
     Watches,
-    /// The slot of the resource has no master, or another one than the server that was asked.
+    /// The resource's slot has no master, or the queried server is not its master.
     #[error("slot {slot} of the resource is not served there now; ask again in a moment")]
-    NoMaster {
-        /// Which slot.
-        slot: u32,
-    },
-    /// The server that knows does not answer.
+    NoMaster { slot: u32 },
+    /// The resource's master does not answer.
     #[error(
         "server {server} masters the resource and does not answer: {why}; ask again in a moment"
     )]
-    NotReached {
-        /// Which server.
-        server: u64,
-        /// Why.
-        why: String,
-    },
+    NotReached { server: u64, why: String },
     /// The answer is too large.
-    #[error("the graph takes {bytes} bytes; ask for one lockspace only")]
-    Size {
-        /// How many bytes it would have.
-        bytes: usize,
-    },
-    /// The server may not do it now.
+    #[error(
+        "the graph takes {bytes} bytes; ask for less with dlm graph --lockspace, --resource or --cycles-only"
+    )]
+    Size { bytes: usize },
+    /// The server cannot carry out the order now.
     #[error(transparent)]
     Order(#[from] OrderRefusal),
-    /// The request means nothing.
+    /// The request is malformed.
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// The server stops.
     #[error("the lock server is stopping; ask again when it is back")]
     Stopping,
-    /// The server does not run yet.
     #[error("the server has not found its cluster yet; ask another one, or again later")]
     Starting,
 }

@@ -1,14 +1,12 @@
-//! The fence command: what makes sure that a dead session does nothing any more.
+//! The fence command, which ensures that a dead session can do no more harm.
 //!
-//! It is the operator's program: it cuts a node's power, takes its disk away, or whatever else is sure. It
-//! is told of the session by its last two arguments, the session's number and its name, and by
-//! `GLOCKWORK_SESSION` and `GLOCKWORK_NAME` in its environment; `GLOCKWORK_CLUSTER_ID`, `GLOCKWORK_AGE_MS` and
-//! `GLOCKWORK_LEASE_LEFT_MS` say what else is known of it. It exits with 0 when the session surely
-//! does nothing any more, and not before; a session that was fenced already is fenced. The leader runs it
-//! again after a failure, and a new leader may run it while an old one still does.
+//! The operator supplies the program. It might cut a node's power or revoke its disk access. It gets the session's
+//! number and name as its last two arguments, and in `GLOCKWORK_SESSION` and `GLOCKWORK_NAME`. Further details are in
+//! `GLOCKWORK_CLUSTER_ID`, `GLOCKWORK_AGE_MS` and `GLOCKWORK_LEASE_LEFT_MS`. It must exit with 0 only once the session
+//! has certainly stopped, which includes a session that was already fenced. The leader retries after a failure, and a
+//! new leader may run the command while an old leader is still running it.
 //!
-//! It runs in a process group of its own, which is killed when its time is over, and whatever it left
-//! behind when it ends.
+//! The command runs in its own process group, which is killed when the command exits or times out.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -25,51 +23,60 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
 use tokio::time;
 
-use crate::node::SessionAge;
+use crate::machine::SessionAge;
 
-/// How long a command may take where nothing else is configured.
+/// The default time limit of a fence command.
 pub const TIME_LIMIT: Duration = Duration::from_secs(60);
 
-/// How much of what it last wrote to standard error is kept: enough for one line of a reason.
+/// How much of the end of standard error is kept: enough for a one-line reason.
 const TAIL_BYTES_MAX: usize = 1024;
 
-/// How long the rest of standard error is waited for, once the command has ended and its group is
-/// killed: only what left the group can still hold it open.
+/// How long to wait for the rest of standard error after the command has ended and its group is killed. Only a process
+/// that left the group can still hold the pipe open.
 const REST_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Whom it is run for.
+/// The session to fence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadSession {
-    /// Its number.
     pub session: SessionId,
-    /// What people call it. Another session, started later, may be called so too.
+    /// Not unique: a later session may have the same name.
     pub name: Name,
-    /// What tells the two apart, and how long its lease may last.
+    /// Its age, which distinguishes it from such a later session, and its remaining lease.
     pub age: SessionAge,
-    /// The cluster's own number: sessions' numbers are the cluster's.
+    /// The cluster's id. Session numbers are unique only within a cluster.
     pub cluster: u128,
 }
 
-/// What is run for every dead session.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The command to run for each dead session.
+#[derive(Clone, PartialEq, Eq)]
 pub struct FenceCommand {
-    /// The program; without a slash it is looked for in `PATH`.
+    /// Looked up in `PATH` if it contains no slash.
     pub program: PathBuf,
     /// Its first arguments.
     pub args: Vec<String>,
-    /// How long it may take, before it is killed and has failed.
+    /// After this time the command is killed and counts as failed.
     pub time_limit: Duration,
 }
 
 impl fmt::Display for FenceCommand {
+    /// Writes the program only: the arguments of a fence device often hold its password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.program.display())?;
-        self.args.iter().try_for_each(|arg| write!(f, " {arg}"))
+        if !self.args.is_empty() {
+            f.write_str(" (arguments hidden)")?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for FenceCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self} within {:?}", self.time_limit)
     }
 }
 
 impl FenceCommand {
-    /// Runs it for a session, to its end. It is killed where this is dropped before.
+    /// Runs the command for a session and waits for it. Dropping the future kills the command.
     pub async fn run(&self, dead: &DeadSession) -> FenceOutcome {
         match self.try_run(dead).await {
             Ok(()) => FenceOutcome::Done(Fenced::Command),
@@ -89,7 +96,7 @@ impl FenceCommand {
                 if let Some(stderr) = &mut stderr {
                     tail.read(stderr).await;
                 }
-                // Who closes it early is still running.
+                // The command may close standard error and keep running.
                 std::future::pending().await
             };
             tokio::select! {
@@ -100,7 +107,7 @@ impl FenceCommand {
         };
         group.kill();
         let Some(ended) = ended else {
-            // It is killed, so this is short; and it must not be left as a zombie.
+            // Reap the command to avoid a zombie. This is quick, because it was killed.
             let _ = child.wait().await;
             let seconds = self.time_limit.as_secs_f64();
             return Err(format!(
@@ -121,7 +128,7 @@ impl FenceCommand {
     fn start(&self, dead: &DeadSession) -> io::Result<(Child, Group)> {
         let number = dead.session.0.to_string();
         let name = dead.name.as_str();
-        // The age is at least so much, and the lease at most: cut off and rounded up.
+        // The age is a lower bound, so round it down. The lease is an upper bound, so round it up.
         let age_ms = dead.age.at_least_us / 1000;
         let lease_left_ms = dead.age.lease_left_us.div_ceil(1000);
         let child = Command::new(&self.program)
@@ -143,19 +150,19 @@ impl FenceCommand {
     }
 }
 
-/// The command's process group; it is killed where it is dropped.
+/// The command's process group, killed on drop.
 struct Group(Option<Pid>);
 
 impl Group {
-    /// Also after the command was waited for: its number is the group's as long as anybody is in it. Once
-    /// nobody is, it could be another's only after all numbers have been given out again.
+    /// Kills the group. This is safe even after the command was reaped: its pid stays reserved while the group has
+    /// members, and after that it is reused only once pids wrap around.
     fn kill(mut self) {
         self.end();
     }
 
     fn end(&mut self) {
         if let Some(group) = self.0.take() {
-            // Nobody is left, as a rule.
+            // This usually fails because the group is empty.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
@@ -167,12 +174,12 @@ impl Drop for Group {
     }
 }
 
-/// The last that was written.
+/// The last bytes of standard error.
 #[derive(Debug, Default)]
 struct Tail(VecDeque<u8>);
 
 impl Tail {
-    /// Reads to the end, however much it is. What was read is kept where this is dropped before.
+    /// Reads until end of file. Keeps the bytes read so far if the future is dropped.
     async fn read(&mut self, from: &mut (impl AsyncRead + Unpin)) {
         let mut bytes = [0; 512];
         while let Ok(count @ 1..) = from.read(&mut bytes).await {
@@ -182,7 +189,7 @@ impl Tail {
         }
     }
 
-    /// The last line with something in it.
+    /// Returns the last non-blank line.
     fn last_line(&self) -> Option<String> {
         let bytes: Vec<u8> = self.0.iter().copied().collect();
         let text = String::from_utf8_lossy(&bytes);

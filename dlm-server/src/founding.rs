@@ -1,23 +1,22 @@
 //! How servers with empty disks become one cluster.
 //!
-//! Each new server draws its storage's identity ([`Draft`](crate::storage::Draft)), has it on the disk,
-//! and then introduces itself to every server of the list that it was started with, and is introduced to
-//! in turn, again and again; each says whom it has heard of. [`Founder`] is told what was said and
-//! decides. Nobody leads: when a server knows the identities of all, and has heard from all that they
-//! know the same, it makes its storage with them as the first members. The cluster's number is a digest
-//! of them ([`cluster_of`]), so that all who know the same found the same, at whatever time.
+//! Each new server generates and persists a storage identity ([`Draft`](crate::storage::Draft)). It then repeatedly
+//! exchanges introductions with every server in its peer list. An introduction lists the identities that its sender
+//! knows. [`Founder`] receives the introductions and decides. There is no leader: once a server knows all identities,
+//! and all peers have reported the same ones, it creates its storage with them as the first members. The cluster id is
+//! a digest of the identities ([`cluster_of`]), so servers that agree on them found the same cluster, regardless of
+//! timing.
 //!
 //! # Why there are not two clusters
 //!
-//! Two clusters of one list of servers differ in a server that had its disk wiped in between. A server
-//! that says that it knows the new storage has not founded with the old one when it says so, and does
-//! not afterwards: it takes no storage back that was replaced, and after a restart it hears the old one
-//! no more. And nobody founds with the new storage before all others have said so. So of the cluster with
-//! the old storage there is nothing, or what was wiped. For this to be true, a caller hears an
-//! introduction ([`Founder::hear`]) before it answers it, and answers as its cluster's from the moment
-//! that it has a storage ([`Introduction::of_member`]).
+//! Two clusters from one peer list could differ only in a server whose disk was wiped in between. A server that reports
+//! the new identity has not founded with the old one, and never will: it rejects a replaced identity, and after a
+//! restart it no longer receives the old one. No server founds with the new identity before all others have reported
+//! it. So a cluster with the old identity existed at most on the wiped disk. For this to hold, the caller must process
+//! an introduction ([`Founder::hear`]) before answering it, and must answer as a member ([`Introduction::of_member`])
+//! as soon as it has a storage.
 //!
-//! Servers that were given different lists see that in each other's introductions, and do not found.
+//! Servers with different peer lists detect that in each other's introductions, and refuse to found.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,39 +33,35 @@ mod tests;
 pub use error::{FoundingError, Waiting};
 pub use glockwork_proto::founding::Standing;
 
-/// What a server with an empty disk was started with.
+/// The startup settings of a server with an empty disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// Which server it is.
     pub server: ServerId,
-    /// The servers that found the cluster, the same for each of them; it makes no difference whether
-    /// this one is in it. With `join`, those that may know the cluster.
+    /// The founding servers, which must all have the same list. Including this server is optional. With `join`, the
+    /// servers to ask about the cluster.
     pub peers: BTreeSet<ServerId>,
-    /// Whether the cluster is there, or will be without this server's doing, and this one is added to
-    /// it.
+    /// Whether this server is added to a cluster that others have founded or will found.
     pub join: bool,
 }
 
-/// What a server says of itself to another.
+/// A server's description of itself, sent to a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Introduction {
-    /// Which server it is.
     pub server: ServerId,
     /// Its storage's identity.
     pub identity: ServerIdentity,
-    /// The cluster that its storage belongs to; none where it has none yet.
+    /// The cluster that its storage belongs to, if it has one yet.
     pub cluster: Option<ClusterId>,
-    /// What the one it speaks to is to its cluster; none where it does not know.
+    /// The recipient's standing in the sender's cluster, if known.
     pub you: Option<Standing>,
-    /// The servers that it wants to found a cluster with, itself included, and the identities that it
-    /// knows of them; none where it does not want to.
+    /// The servers that the sender wants to found a cluster with, itself included. `None` if it is not founding.
     pub founders: Option<Founders>,
 }
 
-/// The servers that are to found a cluster, and the identities of those that were heard of.
+/// The founding servers, each with its identity if known.
 pub type Founders = BTreeMap<ServerId, Option<ServerIdentity>>;
 
-/// How often a peer may come with another storage, before something is wrong.
+/// The most storage identities that one peer may present before founding fails.
 const STORAGES_MAX: usize = 16;
 
 impl From<wire::Introduction> for Introduction {
@@ -111,7 +106,7 @@ impl From<Introduction> for wire::Introduction {
 }
 
 impl Introduction {
-    /// What a server of a cluster says to the server `to`. `members` are those that it knows of.
+    /// Returns a cluster member's introduction to the server `to`. `members` is the membership as the sender knows it.
     #[must_use]
     pub fn of_member(
         identity: Identity,
@@ -119,7 +114,7 @@ impl Introduction {
         (to, to_identity): (ServerId, ServerIdentity),
     ) -> Self {
         let you = match members.member(to) {
-            // It has not heard from its cluster yet.
+            // The sender has not received the membership from its cluster yet.
             _ if members.is_empty() => None,
             None => Some(Standing::Stranger),
             Some(member) if member.identity == to_identity => Some(Standing::Member),
@@ -135,16 +130,16 @@ impl Introduction {
     }
 }
 
-/// What a server is to do.
+/// A server's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Make the storage, with these; and be a server of that cluster.
+    /// Create the storage with these parameters, and serve in that cluster.
     Create(Identity, Founding),
-    /// Introduce itself to its peers again, after a while.
+    /// Pause, then send the introductions again.
     Wait(Waiting),
 }
 
-/// What a peer said last.
+/// A peer's latest introduction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Heard {
     identity: ServerIdentity,
@@ -167,10 +162,8 @@ pub struct Founder {
 }
 
 impl Founder {
-    /// A server with an empty disk, and the identity that it drew.
-    ///
-    /// # Errors
-    /// [`FoundingError::TooMany`], [`FoundingError::NobodyToJoin`], [`FoundingError::Zero`].
+    /// Creates the founder for a server with an empty disk and a newly generated identity. Fails if the plan is
+    /// invalid.
     pub fn new(plan: Plan, identity: ServerIdentity) -> Result<Self, FoundingError> {
         let Plan {
             server,
@@ -197,7 +190,7 @@ impl Founder {
         })
     }
 
-    /// What this server says to everybody.
+    /// Returns the introduction that this server sends to all peers.
     #[must_use]
     pub fn introduction(&self) -> Introduction {
         Introduction {
@@ -215,12 +208,11 @@ impl Founder {
         peers.chain([(self.server, Some(self.identity))]).collect()
     }
 
-    /// Takes what a server said. `asked` is the server whose address it was asked at; none where it
-    /// introduced itself. Who is not among the peers is not listened to.
+    /// Records an introduction, unless its sender is not a peer. `asked` is the server whose address was dialled, or
+    /// `None` if the sender made the call.
     ///
-    /// # Errors
-    /// [`FoundingError::WrongServer`], [`FoundingError::SameNumber`],
-    /// [`FoundingError::ListsDiffer`], [`FoundingError::StorageBack`].
+    /// Fails if the wrong server answered, or if the sender has this server's number, another peer list or a replaced
+    /// identity.
     pub fn hear(
         &mut self,
         asked: Option<ServerId>,
@@ -233,7 +225,7 @@ impl Founder {
         let server = said.server;
         if server == self.server {
             return match said.identity == self.identity {
-                // Its own address.
+                // This server dialled its own address.
                 true => Ok(()),
                 false => Err(FoundingError::SameNumber { server }),
             };
@@ -261,7 +253,7 @@ impl Founder {
                 before.push(known.identity);
             }
         }
-        // What was under way when its disk was wiped, or two processes in turn.
+        // Either a message was in flight when the peer's disk was wiped, or two processes share its number.
         if before.contains(&said.identity) || before.len() >= STORAGES_MAX {
             return Err(FoundingError::StorageBack { server });
         }
@@ -276,10 +268,8 @@ impl Founder {
         Ok(())
     }
 
-    /// What is to be done now.
-    ///
-    /// # Errors
-    /// [`FoundingError::TwoClusters`], [`FoundingError::Wiped`], [`FoundingError::NotAdded`].
+    /// Decides the next step. Fails if the peers belong to two clusters, if this server's disk was wiped, or if it
+    /// wants to found a cluster that already exists without it.
     pub fn decide(&self) -> Result<Decision, FoundingError> {
         let missing: BTreeSet<ServerId> = self
             .peers
@@ -302,7 +292,7 @@ impl Founder {
         }
         let server = self.server;
         let waiting = match self.standing() {
-            // Where all were heard, another one's disk was wiped since the cluster was founded.
+            // If `complete`, the cluster ids differ because a peer's disk was wiped after the founding.
             Some((Standing::Member, _)) if self.join || complete => {
                 let identity = self.identity_in(cluster);
                 return Ok(Decision::Create(identity, Founding::Join));
@@ -319,7 +309,7 @@ impl Founder {
         Ok(Decision::Wait(waiting))
     }
 
-    /// The cluster that peers say they belong to.
+    /// Returns the cluster that the peers report belonging to.
     fn founded(&self) -> Result<Option<ClusterId>, FoundingError> {
         let mut founded = self
             .heard
@@ -334,8 +324,8 @@ impl Founder {
         }
     }
 
-    /// What this server is to the cluster. Whoever takes it for a member has heard the most: a change of
-    /// the members arrives at some later than at others.
+    /// Returns this server's standing in the cluster, and the peer that reported it. `Member` takes precedence, because
+    /// a membership change reaches some peers later than others.
     fn standing(&self) -> Option<(Standing, ServerId)> {
         let heard = self.heard.iter();
         heard
@@ -343,7 +333,7 @@ impl Founder {
             .max()
     }
 
-    /// The peers that are to found too and have not said that they know what this server knows.
+    /// Returns the founding peers whose reported identities differ from those that this server knows.
     fn apart(&self) -> BTreeSet<ServerId> {
         let ours = self.founders();
         let differs = |heard: &Heard| {
@@ -365,7 +355,7 @@ impl Founder {
         peers.chain([(self.server, self.identity)]).collect()
     }
 
-    /// The cluster's number, where all peers have been heard.
+    /// Returns the cluster id. Valid only once all peers have introduced themselves.
     fn cluster(&self) -> ClusterId {
         cluster_of(&self.identities())
     }

@@ -15,8 +15,33 @@ pub const FRAMES_QUEUED_MAX: usize = 64;
 /// until they are acknowledged, so nothing is lost by that, and a client is read no further long before.
 pub const OUTPUTS_QUEUED_MAX: usize = 1 << 18;
 
-/// The most graphs being collected at once.
+/// The most counts, histories and short listings at once. Operators have these places, and those for graphs and long
+/// listings, to themselves; so have the other clients, the other servers, and the page.
 pub const LOOKS_MAX: usize = 16;
+
+/// The most graphs at once: the largest takes some hundred megabytes.
+pub const GRAPHS_MAX: usize = 4;
+
+/// The most long listings and dumps of glocks at once. A listing keeps the names of its resources.
+pub const LONG_LISTINGS_MAX: usize = 8;
+
+/// A listing of more locks is a long one.
+pub const SHORT_LISTING_LOCKS_MAX: usize = 4096;
+
+/// A server with more locks puts only the resources with a queue into a graph.
+pub const GRAPH_IDLE_LOCKS_MAX: usize = 1 << 14;
+
+/// The most locks on such resources that one server puts into a graph.
+pub const GRAPH_LOCKS_MAX: usize = 1 << 18;
+
+/// The most granted locks of one mode on one resource in a graph, so that one crowd leaves room for the others.
+pub const GRAPH_HOLDERS_MAX: usize = 2 * GRAPH_IDLE_LOCKS_MAX;
+
+/// The most edges in a graph. A queue in which every session waits has a quarter of them.
+pub const GRAPH_EDGES_MAX: usize = 1 << 17;
+
+/// The longest pattern of resources' names: twice what a name takes if all its bytes are spelled out.
+pub const PATTERN_BYTES_MAX: usize = 512;
 
 /// How long a client may take to say hello.
 pub const HELLO_WAIT_MAX: Duration = Duration::from_secs(5);

@@ -1,15 +1,17 @@
 //! The lock server's program: see `dlm-server --help`.
 
-use std::env;
 use std::io::{self, IsTerminal, Write};
-use std::process::ExitCode;
+use std::process::{self, ExitCode};
+use std::time::Duration;
+use std::{env, panic, thread};
 
 use clap::Parser;
 use dlm_server::embedded;
 use dlm_server::runtime;
-use dlm_server::settings::{Effective, LogFormat, Settings};
+use dlm_server::settings::{Effective, Environment, LogFormat, Settings};
 use dlm_server::storage::Forced;
-use tracing::{info, warn};
+use glockwork_views::terminal::Stderr;
+use tracing::{error, info, warn};
 use tracing_subscriber::EnvFilter;
 
 use crate::cli::{Cli, Command, ForceSingle};
@@ -19,15 +21,21 @@ mod cli;
 /// What the shell expects of a program that was called wrongly.
 const USAGE: u8 = 2;
 
+/// How long a stalled server tries to say so.
+const LAST_LINE_WAIT_MAX: Duration = Duration::from_millis(500);
+
 fn main() -> ExitCode {
     let cli = Cli::parse();
     if let Some(Command::ForceSingle(arguments)) = &cli.command {
         return force_single(arguments);
     }
-    // What is not UTF-8 is no setting; a setting's name is.
-    let environment = env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect();
+    let environment = match environment() {
+        Ok(environment) => environment,
+        Err(name) => {
+            eprintln!("dlm-server: {name}: the value is not UTF-8; set it again, or unset it");
+            return ExitCode::from(USAGE);
+        }
+    };
     let loaded = match Settings::load(cli.settings, &environment) {
         Ok(loaded) => loaded,
         Err(mistakes) => {
@@ -46,7 +54,9 @@ fn main() -> ExitCode {
     }
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(&settings.log))
-        .with_writer(io::stderr)
+        .with_writer(Stderr::default)
+        // Reporting a failed write would panic, and the server outlives its terminal.
+        .log_internal_errors(false)
         .with_ansi(io::stderr().is_terminal());
     match settings.log_format {
         LogFormat::Text => log.init(),
@@ -55,13 +65,47 @@ fn main() -> ExitCode {
     for note in loaded.notes {
         warn!("{note}");
     }
-    match embedded::run(&settings, |addr| info!("serving on {addr}")) {
+    if env::var_os("RUST_BACKTRACE").is_none() {
+        panic::set_hook(Box::new(|panic| {
+            error!("{}", panic.to_string().replace('\n', " "))
+        }));
+    }
+    let ready = |addr| info!("serving on {}", glockwork_net::address::text(addr));
+    match embedded::run_watched(&settings, ready, Some(stalled)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("dlm-server: {error}");
+            Stderr::line(format_args!("dlm-server: {error}"));
             ExitCode::FAILURE
         }
     }
+}
+
+/// Returns the variables that are text, or the name of a setting that is not.
+fn environment() -> Result<Environment, String> {
+    let variables = env::vars_os().filter_map(|(name, value)| {
+        let name = name.into_string().ok()?;
+        let is_ours = name.starts_with("DLM_SERVER_")
+            || ["GLOCKWORK_LISTEN", "GLOCKWORK_LOG"].contains(&&*name);
+        match value.into_string() {
+            Ok(value) => Some(Ok((name, value))),
+            Err(_) => is_ours.then_some(Err(name)),
+        }
+    });
+    variables.collect()
+}
+
+/// Ends the process, even if what has stalled is a write to standard error.
+fn stalled(time: Duration) {
+    let _ = thread::Builder::new().spawn(|| {
+        thread::sleep(LAST_LINE_WAIT_MAX);
+        process::exit(1);
+    });
+    let line = format!(
+        "dlm-server: the server's loop has stalled for {} s, so the server ends; start it again\n",
+        time.as_secs()
+    );
+    let _ = io::stderr().write_all(line.as_bytes());
+    process::exit(1);
 }
 
 fn show(effective: &Effective, json: bool) -> ExitCode {

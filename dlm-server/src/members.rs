@@ -1,15 +1,17 @@
-//! Who belongs to the cluster: the members of its log, and how that may change.
+//! The cluster's Raft membership, and the rules for changing it.
 //!
-//! A member is a server *and* an identity: a number drawn at random when its storage was created. A
-//! server whose disk was wiped and that was set up again under its old number has another identity, and
-//! the others do not take it for the member that it was: it has forgotten what it voted for and what it
-//! acknowledged, and counting it again could lose what was committed.
+//! A member is a server *and* an identity: a random number generated when its storage was created. A server that is set
+//! up again under its old number after a disk wipe has a new identity, so the others do not accept it as the old
+//! member. It has forgotten its votes and acknowledgements, and counting it could lose committed entries.
 //!
-//! Membership changes by one server at a time. Any majority before such a change and any majority after
-//! it have a server in common, so no two leaders can be elected side by side; a change is proposed only
-//! when the one before it has been applied, and only by a leader that has committed an entry of its own
-//! term. More at once would need the two-step ("joint") change, which an operator gains nothing by: a
-//! server is added as a learner first and is given a vote when it has caught up.
+//! Membership changes by one server at a time. Any majority before such a change overlaps any majority after it, so two
+//! leaders cannot be elected at once. A change is proposed only after the previous one was applied, and only by a
+//! leader that has committed an entry of its own term. Larger changes would need joint consensus, which gains an
+//! operator nothing: a server is added as a learner first, and promoted when it has caught up.
+
+mod addresses;
+
+pub use addresses::Addresses;
 
 use std::collections::BTreeMap;
 
@@ -19,8 +21,7 @@ use thiserror::Error;
 /// The most members, learners included. Each costs the leader a heartbeat.
 pub const MEMBERS_MAX: usize = 64;
 
-/// The most members with a vote: what is committed waits for more than half of them, and seven live
-/// through the loss of three.
+/// The most voters. A commit waits for a majority of them, and seven survive the loss of three.
 pub const VOTERS_MAX: usize = 7;
 
 /// The random number that a server's storage was given when it was created.
@@ -33,12 +34,11 @@ impl std::fmt::Debug for ServerIdentity {
     }
 }
 
-/// One member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Which storage it must have.
+    /// The identity that its storage must have.
     pub identity: ServerIdentity,
-    /// Whether it has a vote; a learner only listens.
+    /// Whether it has a vote. A learner only receives the log.
     pub voter: bool,
 }
 
@@ -46,92 +46,80 @@ pub struct Member {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members(BTreeMap<ServerId, Member>);
 
-/// A change by one server.
+/// A membership change that affects one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// A server that is not a member listens from now on.
+    /// Adds a new server as a learner.
     AddLearner {
-        /// Which; not 0.
+        /// Must not be 0.
         server: ServerId,
         /// The identity of its storage.
         identity: ServerIdentity,
     },
-    /// A learner gets a vote.
+    /// Gives a learner a vote.
     Promote {
-        /// Which.
         server: ServerId,
     },
-    /// A member is one no longer.
     Remove {
-        /// Which.
         server: ServerId,
     },
 }
 
-/// Why a change is not made.
+/// Why a membership change is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ChangeRefusal {
-    /// The number 0 means nobody.
+    /// The number 0 is reserved for "no server".
     #[error("0 is not a server's number; count servers from 1")]
     Zero,
-    /// It is in already.
     #[error("the server is a member already; remove it first if its storage is new")]
     Member,
-    /// It is not in.
     #[error("the server is not a member; add it as a learner first")]
     NotMember,
-    /// It votes already.
     #[error("the server has a vote already")]
     Voter,
-    /// There are [`MEMBERS_MAX`] or [`VOTERS_MAX`].
+    /// The change would exceed [`MEMBERS_MAX`] or [`VOTERS_MAX`].
     #[error(
         "the cluster has {MEMBERS_MAX} members or {VOTERS_MAX} voters already; remove one first"
     )]
     Full,
-    /// Without it nobody could decide anything.
+    /// Without a voter the cluster could commit nothing.
     #[error("it is the last server with a vote; give another one a vote first")]
     LastVoter,
 }
 
 impl Members {
-    /// These, and no others.
     pub fn new(members: impl IntoIterator<Item = (ServerId, Member)>) -> Self {
         Self(members.into_iter().collect())
     }
 
-    /// One of them.
     #[must_use]
     pub fn member(&self, server: ServerId) -> Option<Member> {
         self.0.get(&server).copied()
     }
 
-    /// All of them, in the order of their numbers.
+    /// Returns all members, sorted by server number.
     pub fn iter(&self) -> impl Iterator<Item = (ServerId, Member)> + '_ {
         self.0.iter().map(|(&server, &member)| (server, member))
     }
 
-    /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none, as on a server that has not heard from its cluster yet.
+    /// Returns whether there are no members, as on a joining server that has not received the membership yet.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// How many have a vote.
+    /// Returns the number of voters.
     #[must_use]
     pub fn voters(&self) -> usize {
         self.0.values().filter(|member| member.voter).count()
     }
 
-    /// Whether `change` can be made now.
-    ///
-    /// # Errors
-    /// Says why not.
+    /// Checks that `change` is valid for the current members.
     pub fn check(&self, change: MemberChange) -> Result<(), ChangeRefusal> {
         match change {
             MemberChange::AddLearner {
@@ -177,8 +165,7 @@ impl Members {
         }
     }
 
-    /// As bytes: a count, then each one's number, identity and vote, all numbers with their lowest byte
-    /// first.
+    /// Appends the count, then each member's number, identity and vote. All numbers are little-endian.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend((self.0.len() as u32).to_le_bytes());
         for (server, member) in self.iter() {
@@ -188,7 +175,7 @@ impl Members {
         }
     }
 
-    /// Takes what [`encode`](Self::encode) wrote off the front of `bytes`; none where it is not that.
+    /// Consumes the output of [`encode`](Self::encode) from the front of `bytes`. Returns `None` if it is malformed.
     pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let (count, rest) = bytes.split_first_chunk()?;
         *bytes = rest;

@@ -1,7 +1,7 @@
-//! What the server counts, for Prometheus; docs/operations.md has a line for each.
+//! The server's Prometheus metrics. docs/monitoring.md describes each.
 //!
-//! [`Metrics`] is a handful of shared atomic numbers: whoever counts keeps a clone, and counting takes no
-//! lock. The names are given in [`Metrics::new`] and nowhere else. [`web`](crate::web) answers with their text.
+//! [`Metrics`] is a set of shared atomics. Each component keeps a clone, and updates it without a lock. All names are
+//! registered from [`Metrics::new`]. [`web`](crate::web) serves their text.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -9,93 +9,93 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
-use prometheus_client::registry::{Metric, Registry, Unit};
+use prometheus_client::registry::{Registry, Unit};
 
 mod locks;
+mod names;
 
 pub use locks::{Denials, LockMetrics, denial};
+use names::Names;
 
-/// What all names begin with.
+/// The prefix of the metrics' names.
 const PREFIX: &str = "glockwork";
 
-/// How long the recovery of a slot is taken to last: an aim of a tenth of a second, and a limit of ten.
+/// Histogram buckets for a slot's recovery. The target is 0.1 s, and the limit 10 s.
 const RECOVERY_SECONDS: [f64; 10] = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// The numbers. A clone counts the same ones.
+/// Histogram buckets for a step of the loop. The target is a few milliseconds, and 0.25 s costs the lease.
+const STEP_SECONDS: [f64; 8] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25];
+
+/// All metrics. Clones share the values.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     /// Raft's log and the disk.
     pub log: LogMetrics,
-    /// Locks.
     pub locks: LockMetrics,
-    /// Clients' sessions, as the cluster's state has them.
+    /// Client sessions, according to the cluster state.
     pub sessions: SessionMetrics,
     /// The slots of which this server is master.
     pub slots: SlotMetrics,
-    /// Frames of all streams of clients.
+    /// Frames on all client streams.
     pub frames: FrameMetrics,
     /// The HTTP port.
     pub http: HttpMetrics,
+    /// The duration of each step of the loop, in seconds. No other lock or lease is served meanwhile.
+    pub steps: Histogram,
     registry: Arc<Registry>,
 }
 
-/// Of the log that the servers have in common.
+/// Metrics of the Raft log.
 #[derive(Clone, Debug)]
 pub struct LogMetrics {
     /// Entries that were applied to the state.
     pub applied: Counter,
     /// Entries that this server proposed, as the leader.
     pub proposed: Counter,
-    /// Writes to the disk.
     pub disk_writes: Counter,
-    /// Writes to the disk that were waited for until they were safe.
+    /// Disk writes that required a sync.
     pub disk_syncs: Counter,
-    /// 1 where this server leads, otherwise 0.
+    /// 1 if this server leads, otherwise 0.
     pub leader: Gauge,
     /// Raft's term.
     pub term: Gauge,
-    /// How often this server's lease ran out and it got another one, without having been away: its slots
-    /// stood still, or moved, for nothing.
+    /// How often this server's lease expired although the process was alive, so that its slots stalled or moved
+    /// needlessly.
     pub false_failovers: Counter,
 }
 
-/// Of sessions.
 #[derive(Clone, Debug)]
 pub struct SessionMetrics {
-    /// Those that live.
     pub live: Gauge,
-    /// Those that are dead, and were dealt with.
+    /// Dead sessions that are fenced but not yet purged.
     pub dead: Gauge,
-    /// Those that are dead and whose locks still stand in others' way.
+    /// Dead sessions that are not yet fenced, and whose locks still block others.
     pub blocked: Gauge,
-    /// Sessions that were ended because of what they did, or did not.
+    /// Evictions for wrong or missing claims.
     pub evictions: Counter,
 }
 
-/// Of slots here.
+/// Metrics of the slots that this server masters.
 #[derive(Clone, Debug)]
 pub struct SlotMetrics {
-    /// Those that wait for what clients claim.
+    /// Slots that wait for clients' claims.
     pub recovering: Gauge,
-    /// Those that wait for the table of the master before.
+    /// Slots that wait for the previous master's table.
     pub arriving: Gauge,
-    /// Those that serve.
     pub serving: Gauge,
-    /// Those that send their table away.
+    /// Slots that are sending their table to the next master.
     pub leaving: Gauge,
-    /// Those that were given up.
+    /// Slots whose table did not arrive intact.
     pub broken: Gauge,
-    /// How long recoveries took, in seconds; and so how many there were.
+    /// The duration of recoveries, in seconds.
     pub recoveries: Histogram,
-    /// Slots that came here with their table.
+    /// Slots that arrived by a planned move.
     pub moves: Counter,
 }
 
-/// Of frames.
 #[derive(Clone, Debug)]
 pub struct FrameMetrics {
     /// From clients.
@@ -104,24 +104,20 @@ pub struct FrameMetrics {
     pub sent: Counter,
 }
 
-/// Of the HTTP port.
 #[derive(Clone, Debug)]
 pub struct HttpMetrics {
-    /// Pages that are open and kept up to date.
+    /// Open web pages that receive live updates.
     pub listeners: Gauge,
-    /// Those that were dropped because they did not read.
+    /// Listeners that were dropped because they stopped reading.
     pub dropped: Counter,
 }
 
-/// One label.
-type Label = [(&'static str, &'static str); 1];
-
 impl Metrics {
-    /// All at nothing.
+    /// Creates and registers all metrics.
     #[must_use]
     pub fn new() -> Self {
         let mut registry = Registry::default();
-        // The only one whose name all programs have in common.
+        // This is a standard Prometheus name, so it has no prefix.
         let started = Gauge::<f64, AtomicU64>::default();
         started.set(since_epoch().as_secs_f64());
         let help = "When the process began, in seconds since 1970";
@@ -136,6 +132,11 @@ impl Metrics {
             slots: SlotMetrics::new(&mut names),
             frames: FrameMetrics::new(&mut names),
             http: HttpMetrics::new(&mut names),
+            steps: names.seconds(
+                "step",
+                "How long the loop that serves locks and leases did one thing",
+                &STEP_SECONDS,
+            ),
             registry: Arc::default(),
         };
         Self {
@@ -144,7 +145,7 @@ impl Metrics {
         }
     }
 
-    /// The numbers as they are now, as OpenMetrics' text has them.
+    /// Returns the current values in the OpenMetrics text format.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
@@ -160,50 +161,10 @@ impl Default for Metrics {
 }
 
 fn since_epoch() -> Duration {
-    // A clock that is before 1970 says nothing.
+    // Return zero if the clock is before 1970.
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
-}
-
-struct Names<'a>(&'a mut Registry);
-
-impl Names<'_> {
-    /// A metric without labels.
-    fn one<M: Metric + Clone>(&mut self, name: &str, help: &str, metric: M) -> M {
-        self.0.register(name, help, metric.clone());
-        metric
-    }
-
-    fn counter(&mut self, name: &str, help: &str) -> Counter {
-        self.one(name, help, Counter::default())
-    }
-
-    /// Its name gets `_seconds` at its end.
-    fn seconds(&mut self, name: &str, help: &str, buckets: &[f64]) -> Histogram {
-        let histogram = Histogram::new(buckets.iter().copied());
-        self.0
-            .register_with_unit(name, help, Unit::Seconds, histogram.clone());
-        histogram
-    }
-
-    fn gauge(&mut self, name: &str, help: &str) -> Gauge {
-        self.one(name, help, Gauge::default())
-    }
-
-    /// One metric for each value of a label.
-    fn each<M: Clone + Default, const N: usize>(
-        &mut self,
-        (name, help): (&str, &str),
-        label: &'static str,
-        values: [&'static str; N],
-    ) -> [M; N]
-    where
-        Family<Label, M>: Metric,
-    {
-        let family = self.one(name, help, Family::<Label, M>::default());
-        values.map(|value| family.get_or_create_owned(&[(label, value)]))
-    }
 }
 
 impl LogMetrics {

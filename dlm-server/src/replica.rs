@@ -1,4 +1,4 @@
-//! This server's part in the cluster's log: `raft`, wrapped once, as a machine without I/O.
+//! This server's replica of the cluster's log: the `raft` crate, wrapped as a state machine without I/O.
 //!
 //! ```text
 //!   time, messages, proposals ──► step ──► persist, send, apply, read, role
@@ -6,23 +6,26 @@
 //!                                  └─ persisted┘
 //! ```
 //!
-//! [`Replica::step`] takes one [`Event`] and appends [`Action`]s. **Their order is the contract.**
-//! Whoever carries them out does so in that order, and may let a [`Persist`](Action::Persist) go on
-//! while it does the next ones: everything that Raft wants on the disk first (an answer to a vote, an
-//! acknowledgement of entries) is kept inside until [`Event::Persisted`] says that it is there. Writes
-//! are persisted in the order they were given.
+//! [`Replica::step`] takes one [`Event`] and appends [`Action`]s. **The caller must carry them out in order**, but
+//! need not wait for a [`Persist`](Action::Persist) to finish. The replica holds back messages that must follow a
+//! write (votes, acknowledgements of entries) until it gets [`Event::Persisted`]. Writes are persisted in the order
+//! in which they were emitted.
 //!
-//! How to read it:
+//! Reading order:
 //!
 //! 1. [`event`] and [`action`]: the whole interface.
-//! 2. `replica/drain.rs`: what `raft` has ready, put in order.
+//! 2. `replica/drain.rs`: turns `raft`'s `Ready` into ordered actions.
 //! 3. `replica/propose.rs`: proposals, quorum rounds, membership.
-//! 4. `replica/envelope.rs`: what a message is wrapped in, and which ones are not read.
-//! 5. `replica/log_view.rs`: the log in memory, as `raft` wants to see it. The log is short, since a
-//!    snapshot takes its place often, and so it is read from the disk only at the start.
-//! 6. `replica/election.rs`: the only random thing in Raft, from a stream of our own.
+//! 4. `replica/envelope.rs`: the envelope of a message, and which messages are rejected.
+//! 5. `replica/log_view.rs`: the in-memory log that `raft` reads. Frequent snapshots keep it short, so it is read
+//!    from the disk only at startup.
+//! 6. `replica/election.rs`: election timeouts, Raft's only randomness, from our own seeded generator.
+//! 7. `replica/slow_disk.rs`: a server whose disk hangs steps aside.
 //!
-//! Nothing is read from a lease: a read is a round of the quorum that begins after it was asked for.
+//! This file and `slow_disk.rs` import each other: that file holds one field of [`Replica`] together with the
+//! methods of `Replica` that act on it.
+//!
+//! Reads never rely on a leader lease: each is a quorum round that begins after it was requested.
 
 pub mod action;
 pub mod event;
@@ -33,12 +36,13 @@ mod election;
 mod envelope;
 mod log_view;
 mod propose;
+mod slow_disk;
 
 pub use action::{Action, Context, Dropped, MessageRefusal, Role};
-pub use config::{Config, ReplicaError};
+pub use config::{Config, PROPOSAL_BYTES_MAX, ReplicaError};
 pub use envelope::MESSAGE_BYTES_MAX;
 pub use event::Event;
-pub use propose::{PROPOSAL_BYTES_MAX, SNAPSHOT_BYTES_MAX};
+pub use propose::SNAPSHOT_BYTES_MAX;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -53,6 +57,7 @@ use action::Sending;
 use election::Election;
 use envelope::Envelope;
 use log_view::LogView;
+use slow_disk::DiskLag;
 
 /// One server's replica of the log.
 pub struct Replica {
@@ -60,26 +65,27 @@ pub struct Replica {
     identity: Identity,
     raw: RawNode<LogView>,
     election: Election,
-    /// When `raft`'s own clock was last moved on.
+    /// When `raft`'s clock was last advanced.
     ticked: Tick,
-    /// What was last said about the role.
+    /// The role, term and leader that were last reported.
     role: (Role, u64, Option<ServerId>),
-    /// Members after each entry that changed them, from the snapshot's on.
+    /// The members at the snapshot, and after each later entry that changed them.
     members: BTreeMap<u64, Members>,
-    /// The last entry that was given out to be applied.
+    /// The last entry that was emitted to be applied.
     applied: u64,
-    /// Bytes of the entries given out since the last snapshot.
+    /// The size of the entries emitted since the last snapshot.
     applied_bytes: usize,
-    /// A snapshot was asked for and not made yet.
+    /// A snapshot was requested but not yet made.
     snapshot_asked: bool,
-    /// Snapshots on their way to other servers, and since when.
+    /// The time at which each snapshot in flight was sent, by recipient.
     snapshots_out: BTreeMap<u64, Tick>,
-    /// Writes that were given out and are not on the disk yet, oldest first.
+    /// Writes that were emitted but are not yet on disk, oldest first.
     persisting: VecDeque<Persisting>,
     /// The number of the last write.
     written: u64,
     /// The term that is known to be on the disk.
     term_on_disk: u64,
+    disk_lag: DiskLag,
     proposals: BTreeMap<u64, (u64, Context)>,
     reads: BTreeMap<u64, Context>,
     /// The number of the last read.
@@ -88,14 +94,14 @@ pub struct Replica {
     reads_waiting: VecDeque<(u64, Context)>,
 }
 
-/// A write under way.
+/// A write in progress.
 struct Persisting {
     number: u64,
-    /// The last of `raft`'s readies that it finishes, where it is one's.
+    /// The number of the last `Ready` from `raft` that this write completes, if any.
     ready: Option<u64>,
-    /// The term that is on the disk then, where it is written.
+    /// The term that this write persists, if any.
     term: Option<u64>,
-    /// What may be sent when it is on the disk.
+    /// Messages to send once the write is on disk.
     then: Vec<Sending>,
 }
 
@@ -110,13 +116,11 @@ impl std::fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// A replica of what was found on the disk. The same `seed` and the same events make the same
-    /// actions; servers of one cluster should have different ones. The first actions are a
-    /// [`Restore`](Action::Restore) of the snapshot and [`Apply`](Action::Apply) of what is known to be
-    /// committed after it.
+    /// Creates a replica from the stored state. The same `seed` and events produce the same actions. The servers of a
+    /// cluster should have different seeds. The first actions are a [`Restore`](Action::Restore) of the snapshot, and
+    /// an [`Apply`](Action::Apply) for each later entry that is known to be committed.
     ///
-    /// # Errors
-    /// Where the configuration makes no sense.
+    /// Fails if the configuration is invalid.
     pub fn new(
         now: Tick,
         config: Config,
@@ -148,6 +152,7 @@ impl Replica {
             persisting: VecDeque::new(),
             written: 0,
             term_on_disk,
+            disk_lag: DiskLag::default(),
             proposals: BTreeMap::new(),
             reads: BTreeMap::new(),
             read: 0,
@@ -160,18 +165,18 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Who decides alone waits for nobody: there is no other leader to be heard of. What is still to be
-    /// written goes first, as in [`tick`](Self::tick).
+    /// Starts an election at once if this server is the only voter, since no other leader can exist. As in
+    /// [`tick`](Self::tick), it does not campaign while writes are pending.
     fn lead_at_once(&mut self, now: Tick, out: &mut Vec<Action>) {
         if self.decides_alone() && self.persisting.is_empty() {
-            // `raft` refuses where it has yet to apply a change of the members; then its patience runs.
+            // `raft` refuses if a membership change is not yet applied. The election timeout then takes over.
             let _ = self.raw.campaign();
             self.settle();
             self.drain(now, out);
         }
     }
 
-    /// Whether this server is the only one with a vote: it leads, or will as soon as it stands for election.
+    /// Returns whether this server is the only voter, and so wins any election that it starts.
     #[must_use]
     pub fn decides_alone(&self) -> bool {
         let us = self.members().member(self.identity.server);
@@ -180,8 +185,8 @@ impl Replica {
         us.is_some_and(is_us) && self.members().voters() == 1
     }
 
-    /// Whether this server leads and has given out all that the leaders before it put into the log: what
-    /// follows from the members and from what was applied, no other leader had begun to change.
+    /// Returns whether this server leads and has emitted all entries of earlier leaders. If so, no change to the
+    /// members or the state is still pending from another leader.
     #[must_use]
     pub fn knows_all(&self) -> bool {
         let raft = &self.raw.raft;
@@ -189,14 +194,13 @@ impl Replica {
         raft.state == StateRole::Leader && term.is_ok_and(|term| term == raft.term)
     }
 
-    /// Takes one event and appends what follows from it.
+    /// Handles one event, and appends the resulting actions.
     pub fn step(&mut self, now: Tick, event: Event, out: &mut Vec<Action>) {
         self.step_all(now, [event], out);
     }
 
-    /// Takes events that are there at once: what follows from all of them is one write, and one message
-    /// to each of the others. A move of all slots is hundreds of entries, and a synchronous write for
-    /// each would take longer than leases last.
+    /// Handles a batch of events with one write, and one message to each other server. A move of all slots takes
+    /// hundreds of entries, and a synchronous write for each would outlast the leases.
     pub fn step_all(
         &mut self,
         now: Tick,
@@ -228,34 +232,32 @@ impl Replica {
         }
     }
 
-    /// Whose replica this is.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.identity
     }
 
-    /// The last entry that was given out to be applied.
+    /// Returns the last entry that was emitted to be applied.
     #[must_use]
     pub fn applied(&self) -> LogIndex {
         LogIndex(self.applied)
     }
 
-    /// The role, the term, and the leader where one is known, as last said by
-    /// [`Action::RoleChanged`].
+    /// Returns the role, the term and the leader (if known), as last reported by [`Action::RoleChanged`].
     #[must_use]
     pub fn role(&self) -> (Role, u64, Option<ServerId>) {
         self.role
     }
 
-    /// Who belongs to the cluster, as far as was applied here.
+    /// Returns the members as of the last applied entry.
     #[must_use]
     pub fn members(&self) -> &Members {
         let last = self.members.last_key_value();
         last.expect("the snapshot's members are there").1
     }
 
-    /// How far behind the leader's log a member's is known to be, in entries; none where this server
-    /// does not lead. A learner is given a vote when it has caught up.
+    /// Returns how many entries a member's log is behind the leader's, or `None` if this server does not lead. A
+    /// learner is promoted when it has caught up.
     #[must_use]
     pub fn lag(&self, server: ServerId) -> Option<u64> {
         if self.raw.raft.state != StateRole::Leader {
@@ -266,9 +268,8 @@ impl Replica {
         Some(last.saturating_sub(progress.matched))
     }
 
-    /// Moves `raft`'s clock on to `now`, in its own coarse ticks. After a pause of the whole process
-    /// only a few of them are made up for: what queued meanwhile should be read before this server
-    /// concludes that the leader is gone.
+    /// Advances `raft`'s coarse clock to `now`. After a process pause it catches up by only a few ticks, so that the
+    /// server reads its queued messages before it concludes that the leader is gone.
     fn tick(&mut self, now: Tick) {
         let period = self.config.tick_us;
         let due = now.since(self.ticked) / period;
@@ -277,15 +278,16 @@ impl Replica {
         }
         self.ticked = self.ticked.plus(due * period);
         for _ in 0..due.min(self.config.heartbeat_ticks as u64) {
-            // A server whose disk does not answer does not stand for election: it would be elected with
-            // entries that it does not have for sure yet.
+            self.watch_disk();
+            // A server with pending writes does not campaign, because it could win with entries that are not yet
+            // durable.
             let leads = self.raw.raft.state == StateRole::Leader;
             if leads || self.persisting.is_empty() {
                 self.election.before_tick(&self.raw.raft);
                 self.raw.tick();
                 self.settle();
                 if self.election.asks_again(&self.raw.raft) {
-                    // `raft` refuses where it has yet to apply a change of the members.
+                    // `raft` refuses if a membership change is not yet applied.
                     let _ = self.raw.campaign();
                     self.settle();
                 }
@@ -294,8 +296,8 @@ impl Replica {
         self.retry_snapshots(now);
     }
 
-    /// A snapshot whose arrival was not heard of in time is taken for lost; the next answer to a
-    /// heartbeat makes `raft` send another.
+    /// Reports snapshots as lost if they were not acknowledged in time. The next heartbeat reply then makes `raft` send
+    /// another.
     fn retry_snapshots(&mut self, now: Tick) {
         let (limit, raw) = (self.config.snapshot_wait_us, &mut self.raw);
         self.snapshots_out.retain(|&to, &mut since| {
@@ -313,12 +315,12 @@ impl Replica {
         if elects && !self.persisting.is_empty() {
             return Ok(());
         }
-        // What `raft` has against a message (its sender is no member, it is old) is its own business.
+        // `raft` may reject a message, such as a stale one or one from a non-member. That needs no handling.
         let _ = self.raw.step(message);
         Ok(())
     }
 
-    /// After everything that is done to `raft`: its next election is when our own stream says.
+    /// Replaces `raft`'s random election timeout with our seeded one. Must follow every operation on `raft`.
     fn settle(&mut self) {
         self.election.settle(&mut self.raw.raft);
     }

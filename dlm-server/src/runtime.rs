@@ -1,49 +1,56 @@
-//! The server around its machine: sockets, the disk, the clock, and one loop.
+//! The runtime around the server's state machine: sockets, the disk, the clock, and one loop.
 //!
 //! ```text
-//!   clients' streams and calls ─► rpc ─► Handle ─► Engine ─► outboxes ─► clients' streams
+//!   clients' streams and calls ─► rpc ─► Handle ──► loop ──► outboxes ─► clients' streams
 //!   other servers' streams ─────► rpc ─────┘  ▲     │ └────► peers ────► connections to other servers
 //!                                             └─────┴──────► disk (a thread)
 //! ```
 //!
 //! | file | what |
 //! |---|---|
-//! | `server.rs` | from the start to the end |
+//! | `server.rs` | startup and shutdown |
 //! | `http.rs` | the ports for a browser and for Prometheus |
-//! | `found.rs` | which cluster it belongs to, where it does not know that yet |
-//! | `engine.rs` | the loop: wait, step the machine, act |
-//! | `handle.rs` | what others ask of the loop |
-//! | `sessions.rs` | what has still to be sent over clients' streams |
+//! | `found.rs` | finding or founding the cluster |
+//! | `in_memory.rs` | restarts without a data directory |
+//! | `server_loop.rs` | the loop: wait, step the machine, act |
+//! | `handle.rs` | commands to the loop |
+//! | `sessions.rs` | the outboxes of clients' streams |
 //! | `peers.rs`, `dial.rs`, `channel.rs` | the connections to other servers |
-//! | `disk.rs` | the thread that writes |
-//! | `counting.rs` | what is counted |
-//! | `following.rs`, `spans.rs` | what is counted, logged and traced of locks, off the journal |
-//! | `force.rs` | the way out of a lost majority |
+//! | `disk.rs` | the disk thread |
+//! | `standing.rs` | warnings if the server takes no part in its cluster |
+//! | `counting.rs` | metrics |
+//! | `following.rs`, `spans.rs` | metrics, logs and spans of locks, read from the history |
+//! | `force.rs` | recovery from a lost majority |
 
 mod channel;
 mod clock;
 mod cluster;
 mod counting;
+mod crowding;
 mod dial;
 mod disk;
-mod engine;
 mod following;
 mod force;
 mod found;
 mod handle;
 mod http;
+mod in_memory;
 mod peers;
 mod random;
 mod server;
+mod server_loop;
 mod sessions;
 mod spans;
+mod standing;
 
+pub use crate::error::EngineError;
 pub use cluster::Cluster;
-pub use engine::EngineError;
 pub use force::force_single;
 pub use server::Server;
 
+pub(crate) use crate::error::Stopping;
 pub(crate) use channel::{Channels, reason};
 pub(crate) use found::introduce;
-pub(crate) use handle::{Handle, Stopping};
+pub(crate) use handle::Handle;
+pub(crate) use peers::Others;
 pub(crate) use sessions::{SessionOutbox, SessionQueue};

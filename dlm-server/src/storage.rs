@@ -1,41 +1,42 @@
-//! What a server keeps on its disk: its identity, and its part of the cluster's log.
+//! A server's persistent state: its identity and its copy of the cluster's log.
 //!
-//! [`Replica`](crate::replica::Replica) says what is to be written, one [`Write`] after the other, and a
-//! [`Storage`] writes it: [`EngineStorage`] into files, [`MemoryStorage`] into a memory that can fail in
-//! the ways a disk does. Nothing is read but once, when the storage is opened.
+//! [`Replica`](crate::replica::Replica) produces one [`Write`] after another, and a [`Storage`] stores them:
+//! [`EngineStorage`] in files, [`MemoryStorage`] in memory with simulated disk faults. The storage is read only once,
+//! when it is opened.
 //!
-//! # What an open finds out
+//! # Checks at open
 //!
-//! A server that has forgotten something it acknowledged must not vote or answer under its old identity.
-//! So what an open gives is everything that was ever acknowledged, or it fails. Every batch of writes
-//! carries a record (`storage/ledger.rs`): how many batches there were, and digests of all that the log
-//! holds after this one. A second file, the mark (`storage/mark.rs`), says how many batches were on the disk for
-//! sure, and is on the disk itself before any of them is acknowledged. An open compares all three:
+//! A server that has lost an acknowledged write must not vote or answer under its old identity. So opening either
+//! returns every acknowledged write or fails. Each batch of writes carries a record (`storage/summary.rs`) with the
+//! batch count and digests of the whole log after that batch. A second file, the mark (`storage/mark.rs`), counts the
+//! durable batches, and is itself synced before they are acknowledged. Opening compares log, record and mark:
 //!
-//! - a log that ends before the mark, whatever made it end there (a cut in the middle or at a batch's
-//!   border, a file removed, a bit flipped in its last part, which the log's own recovery takes for a
-//!   torn write and cuts off), is [`StorageError::Truncated`];
-//! - a log that does not hold what its last record says is [`StorageError::Corrupt`];
-//! - no identity, one of another disk, or one that is broken, has its own error each.
+//! - A log that ends before the mark is [`StorageError::Truncated`], whatever the cause: truncation within or between
+//!   batches, a removed file, or a flipped bit in the last file, which the engine cuts off as a torn write.
+//! - A log that does not match its last record is [`StorageError::Corrupt`].
+//! - A missing, foreign or damaged identity each has its own error.
 //!
-//! What is *not* acknowledged may be gone: that is what a crash leaves of a write under way.
+//! A crash may lose writes that were *not* acknowledged.
 //!
-//! Two things cannot be seen from within one directory: that all of it was replaced by an older copy of
-//! itself, and that the log's last batch *and* the newer half of the mark are gone at once. Never
-//! restore a server's directory from a backup; let it join as a new member.
+//! Two faults cannot be detected from the directory alone: its replacement by an older copy, and the loss of both the
+//! last batch *and* the newer half of the mark. Never restore a server's directory from a backup; let the server join
+//! as a new member.
 //!
-//! # The way out of a lost majority
+//! # Recovering from a lost majority
 //!
-//! [`force_single_member`] makes a stopped server's storage that of a cluster of one.
+//! [`force_single_member`] turns a stopped server's storage into that of a one-member cluster.
 
 pub mod draft;
 pub mod engine;
 mod error;
+mod files;
 mod force;
+mod format;
 pub mod identity;
-mod ledger;
+pub(crate) mod last_run;
 mod mark;
 pub mod memory;
+mod summary;
 mod write;
 
 pub use draft::Draft;
@@ -50,59 +51,55 @@ use raft::eraftpb::Entry;
 
 use crate::members::{Member, Members};
 
-/// Where a server's part of the log is kept.
+/// Stores a server's copy of the log.
 pub trait Storage {
-    /// Writes one batch: all of it or, after a crash, none of it, and never a later one without the
-    /// earlier ones. With [`Write::sync`] it is on the disk when this returns, as is all before it.
+    /// Writes one batch atomically. A batch survives a crash only if all earlier ones do. With [`Write::sync`], this
+    /// batch and all earlier ones are durable on return.
     ///
     /// # Errors
-    /// After an error nobody knows what is on the disk. Everything written later is refused with
-    /// [`StorageError::Poisoned`]: the server must stop, and what it finds on the disk at its next start
-    /// is what it has.
+    /// After an error the disk's contents are unknown, and later writes fail with [`StorageError::Poisoned`]. The
+    /// server must stop, and continues from the disk's contents at its next start.
     fn write(&mut self, write: &Write) -> Result<(), StorageError>;
 }
 
-/// What was found when the storage was opened.
+/// The contents of the storage when it was opened.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Stored {
-    /// Whose it is.
     pub identity: Identity,
-    /// The term, the vote, and what is known to be committed.
+    /// The term, vote and commit index.
     pub hard: HardState,
-    /// The newest snapshot. Index 0 on a server that has not heard from its cluster yet.
+    /// The newest snapshot. Its index is 0 on a joining server that has received none yet.
     pub snapshot: Snapshot,
     /// The entry before the first one in `entries`.
     pub base: Base,
-    /// The log.
     pub(crate) entries: Vec<Entry>,
 }
 
 impl Stored {
-    /// How many entries the log has.
+    /// Counts the log's entries.
     #[must_use]
     pub fn entries(&self) -> usize {
         self.entries.len()
     }
 }
 
-/// How a new server's storage begins.
+/// The initial state of a new server's storage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Founding {
-    /// The first server of a new cluster; it decides alone until others have been added.
+    /// The first server of a new cluster. It is the only voter until others are added.
     First,
     /// A server of a new cluster whose first members are known. Each of them begins with the same list.
     Together(Members),
-    /// A server that will be added to a cluster, and hears from it what it has to know.
+    /// A server that will be added to an existing cluster, which then sends it the state.
     Join,
 }
 
-/// Where the log of a new cluster begins: the founding itself is its first entry, and a snapshot. A
-/// server that is added later has nothing, not even this, and so gets a snapshot, with the members in
-/// it, before it gets entries.
+/// The index and term of the snapshot with which a new cluster's log starts. A server added later starts below this
+/// index, so it receives a snapshot with the members before any entries.
 const FOUNDED: u64 = 1;
 
 impl Founding {
-    /// The first thing that is written.
+    /// Builds the first batch.
     fn write(self, identity: &Identity) -> Write {
         let members = match self {
             Self::First => {

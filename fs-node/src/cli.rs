@@ -4,8 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use dlm_client::Servers;
-use dlm_client::workload::WorkloadArguments;
+use dlm_locks::Servers;
 use fs_node::{Policy, QuotaMode};
 use glockwork_volume::inspect::Inspect;
 use glockwork_volume::mkfs::Mkfs;
@@ -13,8 +12,7 @@ use glockwork_volume::quotacheck::Quotacheck;
 use glockwork_volume::replay::Replay;
 
 use crate::bench::BenchArgs;
-use crate::config::io_bytes;
-use crate::workload::layout::{FILES_MAX, NODES_MAX, TASKS_MAX};
+use crate::workload::layout::{FILES_MAX, HALF_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX};
 
 /// A cluster-filesystem node.
 #[derive(Debug, Parser)]
@@ -28,23 +26,55 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a cluster on this machine: one that deadlocks, and the same one that does not
-    Demo(DemoArgs),
+    Demo(Box<DemoArgs>),
     /// Measure what a node costs, with a lock server, a volume and nodes of its own
     #[command(after_long_help = crate::bench::HELP)]
     Bench(BenchArgs),
-    Mkfs(Box<Mkfs>),
+    Mkfs(Box<Offline<Mkfs>>),
     /// Look at a volume that nobody has mounted
-    Inspect(Inspect),
+    Inspect(Offline<Inspect>),
     /// Replay the journals of a volume that nobody has mounted
-    Replay(Replay),
-    Quotacheck(Quotacheck),
+    Replay(Offline<Replay>),
+    Quotacheck(Offline<Quotacheck>),
     /// Run a node of a cluster: it shares a volume with others, and takes orders over gRPC
     Run(Box<RunArgs>),
     /// Run a workload on the nodes of the cluster, all at once: the same as dlm workload
+    #[cfg(feature = "laboratory")]
     Workload(Box<LoadArgs>),
     /// The lock server that the demo starts
     #[command(hide = true)]
     LockServer(LockServerArgs),
+}
+
+// A command for an unmounted volume. A doc comment would replace the command's own help.
+#[derive(Debug, Args)]
+pub(crate) struct Offline<T: Args> {
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArgs,
+    #[command(flatten, next_help_heading = None::<&str>)]
+    pub(crate) command: T,
+}
+
+/// Flags that say whom to ask whether a volume is mounted on another machine.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Whether other machines have the volume mounted")]
+pub(crate) struct ClusterArgs {
+    /// The lock servers to ask, with commas between them [default: 127.0.0.1:7170, if a journal names a node]
+    #[arg(
+        long,
+        alias = "endpoint",
+        env = "GLOCKWORK_ENDPOINTS",
+        value_name = "HOST:PORT,..."
+    )]
+    pub(crate) endpoints: Option<Servers>,
+    /// The lockspace of the volume's nodes, if it is not the filesystem's name
+    #[arg(long, env = "GLOCKWORK_LOCKSPACE")]
+    pub(crate) lockspace: Option<String>,
+    /// Ask no lock server: for a copy of a mounted volume, or if you know that all its nodes are down
+    #[arg(long)]
+    pub(crate) no_cluster_check: bool,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
 }
 
 /// Flags of `demo`.
@@ -84,6 +114,8 @@ pub(crate) struct DemoArgs {
     /// Minimum hold time of glocks, fixed [default: 2 ms, which adapts]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=10_000))]
     pub(crate) hold_ms: Option<u64>,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArgs,
 }
 
 /// Flags of `run`.
@@ -96,21 +128,22 @@ pub(crate) struct RunArgs {
     #[arg(long, env = "GLOCKWORK_NODE_NAME", default_value = "node")]
     pub(crate) name: String,
     /// Where the lock servers are, with commas between them; those that are named need not be all
-    #[arg(long, alias = "endpoint", env = "GLOCKWORK_ENDPOINTS", default_value = dlm_client::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
+    #[arg(long, alias = "endpoint", env = "GLOCKWORK_ENDPOINTS", default_value = dlm_locks::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
     pub(crate) endpoints: Servers,
     /// Where to take orders (gRPC); port 0 is any
     #[arg(
         long,
         env = "GLOCKWORK_NODE_LISTEN",
         default_value = "127.0.0.1:0",
-        value_name = "ADDRESS"
+        value_name = "ADDRESS",
+        value_parser = glockwork_net::address::parse
     )]
     pub(crate) listen: SocketAddr,
     /// Where others find this node, when it is not the address that it listens at
-    #[arg(long, env = "GLOCKWORK_NODE_ADVERTISE", value_name = "HOST:PORT")]
+    #[arg(long, env = "GLOCKWORK_NODE_ADVERTISE", value_name = "HOST:PORT", value_parser = endpoint)]
     pub(crate) advertise: Option<String>,
     /// Where to serve metrics and /health over plain HTTP
-    #[arg(long, env = "GLOCKWORK_NODE_HTTP_LISTEN", value_name = "ADDRESS")]
+    #[arg(long, env = "GLOCKWORK_NODE_HTTP_LISTEN", value_name = "ADDRESS", value_parser = glockwork_net::address::parse)]
     pub(crate) http_listen: Option<SocketAddr>,
     /// Take orders in plain text where others can reach it
     #[arg(long, env = "GLOCKWORK_INSECURE")]
@@ -147,21 +180,22 @@ pub(crate) struct RunArgs {
 }
 
 /// Flags of `workload`.
+#[cfg(feature = "laboratory")]
 #[derive(Debug, Args)]
 pub(crate) struct LoadArgs {
     /// Where the lock servers are, with commas between them; those that are named need not be all
-    #[arg(long, env = "GLOCKWORK_ENDPOINTS", default_value = dlm_client::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
+    #[arg(long, env = "GLOCKWORK_ENDPOINTS", default_value = dlm_locks::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
     pub(crate) endpoints: Servers,
     /// How they and the nodes are spoken to.
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     /// The workload.
     #[command(flatten)]
-    pub(crate) load: WorkloadArguments,
+    pub(crate) load: glockwork_workload::WorkloadArguments,
 }
 
 /// Flags of whoever speaks TLS.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct TlsArgs {
     /// Speak TLS to servers that show a certificate of this authority, and to whoever gives orders; a file in PEM
     #[arg(long, value_name = "FILE", env = "GLOCKWORK_TLS_CA")]
@@ -187,12 +221,52 @@ pub(crate) struct LockServerArgs {
     pub(crate) listen: SocketAddr,
 }
 
-/// A number from `MIN` to `MAX`.
+/// Checks that others can connect to `text`.
+fn endpoint(text: &str) -> Result<String, &'static str> {
+    match Servers::parse(text) {
+        Ok(_) if !text.contains(',') => Ok(text.to_owned()),
+        _ => Err("give one host and its port, such as node1:7190"),
+    }
+}
+
+/// Pairs each unknown variable in `set` with the unset variable of `run` that it probably misspells.
+pub(crate) fn misspelt_variables(set: &[String]) -> Vec<(&str, String)> {
+    let run = RunArgs::augment_args(clap::Command::new("run"));
+    let known = run
+        .get_arguments()
+        .filter_map(|flag| flag.get_env()?.to_str());
+    let known: Vec<&str> = known.collect();
+    let unknown = set
+        .iter()
+        .map(String::as_str)
+        .filter(|name| !known.contains(name));
+    let pairs = unknown.filter_map(|name| {
+        let is_near = |known: &&&str| strsim::osa_distance(&name.to_uppercase(), known) <= 1;
+        let meant = (*known.iter().find(is_near)?).to_owned();
+        (!set.contains(&meant)).then_some((name, meant))
+    });
+    pairs.collect()
+}
+
+/// Parses a number from `MIN` to `MAX`.
 fn count<const MIN: usize, const MAX: usize>(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(number) if (MIN..=MAX).contains(&number) => Ok(number),
         _ => Err(format!("it is a number in {MIN}..={MAX}")),
     }
+}
+
+/// Parses the size of an I/O: whole pages, 4 KiB to 4 MiB.
+fn io_bytes(text: &str) -> Result<usize, String> {
+    let bytes = glockwork_net::size::bytes(text)?;
+    let pages = bytes / PAGE_BYTES as u64;
+    if !bytes.is_multiple_of(PAGE_BYTES as u64) || !(1..=HALF_PAGES_MAX as u64).contains(&pages) {
+        return Err(format!(
+            "an I/O is a multiple of {PAGE_BYTES} bytes from 4k to {}m",
+            (HALF_PAGES_MAX * PAGE_BYTES) >> 20
+        ));
+    }
+    Ok(bytes as usize)
 }
 
 #[cfg(test)]
@@ -204,6 +278,22 @@ mod tests {
     #[test]
     fn the_declaration_is_sound() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn near_misses_are_noticed() {
+        let set = [
+            "GLOCKWORK_QUOTAS",
+            "GLOCKWORK_LOCK",
+            "GLOCKWORK_FENCED",
+            "GLOCKWORK_FENCE",
+        ]
+        .map(String::from);
+        assert_eq!(
+            misspelt_variables(&set),
+            [("GLOCKWORK_QUOTAS", "GLOCKWORK_QUOTA".into())]
+        );
+        assert!(endpoint("node1").is_err() && endpoint("a:1,b:1").is_err());
     }
 
     #[test]

@@ -1,20 +1,19 @@
-//! From flags to values that fit together.
+//! Checks flags against each other and turns them into settings.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use dlm_client::workload::bytes;
-use dlm_client::{ConnectError, HoldTime, Tls};
+use dlm_locks::{ConnectError, HoldTime, Tls};
 use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy};
 
 use crate::cli::{DemoArgs, RunArgs, TlsArgs};
 use crate::service::ServiceConfig;
-use crate::workload::layout::{HALF_PAGES_MAX, Layout, PAGE_BYTES};
+use crate::workload::layout::{Layout, PAGE_BYTES};
 
-/// The demo makes no volume larger than this (8 GiB): it is to run on anybody's laptop.
+/// 8 GiB, so that the demo runs on a laptop.
 const DEMO_VOLUME_BYTES_MAX: u64 = 8 << 30;
-/// Fewer files and a node has too few of the others' for a list over three.
+/// With fewer files, a buffer list could not span three files of other nodes.
 const FILES_DEFAULT_MIN: usize = 6;
 /// Flags that do not fit together.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -23,60 +22,41 @@ pub(crate) enum ConfigError {
     #[error(
         "{files} files are too few for {nodes} nodes; give --files {nodes} or more, or fewer --nodes"
     )]
-    Files {
-        /// How many files.
-        files: usize,
-        /// How many nodes.
-        nodes: usize,
-    },
+    Files { files: usize, nodes: usize },
     /// The volume would be huge.
     #[error(
         "the volume would take {mib} MiB, and the demo makes none above {} MiB; give a smaller \
          --io-size, --tasks or --files", DEMO_VOLUME_BYTES_MAX >> 20
     )]
-    Volume {
-        /// Its size.
-        mib: u64,
-    },
-    /// Others can reach it.
+    Volume { mib: u64 },
     #[error(
         "--listen: others can reach {listen}, and in plain text whoever does may give orders; set up TLS with --tls-ca, \
          --tls-cert and --tls-key, or allow it with --insecure"
     )]
-    Exposed {
-        /// Where it was to listen.
-        listen: SocketAddr,
-    },
-    /// Nobody finds a node at every address.
+    Exposed { listen: SocketAddr },
+    /// A wildcard address cannot be advertised.
     #[error(
         "--listen: others do not find a node at {listen}; say where they do with --advertise HOST:PORT"
     )]
-    Nowhere {
-        /// Where it was to listen.
-        listen: SocketAddr,
-    },
-    /// It cannot be asked over TLS.
+    Nowhere { listen: SocketAddr },
     #[error(
         "--tls-ca: whoever gives orders over TLS has to be shown a certificate; give --tls-cert and --tls-key"
     )]
     NoCertificate,
-    /// The certificates.
     #[error(transparent)]
     Tls(#[from] ConnectError),
 }
 
-/// A demo's settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DemoConfig {
-    /// Nodes, tasks, files, size of an I/O.
     pub(crate) layout: Layout,
     /// How long each policy runs its cross group.
     pub(crate) length: Duration,
     /// The policies, in the order in which they run.
     pub(crate) policies: Vec<Policy>,
-    /// The seed of all choices.
+    /// The seed of all random choices.
     pub(crate) seed: u64,
-    /// The volume; a temporary one where there is none.
+    /// `None`: a temporary volume.
     pub(crate) volume: Option<PathBuf>,
     /// Where the deadlock is drawn.
     pub(crate) svg: PathBuf,
@@ -87,10 +67,7 @@ pub(crate) struct DemoConfig {
 }
 
 impl DemoConfig {
-    /// Checks the flags against each other and fills in what was not given.
-    ///
-    /// # Errors
-    /// [`ConfigError`].
+    /// Checks the flags against each other and fills in defaults.
     pub(crate) fn new(args: DemoArgs) -> Result<Self, ConfigError> {
         let files = args
             .files
@@ -116,7 +93,7 @@ impl DemoConfig {
         })
     }
 
-    /// What is about to run, in one line.
+    /// Describes the run in one line.
     pub(crate) fn describe(&self) -> String {
         let Layout {
             nodes,
@@ -153,7 +130,7 @@ fn layout(
     })
 }
 
-/// A node's settings.
+/// Builds a node's settings.
 pub(crate) fn node(args: &RunArgs) -> NodeConfig {
     NodeConfig {
         name: args.name.clone(),
@@ -172,10 +149,7 @@ pub(crate) fn node(args: &RunArgs) -> NodeConfig {
     }
 }
 
-/// The settings of a node that takes orders over gRPC.
-///
-/// # Errors
-/// [`ConfigError::Exposed`], [`ConfigError::Nowhere`], [`ConfigError::NoCertificate`], [`ConfigError::Tls`].
+/// Checks and builds the settings of a node that takes orders over gRPC.
 pub(crate) fn service(args: &RunArgs) -> Result<ServiceConfig, ConfigError> {
     let listen = args.listen;
     let tls = tls(&args.tls)?;
@@ -201,27 +175,11 @@ pub(crate) fn service(args: &RunArgs) -> Result<ServiceConfig, ConfigError> {
     })
 }
 
-/// How servers are spoken to; `None`: in plain text.
-///
-/// # Errors
-/// [`ConfigError::Tls`].
+/// Reads the certificates. Returns `None` for plain text.
 pub(crate) fn tls(args: &TlsArgs) -> Result<Option<Tls>, ConfigError> {
     let identity = args.tls_cert.as_deref().zip(args.tls_key.as_deref());
     let read = args.tls_ca.as_deref().map(|ca| Tls::read(ca, identity));
     Ok(read.transpose()?)
-}
-
-/// The size of an I/O: whole pages, 4 KiB to 4 MiB.
-pub(crate) fn io_bytes(text: &str) -> Result<usize, String> {
-    let bytes = bytes(text)?;
-    let pages = bytes / PAGE_BYTES as u64;
-    if !bytes.is_multiple_of(PAGE_BYTES as u64) || !(1..=HALF_PAGES_MAX as u64).contains(&pages) {
-        return Err(format!(
-            "an I/O is a multiple of {PAGE_BYTES} bytes from 4k to {}m",
-            (HALF_PAGES_MAX * PAGE_BYTES) >> 20
-        ));
-    }
-    Ok(bytes as usize)
 }
 
 #[cfg(test)]
@@ -237,7 +195,7 @@ mod tests {
             .map_err(|error| error.to_string())?
             .command
         {
-            Command::Demo(args) => DemoConfig::new(args).map_err(|error| error.to_string()),
+            Command::Demo(args) => DemoConfig::new(*args).map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }
@@ -281,15 +239,6 @@ mod tests {
             let error = demo(flags).unwrap_err();
             assert!(error.contains(says), "{flags:?}: {error}");
         }
-    }
-
-    #[test]
-    fn sizes_have_suffixes() {
-        assert_eq!(bytes("512"), Ok(512));
-        assert_eq!(bytes("32k"), Ok(32 << 10));
-        assert_eq!(bytes("1MiB"), Ok(1 << 20));
-        assert!(bytes("k").is_err() && bytes("-1").is_err() && bytes("").is_err());
-        assert!(bytes("99999999999g").is_err());
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 mod advisory;
 pub mod cache;
-mod errno;
+mod error;
 pub mod io;
 pub mod node;
 pub mod store;
@@ -14,7 +14,7 @@ mod volume;
 
 pub use advisory::{END, FlockGuard, IfHeld, LockKind, RangeLock};
 pub use cache::{AlignedBuf, BusError, Mapping, Protection, Share};
-pub use fs_core::fault::Policy;
+pub use fs_core::direct_io::Policy;
 pub use fs_core::gfs2;
 pub use io::{IoError, Outcome, UserBuf};
 pub use node::{
@@ -24,10 +24,7 @@ pub use node::{
 pub use store::{StoreFault, VolumeError};
 pub use vfs::{QuotaMode, SetAttributes};
 
-/// Whether this process can get a userfaultfd; without one a node does not start.
-///
-/// # Errors
-/// Why not, and the remedy.
+/// Checks that this process can get a userfaultfd, which a node needs to start. The error gives the remedy.
 pub fn userfaultfd_available() -> Result<(), cache::OpenError> {
     cache::Userfaultfd::open().map(drop)
 }

@@ -1,12 +1,13 @@
 //! The program: a node, its workloads, and the demo.
 //!
-//! Exit codes: 0 for success, 1 for a failure (one line on standard error says what and what to do), 2
-//! for wrong usage, 130 after a signal.
+//! Exit codes: 0 for success, 1 for a failure (with cause and remedy in one line on standard error), 2 for wrong usage,
+//! 130 after a signal.
 
 mod bench;
 mod cli;
 mod config;
 mod demo;
+mod offline;
 mod service;
 mod spans;
 mod workload;
@@ -14,7 +15,8 @@ mod workload;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::CommandFactory;
+use dlm_admin::terminal::Stderr;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
@@ -22,29 +24,35 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::bench::BenchArgs;
-use crate::cli::{Cli, Command, LoadArgs, RunArgs};
+use crate::cli::{Cli, Command, DemoArgs, RunArgs};
 use crate::config::{ConfigError, DemoConfig};
-use crate::demo::Verdict;
+use crate::demo::DemoOutcome;
 use crate::spans::Export;
 
-/// What a shell reports for a program that Ctrl-C ended.
+/// The exit code that shells use for Ctrl-C.
 const EXIT_INTERRUPTED: u8 = 130;
 
+/// The filter if `RUST_LOG` is not set: errors, and the node's own warnings.
+const LOG_DEFAULT: &str = "error,fs_node=warn";
+
 fn main() -> ExitCode {
-    let cli = Cli::parse();
-    let ended = watched(&cli.command).and_then(|_exporting| run(cli.command));
+    let cli: Cli = dlm_admin::environment::parse();
+    if std::env::temp_dir().as_os_str().is_empty() {
+        // An empty TMPDIR counts as not set. Only a second call could fail.
+        let _ = tempfile::env::override_temp_dir("/tmp".as_ref());
+    }
+    let ended = start_tracing(&cli.command).and_then(|_exporting| run(cli.command));
     match ended {
         Ok(code) => code,
         Err(error) => {
-            // Nobody who can be told is there where standard error is gone.
-            let _ = writeln!(std::io::stderr(), "fs-node: {error}");
+            Stderr::line(format_args!("fs-node: {error}"));
             ExitCode::FAILURE
         }
     }
 }
 
-/// Begins to log, and to export spans where that is asked for, until what it gives is dropped.
-fn watched(command: &Command) -> anyhow::Result<Option<Export>> {
+/// Sets up logging and, if requested, exports spans until the result is dropped.
+fn start_tracing(command: &Command) -> anyhow::Result<Option<Export>> {
     let export = match command {
         Command::Run(args) => args.otlp_endpoint.as_deref().map(|at| (at, &args.name)),
         _ => None,
@@ -52,10 +60,9 @@ fn watched(command: &Command) -> anyhow::Result<Option<Export>> {
     let export = export.map(|(at, node)| Export::new(at, node)).transpose()?;
     let log = tracing_subscriber::fmt::layer()
         .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(std::io::stderr)
-        .with_filter(EnvFilter::from_default_env());
-    // Our own spans: those of the libraries below say nothing of locks, and those of the exporter would be
-    // exported in turn.
+        .with_writer(Stderr::default)
+        .with_filter(log_filter());
+    // Export only our own spans. Those of dependencies are not about locks, and the exporter's would feed back into it.
     let ours = Targets::new()
         .with_target("fs_node", Level::DEBUG)
         .with_target("dlm_client", Level::DEBUG);
@@ -67,27 +74,31 @@ fn watched(command: &Command) -> anyhow::Result<Option<Export>> {
     Ok(export)
 }
 
+fn log_filter() -> EnvFilter {
+    let wanted = std::env::var(EnvFilter::DEFAULT_ENV).ok();
+    let wanted = wanted.filter(|text| !text.is_empty());
+    let filter = glockwork_net::log_filter::log_filter(wanted.as_deref().unwrap_or(LOG_DEFAULT));
+    // Other programs read this variable, too, and it may have been set for one of them.
+    EnvFilter::new(filter.unwrap_or_else(|why| {
+        let _ = writeln!(
+            std::io::stderr(),
+            "fs-node: warning: ignoring RUST_LOG: {why}"
+        );
+        LOG_DEFAULT.into()
+    }))
+}
+
 fn run(command: Command) -> anyhow::Result<ExitCode> {
+    glockwork_net::files::raise_limit();
     match command {
-        Command::Demo(args) => demo(&DemoConfig::new(args).unwrap_or_else(|error| misused(&error))),
+        Command::Demo(args) => demo(*args),
         Command::Bench(args) => bench(args),
-        Command::Mkfs(mkfs) => {
-            mkfs.run(&mut std::io::stdout().lock())?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Inspect(inspect) => {
-            inspect.run(&mut std::io::stdout().lock())?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Replay(replay) => {
-            replay.run(&mut std::io::stdout().lock())?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Command::Quotacheck(quotacheck) => {
-            quotacheck.run(&mut std::io::stdout().lock())?;
-            Ok(ExitCode::SUCCESS)
-        }
+        Command::Mkfs(args) => offline::mkfs(&args),
+        Command::Inspect(args) => offline::inspect(&args),
+        Command::Replay(args) => offline::replay(&args),
+        Command::Quotacheck(args) => offline::quotacheck(&args),
         Command::Run(args) => node(&args),
+        #[cfg(feature = "laboratory")]
         Command::Workload(args) => workload(&args),
         Command::LockServer(args) => {
             demo::child::serve_locks(args.listen)?;
@@ -97,22 +108,28 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
 }
 
 fn bench(args: BenchArgs) -> anyhow::Result<ExitCode> {
-    // One thread: what is measured has threads of its own.
+    // One thread is enough: the measured work has its own.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     Ok(runtime.block_on(bench::run(args))?)
 }
 
-fn demo(config: &DemoConfig) -> anyhow::Result<ExitCode> {
-    // One thread: the work is done by other processes, and theirs is what is measured.
+fn demo(args: DemoArgs) -> anyhow::Result<ExitCode> {
+    let cluster = args.cluster.clone();
+    let config = DemoConfig::new(args).unwrap_or_else(|error| misused(&error));
+    let volume = config.volume.as_deref();
+    let _kept = volume
+        .map(|path| offline::keep_for_demo(path, &cluster))
+        .transpose()?;
+    // One thread is enough: the measured work runs in other processes.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    Ok(match runtime.block_on(demo::run(config))? {
-        Verdict::Passed => ExitCode::SUCCESS,
-        Verdict::Failed => ExitCode::FAILURE,
-        Verdict::Interrupted => ExitCode::from(EXIT_INTERRUPTED),
+    Ok(match runtime.block_on(demo::run(&config))? {
+        DemoOutcome::Passed => ExitCode::SUCCESS,
+        DemoOutcome::Failed => ExitCode::FAILURE,
+        DemoOutcome::Interrupted => ExitCode::from(EXIT_INTERRUPTED),
     })
 }
 
@@ -121,6 +138,14 @@ fn node(args: &RunArgs) -> anyhow::Result<ExitCode> {
         demo::child::serve_orders(config::node(args))?;
         return Ok(ExitCode::SUCCESS);
     }
+    let set = std::env::vars_os().filter(|(_, value)| !value.is_empty());
+    let set: Vec<String> = set
+        .filter_map(|(name, _)| name.into_string().ok())
+        .collect();
+    for (name, meant) in cli::misspelt_variables(&set) {
+        tracing::warn!("a node does not read {name}; did you mean {meant}?");
+    }
+    offline::refuse_during_demo(&args.volume)?;
     match config::service(args) {
         Ok(config) => service::serve(config),
         Err(error @ ConfigError::Tls(_)) => Err(error.into()),
@@ -128,7 +153,8 @@ fn node(args: &RunArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-fn workload(args: &LoadArgs) -> anyhow::Result<ExitCode> {
+#[cfg(feature = "laboratory")]
+fn workload(args: &cli::LoadArgs) -> anyhow::Result<ExitCode> {
     let mut servers = args.endpoints.clone();
     if let Some(tls) = config::tls(&args.tls)? {
         servers = servers.with_tls(tls);
@@ -136,15 +162,14 @@ fn workload(args: &LoadArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let ran = runtime.block_on(dlm_client::workload::run(&servers, &args.load));
+    let ran = runtime.block_on(glockwork_workload::run(&servers, &args.load));
     ran.or_else(|error| {
-        // Nobody who can be told is there where standard error is gone.
-        let _ = writeln!(std::io::stderr(), "fs-node: {error}");
+        Stderr::line(format_args!("fs-node: {error}"));
         Ok(ExitCode::from(error.exit_code()))
     })
 }
 
-/// Ends the program as clap does for a flag that is wrong by itself.
+/// Exits with a usage error, as clap does for a single invalid flag.
 fn misused(error: &ConfigError) -> ! {
     Cli::command()
         .error(clap::error::ErrorKind::ValueValidation, error)

@@ -1,41 +1,35 @@
-//! What a session has counted of its glocks.
+//! Statistics of the sessions' glock caches.
 
 use dlm_core::{LockspaceId, SessionId};
 
-/// The glocks of a session in one lockspace, in numbers.
+/// A session's glock statistics for one lockspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cache {
-    /// Which lockspace.
     pub lockspace: LockspaceId,
-    /// The numbers.
     pub counters: CacheCounters,
 }
 
-/// What has been counted since the session began to cache there.
+/// Counters since the session began to cache glocks in the lockspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheCounters {
     /// Glocks in the cache now.
     pub glocks: u64,
-    /// How often a task asked for one.
+    /// Glock requests by tasks.
     pub requests: u64,
-    /// How often it got it at once from what was cached, without a message.
+    /// Requests granted immediately from the cache, without a message.
     pub hits: u64,
-    /// Messages that gave something up.
+    /// Messages that demoted or released a lock.
     pub demotions: u64,
-    /// How often the node was told that another one wants what it has.
+    /// Blocking callbacks received.
     pub callbacks: u64,
 }
 
-/// The same with names, for whoever looks at the cluster.
+/// A `Cache` with the session's and the lockspace's names, for inspection tools.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionCache {
-    /// Whose it is.
     pub session: SessionId,
-    /// What people call that session.
     pub session_name: String,
-    /// The lockspace's name.
     pub lockspace: String,
-    /// The numbers.
     pub counters: CacheCounters,
 }
 
@@ -44,6 +38,6 @@ pub struct SessionCache {
 pub struct Caches {
     /// By session and lockspace.
     pub caches: Vec<SessionCache>,
-    /// Sessions that live and did not answer in time, by number, with their names.
+    /// Live sessions that did not answer in time, sorted by number, with their names.
     pub silent: Vec<(SessionId, String)>,
 }

@@ -1,23 +1,23 @@
-//! The answer to a call, as the reply of its method has it.
+//! Converts between the generic `CallAnswer` and each gRPC method's typed outcome.
 //!
-//! A server takes [`Answer`] from what it has to answer, and renders that:
-//! `render::join_reply(Answer::try_from(answer)?)`. A client goes the other way:
+//! A server converts its answer to a [`CallOutcome`] and encodes that:
+//! `render::join_reply(CallOutcome::try_from(answer)?)`. A client does the reverse:
 //! `CallAnswer::from(convert::join_reply(reply)?)`.
 
 use dlm_core::call::CallAnswer;
 use dlm_core::link::SlotMap;
 use thiserror::Error;
 
-use crate::cluster::{Alive, Answer, Joined, Opened};
+use crate::cluster::{Alive, CallOutcome, Joined, Opened};
 
-/// An answer that its call never has: the server has mixed up two calls.
+/// The answer does not match the call's method: the server has mixed up two calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the answer belongs to another call; the server is broken, ask another one")]
 pub struct OtherCall;
 
-impl<T> Answer<T> {
-    /// Takes what is no answer of a kind of its own; `done` takes the rest. No answer at all is one from a
-    /// server that knows of no leader: whoever asked does so again.
+impl<T> CallOutcome<T> {
+    /// Converts the answers that all methods share, and passes any other to `done`. A failed call becomes "no known
+    /// leader", so that the client retries.
     fn take(
         answer: CallAnswer,
         done: impl FnOnce(CallAnswer) -> Option<T>,
@@ -39,7 +39,7 @@ impl<T> Answer<T> {
     }
 }
 
-impl TryFrom<CallAnswer> for Answer<Joined> {
+impl TryFrom<CallAnswer> for CallOutcome<Joined> {
     type Error = OtherCall;
 
     fn try_from(answer: CallAnswer) -> Result<Self, OtherCall> {
@@ -60,7 +60,7 @@ impl TryFrom<CallAnswer> for Answer<Joined> {
     }
 }
 
-impl TryFrom<CallAnswer> for Answer<Alive> {
+impl TryFrom<CallAnswer> for CallOutcome<Alive> {
     type Error = OtherCall;
 
     fn try_from(answer: CallAnswer) -> Result<Self, OtherCall> {
@@ -71,7 +71,7 @@ impl TryFrom<CallAnswer> for Answer<Alive> {
     }
 }
 
-impl TryFrom<CallAnswer> for Answer<Opened> {
+impl TryFrom<CallAnswer> for CallOutcome<Opened> {
     type Error = OtherCall;
 
     fn try_from(answer: CallAnswer) -> Result<Self, OtherCall> {
@@ -90,7 +90,7 @@ impl TryFrom<CallAnswer> for Answer<Opened> {
     }
 }
 
-impl TryFrom<CallAnswer> for Answer<SlotMap> {
+impl TryFrom<CallAnswer> for CallOutcome<SlotMap> {
     type Error = OtherCall;
 
     fn try_from(answer: CallAnswer) -> Result<Self, OtherCall> {
@@ -101,7 +101,7 @@ impl TryFrom<CallAnswer> for Answer<SlotMap> {
     }
 }
 
-impl TryFrom<CallAnswer> for Answer<()> {
+impl TryFrom<CallAnswer> for CallOutcome<()> {
     type Error = OtherCall;
 
     fn try_from(answer: CallAnswer) -> Result<Self, OtherCall> {
@@ -109,8 +109,8 @@ impl TryFrom<CallAnswer> for Answer<()> {
     }
 }
 
-impl From<Answer<Joined>> for CallAnswer {
-    fn from(answer: Answer<Joined>) -> Self {
+impl From<CallOutcome<Joined>> for CallAnswer {
+    fn from(answer: CallOutcome<Joined>) -> Self {
         answer.give(|done| Self::Joined {
             session: done.session,
             joined: done.joined,
@@ -120,8 +120,8 @@ impl From<Answer<Joined>> for CallAnswer {
     }
 }
 
-impl From<Answer<Alive>> for CallAnswer {
-    fn from(answer: Answer<Alive>) -> Self {
+impl From<CallOutcome<Alive>> for CallAnswer {
+    fn from(answer: CallOutcome<Alive>) -> Self {
         answer.give(|done| Self::Alive {
             map_index: done.map_index,
             replays: done.replays,
@@ -129,8 +129,8 @@ impl From<Answer<Alive>> for CallAnswer {
     }
 }
 
-impl From<Answer<Opened>> for CallAnswer {
-    fn from(answer: Answer<Opened>) -> Self {
+impl From<CallOutcome<Opened>> for CallAnswer {
+    fn from(answer: CallOutcome<Opened>) -> Self {
         answer.give(|done| Self::Opened {
             lockspace: done.lockspace,
             options: done.options,
@@ -139,14 +139,14 @@ impl From<Answer<Opened>> for CallAnswer {
     }
 }
 
-impl From<Answer<SlotMap>> for CallAnswer {
-    fn from(answer: Answer<SlotMap>) -> Self {
+impl From<CallOutcome<SlotMap>> for CallAnswer {
+    fn from(answer: CallOutcome<SlotMap>) -> Self {
         answer.give(Self::Map)
     }
 }
 
-impl From<Answer<()>> for CallAnswer {
-    fn from(answer: Answer<()>) -> Self {
+impl From<CallOutcome<()>> for CallAnswer {
+    fn from(answer: CallOutcome<()>) -> Self {
         answer.give(|()| Self::Done)
     }
 }
@@ -159,15 +159,15 @@ mod tests {
     use crate::strategies;
 
     proptest! {
-        /// One method's reply takes an answer that is done, and every one's the rest.
+        /// A successful answer converts for exactly one method. Every other answer converts for all methods.
         #[test]
         fn an_answer_is_of_one_call(answer in strategies::peer::call_answer()) {
             let taken = [
-                Answer::<Joined>::try_from(answer.clone()).map(CallAnswer::from),
-                Answer::<Alive>::try_from(answer.clone()).map(CallAnswer::from),
-                Answer::<Opened>::try_from(answer.clone()).map(CallAnswer::from),
-                Answer::<SlotMap>::try_from(answer.clone()).map(CallAnswer::from),
-                Answer::<()>::try_from(answer.clone()).map(CallAnswer::from),
+                CallOutcome::<Joined>::try_from(answer.clone()).map(CallAnswer::from),
+                CallOutcome::<Alive>::try_from(answer.clone()).map(CallAnswer::from),
+                CallOutcome::<Opened>::try_from(answer.clone()).map(CallAnswer::from),
+                CallOutcome::<SlotMap>::try_from(answer.clone()).map(CallAnswer::from),
+                CallOutcome::<()>::try_from(answer.clone()).map(CallAnswer::from),
             ];
             let (answer, of_all) = match answer {
                 CallAnswer::Failed => (CallAnswer::NotLeader(None), true),

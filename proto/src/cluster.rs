@@ -1,14 +1,16 @@
-//! What the calls of the cluster service carry, as plain values.
+//! Decoded replies of the cluster service.
 
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Endpoint, ReplayOrder};
 use dlm_core::{LockspaceId, LogIndex, SessionId};
 
+#[doc(hidden)]
+pub use CallOutcome as Answer;
+
 /// How a call ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer<T> {
-    /// It is done.
+pub enum CallOutcome<T> {
     Done(T),
-    /// The server does not lead. Ask there; `None`: nobody knows of a leader now, ask again later.
+    /// The server is not the leader. Retry at this address, or later if it knows of no leader.
     Leader(Option<Endpoint>),
     /// Nothing changed.
     Refused(CommandRefusal),
@@ -17,20 +19,19 @@ pub enum Answer<T> {
 /// A client's new session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Joined {
-    /// Which.
     pub session: SessionId,
-    /// The entry that made it.
+    /// The log entry that created the session.
     pub joined: LogIndex,
-    /// The version of the protocol to speak.
+    /// The negotiated protocol version.
     pub version: u32,
     /// How long each session's lease is, in microseconds.
     pub lease_us: u64,
 }
 
-/// A session that lives.
+/// The reply to a live session's keepalive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alive {
-    /// The entry as of which the cluster's slot map is.
+    /// The log index of the cluster's current slot map.
     pub map_index: LogIndex,
     /// The journals that the session has to replay.
     pub replays: Vec<ReplayOrder>,
@@ -39,10 +40,8 @@ pub struct Alive {
 /// A lockspace that was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opened {
-    /// Which.
     pub lockspace: LockspaceId,
-    /// What it is like.
     pub options: ClusterOptions,
-    /// The dead sessions whose journals are to be replayed before a lock is taken.
+    /// The dead sessions whose journals must be replayed before any lock is taken.
     pub replays: Vec<SessionId>,
 }

@@ -1,10 +1,8 @@
-//! From the wire to the domain: parse, so that nothing behind it has to validate.
+//! Parses wire messages into domain types, so that later code need not validate them.
 //!
-//! Two kinds of mistakes are told apart. A message that means nothing is a [`WireError`], and the
-//! stream it came on ends. An operation that is well formed but asks for what nobody may have, such
-//! as a resource name that is too long, comes out as
-//! [`Unreadable`](dlm_core::link::ToServer::Unreadable): its sender learns it under the operation's number and
-//! the stream goes on.
+//! There are two kinds of error. A malformed message is a [`WireError`](crate::WireError), which ends its stream. A
+//! well-formed but invalid operation, such as one whose resource name is too long, becomes
+//! [`Unreadable`](dlm_core::link::ToServer::Unreadable): the server refuses that operation and the stream goes on.
 
 mod caches;
 mod call;
@@ -12,9 +10,11 @@ mod claims;
 mod cluster;
 mod cluster_state;
 mod coverage;
+mod enums;
 mod events;
-mod fault;
+mod fault_injection;
 mod fence;
+mod fields;
 mod founding;
 mod from_server;
 mod glocks;
@@ -27,7 +27,6 @@ mod peer_image;
 mod quota;
 mod slot_map;
 mod to_server;
-mod words;
 mod workload;
 
 pub use caches::caches_reply;
@@ -41,9 +40,11 @@ pub use cluster::{
 };
 pub use cluster_state::{parts, snapshot};
 pub use coverage::coverage;
+pub use enums::{mode, mode_or_none, queue, reason, role, status};
 pub use events::{event_kind, events, history};
-pub use fault::{active_faults, faults_missed, heal_faults, inject_fault};
+pub use fault_injection::{active_faults, faults_missed, heal_faults, inject_fault};
 pub use fence::{fence_answer, fence_order};
+pub use fields::{lockspace_options, resource_name, value};
 pub use founding::introduction;
 pub use from_server::from_server_frame;
 pub use glocks::glocks_page;
@@ -53,45 +54,4 @@ pub use node::{node_status, policy, store_failure};
 pub use peer::{peer_frame, peer_welcome};
 pub use quota::{quota_limits, quotas};
 pub use to_server::to_server_frame;
-pub use words::{mode, mode_or_none, queue, reason, role, status};
 pub use workload::{ledgers, workload, workload_errors, workload_report};
-
-use dlm_core::{LockspaceOptions, ResourceName, ValueBlock, ValueLength};
-
-use crate::error::WireError;
-use crate::wire;
-
-/// A resource's name.
-///
-/// # Errors
-/// [`WireError::ResourceNameLength`].
-pub fn resource_name(bytes: &[u8]) -> Result<ResourceName, WireError> {
-    ResourceName::new(bytes).map_err(|_| WireError::ResourceNameLength { bytes: bytes.len() })
-}
-
-/// A value block.
-///
-/// # Errors
-/// [`WireError::ValueLength`].
-pub fn value(bytes: &[u8]) -> Result<ValueBlock, WireError> {
-    ValueBlock::new(bytes).map_err(|_| WireError::ValueLength { bytes: bytes.len() })
-}
-
-/// What a lockspace is like.
-///
-/// # Errors
-/// [`WireError::LockspaceOptions`].
-pub fn lockspace_options(wire: wire::LockspaceOptions) -> Result<LockspaceOptions, WireError> {
-    let wire::LockspaceOptions {
-        value_length: bytes,
-        breaks_deadlocks,
-    } = wire;
-    let value_length = match bytes {
-        0 => Ok(ValueLength::default()),
-        bytes => ValueLength::new(bytes as usize),
-    };
-    Ok(LockspaceOptions {
-        value_length: value_length.map_err(|_| WireError::LockspaceOptions { bytes })?,
-        breaks_deadlocks,
-    })
-}

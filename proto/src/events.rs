@@ -1,36 +1,33 @@
-//! What happens to locks, as a server's journal has it, with names in the place of numbers.
+//! Lock events from a server's history, with session and lockspace names resolved.
 
 use dlm_core::{
     Epoch, LockId, Mode, Owner, ResourceName, ServerId, SessionId, SlotId, Status, Token,
 };
 
-/// What happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EventKind {
     /// A request or a conversion waits.
     Waits,
     /// A new lock is granted.
     Granted,
-    /// A lock has another mode, that excludes more, or other things.
+    /// A lock was converted to a stronger or incomparable mode.
     Converted,
-    /// A lock has a mode that excludes less.
+    /// A lock was converted to a weaker mode.
     Demoted,
-    /// The holder of a lock was told that somebody wants it.
+    /// The server sent a blocking callback to a lock's holder.
     Callback,
-    /// A lock is no more.
     Released,
-    /// A wait was given up.
+    /// A waiting request or conversion was cancelled.
     Cancelled,
-    /// A request or a conversion was not granted: it was a try, or a deadlock's victim, or refused.
+    /// A request or conversion was not granted: it was a failed trylock, a deadlock victim, or refused.
     Denied,
-    /// A slot is served, with what its clients claimed.
+    /// A slot is served again, rebuilt from its clients' claims.
     Recovered,
-    /// A slot is served, with the table of the server that had it before.
+    /// A slot is served again, with the table from its previous master.
     Moved,
 }
 
 impl EventKind {
-    /// All of them.
     pub const ALL: [Self; 10] = [
         Self::Waits,
         Self::Granted,
@@ -44,7 +41,7 @@ impl EventKind {
         Self::Moved,
     ];
 
-    /// As it is called on a command line.
+    /// Returns the name used on the command line.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -61,76 +58,67 @@ impl EventKind {
         }
     }
 
-    /// Whether it is about a slot, and about no lock.
+    /// Returns whether the event concerns a slot rather than a lock.
     #[must_use]
     pub const fn is_of_slot(self) -> bool {
         matches!(self, Self::Recovered | Self::Moved)
     }
 }
 
-/// An event. One of a slot ([`EventKind::is_of_slot`]) has no resource and no lock: names are empty there and
-/// numbers zero.
+/// A lock or slot event. A slot event ([`EventKind::is_of_slot`]) has no resource or lock, so those names are empty and
+/// those numbers zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// The server.
     pub server: ServerId,
-    /// Its number in that server's journal: 1, 2, 3 and so on since the process began.
+    /// The position in that server's history, counted from 1 since the process started.
     pub sequence: u64,
-    /// When, in microseconds since the server's process began.
+    /// Microseconds since the server's process started.
     pub at_us: u64,
-    /// How long before it was told that was, in microseconds.
+    /// The event's age when the server sent it, in microseconds.
     pub age_us: u64,
-    /// What happened.
     pub kind: EventKind,
-    /// The lockspace's name.
     pub lockspace: String,
-    /// The resource's name.
     pub name: ResourceName,
-    /// Whose lock it is.
+    /// The session that owns the lock.
     pub session: SessionId,
-    /// What people call that session.
     pub session_name: String,
     /// The lock's number in that session.
     pub lock: LockId,
-    /// The task that asked last.
+    /// The task that made the last request.
     pub owner: Owner,
-    /// The mode that the lock had before; while it waits and when somebody wants it, the one that it has.
+    /// The lock's previous mode. For a wait or a callback, its current mode.
     pub had: Option<Mode>,
-    /// The mode that it has now; the one that it waits for or was denied, or that somebody wants of it.
+    /// The mode that was granted, awaited or denied. For a callback, the mode that the blocked request wants.
     pub mode: Option<Mode>,
-    /// The grant's token, zero where there is none.
+    /// The grant's fencing token, or zero if there is none.
     pub token: Token,
-    /// How long it had waited, in microseconds, where it had.
+    /// How long the request waited, in microseconds, if it waited.
     pub waited_us: Option<u64>,
-    /// How long it had had the mode that it gave up, in microseconds.
+    /// How long the lock held the mode that it gave up, in microseconds.
     pub held_us: Option<u64>,
     /// Why it was denied.
     pub status: Option<Status>,
-    /// Of a callback: the session that wants it, where that asked just now, and its name.
+    /// For a callback that a new request caused: the requesting session and its name.
     pub by: Option<(SessionId, String)>,
-    /// Whether it went with its task, its session, or the session's leave from the lockspace.
+    /// Whether the lock was removed because its task or session ended, or the session left the lockspace.
     pub ended: bool,
-    /// Its slot.
     pub slot: SlotId,
-    /// That one's epoch.
     pub epoch: Epoch,
 }
 
-/// The last events of a resource, as its master has them.
+/// A resource's recent events, as recorded by its master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct History {
-    /// The oldest first; the last service of the slot among them.
+    /// Oldest first. Includes the slot's last recovery or move.
     pub events: Vec<Event>,
     /// The server that masters it.
     pub server: ServerId,
-    /// Its slot.
     pub slot: SlotId,
-    /// That one's epoch.
     pub epoch: Epoch,
-    /// Events of this resource that are not known any more.
+    /// How many of this resource's events were discarded.
     pub dropped: u64,
-    /// Of how many resources the server remembers something.
+    /// How many resources the server has a history for.
     pub resources: u64,
-    /// How many it forgot since its process began, because others came.
+    /// How many resources' histories the server has evicted to make room, since its process started.
     pub forgotten: u64,
 }

@@ -1,45 +1,43 @@
-//! What a fence agent is asked, and what it answers, as plain values.
+//! Decoded requests to a fence agent, and its replies.
 
 use dlm_core::SessionId;
 
 use crate::name::Name;
 
-/// The most containers that an answer names.
+/// The maximum number of containers in a reply.
 pub const FENCE_CONTAINERS_MAX: usize = 64;
 
-/// A dead session that is to write nothing more.
+/// A request to stop a dead session from writing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FenceOrder {
-    /// Its number.
     pub session: SessionId,
-    /// What it is called: the label of its node's containers.
+    /// The session's name, which is the label of its node's containers.
     pub name: Name,
-    /// Whose session it is, where that is known.
+    /// The session's cluster, if known.
     pub cluster: Option<u128>,
-    /// It joined at least so long ago, in microseconds.
+    /// A lower bound on the time since the session joined, in microseconds.
     pub age_us: u64,
-    /// How much longer it may hold a lease by its own clock, in microseconds, where that is known.
+    /// How much longer the session may hold a lease by its own clock, in microseconds, if known.
     pub lease_left_us: Option<u64>,
 }
 
-/// That it surely writes nothing more, and why.
+/// Confirms that the session can no longer write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FenceAnswer {
-    /// Why.
     pub outcome: FenceOutcome,
-    /// The containers that are called so.
+    /// The containers labelled with the session's name.
     pub containers: Vec<String>,
 }
 
-/// Why a session surely writes nothing more.
+/// Why a session can no longer write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FenceOutcome {
-    /// Its containers ran, and were killed.
+    /// Its containers were running, and the agent killed them.
     Killed,
-    /// Its containers do not run.
+    /// Its containers are not running.
     Down,
-    /// It was fenced before, or its containers were started since it joined.
+    /// It was already fenced, or its containers were started after it joined.
     Earlier,
-    /// It has no container, and what was left of its lease is over.
+    /// It has no container, and its lease has expired.
     Lease,
 }

@@ -4,29 +4,28 @@ use std::collections::BTreeMap;
 
 use dlm_core::ServerId;
 
-/// What a server says of itself to another.
+/// A server's description of itself to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Introduction {
-    /// Its number.
     pub server: ServerId,
-    /// The random number that its storage was given when it was made.
+    /// The random number assigned to the sender's storage at creation.
     pub identity: u128,
-    /// The cluster that it belongs to, where it belongs to one.
+    /// The sender's cluster, if it belongs to one.
     pub cluster: Option<u128>,
-    /// What the server that it speaks to is to its cluster, where it knows.
+    /// The recipient's standing in the sender's cluster, if known.
     pub you: Option<Standing>,
-    /// The servers that it wants to found a cluster with, itself included, and the identities of those that
-    /// it has heard; none where it does not want to.
+    /// The servers with which the sender wants to found a cluster, itself included, and their identities if known.
+    /// `None` if it is not founding a cluster.
     pub founders: Option<BTreeMap<ServerId, Option<u128>>>,
 }
 
-/// What a server is to a cluster.
+/// A server's membership status in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Standing {
     /// No member has its number.
     Stranger,
-    /// Its number is a member's that has another storage.
+    /// A member has its number, but different storage.
     OtherStorage,
-    /// It is a member, with the storage that it has.
+    /// It is a member, and its storage matches.
     Member,
 }

@@ -1,5 +1,5 @@
-//! What a session says of its glocks for a dump: the words of `glock-core`, which is not imported here, as
-//! modes and bits.
+//! A session's glocks, as reported for a dump. This crate does not import `glock-core`, so states appear as lock modes
+//! and flags as raw bits.
 
 use dlm_core::{LockspaceId, Mode, Owner, ResourceName, SessionId};
 
@@ -8,56 +8,55 @@ use crate::holders::QueryId;
 use crate::limits::{GLOCKS_PER_PAGE_MAX, OBJECT_BYTES_MAX};
 use crate::name::Name;
 
-/// A question of the server after a session's glocks.
+/// A server's query for a session's glocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GlocksQuery {
-    /// The report names it.
+    /// Echoed in the report.
     pub query: QueryId,
-    /// Whose glocks.
     pub lockspace: LockspaceId,
-    /// Only those with larger names.
+    /// Restricts the report to glocks whose names sort after this one.
     pub after: Option<ResourceName>,
-    /// Instead of glocks, what is counted of those in all lockspaces.
+    /// Requests the cache statistics of all lockspaces instead of glocks.
     pub caches: bool,
 }
 
 /// A page of a session's glocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GlocksReport {
-    /// The question.
+    /// The query that this answers.
     pub query: QueryId,
-    /// They, in the order of their names.
+    /// Sorted by name.
     pub glocks: Vec<Glock>,
-    /// Whether there are more behind the last.
+    /// Whether more glocks follow this page.
     pub more: bool,
-    /// The counts, where they were asked for.
+    /// The cache statistics, if requested.
     pub caches: Vec<Cache>,
 }
 
-/// A glock as its node has it; states are the modes that stand for them.
+/// A glock on its node. Each state is given as the corresponding lock mode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Glock {
     /// Its name in the lockspace.
     pub name: ResourceName,
     /// The cached state.
     pub state: Mode,
-    /// The state that the transition under way leads to; the cached one where none is.
+    /// The target of the transition in progress, or the cached state if there is none.
     pub target: Mode,
-    /// The state that it is to be demoted to, if it is.
+    /// The target of the pending demotion, if any.
     pub demanded: Option<Mode>,
-    /// Since when that is wanted, in microseconds.
+    /// How long the demotion has been pending, in microseconds.
     pub demanded_us: u64,
-    /// What it is busy with; `lock.proto` has the bits.
+    /// The glock's activity flags, defined in `lock.proto`.
     pub flags: u32,
-    /// Holders, and the lock itself.
+    /// The reference count: the holders plus the lock itself.
     pub references: u32,
     /// The minimum hold time, in milliseconds.
     pub hold_ms: u32,
-    /// Granted ones first, then the queue in its order.
+    /// Granted holders first, then waiters in queue order.
     pub holders: Vec<GlockHolder>,
-    /// How many more there are.
+    /// How many holders did not fit into the page.
     pub holders_left_out: u32,
-    /// The object's own lines.
+    /// The protected object's lines in the dump.
     pub object: Option<ObjectLines>,
 }
 
@@ -66,13 +65,12 @@ pub struct Glock {
 pub struct GlockHolder {
     /// The state it has or needs.
     pub state: Mode,
-    /// How it asked: gfs2's bits.
+    /// The request's flags, with gfs2's bit values.
     pub flags: u32,
-    /// Whether it holds (or still waits).
+    /// False if it is still waiting.
     pub granted: bool,
     /// Its task.
     pub owner: Owner,
-    /// What the task is called.
     pub task: Option<Name>,
     /// How long it has held or waited, in microseconds.
     pub age_us: u64,
@@ -81,26 +79,22 @@ pub struct GlockHolder {
 /// The glocks of one session in one lockspace, or some of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GlocksPage {
-    /// The lockspace's name.
     pub lockspace: String,
-    /// Whose they are.
     pub session: SessionId,
-    /// What people call that session.
     pub session_name: String,
-    /// They, in the order of their names.
+    /// Sorted by name.
     pub glocks: Vec<Glock>,
-    /// Whether the session did not answer, so that what follows of its glocks is not known.
+    /// Whether the session failed to answer, so that its remaining glocks are unknown.
     pub silent: bool,
 }
 
-/// What an object says of itself in a dump: lines of up to [`OBJECT_BYTES_MAX`] bytes together, without
-/// control characters.
+/// An object's description in a dump: lines of at most [`OBJECT_BYTES_MAX`] bytes in total, without control characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectLines(String);
 
 impl ObjectLines {
-    /// Makes it of any text: other control characters than the ends of lines become `?`, what is too long
-    /// is cut. `None` where nothing is left.
+    /// Sanitizes any text: replaces control characters other than newlines with `?`, and truncates it to the limit.
+    /// Returns `None` if the result is empty.
     #[must_use]
     pub fn lossy(text: &str) -> Option<Self> {
         let mut lines = String::new();
@@ -118,7 +112,7 @@ impl ObjectLines {
         (!lines.is_empty()).then_some(Self(lines))
     }
 
-    /// The text, without a newline at its end.
+    /// Returns the text, without a trailing newline.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -126,13 +120,13 @@ impl ObjectLines {
 }
 
 impl Glock {
-    /// What it counts in a page.
+    /// Returns how many entries the glock counts as in a page.
     #[must_use]
     pub fn entries(&self) -> usize {
         1 + self.holders.len()
     }
 
-    /// Leaves out the holders that no page has room for.
+    /// Drops the holders that would not fit into one page.
     #[must_use]
     pub fn cut(mut self) -> Self {
         let left = self.holders.len().saturating_sub(GLOCKS_PER_PAGE_MAX - 1);

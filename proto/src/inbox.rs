@@ -1,13 +1,12 @@
-//! What waits for one task.
+//! Several queues for one task, under one mutex.
 //!
-//! The other way round than an [outbox](crate::outbox): many put something in, of several kinds, and one task takes it
-//! out, under one lock. With a channel for each kind it would have to look into all of them each time it waits, and leave
-//! word with all of them; for a lock that one client wants by itself that took longer than the lock did.
+//! It is the reverse of an [outbox](crate::outbox): many tasks put, and one takes. With a channel per kind of message,
+//! the task would poll and register with each of them on every wait. That took longer than an uncontended lock.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-/// The queues of one task. How much may wait in them is the business of those who put it in.
+/// The queues of one task. The senders must bound their length.
 #[derive(Debug, Default)]
 pub struct Inbox<Q> {
     state: Mutex<State<Q>>,
@@ -21,25 +20,25 @@ struct State<Q> {
 }
 
 impl<Q> Inbox<Q> {
-    /// Changes what waits, and wakes the task.
+    /// Changes the queues and wakes the task.
     pub fn put<R>(&self, change: impl FnOnce(&mut Q) -> R) -> R {
         let mut state = self.lock();
         let result = change(&mut state.queues);
         let task = state.task.take();
         drop(state);
-        // With no lock held: it wants it.
+        // Wake after unlocking, because the task needs the mutex at once.
         if let Some(task) = task {
             task.wake();
         }
         result
     }
 
-    /// Takes something out, or looks, and wakes nobody.
+    /// Reads or changes the queues without waking the task.
     pub fn take<R>(&self, take: impl FnOnce(&mut Q) -> R) -> R {
         take(&mut self.lock().queues)
     }
 
-    /// For the task: takes something out. Where `take` finds nothing the task is woken when something is put in.
+    /// Takes from the queues. If `take` returns `None`, the next [`put`](Self::put) wakes the task.
     pub fn poll_take<R>(
         &self,
         context: &mut Context<'_>,
@@ -57,7 +56,7 @@ impl<Q> Inbox<Q> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State<Q>> {
-        // Queues are whole whatever panics.
+        // No panic can leave a queue half changed.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

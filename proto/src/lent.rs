@@ -1,13 +1,12 @@
-//! The things of a loop, lent to others while it sleeps.
+//! The state of an event loop, which other tasks may borrow while the loop sleeps.
 //!
-//! A task that has read a message for a loop can handle it itself, where the loop has nothing else to do. To wake the
-//! loop, and have it look at everything that may have woken it, costs about as much as what most messages ask for.
+//! Loops use it through [`LoopCell`](crate::loop_cell::LoopCell).
 
 use std::sync::{Mutex, PoisonError, TryLockError};
 
 use crate::inbox::Inbox;
 
-/// The things of one loop, from its beginning to its end.
+/// Holds a loop's state while the loop runs.
 #[derive(Debug)]
 pub struct Lent<T>(Mutex<Option<Box<T>>>);
 
@@ -18,23 +17,21 @@ impl<T> Default for Lent<T> {
 }
 
 impl<T> Lent<T> {
-    /// The loop begins.
+    /// Stores the state.
     pub fn begin(&self, things: Box<T>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(things);
     }
 
-    /// For the loop itself, which waits for whoever has them.
+    /// Locks the state for the loop; blocks while another task has borrowed it.
     ///
     /// # Panics
-    /// Where the loop has not begun, or has ended; and where somebody panicked who had them, since nobody knows what they
-    /// are then.
+    /// If the loop is not running, or if a borrower has panicked and left the state unknown.
     pub fn own<R>(&self, act: impl FnOnce(&mut T) -> R) -> R {
         let mut things = self.0.lock().expect("nobody panicked who had them");
         act(things.as_mut().expect("the loop runs"))
     }
 
-    /// For others, who come after all that waits in the loop's inbox. `None` where something does, where somebody has them,
-    /// or where there is no loop.
+    /// Runs `act` if the loop is running, its state is unlocked and its inbox is empty. Otherwise returns `None`.
     pub fn borrow<Q, R>(
         &self,
         inbox: &Inbox<Q>,
@@ -44,15 +41,15 @@ impl<T> Lent<T> {
         match self.0.try_lock() {
             Ok(mut things) => {
                 let things = things.as_mut()?;
-                // Who has the things also knows that the loop takes nothing out that it has not done yet.
+                // While the state is locked here, the loop cannot be between taking a message and handling it.
                 inbox.take(is_empty).then(|| act(things))
             }
-            // The loop will find out.
+            // The loop sees a poisoned mutex at its next turn.
             Err(TryLockError::Poisoned(_) | TryLockError::WouldBlock) => None,
         }
     }
 
-    /// The loop has ended.
+    /// Removes the state.
     pub fn end(&self) -> Option<Box<T>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -64,7 +61,6 @@ mod tests {
 
     use super::*;
 
-    /// For somebody who comes after what waits here.
     fn borrow<R>(
         lent: &Lent<u32>,
         inbox: &Inbox<Vec<u32>>,

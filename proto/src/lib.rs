@@ -1,10 +1,10 @@
-//! The wire of Glockwork: the `.proto` files, the code generated from them, and the only conversions
-//! between what travels and what the programs think in.
+//! Glockwork's wire protocol: the `.proto` files, the code generated from them, and all conversions between wire types
+//! and domain types.
 //!
-//! Read [`link`] and [`peer`] first: the same messages as plain values made of `dlm-core`'s types. [`convert`]
-//! parses what came in, so that nothing behind it has to validate again; [`render`] writes what goes
-//! out; [`wire`] is generated. [`frames`] does all of that at once for what locks take. No other crate looks at
-//! bytes, and a rule about what may travel stands in [`limits`].
+//! Read [`link`] and [`peer`] first: they define the messages as plain values built from `dlm-core`'s types.
+//! [`convert`] decodes and validates incoming messages, so that later code need not validate again. [`render`] encodes
+//! outgoing messages, and [`wire`] is generated. [`frames`] is the fast path for lock traffic, directly between bytes
+//! and domain types. No other crate parses wire bytes. The size limits are in [`limits`].
 
 pub mod caches;
 pub mod call;
@@ -14,7 +14,7 @@ pub mod coverage;
 pub mod descriptor;
 pub mod error;
 pub mod events;
-pub mod fault;
+pub mod fault_injection;
 pub mod fence;
 pub mod founding;
 pub mod frames;
@@ -25,6 +25,7 @@ pub mod lent;
 pub mod limits;
 pub mod link;
 pub mod listing;
+pub mod loop_cell;
 pub mod name;
 pub mod node;
 pub mod outbox;
@@ -33,10 +34,11 @@ pub mod render;
 pub mod spare;
 #[cfg(test)]
 mod strategies;
+pub mod text_file;
 pub mod trace;
 pub mod version;
 
-/// What `proto/*.proto` generates: messages, and the clients and servers of the services.
+/// The messages, clients and servers generated from the `.proto` files.
 #[allow(
     missing_docs,
     unreachable_pub,
@@ -50,6 +52,8 @@ pub mod wire {
 
 pub use descriptor::{FENCE_DESCRIPTORS, NODE_DESCRIPTORS, SERVER_DESCRIPTORS};
 pub use error::WireError;
+#[doc(hidden)]
+pub use fault_injection as fault;
 pub use limits::{
     CLAIMS_PER_FRAME_MAX, DEFAULT_ENDPOINT, DEFAULT_PORT, FRAME_BYTES_MAX, GLOCKS_PER_PAGE_MAX,
     LOCKS_PER_PAGE_MAX, OPERATIONS_PER_FRAME_MAX, PEER_MESSAGE_BYTES_MAX, PEER_MESSAGES_MAX,

@@ -1,73 +1,70 @@
-//! How much may travel at once, and where the server is found.
+//! Size limits for messages, and the server's default address.
 
 use dlm_core::value::VALUE_BYTES_MAX;
 
-/// The port of the lock server. Not 21064, which is the kernel's DLM's own and may be in use on the
-/// very machines where this is tried.
+/// The lock server's port. It is not 21064, because the kernel's DLM may be using that on the same machines.
 pub const DEFAULT_PORT: u16 = 7170;
 
-/// Where a server listens and a client looks without being told: loopback only, because there is no
-/// authentication on it.
+/// The default address for servers and clients. Loopback only, because it has no authentication.
 pub const DEFAULT_ENDPOINT: &str = "127.0.0.1:7170";
 
-/// The most bytes in one encoded frame: what every gRPC implementation accepts without being
-/// configured, so that a client in another language needs no setting.
+/// The maximum size of an encoded frame. Every gRPC implementation accepts this by default, so a client in another
+/// language needs no configuration.
 pub const FRAME_BYTES_MAX: usize = 4 << 20;
 
-/// The most operations, and the most events, in one frame. A frame of 256 already costs almost
-/// nothing per operation; the limit is far above it and keeps the time that one frame takes the
-/// lock table in the order of a millisecond.
+/// The maximum number of operations or events in one frame. At 256, the overhead per operation is already negligible.
+/// This limit is far higher, but keeps the lock table's work per frame on the order of a millisecond.
 pub const OPERATIONS_PER_FRAME_MAX: usize = 2048;
 
-/// The most claims in one frame: each counts as two operations, for it may carry two values.
+/// The maximum number of claims in one frame. Each counts as two operations, because it may carry two values.
 pub const CLAIMS_PER_FRAME_MAX: usize = OPERATIONS_PER_FRAME_MAX / 2;
 
-/// The most tasks, glocks and holders, counted together, in one report of a node.
+/// The maximum total of tasks, glocks and holders in one report from a node.
 pub const REPORT_ENTRIES_MAX: usize = 32_768;
 
-/// The most glocks and holders, counted together, in one page of a dump of glocks: the next page is asked for
-/// when it is wanted, so that a million glocks are dumped without anybody holding all of them.
+/// The maximum total of glocks and holders in one page of a glock dump. Pages are fetched on demand, so no process has
+/// to buffer a dump of a million glocks.
 pub const GLOCKS_PER_PAGE_MAX: usize = 4096;
 
-/// The most lockspaces in which a session says what it has counted: more than it may open.
+/// The maximum number of lockspaces in a session's cache statistics. At least as many as a session may open.
 pub const CACHES_PER_REPORT_MAX: usize = 256;
 
-/// The most bytes of what an object says of itself in a dump: gfs2's longest line has about 120.
+/// The maximum size of an object's description in a dump. gfs2's longest line has about 120 bytes.
 pub const OBJECT_BYTES_MAX: usize = 256;
 
-/// The most bytes in a lock graph's reply: some hundred thousand locks. A picture of more helps nobody.
+/// The maximum size of a lock graph reply: a few hundred thousand locks. A larger picture would be useless.
 pub const GRAPH_REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// The most bytes in the name of a client, a task or a lockspace (fs/dlm's `DLM_LOCKSPACE_LEN`).
+/// The maximum length of a client's, task's or lockspace's name (fs/dlm's `DLM_LOCKSPACE_LEN`).
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// The most locks in one page of a listing: some hundred kilobytes, so that a million locks are listed
-/// without either side holding the text of all of them.
+/// The maximum number of locks in one page of a listing: a few hundred kilobytes, so that neither side has to buffer
+/// the text for a million locks.
 pub const LOCKS_PER_PAGE_MAX: usize = 2048;
 
-/// The most bytes in an encoded frame between servers. The longest message is one of the log's replicas with
-/// a snapshot of the whole state in it: 64 MiB; the rest is for what is around it.
+/// The maximum size of an encoded frame between servers. The largest message is a Raft message with a snapshot of the
+/// whole state, up to 64 MiB. The rest is for framing.
 pub const PEER_MESSAGE_BYTES_MAX: usize = (64 << 20) + (1 << 10);
 
-/// From how many bytes on nothing more is put into a frame between servers: a long frame is a long wait for
-/// what comes after it, a lease's renewal among them. One message alone may be longer.
+/// The size at which a frame between servers is full. A long frame delays the messages after it, including lease
+/// renewals. A single message may exceed this.
 pub const PEER_FRAME_BYTES_FULL: usize = 1 << 20;
 
-/// The most messages in one frame between servers.
+/// The maximum number of messages in one frame between servers.
 pub const PEER_MESSAGES_MAX: usize = 2048;
 
-/// More than an encoded operation or event can take: a value block, seven numbers of up to ten bytes, and
-/// their tags. What carries a resource's name carries no value. A slot of a map with a server of its own
-/// takes less, and a claim with two values less than twice this.
+/// An upper bound on an encoded operation or event: a value block, seven numbers of up to ten bytes, and their tags. An
+/// operation with a resource name carries no value. A slot map entry with its own server is smaller, and a claim with
+/// two values is less than twice this.
 const OPERATION_BYTES_MAX: usize = VALUE_BYTES_MAX + 112;
 
-/// More than a task, a glock without its holders, or a holder can take in a report.
+/// An upper bound on a task, a holder, or a glock without its holders in a report.
 const REPORT_ENTRY_BYTES_MAX: usize = 100;
 
-/// More than a glock without its holders, or a holder, can take in a page of a dump.
+/// An upper bound on a holder, or a glock without its holders, in a page of a dump.
 const GLOCK_BYTES_MAX: usize = OBJECT_BYTES_MAX + 160;
 
-/// More than the counts of a lockspace can take.
+/// An upper bound on one lockspace's encoded cache statistics.
 const CACHE_BYTES_MAX: usize = 70;
 
 const _: () =
@@ -87,10 +84,16 @@ const _: () = assert!(
     "the fullest frame of each kind, and both in one, must fit"
 );
 
-// A resource without its locks stands in a page too, with its name, its lockspace's and its value.
+// Besides the locks, a page holds each resource's name, lockspace name and value.
 const _: () = assert!(
     LOCKS_PER_PAGE_MAX * (200 + 2 * NAME_BYTES_MAX + 64 + VALUE_BYTES_MAX) <= FRAME_BYTES_MAX
 );
+
+/// The longest injected delay: a minute. That exceeds the usual leases and timeouts, and delayed bytes take memory.
+pub const FAULT_DELAY_US_MAX: u64 = 60_000_000;
+
+/// The longest injected delay for one storage read or write: a minute.
+pub const STORE_DELAY_US_MAX: u64 = 60_000_000;
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,4 @@
-//! What a server lists: its locks and its lockspaces, with names in the place of numbers.
+//! Decoded listings of locks and lockspaces.
 
 use dlm_core::deadlock::Queue;
 use dlm_core::{
@@ -9,15 +9,13 @@ use dlm_core::{
 /// A resource with its locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockedResource {
-    /// The lockspace's name.
     pub lockspace: String,
-    /// The resource's name.
     pub name: ResourceName,
-    /// Its value; `None` where nobody has stored one.
+    /// `None` if no value was stored.
     pub value: Option<ValueBlock>,
-    /// Whether whoever wrote the value last was neither lost nor said that it is not valid.
+    /// False if the value's last writer died or invalidated it.
     pub value_valid: bool,
-    /// Its locks: granted (the newest first), converting, waiting, each queue in its order.
+    /// The granted locks (newest first), then the converting and the waiting locks in queue order.
     pub locks: Vec<LockedLock>,
     /// The server that masters it.
     pub server: ServerId,
@@ -25,45 +23,40 @@ pub struct LockedResource {
     pub epoch: Epoch,
 }
 
-/// A lock.
+/// A [`LockDetail`](dlm_core::detail::LockDetail) as a client receives it: with the session's name, and with an age
+/// in place of a time on the server's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockedLock {
-    /// Whose it is.
     pub session: SessionId,
-    /// What people call that session.
     pub session_name: String,
-    /// Its number in that session.
     pub lock: LockId,
-    /// The task that asked last.
+    /// The task that made the last request.
     pub owner: Owner,
-    /// Where it stands.
     pub queue: Queue,
-    /// The mode it has; `None` while it waits for its first grant.
+    /// `None` before the first grant.
     pub granted: Option<Mode>,
     /// The mode it waits for, if it waits.
     pub requested: Option<Mode>,
     /// The flags of the last request or conversion, and of every unlock and cancel since.
     pub flags: RequestFlags,
-    /// What its last answer said beside the status.
+    /// The status flags of the last completion.
     pub status: StatusFlags,
     /// The token of its last grant, zero before the first.
     pub token: Token,
-    /// The strongest mode of which it was told since its last grant that somebody wants it.
+    /// The strongest mode in a blocking callback since the last grant.
     pub told: Option<Mode>,
-    /// How long it has stood there, in microseconds.
+    /// The time spent in the current queue.
     pub age_us: u64,
-    /// Whether its task is gone and nobody adopted it.
+    /// Whether the lock's task is gone and no other task has adopted it.
     pub orphan: bool,
 }
 
-/// A lockspace in numbers.
+/// A lockspace's options and counters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockspaceListing {
-    /// Its name.
     pub name: String,
-    /// Its number; no other lockspace of the server ever had it.
+    /// Never reused.
     pub id: LockspaceId,
-    /// What it is like.
     pub options: LockspaceOptions,
     /// The sessions that have it open, with their names.
     pub sessions: Vec<(SessionId, String)>,
@@ -71,8 +64,8 @@ pub struct LockspaceListing {
     pub resources: u64,
     /// Locks, held or waited for.
     pub locks: u64,
-    /// Those that convert or wait.
+    /// Converting or waiting locks.
     pub waiting: u64,
-    /// Those whose task is gone.
+    /// Locks whose task is gone.
     pub orphans: u64,
 }

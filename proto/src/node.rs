@@ -1,4 +1,4 @@
-//! A filesystem node as a service: what it says of itself, and the workloads that it runs for others.
+//! Types for a filesystem node's gRPC service: its status, and the workloads that it runs on request.
 
 mod latencies;
 mod quota;
@@ -13,43 +13,43 @@ pub use latencies::Latencies;
 pub use quota::{QUOTAS_MAX, Quota, QuotaLimits, QuotaOwner, QuotaPage};
 pub use tally::{Errors, Tally};
 pub use workload::{
-    Group, INTERVAL_US, LEDGER_PAGES_MAX, Ledger, Legal, PART_PAGES_MAX, Policy, Progress, Report,
+    Group, INTERVAL_US, LEDGER_PAGES_MAX, Legal, PART_PAGES_MAX, Policy, Progress, Report,
     WORKLOAD_FILES_MAX, WORKLOAD_NODES_MAX, WORKLOAD_PAGES_MAX, WORKLOAD_TASKS_MAX, Witnessed,
-    Workload, WorkloadResult,
+    Workload, WorkloadLedger, WorkloadResult,
 };
 
+pub use crate::limits::STORE_DELAY_US_MAX;
 use crate::name::Name;
 
-/// How much longer a slow store may take for one read or write, in microseconds: a minute.
-pub const STORE_DELAY_US_MAX: u64 = 60_000_000;
+#[doc(hidden)]
+pub use self::{WorkloadLedger as Ledger, WorkloadPhase as Phase};
 
-/// The lockspace in which the nodes of a volume's lockspace say where they are.
+/// Returns the lockspace in which a volume's nodes advertise their addresses.
 #[must_use]
 pub fn nodes_lockspace(lockspace: &str) -> String {
     format!("{lockspace}.nodes")
 }
 
-/// What the name of the lock begins with by which a node says where it is found.
+/// The name prefix of the lock with which a node advertises its address.
 pub const NODE_AT: &str = "at ";
-/// What the name of the lock begins with by which a node makes sure that no other has its name.
+/// The name prefix of the lock that keeps a node's name unique.
 pub const NODE_NAMED: &str = "named ";
 
-/// What a node does with workloads.
+/// A node's progress through a workload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Phase {
-    /// Nothing.
+pub enum WorkloadPhase {
     #[default]
     Idle,
-    /// Its part of the files is there, or is being written.
+    /// The node's part of the files exists, or is being written.
     Prepared,
-    /// Its tasks run.
+    /// The tasks are running.
     Running,
-    /// They have ended.
+    /// The tasks have ended.
     Ended,
 }
 
-impl Phase {
-    /// Its name, as documents have it.
+impl WorkloadPhase {
+    /// Returns the name used in JSON documents.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -64,14 +64,13 @@ impl Phase {
 /// A fault of the storage under a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StoreFault {
-    /// None: it works.
     #[default]
     None,
     /// Every read and write waits.
     Stall,
     /// Every read and write takes longer.
     Delay {
-        /// How much, in microseconds; at most [`STORE_DELAY_US_MAX`].
+        /// The added delay in microseconds, at most [`STORE_DELAY_US_MAX`].
         us: u64,
     },
     /// Every read and write fails.
@@ -89,42 +88,37 @@ impl fmt::Display for StoreFault {
     }
 }
 
-/// What a node says of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// What the cluster calls it.
+    /// The node's name in the cluster.
     pub name: Name,
     /// The program's version.
     pub version: String,
-    /// Drawn when the process began: another number is another process.
+    /// Chosen at random when the process starts, so a change means a restart.
     pub incarnation: u64,
-    /// How long it runs, in microseconds.
     pub uptime_us: u64,
-    /// Its session.
     pub session: SessionId,
-    /// What is left of the session's lease, in microseconds, by the node's own clock; `None`: it is over.
+    /// The time left on the session's lease by the node's own clock, in microseconds. `None` if it has expired.
     pub lease_left_us: Option<u64>,
     /// The volume's lockspace.
     pub lockspace: Name,
     /// The volume's path on the node.
     pub volume: String,
-    /// Bytes that files can have on the volume in all.
+    /// The volume's total capacity for files.
     pub bytes_total: u64,
-    /// Those that are free, as far as this node knows.
+    /// The free capacity, as far as this node knows.
     pub bytes_free: u64,
-    /// Which rules its direct I/O follows.
+    /// The direct-I/O policy.
     pub policy: Policy,
-    /// What it does with workloads.
-    pub phase: Phase,
-    /// The workload that `phase` is about; 0 where there is none.
+    pub phase: WorkloadPhase,
+    /// The workload that `phase` refers to, or 0 if there is none.
     pub run: u64,
-    /// What it did since it started.
     pub counters: NodeCounters,
-    /// The fault of its storage.
+    /// The fault currently injected into its storage.
     pub store_fault: StoreFault,
 }
 
-/// What a node did since it started; occurrences.
+/// Event counts since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeCounters {
     /// Lock operations sent and callbacks received.
@@ -135,23 +129,22 @@ pub struct NodeCounters {
     pub page_fills: u64,
     /// Pages written back to it.
     pub page_write_backs: u64,
-    /// Inodes dropped from the cache because their glock went.
+    /// Inodes dropped from the cache because the node gave up their glock.
     pub invalidations: u64,
     /// Write-backs that failed.
     pub io_errors: u64,
-    /// Glocks that tasks asked for.
+    /// Glock requests by tasks.
     pub glock_requests: u64,
-    /// Those of them that were granted without a message.
+    /// Glock requests that were granted without a message.
     pub glock_hits: u64,
-    /// Glocks that were given up or weakened.
+    /// Glocks that were released or demoted.
     pub demotions: u64,
 }
 
-/// A fault that a node's storage is to have.
+/// A request to inject a fault into a node's storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreFailure {
-    /// Which.
     pub fault: StoreFault,
-    /// How long, in microseconds; `None`: until there is another.
+    /// The duration in microseconds. With `None`, the fault lasts until another replaces it.
     pub for_us: Option<u64>,
 }

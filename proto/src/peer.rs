@@ -1,4 +1,4 @@
-//! The frames of the stream from one server to another. What they carry stands in [`dlm_core::peer`].
+//! The frames of the stream from one server to another. [`dlm_core::peer`] defines their messages.
 
 mod bytes;
 
@@ -12,51 +12,48 @@ use thiserror::Error;
 use crate::limits::{PEER_FRAME_BYTES_FULL, PEER_MESSAGE_BYTES_MAX, PEER_MESSAGES_MAX};
 use crate::version::VersionRange;
 
-/// What a server sends at once.
+/// A batch of messages from one server to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerFrame {
-    /// Who it is: in the first frame, and with nothing else.
+    /// Identifies the sender. Sent alone, in the first frame only.
     pub hello: Option<PeerHello>,
-    /// What it says, in this order.
     pub messages: Vec<PeerMessage>,
 }
 
-/// The beginning of a stream, from the server that dialled.
+/// The first message of a stream, from the server that connected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerHello {
-    /// The cluster that it belongs to.
+    /// The sender's cluster.
     pub cluster: u128,
-    /// Its number.
     pub server: ServerId,
-    /// The random number that its storage was given when it was made.
+    /// The random number assigned to the sender's storage at creation.
     pub identity: u128,
-    /// What it speaks.
+    /// The protocol versions that the sender supports.
     pub versions: VersionRange,
-    /// Where clients find it.
+    /// The sender's address for clients.
     pub endpoint: Endpoint,
 }
 
-/// The answer to a hello; nothing else is ever said in that direction.
+/// The reply to a hello, and the only message in that direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerWelcome {
-    /// The cluster that the server which answers belongs to.
+    /// The sender's cluster.
     pub cluster: u128,
-    /// Its number.
     pub server: ServerId,
-    /// The random number that its storage was given when it was made.
+    /// The random number assigned to the sender's storage at creation.
     pub identity: u128,
-    /// What is spoken.
+    /// The negotiated protocol version.
     pub version: u32,
 }
 
-/// A message that fits into no frame. It is lost, as any message may be.
+/// A message is too large for any frame. It is dropped, which the protocol allows for any message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error(
     "a message to another server may take {bytes} bytes, and a frame has at most \
      {PEER_MESSAGE_BYTES_MAX}; it is not sent"
 )]
 pub struct PeerMessageTooLong {
-    /// How many bytes it may take.
+    /// An upper bound on its encoded size.
     pub bytes: usize,
 }
 
@@ -70,16 +67,16 @@ impl From<PeerHello> for PeerFrame {
 }
 
 impl PeerFrame {
-    /// No fewer bytes than a message takes in a frame.
+    /// Returns an upper bound on a message's encoded size in a frame.
     #[must_use]
     pub fn bytes_of(message: &PeerMessage) -> usize {
         bytes::of_message(message)
     }
 
-    /// A frame of what stands first in a queue: until it is full, and at least one message where there is one.
+    /// Fills a frame from the front of a queue. Takes at least one message unless the queue is empty.
     ///
     /// # Errors
-    /// [`PeerMessageTooLong`] where the first message fits into no frame. It is taken out of the queue.
+    /// [`PeerMessageTooLong`] if the first message is too large for any frame. That message is removed from the queue.
     pub fn of_queue(queue: &mut VecDeque<PeerMessage>) -> Result<Self, PeerMessageTooLong> {
         let mut sizes = queue.iter().take(PEER_MESSAGES_MAX).map(Self::bytes_of);
         let Some(first) = sizes.next() else {

@@ -1,4 +1,4 @@
-//! From the domain to the wire.
+//! Encodes domain types as wire messages.
 
 mod caches;
 mod call;
@@ -6,9 +6,11 @@ mod claims;
 mod cluster;
 mod cluster_state;
 mod coverage;
+pub(crate) mod enums;
 mod events;
-mod fault;
+mod fault_injection;
 mod fence;
+mod fields;
 mod founding;
 mod from_server;
 mod glocks;
@@ -21,20 +23,19 @@ mod peer_image;
 mod quota;
 mod slot_map;
 mod to_server;
-pub(crate) mod words;
 mod workload;
 
 pub use caches::caches_reply;
 pub use call::{call, call_answer};
 pub use cluster::{
-    command, join, join_reply, keepalive_reply, map_reply, open_lockspace_reply,
-    options as cluster_options, plain_reply,
+    command, join, join_reply, keepalive_reply, map_reply, open_lockspace_reply, plain_reply,
 };
 pub use cluster_state::{snapshot, status};
 pub use coverage::coverage;
 pub use events::{event, event_kind, history};
-pub use fault::{active_faults, faults_missed, heal_faults, inject_fault};
+pub use fault_injection::{active_faults, faults_missed, heal_faults, inject_fault};
 pub use fence::{fence_answer, fence_order};
+pub use fields::options as cluster_options;
 pub use founding::{identity, introduction};
 pub use from_server::from_server_frame;
 pub use glocks::glocks_page;
@@ -46,9 +47,4 @@ pub use quota::{quota_limits, quotas};
 pub use to_server::to_server_frame;
 pub use workload::{ledgers, workload, workload_errors, workload_report};
 
-use dlm_core::ValueBlock;
-use prost::bytes::Bytes;
-
-pub(crate) fn value_bytes(value: &ValueBlock) -> Bytes {
-    Bytes::copy_from_slice(value.as_bytes())
-}
+pub(crate) use fields::value_bytes;

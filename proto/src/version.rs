@@ -1,35 +1,35 @@
-//! Which versions of the protocol this build speaks, and which one a session uses.
+//! The protocol versions that this build supports, and their negotiation.
+//!
+//! This file and `error.rs` import each other: negotiating two ranges fails with a [`WireError`] that holds both.
 
 use std::fmt;
 
 use crate::error::WireError;
 
-/// The newest version of the protocol that this build speaks.
+/// The newest protocol version that this build supports.
 pub const PROTOCOL_VERSION: u32 = 1;
 
-/// The oldest version of the protocol that this build still speaks.
+/// The oldest protocol version that this build supports.
 pub const PROTOCOL_VERSION_MIN: u32 = 1;
 
-/// The versions one side speaks, both ends included.
+/// The inclusive range of versions that one side supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionRange {
-    /// The oldest.
     pub min: u32,
-    /// The newest.
     pub max: u32,
 }
 
 impl VersionRange {
-    /// What this build speaks.
+    /// The versions that this build supports.
     pub const OURS: Self = Self {
         min: PROTOCOL_VERSION_MIN,
         max: PROTOCOL_VERSION,
     };
 
-    /// The newest version that both sides speak.
+    /// Returns the newest version that both sides support.
     ///
     /// # Errors
-    /// [`WireError::Version`] where there is none.
+    /// [`WireError::Version`] if there is none.
     pub fn newest_common(self, theirs: Self) -> Result<u32, WireError> {
         let newest = self.max.min(theirs.max);
         if newest < self.min || newest < theirs.min {

@@ -1,8 +1,7 @@
-//! What the tests across crates are built from: a cluster inside the test's process, a watchdog, and the
-//! rule about machines that lack something.
+//! Shared code for the cross-crate tests, such as an in-process cluster, a watchdog, and the rule for machines that
+//! lack a feature.
 
 pub mod browser;
-pub mod checkers;
 pub mod cluster;
 pub mod collector;
 pub mod deadline;
@@ -12,6 +11,7 @@ pub mod oracle;
 pub mod process;
 pub mod reference;
 pub mod ring;
-pub mod sim;
 pub mod spool;
 pub mod volume;
+
+pub use glockwork_sim::{self as sim, checkers};

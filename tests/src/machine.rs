@@ -31,6 +31,36 @@ pub fn has_gfs2_utils() -> bool {
     }
 }
 
+/// Returns whether `strace` can attach to a process that it did not start. A test that gets `false` returns.
+///
+/// # Panics
+/// If it cannot and `GLOCKWORK_REQUIRE` names `strace`.
+#[must_use]
+pub fn has_strace() -> bool {
+    match Command::new("sh").args(["-c", "strace -p $$ & while kill -0 $! && grep -q '^TracerPid:.0' /proc/$$/status; do :; done"]).output() {
+        Ok(said) if String::from_utf8_lossy(&said.stderr).contains("attached") => true,
+        Ok(said) => missing("strace", &String::from_utf8_lossy(&said.stderr)),
+        Err(error) => missing("strace", &error.to_string()),
+    }
+}
+
+/// Returns whether network namespaces can be made and connected. A test that gets `false` returns.
+///
+/// # Panics
+/// If they cannot and `GLOCKWORK_REQUIRE` names `netns`.
+#[must_use]
+pub fn has_netns() -> bool {
+    let script = "ip link add type veth && ip address add fe80::1/64 dev veth0";
+    match Command::new("unshare")
+        .args(["-n", "sh", "-c", script])
+        .output()
+    {
+        Ok(said) if said.status.success() => true,
+        Ok(said) => missing("netns", &String::from_utf8_lossy(&said.stderr)),
+        Err(error) => missing("netns", &error.to_string()),
+    }
+}
+
 /// Whether Debian's browser can be had. A test that gets `false` returns.
 ///
 /// # Panics

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Barrier};
 use std::thread::JoinHandle;
 
-use fs_core::fault::Direction;
+use fs_core::direct_io::Direction;
 use fs_node::{AlignedBuf, IoError, Node, Outcome, Protection, Share, UserBuf};
 
 /// Bytes of one I/O.
@@ -12,10 +12,10 @@ const IO_BYTES: usize = 16 << 10;
 /// Bytes of a file that rings use: one part for each task.
 pub const FILE_BYTES: u64 = 256 << 10;
 
-/// What one task of a ring did.
+/// The statistics of one task in a ring.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
-    /// I/O that ended.
+    /// Completed I/Os.
     pub ops: usize,
     /// All outcomes added up.
     pub sum: Outcome,
@@ -37,19 +37,18 @@ impl Tally {
     }
 }
 
-/// How far a ring is, while it runs.
+/// A running ring.
 #[derive(Debug)]
 pub struct Ring {
     tasks: Vec<JoinHandle<Tally>>,
     stop: Arc<AtomicBool>,
-    /// I/O that ended, all tasks together.
+    /// Completed I/Os of all tasks.
     pub ops: Arc<AtomicUsize>,
 }
 
 impl Ring {
-    /// Starts a ring over `files` files, one task a file, dealt out to `nodes` in turn. Every task does
-    /// `rounds` I/Os and checks what it wrote and read; reads and writes alternate where `direction` is
-    /// `None`.
+    /// Starts a ring over `files` files, with one task per file, assigned to `nodes` round-robin. Each task does
+    /// `rounds` I/Os and verifies the data. Reads and writes alternate if `direction` is `None`.
     ///
     /// # Panics
     /// If a file cannot be mapped.
@@ -73,7 +72,7 @@ impl Ring {
         Self { tasks, stop, ops }
     }
 
-    /// Waits for the tasks' ends.
+    /// Waits for all tasks to finish.
     ///
     /// # Panics
     /// If one of them found wrong data.
@@ -85,7 +84,7 @@ impl Ring {
             .collect()
     }
 
-    /// Lets every task end after the I/O that it is in.
+    /// Makes every task stop after its current I/O.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::SeqCst);
     }

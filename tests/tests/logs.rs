@@ -1,4 +1,4 @@
-//! What a lock server logs as JSON: a document a line, with everything by which one looks for a lock's.
+//! What a lock server logs, as JSON and as text.
 
 use std::time::Duration;
 
@@ -93,6 +93,47 @@ async fn a_line_names_lockspace_resource_node_session_token_and_request() {
         assert!(
             starts.iter().any(|line| line["level"] == "INFO"),
             "{starts:?}"
+        );
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_text_log_quotes_names_and_has_no_password() {
+    within(PATIENCE, "the log", async {
+        let arguments = [
+            "--log=debug,h2=off",
+            "--fence-command=true --password sesame",
+        ];
+        let mut servers = Servers::start(ServersOptions {
+            count: 1,
+            arguments: arguments.map(Into::into).to_vec(),
+            ..ServersOptions::default()
+        })
+        .await;
+        let name = "a\u{202e} token=7";
+        let holder = client(&servers, name).await;
+        let jobs = holder.lockspace(name).await.expect("a lockspace");
+        let _held = jobs
+            .lock("b\" mode=NL", Mode::Ex)
+            .await
+            .expect("it is free");
+        let evicted = servers.dlm(&servers.endpoint(1), &["evict", name]).await;
+        assert!(evicted.is_some_and(|output| output.status.success()));
+        let said = loop {
+            let said = servers.process(1).said();
+            if said.contains("fencing: ") && said.contains("resource=") && said.ends_with('\n') {
+                break said;
+            }
+            sleep(Duration::from_millis(20)).await;
+        };
+        assert!(said.contains(r#"resource="b\" mode=NL""#), "{said}");
+        let fencing = said.lines().find(|line| line.contains("fencing: "));
+        let quoted = r#"node="a\u{202e} token=7""#;
+        assert!(fencing.is_some_and(|line| line.contains(quoted)), "{said}");
+        assert!(
+            !said.contains('\u{202e}') && !said.contains("sesame"),
+            "{said}"
         );
     })
     .await;

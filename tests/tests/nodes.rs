@@ -1,4 +1,4 @@
-//! Filesystem nodes as services: they are found, run workloads together, and end as they are told.
+//! Tests filesystem nodes as services: discovery, joint workloads, and shutdown.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ const fn workload(run: u64, group: Group, policy: Policy, nodes: usize) -> Workl
     }
 }
 
-/// What comes of it on every node; intervals and results are held against each other.
+/// Runs a workload and returns each node's result. Checks that the reported intervals add up to it.
 async fn run(nodes: &[NodeHandle], workload: Workload) -> Vec<WorkloadResult> {
     for (index, node) in nodes.iter().enumerate() {
         let found = node.prepare(&Workload { index, ..workload }).await;
@@ -94,7 +94,7 @@ async fn nodes_run_every_workload_together_and_read_what_others_wrote() {
                     let reader = &handles[(at + 1) % 3];
                     let found = reader.verify(number, ledgers(&results, at)).await;
                     assert_eq!(found.expect("verified").count, 0, "{group} {policy}");
-                    // What nobody wrote is not there.
+                    // Verification must fail for versions that were never written.
                     let mut wrong = ledgers(&results, at);
                     for page in wrong
                         .iter_mut()
@@ -174,7 +174,7 @@ async fn a_node_that_is_killed_comes_back_under_its_name_when_it_is_fenced() {
         assert_eq!(after[0], before[0]);
         assert_eq!(after[1].name, "node2");
 
-        // Told to withdraw, it ends, and says what it knew.
+        // A node that is ordered to withdraw exits and prints the reason.
         let handles = nodes.handles(2).await;
         handles[1].withdraw("a test").await.expect("withdrawn");
         assert_eq!(nodes.process(2).wait().await.code(), Some(1));
@@ -220,7 +220,7 @@ async fn quotas_are_set_and_listed_from_outside() {
             assert!(nodes.process(number).terminate().await.success());
         }
 
-        // Whoever does not count does not say what others have.
+        // A node without quota accounting refuses to list quotas.
         let servers = Servers::start(ServersOptions::default()).await;
         let mut nodes = Nodes::start(&servers, 1, MIB, &[]).await;
         let refused = nodes.handles(1).await[0].quotas().await.unwrap_err();
@@ -268,7 +268,7 @@ async fn storage_fails_as_it_is_told_to() {
                 }
             }
         }
-        // Nobody fails, both wait.
+        // Both nodes wait, and neither fails.
         assert!(results[0].stall_us >= 700_000, "{}", results[0].stall_us);
         for result in &results {
             assert_eq!(result.tally.io_errors.count, 0, "{:?}", result.tally);
@@ -277,12 +277,12 @@ async fn storage_fails_as_it_is_told_to() {
         let status = handles[0].status().await.expect("a status");
         assert_eq!(status.store_fault, StoreFault::None);
 
-        // What cannot be written back is not given to others as if it were: the node withdraws.
+        // If write-back fails, the node withdraws instead of passing on the glock as if it had succeeded.
         let fail = StoreFailure {
             fault: StoreFault::Fail,
             for_us: None,
         };
-        // Its tasks alone change words in all files, so there is something to write back when the other node wants them.
+        // Only this node's tasks write, to all files, so it has dirty data when the other node wants them.
         let again = Workload {
             run: 2,
             length_us: 60_000_000,
@@ -338,7 +338,7 @@ async fn what_cannot_be_done_is_said() {
         assert!(said.contains("--allow-faults"), "{said}");
         let glocks = handle.glocks().await.expect("a dump");
         assert!(glocks.lines().all(|line| !line.is_empty()), "{glocks}");
-        // Prepared and stopped, prepared again, ended with the tasks still waiting.
+        // Prepare, stop and prepare again, then terminate the node while its tasks still wait.
         for _ in 0..2 {
             handle.prepare(&one).await.expect("prepared");
             handle.stop(3, false).await.expect("stopped");
@@ -375,7 +375,7 @@ async fn what_a_node_counts_is_documented_and_served() {
             .filter(|name| name.starts_with("glockwork_"))
             .collect();
         served.sort();
-        let document = include_str!("../../docs/operations.md");
+        let document = include_str!("../../docs/monitoring.md");
         let rows = document.lines().filter_map(|line| line.strip_prefix("| `"));
         let names = rows.filter_map(|row| row.split(['`', '{']).next());
         let mut documented: Vec<&str> = names

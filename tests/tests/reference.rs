@@ -32,7 +32,10 @@ fn links_lead_somewhere() {
             count += 1;
             let leads = match link.strip_prefix('#') {
                 Some(anchor) => anchors.contains(anchor),
-                None => root.join(DIRECTORY).join(link).exists(),
+                None => root
+                    .join(DIRECTORY)
+                    .join(link.split('#').next().unwrap_or(link))
+                    .exists(),
             };
             assert!(leads, "{} links to {link}", page.name);
         }

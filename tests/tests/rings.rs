@@ -1,12 +1,12 @@
-//! Cross rings of direct I/O over several nodes, under every policy: who ends, who deadlocks, and that a
-//! cycle that is reported is true.
+//! Runs rings of direct I/O across several nodes under every policy. Checks which complete, which deadlock, and that
+//! reported cycles are real.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use dlm_client::graph::{Edge, GraphSnapshot, Holder, Lock, Task};
 use dlm_core::deadlock::Reason;
-use fs_core::fault::Direction;
+use fs_core::direct_io::Direction;
 use fs_node::Policy;
 use tests::cluster::Cluster;
 use tests::deadline::Watchdog;
@@ -77,7 +77,7 @@ fn block_deadlocks_and_the_graph_shows_a_true_cycle() {
         let ring = Ring::start(&members, files, u64::MAX, None);
         let graph = wait_for_cycle(&cluster);
         check_cycles(&graph, files);
-        // It is a deadlock and no slow moment: nothing moves any more.
+        // Confirm that it is a deadlock and not just slow: a task must still be waiting.
         ring.stop();
         members.iter().for_each(|node| node.interrupt(true));
         let tallies = ring.join();
@@ -107,8 +107,7 @@ fn wait_for_cycle(cluster: &Cluster) -> GraphSnapshot {
     }
 }
 
-/// Every edge of every cycle is held against what the graph itself says of the locks, and against the
-/// rule for who excludes whom.
+/// Checks every edge of every cycle against the graph's own lock data and the compatibility rules.
 fn check_cycles(graph: &GraphSnapshot, files: usize) {
     for number in 0..graph.cycles.len() {
         let edges: Vec<&Edge> = graph.cycle(number).collect();
@@ -126,7 +125,7 @@ fn check_cycles(graph: &GraphSnapshot, files: usize) {
     }
 }
 
-/// An edge is true if the other one holds what excludes the wanted mode, or stands before.
+/// Checks that the edge's holder has an incompatible mode, or is queued on the same resource.
 fn check_edge(graph: &GraphSnapshot, edge: &Edge) {
     let resource = graph
         .resources
@@ -151,7 +150,7 @@ fn check_edge(graph: &GraphSnapshot, edge: &Edge) {
     assert!(waits, "{edge:?} waits");
     match edge.reason {
         Reason::Holds => {
-            // Its own mode is in the way, or its node's lock, which it keeps from being given up.
+            // The conflict is with the holder's own mode, or with its node's lock, which the holder keeps in use.
             let holds = |lock: &Lock, holder: &Holder| {
                 let lock_holds = lock.granted == Some(edge.holds);
                 holder.granted && (holder.mode == edge.holds || lock_holds)

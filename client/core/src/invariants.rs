@@ -1,25 +1,25 @@
-//! What is always true of a glock between two steps.
+//! The invariants of a glock between two steps.
 //!
-//! | name | statement | who relies on it |
+//! | name | invariant | needed for |
 //! |---|---|---|
 //! | granted-first | the granted holders are a prefix of the queue | the grant rule, dumps, the lock graph |
-//! | granted-share | granted holders may hold beside one another | every user of a glock |
-//! | granted-covered | the cached state is good enough for each granted holder | exclusion between nodes |
-//! | still-while-held | no hook and no message that changes the state is under way while somebody holds | every user of a glock |
-//! | dirty-implies-exclusive | what may be dirty is written back, and what may not be cached is dropped, before the message that gives it up | the data |
-//! | waiter-not-lost | if somebody waits, something is under way, or a holder or a page in use stands in the way | liveness |
-//! | demand-not-lost | if a demotion is wanted, something is under way, somebody holds, or the timer is armed | liveness of the other nodes |
-//! | try-waits-for-nobody | while the master may queue our message, no try waits; nor does one wait for a holder | deadlock freedom of lock cycles |
-//! | message-has-a-waiter | a message that the master may queue is for the first waiter, or is being cancelled | no lock is taken for nobody |
+//! | granted-share | granted holders are compatible with each other | every user of a glock |
+//! | granted-covered | the cached state is sufficient for each granted holder | exclusion between nodes |
+//! | still-while-held | no transition is in progress while a holder is granted | every user of a glock |
+//! | dirty-implies-exclusive | write-back and invalidation precede the message that gives up a mode | data integrity |
+//! | waiter-not-lost | a waiter is blocked by work in progress, a holder, or a page in use | liveness |
+//! | demand-not-lost | a demand waits for work in progress, a holder, or the armed timer | liveness of other nodes |
+//! | try-waits-for-nobody | no try waits for a holder, or a request that may queue | deadlock freedom of lock cycles |
+//! | message-has-a-waiter | a request that may queue serves the first waiter or is being cancelled | no needless lock |
 //! | linked-unless-unlocked | without a lock at the lock manager the state is UN | exclusion between nodes |
-//! | value-stored | a value that was set under EX is stored before EX is left | whoever reads values |
-//! | one-hold-each | no task is in the queue twice, but for who serves its page faults | deadlock freedom within a glock |
+//! | value-stored | a value that was set under EX is stored before EX is left | readers of values |
+//! | one-hold-each | no task is queued twice, except to serve its page faults | deadlock freedom within a glock |
 
 use core::fmt;
 
 use dlm_core::Owner;
 
-use crate::glock::transition::{Phase, Transition, Why};
+use crate::glock::transition::{GlockPhase, Transition, Why};
 use crate::glock::{Due, Glock, Holder};
 use crate::{HolderFlags, State};
 
@@ -59,10 +59,7 @@ const CHECKS: [(&str, Check); 12] = [
     ("one-hold-each", one_hold_each),
 ];
 
-/// Checks them all.
-///
-/// # Errors
-/// The first that does not hold.
+/// Checks all invariants, and returns the first violation.
 pub fn check(glock: &Glock) -> Result<(), Violation> {
     match CHECKS.iter().find(|(_, holds)| !holds(glock)) {
         Some(&(invariant, _)) => Err(Violation { invariant }),
@@ -107,7 +104,7 @@ fn granted_covered(glock: &Glock) -> bool {
 fn still_while_held(glock: &Glock) -> bool {
     let changing = matches!(
         glock.phase,
-        Phase::Syncing(_) | Phase::Invalidating(_) | Phase::Asking(_)
+        GlockPhase::Syncing(_) | GlockPhase::Invalidating(_) | GlockPhase::Asking(_)
     );
     !(changing && glock.queue.any_granted())
 }
@@ -116,8 +113,8 @@ fn dirty_implies_exclusive(glock: &Glock) -> bool {
     let written_back =
         |change: Transition| change.synced || glock.state != State::Ex || change.to == State::Ex;
     match glock.phase {
-        Phase::Invalidating(change) => written_back(change),
-        Phase::Asking(asking) => {
+        GlockPhase::Invalidating(change) => written_back(change),
+        GlockPhase::Asking(asking) => {
             let change = asking.change;
             let caches_data = matches!(glock.state, State::Sh | State::Ex);
             let drops = match change.to {
@@ -136,18 +133,17 @@ fn waiter_not_lost(glock: &Glock) -> bool {
         return true;
     };
     match glock.phase {
-        // Somebody holds, and either shares with nobody like the first waiter, or a demotion stands
-        // between them.
-        Phase::Idle if glock.queue.any_granted() => {
+        // The first waiter must either be ungrantable or be queued behind a demand.
+        GlockPhase::Idle if glock.queue.any_granted() => {
             !glock.may_grant(first) || glock.demand.is_some()
         }
-        Phase::Idle => glock.demand.is_some() && waits_for_use(glock),
-        Phase::Lost(_) => false,
+        GlockPhase::Idle => glock.demand.is_some() && waits_for_use(glock),
+        GlockPhase::Lost(_) => false,
         _ => true,
     }
 }
 
-/// Whether the timer runs until a thread has used the page that it faulted in.
+/// Returns whether the timer is armed for the end of a faulting thread's hold time.
 fn waits_for_use(glock: &Glock) -> bool {
     glock.timer == Some(glock.in_use_until)
 }
@@ -158,20 +154,20 @@ fn demand_not_lost(glock: &Glock) -> bool {
     };
     let armed =
         matches!(demand.due, Due::At(at) if glock.timer == Some(at)) || waits_for_use(glock);
-    glock.phase != Phase::Idle || glock.queue.any_granted() || armed
+    glock.phase != GlockPhase::Idle || glock.queue.any_granted() || armed
 }
 
 fn try_waits_for_nobody(glock: &Glock) -> bool {
     let waits = match glock.phase {
-        Phase::Asking(asking) => asking.may_wait && !asking.cancelled,
-        Phase::Idle => true,
+        GlockPhase::Asking(asking) => asking.may_wait && !asking.cancelled,
+        GlockPhase::Idle => true,
         _ => false,
     };
     !(waits && glock.queue.waiters().any(Holder::is_try))
 }
 
 fn message_has_a_waiter(glock: &Glock) -> bool {
-    let Phase::Asking(asking) = glock.phase else {
+    let GlockPhase::Asking(asking) = glock.phase else {
         return true;
     };
     let for_first = |first: &Holder| first.state == asking.change.to && !first.is_try();
@@ -231,14 +227,14 @@ mod tests {
         glock.queue.granted += usize::from(granted);
     }
 
-    fn asking(to: State, why: Why, may_wait: bool) -> Phase {
+    fn asking(to: State, why: Why, may_wait: bool) -> GlockPhase {
         let change = Transition {
             to,
             why,
             synced: false,
             invalidated: false,
         };
-        Phase::Asking(Asking {
+        GlockPhase::Asking(Asking {
             change,
             may_wait,
             cancelled: false,

@@ -1,52 +1,55 @@
-//! Tables of what has a number, where numbers are given out in a row.
+//! Hash maps for ids that are assigned in sequence.
 //!
-//! What is asked for together is mostly answered together, and then one number after the other is looked for. A hash
-//! that scatters them has the processor wait for memory each time; this one leaves neighbours beside each other.
+//! Operations sent together are mostly answered together, so lookups come in sequence too. An ordinary hash would miss
+//! the cache each time; this one keeps consecutive ids next to each other.
 
 use core::hash::{BuildHasher, Hash, Hasher};
 
 use hashbrown::HashMap;
 
-/// Values by their numbers, in no order that means anything.
-pub type Numbered<K, V> = HashMap<K, V, InRows>;
+#[doc(hidden)]
+pub use self::{IdMap as Numbered, RowHasher as Place};
 
-/// Less room than this is left alone.
+/// A map by id, in no particular order.
+pub type IdMap<K, V> = HashMap<K, V, InRows>;
+
+/// Tables up to this capacity never shrink.
 const ROOM_MIN: usize = 1 << 10;
 
-/// Gives back most of a table's room when little of it is taken any more; to be said when something was removed. New
-/// numbers go through all of it, one place after the other: a session that once had a hundred thousand locks would never
-/// again find one where the processor has it at hand.
-pub fn fit<K: Eq + Hash, V>(table: &mut Numbered<K, V>) {
+/// Shrinks a mostly empty table; call it after a removal. New ids walk through the whole table, so a session that once
+/// had 100,000 locks would otherwise miss the cache for ever.
+pub fn fit<K: Eq + Hash, V>(table: &mut IdMap<K, V>) {
     let room = table.capacity();
     if room > ROOM_MIN && table.len() < room / 8 {
         table.shrink_to(room / 4);
     }
 }
 
-/// Hashes numbers so that rows of them stay rows. It takes no other keys, and nobody's but one's own: whoever chooses
-/// them could choose such as meet.
+/// Hashes consecutive `u64` ids to neighbouring buckets. Use it only for ids that this process assigns: it is easy to
+/// choose ids that collide.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct InRows;
 
-/// A number's hash.
+/// The hasher of [`InRows`].
 #[derive(Clone, Copy, Debug)]
-pub struct Place(u64);
+pub struct RowHasher(u64);
 
-/// Rows are this long at most; where the next one begins does not depend on where this one did.
-const ROW_BITS: u32 = 16;
+/// Rows are this long at most; where the next one begins does not depend on where this one did. A search that
+/// starts in another row has to get past it: rows of 2^16 made a table of a million three times as slow.
+const ROW_BITS: u32 = 10;
 
 /// The table tells entries apart by the highest seven bits, and finds their place by the lowest.
 const TAG_BITS: u32 = 7;
 
 impl BuildHasher for InRows {
-    type Hasher = Place;
+    type Hasher = RowHasher;
 
-    fn build_hasher(&self) -> Place {
-        Place(0)
+    fn build_hasher(&self) -> RowHasher {
+        RowHasher(0)
     }
 }
 
-impl Hasher for Place {
+impl Hasher for RowHasher {
     fn write_u64(&mut self, number: u64) {
         let row = (number >> ROW_BITS).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let place = number ^ (row >> 32);
@@ -74,14 +77,14 @@ mod tests {
 
     #[test]
     fn a_table_that_was_large_becomes_small_again() {
-        let mut table = Numbered::default();
+        let mut table = IdMap::default();
         let (held, once) = (500, 100_000_u64);
         table.extend((0..once).map(|number| (number, ())));
         for number in 0..once {
             table.remove(&number);
             fit(&mut table);
         }
-        // As some come and go: what is left of those that went is cleared away when room runs out.
+        // With turnover, the table clears its tombstones when it runs out of room.
         for number in once..3 * once {
             table.insert(number, ());
             table.remove(&(number - held));

@@ -1,18 +1,16 @@
-//! What a run was started with.
+//! The configuration of a run, and the expectations by which it is judged.
 
 use glockwork_proto::node::{Group, PART_PAGES_MAX, Policy, Workload};
 use serde::{Deserialize, Serialize};
 
-use crate::scenario::Expect;
 use crate::settings::{PAGE_BYTES, Settings, SettingsError, check_nodes};
-use crate::verdict::Bounds;
 
-/// All that a run was started with: whoever has it can start it again.
+/// Everything needed to repeat a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
     /// The operations.
     pub group: Group,
-    /// The rules of direct I/O.
+    /// The direct I/O policy.
     pub policy: Policy,
     /// The nodes' names, in the order of their indexes.
     pub nodes: Vec<String>,
@@ -20,36 +18,31 @@ pub struct Config {
     pub servers: usize,
     /// Tasks on each node.
     pub tasks: usize,
-    /// Files that they work on.
     pub files: usize,
-    /// Bytes of each file that they work on; `None`: two I/Os for each task.
+    /// Bytes used of each file. `None` means two I/Os per task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_bytes: Option<u64>,
     /// Bytes in one I/O.
     pub io_bytes: u64,
-    /// Of a hundred operations, how many read.
     pub reads_percent: u8,
-    /// How long it was to run.
+    /// The planned duration.
     pub seconds: u64,
-    /// All choices come from it, the node and the task.
+    /// Determines all random choices, together with the node and the task.
     pub seed: u64,
     /// The coordinating program's version.
     pub version: String,
-    /// When it began, in seconds since 1970.
     pub began_unix_s: u64,
-    /// The scenario's name, where there was one.
+    /// The scenario's name, if there was one.
     pub scenario: Option<String>,
-    /// What was expected of it.
     pub expect: Expect,
-    /// What the verdict is made with.
     pub bounds: Bounds,
 }
 
 impl Config {
-    /// Of settings, with defaults where they leave something open, without a scenario.
+    /// Builds a configuration without a scenario. Missing settings get their defaults.
     ///
     /// # Errors
-    /// [`SettingsError`]: something is out of range.
+    /// [`SettingsError`] if a setting is out of range.
     pub fn new(
         settings: &Settings,
         nodes: Vec<String>,
@@ -60,7 +53,7 @@ impl Config {
         check_nodes(nodes.len())?;
         let all = settings.filled(nodes.len());
         all.check()?;
-        // All of them are there.
+        // `filled` has set every field that is unwrapped here.
         let config = Self {
             group: all.group.unwrap_or(Group::Cross),
             policy: all.policy.unwrap_or(Policy::Ordered),
@@ -83,7 +76,7 @@ impl Config {
         Ok(config)
     }
 
-    /// The settings that make it again.
+    /// Returns the settings that reproduce this configuration.
     #[must_use]
     pub fn settings(&self) -> Settings {
         Settings {
@@ -99,7 +92,7 @@ impl Config {
         }
     }
 
-    /// What the node at `index` is told, with a length of what is left of the run.
+    /// Builds the order for the node at `index`. `length_us` is the run's remaining time.
     #[must_use]
     pub const fn workload(&self, run: u64, index: usize, length_us: u64) -> Workload {
         Workload {
@@ -118,7 +111,7 @@ impl Config {
         }
     }
 
-    /// How many I/Os' worth of a file each task has for itself.
+    /// Returns the size of each task's part of a file, in I/Os.
     const fn part_ios(&self) -> u64 {
         match self.file_bytes {
             Some(bytes) => bytes / self.io_bytes / (self.nodes.len() * self.tasks) as u64,
@@ -143,9 +136,44 @@ impl Config {
         }
     }
 
-    /// How long it was to run, in microseconds.
+    /// Returns the planned duration.
     #[must_use]
     pub const fn length_us(&self) -> u64 {
         self.seconds * 1_000_000
+    }
+}
+
+/// The expected outcome of a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Expect {
+    /// No rule is broken.
+    #[default]
+    Clean,
+    /// The run ends in a deadlock and breaks no other rule.
+    Deadlock,
+}
+
+/// The time limits that the verdict applies. `None` means no limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bounds {
+    /// How long a node without an injected fault may go without an operation.
+    pub stall_us_max: Option<u64>,
+    /// How long a node may take to its next operation after its fault is undone.
+    pub recovery_us_max: Option<u64>,
+    /// How long an undone fault still excuses the loss of a session.
+    pub aftermath_us: u64,
+}
+
+/// Twice the default lease: one for the session to end after a fault, and one to observe that.
+const AFTERMATH_US: u64 = 10_000_000;
+
+impl Default for Bounds {
+    fn default() -> Self {
+        Self {
+            stall_us_max: None,
+            recovery_us_max: None,
+            aftermath_us: AFTERMATH_US,
+        }
     }
 }

@@ -1,49 +1,48 @@
-//! What happened in a run: what was done to the cluster, and what the coordinator saw of it.
+//! The events of a run: actions on the cluster, and the coordinator's observations.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What kind of event it is.
+/// An action on a node or server, or an observation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EventKind {
-    /// Its links were cut.
+    /// The target's links were cut.
     Cut,
-    /// What had been done to its links was taken back.
+    /// The target's links were restored.
     Heal,
-    /// Its process was killed.
+    /// The target's process was killed.
     Kill,
-    /// It was started again, or told to end and started again.
+    /// The target was started again, after a shutdown if it was still running.
     Restart,
-    /// Its process was stopped.
+    /// The target's process was stopped.
     Pause,
-    /// It goes on.
+    /// The target's process was continued.
     Resume,
-    /// What is sent over its links arrives later.
+    /// The target's links delay traffic.
     Slow,
-    /// Its storage answers nothing.
+    /// The target's storage stops responding.
     StallStore,
-    /// Its storage answers later.
+    /// The target's storage responds slowly.
     SlowStore,
-    /// Its storage fails.
+    /// The target's storage fails.
     FailStore,
-    /// Its storage works again.
+    /// The target's storage works again.
     ReleaseStore,
-    /// Seen: its session is over.
+    /// Observed: the node's session has ended.
     LostSession,
-    /// Seen: its process ended, or does not answer.
+    /// Observed: the process has exited or does not respond.
     Gone,
-    /// Seen: it takes part again.
+    /// Observed: the node has rejoined the run.
     Back,
-    /// Seen: tasks wait for each other.
+    /// Observed: tasks wait for each other.
     Deadlock,
     /// Anything else.
     Note,
 }
 
 impl EventKind {
-    /// All of them.
     pub const ALL: [Self; 16] = [
         Self::Cut,
         Self::Heal,
@@ -63,7 +62,7 @@ impl EventKind {
         Self::Note,
     ];
 
-    /// The name in documents, reports and plots.
+    /// Returns the name used in documents, reports and plots.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -86,7 +85,7 @@ impl EventKind {
         }
     }
 
-    /// Whether it was done to the cluster, and not only seen.
+    /// Returns whether this is an action rather than an observation.
     #[must_use]
     pub const fn is_done(self) -> bool {
         !matches!(
@@ -95,7 +94,7 @@ impl EventKind {
         )
     }
 
-    /// What it takes back.
+    /// Returns the faults that this action reverts.
     #[must_use]
     pub const fn undoes(self) -> &'static [Self] {
         match self {
@@ -107,7 +106,7 @@ impl EventKind {
         }
     }
 
-    /// Whether it does harm. A restart does where nothing was killed before.
+    /// Returns whether this action can be a fault. A restart is one only if it does not follow a kill.
     #[must_use]
     pub const fn hurts(self) -> bool {
         self.is_done() && !matches!(self, Self::Heal | Self::Resume | Self::ReleaseStore)
@@ -120,25 +119,23 @@ impl fmt::Display for EventKind {
     }
 }
 
-/// One event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// When, in microseconds from the run's start.
+    /// Microseconds since the run's start.
     pub at_us: u64,
-    /// What kind it is.
     pub kind: EventKind,
-    /// The nodes at which it was aimed, or that it is about.
+    /// The affected nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
-    /// The numbers of the servers at which it was aimed: of the one that led, where the leader was.
+    /// The ids of the targeted servers. If the target was the leader, this is the leader at that time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub servers: Vec<u64>,
-    /// It in words, without those that it is about.
+    /// A description that omits the affected nodes and servers.
     pub text: String,
 }
 
 impl Event {
-    /// Of one node.
+    /// Creates an event for one node.
     #[must_use]
     pub fn of_node(
         at_us: u64,
@@ -155,7 +152,7 @@ impl Event {
         }
     }
 
-    /// Of one server.
+    /// Creates an event for one server.
     #[must_use]
     pub fn of_server(at_us: u64, kind: EventKind, server: u64, text: impl Into<String>) -> Self {
         Self {
@@ -167,7 +164,7 @@ impl Event {
         }
     }
 
-    /// Of nobody in particular.
+    /// Creates an event with no specific target.
     #[must_use]
     pub fn of_all(at_us: u64, kind: EventKind, text: impl Into<String>) -> Self {
         Self {
@@ -179,7 +176,7 @@ impl Event {
         }
     }
 
-    /// Those whom it is about, at most two of a kind by their names: `node2, server 1`, `3 nodes`.
+    /// Lists the targets, or counts them if there are more than two of a kind: `node2, server 1`, `3 nodes`.
     #[must_use]
     pub fn whom(&self) -> String {
         const NAMED_MAX: usize = 2;

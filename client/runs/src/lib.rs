@@ -1,14 +1,12 @@
-//! Runs of a workload on the nodes of a cluster, as plain data: the scenarios that drive them, the documents of what
-//! came of them, verdicts, reports for people, plots.
+//! Workload runs on a cluster's nodes, as plain data: scenarios, result documents, verdicts, reports and plots.
 //!
-//! Nothing here talks to anybody. A coordinator reads a [`Scenario`], makes a [`Config`] of it, and does what the
-//! scenario's actions say at their times; meanwhile it writes down what it sees of each node as a [`NodeSeen`], and
-//! [`Event`]s. [`Run::of`] makes the document of that, with recovery times and the [`Verdict`], from which the exit
-//! code follows.
+//! This crate does no networking. A coordinator reads a [`Scenario`], builds a [`Config`] from it, and performs the
+//! scenario's actions on schedule. Meanwhile it records a [`NodeSeen`] for each node, and [`Event`]s. [`Run::of`] turns
+//! those into a document with recovery times and the [`Verdict`], which determines the exit code.
 //!
 //! ```
 //! use glockwork_proto::node::Progress;
-//! use glockwork_runs::{Config, Event, Life, NodeSeen, Run, Scenario, Seen, Settings, report};
+//! use glockwork_runs::{Config, Event, Life, NodeSeen, Run, Scenario, Observations, Settings, report};
 //!
 //! let scenario = Scenario::parse("cut.toml", r#"
 //!     [workload]
@@ -31,7 +29,7 @@
 //! let mut life = Life::new(0);
 //! life.progress(&Progress { first: 0, ops: vec![3, 4], elapsed_us: 200_000 });
 //! life.lost(250_000, "its process ended");
-//! let mut seen = Seen::new(config);
+//! let mut seen = Observations::new(config);
 //! seen.elapsed_us = 30_000_000;
 //! seen.nodes = vec![NodeSeen { name: "node2".into(), lives: vec![life] }];
 //! for action in &scenario.actions {
@@ -46,8 +44,10 @@
 mod config;
 pub mod directory;
 mod event;
+mod humanize;
 pub mod limits;
 mod node;
+mod observations;
 pub mod plot;
 mod recovery;
 pub mod report;
@@ -55,22 +55,23 @@ mod run;
 #[cfg(test)]
 mod sample;
 pub mod scenario;
-mod seen;
 mod settings;
 mod summary;
 mod timeline;
 mod trouble;
 mod verdict;
-mod words;
 
-pub use config::Config;
+pub use config::{Bounds, Config};
 pub use event::{Event, EventKind};
 pub use node::{LifeRun, NodeRun};
+pub use observations::{Deadlock, Life, NodeSeen, Observations};
 pub use recovery::Recovery;
-pub use run::{Deadlock, FORMAT, Run};
+pub use run::{FORMAT, Finding, FindingKind, Run, Verdict};
 pub use scenario::{Action, Direction, Expect, Scenario, ScenarioError, Target, Verb};
-pub use seen::{Life, NodeSeen, Seen};
 pub use settings::{Settings, SettingsError};
 pub use summary::Summary;
 pub use trouble::{Member, Trouble, troubles};
-pub use verdict::{Bounds, Fault, FaultKind, Verdict};
+
+// Aliases that existing programs use.
+#[doc(hidden)]
+pub use {Finding as Fault, FindingKind as FaultKind, Observations as Seen};

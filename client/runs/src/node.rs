@@ -1,55 +1,52 @@
-//! What came of a run on one node.
+//! One node's results in a run.
 
 use glockwork_proto::node::{INTERVAL_US, Tally, Witnessed};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::LIVES_MAX;
-use crate::seen::{Life, LifeEnd, NodeSeen};
+use crate::observations::{Life, LifeEnd, NodeSeen};
 use crate::summary::{Summary, ratio, rounded};
 use crate::timeline::Line;
 
-/// One node in a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeRun {
-    /// Its name.
     pub name: String,
-    /// Which part of all operations it did.
+    /// The node's fraction of all operations.
     pub share: f64,
-    /// What was counted there.
     #[serde(flatten)]
     pub summary: Summary,
-    /// The longest time in one life without an operation, in microseconds.
+    /// The longest gap between operations within one life, in microseconds.
     pub stall_us: u64,
-    /// When that began, from the run's start.
+    /// When that gap began, from the run's start.
     pub stall_at_us: u64,
-    /// What the task found that takes turns with other nodes'.
+    /// The results of the witness task, which takes turns with those of other nodes to check mutual exclusion.
     pub witness: Witnessed,
-    /// From when to when it ran: the first of them, at most [`LIVES_MAX`].
+    /// The earliest lives and the last one, at most [`LIVES_MAX`] in all.
     pub lives: Vec<LifeRun>,
     /// How many lives are left out.
     pub lives_dropped: u64,
-    /// Operations in each of the run's intervals; `null` where the node did not run.
+    /// Operations in each of the run's intervals; `null` if the node was not running.
     pub ops_per_interval: Vec<Option<u32>>,
 }
 
-/// One life of a node: it has another one when it comes back.
+/// A period in which a node took part in the run. Each return starts a new life.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LifeRun {
     /// When it began, in microseconds from the run's start.
     pub from_us: u64,
     /// When it ended.
     pub to_us: u64,
-    /// Why it was lost, with all that it had counted but its operations; `None`: it ended well.
+    /// Why the life was lost, or `None` if it ended normally. Of a lost life only the operation counts are known.
     pub lost: Option<String>,
 }
 
 impl NodeRun {
-    /// Of what was seen of it.
+    /// Summarizes the observations of a node.
     pub(crate) fn of(seen: &NodeSeen, line: Line, elapsed_us: u64, all_ops: u64) -> Self {
         let (tally, untold) = tally(seen);
         let summary = Summary::of(&tally, untold, elapsed_us);
         let stall = seen.lives.iter().map(stall).max_by_key(|&(us, at_us)| {
-            // Of equal ones the first.
+            // On a tie, take the earliest.
             (us, std::cmp::Reverse(at_us))
         });
         let (stall_us, stall_at_us) = stall.unwrap_or_default();
@@ -66,33 +63,33 @@ impl NodeRun {
             stall_us,
             stall_at_us,
             witness,
-            // The last says whether it came back.
+            // The last life shows whether the node came back.
             lives: kept(&seen.lives).map(LifeRun::of).collect(),
             lives_dropped: seen.lives.len().saturating_sub(LIVES_MAX) as u64,
             ops_per_interval: line,
         }
     }
 
-    /// Whether it was there when the run ended, and said what came of it.
+    /// Returns whether the node was present at the end of the run and reported its result.
     #[must_use]
     pub fn ended_well(&self) -> bool {
         self.lives.last().is_some_and(|life| life.lost.is_none())
     }
 
-    /// When its last life ended, in microseconds from the run's start.
+    /// Returns when the last life ended, in microseconds from the run's start.
     #[must_use]
     pub fn to_us(&self) -> u64 {
         self.lives.last().map_or(0, |life| life.to_us)
     }
 }
 
-/// The first lives and the last.
+/// Returns the earliest lives and the last one.
 fn kept(lives: &[Life]) -> impl Iterator<Item = &Life> {
     let first = lives.len().min(LIVES_MAX).saturating_sub(1);
     lives[..first].iter().chain(lives.last())
 }
 
-/// What the node's lives told, and the operations of those that could not.
+/// Returns the sum of the reported tallies, and the operation count of the lives that reported none.
 pub(crate) fn tally(seen: &NodeSeen) -> (Tally, u64) {
     let (mut tally, mut untold) = (Tally::default(), 0);
     for life in &seen.lives {
@@ -104,8 +101,8 @@ pub(crate) fn tally(seen: &NodeSeen) -> (Tally, u64) {
     (tally, untold)
 }
 
-/// The longest time in a life without an operation, and when it began. Of one that was lost it is known to the
-/// interval only.
+/// Returns the length and start of a life's longest gap between operations. For a lost life, both are accurate only to
+/// an interval.
 fn stall(life: &Life) -> (u64, u64) {
     if let Some(told) = life.result() {
         return (told.stall_us, life.from_us + told.stall_at_us);

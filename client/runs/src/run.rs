@@ -7,59 +7,91 @@ use crate::config::Config;
 use crate::event::Event;
 use crate::limits::EVENTS_MAX;
 use crate::node::{NodeRun, tally};
+use crate::observations::{Deadlock, NodeSeen, Observations};
 use crate::recovery::{Recovery, recoveries};
-use crate::seen::{NodeSeen, Seen};
 use crate::summary::Summary;
 use crate::timeline::lines;
 use crate::trouble::{Trouble, troubles};
-use crate::verdict::Verdict;
 
-/// The number of the document's form. A program reads those up to its own.
+/// The version of the document format. A program reads all versions up to its own.
 pub const FORMAT: u32 = 1;
 
-/// What came of a run: what `--json` prints, and what is kept of it.
+/// The result of a run, as it is saved and as `--json` prints it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Run {
-    /// [`FORMAT`], when it was written.
+    /// The writer's [`FORMAT`].
     pub format: u32,
-    /// Whether it was clean, and what was wrong.
     pub verdict: Verdict,
-    /// What it was started with.
     pub config: Config,
-    /// How long it went on, in microseconds.
     pub elapsed_us: u64,
-    /// What was counted on all nodes together.
+    /// The sums over all nodes.
     pub total: Summary,
-    /// What nodes found wrong when they read what others had written; `None`: nobody read it.
+    /// The errors that nodes found when they verified each other's writes. `None` if no verification ran.
     pub checked: Option<Errors>,
-    /// The deadlock that was found.
     pub deadlock: Option<Deadlock>,
-    /// What happened, in the order of time; at most [`EVENTS_MAX`].
+    /// In order of time; at most [`EVENTS_MAX`].
     pub events: Vec<Event>,
     /// How many events are left out.
     pub events_dropped: u64,
-    /// What each node did after each event that hurts.
+    /// How each node recovered from each fault.
     pub recoveries: Vec<Recovery>,
-    /// How long an interval is, in microseconds.
+    /// The length of an interval in the nodes' timelines.
     pub interval_us: u64,
-    /// Each node.
     pub nodes: Vec<NodeRun>,
 }
 
-/// Tasks that waited for each other.
+/// The judgement of a run. The rules are in `verdict/`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verdict {
+    /// Whether there are no findings.
+    pub clean: bool,
+    pub faults: Vec<Finding>,
+    /// I/O errors on nodes that an injected fault affected.
+    pub io_errors_excused: u64,
+    /// Sessions that an injected fault ended.
+    pub sessions_excused: u64,
+}
+
+/// One violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deadlock {
-    /// When it was found, in microseconds from the run's start.
-    pub at_us: u64,
-    /// The cycle, a line for each wait: whoever is in its way is who waits in the next.
-    pub edges: Vec<String>,
+pub struct Finding {
+    pub kind: FindingKind,
+    pub node: Option<String>,
+    /// A sentence for the report.
+    pub text: String,
+}
+
+/// The rule that was broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FindingKind {
+    /// Data was wrong.
+    DataErrors,
+    /// The data was not verified afterwards.
+    NotChecked,
+    /// Two nodes held conflicting locks.
+    Exclusion,
+    /// I/O failed for no reason.
+    IoErrors,
+    /// A session ended for no reason, and all its locks with it.
+    LocksLost,
+    /// A node did nothing for too long.
+    Stalled,
+    /// A node took too long to come back.
+    SlowRecovery,
+    /// A node did not come back.
+    NeverBack,
+    /// A policy deadlocked that promises not to.
+    Deadlock,
+    /// The expected deadlock did not occur.
+    NoDeadlock,
 }
 
 impl Run {
-    /// Of what was seen.
+    /// Builds and judges the document of a run.
     #[must_use]
-    pub fn of(seen: Seen) -> Self {
-        let Seen {
+    pub fn of(seen: Observations) -> Self {
+        let Observations {
             config,
             elapsed_us,
             nodes: seen_nodes,
@@ -90,13 +122,13 @@ impl Run {
         run
     }
 
-    /// What was done to the members, from when to when.
+    /// Returns the injected faults with their start and end times.
     #[must_use]
     pub fn troubles(&self) -> Vec<Trouble> {
         troubles(&self.events)
     }
 
-    /// Pages that held what they must not hold, while it ran and afterwards.
+    /// Counts the pages with wrong contents, found during or after the run.
     #[must_use]
     pub fn data_errors(&self) -> u64 {
         let found = self.checked.as_ref().map_or(0, |found| found.count);

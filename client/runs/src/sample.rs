@@ -1,16 +1,16 @@
-//! Runs for tests, such as they might be.
+//! Plausible sample runs for tests.
 
 use glockwork_proto::node::{Errors, Policy, Progress, Tally, Witnessed, WorkloadResult};
 
 use crate::config::Config;
 use crate::event::{Event, EventKind};
-use crate::run::{Deadlock, Run};
-use crate::seen::{Life, NodeSeen, Seen};
+use crate::observations::{Deadlock, Life, NodeSeen, Observations};
+use crate::run::Run;
 use crate::settings::Settings;
 
 pub(crate) const SECOND: u64 = 1_000_000;
 
-/// Numbers that look as if by chance.
+/// A pseudo-random number generator.
 struct Chance(u64);
 
 impl Chance {
@@ -23,8 +23,8 @@ impl Chance {
     }
 }
 
-/// What was seen of `nodes` nodes under a policy, without a fault.
-pub(crate) fn seen(policy: Policy, nodes: usize, seconds: u64) -> Seen {
+/// Builds the observations of a run without faults.
+pub(crate) fn seen(policy: Policy, nodes: usize, seconds: u64) -> Observations {
     let settings = Settings {
         policy: Some(policy),
         seconds: Some(seconds),
@@ -36,15 +36,15 @@ pub(crate) fn seen(policy: Policy, nodes: usize, seconds: u64) -> Seen {
         name,
         lives: vec![life(policy, number as u64, 0, seconds * 10)],
     };
-    Seen {
+    Observations {
         elapsed_us: seconds * SECOND + 40_000,
         nodes: names.into_iter().enumerate().map(node).collect(),
         checked: Some(Errors::default()),
-        ..Seen::new(config)
+        ..Observations::new(config)
     }
 }
 
-/// A life in tenths of a second.
+/// Builds a life. `from` and `to` are in tenths of a second.
 pub(crate) fn life(policy: Policy, node: u64, from: u64, to: u64) -> Life {
     let mut chance = Chance(node * 7 + from + policy as u64 * 100 + 1);
     let pace = match policy {
@@ -98,7 +98,7 @@ pub(crate) fn life(policy: Policy, node: u64, from: u64, to: u64) -> Life {
     life
 }
 
-/// node2 is cut off for 8 s, loses its session, ends and comes back.
+/// Builds a run in which node2 is cut off for 8 s, loses its session, exits and comes back.
 pub(crate) fn cut() -> Run {
     let mut seen = seen(Policy::Ordered, 3, 30);
     seen.config.scenario = Some("node-cut".into());
@@ -138,7 +138,7 @@ pub(crate) fn cut() -> Run {
     Run::of(seen)
 }
 
-/// A run of each policy; `block` deadlocks.
+/// Builds a run for each policy; `block` deadlocks.
 pub(crate) fn policies() -> Vec<Run> {
     let run = |policy| {
         let mut seen = seen(policy, 4, 20);

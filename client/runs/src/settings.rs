@@ -1,4 +1,4 @@
-//! What a workload is made of, as far as anybody has said.
+//! Workload settings, with their defaults and ranges.
 
 use glockwork_proto::node::{
     Group, PART_PAGES_MAX, Policy, WORKLOAD_FILES_MAX, WORKLOAD_NODES_MAX, WORKLOAD_PAGES_MAX,
@@ -8,32 +8,32 @@ use thiserror::Error;
 
 use crate::limits::RUN_SECONDS_MAX;
 
-/// Bytes in a page, of which an I/O is whole ones.
+/// An I/O is a whole number of pages.
 pub(crate) const PAGE_BYTES: u64 = 4096;
 
-/// The largest number that TOML has: a run's configuration is written as such.
+/// TOML's largest integer, because a run's configuration is saved as TOML.
 const SEED_MAX: u64 = i64::MAX as u64;
 
 /// The flags of a workload, from a scenario's file or a command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// The rules of direct I/O.
+    /// The locking policy for direct I/O.
     pub policy: Option<Policy>,
-    /// The operations.
+    /// The set of operations to run.
     pub group: Option<Group>,
-    /// How long it runs, 1 to [`RUN_SECONDS_MAX`].
+    /// The run's length, 1 to [`RUN_SECONDS_MAX`].
     pub seconds: Option<u64>,
     /// Tasks on each node.
     pub tasks: Option<usize>,
-    /// Files that they work on.
+    /// The number of files that the tasks work on.
     pub files: Option<usize>,
-    /// Bytes of each file that they work on; `None`: two I/Os for each task.
+    /// The size of each file. `None` means two I/Os per task.
     pub file_bytes: Option<u64>,
     /// Bytes in one I/O, whole pages of 4 KiB.
     pub io_bytes: Option<u64>,
-    /// Of a hundred operations, how many read.
+    /// The percentage of operations that are reads.
     pub reads_percent: Option<u8>,
-    /// All choices come from it, the node and the task; at most 2^63 - 1.
+    /// Determines all random choices, together with the node and the task. At most 2^63 - 1.
     pub seed: Option<u64>,
 }
 
@@ -45,21 +45,15 @@ pub enum SettingsError {
     Range {
         /// The setting's name.
         name: &'static str,
-        /// What was given.
         value: u64,
-        /// The smallest.
         least: u64,
-        /// The largest.
         most: u64,
     },
-    /// An I/O of a part of a page.
+    /// An I/O size that is not a whole number of pages.
     #[error(
         "an io of {bytes} bytes is not whole pages: give a multiple of {PAGE_BYTES}, such as 32k"
     )]
-    Pages {
-        /// How many bytes it was.
-        bytes: u64,
-    },
+    Pages { bytes: u64 },
     /// Files that are too small, or too large.
     #[error(
         "file-size is {bytes} bytes: {tasks} tasks that each need two I/Os of {io_bytes} bytes and use at most {} MiB take \
@@ -67,21 +61,19 @@ pub enum SettingsError {
         (PART_PAGES_MAX as u64 * PAGE_BYTES) >> 20
     )]
     FileSize {
-        /// How many bytes it was.
         bytes: u64,
         /// Tasks on all nodes.
         tasks: u64,
         /// Bytes in one I/O.
         io_bytes: u64,
-        /// The least that it may be.
         least: u64,
-        /// The most.
         most: u64,
     },
 }
 
 impl Settings {
-    /// Without any said: `cross` under `ordered` for 10 s, two tasks a node, 32 KiB, half of them reads, seed 1.
+    /// The default length. The other defaults are `cross` under `ordered`, two tasks per node, 32 KiB, 50 % reads and
+    /// seed 1.
     pub const SECONDS_DEFAULT: u64 = 10;
     const TASKS_DEFAULT: usize = 2;
     const FILES_LEAST_DEFAULT: usize = 6;
@@ -89,7 +81,7 @@ impl Settings {
     const READS_PERCENT_DEFAULT: u8 = 50;
     const SEED_DEFAULT: u64 = 1;
 
-    /// These, and of `other` what these leave open: a command line's before a file's.
+    /// Fills unset values from `other`, for example a command line's from a file.
     #[must_use]
     pub fn or(&self, other: &Self) -> Self {
         Self {
@@ -105,7 +97,7 @@ impl Settings {
         }
     }
 
-    /// With defaults for what is left open, on so many nodes.
+    /// Fills unset values with the defaults for this number of nodes.
     #[must_use]
     pub fn filled(&self, nodes: usize) -> Self {
         self.or(&Self {
@@ -121,10 +113,7 @@ impl Settings {
         })
     }
 
-    /// Whether what is said is in range.
-    ///
-    /// # Errors
-    /// [`SettingsError`], of the first that is not.
+    /// Checks the ranges of the values that are set, and returns the first error.
     pub fn check(&self) -> Result<(), SettingsError> {
         let of = |number: Option<usize>| number.map(|number| number as u64);
         in_range("seconds", self.seconds, 1, RUN_SECONDS_MAX)?;
@@ -144,7 +133,7 @@ impl Settings {
     }
 }
 
-/// Whether a cluster's nodes are not too many for a workload.
+/// Checks that a workload supports this number of nodes.
 pub(crate) fn check_nodes(nodes: usize) -> Result<(), SettingsError> {
     in_range("nodes", Some(nodes as u64), 1, WORKLOAD_NODES_MAX as u64)
 }

@@ -1,54 +1,51 @@
-//! What was counted of operations, as numbers that people compare.
+//! Summary statistics of a run's operations.
 
 use glockwork_proto::node::{Errors, Tally};
 use serde::{Deserialize, Serialize};
 
-/// A tally of a node, or of all, in its summary.
+/// The statistics of one node or of all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
-    /// Operations that ended well.
+    /// Successful operations.
     pub ops: u64,
-    /// Those of them in lives that ended before they could say more of them than that. All that follows is about the
-    /// others.
+    /// Those of `ops` from lives that ended before reporting their statistics. The fields below exclude them, except
+    /// for `ops_per_s`.
     pub ops_untold: u64,
-    /// Operations, all of them, in a second of the run.
+    /// All of `ops`, per second of the run.
     pub ops_per_s: f64,
-    /// Half of the operations took no longer, in microseconds.
+    /// The median latency in microseconds.
     pub p50_us: u64,
-    /// 90 of 100 took no longer.
+    /// The 90th percentile.
     pub p90_us: u64,
-    /// 99 of 100 took no longer.
+    /// The 99th percentile.
     pub p99_us: u64,
-    /// 999 of 1000 took no longer.
+    /// The 99.9th percentile.
     pub p999_us: u64,
-    /// None took longer.
     pub max_us: u64,
-    /// Times an operation began again from where it was.
+    /// Times an operation restarted from its current position.
     pub retries: u64,
-    /// Trylocks that failed.
     pub trylock_failed: u64,
     /// Times locks were dropped and taken again in order.
     pub lock_cycles: u64,
-    /// The most of them in one operation.
+    /// The most lock cycles in one operation.
     pub lock_cycles_max: u32,
-    /// Operations through bounce memory.
+    /// Operations that used a bounce buffer.
     pub bounced: u64,
-    /// Operations that reached a bound of their policy and ended another way.
+    /// Operations that reached a bound of their policy and completed by a fallback.
     pub fallbacks: u64,
-    /// Operations that were interrupted.
     pub interrupted: u64,
-    /// Lock operations sent and callbacks received, of everything that ran, for each operation.
+    /// Lock operations sent and callbacks received by all tasks, per operation.
     pub lock_messages_per_op: f64,
-    /// Pages that held what they must not hold, while it ran.
+    /// Pages found with wrong contents during the run.
     pub data_errors: Errors,
     /// Operations that failed, were short, or broke their policy's bound.
     pub io_errors: Errors,
-    /// The distribution of latencies: microseconds, and how many operations took no longer.
+    /// The cumulative distribution: a latency in microseconds, and the number of operations at or below it.
     pub latency_us: Vec<(u64, u64)>,
 }
 
 impl Summary {
-    /// Of a tally, with so many operations of which nothing else is known, in a run of this length.
+    /// Summarizes a tally. `ops_untold` counts further operations that have no statistics.
     #[must_use]
     pub fn of(tally: &Tally, ops_untold: u64, elapsed_us: u64) -> Self {
         let latency = &tally.latency_us;
@@ -77,12 +74,12 @@ impl Summary {
     }
 }
 
-/// `of` in parts of `to`; 0 where there is nothing to be a part of.
+/// Returns `of / to`, or 0 if `to` is not positive.
 pub(crate) fn ratio(of: f64, to: f64) -> f64 {
     if to > 0.0 { of / to } else { 0.0 }
 }
 
-/// As a document says it: what is behind so many digits is noise.
+/// Rounds to `digits` decimal places, to keep noise out of the document.
 pub(crate) fn rounded(value: f64, digits: i32) -> f64 {
     let scale = 10_f64.powi(digits);
     (value * scale).round() / scale

@@ -1,14 +1,14 @@
-//! Operations over time, of all lives of a node on one line.
+//! Merges a node's lives into one time series of operations.
 
 use glockwork_proto::node::INTERVAL_US;
 
 use crate::limits::{INTERVALS_MAX, LIFE_INTERVALS_MAX};
-use crate::seen::{Life, NodeSeen};
+use crate::observations::{Life, NodeSeen};
 
-/// Operations in each interval of a run; `None` where the node did not run.
+/// Operations in each interval of a run; `None` if the node was not running.
 pub(crate) type Line = Vec<Option<u32>>;
 
-/// A line for each node, all of the same length, and the length of their intervals in microseconds.
+/// Returns the interval length in microseconds, and a line for each node. All lines have the same length.
 pub(crate) fn lines(nodes: &[NodeSeen], elapsed_us: u64) -> (u64, Vec<Line>) {
     let reach = |life: &Life| first(life) + life.ops.len();
     let lives = nodes.iter().flat_map(|node| &node.lives);
@@ -22,7 +22,8 @@ pub(crate) fn lines(nodes: &[NodeSeen], elapsed_us: u64) -> (u64, Vec<Line>) {
     (INTERVAL_US * each as u64, lines.collect())
 }
 
-/// The interval in which a life begins; a life counts from its own start, which is moved to the nearest edge.
+/// Returns the run's interval in which a life begins. A life counts intervals from its own start, which is rounded to
+/// the nearest boundary.
 fn first(life: &Life) -> usize {
     let first = (life.from_us + INTERVAL_US / 2) / INTERVAL_US;
     usize::try_from(first).map_or(LIFE_INTERVALS_MAX, |first| first.min(LIFE_INTERVALS_MAX))
@@ -43,14 +44,15 @@ fn coarse(line: &[Option<u32>], each: usize) -> Line {
     line.chunks(each).map(sum).collect()
 }
 
-/// A time without an operation, in microseconds from the run's start.
+/// A period without operations, in microseconds from the run's start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Quiet {
     pub(crate) from_us: u64,
     pub(crate) to_us: u64,
 }
 
-/// The times without an operation up to `end_us`, in order. The last interval may be a part of one and is no news.
+/// Returns the periods without operations up to `end_us`, in order. Ignores a partial last interval, which proves
+/// nothing.
 pub(crate) fn quiet(line: &[Option<u32>], interval_us: u64, end_us: u64) -> Vec<Quiet> {
     let mut found: Vec<Quiet> = Vec::new();
     let mut since = None;

@@ -1,4 +1,4 @@
-//! From when to when something was done to whom.
+//! The periods in which injected faults were active on each member.
 
 use std::fmt;
 
@@ -22,23 +22,21 @@ impl fmt::Display for Member {
     }
 }
 
-/// Something that was done to one member, until it was undone.
+/// A fault on one member, from its injection until it was undone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// Which of the events did it.
+    /// The index of the event that injected it.
     pub event: usize,
-    /// What it was.
     pub kind: EventKind,
-    /// To whom.
     pub member: Member,
-    /// From when, in microseconds from the run's start.
+    /// The start, in microseconds from the run's start.
     pub from_us: u64,
-    /// Until when; `None`: to the end.
+    /// The end, or `None` if the fault was never undone.
     pub to_us: Option<u64>,
 }
 
-/// What was done to the members by events, which are in the order of time. What undoes something undoes it for those
-/// that it is about, and for all where it is about nobody in particular.
+/// Derives the faults from events that are sorted by time. An event that undoes a fault applies to its targets, or to
+/// all members if it has none.
 #[must_use]
 pub fn troubles(events: &[Event]) -> Vec<Trouble> {
     let mut troubles: Vec<Trouble> = Vec::new();
@@ -51,7 +49,7 @@ pub fn troubles(events: &[Event]) -> Vec<Trouble> {
             if undone.contains(&member) {
                 continue;
             }
-            // A restart is over when it is done.
+            // A restart has no duration.
             let over = event.kind == EventKind::Restart;
             troubles.push(Trouble {
                 event: number,
@@ -65,7 +63,7 @@ pub fn troubles(events: &[Event]) -> Vec<Trouble> {
     troubles
 }
 
-/// Those for whom something came to its end.
+/// Ends the faults that the event undoes, and returns their members.
 fn undo(troubles: &mut [Trouble], event: &Event) -> Vec<Member> {
     let about: Vec<Member> = members(event).collect();
     let mut undone = Vec::new();

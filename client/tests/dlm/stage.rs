@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::process::{ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use dlm_client::{Client, ConnectOptions, Servers};
+use dlm_client::{Client, ConnectOptions, Servers, inspect};
 use dlm_server::embedded::{Server, Settings};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
@@ -14,10 +14,10 @@ use tokio::time::sleep;
 
 pub(crate) fn dlm(endpoint: &str, arguments: &[&str]) -> Command {
     // What the test itself was started with is none of its business: a shell's background job ignores
-    // SIGINT, and so would dlm and its command.
+    // SIGINT, and so would dlm and its command. Nor is its terminal.
     let mut command = Command::new("env");
     command
-        .args(["--default-signal", env!("CARGO_BIN_EXE_dlm")])
+        .args(["--default-signal", "setsid", env!("CARGO_BIN_EXE_dlm")])
         .args(arguments)
         .env("GLOCKWORK_ENDPOINTS", endpoint)
         .stdin(Stdio::null())
@@ -94,6 +94,24 @@ pub(crate) async fn eventually(what: &str, is_so: impl Fn() -> bool) {
     }
 }
 
+/// Waits until the server has so many sessions, and so many locks that wait.
+pub(crate) async fn comes_to(endpoint: &str, sessions: usize, waiting: u64) {
+    let before = Instant::now();
+    loop {
+        let status = inspect::status(&servers(endpoint)).await.unwrap();
+        if (status.sessions.len(), status.waiting) == (sessions, waiting) {
+            return;
+        }
+        assert!(before.elapsed() < PATIENCE, "{status:?}");
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+pub(crate) fn pid_of(child: &Child) -> Pid {
+    let id = child.id().expect("it was not waited for");
+    Pid::from_raw(i32::try_from(id).unwrap()).unwrap()
+}
+
 /// The state and the parent of a process, if there is one.
 fn state(pid: Pid) -> Option<(char, i32)> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).ok()?;
@@ -107,6 +125,10 @@ fn state(pid: Pid) -> Option<(char, i32)> {
 /// Whether it runs, or could.
 pub(crate) fn is_alive(pid: Pid) -> bool {
     state(pid).is_some_and(|(state, _)| state != 'Z' && state != 'X')
+}
+
+pub(crate) fn is_stopped(pid: Pid) -> bool {
+    state(pid).is_some_and(|(state, _)| state == 'T')
 }
 
 fn children(of: Pid) -> Vec<Pid> {
@@ -141,7 +163,7 @@ impl Held {
         Self::run(endpoint, lock, script).await
     }
 
-    async fn run(endpoint: &str, lock: &[&str], script: &str) -> Self {
+    pub(crate) async fn run(endpoint: &str, lock: &[&str], script: &str) -> Self {
         let arguments = [lock, &["sh", "-c", script]].concat();
         let mut child = dlm(endpoint, &arguments)
             .stdin(Stdio::piped())
@@ -159,8 +181,7 @@ impl Held {
     }
 
     pub(crate) fn pid(&self) -> Pid {
-        let id = self.child.id().expect("it was not waited for");
-        Pid::from_raw(i32::try_from(id).unwrap()).unwrap()
+        pid_of(&self.child)
     }
 
     /// `dlm` itself, its watchdog, the command, and the command's child.
@@ -179,11 +200,15 @@ impl Held {
         kill_process(self.pid(), signal).unwrap();
     }
 
-    /// Lets the command end, as it should.
-    pub(crate) async fn finish(mut self) {
+    pub(crate) async fn end_command(&mut self) {
         tokio::io::AsyncWriteExt::write_all(&mut self.stdin, b"end\n")
             .await
             .unwrap();
+    }
+
+    /// Lets the command end, as it should.
+    pub(crate) async fn finish(mut self) {
+        self.end_command().await;
         let (status, said) = self.wait().await;
         assert_eq!((status.code(), &said[..]), (Some(0), ""));
     }

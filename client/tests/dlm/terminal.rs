@@ -1,21 +1,22 @@
 //! A terminal; and `dlm lock` on one: who gets what is typed.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use std::{ffi::OsStr, process::Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tokio::process::{Child, Command};
 
-use crate::stage::{eventually, serve};
+use crate::stage::{eventually, pid_of, serve};
 
 /// A terminal, and a program that was started on it as a login would.
 pub(crate) struct Terminal {
-    keys: File,
+    keys: Arc<File>,
     screen: Arc<Mutex<String>>,
     child: Child,
 }
@@ -23,7 +24,8 @@ pub(crate) struct Terminal {
 impl Terminal {
     /// Runs a shell script, with `$dlm` for the program.
     pub(crate) fn run(endpoint: &str, script: &str) -> Self {
-        let master: OwnedFd = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+        let master: OwnedFd =
+            openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
         grantpt(&master).unwrap();
         unlockpt(&master).unwrap();
         let name = ptsname(&master, Vec::new()).unwrap();
@@ -42,15 +44,27 @@ impl Terminal {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        let keys = File::from(master);
+        // A thread that blocks on it would keep it from being closed.
+        rustix::io::ioctl_fionbio(&master, true).unwrap();
+        let keys = Arc::new(File::from(master));
         let screen = Arc::new(Mutex::new(String::new()));
-        let (mut reading, shown) = (keys.try_clone().unwrap(), Arc::clone(&screen));
+        let (reading, shown) = (Arc::downgrade(&keys), Arc::clone(&screen));
         std::thread::spawn(move || {
             let mut bytes = [0; 1024];
-            // It ends with an error when nobody has the terminal open any more.
-            while let Ok(count @ 1..) = reading.read(&mut bytes) {
-                let text = String::from_utf8_lossy(&bytes[..count]);
-                shown.lock().unwrap().push_str(&text);
+            while let Some(mut master) = reading.upgrade() {
+                match master.read(&mut bytes) {
+                    Ok(count @ 1..) => {
+                        let text = String::from_utf8_lossy(&bytes[..count]);
+                        // The harness shows it if the test fails.
+                        print!("{text}");
+                        shown.lock().unwrap().push_str(&text);
+                    }
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                        std::thread::sleep(Duration::from_millis(5))
+                    }
+                    // Nobody has the terminal open any more.
+                    _ => return,
+                }
             }
         });
         Self {
@@ -69,15 +83,29 @@ impl Terminal {
     }
 
     /// The other end of it.
-    pub(crate) const fn keys(&self) -> &File {
+    pub(crate) fn keys(&self) -> &File {
         &self.keys
     }
 
     /// Tells the program to end.
     pub(crate) fn terminate(&self) {
-        let id = self.child.id().expect("it was not waited for");
-        let pid = Pid::from_raw(i32::try_from(id).unwrap()).unwrap();
-        kill_process(pid, Signal::TERM).unwrap();
+        kill_process(pid_of(&self.child), Signal::TERM).unwrap();
+    }
+
+    /// Closes the terminal, and waits for the program to end.
+    pub(crate) async fn hang_up(mut self) {
+        drop(self.keys);
+        self.child.wait().await.unwrap();
+    }
+
+    /// Waits for the text, clears the screen up to its end, and returns what stood before it.
+    pub(crate) async fn next(&self, text: &str) -> String {
+        self.shows(text).await;
+        let mut screen = self.screen.lock().unwrap();
+        let all = std::mem::take(&mut *screen);
+        let (before, after) = all.split_once(text).unwrap();
+        screen.push_str(after);
+        before.to_owned()
     }
 
     pub(crate) async fn shows(&self, text: &str) {
@@ -127,18 +155,41 @@ async fn interrupt_reaches_the_command_once() {
 }
 
 #[tokio::test]
-async fn a_command_that_holds_a_lock_is_not_suspended() {
+async fn without_a_shell_to_continue_it_a_command_is_not_suspended() {
     let (_server, endpoint) = serve().await;
-    for script in [
-        "exec $dlm lock job -- sh -c 'echo ready; until [ -e /nowhere ]; do sleep 0.1; done'",
-        "exec $dlm lock job -- sh -c 'read line; echo ready; until [ -e /nowhere ]; do sleep 0.1; done'",
-    ] {
-        let mut terminal = Terminal::run(&endpoint, script);
-        terminal.types("go\n");
-        terminal.shows("ready").await;
-        terminal.types("\u{1a}");
-        terminal.shows("is not suspended; it goes on").await;
-        terminal.types("\u{3}");
-        assert_eq!(terminal.exit_code().await, Some(130));
-    }
+    let script = "exec $dlm lock job -- sh -c 'echo ready; read line; exit $line'";
+    let mut terminal = Terminal::run(&endpoint, script);
+    terminal.shows("ready").await;
+    terminal.types("\u{1a}7\n");
+    assert_eq!(terminal.exit_code().await, Some(7));
+}
+
+#[tokio::test]
+async fn the_command_inherits_limits_and_signals_as_the_bare_one() {
+    let (_server, endpoint) = serve().await;
+    let script = r#"ulimit -Sn 200
+        show() { "$@" grep -hE 'SigBlk|open files' /proc/self/status /proc/self/limits; }
+        for start in env setsid 'env --ignore-signal=CHLD' 'setsid env --ignore-signal=CHLD'; do
+            shown=$(show $start $dlm lock job --) && [ "$shown" = "$(show)" ] || exit 1
+        done; echo same"#;
+    Terminal::run(&endpoint, script).shows("same").await;
+}
+
+#[tokio::test]
+async fn other_commands_raise_their_limit_on_open_files() {
+    let (_server, endpoint) = serve().await;
+    let terminal = Terminal::run(
+        &endpoint,
+        "ulimit -n 300; ulimit -Sn 200; echo ready; exec $dlm watch",
+    );
+    terminal.shows("ready").await;
+    let limits = format!("/proc/{}/limits", pid_of(&terminal.child));
+    let is_raised = || {
+        std::fs::read_to_string(&limits)
+            .unwrap()
+            .matches(" 300 ")
+            .count()
+            == 2
+    };
+    eventually("it is raised", is_raised).await;
 }

@@ -7,7 +7,8 @@ use rustix::process::Signal;
 use tokio::time::sleep;
 
 use crate::stage::{
-    Held, eventually, is_alive, join, run, serve, serve_allowing_faults, servers, succeeds,
+    Held, eventually, is_alive, is_stopped, join, run, serve, serve_allowing_faults, servers,
+    succeeds,
 };
 
 const LOCK: [&str; 3] = ["lock", "nightly", "--"];
@@ -145,4 +146,36 @@ async fn what_a_command_leaves_behind_is_ended_before_the_lock_goes() {
     let pid = String::from_utf8(output.stdout).unwrap();
     let pid = rustix::process::Pid::from_raw(pid.trim().parse().unwrap()).unwrap();
     assert!(!is_alive(pid));
+}
+
+#[tokio::test]
+async fn a_watchdog_that_hangs_takes_the_command_with_it() {
+    let (_server, endpoint) = serve().await;
+    let held = Held::start(&endpoint, &LOCK).await;
+    let pids = held.pids();
+    // It starts its threads after it has reported the command.
+    let threads = format!("/proc/{}/task", pids[1]);
+    eventually("it guards", || {
+        std::fs::read_dir(&threads).unwrap().count() > 1
+    })
+    .await;
+    rustix::process::kill_process(pids[1], Signal::STOP).unwrap();
+    for pid in pids {
+        eventually("it ends", || !is_alive(pid)).await;
+    }
+    let (status, said) = held.wait().await;
+    assert_eq!(status.code(), Some(1));
+    assert!(said.contains("watchdog"), "{said}");
+}
+
+#[tokio::test]
+async fn term_ends_a_command_that_is_stopped() {
+    let (_server, endpoint) = serve().await;
+    let held = Held::start(&endpoint, &LOCK).await;
+    let command = held.pids()[2];
+    rustix::process::kill_process(command, Signal::STOP).unwrap();
+    eventually("it stops", || is_stopped(command)).await;
+    held.signal(Signal::TERM);
+    eventually("it ends", || !is_alive(command)).await;
+    assert_eq!(held.wait().await.0.code(), Some(143));
 }

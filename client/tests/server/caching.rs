@@ -220,3 +220,33 @@ async fn the_dump_names_tasks_and_objects() {
     node.glocks.end_task(owner);
     assert!(node.glocks.dump().contains("[(none)]"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_glocks_push_out_the_least_recently_used_and_never_a_held_one() {
+    let server = server().await;
+    let node = Node::start(&server, "a").await;
+    node.glocks.shrink_above(256);
+    let lock = |number| node.glocks.lock_async(of(GlockName::inode(number)));
+    let _held = lock(1).await.unwrap();
+    for number in 3..2000 {
+        drop(lock(2).await.unwrap());
+        drop(lock(number).await.unwrap());
+    }
+    assert_eq!(node.glocks.counters().cached, 1996, "glock 2 never left");
+    within(async {
+        while node.glocks.cached(GlockName::inode(3)) != State::Un {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+    let left = node.glocks.dump().matches("G: ").count();
+    assert!(left < 1000, "{left}");
+    assert_eq!(node.glocks.cached(GlockName::inode(1)), State::Ex);
+    let synced = node
+        .hooks
+        .take()
+        .iter()
+        .filter(|call| *call == "sync")
+        .count();
+    assert!(synced >= 1999 - left, "each was written back first");
+}

@@ -11,5 +11,6 @@ mod replays;
 mod session;
 mod sharing;
 mod stage;
+mod tasks;
 mod values;
 mod wanted;

@@ -120,3 +120,31 @@ async fn what_is_not_there_is_said() {
     assert!(pages(&server, None).await.is_empty());
     drop(a);
 }
+
+/// The test has one thread, which also renews the lease.
+#[tokio::test]
+async fn a_dump_is_not_made_on_the_thread_that_renews_the_lease() {
+    use std::thread::{ThreadId, current};
+
+    use dlm_client::glocks::{GlockConfig, Objects};
+
+    struct Elsewhere(ThreadId);
+    impl Objects for Elsewhere {
+        fn sync(&self, _: GlockName) {}
+        fn invalidate(&self, _: GlockName, _: State) {}
+        fn dump(&self, _: GlockName) -> Option<String> {
+            (current().id() != self.0).then(|| "elsewhere".to_owned())
+        }
+    }
+
+    let server = server().await;
+    let objects = std::sync::Arc::new(Elsewhere(current().id()));
+    let glocks = Glocks::new(
+        &lockspace(&server, "a").await,
+        objects,
+        GlockConfig::default(),
+    );
+    cache(&glocks, 1).await;
+    let all = pages(&server, None).await;
+    assert_eq!(all[0].glocks[0].object.as_deref(), Some("elsewhere"));
+}

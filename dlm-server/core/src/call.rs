@@ -1,4 +1,4 @@
-//! The calls to the cluster: what all servers agree on goes through them. Any server may be asked.
+//! Calls to the cluster, which read or change its replicated state. Any server accepts them.
 
 use alloc::vec::Vec;
 
@@ -9,100 +9,76 @@ use crate::ids::{LockspaceId, LogIndex, ServerId, SessionId};
 
 use crate::link::SlotMap;
 
-/// A call under way; its answer comes under this number.
+/// Matches a call in progress with its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
 
-/// What is asked of the cluster. Each may be asked again: what was done before is answered as done.
+/// A request to the cluster. All calls are safe to retry: a repeated call reports the earlier success.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// A session begins.
+    /// Starts a session.
     Join {
-        /// The client's choice; joining twice with it is joining once.
+        /// Chosen by the client. Joining again with the same nonce returns the same session.
         nonce: u128,
-        /// What people call it.
+        /// A display name.
         name: Name,
-        /// What it speaks.
+        /// The protocol versions that the client supports.
         versions: Versions,
-        /// An earlier session that does nothing any more.
+        /// An earlier session of this client that has stopped all activity.
         attests: Option<Attest>,
     },
-    /// The session lives.
+    /// Renews the session's lease.
     KeepAlive {
-        /// Which.
         session: SessionId,
-        /// With which it joined, here and below: whoever has it is the session.
+        /// The nonce from `Join`. It authenticates the session, here and in the calls below.
         nonce: u128,
     },
-    /// The session ends; it has nothing any more.
-    Goodbye {
-        /// Which.
-        session: SessionId,
-        /// Its nonce.
-        nonce: u128,
-    },
-    /// The session opens a lockspace.
+    /// Ends a session that has released all its locks.
+    Goodbye { session: SessionId, nonce: u128 },
     OpenLockspace {
-        /// Who.
         session: SessionId,
-        /// Its nonce.
         nonce: u128,
-        /// Its name.
         name: Name,
-        /// What it is to be like, where that matters.
+        /// The required options, if the caller has any.
         options: Option<ClusterOptions>,
     },
-    /// The session has given back all it had in a lockspace and leaves it.
+    /// Leaves a lockspace in which the session has released all its locks.
     LeaveLockspace {
-        /// Who.
         session: SessionId,
-        /// Its nonce.
         nonce: u128,
-        /// What.
         lockspace: LockspaceId,
     },
-    /// A session has replayed a journal that it was named for.
+    /// Reports that a session has replayed a journal assigned to it.
     Replayed {
-        /// Which.
         replay: NamedReplay,
-        /// The nonce of the session that was named.
+        /// The nonce of the replaying session.
         nonce: u128,
     },
-    /// Somebody who looks after the cluster declares a session dead.
-    Evict {
-        /// Which.
-        session: SessionId,
-    },
-    /// Somebody who looks after the cluster has made sure that a dead session does nothing any more.
-    FenceConfirmed {
-        /// Which.
-        session: SessionId,
-    },
-    /// A server is to be a member. It is done when it is one that listens; it is given a vote when it has
-    /// the log, and slots when it runs. Refused with [`CommandRefusal::OtherStorage`] where another storage
-    /// is the member of that number, with [`CommandRefusal::Leaving`] while it is being removed.
+    /// An operator declares a session dead.
+    Evict { session: SessionId },
+    /// An operator confirms that a dead session has stopped all activity.
+    FenceConfirmed { session: SessionId },
+    /// Adds a server. The call completes when the server is a learner; it gets a vote once it has the log, and slots
+    /// once it runs. Refused with [`CommandRefusal::OtherStorage`] if the member with that id has different storage,
+    /// and with [`CommandRefusal::Leaving`] while it is being removed.
     AddServer {
-        /// Which; not 0.
+        /// Must not be 0.
         server: ServerId,
-        /// Where the other servers find it.
+        /// The address for other servers.
         peer_endpoint: Endpoint,
-        /// The random number of its storage, as the server itself says it.
+        /// The random id of its storage, as reported by the server itself.
         identity: u128,
     },
-    /// A server is to be a member no more. It is done when all know that it leaves; its slots move away
-    /// then, and it is removed when it has none and the voters without it are a majority that runs. Refused
-    /// with [`CommandRefusal::LastServer`] where no voter would stay. Asked again when it is gone, there is
-    /// no such server.
-    RemoveServer {
-        /// Which.
-        server: ServerId,
-    },
-    /// Where the slots are.
+    /// Removes a server. The call completes when the server is marked as leaving. Its slots then move away, and it is
+    /// removed once it has none and a majority of the remaining voters is running. Refused with
+    /// [`CommandRefusal::LastServer`] if no voter would remain. A retry after the removal gets `NoSuchServer`.
+    RemoveServer { server: ServerId },
+    /// Fetches the slot map.
     Map,
 }
 
 impl Call {
-    /// The session that it says to be from, and the nonce that shows it.
+    /// Returns the session that the caller claims to be, and the nonce that proves it.
     #[must_use]
     pub const fn says_to_be(&self) -> Option<(SessionId, u128)> {
         match *self {
@@ -126,39 +102,34 @@ impl Call {
 pub enum CallAnswer {
     /// The session has begun.
     Joined {
-        /// Which.
         session: SessionId,
-        /// The entry that made it: no older slot map is for it.
+        /// The log entry that created the session. Older slot maps do not apply to it.
         joined: LogIndex,
-        /// The version to speak.
+        /// The negotiated protocol version.
         version: u32,
         /// The session's lease, in microseconds.
         lease_us: u64,
     },
-    /// The session lives, for a lease from when it asked.
+    /// The lease is renewed, counting from when the session sent the keepalive.
     Alive {
-        /// How new the cluster's slot map is.
+        /// The log index of the cluster's slot map.
         map_index: LogIndex,
-        /// The journals that the session has to replay: all that it has not said to be done.
+        /// All replays that are assigned to the session and that it has not reported as done.
         replays: Vec<ReplayOrder>,
     },
     /// The lockspace is open.
     Opened {
-        /// Its number.
         lockspace: LockspaceId,
-        /// What it is like.
         options: ClusterOptions,
         /// The dead sessions whose journals are to be replayed first.
         replays: Vec<SessionId>,
     },
-    /// The slot map.
     Map(SlotMap),
-    /// It is done; the answer to everything that has nothing else to say.
+    /// Success, for calls that return no data.
     Done,
-    /// The server does not lead; where the leader is, if it knows.
+    /// The server is not the leader. Carries the leader's address, if known.
     NotLeader(Option<Endpoint>),
-    /// It was refused.
     Refused(CommandRefusal),
-    /// No answer came: the server is not there, or does not speak.
+    /// No reply: the server is unreachable or unresponsive.
     Failed,
 }

@@ -1,24 +1,23 @@
-//! The wait-for graph: who holds, who waits, down to the task, and the cycles in it.
+//! The wait-for graph of tasks, and its cycles.
 //!
-//! The lock table knows sessions; a node knows which of its tasks stand behind one lock of its session.
-//! Both views are joined here. The graph is built from plain values, so that the server, a test and a
-//! model checker can all use it.
+//! The lock table knows only sessions, while a node knows which of its tasks use each of its session's locks. This
+//! module joins both views. The graph is built from plain values, so that the server, tests and the model checker can
+//! all use it.
 //!
-//! [`build`] draws the edges (`deadlock/edges.rs` has the rules) and looks for cycles
-//! (`deadlock/cycles.rs`). The views of different nodes are of slightly different moments, so that a
-//! cycle in one graph may never have been one. A real deadlock is stable and a phantom is not:
-//! [`confirm`] keeps what was there, edge for edge, in two graphs.
+//! [`build`] computes the edges (`deadlock/edges.rs` has the rules) and finds cycles (`deadlock/cycles.rs`). Nodes
+//! report at slightly different moments, so a cycle in one graph may be a phantom. Only a real deadlock is stable, so
+//! [`confirm`] keeps the cycles whose edges all appear in two graphs.
 //!
-//! The lock manager shows deadlocks always. Where a lockspace asks for it
-//! ([`LockspaceOptions::breaks_deadlocks`](crate::LockspaceOptions)), whoever runs it takes [`victim`] of
-//! a confirmed cycle and ends its wait with [`Input::EndWait`](crate::Input::EndWait).
+//! The lock manager always reports deadlocks. If a lockspace sets
+//! [`LockspaceOptions::breaks_deadlocks`](crate::LockspaceOptions), the server also picks the [`victim`] of a confirmed
+//! cycle and ends its wait with [`Input::EndWait`](crate::Input::EndWait).
 
 mod cycles;
 mod edges;
 mod ends;
 #[cfg(test)]
 mod tests;
-mod victim;
+mod victims;
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -29,9 +28,9 @@ use crate::ids::{LockId, LockspaceId, Owner, ResourceName, SessionId, Tick};
 use crate::mode::Mode;
 
 pub use edges::QUEUED_EDGES_PER_WAIT_MAX;
-pub use victim::{Victim, victim};
+pub use victims::{Victim, victim};
 
-/// Where a lock stands on its resource.
+/// The queue of its resource that a lock is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Queue {
     /// Granted, nothing in progress.
@@ -42,43 +41,36 @@ pub enum Queue {
     Waiting,
 }
 
-/// One lock as the lock table has it.
+/// The lock table's view of one lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockView {
-    /// Whose it is.
     pub session: SessionId,
     /// Its number in that session.
     pub lock: LockId,
     /// The task that asked for it.
     pub owner: Owner,
-    /// Where it stands.
     pub queue: Queue,
     /// The mode it has; `None` while it waits for its first grant.
     pub granted: Option<Mode>,
     /// The mode it waits for, if it waits.
     pub requested: Option<Mode>,
-    /// When it got where it stands.
+    /// When it entered its queue.
     pub since: Tick,
     /// A number that changes whenever the lock starts to wait or is granted: two views of the same
     /// wait, or of the same grant, have the same one.
     pub serial: u64,
-    /// With which flags it was asked for.
     pub flags: RequestFlags,
 }
 
-/// One resource as the lock table has it: its locks in the order granted, converting, waiting, each
-/// queue in its own order.
+/// The lock table's view of one resource. Its locks are ordered granted, converting, waiting, each in queue order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResourceView {
-    /// The lockspace.
     pub lockspace: LockspaceId,
-    /// The resource's name.
     pub name: ResourceName,
-    /// Its locks.
     pub locks: Vec<LockView>,
 }
 
-/// What a holder of a glock is there for.
+/// The purpose of a glock holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     /// Held for an operation on the object itself, such as a direct I/O's target.
@@ -92,15 +84,14 @@ pub enum Role {
 /// One local holder of, or waiter for, a glock on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HolderReport {
-    /// A number that no other holder of this node's life has.
+    /// Unique among all holders during this node's lifetime.
     pub serial: u64,
     /// The task.
     pub owner: Owner,
     /// The mode it holds or wants.
     pub mode: Mode,
-    /// Whether it holds (or still waits).
+    /// False while it waits.
     pub granted: bool,
-    /// What for.
     pub role: Role,
     /// How many pages it has pinned.
     pub pins: u32,
@@ -108,24 +99,20 @@ pub struct HolderReport {
     pub age_us: u64,
 }
 
-/// One glock of a node that somebody holds or waits for.
+/// A node's glock that has holders or waiters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GlockReport {
-    /// The lockspace.
     pub lockspace: LockspaceId,
-    /// The resource's name.
     pub name: ResourceName,
     /// Granted holders first, then waiters in the order of the queue.
     pub holders: Vec<HolderReport>,
 }
 
-/// What one session reports of its own tasks. A session that reports nothing is taken as one task for
-/// each [`Owner`] that its locks name.
+/// A session's report on its tasks. A session without a report counts as one task for each [`Owner`] of its locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeReport {
-    /// Who reports.
     pub session: SessionId,
-    /// What its tasks are called.
+    /// The names of its tasks.
     pub tasks: Vec<(Owner, String)>,
     /// Its glocks in use.
     pub glocks: Vec<GlockReport>,
@@ -134,7 +121,6 @@ pub struct NodeReport {
 /// A vertex: one task of one session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Task {
-    /// The session.
     pub session: SessionId,
     /// The task in it; 0 is the session as a whole.
     pub owner: Owner,
@@ -143,39 +129,33 @@ pub struct Task {
 /// Why one task waits for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reason {
-    /// The other holds the resource in a mode that excludes the one wanted.
+    /// The other task holds the resource in a conflicting mode.
     Holds,
-    /// The other stands before it in the queue, and the queue is served in order; or it holds the glock,
-    /// and a demotion that is due waits for that and stands before.
+    /// The other task is ahead in a queue that is served in order. Or it holds the glock and so delays a pending
+    /// demotion, which is ahead of the waiter.
     Queued,
 }
 
-/// An edge: `waiter` cannot go on before `holder` does something.
+/// An edge: `waiter` is blocked until `holder` acts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edge {
-    /// Who waits.
     pub waiter: Task,
-    /// For whom.
     pub holder: Task,
-    /// On which lockspace's…
     pub lockspace: LockspaceId,
-    /// …resource.
     pub name: ResourceName,
-    /// The mode that is wanted.
+    /// The requested mode.
     pub wants: Mode,
-    /// The mode that is in the way: the other's, or, from one node to another, that of the other node's
-    /// lock, which it cannot give up while the other holds the glock. Where the other stands before in
-    /// the queue, the mode that it wants.
+    /// The blocking mode. Across nodes this is the mode of the other node's lock, which that node cannot give up while
+    /// `holder` holds the glock. If `holder` is ahead in the queue, it is the mode that `holder` requested.
     pub holds: Mode,
-    /// Why.
     pub reason: Reason,
-    /// What the other one holds it for.
+    /// The holder's purpose.
     pub role: Role,
-    /// How many pages the other one has pinned under it.
+    /// How many pages the holder has pinned.
     pub pins: u32,
-    /// How long it has waited, in microseconds.
+    /// How long the waiter has waited, in microseconds.
     pub waited_us: u64,
-    /// Serial of the wait; with `holder_serial` it tells whether two edges are the same one.
+    /// Serial of the wait. Together with `holder_serial`, it identifies the edge across graphs.
     pub waiter_serial: u64,
     /// Serial of the hold.
     pub holder_serial: u64,
@@ -191,13 +171,12 @@ pub struct Graph {
     pub cycles: Vec<Vec<usize>>,
 }
 
-/// What tells two edges apart: who waits for whom, on what, and which wait for which hold it is. How long
-/// it has lasted, and how many pages are pinned meanwhile, may change.
+/// An edge's identity: waiter, holder, resource and both serials. The waiting time and the pin count may change.
 type Identity<'a> = (Task, Task, LockspaceId, &'a ResourceName, u64, u64);
 
 impl Graph {
-    /// The same without the waits of sessions that are dead. They hold what they held until they are fenced, but
-    /// they wait for nobody: no fence waits for a lock that the dead one asked for.
+    /// Removes the waits of dead sessions. They keep their locks until they are fenced, but a fence never waits for a
+    /// lock that the dead session requested.
     #[must_use]
     pub fn without_waits_of(mut self, dead: &BTreeSet<SessionId>) -> Self {
         let known = self.edges.len();
@@ -232,8 +211,8 @@ impl Edge {
     }
 }
 
-/// As [`build_at`], where the time of the views is not known: the waits of sessions that do not report
-/// are counted up to the last change that the views show, and so are too short, never too long.
+/// Builds like [`build_at`] if the time of the views is unknown. For sessions without a report, waiting times run up to
+/// the latest change in the views, so they may be too short but never too long.
 #[must_use]
 pub fn build(resources: &[ResourceView], reports: &[NodeReport]) -> Graph {
     let times = resources
@@ -243,20 +222,31 @@ pub fn build(resources: &[ResourceView], reports: &[NodeReport]) -> Graph {
     build_at(times.max().unwrap_or_default(), resources, reports)
 }
 
-/// Joins the lock table's view, taken at `now`, with what nodes report of their tasks. Glocks on
-/// resources that are not in the view are left out.
+/// Joins the lock table's view, taken at `now`, with the nodes' reports. Skips glocks whose resource is not in the
+/// view.
 #[must_use]
 pub fn build_at(now: Tick, resources: &[ResourceView], reports: &[NodeReport]) -> Graph {
-    let edges = edges::edges(now, resources, reports);
-    let cycles = cycles::cycles(&edges, |_| true);
-    Graph { edges, cycles }
+    build_within(now, resources, reports, usize::MAX).0
 }
 
-/// The second of two graphs of the same cluster, with those cycles only whose edges are all in the first
-/// one too: the same task's same wait for the same task's same hold.
+/// Builds like [`build_at`], but stops at about `edges_max` edges, and also returns whether the graph is complete.
+/// Resources with few locks come first, so that one crowded resource cannot hide a deadlock elsewhere.
+#[must_use]
+pub fn build_within(
+    now: Tick,
+    resources: &[ResourceView],
+    reports: &[NodeReport],
+    edges_max: usize,
+) -> (Graph, bool) {
+    let (edges, is_whole) = edges::edges(now, resources, reports, edges_max);
+    let cycles = cycles::cycles(&edges, |_| true);
+    (Graph { edges, cycles }, is_whole)
+}
+
+/// Returns `second` with only those cycles whose edges are all in `first` too, with the same tasks, wait and hold.
 ///
-/// The cycles are looked for again among the edges that both graphs have. A deadlock that stood all the
-/// while is found even where each graph alone showed another, shorter-lived cycle through its tasks.
+/// The cycle search runs again on the common edges. So it finds a lasting deadlock even if each graph alone showed a
+/// different, transient cycle through its tasks.
 #[must_use]
 pub fn confirm(first: &Graph, second: &Graph) -> Graph {
     let before: BTreeSet<Identity<'_>> = first.edges.iter().map(Edge::identity).collect();

@@ -1,4 +1,4 @@
-//! Looking at a table closely: every lock with all that there is to know of it, for listings and dumps.
+//! Detailed views of a table's locks, for listings and dumps.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -7,35 +7,30 @@ use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{LockId, LockspaceId, Owner, ResourceName, SessionId, Tick, Token};
 use crate::mode::Mode;
-use crate::resource::{LockKey, Marks, ResourceKey};
+use crate::resource::{LockFlags, LockKey, ResourceKey};
 use crate::table::LockTable;
 use crate::value::ValueBlock;
 
 /// A resource with its locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResourceDetail {
-    /// The lockspace.
     pub lockspace: LockspaceId,
-    /// The resource's name.
     pub name: ResourceName,
-    /// Its value; `None` where nobody has stored one.
+    /// `None` if no value was stored.
     pub value: Option<ValueBlock>,
-    /// Whether whoever wrote the value last was neither lost nor said that it is not valid.
+    /// False if the value's last writer was lost or invalidated it.
     pub value_valid: bool,
     /// Its locks: granted (the newest first), converting, waiting, each queue in its order.
     pub locks: Vec<LockDetail>,
 }
 
-/// A lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockDetail {
-    /// Whose it is.
     pub session: SessionId,
     /// Its number in that session.
     pub lock: LockId,
     /// The task that asked last.
     pub owner: Owner,
-    /// Where it stands.
     pub queue: Queue,
     /// The mode it has; `None` while it waits for its first grant.
     pub granted: Option<Mode>,
@@ -43,45 +38,43 @@ pub struct LockDetail {
     pub requested: Option<Mode>,
     /// The flags of the last request or conversion, and of every unlock and cancel since.
     pub flags: RequestFlags,
-    /// What its last answer said beside the status.
+    /// The flags of its last reply.
     pub status: StatusFlags,
     /// The token of its last grant, zero before the first.
     pub token: Token,
-    /// The strongest mode of which it was told since its last grant that somebody wants it.
+    /// The strongest mode in a blocking callback since its last grant.
     pub told: Option<Mode>,
-    /// When it got where it stands.
+    /// When it entered its queue.
     pub since: Tick,
-    /// Whether its owner is gone and nobody adopted it.
+    /// Whether its owner has ended and it was not adopted.
     pub orphan: bool,
 }
 
-/// How much there is in a lockspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LockspaceCounts {
     /// Resources with a lock on them.
     pub resources: usize,
     /// Locks, held or waited for.
     pub locks: usize,
-    /// Those that convert or wait.
+    /// Converting or waiting locks.
     pub waiting: usize,
-    /// Those whose owner is gone.
+    /// Locks whose owner has ended.
     pub orphans: usize,
 }
 
-/// Where a listing goes on: in a resource that is begun, or with the next one where that is gone.
+/// The position where a listing resumes: within this resource, or at the next one if this one is gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DetailCursor {
     /// The resource's lockspace.
     pub lockspace: LockspaceId,
-    /// Its name.
     pub name: ResourceName,
     /// How many of its locks were listed.
     pub listed: usize,
 }
 
 impl LockTable {
-    /// As [`detail`](Self::detail), from a cursor on, with at most `locks_max` locks; and where the rest
-    /// begins. What changes between two pages may be in both or in none.
+    /// Returns one page of [`detail`](Self::detail) with at most `locks_max` locks, and the cursor for the next page. A
+    /// lock that changes between two pages may be in both or in neither.
     #[must_use]
     pub fn detail_page(
         &self,
@@ -116,7 +109,7 @@ impl LockTable {
                 name: detail.name.clone(),
                 listed: listed + detail.locks.len(),
             };
-            // With no room left the next page begins here, and finds that there is no more of it.
+            // After a full page the cursor stays on this resource. The next page skips it if it has no more locks.
             let full = room == 0 || !whole;
             if !detail.locks.is_empty() {
                 page.push(detail);
@@ -128,7 +121,7 @@ impl LockTable {
         (page, None)
     }
 
-    /// All resources, or those of one lockspace, in the order of lockspace and name.
+    /// Returns all resources, or those of one lockspace, ordered by lockspace and name.
     #[must_use]
     pub fn detail(&self, lockspace: Option<LockspaceId>) -> Vec<ResourceDetail> {
         let wanted = |id: LockspaceId| lockspace.is_none_or(|only| only == id);
@@ -139,7 +132,7 @@ impl LockTable {
         all
     }
 
-    /// What is in each lockspace, counted one by one. One without locks is not in it.
+    /// Counts each lockspace's contents by walking all locks. Omits lockspaces without locks.
     #[must_use]
     pub fn lockspace_counts(&self) -> BTreeMap<LockspaceId, LockspaceCounts> {
         let mut all = BTreeMap::new();
@@ -149,20 +142,20 @@ impl LockTable {
             counts.waiting += resource.queue_length();
             for key in self.keys_of(place) {
                 counts.locks += 1;
-                counts.orphans += usize::from(self.locks[key].marks.contains(Marks::ORPHAN));
+                counts.orphans += usize::from(self.locks[key].marks.contains(LockFlags::ORPHAN));
             }
         }
         all
     }
 
-    /// The mode and the token that a session's lock is held with; `None` where it is not held.
+    /// Returns the mode and token of a session's lock, or `None` if it is not held.
     #[must_use]
     pub fn held(&self, session: SessionId, lock: LockId) -> Option<(Mode, Token)> {
         let lock = &self.locks[self.find(session, lock).ok()?];
         Some((lock.granted?, lock.token))
     }
 
-    /// Since when the lock has waited that has waited longest in these lockspaces.
+    /// Returns the start of the oldest wait in the selected lockspaces.
     #[must_use]
     pub fn oldest_wait(&self, wanted: impl Fn(LockspaceId) -> bool) -> Option<Tick> {
         if self.waiting() == 0 {
@@ -182,7 +175,7 @@ impl LockTable {
         }
     }
 
-    fn detail_without_locks(&self, place: ResourceKey) -> ResourceDetail {
+    pub(crate) fn detail_without_locks(&self, place: ResourceKey) -> ResourceDetail {
         let resource = &self.resources[place];
         ResourceDetail {
             lockspace: resource.lockspace,
@@ -193,7 +186,7 @@ impl LockTable {
         }
     }
 
-    fn lock_detail(&self, key: LockKey) -> LockDetail {
+    pub(crate) fn lock_detail(&self, key: LockKey) -> LockDetail {
         let lock = &self.locks[key];
         LockDetail {
             session: lock.session,
@@ -207,7 +200,7 @@ impl LockTable {
             token: lock.token,
             told: (lock.told != Mode::Nl).then_some(lock.told),
             since: lock.since,
-            orphan: lock.marks.contains(Marks::ORPHAN),
+            orphan: lock.marks.contains(LockFlags::ORPHAN),
         }
     }
 }
@@ -220,7 +213,7 @@ mod tests {
     use crate::{OpId, Owner};
     use std::vec;
 
-    /// Three resources in two lockspaces: with one lock, five, and one.
+    /// Builds three resources in two lockspaces, with one, five and one locks.
     fn table() -> LockTable {
         let mut table = LockTable::new(Limits::DEFAULT, 7);
         let mut out = Vec::new();

@@ -1,10 +1,11 @@
 //! Names and numbers: what the lock manager calls things.
 
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use core::fmt;
 use core::hash::{Hash, Hasher};
 
 use crate::status::Refusal;
+use crate::visible::is_shown;
 
 /// Microseconds since a moment that only the caller knows. The only clock of the pure crates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -181,30 +182,40 @@ impl ResourceName {
 }
 
 impl fmt::Display for ResourceName {
-    /// Printable ASCII as it is, every other byte as `\xNN`.
+    /// Writes visible UTF-8 text as it is, and every other byte and the backslash as `\xNN`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = String::new();
-        for &byte in self.as_bytes() {
-            if (0x20..0x7f).contains(&byte) && byte != b'\\' {
-                text.push(char::from(byte));
-            } else {
-                fmt::Write::write_fmt(&mut text, format_args!("\\x{byte:02x}"))?;
+        for chunk in self.as_bytes().utf8_chunks() {
+            let mut follows_text = false;
+            for each in chunk.valid().chars() {
+                follows_text = is_shown(each, follows_text);
+                if follows_text {
+                    text.push(each);
+                } else {
+                    escape(each.encode_utf8(&mut [0; 4]).as_bytes(), &mut text)?;
+                }
             }
+            escape(chunk.invalid(), &mut text)?;
         }
         f.pad(&text)
     }
 }
 
+fn escape(bytes: &[u8], to: &mut impl fmt::Write) -> fmt::Result {
+    bytes
+        .iter()
+        .try_for_each(|byte| write!(to, "\\x{byte:02x}"))
+}
+
 impl fmt::Debug for ResourceName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{self}\"")
+        write!(f, "\"{}\"", self.to_string().replace('"', "\\x22"))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::string::ToString;
 
     #[test]
     fn a_lockspaces_number_is_its_base_and_its_generation() {

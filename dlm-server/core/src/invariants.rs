@@ -1,70 +1,45 @@
-//! What is true of every lock table between two steps.
+//! The invariants of a lock table, which hold between any two steps.
 //!
 //! | name | statement | who relies on it |
 //! |---|---|---|
-//! | compatible-grants | the modes that two locks of a resource hold are compatible | everybody: it is what a lock is |
-//! | no-lost-waiter | the lock that would be granted next cannot be granted, unless it came to stand there with `HEADQUE`, has an alternative and was demoted or may wait for itself, was adopted while it converted, or the resource is closed | clients, which ask once and wait |
-//! | blockers-called | a granted lock in the way of a queued one was told so since its grant, unless it was granted with `NOORDER` or a conversion that may deadlock waits | glocks, which give nothing up unasked |
-//! | no-conversion-deadlock | no converting lock is kept from its mode by one behind it in that queue, unless one came out of turn or chose to wait | clients, which would wait for ever |
-//! | value-in-shape | a value has its lockspace's length; a value is kept for a lock only while it converts | whoever copies it into a buffer |
-//! | queues-in-order | locks queue in the order in which they came, those with `HEADQUE` before all others; what may come out of turn is not counted | clients that wait: their turn comes |
-//! | queues-in-shape | a lock stands in the queue it names, once, with the modes that belong there | all code of `resource/` |
+//! | compatible-grants | the modes held by any two locks of a resource are compatible | all clients |
+//! | no-lost-waiter | the next lock in line is not grantable, unless it has `HEADQUE`, has an alternative mode and was demoted or may be deadlocked, was adopted while converting, or the resource is closed | clients, which ask once and wait |
+//! | blockers-called | a granted lock that blocks a queued one got a callback since its grant, unless it was granted with `NOORDER` or a conversion that may deadlock waits | glocks, which release only on request |
+//! | no-conversion-deadlock | no conversion is blocked by a later one, unless one is out of turn or chose to wait | clients, which would wait forever |
+//! | value-in-shape | a value has its lockspace's length; a value is kept for a lock only while it converts | code that copies it into a buffer |
+//! | queues-in-order | locks queue in arrival order, with `HEADQUE` first; out-of-turn locks are exempt | fairness |
+//! | queues-in-shape | a lock is in `lock.queue` exactly once, with modes that fit it | all code of `resource/` |
 //! | tokens-grow | no lock has a token above its resource's, no resource above the table's; locks held in PR, or in CW, share one | storage that checks tokens |
-//! | counts-agree | every count is the number of what it counts; no resource is empty | the grant rule, which looks at counts only |
-//! | index-complete | each lock and each resource is found under its name, and nothing else is | every operation: it starts there |
+//! | counts-agree | every stored count is correct; no resource is empty | the grant rule, which reads only counts |
+//! | index-complete | the index has exactly the existing locks and resources | every operation's lookup |
 //! | session-owns-its-locks | each lock is in its session's list, and each entry is such a lock | the end of a session, which must leave nothing |
 //! | within-limits | no count is above its limit | the server's memory |
 //!
-//! The source of the first is the matrix of modes ([`Mode::compatible`](crate::Mode::compatible)); that of
-//! the rest is fs/dlm's behaviour as it was recorded, but for tokens, counts, sessions and limits, which
-//! are ours.
+//! The first comes from the mode matrix ([`Mode::compatible`](crate::Mode::compatible)). The rest come from fs/dlm's
+//! recorded behaviour, except for those on tokens, counts, sessions and limits, which are Glockwork's own.
 //!
-//! Two properties are of histories and not of a moment, and the test against the model
-//! (`tests/against_model`) checks them: a token is larger than those of all earlier grants that exclude
-//! it; a value is not valid from the loss or the word of a writer until the next one stores.
+//! Two further properties concern histories, and the model test (`tests/against_model`) checks them. A token is larger
+//! than those of all earlier conflicting grants. After a writer is lost or invalidates a value, the value is invalid
+//! until the next store.
 //!
-//! Every step checks of the resource that it touched what costs the same however many locks there are:
-//! compatible-grants and no-lost-waiter, and that no token is above the table's. Debug builds check all of
-//! that resource; tests check the table.
+//! Every step runs the constant-time checks on the resource that it touched: compatible-grants, no-lost-waiter, and
+//! that its token is not above the table's. Debug builds check that resource fully; tests check the whole table.
 
 mod resource;
 #[cfg(test)]
 mod tests;
 
 use alloc::format;
-use alloc::string::String;
-use core::fmt;
 
+pub use crate::violation::Violation;
 pub(crate) use resource::{check_always, check_resource};
 
 use crate::deadlock::Queue;
 use crate::table::LockTable;
+use crate::violation::Checked;
 use resource::broken;
 
-/// A property that does not hold.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
-    /// Its name, as in the table above.
-    pub property: &'static str,
-    /// Where and why.
-    pub detail: String,
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} does not hold: {}", self.property, self.detail)
-    }
-}
-
-impl core::error::Error for Violation {}
-
-type Checked = Result<(), Violation>;
-
-/// Checks everything; the time is that of walking all locks, and within a resource that of comparing
-/// each with six modes.
-///
-/// # Errors
-/// The first property found broken.
+/// Checks all invariants and returns the first violation. Walks all locks, and compares each with the six modes.
 pub fn check(table: &LockTable) -> Checked {
     for (place, _) in table.resources.iter() {
         check_resource(table, place)?;
@@ -121,7 +96,7 @@ fn session_owns_its_locks(table: &LockTable) -> Checked {
     let property = "session-owns-its-locks";
     let mut owned = 0;
     for (&session, entry) in &table.sessions {
-        // One more than it should have is enough to see a ring.
+        // One extra element is enough to detect a cycle in the list.
         let keys = table.locks_of(entry).take(entry.locks + 1);
         let mut counted = 0;
         for key in keys {

@@ -1,9 +1,8 @@
-//! What goes over the stream between a session and a server.
+//! The messages on the stream between a session and a server.
 //!
-//! *Numbers* belong to the pair of a session and a server's process: 1, 2, 3 and so on without gaps, over
-//! all streams between the two. The server takes each once and in order: one that it has is dropped, a gap
-//! ends the stream. An *operation* keeps its [`OpId`] when it is sent to another master, and has another
-//! number there.
+//! A session *numbers* its messages to each server process 1, 2, 3 and so on, without gaps and across streams. The
+//! server accepts each once and in order: it drops a duplicate, and ends the stream at a gap. An *operation* that is
+//! resent to another master keeps its [`OpId`] but gets a new number.
 //!
 //! *Events* are numbered likewise by the server, which keeps each until it is acknowledged and sends it
 //! again on the next stream.
@@ -22,13 +21,11 @@ use crate::slot::SlotId;
 use crate::status::{Refusal, Status};
 use crate::value::ValueBlock;
 
-/// What an operation is called in the logs of the client and of the servers that it comes to: the session's
-/// number and its own, as in `7-42`. It keeps that name when it is sent to another master.
+/// An operation's name in the logs of clients and servers: session and operation id, as in `7-42`. It stays the
+/// same if the operation is resent to another master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestId {
-    /// Whose.
     pub session: SessionId,
-    /// Under which number.
     pub op: OpId,
 }
 
@@ -41,130 +38,105 @@ impl core::fmt::Display for RequestId {
 /// The first message of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// What the client speaks.
+    /// The protocol versions that the client supports.
     pub versions: Versions,
-    /// Whose stream it is.
     pub session: SessionId,
-    /// The session's own nonce: who does not know it is somebody else.
+    /// Proves that the caller is this session.
     pub nonce: u128,
-    /// Grows from stream to stream of the session. A newer one ends the older.
+    /// Grows with each stream of the session. A newer stream ends the older one.
     pub generation: u64,
-    /// The process that the client has talked to at that server, where it has.
+    /// The server process that the client was last connected to, if any.
     pub incarnation: Option<Incarnation>,
-    /// The last event that it has from that process; 0 is before the first.
+    /// The last event received from that process; 0 if none.
     pub after: u64,
 }
 
-/// What a session says to a server.
+/// A message from a session to a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ToServer {
-    /// The beginning.
     Hello(Box<Hello>),
     /// An operation on one lock.
     Operation {
-        /// Its place among all that is sent to this process.
+        /// The sequence number at this server process.
         number: u64,
-        /// Under which number it is answered.
         op: OpId,
         /// The slot of the lock's resource.
         slot: SlotId,
         /// The epoch in which the server is the slot's master, as far as the client knows.
         epoch: Epoch,
-        /// What is wanted.
         kind: OperationKind,
     },
-    /// An operation on all slots that the server masters when it takes it.
+    /// An operation on all slots that the server masters when it accepts the message.
     Everywhere {
-        /// Its place among all that is sent to this process.
+        /// The sequence number at this server process.
         number: u64,
-        /// Under which number it is answered.
         op: OpId,
-        /// What is wanted.
-        kind: EverywhereKind,
+        kind: BulkOperation,
     },
-    /// What the session has in a slot that recovers.
+    /// The session's locks in a recovering slot.
     Claims {
-        /// Its place among all that is sent to this process.
+        /// The sequence number at this server process.
         number: u64,
-        /// Which slot.
         slot: SlotId,
-        /// The epoch that it recovers under.
+        /// The epoch of the recovery.
         epoch: Epoch,
-        /// Some of the locks, in the order in which they were asked for.
+        /// A batch of locks, in request order.
         claims: Vec<Claim>,
-        /// Whether that is all.
+        /// Whether this is the last batch.
         done: bool,
     },
-    /// An operation that names what nobody may have: whoever reads the stream's bytes makes one of it. It is
-    /// taken like an operation, and answered by [`Done`] with that refusal. No client says it.
+    /// The decoder's stand-in for an operation with an invalid field; no client sends it. It consumes its
+    /// number, and is answered by a [`Done`] with the refusal.
     Unreadable {
-        /// Its place among all that is sent to this process.
+        /// The sequence number at this server process.
         number: u64,
-        /// Under which number it is answered.
         op: OpId,
-        /// Which lock it named.
         lock: LockId,
-        /// What is wrong with it.
         why: Refusal,
     },
     /// The client has all events up to this one.
     Acknowledge {
-        /// The last one.
         sequence: u64,
     },
 }
 
-/// What is wanted of a lock. As in [`Input`](crate::Input).
+/// An operation on one lock. [`Input`](crate::Input) has the details of each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OperationKind {
-    /// A new lock, or an orphan.
+    /// Requests a new lock, or adopts an orphan.
     Request {
-        /// The lockspace of the resource.
         lockspace: LockspaceId,
         /// The number that the lock will have.
         lock: LockId,
-        /// The resource.
         name: ResourceName,
-        /// The mode wanted.
         mode: Mode,
-        /// How.
         flags: RequestFlags,
-        /// For which task.
         owner: Owner,
     },
-    /// Another mode.
+    /// Changes the mode of a held lock.
     Convert {
-        /// Which lock.
         lock: LockId,
-        /// The mode wanted.
         mode: Mode,
-        /// How.
         flags: RequestFlags,
-        /// For which task.
         owner: Owner,
         /// The value to store.
         value: Option<ValueBlock>,
     },
-    /// The end of a lock.
+    /// Releases a lock.
     Unlock {
-        /// Which lock.
         lock: LockId,
-        /// How.
         flags: RequestFlags,
         /// The value to store.
         value: Option<ValueBlock>,
-        /// Nobody waits for the answer: it may come late, with another.
+        /// The client does not wait for the reply, so the server may delay it and send it with the next one.
         quiet: bool,
     },
-    /// The end of a wait.
-    Cancel {
-        /// Whose.
-        lock: LockId,
-    },
+    /// Ends a waiting request or conversion.
+    Cancel { lock: LockId },
 }
 
 impl ToServer {
-    /// The operation that it is about, where it is one.
+    /// Returns the operation id, if the message is an operation.
     #[must_use]
     pub const fn op(&self) -> Option<OpId> {
         match *self {
@@ -177,7 +149,7 @@ impl ToServer {
 }
 
 impl Event {
-    /// The operation that it is about, where it is about one.
+    /// Returns the id of the operation that the event refers to, if any.
     #[must_use]
     pub const fn op(&self) -> Option<OpId> {
         match *self {
@@ -194,7 +166,6 @@ impl Event {
 }
 
 impl OperationKind {
-    /// The lock that it is about.
     #[must_use]
     pub const fn lock(&self) -> LockId {
         match *self {
@@ -206,63 +177,53 @@ impl OperationKind {
     }
 }
 
-/// What is wanted of many locks. As in [`Input`](crate::Input).
+/// An operation on many locks. [`Input`](crate::Input) has the details of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EverywhereKind {
-    /// A task is over.
-    OwnerEnded {
-        /// Which.
-        owner: Owner,
-    },
-    /// Orphans go.
+pub enum BulkOperation {
+    /// Removes or orphans the locks of a task that has ended.
+    OwnerEnded { owner: Owner },
+    /// Removes orphans.
     PurgeOrphans {
-        /// Where.
         lockspace: LockspaceId,
         /// Only those that this owner left.
         owner: Option<Owner>,
     },
-    /// All locks in a lockspace go.
-    LeaveLockspace {
-        /// Which.
-        lockspace: LockspaceId,
-    },
+    /// Removes all the session's locks in a lockspace.
+    LeaveLockspace { lockspace: LockspaceId },
 }
 
-/// What a server says to a session.
+#[doc(hidden)]
+pub use BulkOperation as EverywhereKind;
+
+/// A message from a server to a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FromServer {
     /// The stream is open.
     Welcome(Welcome),
-    /// Something happened.
     Event {
-        /// Its place among all events of this session from this process.
+        /// The sequence number among this server process's events for the session.
         sequence: u64,
         /// The slot that it is about, and the epoch in which it happened.
         slot: Option<(SlotId, Epoch)>,
-        /// What.
         event: Event,
     },
-    /// The slot map, or what of it changed. What a server says of its own slots comes before every event
-    /// that follows from it.
+    /// The slot map, or its changes. A change to a server's own slots precedes every event that follows from it.
     Map(SlotMap),
-    /// Something that the cluster agreed on is about this session: it sends a keepalive now, and the answer
-    /// says what. It may be lost; the next keepalive is due soon anyway.
+    /// Asks the session for a keepalive, whose reply carries a decision of the cluster about it. This may be
+    /// lost: the next keepalive is due soon anyway.
     KeepAliveWanted,
     /// The stream ends.
-    Refused {
-        /// Why.
-        why: StreamRefusal,
-    },
+    Refused { why: StreamRefusal },
 }
 
 /// The answer to [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcome {
-    /// What is spoken.
+    /// The negotiated protocol version.
     pub version: u32,
     /// The server's process.
     pub incarnation: Incarnation,
-    /// The last number of this session that it has taken; 0 is before the first.
+    /// The last sequence number that the server accepted from this session; 0 if none.
     pub last_number: u64,
     /// The slot map as the server has it.
     pub map: SlotMap,
@@ -275,82 +236,77 @@ pub enum Event {
     Done(Done),
     /// The operation waits.
     Queued {
-        /// Which.
         op: OpId,
-        /// Of which lock.
         lock: LockId,
         /// Its position on the resource.
         serial: u64,
     },
-    /// A lock is in somebody's way.
+    /// A blocking callback: the lock is in the way of another.
     Blocking {
-        /// Which.
         lock: LockId,
-        /// The mode that somebody wants.
+        /// The mode that the other lock wants.
         mode: Mode,
     },
     /// A lock outlived its owner.
-    Orphaned {
-        /// Which.
-        lock: LockId,
-        /// Whose it was.
-        owner: Owner,
-    },
-    /// Somebody who looks after the cluster took an orphan away: the session has that lock no more.
-    OrphanPurged {
-        /// Which.
-        lock: LockId,
-    },
+    Orphaned { lock: LockId, owner: Owner },
+    /// An operator has purged this orphan.
+    OrphanPurged { lock: LockId },
     /// The answer to an operation on many locks.
     Purged {
-        /// Which operation.
         op: OpId,
-        /// How many locks went.
+        /// How many locks were removed.
         locks: u32,
     },
     /// The server does not master the slot in the epoch that was named. Nothing was done.
     NotMaster {
-        /// Which operation; none where it was about claims.
+        /// `None` if this answers claims.
         op: Option<OpId>,
-        /// Which slot.
         slot: SlotId,
         /// The slot's epoch as far as the server knows.
         epoch: Epoch,
     },
-    /// All claims of the session for a slot are there.
-    ClaimsTaken {
-        /// Which slot.
-        slot: SlotId,
-        /// Under which epoch.
-        epoch: Epoch,
-    },
+    /// The master has received all the session's claims for a slot.
+    ClaimsTaken { slot: SlotId, epoch: Epoch },
 }
 
 /// The answer to an operation. As [`Output::Done`](crate::Output::Done).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
-    /// Which operation.
     pub op: OpId,
-    /// Of which lock.
     pub lock: LockId,
-    /// How it ended.
     pub status: Status,
     /// The mode that the lock holds now.
     pub mode: Option<Mode>,
     /// The token of the grant by which it holds that mode.
     pub token: Token,
-    /// What else there is to know.
     pub flags: StatusFlags,
-    /// The resource's value and its number, where the operation read it.
+    /// The resource's value and its sequence number, if the operation read it.
     pub value: Option<(u64, ValueBlock)>,
-    /// With a grant or an unlock: the number of the resource's value as the operation left it.
+    /// For a grant or unlock: the sequence number of the resource's value after the operation.
     pub value_sequence: u64,
+}
+
+impl Done {
+    /// Makes a reply without flags or value, for a lock that holds `held`.
+    #[must_use]
+    pub fn plain(op: OpId, lock: LockId, status: Status, held: Option<(Mode, Token)>) -> Self {
+        Self {
+            op,
+            lock,
+            status,
+            mode: held.map(|(mode, _)| mode),
+            token: held.map(|(_, token)| token).unwrap_or_default(),
+            flags: StatusFlags::empty(),
+            value: None,
+            value_sequence: 0,
+        }
+    }
 }
 
 /// Slots and their masters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotMap {
-    /// The entry of the log as of which it is true.
+    /// The log index that the map reflects.
     pub index: LogIndex,
     /// All slots, or those that changed.
     pub slots: Vec<SlotPlace>,
@@ -359,56 +315,50 @@ pub struct SlotMap {
 /// A slot and its master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotPlace {
-    /// Which slot.
     pub slot: SlotId,
-    /// Its epoch.
     pub epoch: Epoch,
     /// The entry that began the epoch.
     pub since: LogIndex,
-    /// What the master began with.
     pub origin: PlaceOrigin,
-    /// Whether it serves already.
+    /// Whether the master already serves the slot.
     pub serving: bool,
-    /// The master, where there is one.
+    /// The master, if there is one.
     pub master: Option<MasterPlace>,
 }
 
-/// What a slot's master begins with.
+/// The source of a new master's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlaceOrigin {
-    /// With nothing: the sessions say what they have.
+    /// The sessions' claims.
     Lost,
-    /// With the table of the master before it.
+    /// The previous master's table.
     Planned,
 }
 
-/// A slot's master and where it is found.
+/// A slot's master and its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MasterPlace {
-    /// Which server.
     pub server: ServerId,
-    /// Which process of it.
     pub incarnation: Incarnation,
-    /// Where clients find it.
+    /// The address for clients.
     pub endpoint: Endpoint,
 }
 
 /// Why a server ends a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamRefusal {
-    /// The server has not heard of the session yet, or not any more; try later or elsewhere.
+    /// The server does not know the session yet, or any more; try later or elsewhere.
     SessionUnknown,
-    /// The session is dead.
     SessionDead,
     /// Another stream of the session is newer.
     OlderGeneration,
-    /// A number was left out.
+    /// The sequence numbers have a gap.
     Numbers,
     /// No common version.
     Version,
-    /// The session has as much there that waits, or that it has not acknowledged, as it may. What was not
-    /// taken is sent again on the next stream.
+    /// The session has too many waiting operations and unacknowledged events. The client resends the rest on its
+    /// next stream.
     Full,
-    /// The slot that was named is not the resource's.
+    /// The resource does not belong to the given slot.
     OtherSlot,
 }

@@ -1,4 +1,4 @@
-//! What the servers of a cluster say to each other.
+//! The messages between the servers of a cluster.
 
 use alloc::vec::Vec;
 
@@ -9,102 +9,75 @@ use crate::link::Event;
 use crate::recovery::ImageChunk;
 use crate::slot::SlotId;
 
-/// What servers say to each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// Raft's.
     Raft(Vec<u8>),
     /// To the leader: a process renews its lease.
     Renew {
-        /// Which process.
         incarnation: Incarnation,
         /// When it sent this, by its own clock.
         sent: Tick,
     },
-    /// The lease holds, counted from then.
+    /// The leader has renewed the lease, counting from `sent`.
     Renewed {
-        /// Which process's.
         incarnation: Incarnation,
-        /// As it was sent.
+        /// Copied from `Renew`.
         sent: Tick,
-        /// The last entry that the leader had applied then.
+        /// The last entry that the leader had applied when it acknowledged the renewal.
         applied: LogIndex,
     },
-    /// To the leader: a client's call that came here.
+    /// To the leader: a client's call, forwarded by the server that received it.
     Relay {
-        /// Comes back with the answer.
+        /// Echoed in the answer.
         call: CallId,
-        /// What is asked.
         asked: Call,
     },
     /// The answer to a relayed call.
     Relayed {
-        /// Which.
         call: CallId,
-        /// What.
         answer: CallAnswer,
     },
-    /// To the leader: what a server wants put into the log. Said again until it is there.
+    /// To the leader: a proposal for the log. The server resends it until it is in the log.
     Propose(Proposal),
-    /// To the master before: the piece of a slot's table that is wanted. It acknowledges all before it.
+    /// To the previous master: requests a piece of a slot's table, and acknowledges all earlier pieces.
     ImageWanted {
-        /// Which slot.
         slot: SlotId,
-        /// The epoch that it moves to.
+        /// The slot's new epoch.
         epoch: Epoch,
         /// The piece's number.
         chunk: u32,
     },
     /// To the next master: a piece of a slot's table.
     Image {
-        /// Which slot.
         slot: SlotId,
-        /// The epoch that it moves to.
+        /// The slot's new epoch.
         epoch: Epoch,
-        /// The piece.
         chunk: ImageChunk,
-        /// With the first piece: what the sessions may not know yet.
+        /// With the first piece: the replies and events that the sessions may not have received.
         ledger: Option<HandedLedger>,
     },
 }
 
-/// What a server wants put into the log.
+/// A command that a server asks the leader to propose.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proposal {
     /// Its process started.
     Started(ServerStarted),
     /// Its process serves slots.
     Serving {
-        /// Which process.
         by: Incarnation,
-        /// Which slots, in which epoch.
         slots: Vec<(SlotId, Epoch)>,
     },
     /// A session is to be evicted.
-    Evict {
-        /// Which.
-        session: SessionId,
-        /// Why.
-        why: Death,
-    },
+    Evict { session: SessionId, why: Death },
     /// A slot's tokens run out.
-    EpochExhausted {
-        /// Which slot.
-        slot: SlotId,
-        /// Which epoch.
-        epoch: Epoch,
-    },
+    EpochExhausted { slot: SlotId, epoch: Epoch },
     /// A slot's table did not arrive whole.
-    Recover {
-        /// Which slot.
-        slot: SlotId,
-        /// Which epoch.
-        epoch: Epoch,
-    },
+    Recover { slot: SlotId, epoch: Epoch },
 }
 
 impl Proposal {
-    /// As an entry of the log.
+    /// Converts the proposal to a log command.
     #[must_use]
     pub fn command(self) -> Command {
         match self {
@@ -120,22 +93,21 @@ impl Proposal {
     }
 }
 
-/// A ledger on its way to the next master.
+/// A slot's reply cache, in transit to the next master.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HandedLedger {
-    /// One part for each session that has anything.
+    /// Only sessions that have entries.
     pub sessions: Vec<HandedSession>,
 }
 
-/// A session's part.
+/// One session's part of the reply cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandedSession {
-    /// Which.
     pub session: SessionId,
-    /// Operations that were answered, and how.
+    /// Answered operations and their replies.
     pub answered: Vec<(OpId, Event)>,
     /// Operations that wait in the table: lock and position.
     pub waiting: Vec<(OpId, LockId, u64)>,
-    /// What else it was told and has not acknowledged: blocking callbacks, orphans.
+    /// Other unacknowledged events: blocking callbacks and orphan notices.
     pub notices: Vec<Event>,
 }

@@ -1,23 +1,23 @@
-//! Numbered places for values that come and go: what the lock table keeps its locks and resources in.
+//! The slab allocator for the lock table's locks and resources. A *place* is a numbered entry.
 //!
-//! A place that was freed is the next one given out, so that numbers stay small and the memory is as
-//! large as the most that was ever there at once. Which number a value gets depends on nothing but the
-//! order of insertions and removals: two tables that took the same steps are equal.
+//! The most recently freed place is reused first, so that keys stay small and memory use equals the peak occupancy.
+//! Keys depend only on the order of insertions and removals, so two tables that took the same steps are equal.
 //!
-//! Places come in chunks that never move. A vector would double: up to half of it unused, and once in a
-//! while a step that copies a hundred megabytes before it answers.
+//! Places are allocated in chunks that never move. A doubling vector would waste up to half its memory, and would
+//! occasionally stall a step to copy a hundred megabytes.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::marker::PhantomData;
 use core::num::NonZeroU32;
 use core::ops::{Index, IndexMut};
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The number of a place. `Option<Key>` is as small as the key itself.
 pub(crate) trait Key: Copy {
-    /// The key of this place, counted from 1.
+    /// Makes the key of a place, counted from 1.
     fn from_place(place: NonZeroU32) -> Self;
-    /// The place, counted from 1.
+    /// Returns the place, counted from 1.
     fn place(self) -> NonZeroU32;
 }
 
@@ -41,56 +41,81 @@ macro_rules! key {
 }
 pub(crate) use key;
 
-/// The places of a chunk: some 11 KiB of locks. A server has a table for each of 256 slots, and each pays for half a
-/// chunk that it does not use.
+/// Places per chunk: about 11 KiB of locks. A server has up to 256 tables, and each wastes half a chunk on average.
 const CHUNK_PLACES: usize = 1 << 7;
 
-type Chunk<T> = Box<[Place<T>; CHUNK_PLACES]>;
+type Chunk<T> = Box<[SlabEntry<T>; CHUNK_PLACES]>;
 
-/// Values by number.
 #[derive(Clone, Debug)]
 pub(crate) struct Slab<K, T> {
     chunks: Vec<Chunk<T>>,
     /// How many places were ever given out.
     used: usize,
-    /// The place freed last; each free place names the one freed before it.
+    /// The head of the free list: the most recently freed place.
     free: Option<NonZeroU32>,
     len: usize,
+    /// How many values were inserted, removed or visited. Counting in the slab measures every loop over locks without
+    /// that loop's cooperation.
+    pub(crate) touched: Count,
     key: PhantomData<K>,
 }
 
+/// A counter that can be updated through a shared reference. It is atomic only so that a table stays `Sync`.
+#[derive(Debug)]
+pub(crate) struct Count(AtomicU64);
+
+impl Count {
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
+    pub(crate) fn set(&self, count: u64) {
+        self.0.store(count, Relaxed);
+    }
+}
+
+impl Clone for Count {
+    fn clone(&self) -> Self {
+        Self(AtomicU64::new(self.get()))
+    }
+}
+
 #[derive(Clone, Debug)]
-enum Place<T> {
+enum SlabEntry<T> {
     Taken(T),
     Free(Option<NonZeroU32>),
 }
 
 impl<K: Key, T> Slab<K, T> {
-    /// A slab with nothing in it.
     pub(crate) const fn new() -> Self {
         Self {
             chunks: Vec::new(),
             used: 0,
             free: None,
             len: 0,
+            touched: Count(AtomicU64::new(0)),
             key: PhantomData,
         }
     }
 
-    /// How many values are in it.
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
+    /// Counts the places that were ever given out.
+    pub(crate) const fn places(&self) -> usize {
+        self.used
+    }
+
     /// Puts `value` in a free place.
     ///
-    /// # Panics
-    /// With 2^32 values, which no machine has the memory for.
+    /// Panics at 2^32 values, which no machine has the memory for.
     pub(crate) fn insert(&mut self, value: T) -> K {
         self.len += 1;
+        *self.touched.0.get_mut() += 1;
         if let Some(number) = self.free {
             let place = self.place_mut(number);
-            let Place::Free(next) = core::mem::replace(place, Place::Taken(value)) else {
+            let SlabEntry::Free(next) = core::mem::replace(place, SlabEntry::Taken(value)) else {
                 unreachable!("the free list names free places only")
             };
             self.free = next;
@@ -102,34 +127,33 @@ impl<K: Key, T> Slab<K, T> {
         self.used += 1;
         let number = u32::try_from(self.used).ok().and_then(NonZeroU32::new);
         let number = number.expect("fewer than 2^32 places");
-        *self.place_mut(number) = Place::Taken(value);
+        *self.place_mut(number) = SlabEntry::Taken(value);
         K::from_place(number)
     }
 
-    /// Takes the value of `key` out.
+    /// Removes and returns the value of `key`.
     ///
-    /// # Panics
-    /// Where there is none: keys are never kept beyond their value.
+    /// Panics if there is none: a key must not outlive its value.
     pub(crate) fn remove(&mut self, key: K) -> T {
-        let free = Place::Free(self.free);
-        let Place::Taken(value) = core::mem::replace(self.place_mut(key.place()), free) else {
+        let free = SlabEntry::Free(self.free);
+        let SlabEntry::Taken(value) = core::mem::replace(self.place_mut(key.place()), free) else {
             panic!("a key does not outlive its value")
         };
         self.free = Some(key.place());
         self.len -= 1;
+        *self.touched.0.get_mut() += 1;
         value
     }
 
-    /// The value of `key`, if there is one.
     pub(crate) fn get(&self, key: K) -> Option<&T> {
         let (chunk, within) = position(key.place());
         match &self.chunks.get(chunk)?[within] {
-            Place::Taken(value) => Some(value),
-            Place::Free(_) => None,
+            SlabEntry::Taken(value) => Some(value),
+            SlabEntry::Free(_) => None,
         }
     }
 
-    /// All values with their keys, in the order of the places.
+    /// Iterates over all keys and values, in key order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (K, &T)> {
         self.chunks
             .iter()
@@ -137,26 +161,47 @@ impl<K: Key, T> Slab<K, T> {
             .take(self.used)
             .zip(1_u32..)
             .filter_map(|(place, number)| match place {
-                Place::Taken(value) => NonZeroU32::new(number).map(|n| (K::from_place(n), value)),
-                Place::Free(_) => None,
+                SlabEntry::Taken(value) => {
+                    NonZeroU32::new(number).map(|n| (K::from_place(n), value))
+                }
+                SlabEntry::Free(_) => None,
             })
+            .inspect(|_| self.touch())
     }
 
-    fn place_mut(&mut self, number: NonZeroU32) -> &mut Place<T> {
+    /// Returns the next key in use after `key`, or the first for `None`, so that a walk can pause and resume.
+    pub(crate) fn after(&self, key: Option<K>) -> Option<K> {
+        self.touch();
+        let numbers = key.map_or(1, |key| key.place().get() + 1)..=self.used as u32;
+        let mut keys = numbers.filter_map(NonZeroU32::new).map(K::from_place);
+        keys.find(|&key| self.get(key).is_some())
+    }
+
+    /// Returns the last place that was ever given out.
+    pub(crate) fn last_place(&self) -> Option<K> {
+        NonZeroU32::new(self.used as u32).map(K::from_place)
+    }
+
+    /// Counts one visited value.
+    pub(crate) fn touch(&self) {
+        self.touched.set(self.touched.get() + 1);
+    }
+
+    fn place_mut(&mut self, number: NonZeroU32) -> &mut SlabEntry<T> {
         let (chunk, within) = position(number);
         &mut self.chunks[chunk][within]
     }
 }
 
-/// The chunk of a place, and where it is in there.
+/// Returns a place's chunk index and its offset in the chunk.
 const fn position(number: NonZeroU32) -> (usize, usize) {
     let index = number.get() as usize - 1;
     (index / CHUNK_PLACES, index % CHUNK_PLACES)
 }
 
-/// A chunk with nothing in it, made where it stays: it is too large for a stack.
+/// Builds an empty chunk directly on the heap, because it is too large for the stack.
 fn free_chunk<T>() -> Chunk<T> {
-    let places: Vec<Place<T>> = (0..CHUNK_PLACES).map(|_| Place::Free(None)).collect();
+    let places: Vec<SlabEntry<T>> = (0..CHUNK_PLACES).map(|_| SlabEntry::Free(None)).collect();
     let places = places.into_boxed_slice().try_into();
     places.unwrap_or_else(|_| unreachable!("it has as many places as a chunk"))
 }
@@ -172,8 +217,8 @@ impl<K: Key, T> Index<K> for Slab<K, T> {
 impl<K: Key, T> IndexMut<K> for Slab<K, T> {
     fn index_mut(&mut self, key: K) -> &mut T {
         match self.place_mut(key.place()) {
-            Place::Taken(value) => value,
-            Place::Free(_) => panic!("a key does not outlive its value"),
+            SlabEntry::Taken(value) => value,
+            SlabEntry::Free(_) => panic!("a key does not outlive its value"),
         }
     }
 }
@@ -182,10 +227,7 @@ impl<K: Key, T> IndexMut<K> for Slab<K, T> {
 mod tests {
     use super::*;
 
-    key!(
-        /// A key.
-        Number
-    );
+    key!(Number);
 
     #[test]
     fn the_place_freed_last_is_given_out_first() {

@@ -1,16 +1,20 @@
-//! All resources of a server, the sessions whose locks stand on them, and one step.
+//! The lock table: resources, sessions and their locks.
 //!
-//! The table checks that an operation is one that the session may ask for, within the limits; what then
-//! happens on the resource is in `resource/`. `table/owners.rs` has the ends of sessions and of their
-//! processes, `table/index.rs` how locks and resources are found, `table/remnants.rs` what is remembered
-//! of resources that are gone.
+//! The table validates an operation and checks the limits; `resource/` then applies it. In `table/`, `owners.rs`
+//! lists each session's locks, `sweep.rs` removes many at once, `chores.rs` cuts long work into pieces,
+//! `index.rs` finds locks and resources, and `remnants.rs` remembers freed resources.
+//!
+//! This file, `owners.rs`, `sweep.rs`, `chores.rs` and the invariants import each other: the first four are one
+//! `impl LockTable` with its fields' types, and the table checks its invariants after every change.
 
+pub(crate) mod chores;
 mod index;
 mod owners;
 mod remnants;
 pub(crate) mod restore;
+pub(crate) mod sweep;
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use crate::deadlock::Queue;
@@ -18,21 +22,27 @@ use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{LockId, LockspaceId, OpId, ResourceName, SessionId, Tick, Token};
 use crate::invariants;
 use crate::limits::Limits;
-use crate::message::{Input, LockspaceOptions, Output};
+use crate::link::{BulkOperation, Done, Event, OperationKind};
+use crate::message::LockspaceOptions;
 use crate::mode::Mode;
-use crate::resource::convert::{self, Conversion};
+use crate::operation::{Action, Operation};
+use crate::outputs::{Change, Outputs, Trace};
+use crate::resource::blocking::Callbacks;
+use crate::resource::convert::Conversion;
 #[cfg(debug_assertions)]
-use crate::resource::crowd;
-use crate::resource::wait::{self, Request};
-use crate::resource::{Counters, LockKey, Locks, Resource, ResourceKey, Signs, Step};
+use crate::resource::holder_index;
+use crate::resource::wait::Request;
+use crate::resource::{Counters, LockKey, Locks, Resource, ResourceFlags, ResourceKey, Step};
 use crate::slab::Slab;
 use crate::status::{Refusal, Status};
 use crate::value::{ValueBlock, ValueLength};
+use chores::Chore;
 pub(crate) use index::Index;
 pub(crate) use owners::Session;
 use remnants::Remnants;
+use sweep::Scope;
 
-/// The locks of a server.
+/// The locks of one slot.
 #[derive(Clone, Debug)]
 pub struct LockTable {
     pub(crate) limits: Limits,
@@ -43,12 +53,20 @@ pub struct LockTable {
     pub(crate) locks: Locks,
     pub(crate) unstored: BTreeMap<LockKey, ValueBlock>,
     pub(crate) counters: Counters,
-    /// Where nothing is granted for now: somebody whose locks there are not known may have some.
+    /// Lockspaces that grant nothing, because a dead session may hold unknown locks in them.
     pub(crate) closed: BTreeSet<LockspaceId>,
     remnants: Remnants,
+    /// Blocking callbacks that did not fit into their step. They go before all chores.
+    callbacks: VecDeque<Callbacks>,
+    chores: VecDeque<Chore>,
+    /// Saves [`LockTable::step`] an allocation. Empty between steps.
+    pub(crate) spare_events: Vec<(SessionId, Event)>,
 }
 
-/// An operation and its lock: what an answer is addressed to.
+/// A lock's mode and token, and the sequence number of its resource's value.
+pub(crate) type Holding = (Mode, Token, u64);
+
+/// The recipient of a reply.
 #[derive(Clone, Copy)]
 struct Address {
     session: SessionId,
@@ -57,8 +75,8 @@ struct Address {
 }
 
 impl LockTable {
-    /// An empty table. Names and lock ids come from outside and are found through hash tables; `seed`
-    /// has to be a number that is not known there. Nothing that can be seen depends on it.
+    /// Makes an empty table. Clients choose the names and lock ids that are hashed, so `seed` must be secret. No
+    /// output depends on it.
     #[must_use]
     pub fn new(limits: Limits, seed: u64) -> Self {
         Self {
@@ -72,60 +90,46 @@ impl LockTable {
             counters: Counters::default(),
             closed: BTreeSet::new(),
             remnants: Remnants::default(),
+            callbacks: VecDeque::new(),
+            chores: VecDeque::new(),
+            spare_events: Vec::new(),
         }
     }
 
-    /// Takes one input and appends what has to be sent to `out`. `now` never goes back.
-    pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
-        match input {
-            Input::SessionStarted { session } => {
-                self.sessions.entry(session).or_default();
-            }
-            Input::SessionEnded { session } => self.end_session(now, session, true, out),
-            Input::OwnerEnded { session, op, owner } => {
-                self.end_owner(now, session, (op, owner), out);
-            }
-            Input::PurgeOrphans {
-                session,
-                op,
-                lockspace,
-                owner,
-            } => self.purge_orphans(now, session, op, (lockspace, owner), out),
-            Input::ConfigureLockspace { lockspace, options } => {
-                self.lockspaces.entry(lockspace).or_insert(options);
-            }
-            Input::OpenLockspace { session, lockspace } => {
-                if let Some(session) = self.sessions.get_mut(&session) {
-                    session.lockspaces.insert(lockspace);
-                    self.lockspaces.entry(lockspace).or_default();
-                }
-            }
-            Input::LeaveLockspace {
-                session,
-                op,
-                lockspace,
-            } => self.leave_lockspace(now, session, (op, lockspace), out),
-            Input::LockspaceEnded { lockspace } => {
-                self.lockspaces.remove(&lockspace);
-            }
-            Input::EndWait {
-                session,
-                lock,
-                serial,
-            } => self.end_wait(now, (session, lock), serial, out),
-            operation => self.operation(now, operation, out),
+    /// Adds a session unless it is known.
+    pub fn add_session(&mut self, session: SessionId) {
+        self.sessions.entry(session).or_default();
+    }
+
+    /// Sets a lockspace's options. Has no effect once the lockspace is configured or open.
+    pub fn configure_lockspace(&mut self, lockspace: LockspaceId, options: LockspaceOptions) {
+        self.lockspaces.entry(lockspace).or_insert(options);
+    }
+
+    /// Lets a known session use a lockspace. The caller limits the number of lockspaces.
+    pub fn open_lockspace(&mut self, session: SessionId, lockspace: LockspaceId) {
+        if let Some(session) = self.sessions.get_mut(&session) {
+            session.lockspaces.insert(lockspace);
+            self.lockspaces.entry(lockspace).or_default();
         }
     }
 
-    /// An operation on one lock: it is done, or refused.
-    fn operation(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
-        let (session, op, lock, done) = match input {
-            Input::Request {
-                session,
-                op,
+    /// Applies or refuses an operation. `now` never goes back.
+    ///
+    /// Work on many locks is only started. Call [`LockTable::finish`] before the next operation, or use a
+    /// [`SlotMaster`](crate::recovery::SlotMaster), which does that work in bounded pieces.
+    pub fn operate(&mut self, now: Tick, operation: &Operation, out: &mut Outputs) {
+        let Operation { session, op, .. } = *operation;
+        let kind = match &operation.action {
+            Action::Single(kind) => kind,
+            Action::Bulk(bulk) => return self.start_bulk(session, op, *bulk, out),
+        };
+        let address = |lock| Address { session, op, lock };
+        let result = match *kind {
+            OperationKind::Request {
                 lockspace,
                 lock,
-                name,
+                ref name,
                 mode,
                 flags,
                 owner,
@@ -138,55 +142,52 @@ impl LockTable {
                     mode,
                     flags,
                 };
-                let done = self.request(now, lockspace, &name, &request, out);
-                (session, op, lock, done)
+                self.request(now, lockspace, name, &request, out)
             }
-            Input::Convert {
-                session,
-                op,
+            OperationKind::Convert {
                 lock,
                 mode,
                 flags,
                 owner,
-                value,
+                ref value,
             } => {
                 let conversion = Conversion {
                     op,
                     owner,
                     mode,
                     flags,
-                    value,
+                    value: value.clone(),
                     status: StatusFlags::empty(),
+                    from: None,
                 };
-                let done = self.convert(now, session, lock, conversion, out);
-                (session, op, lock, done)
+                self.convert(now, session, lock, conversion, out)
             }
-            Input::Unlock {
-                session,
-                op,
+            OperationKind::Unlock { lock, flags, .. } if flags.contains(RequestFlags::CANCEL) => {
+                self.cancel(now, address(lock), flags, out)
+            }
+            OperationKind::Unlock {
                 lock,
                 flags,
-                value,
-            } => {
-                let address = Address { session, op, lock };
-                let done = if flags.contains(RequestFlags::CANCEL) {
-                    self.cancel(now, address, flags, out)
-                } else {
-                    self.unlock(now, address, flags, value, out)
-                };
-                (session, op, lock, done)
+                ref value,
+                ..
+            } => self.unlock(now, address(lock), flags, value.clone(), out),
+            OperationKind::Cancel { lock } => {
+                self.cancel(now, address(lock), RequestFlags::CANCEL, out)
             }
-            Input::Cancel { session, op, lock } => {
-                let address = Address { session, op, lock };
-                let done = self.cancel(now, address, RequestFlags::CANCEL, out);
-                (session, op, lock, done)
-            }
-            _ => unreachable!("everything else is no operation on one lock"),
         };
-        if let Err(refusal) = done {
-            let address = Address { session, op, lock };
-            out.push(self.refused(address, refusal));
+        if let Err(refusal) = result {
+            let holding = self.holding(session, kind.lock());
+            self.fail(session, op, kind, Status::Refused(refusal), holding, out);
         }
+    }
+
+    fn start_bulk(&mut self, session: SessionId, op: OpId, bulk: BulkOperation, out: &mut Outputs) {
+        let scope = match bulk {
+            BulkOperation::OwnerEnded { owner } => Scope::Owner(owner),
+            BulkOperation::PurgeOrphans { lockspace, owner } => Scope::Orphans(lockspace, owner),
+            BulkOperation::LeaveLockspace { lockspace } => Scope::Lockspace(lockspace),
+        };
+        self.start_sweep(session, scope, Some(op), out);
     }
 
     fn request(
@@ -195,7 +196,7 @@ impl LockTable {
         lockspace: LockspaceId,
         name: &ResourceName,
         request: &Request,
-        out: &mut Vec<Output>,
+        out: &mut Outputs,
     ) -> Result<(), Refusal> {
         let flags = request.flags;
         let session = self.session(request.session)?;
@@ -206,9 +207,9 @@ impl LockTable {
             return Err(Refusal::NoSuchLock);
         }
         if flags.contains(RequestFlags::ORPHAN) {
-            return self.adopt(now, (lockspace, name), request, out);
+            return self.adopt(now, lockspace, name, request, out);
         }
-        if !wait::flags_fit(flags, request.mode) {
+        if !flags.fit_request(request.mode) {
             return Err(Refusal::Flags);
         }
         if session.locks >= self.limits.locks_per_session_max {
@@ -235,22 +236,23 @@ impl LockTable {
         session: SessionId,
         lock: LockId,
         mut conversion: Conversion,
-        out: &mut Vec<Output>,
+        out: &mut Outputs,
     ) -> Result<(), Refusal> {
         let key = self.find(session, lock)?;
         let (flags, mode) = (conversion.flags, conversion.mode);
         self.locks[key].note_value(flags);
         let lock = &self.locks[key];
-        if !convert::flags_fit(flags) {
+        if !flags.fit_conversion() {
             return Err(Refusal::Flags);
         }
         let (Queue::Granted, Some(held)) = (lock.queue, lock.granted) else {
             return Err(Refusal::Busy);
         };
-        if !convert::order_fits(flags, held, mode) {
+        if !flags.fit_order(held, mode) {
             return Err(Refusal::Flags);
         }
         let place = lock.resource;
+        conversion.from = Some((held, lock.since));
         conversion.value = self.fitted(place, conversion.value)?;
         self.on_resource(now, place, out, |resource, step| {
             resource.convert(step, key, conversion)
@@ -263,7 +265,7 @@ impl LockTable {
         address: Address,
         flags: RequestFlags,
         value: Option<ValueBlock>,
-        out: &mut Vec<Output>,
+        out: &mut Outputs,
     ) -> Result<(), Refusal> {
         let key = self.find(address.session, address.lock)?;
         let lock = &self.locks[key];
@@ -271,7 +273,7 @@ impl LockTable {
         let place = lock.resource;
         let value = self.fitted(place, value)?;
         self.on_resource(now, place, out, |resource, step| {
-            resource.unlock(step, key, address.op, (flags, value));
+            resource.unlock(step, key, address.op, flags, value);
         });
         self.forget(now, key);
         Ok(())
@@ -282,15 +284,15 @@ impl LockTable {
         now: Tick,
         address: Address,
         flags: RequestFlags,
-        out: &mut Vec<Output>,
+        out: &mut Outputs,
     ) -> Result<(), Refusal> {
         let key = self.find(address.session, address.lock)?;
         let lock = &self.locks[key];
         lock.check_cancel(flags)?;
         if lock.queue == Queue::Granted {
-            let mut done = lock.done(address.op, Status::NothingToCancel);
-            done.set_value_sequence(self.resources[lock.resource].value_sequence());
-            out.push(done);
+            let sequence = self.resources[lock.resource].value_sequence();
+            let done = lock.done(address.op, Status::NothingToCancel, sequence);
+            out.events.push((address.session, Event::Done(done)));
             return Ok(());
         }
         let gone = self.on_resource(now, lock.resource, out, |resource, step| {
@@ -303,12 +305,13 @@ impl LockTable {
     }
 
     /// Ends a wait that the deadlock search chose, if it is still that wait.
-    fn end_wait(
+    pub(crate) fn end_wait(
         &mut self,
         now: Tick,
-        (session, lock): (SessionId, LockId),
+        session: SessionId,
+        lock: LockId,
         serial: u64,
-        out: &mut Vec<Output>,
+        out: &mut Outputs,
     ) {
         let Ok(key) = self.find(session, lock) else {
             return;
@@ -325,43 +328,90 @@ impl LockTable {
         }
     }
 
-    /// Answers what was not accepted, with what the lock holds meanwhile, if there is one.
-    fn refused(&self, address: Address, refusal: Refusal) -> Output {
-        let Address { session, op, lock } = address;
-        let held: Option<(Mode, Token, u64)> = self.find(session, lock).ok().and_then(|key| {
-            let lock = &self.locks[key];
-            let value = self.resources[lock.resource].value_sequence();
-            Some((lock.granted?, lock.token, value))
-        });
-        Output::Done {
-            session,
-            op,
-            lock,
-            status: Status::Refused(refusal),
-            mode: held.map(|(mode, ..)| mode),
-            token: held.map(|(_, token, _)| token).unwrap_or_default(),
-            flags: StatusFlags::empty(),
-            value: None,
-            value_sequence: held.map_or(0, |(.., value)| value),
+    pub(crate) fn holding(&self, session: SessionId, lock: LockId) -> Option<Holding> {
+        let lock = &self.locks[self.find(session, lock).ok()?];
+        let sequence = self.resources[lock.resource].value_sequence();
+        Some((lock.granted?, lock.token, sequence))
+    }
+
+    /// Answers and traces an operation that changes nothing.
+    #[cold]
+    pub(crate) fn fail(
+        &self,
+        session: SessionId,
+        op: OpId,
+        kind: &OperationKind,
+        status: Status,
+        holding: Option<Holding>,
+        out: &mut Outputs,
+    ) {
+        let lock = kind.lock();
+        let done = Done {
+            value_sequence: holding.map_or(0, |(.., sequence)| sequence),
+            ..Done::plain(
+                op,
+                lock,
+                status,
+                holding.map(|(mode, token, _)| (mode, token)),
+            )
+        };
+        out.events.push((session, Event::Done(done)));
+        let subject = match *kind {
+            OperationKind::Request {
+                lockspace,
+                ref name,
+                mode,
+                flags,
+                owner,
+                ..
+            } => {
+                let request = Request {
+                    session,
+                    op,
+                    lock,
+                    owner,
+                    mode,
+                    flags,
+                };
+                Some((lockspace, name.clone(), request.view()))
+            }
+            _ => self.lock(session, lock),
+        };
+        if let Some((lockspace, name, mut view)) = subject {
+            if let OperationKind::Convert { mode, .. } = *kind {
+                view.requested.get_or_insert(mode);
+            }
+            out.trace(|| Trace::Resource(lockspace, name));
+            out.trace(|| Trace::Lock(view, Change::Failed { op, status }));
         }
     }
 
-    /// Acts on a resource; where the act is over, its invariants hold.
-    fn on_resource<T>(
+    /// Acts on a resource, then checks its invariants.
+    pub(crate) fn on_resource<T>(
         &mut self,
         now: Tick,
         place: ResourceKey,
-        out: &mut Vec<Output>,
+        out: &mut Outputs,
         act: impl FnOnce(&mut Resource, &mut Step<'_>) -> T,
     ) -> T {
-        let result = self.lend(now, place, (out, None), act);
+        let result = self.lend(now, place, out, None, act);
         if let Err(violation) = invariants::check_always(self, place) {
             panic!("{violation}");
         }
-        debug_assert_eq!(invariants::check_resource(self, place), Ok(()));
         #[cfg(debug_assertions)]
-        assert!(crowd::agrees(&self.resources[place], &self.locks));
+        self.check_in_full(place);
         result
+    }
+
+    /// Checks a resource, unless callbacks are owed. That counts as no work: a release build does not do it.
+    #[cfg(debug_assertions)]
+    fn check_in_full(&self, place: ResourceKey) {
+        let touched = self.locks.touched.get();
+        if self.callbacks.is_empty() {
+            assert_eq!(invariants::check_resource(self, place), Ok(()));
+        }
+        assert!(holder_index::agrees(&self.resources[place], &self.locks));
+        self.locks.touched.set(touched);
     }
 
     /// Acts on a resource, lending it what else it needs of the table.
@@ -369,22 +419,26 @@ impl LockTable {
         &mut self,
         now: Tick,
         place: ResourceKey,
-        (out, called): (&mut Vec<Output>, Option<&mut BTreeMap<LockKey, Mode>>),
+        out: &mut Outputs,
+        called: Option<&mut BTreeMap<LockKey, Mode>>,
         act: impl FnOnce(&mut Resource, &mut Step<'_>) -> T,
     ) -> T {
+        let resource = &mut self.resources[place];
+        out.trace(|| resource.trace());
         let mut step = Step {
             now,
             locks: &mut self.locks,
             counters: &mut self.counters,
             unstored: &mut self.unstored,
             called,
+            callbacks: &mut self.callbacks,
             queue_length_max: self.limits.queue_length_max,
             out,
         };
-        act(&mut self.resources[place], &mut step)
+        act(resource, &mut step)
     }
 
-    /// The resource of that name, made where there is none.
+    /// Finds or creates a resource.
     fn place(
         &mut self,
         now: Tick,
@@ -400,9 +454,9 @@ impl LockTable {
         }
         let mut resource = Resource::new(lockspace, name);
         let invalid = self.remnants.take(now, lockspace, name);
-        resource.signs.set(Signs::VALUE_INVALID, invalid);
+        resource.flags.set(ResourceFlags::VALUE_INVALID, invalid);
         if self.closed.contains(&lockspace) {
-            resource.signs.insert(Signs::CLOSED);
+            resource.flags.insert(ResourceFlags::CLOSED);
             resource.lose_value(self.value_length(lockspace));
         }
         let place = self.resources.insert(resource);
@@ -410,7 +464,7 @@ impl LockTable {
         Ok(place)
     }
 
-    /// The value as long as the resource's lockspace wants it.
+    /// Pads a value to its lockspace's length, or refuses it if it is too long.
     fn fitted(
         &self,
         place: ResourceKey,
@@ -421,7 +475,6 @@ impl LockTable {
         fitted.ok_or(Refusal::ValueLength).map(Some)
     }
 
-    /// How long the lockspace's values are.
     pub(crate) fn value_length(&self, lockspace: LockspaceId) -> ValueLength {
         let options = self.lockspaces.get(&lockspace).copied().unwrap_or_default();
         options.value_length
@@ -438,7 +491,6 @@ impl LockTable {
         }
     }
 
-    /// The session's lock of that number.
     pub(crate) fn find(&self, session: SessionId, lock: LockId) -> Result<LockKey, Refusal> {
         self.session(session)?;
         let key = self.index.lock(&self.locks, (session, lock));
@@ -447,20 +499,5 @@ impl LockTable {
 
     fn session(&self, session: SessionId) -> Result<&Session, Refusal> {
         self.sessions.get(&session).ok_or(Refusal::NoSuchSession)
-    }
-}
-
-/// A set of resources in the order in which they came.
-#[derive(Default)]
-struct Touched {
-    order: Vec<ResourceKey>,
-    seen: BTreeSet<ResourceKey>,
-}
-
-impl Touched {
-    fn insert(&mut self, place: ResourceKey) {
-        if self.seen.insert(place) {
-            self.order.push(place);
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! Value blocks: a few bytes that a resource carries for its lockers, and when they move.
+//! Value blocks: a few bytes that a resource stores for its lockers, and the rules for reading and writing them.
 
 use alloc::sync::Arc;
 use core::fmt;
@@ -6,14 +6,14 @@ use core::fmt;
 use crate::mode::Mode;
 use crate::status::Refusal;
 
-/// The bytes of a value block, unless the lockspace chose otherwise (fs/dlm's `DLM_USER_LVB_LEN`).
+/// The default length of a value block (fs/dlm's `DLM_USER_LVB_LEN`).
 pub const VALUE_BYTES_DEFAULT: usize = 32;
 
-/// A value block is a few words of state, not a store: it travels with grants. Eight times the default
-/// is more than any user of fs/dlm asks for.
+/// Value blocks are sent with grants, so they must stay small. Eight times the default is more than any user of fs/dlm
+/// asks for.
 pub const VALUE_BYTES_MAX: usize = 256;
 
-/// A value block is a multiple of this long, as in fs/dlm.
+/// A value block's length is a multiple of this, as in fs/dlm.
 pub const VALUE_BYTES_STEP: usize = 8;
 
 /// How many bytes a lockspace's value blocks have.
@@ -21,10 +21,10 @@ pub const VALUE_BYTES_STEP: usize = 8;
 pub struct ValueLength(u16);
 
 impl ValueLength {
-    /// A length of `bytes`.
+    /// Validates a length.
     ///
     /// # Errors
-    /// [`Refusal::ValueLength`] where it is no multiple of 8 from 8 to 256.
+    /// [`Refusal::ValueLength`] unless `bytes` is a multiple of 8 from 8 to 256.
     pub const fn new(bytes: usize) -> Result<Self, Refusal> {
         if bytes == 0 || bytes > VALUE_BYTES_MAX || !bytes.is_multiple_of(VALUE_BYTES_STEP) {
             return Err(Refusal::ValueLength);
@@ -32,7 +32,6 @@ impl ValueLength {
         Ok(Self(bytes as u16))
     }
 
-    /// The number of bytes.
     #[must_use]
     pub const fn bytes(self) -> usize {
         self.0 as usize
@@ -45,16 +44,15 @@ impl Default for ValueLength {
     }
 }
 
-/// A value. Copies of it share the bytes.
+/// The contents of a value block. Clones share the bytes.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct ValueBlock(Arc<[u8]>);
 
 impl ValueBlock {
-    /// Takes over `bytes`. What is shorter than the lockspace's length is filled with zeros when it is
-    /// stored.
+    /// Copies `bytes`. A value shorter than the lockspace's length is padded with zeros when it is stored.
     ///
     /// # Errors
-    /// [`Refusal::ValueLength`] where there are more than [`VALUE_BYTES_MAX`].
+    /// [`Refusal::ValueLength`] if there are more than [`VALUE_BYTES_MAX`] bytes.
     pub fn new(bytes: &[u8]) -> Result<Self, Refusal> {
         if bytes.len() > VALUE_BYTES_MAX {
             return Err(Refusal::ValueLength);
@@ -62,18 +60,16 @@ impl ValueBlock {
         Ok(Self(bytes.into()))
     }
 
-    /// The bytes.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Nothing but zeros.
     pub(crate) fn zeros(length: ValueLength) -> Self {
         Self([0; VALUE_BYTES_MAX][..length.bytes()].into())
     }
 
-    /// The value filled with zeros to `length`; `None` where it is longer.
+    /// Pads the value with zeros to `length`. Returns `None` if it is longer than that.
     #[must_use]
     pub fn fitted(self, length: ValueLength) -> Option<Self> {
         let mut bytes = [0; VALUE_BYTES_MAX];
@@ -95,14 +91,13 @@ impl fmt::Debug for ValueBlock {
     }
 }
 
-/// What a grant does with the resource's value, where the operation carries `VALBLK`.
+/// The effect of a grant on the resource's value, if the operation has `VALBLK`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transfer {
     /// The caller gets the resource's value.
     Read,
     /// The resource gets the caller's value, which is valid from now on.
     Write,
-    /// Nothing.
     Nothing,
 }
 
@@ -124,7 +119,7 @@ const TRANSFERS: [[Transfer; 6]; 6] = {
 };
 
 impl Transfer {
-    /// The transfer of a grant of `to` to a lock that held `from`. A new lock reads.
+    /// Returns the transfer for a grant of `to` to a lock that held `from`. A new lock reads.
     #[must_use]
     pub const fn of(from: Option<Mode>, to: Mode) -> Self {
         match from {

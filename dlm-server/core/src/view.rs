@@ -1,37 +1,36 @@
-//! Looking at a table: its locks as plain values, and counts.
+//! Read-only views of a table: its locks as plain values, and counts.
 
 use alloc::vec::Vec;
 use core::iter;
 
 use crate::deadlock::{LockView, Queue, ResourceView};
 use crate::ids::{LockId, LockspaceId, Owner, ResourceName, SessionId};
-use crate::resource::{LockKey, Marks, ResourceKey};
+use crate::resource::{LockFlags, LockKey, ResourceKey};
 use crate::table::LockTable;
 
 /// How many locks a session has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SessionCounts {
-    /// All, held or waited for.
+    /// All locks, held or requested.
     pub locks: usize,
-    /// Those that convert or wait.
+    /// Converting or waiting locks.
     pub waiting: usize,
 }
 
-/// A lock among those of its session.
+/// An entry in the list of a session's locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnedLock {
-    /// Its number.
     pub lock: LockId,
-    /// The task that asked last.
+    /// The task that made the latest request.
     pub owner: Owner,
     /// The lockspace of its resource.
     pub lockspace: LockspaceId,
-    /// Whether its task is gone and nobody adopted it.
+    /// Whether its task has ended and no other has adopted it.
     pub orphan: bool,
 }
 
 impl LockTable {
-    /// All resources, or those of one lockspace, in the order of lockspace and name.
+    /// Returns all resources, or those of one lockspace, sorted by lockspace and name.
     #[must_use]
     pub fn view(&self, lockspace: Option<LockspaceId>) -> Vec<ResourceView> {
         let wanted = |id: LockspaceId| lockspace.is_none_or(|only| only == id);
@@ -42,7 +41,7 @@ impl LockTable {
         views
     }
 
-    /// The resources that somebody waits for, in no order. For the deadlock search.
+    /// Returns the resources that have waiters, unsorted, for the deadlock search.
     #[must_use]
     pub fn view_waiting(&self) -> Vec<ResourceView> {
         if self.waiting() == 0 {
@@ -53,39 +52,39 @@ impl LockTable {
         waited.map(|(place, _)| self.view_of(place)).collect()
     }
 
-    /// How many resources there are.
+    /// Returns the number of resources.
     #[must_use]
     pub const fn resources(&self) -> usize {
         self.resources.len()
     }
 
-    /// How many locks there are, held or waited for.
+    /// Returns the number of locks, held or requested.
     #[must_use]
     pub const fn locks(&self) -> usize {
         self.locks.len()
     }
 
-    /// How many locks convert or wait.
+    /// Returns the number of converting or waiting locks.
     #[must_use]
     pub const fn waiting(&self) -> usize {
         self.counters.waiting
     }
 
-    /// Whether the lockspace wants deadlocks to be broken.
+    /// Returns whether deadlock breaking is enabled in the lockspace.
     #[must_use]
     pub fn breaks_deadlocks(&self, lockspace: LockspaceId) -> bool {
         let options = self.lockspaces.get(&lockspace);
         options.is_some_and(|options| options.breaks_deadlocks)
     }
 
-    /// Whether the session has a lock of that number, and if so, whether it is an orphan.
+    /// Returns whether the lock is an orphan, or `None` if the session has no such lock.
     #[must_use]
     pub fn is_orphan(&self, session: SessionId, lock: LockId) -> Option<bool> {
         let key = self.find(session, lock).ok()?;
-        Some(self.locks[key].marks.contains(Marks::ORPHAN))
+        Some(self.locks[key].marks.contains(LockFlags::ORPHAN))
     }
 
-    /// A session's counts; `None` where it is not known. Walks the session's locks.
+    /// Counts a session's locks by walking them. Returns `None` for an unknown session.
     #[must_use]
     pub fn session_counts(&self, session: SessionId) -> Option<SessionCounts> {
         let session = self.sessions.get(&session)?;
@@ -96,7 +95,7 @@ impl LockTable {
         })
     }
 
-    /// The lock of that number, and the lockspace and the name of the resource that it is on.
+    /// Returns a lock with the lockspace and name of its resource.
     #[must_use]
     pub fn lock(
         &self,
@@ -106,11 +105,11 @@ impl LockTable {
         let key = self.find(session, lock).ok()?;
         let resource = &self.resources[self.locks[key].resource];
         let name = resource.name.to_name();
-        Some((resource.lockspace, name, self.view_of_lock(key)))
+        Some((resource.lockspace, name, self.locks[key].view()))
     }
 
-    /// The locks of a session, the oldest first, with what decides whether an operation on many of them means this
-    /// one; none where the session is not known.
+    /// Returns a session's locks, oldest first, with the fields that bulk operations select by. Yields nothing for an
+    /// unknown session.
     pub fn locks_of_session(&self, session: SessionId) -> impl Iterator<Item = OwnedLock> {
         let session = self.sessions.get(&session).into_iter();
         let keys = session.flat_map(|session| self.locks_of(session));
@@ -120,12 +119,12 @@ impl LockTable {
                 lock: lock.id,
                 owner: lock.owner,
                 lockspace: self.resources[lock.resource].lockspace,
-                orphan: lock.marks.contains(Marks::ORPHAN),
+                orphan: lock.marks.contains(LockFlags::ORPHAN),
             }
         })
     }
 
-    /// The locks of a resource: granted, converting, waiting, each queue in its order.
+    /// Returns a resource's locks in queue order: granted, then converting, then waiting.
     pub(crate) fn keys_of(&self, place: ResourceKey) -> impl Iterator<Item = LockKey> {
         let resource = &self.resources[place];
         iter::empty()
@@ -136,26 +135,11 @@ impl LockTable {
 
     fn view_of(&self, place: ResourceKey) -> ResourceView {
         let resource = &self.resources[place];
-        let locks = self.keys_of(place).map(|key| self.view_of_lock(key));
+        let locks = self.keys_of(place).map(|key| self.locks[key].view());
         ResourceView {
             lockspace: resource.lockspace,
             name: resource.name.to_name(),
             locks: locks.collect(),
-        }
-    }
-
-    fn view_of_lock(&self, key: LockKey) -> LockView {
-        let lock = &self.locks[key];
-        LockView {
-            session: lock.session,
-            lock: lock.id,
-            owner: lock.owner,
-            queue: lock.queue,
-            granted: lock.granted,
-            requested: lock.requested,
-            since: lock.since,
-            serial: lock.serial,
-            flags: lock.flags,
         }
     }
 }

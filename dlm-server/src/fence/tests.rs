@@ -166,3 +166,10 @@ async fn it_is_killed_where_nobody_waits_for_it_any_more() {
     assert!(running.await.expect_err("aborted").is_cancelled());
     is_gone(child).await;
 }
+
+#[test]
+fn arguments_are_never_printed() {
+    let command = shell("power-off --password sesame", TIME_LIMIT);
+    assert_eq!(command.to_string(), "/bin/sh (arguments hidden)");
+    assert!(!format!("{command:?}").contains("sesame"));
+}

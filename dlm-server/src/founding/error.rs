@@ -9,22 +9,19 @@ use thiserror::Error;
 use crate::members::VOTERS_MAX;
 use crate::storage::ClusterId;
 
-/// Why a server cannot become one of a cluster as it was started.
+/// Why a server cannot found or join a cluster with its settings.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FoundingError {
-    /// The number 0 means nobody.
+    /// The number 0 is reserved for "no server".
     #[error("0 is not a server's number; count servers from 1, in --id and --peer")]
     Zero,
-    /// More servers have a vote than may.
+    /// There would be too many voters.
     #[error(
         "{servers} servers cannot found a cluster; found it with {VOTERS_MAX} at most, an odd number, \
          and add others with `dlm server add`"
     )]
-    TooMany {
-        /// How many there are.
-        servers: usize,
-    },
-    /// A server is to join, and knows nobody.
+    TooMany { servers: usize },
+    /// A joining server has no peers.
     #[error("--join needs the address of a server of the cluster; give one or more with --peer")]
     NobodyToJoin,
     /// Another server answers at an address.
@@ -33,48 +30,37 @@ pub enum FoundingError {
          of that server", asked.0, says.0
     )]
     WrongServer {
-        /// Who was asked.
         asked: ServerId,
-        /// Who answered.
+        /// The server that answered.
         says: ServerId,
     },
     /// Another server has this one's number.
     #[error("another server was started as server {} too; give each its own --id", server.0)]
-    SameNumber {
-        /// Which number.
-        server: ServerId,
-    },
+    SameNumber { server: ServerId },
     /// The servers were not given the same list.
     #[error(
         "server {} was started with --peer for the servers {}, this one for {}; start all of them with \
          the same list", server.0, List(theirs), List(ours)
     )]
     ListsDiffer {
-        /// Who has another list.
+        /// The peer with the different list.
         server: ServerId,
-        /// This server's list.
         ours: BTreeSet<ServerId>,
-        /// Its list.
         theirs: BTreeSet<ServerId>,
     },
-    /// A peer comes with a storage that it had replaced.
+    /// A peer presents a storage identity that it had already replaced.
     #[error(
         "server {} was heard of with one storage, then with another, and now with the first again; see \
          that it runs once, and start this server again", server.0
     )]
-    StorageBack {
-        /// Which.
-        server: ServerId,
-    },
+    StorageBack { server: ServerId },
     /// Two peers belong to different clusters.
     #[error(
         "server {} belongs to cluster {:032x} and server {} to cluster {:032x}; look at the --peer \
          addresses, and stop the servers of one cluster", first.0.0, first.1.0, second.0.0, second.1.0
     )]
     TwoClusters {
-        /// One of them, and its cluster.
         first: (ServerId, ClusterId),
-        /// The other, and its cluster.
         second: (ServerId, ClusterId),
     },
     /// This server was a member, and its disk is empty.
@@ -85,51 +71,41 @@ pub enum FoundingError {
         by.0, n = server.0
     )]
     Wiped {
-        /// This server.
         server: ServerId,
-        /// Who says so.
+        /// The peer that reported this.
         by: ServerId,
     },
-    /// The cluster is there already, without this server.
+    /// The cluster already exists without this server.
     #[error(
         "the cluster of server {} was founded without server {n}, perhaps because the --peer lists \
          differ; run `dlm server add {n} ADDR`, and start this server with --join",
         by.0, n = server.0
     )]
     NotAdded {
-        /// This server.
         server: ServerId,
-        /// Who says so.
+        /// The peer that reported this.
         by: ServerId,
     },
 }
 
-/// What a server waits for; its text is for the log.
+/// Why a server is waiting. Its text goes to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waiting {
-    /// That these introduce themselves.
+    /// These peers have not introduced themselves.
     Introduced(BTreeSet<ServerId>),
-    /// That these say that they have heard what this server has.
+    /// These peers have not reported the same identities as this server.
     Agreed(BTreeSet<ServerId>),
-    /// That these introduce themselves; the others have founded already, and count on this server.
+    /// The cluster was founded with this server as a member, but some peers have not introduced themselves.
     Rest {
-        /// Their cluster.
         cluster: ClusterId,
-        /// Who was not heard of.
         missing: BTreeSet<ServerId>,
     },
-    /// To join, that a cluster is there.
+    /// The server wants to join, but no peer has reported a cluster.
     Founded,
-    /// To join, that it is added.
-    Added {
-        /// This server.
-        server: ServerId,
-    },
-    /// That somebody who knows the cluster's members says whether it is one.
-    Told {
-        /// Which cluster.
-        cluster: ClusterId,
-    },
+    /// The server wants to join, but has not been added.
+    Added { server: ServerId },
+    /// No peer has reported whether this server is a member.
+    Told { cluster: ClusterId },
 }
 
 impl fmt::Display for Waiting {
@@ -166,7 +142,7 @@ impl fmt::Display for Waiting {
     }
 }
 
-/// Numbers, for people.
+/// Formats server numbers as a comma-separated list.
 struct List<'a>(&'a BTreeSet<ServerId>);
 
 impl fmt::Display for List<'_> {

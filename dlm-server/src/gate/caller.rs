@@ -1,9 +1,10 @@
-//! Who is at the other end of an accepted connection.
+//! Identifies the peer of an accepted connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use glockwork_proto::fault::Member;
+use glockwork_net::ConnectInfo;
+use glockwork_proto::fault_injection::Member;
 use thiserror::Error;
 use tonic::transport::server::TlsConnectInfo;
 use tonic::{Request, Status};
@@ -11,16 +12,15 @@ use tonic::{Request, Status};
 use super::link::Link;
 use super::table::Passage;
 
-/// An accepted connection as the calls that come over it know it: in a request's extensions, see
-/// [`Caller::of`].
+/// A handle to an accepted connection, stored in the extensions of its requests. See [`Caller::of`].
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
-    /// Not set where faults are not allowed.
+    /// `None` if fault injection is disabled.
     link: Option<Arc<Link>>,
     remote: Option<SocketAddr>,
 }
 
-/// What was said over the connection is lost, and so is the connection.
+/// An injected fault dropped the request, which breaks the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the connection was lost; connect again")]
 pub struct CallerLost;
@@ -36,11 +36,14 @@ impl Caller {
         Self { link, remote }
     }
 
-    /// The one that sent a request. Where its connection did not come through [`Incoming`](super::Incoming),
-    /// it is one that nothing ever holds up.
+    /// Returns a request's caller. If the connection did not come through [`Incoming`](super::Incoming), no fault
+    /// applies to it.
     #[must_use]
     pub fn of<T>(request: &Request<T>) -> Self {
         let extensions = request.extensions();
+        if let Some(info) = extensions.get::<ConnectInfo<Self>>() {
+            return info.socket.clone();
+        }
         let over_tls = || {
             let info = extensions.get::<TlsConnectInfo<Self>>();
             info.map(|info| info.get_ref().clone())
@@ -49,19 +52,19 @@ impl Caller {
         plain.or_else(over_tls).unwrap_or_default()
     }
 
-    /// Where the connection comes from, where that is known.
+    /// Returns the remote address, if known.
     #[must_use]
     pub const fn remote(&self) -> Option<SocketAddr> {
         self.remote
     }
 
-    /// It said who it is: from now on the faults between that member and this server are the connection's.
+    /// Identifies the peer. From now on, faults between that member and this server apply to the connection.
     ///
-    /// A service calls this as soon as it has read the name, and before it acts upon anything that was said
-    /// with it: it waits for as long as what was said would not have arrived.
+    /// A service calls this as soon as it has read the name, and before it acts on the message. The call waits while a
+    /// fault would have blocked that message.
     ///
     /// # Errors
-    /// [`CallerLost`]: it never arrived.
+    /// [`CallerLost`] if a fault would have dropped the message.
     pub async fn is(&self, member: Member) -> Result<(), CallerLost> {
         let Some(link) = &self.link else {
             return Ok(());
@@ -70,10 +73,10 @@ impl Caller {
         self.arrived().await
     }
 
-    /// Waits for as long as what was said would not have arrived. For what was read already when a fault began.
+    /// Waits while a fault blocks incoming data. Use it for a message that was read before the fault began.
     ///
     /// # Errors
-    /// [`CallerLost`]: it never arrived.
+    /// [`CallerLost`] if a fault would have dropped the message.
     pub async fn arrived(&self) -> Result<(), CallerLost> {
         let Some(link) = &self.link else {
             return Ok(());

@@ -1,11 +1,11 @@
-//! Connections that are dialled.
+//! Outgoing connections through a gate.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use dlm_core::ServerId;
-use glockwork_proto::fault::Member;
+use glockwork_proto::fault_injection::Member;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tonic::codegen::Service;
@@ -13,8 +13,8 @@ use tonic::transport::Uri;
 
 use super::{Gated, Gates};
 
-/// Dials another server, for tonic's `Endpoint::connect_with_connector`, with TLS or without. While the link
-/// is cut a dial waits, as it does where packets are lost: give the endpoint a `connect_timeout`.
+/// Dials another server for tonic's `Endpoint::connect_with_connector`, with or without TLS. While the link is cut, a
+/// dial hangs as if packets were lost, so give the endpoint a `connect_timeout`.
 #[derive(Clone, Debug)]
 pub struct Connector {
     gates: Gates,
@@ -22,7 +22,7 @@ pub struct Connector {
 }
 
 impl Gates {
-    /// Dials server `to`, wherever the endpoint says that it is.
+    /// Returns a connector for server `to`. The endpoint supplies the address.
     #[must_use]
     pub fn connector(&self, to: ServerId) -> Connector {
         let gates = self.clone();
@@ -31,17 +31,13 @@ impl Gates {
 }
 
 impl Connector {
-    /// Dials `address`, a host and a port.
-    ///
-    /// # Errors
-    /// What the socket says.
+    /// Waits until no fault prevents a connection, then connects.
     pub async fn dial(self, host: &str, port: u16) -> io::Result<Gated<TcpStream>> {
         let link = self.gates.link(Some(Member::Server(self.to)));
         if let Some(link) = &link {
             link.until(|link| link.connects()).await;
         }
-        let socket = TcpStream::connect((host, port)).await?;
-        socket.set_nodelay(true)?;
+        let socket = glockwork_net::address::connect(host, port).await?;
         let remote = socket.peer_addr().ok();
         Ok(Gated::new(socket, link, remote))
     }
@@ -62,7 +58,7 @@ impl Service<Uri> for Connector {
         let connector = self.clone();
         Box::pin(async move {
             let host = uri.host().unwrap_or_default();
-            // An IPv6 address stands in brackets there.
+            // A URI puts an IPv6 address in brackets.
             let host = host.trim_start_matches('[').trim_end_matches(']');
             let secure = uri.scheme_str() == Some("https");
             let port = uri.port_u16().unwrap_or(if secure { 443 } else { 80 });

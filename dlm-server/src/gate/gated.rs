@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf, split};
@@ -13,19 +13,19 @@ use tonic::transport::server::Connected;
 use super::arriving::Arriving;
 use super::caller::Caller;
 use super::link::Link;
-use super::outgoing::{Outgoing, pump};
+use super::outgoing::{Outgoing, lock, pump};
 
-/// A socket whose bytes wait, are late or are lost as the faults say.
+/// A socket whose bytes are blocked, delayed or dropped by injected faults.
 ///
-/// Writing behaves as on a socket with a large buffer: what cannot leave yet is taken all the same, as far as
-/// there is room, and leaves by itself. Dropping it while its link is cut leaves the socket open until the
-/// other end can hear of it.
+/// Writes behave as on a socket with a large buffer: bytes that cannot be sent yet are accepted while there is room,
+/// and sent in the background. If it is dropped while its link is cut, the socket stays open until the peer may see the
+/// close.
 #[derive(Debug)]
 pub struct Gated<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(Kind<S>);
 
 #[derive(Debug)]
 enum Kind<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> {
-    /// No faults are allowed.
+    /// Fault injection is disabled.
     Plain(S),
     Behind(Box<Behind<S>>),
 }
@@ -55,13 +55,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Gated<S> {
     }
 }
 
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What is under it is whole between any two statements.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Behind<S> {
-    /// With what is to be written, after which the pump runs if it has to.
+    /// Runs `act` on the write side, then starts the pump if needed.
     fn outgoing<T>(&self, act: impl FnOnce(&mut Outgoing<S>) -> T) -> T {
         let mut outgoing = lock(&self.outgoing);
         let result = act(&mut outgoing);
@@ -74,7 +69,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Behind<S> {
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Drop for Behind<S> {
     fn drop(&mut self) {
-        // Without a runtime nothing is waited for any more.
+        // Without a runtime the pump cannot start, so the close is not deferred.
         if tokio::runtime::Handle::try_current().is_ok() {
             self.outgoing(Outgoing::leave);
         }

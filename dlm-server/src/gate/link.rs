@@ -1,9 +1,9 @@
-//! One connection's place in the table of faults: between whom it is, and what happens on it now.
+//! One connection's view of the fault table: its two ends, and the faults that currently apply.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use glockwork_proto::fault::Member;
+use glockwork_proto::fault_injection::Member;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_stream::wrappers::WatchStream;
 
@@ -13,10 +13,10 @@ use super::table::{Faults, Passage};
 #[derive(Debug)]
 pub(super) struct Link {
     me: Member,
-    /// Not set while it is not known who is at the other end.
+    /// Unset until the peer is identified.
     peer: OnceLock<Member>,
     faults: watch::Receiver<Faults>,
-    /// Whether bytes of the connection are lost, so that it cannot go on.
+    /// Whether bytes were dropped, so that the connection cannot continue.
     lost: AtomicBool,
     left: Arc<Semaphore>,
 }
@@ -37,31 +37,31 @@ impl Link {
         }
     }
 
-    /// The other end says who it is. The first word counts.
+    /// Identifies the peer. Only the first call has an effect.
     pub(super) fn is(&self, peer: Member) {
         let _ = self.peer.set(peer);
     }
 
-    /// What happens to bytes that leave.
+    /// Returns how the faults affect outgoing bytes.
     pub(super) fn outgoing(&self) -> Passage {
         self.peer.get().map_or(Passage::Free, |peer| {
             self.faults.borrow().passage(&self.me, peer)
         })
     }
 
-    /// What happens to bytes that arrive.
+    /// Returns how the faults affect incoming bytes.
     pub(super) fn arriving(&self) -> Passage {
         let Some(peer) = self.peer.get() else {
             return Passage::Free;
         };
         match self.faults.borrow().passage(peer, &self.me) {
-            // The server that sent them made them late.
+            // The sending server has already delayed them.
             Passage::Late { .. } if matches!(peer, Member::Server(_)) => Passage::Free,
             passage => passage,
         }
     }
 
-    /// Whether a connection is made: its first packets go both ways.
+    /// Returns whether a connection can be established. The handshake needs both directions.
     pub(super) fn connects(&self) -> bool {
         self.outgoing().connects() && self.arriving().connects()
     }
@@ -70,18 +70,18 @@ impl Link {
         self.lost.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the connection lost bytes and this can be noticed now.
+    /// Returns whether the connection lost bytes and the fault has ended, so that the loss is detectable.
     pub(super) fn is_broken(&self) -> bool {
         let lost = self.lost.load(Ordering::Relaxed);
         lost && self.outgoing() != Passage::Lost && self.arriving() != Passage::Lost
     }
 
-    /// An item whenever the faults change; nothing more when there are no gates any more.
+    /// Returns a stream of changes to the faults. It ends when the gates are dropped.
     pub(super) fn changes(&self) -> WatchStream<Faults> {
         WatchStream::from_changes(self.faults.clone())
     }
 
-    /// Waits until `is_so`, which depends on the faults; for ever when there are no gates any more.
+    /// Waits until `is_so` holds, rechecking whenever the faults change. Waits forever if the gates are dropped first.
     pub(super) async fn until(&self, is_so: impl Fn(&Self) -> bool) {
         let mut faults = self.faults.clone();
         loop {
@@ -95,7 +95,7 @@ impl Link {
         }
     }
 
-    /// Leave to keep the connection open for the other end's sake.
+    /// Tries to get a permit to keep the socket open until the peer may see the close.
     pub(super) fn leave(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.left).try_acquire_owned().ok()
     }

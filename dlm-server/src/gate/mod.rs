@@ -1,19 +1,18 @@
-//! Faults of the network, put in on request: a gate in every connection, under HTTP/2 and under TLS.
+//! Network fault injection: a gate in every connection, below HTTP/2 and TLS.
 //!
-//! A cut looks like a cut: silence, and not a closed connection. So nothing is said to the protocols above;
-//! their bytes wait, are late or are lost (`gated.rs`, `outgoing.rs`, `arriving.rs`), as a pure table decides
-//! (`table.rs`). Each end of a link enforces a fault for itself: what A sends to B is not written at A and not
-//! read at B. Between servers both ends do; a session's end is left alone, and the server's is enough. A delay
-//! is made by one end only: the sender's between servers, the server's towards sessions.
+//! Like a real cut, an injected one causes silence and does not close the connection. The protocols above get no
+//! notice. Their bytes are blocked, delayed or dropped (`gated.rs`, `outgoing.rs`, `arriving.rs`), as a pure table
+//! decides (`table.rs`). Each end of a link enforces a fault independently: for traffic from A to B, A does not write
+//! and B does not read. Between servers, both ends do this. A session has no gate, and the server's is enough. Only one
+//! end adds a delay: the sender between servers, and the server on a session's link.
 //!
-//! A connection that was dialled belongs to the server that was dialled. One that was accepted belongs to
-//! nobody until whoever is at the other end has said who it is (`Caller::is`, `caller.rs`), and until then
-//! nothing holds it up: calls that need no name, those of the fault service above all, are never held up. Who
-//! speaks first on a connection owns it.
+//! The peer of an outgoing connection is the server that was dialled. An accepted connection is anonymous until its
+//! peer identifies itself (`Caller::is` in `caller.rs`), and the first identification is final. No fault applies before
+//! that, so anonymous calls, above all those of the fault service, are never blocked.
 //!
-//! What is not imitated: the kernels at both ends still acknowledge what they receive, also on a link that is
-//! cut one way only, so that a sender's buffers drain further than they would; and a process that is killed
-//! while its link is cut closes its connections, which an end without a gate sees.
+//! The imitation has two limits. Both kernels still acknowledge received data, even on a link that is cut one way, so a
+//! sender's buffers drain further than they really would. And a process that is killed while its link is cut closes its
+//! connections, which an end without a gate sees.
 
 mod arriving;
 mod caller;
@@ -31,7 +30,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dlm_core::{ServerId, Tick};
-use glockwork_proto::fault::{ActiveFault, Healing, Injection, Member};
+use glockwork_proto::fault_injection::{ActiveFault, Healing, Injection, Member};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
@@ -44,7 +43,7 @@ pub use table::{FAULTS_MAX, FaultInput, FaultOutput, Faults, FaultsFull, Passage
 
 use link::Link;
 
-/// The gates of one server, and the faults that they go by. Clones are the same.
+/// One server's gates and their fault table. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Gates(Option<Arc<Inner>>);
 
@@ -56,21 +55,28 @@ struct Inner {
     left: Arc<Semaphore>,
 }
 
-/// The most connections that are kept open for others after this server is done with them, because a fault
-/// keeps their end from being seen. Beyond that they are closed at once.
+/// The most connections that linger after this server has dropped them, because a fault must hide the close from the
+/// peer. Any further ones are closed at once.
 const LEFT_MAX: usize = 1024;
 
 impl Gates {
-    /// None: faults are not allowed, and nothing stands in a connection.
+    /// Disables fault injection: connections get no gate.
     #[must_use]
     pub const fn absent() -> Self {
         Self(None)
     }
 
-    /// Those of server `me`, without any fault yet. A task on the caller's tokio runtime ends faults when their
-    /// time is over, and itself with the last clone.
+    /// Creates the gates of server `me`, with no faults. Spawns a task on the current tokio runtime, which expires
+    /// faults and ends when the last clone is dropped.
     #[must_use]
     pub fn new(me: ServerId) -> Self {
+        let (gates, timer) = Self::with_timer(me);
+        tokio::spawn(timer);
+        gates
+    }
+
+    /// Creates the gates like `new`, but returns the task for the caller to run.
+    pub(crate) fn with_timer(me: ServerId) -> (Self, impl Future<Output = ()>) {
         let inner = Arc::new(Inner {
             me: Member::Server(me),
             faults: watch::Sender::new(Faults::default()),
@@ -78,20 +84,17 @@ impl Gates {
             left: Arc::new(Semaphore::new(LEFT_MAX)),
         });
         let faults = inner.faults.subscribe();
-        tokio::spawn(end_in_time(Arc::downgrade(&inner), faults, inner.started));
-        Self(Some(inner))
+        let timer = end_in_time(Arc::downgrade(&inner), faults, inner.started);
+        (Self(Some(inner)), timer)
     }
 
-    /// Whether faults can be put in.
+    /// Returns whether fault injection is enabled.
     #[must_use]
     pub const fn allowed(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Puts a fault in here; whether others are to have it is not looked at. Without gates, nothing happens.
-    ///
-    /// # Errors
-    /// [`FaultsFull`].
+    /// Injects a fault on this server only, ignoring `here_only`. Does nothing without gates.
     pub fn inject(&self, injection: Injection) -> Result<(), FaultsFull> {
         let outputs = self.step(FaultInput::Inject(injection));
         let mut refused = outputs.iter().filter_map(|output| match output {
@@ -101,12 +104,12 @@ impl Gates {
         refused.next().unwrap_or(Ok(()))
     }
 
-    /// Takes faults away here.
+    /// Removes faults on this server.
     pub fn heal(&self, healing: Healing) {
         self.step(FaultInput::Heal(healing));
     }
 
-    /// The faults that there are.
+    /// Returns the active faults.
     #[must_use]
     pub fn list(&self) -> Vec<ActiveFault> {
         match &self.0 {
@@ -120,7 +123,7 @@ impl Gates {
         inner.map(|inner| inner.step(input)).unwrap_or_default()
     }
 
-    /// A link to `to`, or to whoever says who it is; none where there are no gates.
+    /// Returns a link to `to`, or to a peer that will identify itself later. Returns `None` without gates.
     fn link(&self, to: Option<Member>) -> Option<Arc<Link>> {
         let inner = self.0.as_ref()?;
         let (me, faults) = (inner.me.clone(), inner.faults.subscribe());
@@ -156,11 +159,11 @@ impl Inner {
     }
 }
 
-/// Waits for the next fault's end, or for another fault.
+/// Expires each fault at its deadline, until the gates are dropped.
 async fn end_in_time(gates: Weak<Inner>, mut faults: watch::Receiver<Faults>, started: Instant) {
     loop {
         let deadline = faults.borrow_and_update().deadline();
-        // One that is too far away for the clock is as good as none.
+        // Ignore a deadline that overflows the clock.
         let at = deadline.and_then(|Tick(us)| started.checked_add(Duration::from_micros(us)));
         let over = async {
             match at {

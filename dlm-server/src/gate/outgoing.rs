@@ -1,10 +1,10 @@
-//! What leaves: straight into the socket while nothing is in the way, and otherwise through a queue that a task
-//! of its own empties.
+//! The write side of a gate. Without a fault, bytes go straight to the socket. Otherwise they go into a queue, which a
+//! separate task, the pump, drains.
 
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncWrite, WriteHalf};
@@ -13,7 +13,6 @@ use tokio::time::{Sleep, sleep_until};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::WatchStream;
 
-use super::gated::lock;
 use super::late::Late;
 use super::link::Link;
 use super::table::{Faults, Passage};
@@ -23,25 +22,25 @@ pub(super) struct Outgoing<S> {
     socket: WriteHalf<S>,
     link: Arc<Link>,
     late: Late,
-    /// The task that empties the queue, while there is one.
+    /// Wakes the task that drains the queue, if there is one.
     pump: Option<Waker>,
     pumping: bool,
-    /// Whoever waits for room in the queue.
+    /// Wakes the task that waits for room in the queue.
     writer: Option<Waker>,
-    /// Whether the end of what is sent is behind the queue.
+    /// Whether to shut down the write side once the queue is drained.
     shut: bool,
     failed: Option<io::ErrorKind>,
     stay: Stay,
 }
 
-/// How long the socket stays.
+/// How long the socket stays open.
 #[derive(Debug)]
 enum Stay {
-    /// As long as its owner wants it.
+    /// Until its owner drops it.
     Owned,
-    /// Until the other end can hear that it is closed.
+    /// Until the faults let the peer see the close.
     UntilHeard { _leave: OwnedSemaphorePermit },
-    /// Not any longer.
+    /// It can be closed now.
     Done,
 }
 
@@ -87,7 +86,7 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
         }
     }
 
-    /// As with a socket, what was taken leaves by itself.
+    /// Flushes without waiting for queued bytes. As with a socket, they are sent in the background.
     pub(super) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(kind) = self.failure() {
             return Poll::Ready(Err(kind.into()));
@@ -110,7 +109,7 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Its owner is gone.
+    /// Records that the owner dropped the socket, and lets it linger if necessary.
     pub(super) fn leave(&mut self) {
         let heard = self.late.is_empty() && self.may_be_heard();
         let leave = if heard { None } else { self.link.leave() };
@@ -120,7 +119,7 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
         }
     }
 
-    /// Whether there is something to be done and nobody does it; the caller starts [`pump`] then.
+    /// Returns whether there is work but no pump. If so, the caller must start [`pump`].
     pub(super) fn wants_pump(&mut self) -> bool {
         let waits = !self.late.is_empty() || self.shut || !matches!(self.stay, Stay::Owned);
         let wants = waits && !self.pumping && !matches!(self.stay, Stay::Done);
@@ -134,12 +133,12 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
             .or_else(|| broken.then_some(io::ErrorKind::ConnectionReset))
     }
 
-    /// Whether the other end would see that the connection is closed.
+    /// Returns whether the peer would see the connection close.
     fn may_be_heard(&self) -> bool {
         matches!(self.link.outgoing(), Passage::Free | Passage::Late { .. })
     }
 
-    /// Writes what is due. Ready when the pump is not needed any more.
+    /// Writes the bytes that are due. Returns `Ready` when the pump is no longer needed.
     fn poll_pump(
         &mut self,
         context: &mut Context<'_>,
@@ -183,7 +182,7 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
         }
     }
 
-    /// Nothing is queued any more.
+    /// Performs any pending shutdown and stops the pump. The queue must be empty.
     fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.shut
             && Pin::new(&mut self.socket)
@@ -215,7 +214,7 @@ impl<S: AsyncWrite + Unpin> Outgoing<S> {
     }
 }
 
-/// Empties the queue, and then ends; keeps the socket until then.
+/// Drains the queue, and keeps the socket open until then.
 pub(super) async fn pump<S: AsyncWrite + Unpin>(
     outgoing: Arc<Mutex<Outgoing<S>>>,
     mut changes: WatchStream<Faults>,
@@ -225,7 +224,7 @@ pub(super) async fn pump<S: AsyncWrite + Unpin>(
         loop {
             match Pin::new(&mut changes).poll_next(context) {
                 Poll::Ready(Some(_)) => {}
-                // Nobody changes the faults any more: the server is done.
+                // The gates were dropped: the server has stopped.
                 Poll::Ready(None) => return Poll::Ready(()),
                 Poll::Pending => break,
             }
@@ -233,4 +232,9 @@ pub(super) async fn pump<S: AsyncWrite + Unpin>(
         lock(&outgoing).poll_pump(context, &mut timer)
     })
     .await;
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // The guarded state is consistent between any two statements, so poisoning is harmless.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,68 +1,65 @@
-//! Which links are cut, late or lossy, and until when: a pure table, stepped with the time.
+//! A pure table of which links are cut, delayed or lossy, and until when. Each step is given the time.
 
 use std::collections::BTreeMap;
 
 use dlm_core::Tick;
-use glockwork_proto::fault::{ActiveFault, Fault, FaultKind, Healing, Injection, Member};
+use glockwork_proto::fault_injection::{ActiveFault, Fault, FaultKind, Healing, Injection, Member};
 use thiserror::Error;
 
-/// The most faults at a time, each direction counted for itself. Every chunk of bytes looks through them, and
-/// a partition of the largest cluster in two halves needs a few hundred.
+/// The most faults at a time, counting each direction separately. They are scanned for every chunk of bytes. Splitting
+/// the largest cluster in half needs a few hundred.
 pub const FAULTS_MAX: usize = 1024;
 
-/// There are [`FAULTS_MAX`] already.
+/// The injection would exceed [`FAULTS_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("there are {FAULTS_MAX} faults already; heal some first")]
 pub struct FaultsFull;
 
-/// What happens to the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FaultInput {
-    /// A fault is put in. It takes the place of one of the same kind on the same link.
+    /// Adds a fault, replacing any of the same kind on the same link.
     Inject(Injection),
-    /// Faults are taken away.
+    /// Removes faults.
     Heal(Healing),
     /// Time has passed.
     Time,
 }
 
-/// What came of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FaultOutput {
-    /// From now on.
     Began(ActiveFault),
-    /// Not any more: it was healed, replaced, or its time is over.
+    /// The fault was healed, was replaced or expired.
     Ended(ActiveFault),
-    /// Nothing was put in.
+    /// Nothing was injected.
     Refused(FaultsFull),
 }
 
-/// What happens to bytes in one direction of a link: the worst of what its faults say.
+/// The effect of the worst fault on the bytes in one direction of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Passage {
-    /// They pass.
+    /// Bytes pass.
     Free,
-    /// They arrive so much later.
+    /// Bytes are delayed.
     Late {
         /// In microseconds.
         us: u64,
     },
-    /// They wait; one can connect.
+    /// Bytes are blocked, but connecting works.
     Stalled,
-    /// They wait, and nobody can connect.
+    /// Bytes are blocked, and so is connecting.
     Cut,
-    /// They are lost, and nobody can connect.
+    /// Bytes are dropped, and connecting is blocked.
     Lost,
 }
 
 impl Passage {
-    /// Whether bytes neither pass nor are lost.
+    /// Returns whether bytes are blocked without being dropped.
     #[must_use]
     pub const fn holds(self) -> bool {
         matches!(self, Self::Stalled | Self::Cut)
     }
 
-    /// Whether a connection is made.
+    /// Returns whether a connection can be established.
     #[must_use]
     pub const fn connects(self) -> bool {
         !matches!(self, Self::Cut | Self::Lost)
@@ -93,12 +90,12 @@ struct Entry {
     until: Option<Tick>,
 }
 
-/// The faults that there are.
+/// The active faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Faults(BTreeMap<Key, Entry>);
 
 impl Faults {
-    /// Takes what happens `now`; what came of it is appended to `outputs`.
+    /// Applies an input at time `now`, and appends the results to `outputs`.
     pub fn step(&mut self, now: Tick, input: FaultInput, outputs: &mut Vec<FaultOutput>) {
         self.expire(now, outputs);
         match input {
@@ -117,13 +114,13 @@ impl Faults {
         }
     }
 
-    /// When the next fault's time is over.
+    /// Returns when the next fault expires.
     #[must_use]
     pub fn deadline(&self) -> Option<Tick> {
         self.0.values().filter_map(|entry| entry.until).min()
     }
 
-    /// What happens to bytes from one server or session to another.
+    /// Returns how the faults affect bytes from one server or session to another.
     #[must_use]
     pub fn passage(&self, from: &Member, to: &Member) -> Passage {
         let hit = |key: &Key| key.from.covers(from) && key.to.covers(to);
@@ -132,7 +129,7 @@ impl Faults {
         passages.max().unwrap_or(Passage::Free)
     }
 
-    /// All of them, as of `now`.
+    /// Returns all faults, with their remaining time at `now`.
     #[must_use]
     pub fn list(&self, now: Tick) -> Vec<ActiveFault> {
         let entries = self.0.iter();

@@ -1,20 +1,63 @@
-//! Asking all other servers at once.
+//! Sends a query to all other servers, or to all sessions.
 
-use std::future::Future;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-use dlm_core::ServerId;
+use dlm_core::{ServerId, SessionId};
 use glockwork_proto::coverage::{Coverage, Unreachable};
 use glockwork_proto::{convert, wire};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
 
 use super::{Look, OTHERS_WAIT_MAX};
 use crate::error::LookError;
+use crate::limits::REPORT_WAIT_MAX;
 use crate::view;
 
-/// Another server, and the way to it.
+/// How long a server may work on an answer, provided that it responds to probes. A client's timeout covers two such
+/// answers.
+const WORK_WAIT_MAX: Duration = Duration::from_secs(4);
+
+/// The interval between health probes.
+const PROBE_EVERY: Duration = Duration::from_millis(250);
+
+/// How many sessions are queried between pauses. Each query and each answer is work for the loop's thread.
+const SESSIONS_AT_ONCE: usize = 32;
+const SESSIONS_PAUSE: Duration = Duration::from_millis(1);
+
+/// Queries each session, and returns the answers that arrive in time.
+pub(super) async fn sessions<L: Look, R: Send + 'static, F>(
+    look: &L,
+    all: &[SessionId],
+    ask: impl Fn(L, SessionId) -> F,
+) -> Result<BTreeMap<SessionId, R>, LookError>
+where
+    F: Future<Output = Result<Option<R>, LookError>> + Send + 'static,
+{
+    let mut asked = JoinSet::new();
+    for some in all.chunks(SESSIONS_AT_ONCE) {
+        if !asked.is_empty() {
+            sleep(SESSIONS_PAUSE).await;
+            // Wait until the loop has taken the previous queries.
+            look.look(|_, _| ()).await?;
+        }
+        for &session in some {
+            let asking = timeout(REPORT_WAIT_MAX, ask(look.clone(), session));
+            asked.spawn(async move { (session, asking.await.unwrap_or(Ok(None))) });
+        }
+    }
+    let mut answers = BTreeMap::new();
+    while let Some(Ok((session, answer))) = asked.join_next().await {
+        answers.extend(answer?.map(|answer| (session, answer)));
+    }
+    Ok(answers)
+}
+
+/// Another server, and the channel to it.
 #[derive(Clone, Debug)]
 pub(super) struct Other {
     pub(super) server: ServerId,
@@ -22,20 +65,20 @@ pub(super) struct Other {
     pub(super) channel: Channel,
 }
 
-/// The others, and those that cannot be asked.
+/// The other servers that can be queried, and a record of the unreachable ones.
 #[derive(Debug, Default)]
 pub(super) struct Others {
     pub(super) all: Vec<Other>,
     pub(super) coverage: Coverage,
 }
 
-/// The other servers, or none where a request is `local`.
+/// Returns the other servers, or none if the request is `local`.
 pub(super) async fn others<L: Look>(look: &L, local: bool) -> Result<Others, LookError> {
     let mut others = Others::default();
     if local {
         return Ok(others);
     }
-    for (server, endpoint) in look.look(|node, _| view::others(node)).await? {
+    for (server, endpoint) in look.look(|machine, _| view::others(machine)).await? {
         let channel = match &endpoint {
             Some(endpoint) => look.channel(endpoint),
             None => Err("it is down".to_owned()),
@@ -58,25 +101,49 @@ pub(super) async fn others<L: Look>(look: &L, local: bool) -> Result<Others, Loo
 }
 
 impl Other {
-    /// It did not answer, because of `why`.
+    /// Waits for an answer whose cost grows with the number of locks. Health probes distinguish a busy server from a
+    /// stopped one.
+    pub(super) async fn answer<T>(
+        &self,
+        asking: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, String> {
+        let falls_silent = async {
+            loop {
+                sleep(PROBE_EVERY).await;
+                let mut health = HealthClient::new(self.channel.clone());
+                let probe = health.check(HealthCheckRequest::default());
+                if timeout(OTHERS_WAIT_MAX - PROBE_EVERY, probe).await.is_err() {
+                    return OTHERS_WAIT_MAX;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = asking => answer.map_err(|status| said(&status)),
+            waited = timeout(WORK_WAIT_MAX, falls_silent) => Err(late(waited.unwrap_or(WORK_WAIT_MAX))),
+        }
+    }
+
+    /// Returns the coverage entry that marks this server as unreachable.
     pub(super) fn unreachable(&self, why: String) -> (ServerId, Unreachable) {
         let endpoint = Some(self.endpoint.clone());
         (self.server, Unreachable { endpoint, why })
     }
 }
 
-/// Waits for an answer as long as another server may take.
+/// Waits up to `OTHERS_WAIT_MAX` for another server's answer.
 pub(super) async fn in_time<T>(
     asking: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, String> {
     match timeout(OTHERS_WAIT_MAX, asking).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(status)) => Err(said(&status)),
-        Err(_) => Err(format!(
-            "it did not answer within {} s",
-            OTHERS_WAIT_MAX.as_secs()
-        )),
+        Err(_) => Err(late(OTHERS_WAIT_MAX)),
     }
+}
+
+fn late(waited: Duration) -> String {
+    format!("it did not answer within {} s", waited.as_secs())
 }
 
 fn said(status: &Status) -> String {
@@ -87,16 +154,16 @@ fn said(status: &Status) -> String {
 }
 
 impl Others {
-    /// Asks them all. Those that do not answer are unreachable from then on.
+    /// Queries all servers. One that does not answer is marked unreachable and not queried again.
     pub(super) async fn ask<R, F>(&mut self, ask: impl Fn(Channel) -> F) -> Vec<R>
     where
         R: Send + 'static,
         F: Future<Output = Result<Response<R>, Status>> + Send + 'static,
     {
         let mut asked = JoinSet::new();
-        for (at, other) in self.all.iter().enumerate() {
+        for (at, other) in self.all.iter().cloned().enumerate() {
             let asking = ask(other.channel.clone());
-            asked.spawn(async move { (at, in_time(asking).await) });
+            asked.spawn(async move { (at, other.answer(asking).await) });
         }
         let mut answers: Vec<(usize, R)> = Vec::new();
         while let Some(ended) = asked.join_next().await {
@@ -106,11 +173,11 @@ impl Others {
                     let (server, one) = self.all[at].unreachable(why);
                     self.coverage.unreachable.insert(server, one);
                 }
-                // It was given up because this server stops.
+                // The task was cancelled because this server is stopping.
                 Err(_) => {}
             }
         }
-        // In the order of the servers and not of the network.
+        // Sort by server, so that the order of arrival does not matter.
         answers.sort_by_key(|(at, _)| *at);
         let unreachable = &self.coverage.unreachable;
         self.all
@@ -118,7 +185,7 @@ impl Others {
         answers.into_iter().map(|(_, answer)| answer).collect()
     }
 
-    /// Adds what an answer says that it shows.
+    /// Merges an answer's coverage into the total.
     pub(super) fn cover(&mut self, of: Option<wire::Coverage>) -> Result<(), LookError> {
         self.coverage.merge(convert::coverage(of)?);
         Ok(())

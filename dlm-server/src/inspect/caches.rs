@@ -1,5 +1,5 @@
-//! What the sessions have counted of their glocks. Each is asked once, by one server: first those that have a
-//! stream here, then the others for the rest.
+//! Collects the sessions' glock counters, once per session. This server queries the sessions that have a stream to it,
+//! then asks the other servers for the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,25 +8,23 @@ use glockwork_proto::caches::{Cache, Caches, SessionCache};
 use glockwork_proto::glocks::GlocksQuery;
 use glockwork_proto::holders::QueryId;
 use glockwork_proto::{convert, wire};
-use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use super::Look;
-use super::ask::others;
+use super::ask::{others, sessions};
 use crate::error::LookError;
-use crate::limits::REPORT_WAIT_MAX;
-use crate::node::Node;
+use crate::machine::ServerMachine;
 use crate::view::names;
 
-/// The caches of the sessions that are asked for, or of all.
+/// Returns the cache counters of the requested sessions, or of all if the request names none.
 pub(super) async fn collect<L: Look>(
     look: &L,
     request: wire::CachesRequest,
 ) -> Result<Caches, LookError> {
     let wanted: BTreeSet<SessionId> = request.sessions.into_iter().map(SessionId).collect();
-    let known = look.look(move |node, _| (live(node, &wanted), names(node).lockspaces));
+    let known = look.look(move |machine, _| (live(machine, &wanted), names(machine).lockspaces));
     let (live, lockspaces) = known.await?;
-    let mut answers = ask(look, live.keys().copied()).await?;
+    let all: Vec<SessionId> = live.keys().copied().collect();
+    let mut answers = sessions(look, &all, ask).await?;
     let mut caches = Vec::new();
     let mut silent = BTreeMap::new();
     for (session, name) in live {
@@ -54,9 +52,9 @@ pub(super) async fn collect<L: Look>(
     })
 }
 
-/// The sessions that live, of those that are wanted, with their names.
-fn live(node: &Node, wanted: &BTreeSet<SessionId>) -> BTreeMap<SessionId, String> {
-    let sessions = node.state().sessions().iter();
+/// Returns the names of the live sessions in `wanted`, or of all live sessions if it is empty.
+fn live(machine: &ServerMachine, wanted: &BTreeSet<SessionId>) -> BTreeMap<SessionId, String> {
+    let sessions = machine.state().sessions().iter();
     sessions
         .filter(|(session, one)| one.is_live() && (wanted.is_empty() || wanted.contains(session)))
         .map(|(&session, one)| (session, one.name.as_str().to_owned()))
@@ -67,35 +65,20 @@ fn unnamed(lockspace: LockspaceId) -> String {
     format!("lockspace {}", lockspace.0)
 }
 
-/// Asks them at once, over their streams to this server. What does not answer is not there.
-async fn ask<L: Look>(
-    look: &L,
-    sessions: impl Iterator<Item = SessionId>,
-) -> Result<BTreeMap<SessionId, Vec<Cache>>, LookError> {
-    let mut asked = JoinSet::new();
-    for session in sessions {
-        let look = look.clone();
-        asked.spawn(async move {
-            let query = GlocksQuery {
-                query: QueryId(0),
-                lockspace: LockspaceId(0),
-                after: None,
-                caches: true,
-            };
-            let asking = timeout(REPORT_WAIT_MAX, look.glocks(session, query));
-            (session, asking.await.unwrap_or(Ok(None)))
-        });
-    }
-    let mut answers = BTreeMap::new();
-    while let Some(Ok((session, answer))) = asked.join_next().await {
-        if let Some(report) = answer? {
-            answers.insert(session, report.caches);
-        }
-    }
-    Ok(answers)
+async fn ask<L: Look>(look: L, session: SessionId) -> Result<Option<Vec<Cache>>, LookError> {
+    let query = GlocksQuery {
+        query: QueryId(0),
+        lockspace: LockspaceId(0),
+        after: None,
+        caches: true,
+    };
+    Ok(look
+        .glocks(session, query)
+        .await?
+        .map(|report| report.caches))
 }
 
-/// What the other servers hear of those that are silent here. They are silent no more then.
+/// Queries the `silent` sessions through the other servers, and removes those that answer from `silent`.
 async fn elsewhere<L: Look>(
     look: &L,
     silent: &mut BTreeMap<SessionId, String>,
@@ -114,7 +97,7 @@ async fn elsewhere<L: Look>(
     for reply in asked.await {
         let reply = convert::caches_reply(reply);
         let deaf: BTreeSet<SessionId> = reply.silent.iter().map(|(session, _)| *session).collect();
-        // A session counts as heard once, whatever others say of it.
+        // If several servers reach a session, use only the first answer.
         let newly: BTreeSet<SessionId> = silent
             .keys()
             .copied()

@@ -1,27 +1,27 @@
-//! The deadlocks that there are, looked for while somebody watches.
+//! Searches for deadlocks periodically while there are watchers.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use dlm_core::deadlock;
 use glockwork_proto::{render, wire};
 use tokio::sync::watch;
 use tokio::time::sleep;
+use tonic::Status;
 use tracing::debug;
 
 use super::Look;
-use super::graph::sight;
+use super::graph::{Scope, confirmed};
 use super::search::somebody_waits_somewhere;
-use crate::error::LookError;
 use crate::limits::{CYCLES_EVERY, REPORT_WAIT_MAX, SEARCH_PAUSE_FACTOR, SECOND_LOOK_AFTER};
 
-/// The cycles of the last look, for all that watch.
-pub(super) type Seen = watch::Receiver<Arc<Vec<wire::Cycle>>>;
+/// Gives a watcher the cycles that the latest search found.
+pub(super) type CycleReceiver = watch::Receiver<Arc<Vec<wire::Cycle>>>;
 
-/// The longest pause between two looks.
+/// The longest pause between two searches.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// One search for all watchers of a server, that runs while there are any.
+/// A search shared by all of a server's watchers. It runs only while there are any.
 #[derive(Debug, Default)]
 pub(super) struct Cycles {
     seen: watch::Sender<Arc<Vec<wire::Cycle>>>,
@@ -29,8 +29,8 @@ pub(super) struct Cycles {
 }
 
 impl Cycles {
-    /// For one more watcher.
-    pub(super) fn watch<L: Look>(self: &Arc<Self>, look: &L) -> Seen {
+    /// Subscribes a watcher, and starts the search if necessary.
+    pub(super) fn watch<L: Look>(self: &Arc<Self>, look: &L) -> CycleReceiver {
         let mut runs = self.runs();
         let seen = self.seen.subscribe();
         if !*runs {
@@ -40,7 +40,7 @@ impl Cycles {
         seen
     }
 
-    /// Looks again and again, and the rarer the more it costs.
+    /// Searches repeatedly, with a longer pause after a more expensive search.
     async fn search<L: Look>(self: Arc<Self>, look: L) {
         loop {
             let started = Instant::now();
@@ -74,22 +74,15 @@ impl Cycles {
     }
 }
 
-async fn cycles<L: Look>(look: &L) -> Result<Vec<wire::Cycle>, LookError> {
+async fn cycles<L: Look>(look: &L) -> Result<Vec<wire::Cycle>, Status> {
     if !somebody_waits_somewhere(look, CYCLES_EVERY, true).await? {
         return Ok(Vec::new());
     }
-    let first = sight(look, "", true).await?;
-    let graph = first.graph();
-    if graph.cycles.is_empty() {
-        return Ok(Vec::new());
-    }
-    sleep(SECOND_LOOK_AFTER).await;
-    let second = sight(look, "", true).await?;
-    let confirmed = deadlock::confirm(&graph, &second.graph());
-    Ok(render::cycles(&confirmed, &second.reports, &second.names))
+    let sight = confirmed(look, &Scope::waits("")).await?;
+    Ok(render::cycles(&sight.graph, &sight.reports, &sight.names))
 }
 
-/// What a cycle is, however long it has lasted and wherever it is said to begin.
+/// Identifies a cycle regardless of its age and of which edge is listed first.
 type Identity = Vec<(u64, u64, u64, u64, String, Vec<u8>)>;
 
 fn identity(cycle: &wire::Cycle) -> Identity {
@@ -118,9 +111,9 @@ fn same(a: &[wire::Cycle], b: &[wire::Cycle]) -> bool {
     a.len() == b.len() && missing(a, b).is_empty()
 }
 
-/// Those of `all` that are not among the `others`.
+/// Returns the cycles in `all` that are not in `others`.
 pub(super) fn missing(all: &[wire::Cycle], others: &[wire::Cycle]) -> Vec<wire::Cycle> {
-    let others: Vec<Identity> = others.iter().map(identity).collect();
+    let others: BTreeSet<Identity> = others.iter().map(identity).collect();
     let missing = all
         .iter()
         .filter(|cycle| !others.contains(&identity(cycle)));

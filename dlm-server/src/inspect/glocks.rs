@@ -1,23 +1,22 @@
-//! The glocks of the sessions, asked for page by page as whoever dumps them reads.
+//! Dumps the sessions' glocks, fetching each page only as the client reads.
 
-use std::ops::ControlFlow;
-
+use dlm_core::cluster::ClusterState;
 use dlm_core::{LockspaceId, ResourceName, SessionId};
 use glockwork_proto::glocks::{Glock, GlocksPage, GlocksQuery, GlocksReport};
 use glockwork_proto::holders::QueryId;
 use glockwork_proto::render::glocks_page;
 use glockwork_proto::wire;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::Look;
 use super::ask::{Other, in_time};
+use super::room::Reader;
 use crate::error::LookError;
 use crate::limits::REPORT_WAIT_MAX;
-use crate::node::Node;
+use crate::machine::ServerMachine;
 
-/// Whose glocks are dumped: a session with a lockspace that it has open, and what both are called.
+/// A session and one of its open lockspaces, whose glocks are dumped.
 #[derive(Clone, Debug)]
 pub(super) struct Whose {
     lockspace: LockspaceId,
@@ -26,13 +25,15 @@ pub(super) struct Whose {
     session_name: String,
 }
 
-/// Of each lockspace that is wanted, the sessions that are wanted and have it open.
-pub(super) fn wanted(node: &Node, request: &wire::GlocksRequest) -> Result<Vec<Whose>, LookError> {
-    let only = crate::view::lockspace(node, &request.lockspace)?;
-    let state = node.state();
+/// Returns, for each of `lockspaces`, the requested live sessions that have it open.
+pub(super) fn wanted(
+    state: &ClusterState,
+    lockspaces: &[LockspaceId],
+    request: &wire::GlocksRequest,
+) -> Result<Vec<Whose>, LookError> {
     let mut all = Vec::new();
     for (&lockspace, open) in state.lockspaces() {
-        if only.is_some_and(|only| only != lockspace) {
+        if !lockspaces.contains(&lockspace) {
             continue;
         }
         for &session in &open.sessions {
@@ -55,13 +56,12 @@ pub(super) fn wanted(node: &Node, request: &wire::GlocksRequest) -> Result<Vec<W
     Ok(all)
 }
 
-/// Where the pages go. Nobody reads them any more if it is closed.
-pub(super) type Pages = mpsc::Sender<Result<wire::GlocksPage, Status>>;
+type Pages = Reader<wire::GlocksPage>;
 
-type Flow = ControlFlow<()>;
+type Flow = Result<(), Status>;
 
-/// Collects the pages, one whenever the last was taken. A session that has no stream here, or says nothing
-/// over it, is asked by the others.
+/// Fetches the pages at the reader's pace. If a session has no stream here or does not answer, queries it through the
+/// other servers.
 pub(super) async fn collect<L: Look>(look: L, all: Vec<Whose>, others: Vec<Other>, pages: Pages) {
     for whose in all {
         let asking = Asking {
@@ -69,8 +69,8 @@ pub(super) async fn collect<L: Look>(look: L, all: Vec<Whose>, others: Vec<Other
             whose: &whose,
             pages: &pages,
         };
-        if asking.collect(&others).await.is_break() {
-            return;
+        if let Err(why) = asking.collect(&others).await {
+            return pages.end(Err(why)).await;
         }
     }
 }
@@ -85,32 +85,25 @@ impl<L: Look> Asking<'_, L> {
     async fn collect(&self, others: &[Other]) -> Flow {
         let mut after = None;
         loop {
-            let report = match self.ask(after.clone()).await {
-                Ok(Some(report)) => report,
-                Ok(None) if after.is_none() => return self.collect_elsewhere(others).await,
-                Ok(None) => return self.silent().await,
-                Err(error) => {
-                    // Whoever reads may have gone meanwhile.
-                    let _ = self.pages.send(Err(error.into())).await;
-                    return Flow::Break(());
-                }
+            let report = match self.ask(after.clone()).await? {
+                Some(report) => report,
+                None if after.is_none() => return self.collect_elsewhere(others).await,
+                None => return self.silent().await,
             };
             let GlocksReport { glocks, more, .. } = report;
-            // One that goes back would be asked for ever.
+            // Names must increase, or the paging might never end.
             let order = after.iter().chain(glocks.iter().map(|glock| &glock.name));
             if !order.is_sorted_by(|a, b| a < b) {
                 return self.silent().await;
             }
             let Some(last) = glocks.last() else {
-                return Flow::Continue(());
+                return Ok(());
             };
             after = Some(last.name.clone());
             let page = glocks_page(&self.page(glocks, false));
-            if self.send(page).await.is_break() {
-                return Flow::Break(());
-            }
+            self.pages.send(page).await?;
             if !more {
-                return Flow::Continue(());
+                return Ok(());
             }
         }
     }
@@ -126,7 +119,7 @@ impl<L: Look> Asking<'_, L> {
         timeout(REPORT_WAIT_MAX, asked).await.unwrap_or(Ok(None))
     }
 
-    /// Passes on what the first other server gets of the session.
+    /// Forwards the pages from the first other server that reaches the session.
     async fn collect_elsewhere(&self, others: &[Other]) -> Flow {
         for other in others {
             let request = wire::GlocksRequest {
@@ -145,11 +138,9 @@ impl<L: Look> Asking<'_, L> {
                     Ok(Some(page)) if page.silent && !begun => break,
                     Ok(Some(page)) => {
                         begun = true;
-                        if self.send(page).await.is_break() {
-                            return Flow::Break(());
-                        }
+                        self.pages.send(page).await?;
                     }
-                    Ok(None) => return Flow::Continue(()),
+                    Ok(None) => return Ok(()),
                     Err(_) if begun => return self.silent().await,
                     Err(_) => break,
                 }
@@ -158,17 +149,19 @@ impl<L: Look> Asking<'_, L> {
         self.silent().await
     }
 
-    /// The session says nothing, unless it has ended: then it has no glocks any more.
+    /// Reports the session as silent, unless it has ended and so has no glocks.
     async fn silent(&self) -> Flow {
         let session = self.whose.session;
-        let known = move |node: &Node, _| {
-            let known = node.state().sessions().get(&session);
+        let known = move |machine: &ServerMachine, _| {
+            let known = machine.state().sessions().get(&session);
             known.is_some_and(dlm_core::cluster::Session::is_live)
         };
         if self.look.look(known).await == Ok(false) {
-            return Flow::Continue(());
+            return Ok(());
         }
-        self.send(glocks_page(&self.page(Vec::new(), true))).await
+        self.pages
+            .send(glocks_page(&self.page(Vec::new(), true)))
+            .await
     }
 
     fn page(&self, glocks: Vec<Glock>, silent: bool) -> GlocksPage {
@@ -178,13 +171,6 @@ impl<L: Look> Asking<'_, L> {
             session_name: self.whose.session_name.clone(),
             glocks,
             silent,
-        }
-    }
-
-    async fn send(&self, page: wire::GlocksPage) -> Flow {
-        match self.pages.send(Ok(page)).await {
-            Ok(()) => Flow::Continue(()),
-            Err(_) => Flow::Break(()),
         }
     }
 }

@@ -1,54 +1,176 @@
-//! The lock graph over all servers. It is looked at twice before a cycle in it is believed.
+//! The lock graph of the whole cluster. A cycle counts only if two snapshots show it.
 
 use std::collections::BTreeSet;
 
 use dlm_core::deadlock::{self, Graph, NodeReport, ResourceView};
-use dlm_core::{LockspaceId, SessionId, Tick};
+use dlm_core::{LockspaceId, ResourceName, SessionId, Tick};
 use glockwork_proto::coverage::Coverage;
 use glockwork_proto::holders::HoldersReport;
 use glockwork_proto::limits::GRAPH_REPLY_BYTES_MAX;
-use glockwork_proto::render::Names;
-use glockwork_proto::{convert, wire};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use glockwork_proto::render::{GraphParts, Names};
+use glockwork_proto::{convert, render, wire};
+use glockwork_views::graph::part::{LEFT_OUT_KEY, LeftOut, RESOURCE_KEY, SUMMARY_KEY};
+use tokio::time::sleep;
+use tonic::metadata::MetadataValue;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
 
-use super::ask::others;
-use super::{Look, pieces};
+use super::ask::{others, sessions};
+use super::{Look, pieces, summary};
+use crate::access::{Access, Caller};
+use crate::aside::compute;
 use crate::error::LookError;
-use crate::limits::{REPORT_WAIT_MAX, SECOND_LOOK_AFTER};
-use crate::view::graph::{Which, breaking, dead};
+use crate::limits::{GRAPH_EDGES_MAX, SECOND_LOOK_AFTER};
+use crate::view::graph::{breaking, dead};
+use crate::view::listing::fits;
 use crate::view::merge::{self, Joined};
 use crate::view::names;
 
-/// What one look saw.
+/// Selects the resources of a graph.
+#[derive(Debug)]
+pub(super) struct Scope {
+    /// Empty for all lockspaces that the caller may see.
+    pub(super) lockspace: String,
+    pub(super) caller: Caller,
+    pub(super) pattern: Option<String>,
+    /// Only resources with a queue.
+    pub(super) waited_for: bool,
+    /// Whether a partial graph is acceptable if the whole is too large.
+    pub(super) summary: bool,
+}
+
+impl Scope {
+    /// Selects as much as fits, with the server's own rights.
+    pub(super) fn summary(lockspace: &str) -> Self {
+        Self {
+            lockspace: lockspace.to_owned(),
+            caller: Access::Everything.caller(&[]),
+            pattern: None,
+            waited_for: false,
+            summary: true,
+        }
+    }
+
+    /// Selects the resources that a deadlock search needs.
+    pub(super) fn waits(lockspace: &str) -> Self {
+        Self {
+            waited_for: true,
+            ..Self::summary(lockspace)
+        }
+    }
+
+    /// Makes the request for another server's part.
+    pub(super) fn request(&self) -> Request<wire::GraphRequest> {
+        let mut request = Request::new(wire::GraphRequest {
+            lockspace: self.lockspace.clone(),
+            local: true,
+            waited_for: self.waited_for,
+            ..wire::GraphRequest::default()
+        });
+        let metadata = request.metadata_mut();
+        metadata.insert(SUMMARY_KEY, MetadataValue::from_static("1"));
+        if let Some(pattern) = &self.pattern {
+            metadata.insert_bin(RESOURCE_KEY, MetadataValue::from_bytes(pattern.as_bytes()));
+        }
+        request
+    }
+
+    fn accepts(&self, left_out: LeftOut) -> Result<(), Status> {
+        if left_out <= LeftOut::Idle || self.summary {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted(
+            "too many locks wait for one graph; ask for less with dlm graph --lockspace, --resource or \
+             --cycles-only, or list them with dlm locks --waiting",
+        ))
+    }
+}
+
+/// A graph, or a server's part of one.
+pub(crate) type Reply = (wire::GraphReply, LeftOut);
+
+/// Asks another server for its part.
+pub(super) async fn ask(
+    channel: Channel,
+    request: Request<wire::GraphRequest>,
+) -> Result<Response<Reply>, Status> {
+    let client = wire::inspect_client::InspectClient::new(channel);
+    let reply = client
+        .max_decoding_message_size(GRAPH_REPLY_BYTES_MAX)
+        .graph(request)
+        .await?;
+    let left_out = LeftOut::read(reply.metadata().get(LEFT_OUT_KEY));
+    Ok(reply.map(|reply| (reply, left_out)))
+}
+
+/// Returns this server's part of the graph, for another server.
+pub(super) async fn local<L: Look>(look: &L, scope: &Scope) -> Result<Reply, Status> {
+    let lockspaces = pieces::lockspaces(look, &scope.lockspace, &scope.caller).await?;
+    let (seen, left_out) = pieces::see(
+        look,
+        &lockspaces,
+        scope.waited_for,
+        scope.pattern.as_deref(),
+    )
+    .await?;
+    scope.accepts(left_out)?;
+    let (names, now) = look.look(|machine, now| (names(machine), now)).await?;
+    let reply = wire::GraphReply {
+        resources: compute(|| render::graph_resources(&seen.resources, &names, now)),
+        coverage: Some(render::coverage(Coverage::of(seen.slots))),
+        ..wire::GraphReply::default()
+    };
+    Ok((reply, left_out))
+}
+
+/// One snapshot of the cluster's locks.
 #[derive(Debug)]
 pub(super) struct Sight {
     pub(super) joined: Joined,
+    pub(super) graph: Graph,
+    pub(super) left_out: LeftOut,
     /// The tasks behind the locks, of the sessions that have a stream to this server.
     pub(super) reports: Vec<NodeReport>,
-    /// Those that did not answer.
+    /// The sessions that did not answer.
     pub(super) silent: Vec<SessionId>,
-    /// Those that are dead, and hold locks until they are fenced.
+    /// Dead sessions, which hold their locks until they are fenced.
     pub(super) dead: BTreeSet<SessionId>,
-    /// The lockspaces that want deadlocks broken.
+    /// The lockspaces with deadlock breaking enabled.
     pub(super) breaking: BTreeSet<LockspaceId>,
     pub(super) names: Names,
     pub(super) coverage: Coverage,
-    /// When, by this server's clock.
+    /// The time of the snapshot, by this server's clock.
     pub(super) now: Tick,
 }
 
 impl Sight {
-    pub(super) fn graph(&self) -> Graph {
-        self.graph_of(&self.joined.resources)
+    /// Builds the graph of these resources, and returns whether it has all their edges.
+    pub(super) fn graph_of(&self, resources: &[ResourceView]) -> (Graph, bool) {
+        let (graph, is_whole) =
+            deadlock::build_within(self.now, resources, &self.reports, GRAPH_EDGES_MAX);
+        (graph.without_waits_of(&self.dead), is_whole)
     }
 
-    /// Of these resources only.
-    pub(super) fn graph_of(&self, resources: &[ResourceView]) -> Graph {
-        deadlock::build_at(self.now, resources, &self.reports).without_waits_of(&self.dead)
+    /// Adds the node-local waits on resources that the servers omitted, and builds the graph.
+    fn complete(&mut self) {
+        // If resources with waiters were omitted too, a missing resource does not prove that the node's lock is
+        // granted.
+        if self.left_out == LeftOut::Idle {
+            let resources = &mut self.joined.resources;
+            let known = resources.len();
+            *resources = merge::with_local_waits(std::mem::take(resources), &self.reports);
+            for lock in resources[known..].iter_mut().flat_map(|one| &mut one.locks) {
+                lock.since = self.now;
+            }
+        }
+        let is_whole;
+        (self.graph, is_whole) = self.graph_of(&self.joined.resources);
+        if !is_whole {
+            self.left_out = LeftOut::Unsearched;
+        }
     }
 
-    /// The locks in these lockspaces only.
+    /// Returns the resources in these lockspaces.
     pub(super) fn within(&self, lockspaces: &BTreeSet<LockspaceId>) -> Vec<ResourceView> {
         let resources = self.joined.resources.iter();
         let wanted = resources.filter(|one| lockspaces.contains(&one.lockspace));
@@ -56,96 +178,75 @@ impl Sight {
     }
 }
 
-/// Looks once at all servers.
-pub(super) async fn sight<L: Look>(
-    look: &L,
-    lockspace: &str,
-    waited_for: bool,
-) -> Result<Sight, LookError> {
-    let name = lockspace.to_owned();
-    let only = look.look(move |node, _| crate::view::lockspace(node, &name));
-    let only = only.await??;
-    let which = Which {
-        lockspace: only,
-        waited_for,
-    };
-    // What the nodes say first: what they wait for at a server has then come there.
+/// Takes one snapshot from all servers.
+pub(super) async fn sight<L: Look>(look: &L, scope: &Scope) -> Result<Sight, LookError> {
+    let lockspaces = pieces::lockspaces(look, &scope.lockspace, &scope.caller).await?;
+    let pattern = scope.pattern.as_deref();
+    // Query the nodes first, so that the requests they report have reached the servers by the time of the snapshot.
     let (mut reports, silent) = reports(look).await?;
     let mut others = others(look, false).await?;
-    let asked = others.ask(|channel| {
-        let request = wire::GraphRequest {
-            lockspace: lockspace.to_owned(),
-            local: true,
-            waited_for,
-            ..wire::GraphRequest::default()
-        };
-        let client = wire::inspect_client::InspectClient::new(channel);
-        let mut client = client.max_decoding_message_size(GRAPH_REPLY_BYTES_MAX);
-        async move { client.graph(request).await }
-    });
-    let theirs = asked.await;
-    let (ours, now) = pieces::see(look, which).await?;
-    others.coverage.slots.extend(ours.slots);
-    let mut seen = ours.resources;
-    for reply in theirs {
-        seen.extend(convert::graph_resources(now, reply.resources)?);
-        others.cover(reply.coverage)?;
-    }
-    let mut joined = merge::join(seen);
-    if let Some(only) = only {
-        for report in &mut reports {
-            report.glocks.retain(|glock| glock.lockspace == only);
+    let (theirs, ours) = tokio::join!(
+        others.ask(|channel| ask(channel, scope.request())),
+        pieces::see(look, &lockspaces, scope.waited_for, pattern),
+    );
+    let (ours, mut left_out) = ours?;
+    let known = look.look(|machine, now| (breaking(machine), names(machine), dead(machine), now));
+    let (breaking, names, dead, now) = known.await?;
+    compute(|| {
+        others.coverage.slots.extend(ours.slots);
+        let mut seen = ours.resources;
+        for (reply, lacks) in theirs {
+            seen.extend(convert::graph_resources(now, reply.resources)?);
+            others.cover(reply.coverage)?;
+            left_out = left_out.max(lacks);
         }
-    }
-    if waited_for {
-        let resources = std::mem::take(&mut joined.resources);
-        joined.resources = merge::with_local_waits(resources, &reports);
-    }
-    let known = look.look(|node, _| (breaking(node), names(node), dead(node)));
-    let known = known.await?;
-    Ok(Sight {
-        joined,
-        reports,
-        silent,
-        breaking: known.0,
-        names: known.1,
-        dead: known.2,
-        coverage: others.coverage,
-        now,
+        // Filter again: the other servers answer with a server's rights, and older versions ignore the pattern.
+        let lockspaces = BTreeSet::from_iter(lockspaces);
+        let is_wanted = |lockspace, name: &ResourceName| {
+            lockspaces.contains(&lockspace) && fits(pattern, || name.clone())
+        };
+        seen.retain(|(_, one)| is_wanted(one.lockspace, &one.name));
+        for report in &mut reports {
+            report
+                .glocks
+                .retain(|one| is_wanted(one.lockspace, &one.name));
+        }
+        let mut sight = Sight {
+            joined: merge::join(seen),
+            graph: Graph::default(),
+            left_out,
+            reports,
+            silent,
+            dead,
+            breaking,
+            names,
+            coverage: others.coverage,
+            now,
+        };
+        sight.complete();
+        Ok(sight)
     })
 }
 
-/// Asks every session that lives who stands behind its locks.
+/// Asks every live session which tasks use its locks. Returns the reports and the silent sessions.
 async fn reports<L: Look>(look: &L) -> Result<(Vec<NodeReport>, Vec<SessionId>), LookError> {
-    let live = look.look(|node, _| -> Vec<SessionId> {
-        let sessions = node.state().sessions().iter();
+    let live = look.look(|machine, _| -> Vec<SessionId> {
+        let sessions = machine.state().sessions().iter();
         let live = sessions.filter(|(_, one)| one.is_live());
         live.map(|(&session, _)| session).collect()
     });
-    let live = live.await?;
-    let mut asked = JoinSet::new();
-    for session in live {
-        let look = look.clone();
-        asked.spawn(async move {
-            let asking = timeout(REPORT_WAIT_MAX, look.holders(session));
-            (session, asking.await.unwrap_or(Ok(None)))
-        });
-    }
-    let (mut reports, mut silent) = (Vec::new(), Vec::new());
-    while let Some(Ok((session, answer))) = asked.join_next().await {
-        match answer? {
-            Some(report) => reports.extend(node_report(session, report)),
-            None => silent.push(session),
-        }
-    }
-    // In the order of the sessions and not of the network.
-    reports.sort_by_key(|report| report.session);
-    silent.sort_unstable();
-    Ok((reports, silent))
+    let mut silent = live.await?;
+    let ask = |look: L, session| async move { look.holders(session).await };
+    let answers = sessions(look, &silent, ask).await?;
+    silent.retain(|session| !answers.contains_key(session));
+    let reports = answers
+        .into_iter()
+        .filter_map(|(session, report)| node_report(session, report));
+    Ok((reports.collect(), silent))
 }
 
-/// A client without a registry of glocks answers with nothing. For the graph it is then one task for each
-/// owner that its locks name, and not a node that has no holders.
+/// Returns `None` for an empty report, which a client without a glock registry sends. The graph then assumes one task
+/// per lock owner, instead of a node without holders.
 fn node_report(session: SessionId, report: HoldersReport) -> Option<NodeReport> {
     let reports = !report.tasks.is_empty() || !report.glocks.is_empty();
     reports.then(|| NodeReport {
@@ -159,19 +260,37 @@ fn node_report(session: SessionId, report: HoldersReport) -> Option<NodeReport> 
     })
 }
 
-/// The graph, with those cycles that were there twice. What servers and nodes say is of different moments, so
-/// that one look alone could show a cycle that never was.
-pub(super) async fn confirmed<L: Look>(
-    look: &L,
-    lockspace: &str,
-) -> Result<(Sight, Graph), LookError> {
-    let first = sight(look, lockspace, false).await?;
-    let graph = first.graph();
-    if graph.cycles.is_empty() {
-        return Ok((first, graph));
+/// Returns the graph with only the cycles that two snapshots show. Servers and nodes answer at different moments, so a
+/// single snapshot could show a cycle that never existed.
+pub(super) async fn confirmed<L: Look>(look: &L, scope: &Scope) -> Result<Sight, Status> {
+    let first = sight(look, scope).await?;
+    scope.accepts(first.left_out)?;
+    if first.graph.cycles.is_empty() {
+        return Ok(first);
     }
     sleep(SECOND_LOOK_AFTER).await;
-    let second = sight(look, lockspace, false).await?;
-    let confirmed = deadlock::confirm(&graph, &second.graph());
-    Ok((second, confirmed))
+    let mut second = sight(look, scope).await?;
+    scope.accepts(second.left_out)?;
+    second.graph = compute(|| deadlock::confirm(&first.graph, &second.graph));
+    Ok(second)
+}
+
+/// Answers a client with the graph over all servers.
+pub(super) async fn whole<L: Look>(look: &L, scope: &Scope) -> Result<Reply, Status> {
+    let mut sight = confirmed(look, scope).await?;
+    compute(move || {
+        if scope.summary && summary::cut(&mut sight.joined.resources, &mut sight.graph) {
+            sight.left_out = sight.left_out.max(LeftOut::Waits);
+        }
+        let reply = render::graph_reply(GraphParts {
+            resources: &sight.joined.resources,
+            reports: &sight.reports,
+            graph: &sight.graph,
+            names: &sight.names,
+            silent: &sight.silent,
+            now: sight.now,
+            coverage: &sight.coverage,
+        });
+        Ok((reply, sight.left_out))
+    })
 }

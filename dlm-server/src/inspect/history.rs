@@ -1,23 +1,23 @@
-//! The last events of a resource, from whoever masters it.
+//! Fetches a resource's recent events from its master.
 
 use glockwork_proto::{convert, render, wire};
 
 use super::Look;
 use super::ask::{in_time, others};
 use crate::error::LookError;
-use crate::view::journal::{history, place};
+use crate::view::history::{history, place};
 
-/// Asks this server, or the one that masters the resource.
+/// Returns a resource's history, forwarding the request if another server is its master.
 pub(super) async fn of_resource<L: Look>(
     look: &L,
     request: wire::HistoryRequest,
 ) -> Result<wire::HistoryReply, LookError> {
     let name = convert::resource_name(&request.name)?;
     let (lockspace, wanted) = (request.lockspace.clone(), name.clone());
-    let found = look.look(move |node, now| {
-        let place = place(node, &lockspace, &wanted)?;
-        let ours = place.master == Some(node.server());
-        let known = ours.then(|| history(node, now, place, &wanted));
+    let found = look.look(move |machine, now| {
+        let place = place(machine, &lockspace, &wanted)?;
+        let ours = place.master == Some(machine.server());
+        let known = ours.then(|| history(machine, now, place, &wanted));
         Ok::<_, LookError>((place, known))
     });
     let (place, known) = found.await??;

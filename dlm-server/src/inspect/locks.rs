@@ -1,115 +1,200 @@
-//! Every lock of the cluster, as whoever lists them reads.
+//! Lists every lock in the cluster, page by page at the reader's pace.
 
-use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
 
+use dlm_core::Tick;
+use dlm_core::detail::ResourceDetail;
 use glockwork_proto::coverage::Coverage;
 use glockwork_proto::limits::LOCKS_PER_PAGE_MAX;
-use glockwork_proto::render::LocksPages;
+use glockwork_proto::render::{ListedResource, LocksPages};
 use glockwork_proto::{convert, render, wire};
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::ask::{Other, Others, in_time};
+use super::ask::{Other, others};
+use super::room::{Reader, Room, Rooms};
+use super::{Look, pieces};
+use crate::access::Caller;
+use crate::error::LookError;
+use crate::limits::SHORT_LISTING_LOCKS_MAX;
+use crate::view::listing::Listing;
 use crate::view::merge::LocksMerge;
+use crate::view::names_in;
 
-/// Where the pages go. Nobody reads them any more if it is closed.
-pub(super) type Pages = mpsc::Sender<Result<wire::LocksPage, Status>>;
+/// A page is sent at this interval even if it is empty, because readers time out on a silent server.
+const PAGE_EVERY: Duration = Duration::from_millis(250);
 
-/// One server's list.
-pub(super) struct Theirs {
-    other: Other,
-    pages: Streaming<wire::LocksPage>,
-}
+type Ours = Listing<ResourceDetail>;
 
-/// Begins to read the lists of all others.
-pub(super) async fn begin(others: &mut Others, lockspace: &str) -> Vec<Theirs> {
+/// Another server's list.
+type Theirs = (Other, Streaming<wire::LocksPage>);
+
+/// Starts a listing, and spawns a task to produce its pages.
+pub(super) async fn begin<L: Look>(
+    look: L,
+    request: wire::LocksRequest,
+    caller: Caller,
+    rooms: &Rooms,
+) -> Result<ReceiverStream<Result<wire::LocksPage, Status>>, LookError> {
+    let (to, pages) = mpsc::channel(1);
+    let reader = Reader::enter(&rooms.short, to).await?;
+    let ours = Listing::of_locks(pieces::lockspaces(&look, &request.lockspace, &caller).await?);
+    let mut others = others(&look, request.local).await?;
     let asked = others.ask(|channel| {
         let request = wire::LocksRequest {
-            lockspace: lockspace.to_owned(),
             local: true,
+            ..request.clone()
         };
         let mut client = wire::inspect_client::InspectClient::new(channel);
         async move { client.locks(request).await }
     });
     let lists = asked.await;
-    let all = others.all.iter().cloned();
-    all.zip(lists)
-        .map(|(other, pages)| Theirs { other, pages })
-        .collect()
-}
-
-/// Puts the lists together, a page at a time. What is missing stands in the last page.
-pub(super) async fn send(
-    mut ours: LocksPages,
-    mut theirs: Vec<Theirs>,
-    mut coverage: Coverage,
-    to: Pages,
-) {
-    let uptime_us = ours.uptime_us();
-    let mut merge = LocksMerge::new(1 + theirs.len());
-    let mut page = wire::LocksPage {
+    let theirs = others.all.into_iter().zip(lists).collect();
+    let (began, uptime_us) = look
+        .look(|machine, now| (now, now.since(machine.started())))
+        .await?;
+    let mut pager = Pager {
+        reader,
+        long: Some(rooms.long.clone()),
+        caller,
+        began,
         uptime_us,
-        ..wire::LocksPage::default()
+        page: Vec::new(),
+        in_page: 0,
+        merged: 0,
+        sent: Instant::now(),
     };
-    let mut room = LOCKS_PER_PAGE_MAX;
-    loop {
+    tokio::spawn(async move {
+        let outcome = pager.merge(&look, ours, theirs, others.coverage).await;
+        pager.reader.end(outcome).await;
+    });
+    Ok(ReceiverStream::new(pages))
+}
+
+/// Builds pages from the resources that the caller may see.
+struct Pager {
+    reader: Reader<wire::LocksPage>,
+    /// The room to move to if the listing turns out to be long.
+    long: Option<Room>,
+    caller: Caller,
+    began: Tick,
+    uptime_us: u64,
+    page: Vec<wire::LockedResource>,
+    /// The number of locks in `page`. `merged` counts all locks so far.
+    in_page: usize,
+    merged: usize,
+    sent: Instant,
+}
+
+impl Pager {
+    async fn merge<L: Look>(
+        &mut self,
+        look: &L,
+        mut ours: Ours,
+        mut theirs: Vec<Theirs>,
+        mut coverage: Coverage,
+    ) -> Result<(), Status> {
+        let mut merge = LocksMerge::new(1 + theirs.len());
         while let Some(source) = merge.wants() {
-            let read = match source.checked_sub(1) {
-                None => ours.next(),
-                Some(at) => next(&mut theirs[at], &mut coverage).await,
-            };
-            match read {
-                Some(read) => merge.page(source, read.resources),
-                None => merge.end(source),
+            if ours.names().max(self.merged) > SHORT_LISTING_LOCKS_MAX
+                && let Some(long) = self.long.take()
+            {
+                self.reader.move_to(long).await?;
             }
-        }
-        let Some(resource) = merge.take() else {
-            break;
-        };
-        // A resource has a lock on it.
-        let locks = resource.locks.len().max(1);
-        if locks > room {
-            if flush(&mut page, &to).await.is_break() {
-                return;
-            }
-            room = LOCKS_PER_PAGE_MAX;
-        }
-        room = room.saturating_sub(locks);
-        page.resources.push(resource);
-    }
-    page.coverage = Some(render::coverage(coverage));
-    // Whoever read them may have gone meanwhile.
-    let _ = flush(&mut page, &to).await;
-}
-
-async fn flush(page: &mut wire::LocksPage, to: &Pages) -> ControlFlow<()> {
-    let next = wire::LocksPage {
-        uptime_us: page.uptime_us,
-        ..wire::LocksPage::default()
-    };
-    match to.send(Ok(std::mem::replace(page, next))).await {
-        Ok(()) => ControlFlow::Continue(()),
-        Err(_) => ControlFlow::Break(()),
-    }
-}
-
-/// The next page of a list; `None` at its end, or where its server does not go on.
-async fn next(theirs: &mut Theirs, coverage: &mut Coverage) -> Option<wire::LocksPage> {
-    let why = match in_time(theirs.pages.message()).await {
-        Ok(None) => return None,
-        Ok(Some(mut page)) => match page.coverage.take() {
-            None => return Some(page),
-            Some(covered) => match convert::coverage(Some(covered)) {
-                Ok(covered) => {
-                    coverage.merge(covered);
-                    return Some(page);
+            match source.checked_sub(1) {
+                None if ours.is_done() => merge.end(source),
+                None => {
+                    let pages;
+                    (ours, pages) = read_ours(look, ours, self.began).await?;
+                    pages.for_each(|page| merge.page(source, page.resources));
                 }
-                Err(why) => why.to_string(),
-            },
+                Some(at) => match read_theirs(&mut theirs[at], &mut coverage).await {
+                    Some(page) => merge.page(source, page.resources),
+                    None => merge.end(source),
+                },
+            }
+            while let Some(resource) = merge.take() {
+                self.add(resource).await?;
+            }
+            if self.sent.elapsed() >= PAGE_EVERY {
+                self.flush(None).await?;
+            }
+        }
+        coverage.slots.extend(ours.slots());
+        self.flush(Some(render::coverage(coverage))).await
+    }
+
+    async fn add(&mut self, mut resource: wire::LockedResource) -> Result<(), Status> {
+        let locks = resource.locks.len();
+        self.merged += locks;
+        if locks == 0 || !self.caller.sees(&resource.lockspace) {
+            return Ok(());
+        }
+        resource
+            .value
+            .take_if(|_| !self.caller.sees_values(&resource.lockspace));
+        if self.in_page + locks > LOCKS_PER_PAGE_MAX {
+            self.flush(None).await?;
+        }
+        self.in_page += locks;
+        self.page.push(resource);
+        Ok(())
+    }
+
+    async fn flush(&mut self, coverage: Option<wire::Coverage>) -> Result<(), Status> {
+        let page = wire::LocksPage {
+            resources: std::mem::take(&mut self.page),
+            uptime_us: self.uptime_us,
+            coverage,
+        };
+        self.reader.send(page).await?;
+        (self.in_page, self.sent) = (0, Instant::now());
+        Ok(())
+    }
+}
+
+async fn read_ours<L: Look>(
+    look: &L,
+    ours: Ours,
+    began: Tick,
+) -> Result<(Ours, LocksPages), LookError> {
+    let stepped = pieces::step(look, ours, |ours, machine, _| {
+        ours.step(machine);
+        (names_in(machine, ours.found()), machine.server())
+    });
+    let (mut ours, (names, server)) = stepped.await?;
+    let found = ours.take().into_iter().map(|(epoch, mut detail)| {
+        // Hide the locks of ended sessions, which are being purged.
+        detail
+            .locks
+            .retain(|lock| names.sessions.contains_key(&lock.session));
+        ListedResource { epoch, detail }
+    });
+    Ok((
+        ours,
+        LocksPages::new(found.collect(), names, (server, began)),
+    ))
+}
+
+/// Reads the next page. Returns `None` at the end, or if the server fails, which `coverage` then records.
+async fn read_theirs(
+    (other, pages): &mut Theirs,
+    coverage: &mut Coverage,
+) -> Option<wire::LocksPage> {
+    let why = match other.answer(pages.message()).await {
+        Ok(None) => return None,
+        Ok(Some(page)) if page.coverage.is_none() => return Some(page),
+        Ok(Some(mut page)) => match convert::coverage(page.coverage.take()) {
+            Ok(covered) => {
+                coverage.merge(covered);
+                return Some(page);
+            }
+            Err(why) => why.to_string(),
         },
         Err(why) => why,
     };
-    let (server, one) = theirs.other.unreachable(why);
+    let (server, one) = other.unreachable(why);
     coverage.unreachable.insert(server, one);
     None
 }

@@ -1,24 +1,25 @@
-//! Looking at a cluster, and looking after it: the asked server asks all others, and puts their answers
-//! together.
+//! Cluster inspection and administration. The server that gets a request queries all others and merges their answers.
 //!
-//! **A view that is not whole says so**: a server that cannot be reached within [`OTHERS_WAIT_MAX`] is named in
-//! the reply. A request that is `local` comes from another server and is not passed on.
+//! **An incomplete view is marked as such**: the reply names each server that was not reached within
+//! [`OTHERS_WAIT_MAX`]. A `local` request comes from another server and is not forwarded.
 //!
 //! | file | what |
 //! |---|---|
 //! | `service.rs` | `glockwork.v1.Inspect` |
-//! | `ask.rs` | asking all others |
-//! | `pieces.rs` | looking at this server, a piece at a time |
-//! | `locks.rs`, `glocks.rs` | lists that are longer than memory is large |
-//! | `caches.rs` | what the sessions count of their glocks |
-//! | `graph.rs` | the lock graph over all servers, looked at twice |
-//! | `watch.rs` | what happens, from now on |
-//! | `cycles.rs` | the deadlocks that there are, while somebody watches |
-//! | `history.rs` | what has happened to a resource |
-//! | `search.rs` | the leader breaks deadlocks where that is wanted |
-//! | `operate.rs` | the cluster's status, and what `Lock.Purge` does |
+//! | `room.rs` | limits on concurrent requests |
+//! | `ask.rs` | queries to all other servers, or all sessions |
+//! | `pieces.rs` | reading this server's state in bounded pieces |
+//! | `locks.rs`, `glocks.rs` | paged listings, which need not fit in memory |
+//! | `caches.rs` | the sessions' glock counters |
+//! | `graph.rs` | the cluster's lock graph, confirmed by a second snapshot |
+//! | `summary.rs` | trimming a large graph |
+//! | `watch.rs` | live events |
+//! | `cycles.rs` | deadlock detection for watchers |
+//! | `history.rs` | a resource's past events |
+//! | `search.rs` | deadlock breaking by the leader |
+//! | `operate.rs` | `Cluster.Status` and `Lock.Purge` |
 //!
-//! What all of it needs of the server is [`Look`].
+//! These modules reach the server only through [`Look`].
 
 mod ask;
 mod caches;
@@ -29,8 +30,10 @@ mod history;
 mod locks;
 mod operate;
 mod pieces;
+mod room;
 mod search;
 mod service;
+mod summary;
 mod watch;
 
 use std::time::Duration;
@@ -48,50 +51,43 @@ pub use service::InspectService;
 
 use crate::access::{AccessError, Caller};
 use crate::error::LookError;
-use crate::node::{Input, Node, OrderId, Ordered};
+use crate::machine::{Input, OrderId, Ordered, ServerMachine};
 
-/// How long another server may take to answer. It answers from memory, so one that needs longer is stopped,
-/// cut off, or has very many locks.
+/// After this much silence, another server is considered stopped or cut off.
 pub const OTHERS_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The way to the loop that owns the server's machine, to its streams, and to the other servers.
+/// Access to the loop that owns the server's machine, to its streams, and to the other servers.
 pub trait Look: Clone + Send + Sync + 'static {
-    /// Looks at the machine from within its loop, which stands still meanwhile.
+    /// Runs `look` on the machine inside its loop, which is blocked meanwhile.
     fn look<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Node, Tick) -> T + Send + 'static,
+        look: impl FnOnce(&ServerMachine, Tick) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, LookError>> + Send;
 
-    /// Gives the machine an input that is answered by [`Output::Ordered`](crate::node::Output::Ordered) at
-    /// once, under a number that the loop draws.
+    /// Gives the machine an input, and returns the outcome from its
+    /// [`Output::Ordered`](crate::machine::Output::Ordered). The loop assigns the order's id.
     fn order(
         &self,
         order: impl FnOnce(OrderId) -> Input + Send + 'static,
     ) -> impl Future<Output = Result<Ordered, LookError>> + Send;
 
-    /// Asks a session who stands behind its locks. `None` where it has no stream here, or that ended; for as
-    /// long as it says nothing there is no answer.
+    /// Asks a session which tasks use its locks. Returns `None` if it has no stream here, or the stream ends. There is
+    /// no timeout.
     fn holders(
         &self,
         session: SessionId,
     ) -> impl Future<Output = Result<Option<HoldersReport>, LookError>> + Send;
 
-    /// Asks a session for a page of its glocks. The number in the query is the loop's to choose.
+    /// Asks a session for a page of its glocks. The loop assigns the query's id.
     fn glocks(
         &self,
         session: SessionId,
         query: GlocksQuery,
     ) -> impl Future<Output = Result<Option<GlocksReport>, LookError>> + Send;
 
-    /// Who asks, and what that one may do; `extensions` are the request's.
-    ///
-    /// # Errors
-    /// Where nobody knows who it is.
+    /// Returns the caller's identity and rights from a request's `extensions`. Fails if it cannot be identified.
     fn caller(&self, extensions: &Extensions) -> Result<Caller, AccessError>;
 
-    /// A channel to another server, which connects when it is used.
-    ///
-    /// # Errors
-    /// Why there is none, in words.
+    /// Returns a channel to another server, which connects on first use.
     fn channel(&self, endpoint: &Endpoint) -> Result<Channel, String>;
 }

@@ -1,23 +1,29 @@
-//! The cluster's status over all servers, and orphans that go everywhere.
+//! The cluster-wide status, and the purge of orphans on all servers.
+
+use std::sync::LazyLock;
 
 use dlm_core::{Owner, SessionId};
 use glockwork_proto::coverage::{Coverage, Unreachable};
 use glockwork_proto::{convert, render, wire};
 
-use super::Look;
 use super::ask::others;
+use super::room::Room;
+use super::{Look, pieces};
 use crate::error::LookError;
-use crate::node::{Input, OrderRefusal, Ordered};
+use crate::machine::{Input, OrderRefusal, Ordered};
 use crate::view;
+use crate::view::blocked::Awaited;
 
-/// `Cluster.Status`.
-///
-/// # Errors
-/// [`LookError`].
+/// Limits concurrent status requests, which every node makes when it mounts. A client's request waits in the first room
+/// for other servers' answers from the second, so a single room could deadlock.
+static STATUS_ROOMS: LazyLock<[Room; 2]> = LazyLock::new(|| [64; 2].map(Room::new));
+
+/// Implements `Cluster.Status`.
 pub async fn cluster_status<L: Look>(
     look: &L,
     request: wire::ClusterStatusRequest,
 ) -> Result<wire::ClusterStatusReply, LookError> {
+    let _place = STATUS_ROOMS[usize::from(request.local)].enter().await?;
     let mut others = others(look, request.local).await?;
     let asked = others.ask(|channel| {
         let mut client = wire::cluster_client::ClusterClient::new(channel);
@@ -28,7 +34,10 @@ pub async fn cluster_status<L: Look>(
         }
     });
     let mut theirs = asked.await;
-    let mut ours = look.look(view::cluster::status).await?;
+    let awaited =
+        pieces::steps(look, |awaited, machine, _| Awaited::step(awaited, machine)).await?;
+    let ours = look.look(|machine, now| view::cluster::status_with(machine, now, awaited));
+    let mut ours = ours.await?;
     for reply in theirs.iter_mut().chain([&mut ours]) {
         others.cover(reply.coverage.take())?;
     }
@@ -37,16 +46,13 @@ pub async fn cluster_status<L: Look>(
     Ok(merged)
 }
 
-/// `Lock.Purge`: takes the orphans of a session away at all servers.
-///
-/// # Errors
-/// [`LookError`].
+/// Implements `Lock.Purge`: removes a session's orphans on all servers.
 pub async fn purge<L: Look>(
     look: &L,
     request: wire::PurgeRequest,
 ) -> Result<wire::PurgeReply, LookError> {
     let name = request.lockspace.clone();
-    let known = look.look(move |node, _| (view::lockspace(node, &name), node.server()));
+    let known = look.look(move |machine, _| (view::lockspace(machine, &name), machine.server()));
     let (lockspace, server) = known.await?;
     let named = lockspace?;
     let Some(lockspace) = named else {

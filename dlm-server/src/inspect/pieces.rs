@@ -1,57 +1,159 @@
-//! Looking at this server, a piece at a time.
+//! Reads this server's state in bounded pieces.
 
-use dlm_core::{LockspaceId, Tick};
-use glockwork_proto::coverage::Coverage;
-use glockwork_proto::render::{ListedResource, LocksPages};
+use dlm_core::deadlock::ResourceView;
+use dlm_core::{LockspaceId, Mode, Tick};
+use glockwork_views::graph::part::LeftOut;
 
 use super::Look;
+use crate::access::Caller;
 use crate::error::LookError;
-use crate::view::counts::{self, Counts};
-use crate::view::graph::{self, Seen, Which};
-use crate::view::locks::{self, LocksCursor};
-use crate::view::{first_slot, names};
+use crate::limits::{GRAPH_HOLDERS_MAX, GRAPH_IDLE_LOCKS_MAX, GRAPH_LOCKS_MAX};
+use crate::machine::ServerMachine;
+use crate::view::counts::Counts;
+use crate::view::graph::{SlotLocks, breaking};
+use crate::view::listing::Listing;
+use crate::view::scan::Scan;
 
-/// All counts of this server's slots.
-pub(super) async fn count<L: Look>(look: &L) -> Result<Counts, LookError> {
-    let (mut counts, mut next) = (Counts::default(), Some(first_slot()));
-    while let Some(from) = next {
-        let before = std::mem::take(&mut counts);
-        let counted = look.look(move |node, _| counts::count(node, from, before));
-        (counts, next) = counted.await?;
-    }
-    Ok(counts)
-}
-
-/// The locks of this server's slots, and when the last of them was looked at.
-pub(super) async fn see<L: Look>(look: &L, which: Which) -> Result<(Seen, Tick), LookError> {
-    let (mut seen, mut next, mut at) = (Seen::default(), Some(first_slot()), Tick(0));
-    while let Some(from) = next {
-        let before = std::mem::take(&mut seen);
-        let looked = look.look(move |node, now| (graph::look(node, which, from, before), now));
-        ((seen, next), at) = looked.await?;
-    }
-    Ok((seen, at))
-}
-
-/// The list of this server's locks, in order.
-pub(super) async fn list<L: Look>(
+/// Lends `state` to the loop for one step.
+pub(super) async fn step<L: Look, S: Send + 'static, T: Send + 'static>(
     look: &L,
-    lockspace: Option<LockspaceId>,
-) -> Result<(LocksPages, Coverage), LookError> {
-    let mut resources: Vec<ListedResource> = Vec::new();
-    let mut coverage = Coverage::default();
-    let mut next = Some(LocksCursor::start());
-    while let Some(from) = next {
-        let looked = look.look(move |node, _| locks::locks(node, lockspace, &from));
-        let piece = looked.await?;
-        resources.extend(piece.resources);
-        coverage.slots.extend(piece.slots);
-        next = piece.next;
+    mut state: S,
+    step: impl FnOnce(&mut S, &ServerMachine, Tick) -> T + Send + 'static,
+) -> Result<(S, T), LookError> {
+    let stepped = look.look(move |machine, now| {
+        let said = step(&mut state, machine, now);
+        (state, said)
+    });
+    stepped.await
+}
+
+/// Runs `is_last` in the loop repeatedly, until it returns `true`.
+pub(super) async fn steps<L: Look, S: Default + Send + 'static>(
+    look: &L,
+    is_last: impl FnOnce(&mut S, &ServerMachine, Tick) -> bool + Copy + Send + 'static,
+) -> Result<S, LookError> {
+    let (mut state, mut is_done) = (S::default(), false);
+    while !is_done {
+        (state, is_done) = step(look, state, is_last).await?;
     }
-    let looked =
-        look.look(|node, now| (names(node), node.server(), now.since(node.started()), now));
-    let (names, server, uptime_us, now) = looked.await?;
-    locks::sort(&mut resources, &names);
-    let pages = LocksPages::new(resources, names, (server, now)).since(uptime_us);
-    Ok((pages, coverage))
+    Ok(state)
+}
+
+/// Counts the contents of this server's slots.
+pub(super) async fn count<L: Look>(look: &L) -> Result<Counts, LookError> {
+    let counted = steps(look, |(scan, counts): &mut (Scan, Counts), machine, _| {
+        counts.step(machine, scan)
+    });
+    Ok(counted.await?.1)
+}
+
+/// Returns whether a lock on this server has waited at least `us` microseconds. Unless `any` is set, only lockspaces
+/// with deadlock breaking count.
+pub(super) async fn somebody_waits<L: Look>(
+    look: &L,
+    us: u64,
+    any: bool,
+) -> Result<bool, LookError> {
+    let searched = steps(
+        look,
+        move |(scan, found): &mut (Scan, bool), machine, now| {
+            let breaking = breaking(machine);
+            scan.step(machine, true, |table, places| {
+                *found |= table.locks_at(places).any(|lock| {
+                    lock.waits_since.is_some_and(|since| now.since(since) >= us)
+                        && (any || breaking.contains(&lock.lockspace))
+                });
+            });
+            *found || scan.is_done()
+        },
+    );
+    Ok(searched.await?.1)
+}
+
+/// Returns the named lockspace or, if `name` is empty, all that the caller may see, sorted by name.
+pub(super) async fn lockspaces<L: Look>(
+    look: &L,
+    name: &str,
+    caller: &Caller,
+) -> Result<Vec<LockspaceId>, LookError> {
+    let open = look.look(|machine, _| -> Vec<_> {
+        let open = machine.state().lockspaces().iter();
+        open.map(|(&id, one)| (one.name.as_str().to_owned(), id))
+            .collect()
+    });
+    let mut open = open.await?;
+    open.retain(|(one, _)| (name.is_empty() || one == name) && caller.sees(one));
+    if open.is_empty() && !name.is_empty() {
+        return Err(LookError::NoSuchLockspace(name.into()));
+    }
+    open.sort_unstable();
+    Ok(open.into_iter().map(|(_, id)| id).collect())
+}
+
+/// Reads this server's part of a graph: all resources if they have few locks, and otherwise those with a queue.
+pub(super) async fn see<L: Look>(
+    look: &L,
+    lockspaces: &[LockspaceId],
+    waited_for: bool,
+    pattern: Option<&str>,
+) -> Result<(SlotLocks, LeftOut), LookError> {
+    let listing =
+        |waited_for| Listing::of_graph(lockspaces.to_vec(), waited_for, pattern.map(str::to_owned));
+    if !waited_for {
+        let (seen, is_whole) = read(look, listing(false), GRAPH_IDLE_LOCKS_MAX, true).await?;
+        if is_whole {
+            return Ok((seen, LeftOut::Nothing));
+        }
+    }
+    let (seen, is_whole) = read(look, listing(true), GRAPH_LOCKS_MAX, false).await?;
+    Ok((
+        seen,
+        if is_whole {
+            LeftOut::Idle
+        } else {
+            LeftOut::Unsearched
+        },
+    ))
+}
+
+/// Reads up to about `max` locks, and returns whether they include all that matter for the graph.
+async fn read<L: Look>(
+    look: &L,
+    mut listing: Listing<ResourceView>,
+    max: usize,
+    all_or_nothing: bool,
+) -> Result<(SlotLocks, bool), LookError> {
+    let (mut seen, mut locks, mut is_whole) = (SlotLocks::default(), 0, true);
+    let mut holders = [0; Mode::ALL.len()];
+    while !listing.is_done() && locks <= max {
+        (listing, _) = step(look, listing, |listing, machine, _| listing.step(machine)).await?;
+        for (epoch, mut part) in listing.take() {
+            let begun = seen.resources.last_mut().map(|(_, last)| last);
+            let begun =
+                begun.filter(|last| (last.lockspace, &last.name) == (part.lockspace, &part.name));
+            if begun.is_none() {
+                holders.fill(0);
+            }
+            part.locks.retain(|lock| {
+                let (Some(mode), None) = (lock.granted, lock.requested) else {
+                    return true;
+                };
+                holders[mode as usize] += 1;
+                let is_kept = holders[mode as usize] <= GRAPH_HOLDERS_MAX;
+                // NL blocks no other lock.
+                is_whole &= is_kept || mode == Mode::Nl;
+                is_kept
+            });
+            locks += part.locks.len();
+            match begun {
+                Some(begun) => begun.locks.append(&mut part.locks),
+                None => seen.resources.push((epoch, part)),
+            }
+        }
+        if all_or_nothing && listing.names() > max {
+            break;
+        }
+    }
+    seen.slots.clone_from(listing.slots());
+    Ok((seen, is_whole && listing.is_done()))
 }

@@ -1,4 +1,4 @@
-//! The leader's search for deadlocks, for the lockspaces that want them broken.
+//! The leader's deadlock search, for lockspaces with deadlock breaking enabled.
 
 use std::time::{Duration, Instant};
 
@@ -6,134 +6,155 @@ use dlm_core::ServerId;
 use dlm_core::deadlock::{self, Graph, Victim};
 use dlm_core::{Epoch, SlotId};
 use glockwork_proto::wire;
+use glockwork_views::graph::part::LeftOut;
 use tokio::time::sleep;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
-use super::Look;
 use super::ask::{in_time, others};
-use super::graph::{Sight, sight};
+use super::graph::{Scope, Sight, ask, sight};
+use super::{Look, pieces};
+use crate::aside::compute;
 use crate::error::LookError;
 use crate::limits::{REPORT_WAIT_MAX, SEARCH_PAUSE_FACTOR, SECOND_LOOK_AFTER, WAIT_SEARCHED_AFTER};
-use crate::node::{Input, Node, Ordered};
-use crate::view::graph::{breaking, somebody_waits};
+use crate::machine::{Input, Ordered, ServerMachine};
+use crate::view::graph::breaking;
 
 /// The longest pause between two searches.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Breaks deadlocks for as long as the server runs, and whenever it leads. Nothing is looked at unless
-/// somebody has waited for long in a lockspace that wants it, and the more a look costs the rarer it is.
+/// The most waits that one search ends. Finding each victim's lock scans the whole snapshot.
+const VICTIMS_MAX: usize = 256;
+
+/// Breaks deadlocks whenever this server leads, until it stops. A search runs only after a long wait in a lockspace
+/// with deadlock breaking. The more a search costs, the longer the pause after it.
 pub async fn break_deadlocks<L: Look>(look: L) {
     let mut pause = WAIT_SEARCHED_AFTER;
     loop {
         sleep(pause).await;
-        pause = WAIT_SEARCHED_AFTER;
         let started = Instant::now();
         match break_once(&look).await {
             Err(LookError::Stopping) => return,
             Err(why) => debug!(%why, "no look at the locks"),
-            Ok(None) => continue,
+            Ok(None) => {}
             Ok(Some(ended)) => debug!(ended, "looked for deadlocks"),
         }
-        // What it waited for, reports and the second look, cost nothing.
+        // Waiting for reports and for the second snapshot does not count as cost.
         let waited = SECOND_LOOK_AFTER + 2 * REPORT_WAIT_MAX;
         let cost = started.elapsed().saturating_sub(waited);
-        pause = pause.max(cost * SEARCH_PAUSE_FACTOR).min(PAUSE_MAX);
+        // Even if the cost is zero, search at most half of the time.
+        pause = (cost * SEARCH_PAUSE_FACTOR).max(started.elapsed());
+        pause = pause.clamp(WAIT_SEARCHED_AFTER, PAUSE_MAX);
     }
 }
 
-/// Looks for deadlocks once, if this server leads and somebody has waited for long in a lockspace that wants
-/// them broken; says how many waits it ended, and `None` where it did not look.
-///
-/// # Errors
-/// [`LookError`].
+/// Searches for deadlocks once, if this server leads and there is a long wait in a lockspace with deadlock breaking.
+/// Returns the number of waits ended, or `None` if it did not search.
 pub async fn break_once<L: Look>(look: &L) -> Result<Option<usize>, LookError> {
-    let wanted = look.look(|node, _| {
-        let leads = node.leader() == Some(node.server());
-        leads && !breaking(node).is_empty()
+    let wanted = look.look(|machine, _| {
+        let leads = machine.leader() == Some(machine.server());
+        leads && !breaking(machine).is_empty()
     });
     if !wanted.await? || !somebody_waits_somewhere(look, WAIT_SEARCHED_AFTER, false).await? {
         return Ok(None);
     }
-    let first = sight(look, "", true).await?;
-    if first.graph().cycles.is_empty() {
-        return Ok(Some(0));
+    let (mut ended, all) = break_in(look, "").await?;
+    if all.left_out == LeftOut::Unsearched {
+        // Too many waiters in one lockspace must not hide the deadlocks in another.
+        for &lockspace in &all.breaking {
+            let lockspace = all.names.lockspace(lockspace);
+            let (more, one) = break_in(look, &lockspace).await?;
+            ended += more;
+            if one.left_out == LeftOut::Unsearched {
+                warn!(lockspace, "too many locks wait to search all for deadlocks");
+            }
+        }
+    }
+    Ok(Some(ended))
+}
+
+/// Searches one lockspace, or all if the name is empty. Returns the number of waits ended and the last snapshot.
+async fn break_in<L: Look>(look: &L, lockspace: &str) -> Result<(usize, Sight), LookError> {
+    let scope = Scope::waits(lockspace);
+    let first = sight(look, &scope).await?;
+    if first.graph.cycles.is_empty() {
+        return Ok((0, first));
     }
     sleep(SECOND_LOOK_AFTER).await;
-    let second = sight(look, "", true).await?;
+    let second = sight(look, &scope).await?;
     let mut ended = 0;
-    for victim in victims(&first, &second) {
+    for victim in compute(|| victims(&first, &second)) {
         let Some(place) = second.joined.place_of(victim) else {
             continue;
         };
         ended += usize::from(end(look, victim, place).await?);
     }
-    Ok(Some(ended))
+    Ok((ended, second))
 }
 
-/// Whether somebody has waited so long at any server, in a lockspace that wants deadlocks broken or in `any`.
+/// Returns whether a lock on any server has waited at least `for_long`. Unless `any` is set, only lockspaces with
+/// deadlock breaking count.
 pub(super) async fn somebody_waits_somewhere<L: Look>(
     look: &L,
     for_long: Duration,
     any: bool,
 ) -> Result<bool, LookError> {
     let us = u64::try_from(for_long.as_micros()).unwrap_or(u64::MAX);
-    let here = look.look(move |node, now| somebody_waits(node, now, us, any));
-    if here.await? {
+    if pieces::somebody_waits(look, us, any).await? {
         return Ok(true);
     }
     let mut others = others(look, false).await?;
     let asked = others.ask(|channel| {
-        let request = wire::GraphRequest {
-            local: true,
-            waited_for: true,
-            if_waited_us: Some(us),
-            anywhere: any,
-            ..wire::GraphRequest::default()
-        };
-        let mut client = wire::inspect_client::InspectClient::new(channel);
-        async move { client.graph(request).await }
+        let request = Scope::waits("")
+            .request()
+            .map(|request| wire::GraphRequest {
+                if_waited_us: Some(us),
+                anywhere: any,
+                ..request
+            });
+        ask(channel, request)
     });
     let replies = asked.await;
-    Ok(replies.iter().any(|reply| !reply.resources.is_empty()))
+    Ok(replies.iter().any(|(reply, _)| !reply.resources.is_empty()))
 }
 
-/// The waits to end. Of cycles that have tasks in common a graph shows one only, and that may be one
-/// that nothing may be done about. So the lockspaces that want deadlocks broken are looked at by
-/// themselves, then everything together, for the cycles that go through others too.
+/// Chooses the waits to end. If cycles share tasks, a graph shows only one, which may not be breakable. So this first
+/// searches only the lockspaces with deadlock breaking. If that finds nothing, it searches all, for cycles that also
+/// pass through other lockspaces.
 fn victims(first: &Sight, second: &Sight) -> Vec<Victim> {
     let within = |sight: &Sight| {
         let resources = sight.within(&second.breaking);
-        sight.graph_of(&resources)
+        sight.graph_of(&resources).0
     };
     let confirmed = deadlock::confirm(&within(first), &within(second));
     let mut ended = victims_of(second, &confirmed);
     if ended.is_empty() {
-        let confirmed = deadlock::confirm(&first.graph(), &second.graph());
+        let confirmed = deadlock::confirm(&first.graph, &second.graph);
         ended = victims_of(second, &confirmed);
     }
     ended
 }
 
-/// One wait of each cycle, among those in lockspaces that want deadlocks broken.
+/// Chooses one wait per cycle, from the lockspaces with deadlock breaking.
 fn victims_of(sight: &Sight, graph: &Graph) -> Vec<Victim> {
     let mut may_end = sight.within(&sight.breaking);
     may_end.retain(|resource| resource.locks.iter().any(|lock| lock.requested.is_some()));
     let cycles = graph.cycles.iter();
     cycles
         .filter_map(|cycle| deadlock::victim(&may_end, graph, cycle))
+        .take(VICTIMS_MAX)
         .collect()
 }
 
-/// Ends a wait at the master of its slot, if it is still there. Says whether it did.
+/// Ends a wait at its slot's master, if the wait still exists. Returns whether it did.
 async fn end<L: Look>(
     look: &L,
     victim: Victim,
     (slot, epoch): (SlotId, Epoch),
 ) -> Result<bool, LookError> {
-    let master = look.look(move |node: &Node, _| {
-        let at = node.state().slot(slot);
+    let master = look.look(move |machine: &ServerMachine, _| {
+        let at = machine.state().slot(slot);
         let master = at.master.filter(|_| at.epoch == epoch)?;
-        Some((master.server, master.server == node.server()))
+        Some((master.server, master.server == machine.server()))
     });
     let Some((server, is_ours)) = master.await? else {
         return Ok(false);
@@ -176,7 +197,7 @@ async fn end_elsewhere<L: Look>(
     });
     match in_time(asked).await {
         Ok(reply) => Ok(reply.into_inner().ended),
-        // The deadlock stands, and is found again.
+        // The deadlock remains, and the next search finds it again.
         Err(why) => {
             debug!(server = server.0, why, "a wait was not ended");
             Ok(false)

@@ -4,90 +4,93 @@ use std::sync::Arc;
 
 use dlm_core::deadlock::Victim;
 use dlm_core::{Epoch, LockId, SessionId, SlotId};
-use glockwork_proto::coverage::Coverage;
-use glockwork_proto::render::{GraphParts, graph_reply, graph_resources};
 use glockwork_proto::{WireError, render, wire};
+use glockwork_views::graph::part::{LEFT_OUT_KEY, RESOURCE_KEY, SUMMARY_KEY};
 use prost::Message;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::ask::others;
 use super::cycles::Cycles;
+use super::graph::Scope;
+use super::room::{Reader, Rooms};
 use super::{Look, caches, glocks, graph, history, locks, pieces, watch};
+use crate::access::{Access, Caller};
 use crate::error::LookError;
-use crate::limits::{GRAPH_BYTES_MAX, LOOKS_MAX, WATCHES_MAX};
-use crate::node::{Input, Ordered};
+use crate::limits::{GRAPH_BYTES_MAX, PATTERN_BYTES_MAX};
+use crate::machine::{Input, Ordered};
 use crate::view;
-use crate::view::graph::{Which, somebody_waits};
 use crate::view::merge;
+
+/// Servers get this multiple of the clients' request limits, because each forwards its own clients' requests.
+const SERVERS_FACTOR: usize = 4;
 
 /// `glockwork.v1.Inspect`.
 #[derive(Debug)]
 pub struct InspectService<L> {
     look: L,
-    /// So many graphs and lists are collected at once.
-    room: Arc<Semaphore>,
-    /// So many watch at once.
-    watches: Arc<Semaphore>,
+    /// The fixed identity of all callers, if they present no certificate.
+    caller: Option<Caller>,
+    clients: Rooms,
+    operators: Rooms,
+    servers: Rooms,
     cycles: Arc<Cycles>,
 }
 
 impl<L: Look> InspectService<L> {
-    /// By this way to the server.
     #[must_use]
     pub fn new(look: L) -> Self {
         Self {
             look,
-            room: Arc::new(Semaphore::new(LOOKS_MAX)),
-            watches: Arc::new(Semaphore::new(WATCHES_MAX)),
+            caller: None,
+            clients: Rooms::new(1),
+            operators: Rooms::new(1),
+            servers: Rooms::new(SERVERS_FACTOR),
             cycles: Arc::default(),
         }
     }
 
-    /// The locks of this server alone, for another one.
-    async fn local_graph(
-        &self,
-        request: wire::GraphRequest,
-    ) -> Result<wire::GraphReply, LookError> {
-        if let Some(us) = request.if_waited_us {
-            let any = request.anywhere;
-            let waits = self
-                .look
-                .look(move |node, now| somebody_waits(node, now, us, any));
-            if !waits.await? {
-                return Ok(wire::GraphReply::default());
-            }
+    /// Creates a service with full rights for the web page, which does its own filtering.
+    pub(crate) fn for_page(look: L) -> Self {
+        let caller = Some(Access::Everything.caller(&[]));
+        Self {
+            caller,
+            ..Self::new(look)
         }
-        let name = request.lockspace;
-        let known = self
-            .look
-            .look(move |node, _| (view::lockspace(node, &name), view::names(node)));
-        let (only, names) = known.await?;
-        let which = Which {
-            lockspace: only?,
-            waited_for: request.waited_for,
-        };
-        let (seen, now) = pieces::see(&self.look, which).await?;
-        Ok(wire::GraphReply {
-            resources: graph_resources(&seen.resources, &names, now),
-            coverage: Some(render::coverage(Coverage::of(seen.slots))),
-            ..wire::GraphReply::default()
-        })
     }
 
-    async fn whole_graph(&self, lockspace: &str) -> Result<wire::GraphReply, LookError> {
-        let _room = self.room.try_acquire().map_err(|_| LookError::Looks)?;
-        let (sight, graph) = graph::confirmed(&self.look, lockspace).await?;
-        Ok(graph_reply(GraphParts {
-            resources: &sight.joined.resources,
-            reports: &sight.reports,
-            graph: &graph,
-            names: &sight.names,
-            silent: &sight.silent,
-            now: sight.now,
-            coverage: &sight.coverage,
-        }))
+    /// Returns the graph for the web page.
+    pub(crate) async fn summary(&self, lockspace: &str) -> Result<graph::Reply, Status> {
+        graph::whole(&self.look, &Scope::summary(lockspace)).await
+    }
+
+    fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+        match &self.caller {
+            Some(caller) => Ok(caller.clone()),
+            None => Ok(self.look.caller(request.extensions())?),
+        }
+    }
+
+    fn rooms(&self, caller: &Caller, local: bool) -> &Rooms {
+        if local && caller.server().is_ok() {
+            &self.servers
+        } else if caller.sees_all() {
+            &self.operators
+        } else {
+            &self.clients
+        }
+    }
+}
+
+fn pattern(bytes: Option<&[u8]>) -> Result<String, Status> {
+    let text = bytes.and_then(|bytes| str::from_utf8(bytes).ok());
+    match text.filter(|text| text.len() <= PATTERN_BYTES_MAX) {
+        Some(text) => Ok(text.to_owned()),
+        None => Err(Status::invalid_argument(format!(
+            "give a pattern of at most {PATTERN_BYTES_MAX} bytes in UTF-8"
+        ))),
     }
 }
 
@@ -101,24 +104,44 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         &self,
         request: Request<wire::GraphRequest>,
     ) -> Result<Response<wire::GraphReply>, Status> {
-        let request = request.into_inner();
-        let reply = if request.local {
-            self.local_graph(request).await?
-        } else {
-            self.whole_graph(&request.lockspace).await?
+        let caller = self.caller(&request)?;
+        let (metadata, _, request) = request.into_parts();
+        caller.look_at(&request.lockspace)?;
+        let _place = self.rooms(&caller, request.local).graphs.enter().await?;
+        let given = metadata.get_bin(RESOURCE_KEY);
+        let given = given.map(|given| pattern(given.to_bytes().as_deref().ok()));
+        let scope = Scope {
+            lockspace: request.lockspace,
+            caller,
+            pattern: given.transpose()?,
+            waited_for: request.local && request.waited_for,
+            summary: metadata.contains_key(SUMMARY_KEY),
+        };
+        let (reply, left_out) = match request.if_waited_us {
+            _ if !request.local => graph::whole(&self.look, &scope).await?,
+            Some(us) if !pieces::somebody_waits(&self.look, us, request.anywhere).await? => {
+                graph::Reply::default()
+            }
+            _ => graph::local(&self.look, &scope).await?,
         };
         let bytes = reply.encoded_len();
         if bytes > GRAPH_BYTES_MAX {
             return Err(LookError::Size { bytes }.into());
         }
-        Ok(Response::new(reply))
+        let mut reply = Response::new(reply);
+        let left_out = MetadataValue::from_static(left_out.name());
+        reply.metadata_mut().insert(LEFT_OUT_KEY, left_out);
+        Ok(reply)
     }
 
     async fn status(
         &self,
         request: Request<wire::StatusRequest>,
     ) -> Result<Response<wire::StatusReply>, Status> {
-        let mut others = others(&self.look, request.get_ref().local).await?;
+        let (caller, local) = (self.caller(&request)?, request.get_ref().local);
+        caller.look()?;
+        let _place = self.rooms(&caller, local).short.enter().await?;
+        let mut others = others(&self.look, local).await?;
         let asked = others.ask(|channel| {
             let mut client = wire::inspect_client::InspectClient::new(channel);
             async move { client.status(wire::StatusRequest { local: true }).await }
@@ -127,7 +150,7 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         let counts = pieces::count(&self.look).await?;
         let ours = self
             .look
-            .look(move |node, now| view::counts::status(node, now, &counts));
+            .look(move |machine, now| view::counts::status(machine, now, &counts));
         let mut ours = ours.await?;
         for reply in theirs.iter_mut().chain([&mut ours]) {
             others.cover(reply.coverage.take())?;
@@ -141,36 +164,25 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         &self,
         request: Request<wire::LocksRequest>,
     ) -> Result<Response<Self::LocksStream>, Status> {
-        let wire::LocksRequest { lockspace, local } = request.into_inner();
-        let room = Arc::clone(&self.room);
-        let room = room.try_acquire_owned().map_err(|_| LookError::Looks)?;
-        let name = lockspace.clone();
-        let only = self.look.look(move |node, _| view::lockspace(node, &name));
-        let only = only.await??;
-        let mut others = others(&self.look, local).await?;
-        let theirs = locks::begin(&mut others, &lockspace).await;
-        let (ours, covered) = pieces::list(&self.look, only).await?;
-        let mut coverage = others.coverage;
-        coverage.merge(covered);
-        let (pages, stream) = mpsc::channel(1);
-        tokio::spawn(async move {
-            locks::send(ours, theirs, coverage, pages).await;
-            drop(room);
-        });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        let (caller, request) = (self.caller(&request)?, request.into_inner());
+        caller.look_at(&request.lockspace)?;
+        let rooms = self.rooms(&caller, request.local);
+        let pages = locks::begin(self.look.clone(), request, caller, rooms).await?;
+        Ok(Response::new(pages))
     }
 
     async fn glocks(
         &self,
         request: Request<wire::GlocksRequest>,
     ) -> Result<Response<Self::GlocksStream>, Status> {
-        let request = request.into_inner();
-        let others = others(&self.look, request.local).await?;
-        let wanted = self
-            .look
-            .look(move |node, _| glocks::wanted(node, &request));
-        let wanted = wanted.await??;
+        let (caller, request) = (self.caller(&request)?, request.into_inner());
+        caller.look_at(&request.lockspace)?;
         let (pages, stream) = mpsc::channel(1);
+        let pages = Reader::enter(&self.rooms(&caller, request.local).long, pages).await?;
+        let lockspaces = pieces::lockspaces(&self.look, &request.lockspace, &caller).await?;
+        let others = others(&self.look, request.local).await?;
+        let state = self.look.look(|machine, _| machine.state().clone()).await?;
+        let wanted = glocks::wanted(&state, &lockspaces, &request)?;
         let look = self.look.clone();
         tokio::spawn(glocks::collect(look, wanted, others.all, pages));
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -180,9 +192,13 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         &self,
         request: Request<wire::LockspacesRequest>,
     ) -> Result<Response<wire::LockspacesReply>, Status> {
-        let mut others = others(&self.look, request.get_ref().local).await?;
+        let (caller, local) = (self.caller(&request)?, request.get_ref().local);
+        caller.look()?;
+        let _place = self.rooms(&caller, local).short.enter().await?;
+        let mut others = others(&self.look, local).await?;
         let asked = others.ask(|channel| {
-            let mut client = wire::inspect_client::InspectClient::new(channel);
+            let client = wire::inspect_client::InspectClient::new(channel);
+            let mut client = client.max_decoding_message_size(GRAPH_BYTES_MAX);
             async move {
                 client
                     .lockspaces(wire::LockspacesRequest { local: true })
@@ -191,10 +207,8 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         });
         let mut theirs = asked.await;
         let counts = pieces::count(&self.look).await?;
-        let ours = self
-            .look
-            .look(move |node, _| view::counts::lockspaces(node, &counts));
-        let mut ours = ours.await?;
+        let state = self.look.look(|machine, _| machine.state().clone()).await?;
+        let mut ours = view::counts::lockspaces_of(&state, &counts);
         for reply in theirs.iter_mut().chain([&mut ours]) {
             others.cover(reply.coverage.take())?;
         }
@@ -207,8 +221,11 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         &self,
         request: Request<wire::CachesRequest>,
     ) -> Result<Response<wire::CachesReply>, Status> {
-        let _room = self.room.try_acquire().map_err(|_| LookError::Looks)?;
-        let caches = caches::collect(&self.look, request.into_inner()).await?;
+        let (caller, request) = (self.caller(&request)?, request.into_inner());
+        caller.look_at("")?;
+        let _place = self.rooms(&caller, request.local).graphs.enter().await?;
+        let mut caches = caches::collect(&self.look, request).await?;
+        caches.caches.retain(|one| caller.sees(&one.lockspace));
         Ok(Response::new(render::caches_reply(caches)))
     }
 
@@ -216,11 +233,13 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         &self,
         request: Request<wire::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let request = request.into_inner();
-        let room = Arc::clone(&self.watches);
+        let (caller, request) = (self.caller(&request)?, request.into_inner());
+        caller.look_at(&request.lockspace)?;
+        pattern(Some(request.resource.as_bytes()))?;
+        let room = Arc::clone(&self.rooms(&caller, request.local).watches);
         let room = room.try_acquire_owned().map_err(|_| LookError::Watches)?;
         let cycles = (!request.local).then(|| self.cycles.watch(&self.look));
-        let stream = watch::begin(self.look.clone(), request, cycles, room).await?;
+        let stream = watch::begin(self.look.clone(), request, caller, cycles, room).await?;
         Ok(Response::new(stream))
     }
 
@@ -228,7 +247,10 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         &self,
         request: Request<wire::HistoryRequest>,
     ) -> Result<Response<wire::HistoryReply>, Status> {
-        let reply = history::of_resource(&self.look, request.into_inner()).await?;
+        let (caller, request) = (self.caller(&request)?, request.into_inner());
+        caller.look_at(&request.lockspace)?;
+        let _place = self.rooms(&caller, request.local).short.enter().await?;
+        let reply = history::of_resource(&self.look, request).await?;
         Ok(Response::new(reply))
     }
 

@@ -1,15 +1,14 @@
-//! What happens from now on, at all servers.
+//! Streams live events from all servers.
 //!
-//! Nobody tells a watcher anything: its task reads this server's journal every [`WATCH_EVERY`], and one task for
-//! each other server reads what that one's watch says. What they read waits in a queue of a few replies; when
-//! nobody takes them nobody reads on, and the journals go on without: what was overwritten meanwhile was missed,
-//! and its number is told.
+//! A watch polls: its task reads this server's history every [`WATCH_EVERY`], and one task per other server reads that
+//! server's watch stream. The results wait in a queue of a few replies. If the watcher falls behind, the reading stops,
+//! but the histories keep advancing. The watcher then gets a count of the overwritten events.
 //!
 //! | file | what |
 //! |---|---|
-//! | `filter.rs` | what a watcher wants to hear of |
+//! | `filter.rs` | selects the events that a watcher asked for |
 //! | `others.rs` | reads the other servers |
-//! | `sum.rs` | what is seen of the cluster, server by server |
+//! | `sum.rs` | tracks each server's coverage |
 
 mod filter;
 mod others;
@@ -29,30 +28,37 @@ pub(super) use filter::Filter;
 use others::{Heard, Others};
 use sum::Sum;
 
-use super::cycles::{Seen, missing};
+use super::cycles::{CycleReceiver, missing};
 use super::{Look, OTHERS_WAIT_MAX};
+use crate::access::Caller;
 use crate::error::LookError;
 use crate::limits::{EVENTS_PER_REPLY_MAX, REPLIES_QUEUED_MAX, WATCH_EVERY, WATCH_PULSE};
-use crate::view::journal::read;
+use crate::view::history::read;
 
-/// Where replies go. Nobody reads them any more if it is closed.
+/// The channel to the watcher. It closes when the watcher is gone.
 pub(super) type Replies = mpsc::Sender<Result<wire::WatchReply, Status>>;
 
-/// What a watcher gets.
+/// The watcher's end of that channel.
 pub(super) type Stream = ReceiverStream<Result<wire::WatchReply, Status>>;
 
-/// Begins to watch: this server alone without `cycles`, else all. `room` is kept until the end.
+/// Starts a watch of all servers, or only of this one if `cycles` is `None`. Holds `room` until the watch ends.
 pub(super) async fn begin<L: Look>(
     look: L,
     request: wire::WatchRequest,
-    cycles: Option<Seen>,
+    caller: Caller,
+    cycles: Option<CycleReceiver>,
     room: impl Send + 'static,
 ) -> Result<Stream, LookError> {
     let filter = Arc::new(Filter::read(&request)?);
-    let from = look.look(|node, _| node.journal().next()).await?;
+    let from = look.look(|machine, _| machine.history().next()).await?;
     let (replies, stream) = mpsc::channel(REPLIES_QUEUED_MAX);
     tokio::spawn(async move {
-        let ours = Ours { look, filter, from };
+        let ours = Ours {
+            look,
+            filter,
+            caller,
+            from,
+        };
         let ended = match cycles {
             None => ours.watch(&replies).await,
             Some(cycles) => {
@@ -62,7 +68,7 @@ pub(super) async fn begin<L: Look>(
             }
         };
         if let Err(why) = ended {
-            // Whoever watched may have gone meanwhile.
+            // The watcher may be gone by now.
             let _ = replies.send(Err(why.into())).await;
         }
         drop(room);
@@ -70,22 +76,34 @@ pub(super) async fn begin<L: Look>(
     Ok(ReceiverStream::new(stream))
 }
 
-/// The journal of this server.
+/// Removes the events and cycles that the caller may not see. Slot events have no lockspace.
+fn hide(caller: &Caller, reply: &mut wire::WatchReply) {
+    reply
+        .events
+        .retain(|event| event.lockspace.is_empty() || caller.sees(&event.lockspace));
+    for cycles in [&mut reply.appeared, &mut reply.gone] {
+        cycles.retain(|cycle| cycle.edges.iter().all(|edge| caller.sees(&edge.lockspace)));
+    }
+}
+
+/// Reads this server's history.
 #[derive(Clone)]
 struct Ours<L> {
     look: L,
     filter: Arc<Filter>,
+    caller: Caller,
     /// The number of the next event.
     from: u64,
 }
 
 impl<L: Look> Ours<L> {
-    /// This server alone, until nobody reads any more.
+    /// Streams only this server's events, until the watcher is gone.
     async fn watch(mut self, to: &Replies) -> Result<(), LookError> {
         let mut coverage = None;
         let mut said = Instant::now();
         loop {
             let (mut reply, more) = self.read().await?;
+            hide(&self.caller, &mut reply);
             let covered = self.slots().await?;
             if coverage.as_ref() != Some(&covered) {
                 reply.coverage = Some(render::coverage(Coverage::of(covered.iter().copied())));
@@ -106,12 +124,15 @@ impl<L: Look> Ours<L> {
         }
     }
 
-    /// What has happened since the last time, and whether that is all.
+    /// Returns the events since the last call, and whether more remain.
     async fn read(&mut self) -> Result<(wire::WatchReply, bool), LookError> {
         let from = self.from;
-        let found = self
-            .look
-            .look(move |node, now| (node.server(), read(node, now, from, EVENTS_PER_REPLY_MAX)));
+        let found = self.look.look(move |machine, now| {
+            (
+                machine.server(),
+                read(machine, now, from, EVENTS_PER_REPLY_MAX),
+            )
+        });
         let (server, found) = found.await?;
         self.from = found.next;
         let (missed, more) = (found.missed, found.more);
@@ -129,24 +150,26 @@ impl<L: Look> Ours<L> {
         Ok((reply, more))
     }
 
-    /// The slots that are served here.
+    /// Returns the slots that this server serves.
     async fn slots(&self) -> Result<Vec<SlotId>, LookError> {
-        let served = |node: &crate::node::Node, _| node.served().map(|one| one.slot()).collect();
+        let served = |machine: &crate::machine::ServerMachine, _| {
+            machine.served().map(|one| one.slot()).collect()
+        };
         self.look.look(served).await
     }
 }
 
-/// All servers, and the deadlocks.
+/// A watch of all servers, and of deadlocks.
 struct All<L> {
     others: Others<L>,
     heard: mpsc::Receiver<Heard>,
     sum: Sum,
-    cycles: Seen,
+    cycles: CycleReceiver,
     shown: Arc<Vec<wire::Cycle>>,
 }
 
 impl<L: Look> All<L> {
-    fn begin(ours: &Ours<L>, request: &wire::WatchRequest, cycles: Seen) -> Self {
+    fn begin(ours: &Ours<L>, request: &wire::WatchRequest, cycles: CycleReceiver) -> Self {
         let (others, heard) = Others::new(ours.look.clone(), request);
         Self {
             others,
@@ -167,9 +190,10 @@ impl<L: Look> All<L> {
         }
         self.sum.ours(ours.slots().await?);
         self.news(&mut reply);
-        // The first one is told at once, and later one when nothing has happened for long.
+        // Send a reply even if it is empty: once at the start, and then at each pulse.
         let mut due = true;
         loop {
+            hide(&ours.caller, &mut reply);
             if due || reply != wire::WatchReply::default() {
                 due = false;
                 if to.send(Ok(std::mem::take(&mut reply))).await.is_err() {
@@ -178,7 +202,7 @@ impl<L: Look> All<L> {
             }
             tokio::select! {
                 () = to.closed() => return Ok(()),
-                // A sender is ours, so there is always somebody to hear of.
+                // `self.others` holds a sender, so the channel never closes.
                 Some(heard) = self.heard.recv() => self.hear(heard, &mut reply),
                 _ = self.cycles.changed() => {}
                 _ = every.tick() => {
@@ -198,7 +222,7 @@ impl<L: Look> All<L> {
         }
     }
 
-    /// Waits until every other server has said how much it sees, or does not in time.
+    /// Waits until every other server has reported its coverage, the reply is full, or the timeout expires.
     async fn first(&mut self) -> wire::WatchReply {
         let mut reply = wire::WatchReply::default();
         let until = Instant::now() + OTHERS_WAIT_MAX;
@@ -229,7 +253,7 @@ impl<L: Look> All<L> {
         }
     }
 
-    /// What is different of the cluster as a whole.
+    /// Adds changes in coverage and deadlock cycles to the reply.
     fn news(&mut self, reply: &mut wire::WatchReply) {
         reply.coverage = self.sum.news().map(render::coverage);
         let now = Arc::clone(&self.cycles.borrow_and_update());

@@ -1,43 +1,40 @@
-//! What is counted of operations on locks.
+//! Metrics of lock operations.
 
 use dlm_core::Status;
-/// What a denial is called in logs and as a metric's label.
+/// Returns a denial's name for logs and metric labels.
 pub use glockwork_views::events::denial;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 
-use super::{Label, Names};
+use super::names::{Label, Names};
 
-/// How long a grant is taken to be waited for: from what a callback costs, over a page that is written back, to
-/// what only a person explains.
+/// Histogram buckets for the wait for a grant. They range from the cost of a callback, through a page's write-back, to
+/// delays on a human scale.
 const WAIT_SECONDS: [f64; 14] = [
     0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0,
 ];
 
-/// Of operations on locks, at this server's slots.
+/// Metrics of lock operations in this server's slots.
 #[derive(Clone, Debug)]
 pub struct LockMetrics {
     /// Requests for new locks.
     pub requests: Counter,
-    /// Conversions.
     pub conversions: Counter,
-    /// Unlocks.
     pub unlocks: Counter,
-    /// Cancellations.
     pub cancellations: Counter,
     /// Operations on all locks of an owner or a lockspace.
     pub everywhere: Counter,
     /// Grants of requests and conversions.
     pub grants: Counter,
-    /// How long those had waited that were not granted at once, in seconds; and so how many there were.
+    /// The wait for each grant that was not immediate, in seconds.
     pub waits: Histogram,
-    /// Requests and conversions that got nothing.
+    /// Denied requests and conversions.
     pub denials: Denials,
-    /// Blocking callbacks, by which holders are told that somebody wants what they hold.
+    /// Blocking callbacks, which notify a holder that its lock blocks a request.
     pub callbacks: Counter,
-    /// Requests and conversions that wait now.
+    /// Requests and conversions that are currently waiting.
     pub waiting: Gauge,
 }
 
@@ -69,12 +66,12 @@ impl LockMetrics {
     }
 }
 
-/// Of requests and conversions that got nothing, each by its reason.
+/// Counts denied requests and conversions by reason.
 #[derive(Clone, Debug)]
 pub struct Denials(Family<Label, Counter>);
 
 impl Denials {
-    /// Those that are nobody's fault are there from the beginning.
+    /// Registers the counters. The reasons that occur in normal operation are exported from the start, as zero.
     fn new(names: &mut Names<'_>) -> Self {
         let help = "Requests and conversions that got nothing";
         let denials = Self(names.one("denials", help, Family::default()));
@@ -84,7 +81,7 @@ impl Denials {
         denials
     }
 
-    /// One more, for this reason: [`denial`] has them.
+    /// Counts one denial. `reason` comes from [`denial`].
     pub fn inc(&self, reason: &'static str) {
         self.0.get_or_create(&[("reason", reason)]).inc();
     }

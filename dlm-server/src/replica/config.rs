@@ -1,52 +1,53 @@
-//! What a replica may use, and how fast it is.
+//! A replica's limits and timing.
 
 use dlm_core::ServerId;
 use dlm_core::cluster::Timing;
 use raft::ReadOnlyOption;
 use thiserror::Error;
 
-/// The numbers of a replica. All servers of a cluster should have the same.
+/// A replica's parameters. All servers of a cluster should use the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// How often Raft's own clock moves on, in microseconds.
+    /// The period of Raft's clock, in microseconds.
     pub tick_us: u64,
-    /// A leader is heard of at least this often, in those ticks.
+    /// The leader's heartbeat interval, in ticks.
     pub heartbeat_ticks: usize,
-    /// A leader that was not heard of for so many ticks is taken for lost. Each server waits between
-    /// this and twice as many, at random, so that they do not all stand for election at once. A leader
-    /// that did not hear from a majority for so many ticks steps down.
+    /// The minimum election timeout, in ticks. Each server waits a random time between this and twice as much, so that
+    /// they do not all campaign at once. A leader steps down after this long without contact with a majority.
     pub election_ticks: usize,
-    /// A snapshot is asked for when so many entries were applied since the last.
+    /// A snapshot is requested once this many entries were applied since the last one.
     pub snapshot_entries: u64,
-    /// Or so many bytes of them.
+    /// The same threshold, in bytes of entries.
     pub snapshot_bytes: usize,
-    /// So many entries before a snapshot are kept for servers that are a little behind: they get those
-    /// instead of the whole snapshot. A running server that gets a snapshot begins again, and its tables
-    /// are lost: so there are many, a few times what all slots' moving at once puts into the log.
+    /// How many entries before a snapshot are kept, so that a lagging server can catch up without the snapshot. A
+    /// running server that gets a snapshot starts a new incarnation and loses its tables. So this is large: a few times
+    /// the entries of moving all slots at once.
     pub entries_kept: u64,
-    /// How long a snapshot may be on its way to another server, in microseconds, before it is taken for
-    /// lost.
+    /// How long a snapshot may be in flight before it counts as lost, in microseconds.
     pub snapshot_wait_us: u64,
 }
+
+/// The maximum size of an entry. Entries are cluster events, such as a session's join or a slot's move.
+pub const PROPOSAL_BYTES_MAX: usize = 64 << 10;
 
 /// The most bytes of entries in one message, unless a single entry is larger.
 const MESSAGE_ENTRIES_BYTES_MAX: u64 = 256 << 10;
 
-/// The most messages with entries under way to one server.
+/// The most append messages in flight to one server.
 const MESSAGES_UNANSWERED_MAX: usize = 64;
 
-/// The most bytes that are proposed and not committed yet; more are refused. A cluster's events are
-/// small and rare; what queues here longer will not be committed soon.
+/// The most uncommitted bytes. Further proposals are refused: cluster events are small and rare, so a longer queue
+/// would not be committed soon.
 const UNCOMMITTED_BYTES_MAX: u64 = 4 << 20;
 
-/// The most bytes given out to be applied at once.
+/// The most bytes of committed entries emitted at once.
 const COMMITTED_BYTES_MAX: u64 = 1 << 20;
 
 impl Config {
-    /// What a server uses whose cluster has the times of [`Timing::DEFAULT`].
+    /// The configuration for [`Timing::DEFAULT`].
     pub const DEFAULT: Self = Self::of(&Timing::DEFAULT);
 
-    /// What a server uses whose cluster has these times.
+    /// Derives the configuration from the cluster's timing.
     #[must_use]
     pub const fn of(timing: &Timing) -> Self {
         Self {
@@ -88,8 +89,7 @@ impl Config {
     }
 }
 
-// A patience is drawn from once to twice the ticks of an election, and the arithmetic of failover counts
-// with these two ends.
+// The election timeout is drawn between `election_ticks` and twice that. The failover arithmetic relies on both bounds.
 const _: () = {
     let timing = Timing::DEFAULT;
     assert!(
@@ -99,16 +99,16 @@ const _: () = {
     assert!(timing.election_us_max == 2 * timing.election_us_min);
 };
 
-/// Why there is no replica.
+/// Why a replica cannot be created.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ReplicaError {
-    /// Its numbers contradict each other.
+    /// The configuration is inconsistent.
     #[error(
         "the replica's times make no sense: an election must take longer than a heartbeat, and neither \
          they nor the distance of snapshots may be 0"
     )]
     Config,
-    /// Raft does not want it.
+    /// `raft` rejected the configuration or the stored log.
     #[error("the log cannot be taken up: {0}")]
     Raft(String),
 }

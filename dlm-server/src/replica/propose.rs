@@ -1,20 +1,18 @@
-//! Proposals, quorum rounds, membership and snapshots: what the rest of the server asks for.
+//! Requests to the replica: proposals, quorum rounds, membership changes and snapshots.
 
 use dlm_core::{LogIndex, ServerId};
 use protobuf::Message as _;
 use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType};
 
+use super::config::PROPOSAL_BYTES_MAX;
 use super::envelope::MESSAGE_BYTES_MAX;
 use super::{Action, Context, Dropped, Persisting, Replica, Role};
 use crate::members::{MemberChange, ServerIdentity};
 use crate::storage::{Snapshot, Write};
 
-/// The most bytes of an entry. Entries are events of the cluster: a session joined, a slot moved.
-pub const PROPOSAL_BYTES_MAX: usize = 64 << 10;
-
-/// The most bytes of a snapshot. The cluster's state has limits that keep it far below; one that is
-/// longer could not be sent to another server, and so stops this one.
+/// The maximum size of a snapshot. The cluster state's limits keep it far smaller. A larger one could not be sent to
+/// another server, and so stops this one.
 pub const SNAPSHOT_BYTES_MAX: usize = 32 << 20;
 
 const _: () = assert!(
@@ -25,12 +23,11 @@ const _: () = assert!(
 /// The most proposals that wait for their entry to be applied.
 const PROPOSALS_MAX: usize = 4096;
 
-/// The most quorum rounds that wait for their answers. One is asked for in a tick, so these are many
-/// times an election timeout.
+/// The most pending quorum rounds. The server starts one per tick, so this covers many election timeouts.
 const READS_MAX: usize = 1024;
 
 impl Replica {
-    /// Whether a proposal can be taken now.
+    /// Checks that a proposal can be accepted now.
     fn may_propose(&self) -> Result<(), Dropped> {
         let raft = &self.raw.raft;
         if raft.state != StateRole::Leader {
@@ -46,8 +43,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Only the leader takes proposals, so their place in the log is known at once; they are found again
-    /// by place and term.
+    /// Records a proposal by index and term. Only the leader accepts proposals, so the index is known at once.
     fn proposed(&mut self, context: Context) {
         let raft = &self.raw.raft;
         let index = raft.raft_log.last_index();
@@ -79,8 +75,8 @@ impl Replica {
 
     fn try_change(&mut self, change: MemberChange) -> Result<(), Dropped> {
         self.may_propose()?;
-        // `raft` would put an empty entry in its place and say nothing. It also has this for a leader
-        // that has not applied all of the earlier terms' entries.
+        // With a change pending, `raft` would silently append an empty entry instead. It does the same on a leader that
+        // has not applied all entries of earlier terms.
         if self.raw.raft.has_pending_conf() || !self.raw.raft.commit_to_current_term() {
             return Err(Dropped::ChangeUnderWay);
         }
@@ -156,7 +152,7 @@ impl Replica {
     }
 }
 
-/// The change as an entry carries it; a new member's identity is in its context.
+/// Converts a change for a log entry. A new member's identity goes into the context field.
 fn to_raft(change: MemberChange) -> ConfChange {
     let mut raft = ConfChange::default();
     let (kind, server) = match change {
@@ -172,7 +168,7 @@ fn to_raft(change: MemberChange) -> ConfChange {
     raft
 }
 
-/// The change that an entry carries, in `raft`'s words and in ours.
+/// Decodes an entry's membership change, as both `raft`'s type and ours.
 pub(super) fn from_entry(data: &[u8]) -> Option<(ConfChange, MemberChange)> {
     let mut raft = ConfChange::default();
     raft.merge_from_bytes(data).ok()?;

@@ -1,47 +1,55 @@
 //! The calls to the cluster.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_core::call::{Call, CallAnswer};
 use dlm_core::cluster::Endpoint;
 use dlm_core::{ServerId, SessionId};
+use glockwork_net::Turns;
 use glockwork_proto::call::OtherCall;
 use glockwork_proto::cluster::Answer;
-use glockwork_proto::fault::Member;
+use glockwork_proto::fault_injection::Member;
 use glockwork_proto::{Name, WireError, convert, render, wire};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use super::reach::{Reach, Running};
+use super::context::{Running, ServiceContext};
+use crate::access::Caller;
 use crate::founding::Introduction;
 use crate::gate;
 use crate::inspect::cluster_status;
 use crate::members::ServerIdentity;
 use crate::runtime::introduce;
 
-/// How long a call waits for a majority. Clients that are part of this software ask another server
-/// sooner.
+/// How long a call waits for a majority. Glockwork's own clients try another server sooner.
 const CALL_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// `glockwork.v1.Cluster`.
 #[derive(Debug)]
 pub(crate) struct ClusterService {
-    reach: Arc<Reach>,
+    context: Arc<ServiceContext>,
+    turns: Turns,
 }
 
 impl ClusterService {
-    pub(crate) const fn new(reach: Arc<Reach>) -> Self {
-        Self { reach }
+    pub(crate) fn new(context: Arc<ServiceContext>) -> Self {
+        let turns = Turns::default();
+        Self { context, turns }
     }
 
-    async fn call<T>(&self, asked: Result<Call, WireError>) -> Result<Answer<T>, Status>
+    async fn call<T>(
+        &self,
+        caller: &Caller,
+        asked: Result<Call, WireError>,
+    ) -> Result<Answer<T>, Status>
     where
         Answer<T>: TryFrom<CallAnswer, Error = OtherCall>,
     {
         let asked = asked.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let handle = self.reach.handle()?;
-        let answered = timeout(CALL_WAIT_MAX, handle.call(asked)).await;
+        let call = pin!(self.context.call_as(caller, asked));
+        let answered = timeout(CALL_WAIT_MAX, self.turns.pace(call)).await;
         let answer = answered.map_err(|_| {
             Status::unavailable("no majority of the servers decides; start more of them")
         })??;
@@ -50,21 +58,22 @@ impl ClusterService {
 
     async fn heard<T>(&self, request: &Request<T>, session: u64) -> Result<(), Status> {
         let sender = gate::Caller::of(request);
-        self.reach.heard_from(&sender, SessionId(session)).await
+        self.context.heard_from(&sender, SessionId(session)).await
     }
 
-    /// Asks a new server which storage it has: it is a member under that, and no other.
+    /// Asks a new server for its storage identity, to which its membership will be bound.
     async fn identity_of(
         &self,
         running: &Running,
         server: ServerId,
         endpoint: &Endpoint,
     ) -> Result<ServerIdentity, Status> {
-        let members = |node: &crate::node::Node, _| node.replica().members().clone();
+        let members =
+            |machine: &crate::machine::ServerMachine, _| machine.replica().members().clone();
         let members = running.handle.look(members).await?;
         let nobody = ServerIdentity(0);
         let ours = Introduction::of_member(running.identity, &members, (server, nobody));
-        let asked = introduce(ours, &self.reach.channels, endpoint).await;
+        let asked = introduce(ours, &self.context.channels, endpoint).await;
         let theirs = asked.map_err(|why| {
             Status::failed_precondition(format!(
                 "no server answers at {endpoint} ({why}); start it first, with --id {} --join and a --peer of \
@@ -89,20 +98,33 @@ impl ClusterService {
     }
 }
 
+/// Removes the output of failed fence commands, which may have echoed a password.
+fn hide_fence_failures(reply: &mut wire::ClusterStatusReply) {
+    let sessions = reply.state.iter_mut().flat_map(|state| &mut state.sessions);
+    let dead = sessions.filter_map(|session| session.dead.as_mut());
+    let dead = dead.map(|dead| (dead.fence_failures, &mut dead.fence_failure));
+    let blocked = reply
+        .blocked
+        .iter_mut()
+        .map(|one| (one.failures, &mut one.failure));
+    for (_, text) in dead.chain(blocked).filter(|(failures, _)| *failures > 0) {
+        *text = "(shown with admin = true)".into();
+    }
+}
+
 #[tonic::async_trait]
 impl wire::cluster_server::Cluster for ClusterService {
     async fn join(
         &self,
         request: Request<wire::JoinRequest>,
     ) -> Result<Response<wire::JoinReply>, Status> {
-        let caller = self.reach.caller(&request)?;
+        let caller = self.context.member(&request)?;
         if let Ok(name) = Name::new(request.get_ref().name.as_str()) {
             let sender = gate::Caller::of(&request);
             sender.is(Member::Session(name)).await?;
         }
         let asked = convert::call_join(request.into_inner());
-        let asked = asked.map(|asked| caller.of_its_own(asked));
-        let answer = self.call(asked).await?;
+        let answer = self.call(&caller, asked).await?;
         Ok(Response::new(render::join_reply(answer)))
     }
 
@@ -110,12 +132,11 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::KeepAliveRequest>,
     ) -> Result<Response<wire::KeepAliveReply>, Status> {
-        let caller = self.reach.caller(&request)?;
+        let caller = self.context.member(&request)?;
         self.heard(&request, request.get_ref().session).await?;
         let asked = convert::call_keep_alive(request.into_inner());
-        let asked = asked.map(|asked| caller.of_its_own(asked));
         Ok(Response::new(render::keepalive_reply(
-            self.call(asked).await?,
+            self.call(&caller, asked).await?,
         )))
     }
 
@@ -123,23 +144,23 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::GoodbyeRequest>,
     ) -> Result<Response<wire::PlainReply>, Status> {
-        let caller = self.reach.caller(&request)?;
+        let caller = self.context.member(&request)?;
         self.heard(&request, request.get_ref().session).await?;
         let asked = convert::call_goodbye(request.into_inner());
-        let asked = asked.map(|asked| caller.of_its_own(asked));
-        Ok(Response::new(render::plain_reply(self.call(asked).await?)))
+        Ok(Response::new(render::plain_reply(
+            self.call(&caller, asked).await?,
+        )))
     }
 
     async fn open_lockspace(
         &self,
         request: Request<wire::OpenLockspaceRequest>,
     ) -> Result<Response<wire::OpenLockspaceReply>, Status> {
-        let caller = self.reach.caller(&request)?;
+        let caller = self.context.caller(&request)?;
         caller.lockspace(&request.get_ref().name)?;
         self.heard(&request, request.get_ref().session).await?;
         let asked = convert::call_open_lockspace(request.into_inner());
-        let asked = asked.map(|asked| caller.of_its_own(asked));
-        let answer = self.call(asked).await?;
+        let answer = self.call(&caller, asked).await?;
         Ok(Response::new(render::open_lockspace_reply(answer)))
     }
 
@@ -147,19 +168,21 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::LeaveLockspaceRequest>,
     ) -> Result<Response<wire::PlainReply>, Status> {
-        let caller = self.reach.caller(&request)?;
+        let caller = self.context.member(&request)?;
         self.heard(&request, request.get_ref().session).await?;
         let asked = convert::call_leave_lockspace(request.into_inner());
-        let asked = asked.map(|asked| caller.of_its_own(asked));
-        Ok(Response::new(render::plain_reply(self.call(asked).await?)))
+        Ok(Response::new(render::plain_reply(
+            self.call(&caller, asked).await?,
+        )))
     }
 
     async fn map(
         &self,
         request: Request<wire::MapRequest>,
     ) -> Result<Response<wire::MapReply>, Status> {
-        self.reach.caller(&request)?;
-        let answer = self.call(Ok(Call::Map)).await?;
+        let caller = self.context.caller(&request)?;
+        caller.look()?;
+        let answer = self.call(&caller, Ok(Call::Map)).await?;
         Ok(Response::new(render::map_reply(answer)))
     }
 
@@ -167,62 +190,80 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::ClusterStatusRequest>,
     ) -> Result<Response<wire::ClusterStatusReply>, Status> {
-        self.reach.caller(&request)?;
+        let caller = self.context.caller(&request)?;
+        caller.look()?;
         let request = request.into_inner();
-        Ok(Response::new(cluster_status(&self.reach, request).await?))
+        let mut reply = cluster_status(&self.context, request).await?;
+        if !caller.sees_all() {
+            hide_fence_failures(&mut reply);
+        }
+        Ok(Response::new(reply))
     }
 
     async fn add_server(
         &self,
         request: Request<wire::AddServerRequest>,
     ) -> Result<Response<wire::PlainReply>, Status> {
-        self.reach.caller(&request)?.operator("add a server")?;
+        let caller = self.context.caller(&request)?;
+        caller.operator("add a server")?;
         let garbled = |error: WireError| Status::invalid_argument(error.to_string());
         let mut request = request.into_inner();
         let at = convert::endpoint("a server's address", request.peer_endpoint.clone());
         let at = at.map_err(garbled)?;
-        let running = self.reach.running()?;
+        let running = self.context.running()?;
         let server = ServerId(request.server);
         let identity = self.identity_of(&running, server, &at).await?;
         request.identity = render::identity(identity.0);
         let asked = convert::call_add_server(request);
-        Ok(Response::new(render::plain_reply(self.call(asked).await?)))
+        Ok(Response::new(render::plain_reply(
+            self.call(&caller, asked).await?,
+        )))
     }
 
     async fn remove_server(
         &self,
         request: Request<wire::RemoveServerRequest>,
     ) -> Result<Response<wire::PlainReply>, Status> {
-        self.reach.caller(&request)?.operator("remove a server")?;
+        let caller = self.context.caller(&request)?;
+        caller.operator("remove a server")?;
         let asked = convert::call_remove_server(request.into_inner());
-        Ok(Response::new(render::plain_reply(self.call(asked).await?)))
+        Ok(Response::new(render::plain_reply(
+            self.call(&caller, asked).await?,
+        )))
     }
 
     async fn evict(
         &self,
         request: Request<wire::EvictRequest>,
     ) -> Result<Response<wire::PlainReply>, Status> {
-        self.reach.caller(&request)?.operator("evict a session")?;
+        let caller = self.context.caller(&request)?;
+        caller.operator("evict a session")?;
         let asked = Ok(convert::call_evict(request.into_inner()));
-        Ok(Response::new(render::plain_reply(self.call(asked).await?)))
+        Ok(Response::new(render::plain_reply(
+            self.call(&caller, asked).await?,
+        )))
     }
 
     async fn replayed(
         &self,
         request: Request<wire::ReplayedRequest>,
     ) -> Result<Response<wire::PlainReply>, Status> {
-        let caller = self.reach.caller(&request)?;
+        let caller = self.context.member(&request)?;
         let asked = convert::call_replayed(request.into_inner());
-        let asked = asked.map(|asked| caller.of_its_own(asked));
-        Ok(Response::new(render::plain_reply(self.call(asked).await?)))
+        Ok(Response::new(render::plain_reply(
+            self.call(&caller, asked).await?,
+        )))
     }
 
     async fn confirm_fence(
         &self,
         request: Request<wire::ConfirmFenceRequest>,
     ) -> Result<Response<wire::PlainReply>, Status> {
-        self.reach.caller(&request)?.operator("confirm a fence")?;
+        let caller = self.context.caller(&request)?;
+        caller.operator("confirm a fence")?;
         let asked = Ok(convert::call_confirm_fence(request.into_inner()));
-        Ok(Response::new(render::plain_reply(self.call(asked).await?)))
+        Ok(Response::new(render::plain_reply(
+            self.call(&caller, asked).await?,
+        )))
     }
 }

@@ -1,22 +1,22 @@
-//! Introductions: servers that look for their cluster ask each other who they are.
+//! The service through which servers exchange introductions to find their cluster.
 
 use std::sync::Arc;
 
 use glockwork_proto::{convert, render, wire};
 use tonic::{Request, Response, Status};
 
-use super::reach::{Greeting, Reach};
+use super::context::{Greeting, ServiceContext};
 use crate::founding::Introduction;
 
 /// `glockwork.v1.Founding`.
 #[derive(Debug)]
 pub(crate) struct FoundingService {
-    reach: Arc<Reach>,
+    context: Arc<ServiceContext>,
 }
 
 impl FoundingService {
-    pub(crate) const fn new(reach: Arc<Reach>) -> Self {
-        Self { reach }
+    pub(crate) const fn new(context: Arc<ServiceContext>) -> Self {
+        Self { context }
     }
 }
 
@@ -26,14 +26,16 @@ impl wire::founding_server::Founding for FoundingService {
         &self,
         request: Request<wire::Introduction>,
     ) -> Result<Response<wire::Introduction>, Status> {
-        self.reach.caller(&request)?.server()?;
+        self.context.caller(&request)?.server()?;
         let theirs = convert::introduction(request.into_inner())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let theirs = Introduction::from(theirs);
-        let ours = match self.reach.greet(&theirs)? {
+        let ours = match self.context.greet(&theirs)? {
             Greeting::Said(ours) => ours,
             Greeting::By(running) => {
-                let members = |node: &crate::node::Node, _| node.replica().members().clone();
+                let members = |machine: &crate::machine::ServerMachine, _| {
+                    machine.replica().members().clone()
+                };
                 let members = running.handle.look(members).await?;
                 let to = (theirs.server, theirs.identity);
                 Introduction::of_member(running.identity, &members, to)

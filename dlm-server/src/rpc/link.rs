@@ -1,9 +1,10 @@
-//! The streams of sessions: one task reads a client's frames, its outbox's stream writes ours.
+//! Session streams. One task reads the client's frames, and the outbox's stream writes the server's.
 
 use std::error::Error;
 use std::sync::Arc;
 
 use dlm_core::link::ToServer;
+use glockwork_net::{Paced, Turns};
 use glockwork_proto::WireError;
 use glockwork_proto::frames::link_server::Link;
 use glockwork_proto::link::ToServerFrame;
@@ -11,61 +12,70 @@ use glockwork_proto::outbox::{Outbox, OutboxStream};
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::reach::Reach;
+use super::context::ServiceContext;
 use crate::access::Caller;
 use crate::error::LinkError;
 use crate::gate;
 use crate::limits::HELLO_WAIT_MAX;
-use crate::node::StreamId;
+use crate::machine::StreamId;
 use crate::runtime::{Handle, SessionOutbox, SessionQueue};
 
 /// `glockwork.v1.Link`.
 #[derive(Debug)]
 pub(crate) struct LinkService {
-    reach: Arc<Reach>,
+    context: Arc<ServiceContext>,
+    turns: Turns,
 }
 
 impl LinkService {
-    pub(crate) const fn new(reach: Arc<Reach>) -> Self {
-        Self { reach }
+    pub(crate) fn new(context: Arc<ServiceContext>) -> Self {
+        let turns = Turns::default();
+        Self { context, turns }
     }
 }
 
 #[tonic::async_trait]
 impl Link for LinkService {
-    type StreamStream = OutboxStream<SessionQueue>;
+    type StreamStream = Paced<OutboxStream<SessionQueue>>;
 
     async fn stream(
         &self,
         request: Request<Streaming<ToServerFrame>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
-        // What it may lock was looked at when its session opened its lockspaces.
-        let caller = self.reach.caller(&request)?;
-        let handle = self.reach.handle()?;
+        // Lockspace rights are checked when the session opens a lockspace.
+        let caller = self.context.member(&request)?;
+        let handle = self.context.handle()?;
         let sender = gate::Caller::of(&request);
         let (outbox, stream) =
-            Outbox::new(SessionQueue::new(self.reach.metrics.frames.sent.clone()));
+            Outbox::new(SessionQueue::new(self.context.metrics.frames.sent.clone()));
         let reader = Reader {
             frames: request.into_inner(),
-            reach: Arc::clone(&self.reach),
+            context: Arc::clone(&self.context),
             handle,
             caller,
             sender,
             outbox,
         };
-        // The response's headers go out before the hello came in: a client may wait for them first.
+        // Send the response headers without waiting for the hello, because a client may wait for them first.
         tokio::spawn(reader.run());
-        Ok(Response::new(stream))
+        Ok(Response::new(self.turns.pace(stream)))
     }
 }
 
 struct Reader {
     frames: Streaming<ToServerFrame>,
-    reach: Arc<Reach>,
+    context: Arc<ServiceContext>,
     handle: Handle,
     caller: Caller,
     sender: gate::Caller,
     outbox: Arc<SessionOutbox>,
+}
+
+impl Drop for Reader {
+    /// Ends the stream, also after a panic: the client opens another one only if this one ends.
+    fn drop(&mut self) {
+        self.outbox.end();
+    }
 }
 
 impl Reader {
@@ -73,7 +83,7 @@ impl Reader {
         let ended = match self.open().await {
             Ok(stream) => {
                 let ended = self.read(stream).await;
-                // Where the loop has ended, so have all streams.
+                // This fails only if the loop has ended, and all streams with it.
                 let _ = self.handle.closed(stream).await;
                 ended
             }
@@ -82,7 +92,6 @@ impl Reader {
         if let Err(error) = ended {
             self.outbox.put(|queue| queue.fail(error.into()));
         }
-        self.outbox.end();
     }
 
     async fn open(&mut self) -> Result<StreamId, LinkError> {
@@ -94,13 +103,13 @@ impl Reader {
             return Err(LinkError::HelloMissing);
         };
         hello.nonce = self.caller.nonce(hello.nonce);
-        let heard = self.reach.heard_from(&self.sender, hello.session).await;
+        let heard = self.context.heard_from(&self.sender, hello.session).await;
         heard.map_err(|_| LinkError::Lost)?;
         let outbox = Arc::clone(&self.outbox);
         Ok(self.handle.opened(*hello, outbox).await?)
     }
 
-    /// Until the client, or the loop, ends the stream.
+    /// Passes frames to the loop until the client or the loop ends the stream.
     async fn read(&mut self, stream: StreamId) -> Result<(), LinkError> {
         loop {
             let frame = tokio::select! {
@@ -110,7 +119,7 @@ impl Reader {
             let Some(frame) = frame else {
                 return Ok(());
             };
-            // It stands alone.
+            // A hello is always alone in its frame, so checking the first message is enough.
             if let Some(ToServer::Hello(_)) = frame.messages.first() {
                 return Err(LinkError::HelloAgain);
             }
@@ -119,14 +128,14 @@ impl Reader {
     }
 }
 
-/// What a complaint about a frame means: the transport's, or that of whoever reads its bytes.
+/// Classifies a read error from the transport or the frame decoder.
 fn unreadable(status: Status) -> LinkError {
     if let Some(error) = status.source().and_then(|source| source.downcast_ref()) {
         return LinkError::Wire(WireError::clone(error));
     }
     match status.code() {
         Code::OutOfRange | Code::ResourceExhausted => LinkError::FrameTooLong,
-        // The decoder's own complaints have no cause behind them.
+        // The decoder's own errors have no source.
         Code::Internal if status.source().is_none() => {
             LinkError::FrameGarbled(status.message().into())
         }

@@ -1,22 +1,22 @@
-//! What tasks that ended left behind is taken away.
+//! The service that purges orphans: the locks that ended tasks left behind.
 
 use std::sync::Arc;
 
 use glockwork_proto::wire;
 use tonic::{Request, Response, Status};
 
-use super::reach::Reach;
+use super::context::ServiceContext;
 use crate::inspect::purge;
 
 /// `glockwork.v1.Lock`.
 #[derive(Debug)]
 pub(crate) struct LockService {
-    reach: Arc<Reach>,
+    context: Arc<ServiceContext>,
 }
 
 impl LockService {
-    pub(crate) const fn new(reach: Arc<Reach>) -> Self {
-        Self { reach }
+    pub(crate) const fn new(context: Arc<ServiceContext>) -> Self {
+        Self { context }
     }
 }
 
@@ -26,14 +26,14 @@ impl wire::lock_server::Lock for LockService {
         &self,
         request: Request<wire::PurgeRequest>,
     ) -> Result<Response<wire::PurgeReply>, Status> {
-        let caller = self.reach.caller(&request)?;
-        // Another server has looked who asked.
+        let caller = self.context.caller(&request)?;
+        // A `local` request comes from a server that has already checked the original caller.
         match request.get_ref().local {
             true => caller.server()?,
             false => caller.lockspace(&request.get_ref().lockspace)?,
         }
         Ok(Response::new(
-            purge(&self.reach, request.into_inner()).await?,
+            purge(&self.context, request.into_inner()).await?,
         ))
     }
 }

@@ -1,4 +1,4 @@
-//! How whoever looks at the server gets to its loop, to its streams and to the other servers.
+//! Implements `Look`, which gives inspection access to the loop, the streams and the other servers.
 
 use std::sync::Arc;
 
@@ -9,25 +9,25 @@ use glockwork_proto::holders::HoldersReport;
 use tonic::codegen::http::Extensions;
 use tonic::transport::Channel;
 
-use super::reach::Reach;
+use super::context::ServiceContext;
 use crate::access::{AccessError, Caller};
 use crate::error::LookError;
 use crate::inspect::Look;
-use crate::node::{Input, Node, OrderId, Ordered};
+use crate::machine::{Input, OrderId, Ordered, ServerMachine};
 use crate::runtime::Handle;
 
-impl Reach {
+impl ServiceContext {
     fn looking(&self) -> Result<Handle, LookError> {
         self.handle().map_err(|_| LookError::Starting)
     }
 }
 
-impl Look for Arc<Reach> {
+impl Look for Arc<ServiceContext> {
     async fn look<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Node, Tick) -> T + Send + 'static,
+        look: impl FnOnce(&ServerMachine, Tick) -> T + Send + 'static,
     ) -> Result<T, LookError> {
-        Ok(self.looking()?.look(look).await?)
+        Ok(self.looking()?.look_in_turn(look).await?)
     }
 
     async fn order(

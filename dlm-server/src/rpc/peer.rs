@@ -1,8 +1,8 @@
-//! The streams of other servers: what they say is given to the loop.
+//! Accepts other servers' streams, and passes their messages to the loop.
 
 use std::sync::Arc;
 
-use glockwork_proto::fault::Member;
+use glockwork_proto::fault_injection::Member;
 use glockwork_proto::peer::{PeerHello, PeerWelcome};
 use glockwork_proto::{VersionRange, WireError, convert, render, wire};
 use tokio::sync::mpsc;
@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
-use super::reach::{Reach, Running};
+use super::context::{Running, ServiceContext};
 use crate::gate;
 use crate::limits::HELLO_WAIT_MAX;
 use crate::runtime::{Handle, reason};
@@ -19,19 +19,19 @@ use crate::runtime::{Handle, reason};
 /// `glockwork.v1.Peer`.
 #[derive(Debug)]
 pub(crate) struct PeerService {
-    reach: Arc<Reach>,
+    context: Arc<ServiceContext>,
 }
 
 impl PeerService {
-    pub(crate) const fn new(reach: Arc<Reach>) -> Self {
-        Self { reach }
+    pub(crate) const fn new(context: Arc<ServiceContext>) -> Self {
+        Self { context }
     }
 
     fn greet(&self, running: &Running, hello: &PeerHello) -> Result<PeerWelcome, Status> {
         if hello.cluster != running.identity.cluster.0 {
             return Err(Status::failed_precondition(format!(
                 "server {} belongs to cluster {:032x}, and you to {:032x}; correct the address",
-                self.reach.server.0, running.identity.cluster.0, hello.cluster
+                self.context.server.0, running.identity.cluster.0, hello.cluster
             )));
         }
         let version = VersionRange::OURS
@@ -40,7 +40,7 @@ impl PeerService {
                 Status::failed_precondition(format!(
                     "no common protocol version: server {} speaks {}, and server {} speaks {}; upgrade the \
                      older of the two",
-                    self.reach.server.0,
+                    self.context.server.0,
                     VersionRange::OURS,
                     hello.server.0,
                     hello.versions
@@ -48,7 +48,7 @@ impl PeerService {
             })?;
         Ok(PeerWelcome {
             cluster: running.identity.cluster.0,
-            server: self.reach.server,
+            server: self.context.server,
             identity: running.identity.server_identity.0,
             version,
         })
@@ -65,8 +65,8 @@ impl wire::peer_server::Peer for PeerService {
         &self,
         request: Request<Streaming<wire::PeerFrame>>,
     ) -> Result<Response<Replies>, Status> {
-        self.reach.caller(&request)?.server()?;
-        let running = self.reach.running()?;
+        self.context.caller(&request)?.server()?;
+        let running = self.context.running()?;
         let sender = gate::Caller::of(&request);
         let mut frames = request.into_inner();
         let first = timeout(HELLO_WAIT_MAX, frames.message()).await;
@@ -78,12 +78,10 @@ impl wire::peer_server::Peer for PeerService {
         sender.is(Member::Server(hello.server)).await?;
         let welcome = self.greet(&running, &hello)?;
         let handle = running.handle.clone();
-        handle
-            .peer_opened(hello.server, hello.endpoint.clone())
-            .await?;
+        handle.peer_opened(hello.clone()).await?;
         info!(server = hello.server.0, endpoint = %hello.endpoint, "server connected");
-        // The welcome is all that is ever said in this direction; the stream stays open as long as the
-        // other side's does, and so shows each side that the other is there.
+        // The welcome is the only message in this direction. The stream stays open as long as the peer's does, which
+        // shows each side that the other is alive.
         let (open, replies) = mpsc::channel(1);
         let welcome = Ok(render::peer_welcome(welcome));
         open.try_send(welcome)
@@ -106,7 +104,7 @@ async fn read(
 ) -> Result<(), Status> {
     while let Some(frame) = frames.message().await? {
         let frame = convert::peer_frame(frame).map_err(garbled)?;
-        handle.peer_said(hello.server, frame.messages).await?;
+        handle.peer_messages(hello.server, frame.messages).await?;
     }
     Ok(())
 }

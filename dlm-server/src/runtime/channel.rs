@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use dlm_core::ServerId;
 use dlm_core::cluster::Endpoint;
-use tonic::transport::{Channel, Endpoint as Target};
+use glockwork_net::Dialer;
+use tonic::transport::Channel;
 
 use crate::gate::Gates;
-use crate::tls::{self, Tls};
+use crate::tls::Tls;
 
 /// How long a connection may take to be made and greeted.
 pub(crate) const CONNECT_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -33,8 +34,8 @@ impl Channels {
     /// # Errors
     /// Why it is not reached, in words.
     pub(crate) async fn connect_to_any(&self, endpoint: &Endpoint) -> Result<Channel, String> {
-        let target = self.target(endpoint)?;
-        target.connect().await.map_err(|error| reason(&error))
+        let connected = self.dialer(endpoint)?.establish().await;
+        connected.map_err(|error| reason(&error))
     }
 
     /// Connects to a server.
@@ -46,9 +47,7 @@ impl Channels {
         to: ServerId,
         endpoint: &Endpoint,
     ) -> Result<Channel, String> {
-        let target = self.target(endpoint)?;
-        let connector = self.gates.connector(to);
-        let connected = target.connect_with_connector(connector).await;
+        let connected = self.gated(to, endpoint)?.establish().await;
         connected.map_err(|error| reason(&error))
     }
 
@@ -57,23 +56,21 @@ impl Channels {
     /// # Errors
     /// Where the address is none.
     pub(crate) fn lazy(&self, to: ServerId, endpoint: &Endpoint) -> Result<Channel, String> {
-        let connector = self.gates.connector(to);
-        let target = self.target(endpoint)?;
-        Ok(target.connect_with_connector_lazy(connector))
+        Ok(self.gated(to, endpoint)?.connect_lazy())
     }
 
-    /// How a server is connected to.
-    ///
-    /// # Errors
-    /// Where the address is none.
-    pub(crate) fn target(&self, endpoint: &Endpoint) -> Result<Target, String> {
-        let target = tls::to_server(endpoint, self.tls.as_ref()).map_err(|error| reason(&error))?;
-        Ok(target
-            .connect_timeout(CONNECT_WAIT_MAX)
-            .tcp_nodelay(true)
-            .http2_keep_alive_interval(PROBE_INTERVAL)
-            .keep_alive_timeout(PROBE_WAIT_MAX)
-            .keep_alive_while_idle(true))
+    fn gated(&self, to: ServerId, endpoint: &Endpoint) -> Result<Dialer, String> {
+        let connector = self.gates.connector(to);
+        Ok(self.dialer(endpoint)?.through(move |host, port| {
+            let connector = connector.clone();
+            async move { connector.dial(&host, port).await }
+        }))
+    }
+
+    fn dialer(&self, endpoint: &Endpoint) -> Result<Dialer, String> {
+        let tls = self.tls.as_ref().map(Tls::credentials);
+        let dialer = Dialer::new(endpoint.as_str(), tls.as_ref())?.between_servers();
+        Ok(dialer.timeouts(CONNECT_WAIT_MAX, PROBE_INTERVAL, PROBE_WAIT_MAX))
     }
 }
 

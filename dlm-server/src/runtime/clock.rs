@@ -1,12 +1,9 @@
 //! The server's clock.
 
 use dlm_core::Tick;
-use rustix::time::{ClockId, clock_gettime};
 
-/// Microseconds since the machine was booted, those in which it slept included: a lease runs out during a
-/// suspend, too.
+/// Returns the microseconds since the machine was booted. A lease also runs out during a suspend, and during a pause of
+/// a virtual machine that can be measured.
 pub(crate) fn now() -> Tick {
-    let time = clock_gettime(ClockId::Boottime);
-    let micros = time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000;
-    Tick(micros)
+    Tick(glockwork_clock::grantor_us())
 }

@@ -1,4 +1,4 @@
-//! What the loop counts, see [`Metrics`].
+//! Updates [`Metrics`] from the server's loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,19 +7,19 @@ use dlm_core::link::{Done, Event, FromServer, OperationKind, ToServer};
 use dlm_core::recovery::PhaseName;
 use dlm_core::{Epoch, LogIndex, SlotId, Status, Tick};
 
+use crate::machine::{Notice, Output, ServerMachine};
 use crate::metrics::Metrics;
-use crate::node::{Node, Notice, Output};
 use crate::replica::Role;
 
-/// The numbers, and what they were the last time.
+/// The metrics, and the state seen at their last update.
 #[derive(Debug)]
 pub(super) struct Counting {
     metrics: Metrics,
     applied: LogIndex,
     proposed: u64,
-    /// The phase of each slot here, and since when it is in it.
+    /// The phase of each slot here, and when it began.
     phases: BTreeMap<(SlotId, Epoch), (PhaseName, Tick)>,
-    /// Whether one of them is on its way to another phase, which takes no entry of the log.
+    /// Whether any slot is in a transitional phase, which can end without a log entry.
     moves: bool,
 }
 
@@ -34,7 +34,7 @@ impl Counting {
         }
     }
 
-    /// A frame of a session came.
+    /// Counts a session's frame and its operations.
     pub(super) fn frame(&self, messages: &[ToServer]) {
         self.metrics.frames.received.inc();
         let locks = &self.metrics.locks;
@@ -63,7 +63,7 @@ impl Counting {
         locks.unlocks.inc_by(unlocks);
     }
 
-    /// These are about to be done.
+    /// Counts the outputs that the loop is about to carry out.
     pub(super) fn outputs(&self, outputs: &[Output]) {
         let mut grants = 0;
         for output in outputs {
@@ -93,27 +93,27 @@ impl Counting {
         self.metrics.locks.grants.inc_by(grants);
     }
 
-    /// Looks where the log and the slots are. To be said after each tick.
-    pub(super) fn tick(&mut self, node: &Node, now: Tick) {
+    /// Updates the metrics of the log and the slots. Call it after each tick.
+    pub(super) fn tick(&mut self, machine: &ServerMachine, now: Tick) {
         let log = &self.metrics.log;
-        let applied = node.state().applied();
+        let applied = machine.state().applied();
         let moves = self.moves || applied != self.applied;
         log.applied.inc_by(applied.0.saturating_sub(self.applied.0));
         self.applied = applied;
-        log.proposed.inc_by(node.proposed() - self.proposed);
-        self.proposed = node.proposed();
-        let (role, term, _) = node.replica().role();
+        log.proposed.inc_by(machine.proposed() - self.proposed);
+        self.proposed = machine.proposed();
+        let (role, term, _) = machine.replica().role();
         log.leader.set(i64::from(role == Role::Leader));
         log.term.set(i64::try_from(term).unwrap_or(i64::MAX));
         if moves {
-            self.slots(node, now);
+            self.slots(machine, now);
         }
     }
 
-    fn slots(&mut self, node: &Node, now: Tick) {
+    fn slots(&mut self, machine: &ServerMachine, now: Tick) {
         self.moves = false;
         let mut masters = 0;
-        for master in node.masters() {
+        for master in machine.masters() {
             masters += 1;
             let (key, phase) = ((master.slot(), master.epoch()), master.phase());
             self.moves |= phase != PhaseName::Serving;
@@ -136,15 +136,17 @@ impl Counting {
             }
         }
         if self.phases.len() > masters {
-            let there = node.masters().map(|master| (master.slot(), master.epoch()));
+            let there = machine
+                .masters()
+                .map(|master| (master.slot(), master.epoch()));
             let there: BTreeSet<_> = there.collect();
             self.phases.retain(|key, _| there.contains(key));
         }
     }
 
-    /// Counts what there is. To be said now and then.
-    pub(super) fn sweep(&mut self, node: &Node, now: Tick) {
-        self.slots(node, now);
+    /// Recomputes the gauges of slots, waiters and sessions. Call it periodically.
+    pub(super) fn sweep(&mut self, machine: &ServerMachine, now: Tick) {
+        self.slots(machine, now);
         let slots = &self.metrics.slots;
         let in_phase = |name: PhaseName| {
             let these = self.phases.values().filter(|(phase, _)| *phase == name);
@@ -155,9 +157,12 @@ impl Counting {
         slots.serving.set(in_phase(PhaseName::Serving));
         slots.leaving.set(in_phase(PhaseName::Leaving));
         slots.broken.set(in_phase(PhaseName::Broken));
-        let waiting: usize = node.masters().map(|master| master.table().waiting()).sum();
+        let waiting: usize = machine
+            .masters()
+            .map(|master| master.table().waiting())
+            .sum();
         self.metrics.locks.waiting.set(waiting as i64);
-        let sessions = node.state().sessions().values();
+        let sessions = machine.state().sessions().values();
         let (mut live, mut dead, mut blocked) = (0, 0, 0);
         for session in sessions {
             match session.phase {

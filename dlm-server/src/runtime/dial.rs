@@ -1,83 +1,139 @@
 //! The connection to another server: made, kept, and made again.
 //!
-//! Messages go one way over it; what the other server has to say comes over a connection of its own.
+//! Messages go one way. The other server sends over a connection of its own.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_core::ServerId;
 use dlm_core::cluster::{Endpoint, Timing};
-use glockwork_proto::outbox::{Outbox, OutboxStream};
-use glockwork_proto::peer::PeerHello;
+use dlm_core::peer::PeerMessage;
+use glockwork_proto::outbox::{Outbox, OutboxStream, Queue};
+use glockwork_proto::peer::{PeerFrame, PeerHello};
 use glockwork_proto::wire::peer_client::PeerClient;
-use glockwork_proto::{PEER_MESSAGE_BYTES_MAX, convert};
+use glockwork_proto::{PEER_MESSAGE_BYTES_MAX, convert, render, wire};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tracing::{debug, info, warn};
 
 use super::channel::{self, Channels};
-use super::peers::PeerQueue;
 
-/// What every connection of this server to others begins with.
+/// The most messages that wait for one server. The oldest are dropped: servers repeat every message that
+/// matters. One round can answer a relayed keepalive of every session.
+const MESSAGES_QUEUED_MAX: usize = 4096 + dlm_core::cluster::limits::SESSIONS_MAX;
+
+/// The unsent messages for one server.
+#[derive(Debug, Default)]
+pub(super) struct PeerQueue {
+    /// The stream's first frame.
+    hello: Option<PeerHello>,
+    messages: VecDeque<PeerMessage>,
+}
+
+impl PeerQueue {
+    pub(super) fn push(&mut self, message: PeerMessage) {
+        if self.messages.len() >= MESSAGES_QUEUED_MAX {
+            self.messages.pop_front();
+        }
+        self.messages.push_back(message);
+    }
+
+    fn new(hello: PeerHello) -> Self {
+        Self {
+            hello: Some(hello),
+            ..Self::default()
+        }
+    }
+}
+
+impl Queue for PeerQueue {
+    type Item = wire::PeerFrame;
+
+    fn take(&mut self) -> Option<wire::PeerFrame> {
+        let hello = self.hello.take();
+        if hello.is_some() {
+            return Some(render::peer_frame(PeerFrame {
+                hello,
+                ..PeerFrame::default()
+            }));
+        }
+        while !self.messages.is_empty() {
+            match PeerFrame::of_queue(&mut self.messages) {
+                Ok(frame) => return Some(render::peer_frame(frame)),
+                Err(error) => warn!(target: "dlm_server::runtime::peers", "{error}"),
+            }
+        }
+        None
+    }
+}
+
+/// The settings of all connections to other servers.
 #[derive(Clone, Debug)]
 pub(super) struct Dial {
     /// Who this server is.
     pub(super) ours: PeerHello,
-    /// How it connects.
     pub(super) channels: Channels,
     /// How long it waits between two attempts.
     pub(super) timing: Timing,
 }
 
-/// Keeps a connection to `server`, wherever it is found. `newest` is told of each connection's queue.
+/// Keeps a connection to `server`, and tries its addresses in turn. `newest` receives each connection's queue.
 pub(super) async fn keep(
     dial: Dial,
     server: ServerId,
-    mut at: watch::Receiver<Endpoint>,
+    mut at: watch::Receiver<Vec<Endpoint>>,
     newest: watch::Sender<Arc<Outbox<PeerQueue>>>,
 ) {
     let mut pause_us = dial.timing.reconnect_us_min;
-    let mut said = String::new();
+    let mut said: BTreeMap<Endpoint, String> = BTreeMap::new();
+    let (mut addresses, mut attempt) = (Vec::new(), 0);
     loop {
-        let endpoint = at.borrow_and_update().clone();
-        // Who says something to it from now on says it to this connection, while it is being made, too.
+        if addresses != *at.borrow() {
+            (addresses, attempt) = (at.borrow().clone(), 0);
+            said.retain(|endpoint, _| addresses.contains(endpoint));
+        }
+        let endpoint = addresses[attempt % addresses.len()].clone();
+        attempt += 1;
+        let moved = |now: &Vec<Endpoint>| now[0] != addresses[0] && now[0] != endpoint;
+        // New messages go to this connection's queue, even while it is still connecting.
         let (outbox, frames) = Outbox::new(PeerQueue::new(dial.ours.clone()));
         newest.send_replace(Arc::clone(&outbox));
         let _ends = Ends(outbox);
         let connected = tokio::select! {
             connected = connect(&dial, server, &endpoint, frames) => connected,
-            _ = at.changed() => continue,
+            Ok(_) = at.wait_for(moved) => continue,
         };
         let why = match connected {
             Ok(mut replies) => {
                 info!(server = server.0, %endpoint, "connected to server");
                 said.clear();
+                attempt = 0;
                 pause_us = dial.timing.reconnect_us_min;
                 tokio::select! {
                     ended = replies.message() => match ended {
                         Ok(_) => "it ended the stream".to_owned(),
                         Err(status) => channel::reason(&status),
                     },
-                    _ = at.changed() => "it moved".to_owned(),
+                    Ok(_) = at.wait_for(moved) => "it moved".to_owned(),
                 }
             }
             Err(why) => why,
         };
         // Once for each reason: a server that is down is tried for as long as it is down.
-        if why == said {
+        if said.get(&endpoint) == Some(&why) {
             debug!(server = server.0, %endpoint, "no connection to server: {why}");
         } else {
             warn!(server = server.0, %endpoint, "no connection to server: {why}");
-            said = why;
+            said.insert(endpoint, why);
         }
         sleep(Duration::from_micros(pause_us)).await;
         pause_us = (2 * pause_us).min(RETRY_US_MAX);
     }
 }
 
-/// Ends a connection's frames when it is given up: as long as there may be more of them the transport keeps
-/// the connection, whoever has stopped listening to it.
+/// Ends the frames of an abandoned connection. Otherwise the transport would keep the connection open for more.
 struct Ends(Arc<Outbox<PeerQueue>>);
 
 impl Drop for Ends {
@@ -86,10 +142,10 @@ impl Drop for Ends {
     }
 }
 
-/// The longest pause between two attempts: a server that comes back has to be heard within an election.
+/// The longest pause between two attempts: a server that comes back has to be reached within an election.
 const RETRY_US_MAX: u64 = 200_000;
 
-type Replies = tonic::Streaming<glockwork_proto::wire::PeerWelcome>;
+type Replies = tonic::Streaming<wire::PeerWelcome>;
 
 async fn connect(
     dial: &Dial,

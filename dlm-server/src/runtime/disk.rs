@@ -1,51 +1,180 @@
-//! The thread that writes: a write waits for the disk, and the loop does not.
+//! The disk thread, which performs writes so that the loop does not block on them.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;
-use std::{iter, thread};
+use std::{io, iter, thread};
 
-use crate::storage::{Storage, StorageError, Write};
+use dlm_core::cluster::{ClusterState, Timing};
+use dlm_core::{LogIndex, Tick};
+use tracing::warn;
+
+use crate::storage::last_run::LastRun;
+use crate::storage::{Storage, StorageError, Stored, Write};
+
+/// A server's storage.
+pub(super) struct Medium {
+    pub(super) storage: Box<dyn Storage + Send>,
+    /// Its name in messages: the data directory.
+    pub(super) name: String,
+    /// Set if the server has no data directory.
+    pub(super) promises: Option<Promises>,
+}
+
+/// An open storage and its contents.
+pub(super) struct Found {
+    pub(super) storage: Medium,
+    pub(super) stored: Stored,
+    /// How long a previous run's clients, unknown to this storage, may still hold locks.
+    pub(super) wait_us: u64,
+}
+
+/// Keeps the run's file ahead of the leases and tokens that the server gives out.
+#[derive(Debug)]
+pub(super) struct Promises {
+    run: LastRun,
+    timing: Timing,
+    applied: LogIndex,
+    /// The time from which a new lease would outlast the file's promise. `None` while there is no session.
+    renew_at: Option<Tick>,
+}
+
+impl Promises {
+    pub(super) const fn new(run: LastRun, timing: Timing) -> Self {
+        Self {
+            run,
+            timing,
+            applied: LogIndex(0),
+            renew_at: None,
+        }
+    }
+
+    /// Updates the file after a step, before any client sees the outputs of that step.
+    fn record(&mut self, now: Tick, state: &ClusterState) -> Result<(), StorageError> {
+        if self.applied != state.applied() {
+            self.applied = state.applied();
+            let epoch = state.slots().map(|(_, slot)| slot.epoch).max();
+            self.run.reach(epoch.unwrap_or_default())?;
+        }
+        if state.sessions().is_empty() {
+            if self.renew_at.take().is_some() {
+                self.run.held_for(0)?;
+            }
+        } else if self.renew_at.is_none_or(|at| at <= now) {
+            let ahead_us = self.timing.keepalive_us;
+            self.run.held_for(ahead_us + self.timing.session_lease_us)?;
+            self.renew_at = Some(now.plus(ahead_us));
+        }
+        Ok(())
+    }
+}
 
 /// The disk of one server. Writes are done in the order in which they were given.
 #[derive(Debug)]
 pub(super) struct Disk {
     writes: mpsc::Sender<Write>,
+    name: String,
+    promises: Option<Promises>,
+    /// The numbers of the last write that the thread was given, and of the last that it has done.
+    given: u64,
+    done: u64,
+    silent_seconds: u32,
 }
 
-/// So many writes are synced together.
+/// The most writes that share one sync.
 const GROUP_MAX: usize = 256;
 
+/// After this many seconds without an answer the server warns, and again at each doubling.
+const SILENT_SECONDS_LOGGED: u32 = 4;
+
+/// After this many the server stops, because the write queue keeps growing. Linux has tried a SCSI command six
+/// times by then, for 30 s each.
+const SILENT_SECONDS_MAX: u32 = 300;
+
 impl Disk {
-    /// Takes over a storage. It is closed when this is dropped and what was given is written. `says` hears the number of
-    /// the last write that is done, or an error, after which there is nothing more; and whether anybody listens still.
+    /// Starts the thread. It closes the storage once this is dropped and all writes are done.
+    ///
+    /// `says` gets the number of the last finished write, or a final error. It returns whether the loop still
+    /// runs.
     pub(super) fn new(
-        mut storage: Box<dyn Storage + Send>,
+        medium: Medium,
         says: impl Fn(Result<u64, StorageError>) -> bool + Send + 'static,
-    ) -> std::io::Result<Self> {
+    ) -> io::Result<Self> {
+        let Medium {
+            mut storage,
+            name,
+            promises,
+        } = medium;
         let (writes, queue) = mpsc::channel::<Write>();
+        let disk = Self {
+            writes,
+            name: name.clone(),
+            promises,
+            given: 0,
+            done: 0,
+            silent_seconds: 0,
+        };
         thread::Builder::new().name("disk".into()).spawn(move || {
-            // Neither queue has a limit of its own: the replica has one for what it proposes and has
-            // not committed, and sends nothing that is not on the disk.
             while let Ok(first) = queue.recv() {
                 let group = iter::once(first).chain(queue.try_iter().take(GROUP_MAX - 1));
-                let written = write_all(storage.as_mut(), group.collect());
+                let write = AssertUnwindSafe(|| write_all(storage.as_mut(), group.collect()));
+                let written = catch_unwind(write)
+                    .unwrap_or_else(|_| Err(failure(&name, "the thread that writes it panicked")));
                 let failed = written.is_err();
                 if !says(written) || failed {
                     return;
                 }
             }
         })?;
-        Ok(Self { writes })
+        Ok(disk)
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
     }
 
     /// Gives a write to the thread.
-    pub(super) fn write(&self, write: Write) {
-        // After an error nobody reads: the error is on its way to us.
+    pub(super) fn write(&mut self, write: Write) {
+        self.given = write.number;
+        // This fails only after an error, which the thread has already reported.
         let _ = self.writes.send(write);
+    }
+
+    /// Notes the thread's answer.
+    pub(super) const fn written(&mut self, number: u64) {
+        (self.done, self.silent_seconds) = (number, 0);
+    }
+
+    /// Counts a second in which the server ran, and fails if the disk has been silent for too many.
+    pub(super) fn count_second(&mut self) -> Result<(), StorageError> {
+        self.silent_seconds += u32::from(self.done < self.given);
+        let (name, seconds) = (&self.name, self.silent_seconds);
+        if seconds >= SILENT_SECONDS_MAX {
+            return Err(failure(
+                name,
+                &format!("the disk has not answered for {seconds} s"),
+            ));
+        }
+        if seconds >= SILENT_SECONDS_LOGGED && seconds.is_power_of_two() {
+            warn!("the disk of {name} has not answered for {seconds} s; look after it");
+        }
+        Ok(())
+    }
+
+    /// Records the epochs and leases that the next run must respect, if the server has no data directory.
+    pub(super) fn record(&mut self, now: Tick, state: &ClusterState) -> Result<(), StorageError> {
+        let promises = self.promises.as_mut();
+        promises.map_or(Ok(()), |promises| promises.record(now, state))
     }
 }
 
-/// Writes what waited while the disk was busy, and syncs it once: all is on the disk when its last one is.
-/// Says the last one's number.
+fn failure(name: &str, why: &str) -> StorageError {
+    StorageError::io(
+        format!("cannot write the log in {name}"),
+        io::Error::other(why),
+    )
+}
+
+/// Writes a group with a single sync, which covers all earlier writes too. Returns the last write's number.
 fn write_all(storage: &mut dyn Storage, mut group: Vec<Write>) -> Result<u64, StorageError> {
     let sync = group.iter().any(|write| write.sync);
     let mut number = 0;
@@ -62,7 +191,7 @@ fn write_all(storage: &mut dyn Storage, mut group: Vec<Write>) -> Result<u64, St
 mod tests {
     use super::*;
 
-    /// What was written, and whether it was synced with it.
+    /// Each write's number, and whether it was synced.
     #[derive(Debug, Default)]
     struct Written(Vec<(u64, bool)>);
 
@@ -79,6 +208,49 @@ mod tests {
             sync,
             ..Write::default()
         }
+    }
+
+    fn disk(
+        storage: impl Storage + Send + 'static,
+    ) -> (Disk, mpsc::Receiver<Result<u64, StorageError>>) {
+        let medium = Medium {
+            storage: Box::new(storage),
+            name: "/data".into(),
+            promises: None,
+        };
+        let (says, heard) = mpsc::channel();
+        (
+            Disk::new(medium, move |said| says.send(said).is_ok()).unwrap(),
+            heard,
+        )
+    }
+
+    #[test]
+    fn a_panic_of_the_thread_reaches_the_loop() {
+        struct Panics;
+        impl Storage for Panics {
+            fn write(&mut self, _: &Write) -> Result<(), StorageError> {
+                panic!("a bug")
+            }
+        }
+        let (mut disk, heard) = disk(Panics);
+        disk.write(write(1, true));
+        let said = heard.recv().unwrap().unwrap_err().to_string();
+        assert!(
+            said.contains("/data") && said.contains("panicked"),
+            "{said}"
+        );
+    }
+
+    #[test]
+    fn only_a_disk_that_owes_an_answer_is_given_up() {
+        let (mut disk, _heard) = disk(Written::default());
+        let wait = |disk: &mut Disk| (0..SILENT_SECONDS_MAX).try_for_each(|_| disk.count_second());
+        disk.write(write(1, true));
+        disk.written(1);
+        wait(&mut disk).unwrap();
+        disk.write(write(2, true));
+        assert!(wait(&mut disk).unwrap_err().to_string().contains("/data"));
     }
 
     #[test]

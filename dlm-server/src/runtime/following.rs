@@ -1,7 +1,6 @@
-//! What the journal says of locks becomes numbers, lines of the log, and ends of spans.
+//! Turns the lock history into metrics, log lines and ends of spans.
 //!
-//! The loop comes here after every step. Where nobody logs and nothing is traced it is a few additions for each
-//! event.
+//! The loop calls this after every step. With logging and tracing off, it costs a few additions per event.
 
 use dlm_core::link::RequestId;
 use dlm_core::{LockspaceId, SessionId};
@@ -10,15 +9,15 @@ use opentelemetry::KeyValue;
 use tracing::{Level, debug, enabled};
 
 use super::spans::Spans;
-use crate::journal::Entry;
+use crate::history::Entry;
+use crate::machine::ServerMachine;
 use crate::metrics::{LockMetrics, denial};
-use crate::node::Node;
 use crate::view;
 
-/// What the lines of the log come from, for those who want them and not the rest.
+/// The log target of lock events, so that they can be enabled separately.
 const TARGET: &str = "dlm_server::locks";
 
-/// How far the journal was read.
+/// A cursor into the lock history.
 #[derive(Debug)]
 pub(super) struct Following {
     next: u64,
@@ -30,23 +29,23 @@ impl Following {
         Self { next: 1, metrics }
     }
 
-    /// Reads on. What was overwritten meanwhile, in a step that was about very many locks, is not counted.
-    pub(super) fn follow(&mut self, node: &Node, spans: &mut Spans) {
-        let journal = node.journal();
-        if journal.next() == self.next {
+    /// Processes the new events. A step on very many locks may overwrite some first, and those are not counted.
+    pub(super) fn follow(&mut self, machine: &ServerMachine, spans: &mut Spans) {
+        let history = machine.history();
+        if history.next() == self.next {
             return;
         }
         let is_logged = enabled!(target: TARGET, Level::DEBUG);
-        for entry in journal.since(self.next) {
+        for entry in history.since(self.next) {
             self.count(entry);
             if is_logged && !entry.kind.is_of_slot() {
-                log(node, entry);
+                log(machine, entry);
             }
             if spans.are_open() {
-                tell(node, entry, spans);
+                tell(machine, entry, spans);
             }
         }
-        self.next = journal.next();
+        self.next = history.next();
     }
 
     fn count(&self, entry: &Entry) {
@@ -73,17 +72,17 @@ impl Following {
     }
 }
 
-/// A line with everything by which one looks for lines.
-fn log(node: &Node, entry: &Entry) {
+/// Logs an event with all fields that an operator might search by.
+fn log(machine: &ServerMachine, entry: &Entry) {
     let request = entry.op.map(|op| RequestId {
         session: entry.session,
         op,
     });
     debug!(
         target: TARGET,
-        lockspace = lockspace(node, entry.lockspace),
-        resource = %entry.name,
-        node = session(node, entry.session),
+        lockspace = lockspace(machine, entry.lockspace),
+        resource = entry.name.to_string(),
+        node = session(machine, entry.session),
         session = entry.session.0,
         lock = entry.lock.0,
         mode = entry.mode.map(|mode| mode.name()),
@@ -91,13 +90,13 @@ fn log(node: &Node, entry: &Entry) {
         request = request.map(tracing::field::display),
         waited_us = entry.waited_us,
         reason = entry.status.map(denial),
-        wanted_by = entry.by.map(|by| session(node, by)),
+        wanted_by = entry.by.map(|by| session(machine, by)),
         "{}",
         entry.kind.name(),
     );
 }
 
-fn tell(node: &Node, entry: &Entry, spans: &mut Spans) {
+fn tell(machine: &ServerMachine, entry: &Entry, spans: &mut Spans) {
     let Some(op) = entry.op else { return };
     let failed = match entry.kind {
         EventKind::Waits => return spans.waits(entry.session, op),
@@ -106,15 +105,15 @@ fn tell(node: &Node, entry: &Entry, spans: &mut Spans) {
         _ => None,
     };
     let of = (entry.session, op);
-    spans.end(of, failed, || attributes(node, entry));
+    spans.end(of, failed, || attributes(machine, entry));
 }
 
-fn attributes(node: &Node, entry: &Entry) -> Vec<KeyValue> {
+fn attributes(machine: &ServerMachine, entry: &Entry) -> Vec<KeyValue> {
     let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let mut attributes = vec![
-        KeyValue::new("glockwork.lockspace", lockspace(node, entry.lockspace)),
+        KeyValue::new("glockwork.lockspace", lockspace(machine, entry.lockspace)),
         KeyValue::new("glockwork.resource", entry.name.to_string()),
-        KeyValue::new("glockwork.node", session(node, entry.session)),
+        KeyValue::new("glockwork.node", session(machine, entry.session)),
         KeyValue::new("glockwork.session", number(entry.session.0)),
         KeyValue::new("glockwork.token", number(entry.token.0)),
         KeyValue::new("glockwork.slot", i64::from(entry.slot.number())),
@@ -125,10 +124,10 @@ fn attributes(node: &Node, entry: &Entry) -> Vec<KeyValue> {
     attributes
 }
 
-fn session(node: &Node, session: SessionId) -> String {
-    view::journal::session_name(node, session)
+fn session(machine: &ServerMachine, session: SessionId) -> String {
+    view::history::session_name(machine, session)
 }
 
-fn lockspace(node: &Node, lockspace: LockspaceId) -> String {
-    view::journal::lockspace_name(node, lockspace)
+fn lockspace(machine: &ServerMachine, lockspace: LockspaceId) -> String {
+    view::history::lockspace_name(machine, lockspace)
 }

@@ -1,5 +1,7 @@
-//! Which cluster a server belongs to: what its disk says, or what it founds with the others.
+//! Determines a server's cluster: reads it from the disk, or founds or joins one.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,36 +11,32 @@ use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::{convert, render};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::channel::{CONNECT_WAIT_MAX, Channels};
-use super::random;
+use super::disk::{Found, Medium};
+use super::{in_memory, random};
 use crate::error::ServeError;
 use crate::founding::{Decision, Founder, FoundingError, Introduction, Plan, Waiting};
-use crate::members::{Members, ServerIdentity};
-use crate::rpc::Reach;
+use crate::members::Members;
+use crate::rpc::ServiceContext;
 use crate::settings::Settings;
-use crate::storage::{
-    ClusterId, Draft, EngineStorage, Founding, Identity, MemoryStorage, Storage, StorageError,
-    Stored,
-};
+use crate::storage::{Draft, EngineStorage, Founding, Identity};
 
-/// A storage, open, and what is in it.
-pub(super) struct Found {
-    pub(super) storage: Box<dyn Storage + Send>,
-    pub(super) stored: Stored,
-}
-
-/// How long a server waits before it introduces itself again, unless somebody does so to it.
+/// The pause between rounds of introductions. An incoming introduction ends it early.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 
-/// Opens the server's storage, once it has one.
-pub(super) async fn storage(settings: &Settings, reach: &Reach) -> Result<Found, ServeError> {
+/// Opens the server's storage. If there is none, founds or joins a cluster first.
+pub(super) async fn storage(
+    settings: &Settings,
+    bound: SocketAddr,
+    context: &ServiceContext,
+) -> Result<Found, ServeError> {
     let Some(dir) = &settings.data else {
-        return Ok(in_memory(settings.server)?);
+        return Ok(in_memory::found(settings, bound)?);
     };
     if !Identity::is_kept_in(dir) {
-        found(dir, settings, reach).await?;
+        found(dir, settings, context).await?;
     }
     let (storage, stored) = EngineStorage::open(dir)?;
     let of = stored.identity.server;
@@ -49,38 +47,37 @@ pub(super) async fn storage(settings: &Settings, reach: &Reach) -> Result<Found,
             started_as: settings.server,
         });
     }
-    let storage = Box::new(storage);
-    Ok(Found { storage, stored })
-}
-
-/// A cluster of one that ends with its process.
-fn in_memory(server: ServerId) -> Result<Found, StorageError> {
-    let identity = Identity {
-        cluster: ClusterId(random::number()),
-        server,
-        server_identity: ServerIdentity(random::number().max(1)),
+    let storage = Medium {
+        storage: Box::new(storage),
+        name: dir.display().to_string(),
+        promises: None,
     };
-    let mut storage = MemoryStorage::create(identity, Founding::First);
-    let stored = storage.open()?;
-    let storage = Box::new(storage);
-    Ok(Found { storage, stored })
+    Ok(Found {
+        storage,
+        stored,
+        wait_us: 0,
+    })
 }
 
-/// Until the server has made its storage.
-async fn found(dir: &Path, settings: &Settings, reach: &Reach) -> Result<(), ServeError> {
+/// Exchanges introductions until the server has created its storage.
+async fn found(
+    dir: &Path,
+    settings: &Settings,
+    context: &ServiceContext,
+) -> Result<(), ServeError> {
     let draft = Draft::find_or_draw(dir, settings.server, random::number().to_le_bytes())?;
     let plan = Plan {
         server: settings.server,
         peers: settings.peers.keys().copied().collect(),
         join: settings.join,
     };
-    reach.founds(Founder::new(plan, draft.server_identity)?);
-    let mut said = None;
+    context.founds(Founder::new(plan, draft.server_identity)?);
+    let (mut said, mut unheard) = (None, BTreeMap::new());
     loop {
-        if ask_all(settings, reach).await? {
+        if ask_all(settings, context, &mut unheard).await? {
             debug!("all others were heard");
         }
-        let decision = reach.decide(|decision| create(dir, decision))?;
+        let decision = context.decide(|decision| create(dir, decision))?;
         match decision {
             Decision::Create(identity, _) => {
                 let (server, cluster) = (identity.server.0, identity.cluster.0);
@@ -89,8 +86,8 @@ async fn found(dir: &Path, settings: &Settings, reach: &Reach) -> Result<(), Ser
             }
             Decision::Wait(waiting) => tell_once(&mut said, waiting),
         }
-        // Whoever comes is asked at once: so that three servers that start together need no pause.
-        let _ = timeout(ASK_AGAIN, reach.introduced()).await;
+        // Retry as soon as a peer introduces itself, so that servers that start together need no pause.
+        let _ = timeout(ASK_AGAIN, context.introduced()).await;
     }
 }
 
@@ -113,15 +110,20 @@ fn create(dir: &Path, decision: &Decision) -> Result<Option<(Identity, Members)>
     Ok(Some((*identity, members)))
 }
 
-/// Introduces the server to all others; true where all have answered.
-async fn ask_all(settings: &Settings, reach: &Reach) -> Result<bool, FoundingError> {
-    let Some(ours) = reach.introduction() else {
+/// Introduces the server to all peers, and returns whether all answered. `unheard` holds the last failure logged for
+/// each peer, to avoid repeating it.
+async fn ask_all(
+    settings: &Settings,
+    context: &ServiceContext,
+    unheard: &mut BTreeMap<ServerId, String>,
+) -> Result<bool, FoundingError> {
+    let Some(ours) = context.introduction() else {
         return Ok(false);
     };
     let mut asked = JoinSet::new();
     for (&server, endpoint) in &settings.peers {
         if server != settings.server {
-            let (ours, channels) = (ours.clone(), reach.channels.clone());
+            let (ours, channels) = (ours.clone(), context.channels.clone());
             let endpoint = endpoint.clone();
             asked.spawn(async move { (server, introduce(ours, &channels, &endpoint).await) });
         }
@@ -129,10 +131,13 @@ async fn ask_all(settings: &Settings, reach: &Reach) -> Result<bool, FoundingErr
     let mut all = true;
     while let Some(joined) = asked.join_next().await {
         match joined {
-            Ok((server, Ok(theirs))) => reach.heard(server, theirs)?,
+            Ok((server, Ok(theirs))) => context.heard(server, theirs)?,
             Ok((server, Err(why))) => {
                 all = false;
-                debug!(server = server.0, "not heard: {why}");
+                if unheard.get(&server) != Some(&why) {
+                    warn!(server = server.0, endpoint = %settings.peers[&server], "no connection to server: {why}");
+                    unheard.insert(server, why);
+                }
             }
             Err(_) => all = false,
         }
@@ -140,10 +145,7 @@ async fn ask_all(settings: &Settings, reach: &Reach) -> Result<bool, FoundingErr
     Ok(all)
 }
 
-/// Asks another server who it is, and says who this one is.
-///
-/// # Errors
-/// Why it did not answer, in words.
+/// Exchanges introductions with the server at `endpoint`.
 pub(crate) async fn introduce(
     ours: Introduction,
     channels: &Channels,

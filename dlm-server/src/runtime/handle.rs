@@ -1,56 +1,53 @@
-//! What the rest of the server asks of the loop.
+//! Commands to the server's loop, and the handle that sends them.
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use dlm_core::call::{Call, CallAnswer};
-use dlm_core::cluster::{Endpoint, FenceOutcome};
+use dlm_core::cluster::FenceOutcome;
 use dlm_core::link::Hello;
 use dlm_core::{ServerId, SessionId, Tick};
 use glockwork_proto::glocks::{GlocksQuery, GlocksReport};
 use glockwork_proto::holders::HoldersReport;
-use glockwork_proto::inbox::Inbox;
-use glockwork_proto::lent::Lent;
 use glockwork_proto::link::ToServerFrame;
-use thiserror::Error;
-use tokio::sync::{Semaphore, oneshot};
-use tokio::task::coop::consume_budget;
+use glockwork_proto::loop_cell::{LoopCell, Queues};
+use glockwork_proto::peer::PeerHello;
+use tokio::sync::{Mutex, oneshot};
 
-use super::engine::Engine;
+use super::server_loop::ServerLoop;
 use super::sessions::SessionOutbox;
+use crate::error::Stopping;
 use crate::limits::FRAMES_QUEUED_MAX;
-use crate::node::{Input, Node, OrderId, Ordered, PeerMessage, StreamId};
+use crate::machine::{Input, OrderId, Ordered, PeerMessage, ServerMachine, StreamId};
 use crate::storage::StorageError;
 
-/// What the loop is told.
 pub(super) enum Command {
-    /// A client asks.
     Call {
         asked: Call,
         answer: oneshot::Sender<CallAnswer>,
     },
-    /// A client opened a stream.
     Opened {
         stream: StreamId,
         hello: Hello,
         outbox: Arc<SessionOutbox>,
     },
-    /// A frame came over a stream.
     Frame {
         stream: StreamId,
         frame: ToServerFrame,
     },
-    /// A stream is over.
-    Closed { stream: StreamId },
-    /// A session is to say who stands behind its locks.
+    Closed {
+        stream: StreamId,
+    },
+    /// Asks a session for the local holders of its locks.
     AskHolders {
         session: SessionId,
         answer: oneshot::Sender<HoldersReport>,
     },
-    /// A session is to say what glocks it has.
+    /// Asks a session for its glocks.
     AskGlocks {
         session: SessionId,
         after: GlocksQuery,
@@ -61,72 +58,55 @@ pub(super) enum Command {
         session: SessionId,
         outcome: FenceOutcome,
     },
-    /// Somebody looks.
     Look(Look),
-    /// Somebody orders something.
     Order {
         order: Order,
         answer: oneshot::Sender<Ordered>,
     },
-    /// The server stops.
     Stop,
 }
 
-/// Somebody looks at the server, or does something with it that only the loop may do.
-pub(super) type Look = Box<dyn FnOnce(&Node, Tick) + Send>;
+/// A function that reads the machine from inside the loop.
+pub(super) type Look = Box<dyn FnOnce(&ServerMachine, Tick) + Send>;
 
-/// What somebody orders, under the number that its outcome comes back with.
+/// Builds an order's input from the id that the loop assigns.
 pub(super) type Order = Box<dyn FnOnce(OrderId) -> Input + Send>;
 
-/// What another server said.
+/// Input from another server.
 #[derive(Debug)]
 pub(super) enum FromPeer {
-    /// Who it is and where it is found, when its stream began.
-    Hello {
-        server: ServerId,
-        endpoint: Endpoint,
-    },
-    /// Messages, in their order.
+    /// Its identity and address, at the start of its stream.
+    Hello(Box<PeerHello>),
     Messages {
         from: ServerId,
         messages: Vec<PeerMessage>,
     },
 }
 
-/// The loop has ended: the server stops.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the lock server is stopping; ask another one, or again when it is back")]
-pub(crate) struct Stopping;
-
-/// What the loop does next.
+/// The loop's next input.
 pub(super) enum Next {
     /// The disk has done all writes up to this number, or has failed.
     Written(Result<u64, StorageError>),
-    /// Another server said something.
     Peer(FromPeer),
-    /// It is time to look at the clock.
     Tick,
-    /// Somebody asks for something.
     Command(Command),
 }
 
-/// What waits for the loop.
 #[derive(Default)]
-struct Waiting {
+pub(super) struct LoopQueues {
     written: VecDeque<Result<u64, StorageError>>,
     peers: VecDeque<FromPeer>,
     commands: VecDeque<Command>,
-    ended: bool,
 }
 
-impl Waiting {
-    /// Whether the loop has nothing to do but what others do for it.
-    fn is_nothing(&self) -> bool {
-        let queued = [self.written.len(), self.peers.len(), self.commands.len()];
-        queued == [0; 3] && !self.ended
+impl Queues for LoopQueues {
+    fn is_empty(&self) -> bool {
+        self.written.is_empty() && self.peers.is_empty() && self.commands.is_empty()
     }
+}
 
-    /// What leases depend on.
+impl LoopQueues {
+    /// Takes an input that leases depend on.
     fn urgent(&mut self) -> Option<Next> {
         let written = self.written.pop_front().map(Next::Written);
         written.or_else(|| self.peers.pop_front().map(Next::Peer))
@@ -138,18 +118,19 @@ impl Waiting {
     }
 }
 
+/// The bounded lanes of the [`LoopCell`].
+const COMMANDS: usize = 0;
+const PEERS: usize = 1;
+
 struct Shared {
-    waiting: Inbox<Waiting>,
-    /// While the loop runs.
-    engine: Lent<Engine>,
-    /// Places for commands, and for what other servers say.
-    commands: Semaphore,
-    peers: Semaphore,
-    /// How many streams there were.
+    cell: LoopCell<LoopQueues, ServerLoop, 2>,
+    /// The next stream id.
     streams: AtomicU64,
+    /// How long looks have had the loop since they last paused. The look whose turn it is holds this.
+    looked: Arc<Mutex<Duration>>,
 }
 
-/// The way to the loop, for as many as want one.
+/// Sends commands to the loop.
 #[derive(Clone)]
 pub(crate) struct Handle(Arc<Shared>);
 
@@ -159,25 +140,24 @@ impl fmt::Debug for Handle {
     }
 }
 
-/// The loop's end of a [`Handle`]. When it is dropped nobody is heard any more.
-pub(super) struct Told(Arc<Shared>);
+/// The loop's end of a [`Handle`]. Dropping it fails all further commands.
+pub(super) struct LoopReceiver(Arc<Shared>);
 
-impl Told {
-    /// Where the loop's things are, for whoever has a frame while it sleeps.
-    pub(super) fn engine(&self) -> &Lent<Engine> {
-        &self.0.engine
+impl LoopReceiver {
+    pub(super) fn cell(&self) -> &LoopCell<LoopQueues, ServerLoop, 2> {
+        &self.0.cell
     }
 
-    /// What leases depend on, where there is any.
+    /// Takes an input that leases depend on, if there is one.
     pub(super) fn urgent(&self) -> Option<Next> {
-        let next = self.0.waiting.take(Waiting::urgent);
+        let next = self.0.cell.take(LoopQueues::urgent);
         self.make_room(next.as_ref());
         next
     }
 
-    /// What is next, of everything but time. Where there is nothing the loop is woken when there is.
+    /// Takes the next queued input, or arranges a wakeup for it.
     pub(super) fn poll_next(&self, context: &mut Context<'_>) -> Poll<Next> {
-        let next = self.0.waiting.poll_take(context, Waiting::next);
+        let next = self.0.cell.poll_take(context, LoopQueues::next);
         if let Poll::Ready(next) = &next {
             self.make_room(Some(next));
         }
@@ -186,48 +166,38 @@ impl Told {
 
     fn make_room(&self, taken: Option<&Next>) {
         match taken {
-            Some(Next::Command(_)) => self.0.commands.add_permits(1),
-            Some(Next::Peer(_)) => self.0.peers.add_permits(1),
+            Some(Next::Command(_)) => self.0.cell.make_room(COMMANDS),
+            Some(Next::Peer(_)) => self.0.cell.make_room(PEERS),
             Some(Next::Written(_) | Next::Tick) | None => {}
         }
     }
 }
 
-impl Drop for Told {
+impl Drop for LoopReceiver {
     fn drop(&mut self) {
-        self.0.commands.close();
-        self.0.peers.close();
-        let ended = Waiting {
-            ended: true,
-            ..Waiting::default()
-        };
-        // Whoever waits for an answer hears that there will be none.
-        drop(
-            self.0
-                .waiting
-                .take(|waiting| std::mem::replace(waiting, ended)),
-        );
-        // It has the way to itself, and would be there for ever.
-        drop(self.0.engine.end());
+        // Dropping the queued commands fails the callers that wait for their replies.
+        drop(self.0.cell.close());
     }
 }
 
 /// The most frames of other servers that were read and not yet handled.
 const PEER_FRAMES_QUEUED_MAX: usize = 64;
 
+/// After looks have had the loop for this long, all of them pause for [`LOOKS_PAUSE`].
+const LOOKS_AT_ONCE: Duration = Duration::from_millis(2);
+const LOOKS_PAUSE: Duration = Duration::from_millis(1);
+
 impl Handle {
-    pub(super) fn new() -> (Self, Told) {
+    pub(super) fn new() -> (Self, LoopReceiver) {
         let shared = Arc::new(Shared {
-            waiting: Inbox::default(),
-            engine: Lent::default(),
-            commands: Semaphore::new(FRAMES_QUEUED_MAX),
-            peers: Semaphore::new(PEER_FRAMES_QUEUED_MAX),
+            cell: LoopCell::new([FRAMES_QUEUED_MAX, PEER_FRAMES_QUEUED_MAX]),
             streams: AtomicU64::default(),
+            looked: Arc::default(),
         });
-        (Self(Arc::clone(&shared)), Told(shared))
+        (Self(Arc::clone(&shared)), LoopReceiver(shared))
     }
 
-    /// Asks the cluster something. While nobody decides there is no answer.
+    /// Makes a call to the cluster. It gets no answer while there is no quorum.
     pub(crate) async fn call(&self, asked: Call) -> Result<CallAnswer, Stopping> {
         let (answer, answered) = oneshot::channel();
         self.tell(Command::Call { asked, answer }).await?;
@@ -237,25 +207,44 @@ impl Handle {
     /// Looks at the server from within its loop, which stands still meanwhile.
     pub(crate) async fn look<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Node, Tick) -> T + Send + 'static,
+        look: impl FnOnce(&ServerMachine, Tick) -> T + Send + 'static,
     ) -> Result<T, Stopping> {
         let (answer, answered) = oneshot::channel();
-        let look: Look = Box::new(move |node, now| {
-            // Who looks may have gone meanwhile.
-            let _ = answer.send(look(node, now));
+        let look: Look = Box::new(move |machine, now| {
+            // The caller may have gone.
+            let _ = answer.send(look(machine, now));
         });
         self.tell(Command::Look(look)).await?;
         answered.await.map_err(|_| Stopping)
     }
 
-    /// Has something done that only the machine can do.
+    /// Looks as [`look`](Self::look) does, but one at a time and with pauses: however many look, a lock waits for
+    /// few of their steps.
+    pub(crate) async fn look_in_turn<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&ServerMachine, Tick) -> T + Send + 'static,
+    ) -> Result<T, Stopping> {
+        let mut looked = Arc::clone(&self.0.looked).lock_owned().await;
+        if *looked >= LOOKS_AT_ONCE {
+            tokio::time::sleep(LOOKS_PAUSE).await;
+            *looked = Duration::ZERO;
+        }
+        let timed = self.look(move |machine, now| {
+            let began = Instant::now();
+            let seen = look(machine, now);
+            *looked += began.elapsed();
+            seen
+        });
+        timed.await
+    }
+
+    /// Passes an order to the machine and waits for its outcome.
     pub(crate) async fn order(&self, order: Order) -> Result<Ordered, Stopping> {
         let (answer, answered) = oneshot::channel();
         self.tell(Command::Order { order, answer }).await?;
         answered.await.map_err(|_| Stopping)
     }
 
-    /// A client opened a stream.
     pub(crate) async fn opened(
         &self,
         hello: Hello,
@@ -271,37 +260,26 @@ impl Handle {
         Ok(stream)
     }
 
-    /// A frame came over a stream. Where the loop sleeps it is handled here and now.
+    /// Handles a client's frame inline if the loop is idle, and queues it otherwise.
     pub(crate) async fn frame(
         &self,
         stream: StreamId,
         frame: ToServerFrame,
     ) -> Result<(), Stopping> {
-        // However many there are, other tasks have their turns.
-        consume_budget().await;
-        let mut frame = Some(frame);
-        let (engine, waiting) = (&self.0.engine, &self.0.waiting);
-        engine.borrow(
-            waiting,
-            |waiting| waiting.is_nothing(),
-            |engine| {
-                if let Some(frame) = frame.take() {
-                    engine.frame(stream, frame);
-                }
-            },
+        let sent = self.0.cell.run_or_send(
+            COMMANDS,
+            frame,
+            |idle, frame| idle.run_inline(stream, frame),
+            |queues, frame| queues.commands.push_back(Command::Frame { stream, frame }),
         );
-        match frame {
-            None => Ok(()),
-            Some(frame) => self.tell(Command::Frame { stream, frame }).await,
-        }
+        sent.await.map_err(|_| Stopping)
     }
 
-    /// A stream is over.
     pub(crate) async fn closed(&self, stream: StreamId) -> Result<(), Stopping> {
         self.tell(Command::Closed { stream }).await
     }
 
-    /// Asks a session who stands behind its locks; none where it does not say.
+    /// Asks a session for the local holders of its locks. Returns `None` if it does not answer.
     pub(crate) async fn holders(
         &self,
         session: SessionId,
@@ -311,7 +289,7 @@ impl Handle {
         Ok(answered.await.ok())
     }
 
-    /// Asks a session for a page of its glocks; none where it does not say.
+    /// Asks a session for a page of its glocks. Returns `None` if it does not answer.
     pub(crate) async fn glocks(
         &self,
         session: SessionId,
@@ -327,17 +305,12 @@ impl Handle {
         Ok(answered.await.ok())
     }
 
-    /// Another server's stream began.
-    pub(crate) async fn peer_opened(
-        &self,
-        server: ServerId,
-        endpoint: Endpoint,
-    ) -> Result<(), Stopping> {
-        self.peer(FromPeer::Hello { server, endpoint }).await
+    /// Reports the start of another server's stream.
+    pub(crate) async fn peer_opened(&self, hello: PeerHello) -> Result<(), Stopping> {
+        self.peer(FromPeer::Hello(Box::new(hello))).await
     }
 
-    /// Another server said something.
-    pub(crate) async fn peer_said(
+    pub(crate) async fn peer_messages(
         &self,
         from: ServerId,
         messages: Vec<PeerMessage>,
@@ -345,37 +318,26 @@ impl Handle {
         self.peer(FromPeer::Messages { from, messages }).await
     }
 
-    /// Stops the loop.
     pub(super) async fn stop(&self) {
-        // Where it has ended already there is nothing to stop.
+        // If it has ended already there is nothing to stop.
         let _ = self.tell(Command::Stop).await;
     }
 
-    /// The disk has done something. False where the loop has ended.
+    /// Reports the result of a write. Returns false if the loop has ended.
     pub(super) fn written(&self, written: Result<u64, StorageError>) -> bool {
-        let queue = |waiting: &mut Waiting| waiting.written.push_back(written);
-        self.put(queue).is_ok()
+        let push = |queues: &mut LoopQueues, it| queues.written.push_back(it);
+        self.0.cell.put(written, push).is_ok()
     }
 
     pub(super) async fn tell(&self, command: Command) -> Result<(), Stopping> {
-        let room = self.0.commands.acquire().await;
-        room.map_err(|_| Stopping)?.forget();
-        self.put(|waiting| waiting.commands.push_back(command))
+        let push = |queues: &mut LoopQueues, it| queues.commands.push_back(it);
+        let sent = self.0.cell.send(COMMANDS, command, push).await;
+        sent.map_err(|_| Stopping)
     }
 
-    async fn peer(&self, said: FromPeer) -> Result<(), Stopping> {
-        let room = self.0.peers.acquire().await;
-        room.map_err(|_| Stopping)?.forget();
-        self.put(|waiting| waiting.peers.push_back(said))
-    }
-
-    fn put(&self, change: impl FnOnce(&mut Waiting)) -> Result<(), Stopping> {
-        self.0.waiting.put(|waiting| {
-            if waiting.ended {
-                return Err(Stopping);
-            }
-            change(waiting);
-            Ok(())
-        })
+    async fn peer(&self, input: FromPeer) -> Result<(), Stopping> {
+        let push = |queues: &mut LoopQueues, it| queues.peers.push_back(it);
+        let sent = self.0.cell.send(PEERS, input, push).await;
+        sent.map_err(|_| Stopping)
     }
 }

@@ -4,21 +4,23 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 use tracing::info;
 
+use crate::aside;
 use crate::error::ServeError;
-use crate::rpc::Reach;
+use crate::rpc::ServiceContext;
 use crate::settings::{Key, Settings};
+use crate::vital::Vital;
 use crate::web::{self, Site};
 
-/// Serves what is looked at with a browser or by Prometheus, until it is dropped. Says where the page is.
+/// Serves the page and the metrics until `vital` is dropped. Returns the page's address.
 pub(super) async fn serve(
     settings: &Settings,
-    reach: &Arc<Reach>,
-) -> Result<(Option<SocketAddr>, JoinSet<()>), ServeError> {
-    let metrics = || reach.metrics.clone();
-    let whole = Site::whole(Arc::clone(reach), metrics());
+    context: &Arc<ServiceContext>,
+    vital: &mut Vital,
+) -> Result<Option<SocketAddr>, ServeError> {
+    let metrics = || context.metrics.clone();
+    let whole = Site::whole(Arc::clone(context), metrics());
     let ports = [
         (Key::HttpListen, settings.http_listen, whole),
         (
@@ -27,7 +29,7 @@ pub(super) async fn serve(
             Site::Metrics(Arc::new(metrics())),
         ),
     ];
-    let (mut page, mut serving) = (None, JoinSet::new());
+    let mut page = None;
     for (setting, addr, site) in ports {
         let Some(addr) = addr else { continue };
         let failed = |source| ServeError::Http {
@@ -35,14 +37,14 @@ pub(super) async fn serve(
             addr,
             source,
         };
-        let listener = TcpListener::bind(addr).await.map_err(failed)?;
+        let listener = aside::run(TcpListener::bind(addr)).await.map_err(failed)?;
         let at = listener.local_addr().map_err(failed)?;
         if setting == Key::HttpListen {
             page = Some(at);
             info!("the page is at http://{at}/");
         }
         info!("metrics are at http://{at}/metrics");
-        serving.spawn(web::serve(listener, site));
+        vital.spawn("serves HTTP", aside::run(web::serve(listener, site)));
     }
-    Ok((page, serving))
+    Ok(page)
 }

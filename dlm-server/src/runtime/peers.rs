@@ -1,69 +1,28 @@
-//! The other servers, as far as this one talks to them.
+//! The connections to the other servers.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dlm_core::ServerId;
-use dlm_core::cluster::{ClusterState, Endpoint};
-use glockwork_proto::outbox::{Outbox, Queue};
-use glockwork_proto::peer::{PeerFrame, PeerHello};
-use glockwork_proto::{render, wire};
+use dlm_core::cluster::Endpoint;
+use glockwork_proto::outbox::Outbox;
+use glockwork_proto::peer::PeerHello;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::warn;
 
-use super::dial::{self, Dial};
-use crate::node::PeerMessage;
+use super::dial::{self, Dial, PeerQueue};
+use crate::machine::{PeerMessage, ServerMachine};
+use crate::members::{Addresses, ServerIdentity};
 
-/// The most messages that wait for one server. What is too much is lost from the front: everything that
-/// servers say to each other is said again where it matters.
-const MESSAGES_QUEUED_MAX: usize = 4096;
+/// The other servers and their addresses.
+pub(crate) type Others = Vec<(ServerId, Endpoint)>;
 
-/// What waits for one server.
-#[derive(Debug, Default)]
-pub(super) struct PeerQueue {
-    /// What the stream begins with, once it begins.
-    hello: Option<PeerHello>,
-    messages: VecDeque<PeerMessage>,
-}
-
-impl PeerQueue {
-    /// For a stream that begins with this.
-    pub(super) fn new(hello: PeerHello) -> Self {
-        Self {
-            hello: Some(hello),
-            ..Self::default()
-        }
-    }
-}
-
-impl Queue for PeerQueue {
-    type Item = wire::PeerFrame;
-
-    fn take(&mut self) -> Option<wire::PeerFrame> {
-        let hello = self.hello.take();
-        if hello.is_some() {
-            return Some(render::peer_frame(PeerFrame {
-                hello,
-                ..PeerFrame::default()
-            }));
-        }
-        while !self.messages.is_empty() {
-            match PeerFrame::of_queue(&mut self.messages) {
-                Ok(frame) => return Some(render::peer_frame(frame)),
-                Err(error) => warn!("{error}"),
-            }
-        }
-        None
-    }
-}
-
-/// One of them.
 #[derive(Debug)]
 struct Peer {
-    /// The queue of the connection that there is, or is tried.
+    /// The queue of the current connection or attempt.
     outbox: watch::Receiver<Arc<Outbox<PeerQueue>>>,
-    endpoint: watch::Sender<Endpoint>,
+    addresses: watch::Sender<Vec<Endpoint>>,
     task: JoinHandle<()>,
 }
 
@@ -73,63 +32,81 @@ impl Drop for Peer {
     }
 }
 
-/// All of them.
 #[derive(Debug)]
 pub(super) struct Peers {
     dial: Dial,
-    /// Where they were said to be, by the configuration or by themselves, before the cluster said it.
-    heard: BTreeMap<ServerId, Endpoint>,
+    addresses: Addresses,
     peers: BTreeMap<ServerId, Peer>,
-    /// Those that the cluster had when last looked at.
+    /// The cluster's servers at the last update.
     members: BTreeSet<ServerId>,
 }
 
 impl Peers {
-    pub(super) fn new(dial: Dial, heard: BTreeMap<ServerId, Endpoint>) -> Self {
+    pub(super) fn new(dial: Dial, configured: BTreeMap<ServerId, Endpoint>) -> Self {
         let mut peers = Self {
             dial,
-            heard: BTreeMap::new(),
+            addresses: Addresses::new(configured.clone()),
             peers: BTreeMap::new(),
             members: BTreeSet::new(),
         };
-        for (server, endpoint) in heard {
-            peers.heard_of(server, endpoint);
+        for (server, endpoint) in configured {
+            peers.connect(server, vec![endpoint]);
         }
         peers
     }
 
-    /// A server says where it is. The cluster's own word goes before that.
-    pub(super) fn heard_of(&mut self, server: ServerId, endpoint: Endpoint) {
-        if server != self.dial.ours.server && !self.peers.contains_key(&server) {
-            self.found_at(server, endpoint.clone());
-        }
-        self.heard.insert(server, endpoint);
+    pub(super) const fn our_endpoint(&self) -> &Endpoint {
+        &self.dial.ours.endpoint
     }
 
-    /// Goes by what the cluster says now. Servers that it does not have any more are left alone as long as
-    /// nobody says anything to them; one that it does not have yet may be about to be added.
-    pub(super) fn heed(&mut self, state: &ClusterState) {
-        for (&server, known) in state.servers() {
-            if server != self.dial.ours.server {
-                self.found_at(server, known.peer_endpoint.clone());
+    /// Records the address that a server reports for itself.
+    pub(super) fn greeted(&mut self, hello: PeerHello, machine: &ServerMachine) {
+        let identity = ServerIdentity(hello.identity);
+        self.addresses
+            .greeted(hello.server, identity, hello.endpoint);
+        self.look_for(hello.server, machine);
+    }
+
+    /// Updates the connections from the state. A removed server is disconnected until a message is sent to it.
+    /// An unknown one stays connected, because it may be about to be added.
+    pub(super) fn update(&mut self, machine: &ServerMachine) {
+        self.peers.retain(|server, peer| {
+            let died = peer.task.is_finished();
+            if died {
+                warn!(
+                    server = server.0,
+                    "the task that connects to server died; starting another"
+                );
             }
+            !died
+        });
+        let members: BTreeSet<ServerId> = machine.state().servers().keys().copied().collect();
+        for &server in &members {
+            self.look_for(server, machine);
         }
-        let members: BTreeSet<ServerId> = state.servers().keys().copied().collect();
         for removed in self.members.difference(&members) {
             self.peers.remove(removed);
         }
         self.members = members;
     }
 
-    // What is spawned is large, and is made on the stack: not on that of what is done for every lock.
+    fn look_for(&mut self, server: ServerId, machine: &ServerMachine) {
+        let members = machine.replica().members();
+        self.connect(server, self.addresses.of(server, members, machine.state()));
+    }
+
+    // The spawned future is large and is built on the stack. Keep it out of the hot path's stack frame.
     #[inline(never)]
-    fn found_at(&mut self, server: ServerId, endpoint: Endpoint) {
-        if let Some(peer) = self.peers.get(&server) {
-            peer.endpoint
-                .send_if_modified(|known| std::mem::replace(known, endpoint.clone()) != endpoint);
+    fn connect(&mut self, server: ServerId, addresses: Vec<Endpoint>) {
+        if server == self.dial.ours.server || addresses.is_empty() {
             return;
         }
-        let (endpoint, at) = watch::channel(endpoint);
+        if let Some(peer) = self.peers.get(&server) {
+            peer.addresses
+                .send_if_modified(|known| std::mem::replace(known, addresses) != *known);
+            return;
+        }
+        let (addresses, at) = watch::channel(addresses);
         let (first, _) = Outbox::new(PeerQueue::default());
         let (newest, outbox) = watch::channel(first);
         let task = tokio::spawn(dial::keep(self.dial.clone(), server, at, newest));
@@ -137,26 +114,19 @@ impl Peers {
             server,
             Peer {
                 outbox,
-                endpoint,
+                addresses,
                 task,
             },
         );
     }
 
-    /// Says something to a server, or not, where it cannot be reached.
-    pub(super) fn send(&mut self, to: ServerId, message: PeerMessage) {
-        if !self.peers.contains_key(&to)
-            && let Some(endpoint) = self.heard.get(&to).cloned()
-        {
-            self.found_at(to, endpoint);
+    /// Sends a message to a server; it is lost if the server cannot be reached.
+    pub(super) fn send(&mut self, to: ServerId, message: PeerMessage, machine: &ServerMachine) {
+        if !self.peers.contains_key(&to) {
+            self.look_for(to, machine);
         }
         if let Some(peer) = self.peers.get(&to) {
-            peer.outbox.borrow().put(|queue| {
-                if queue.messages.len() >= MESSAGES_QUEUED_MAX {
-                    queue.messages.pop_front();
-                }
-                queue.messages.push_back(message);
-            });
+            peer.outbox.borrow().put(|queue| queue.push(message));
         }
     }
 }

@@ -7,43 +7,50 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use dlm_core::cluster::Endpoint;
+use glockwork_net::{Incoming, Listener, Port, address};
 use glockwork_proto::frames::link_server::LinkServer;
 use glockwork_proto::peer::PeerHello;
 use glockwork_proto::wire::cluster_server::ClusterServer;
 use glockwork_proto::wire::fault_server::FaultServer;
 use glockwork_proto::wire::founding_server::FoundingServer;
 use glockwork_proto::wire::inspect_server::InspectServer;
+use glockwork_proto::wire::lease_server::LeaseServer;
 use glockwork_proto::wire::lock_server::LockServer;
 use glockwork_proto::wire::peer_server::PeerServer;
+use glockwork_proto::wire::rights_server::RightsServer;
 use glockwork_proto::{FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX, SERVER_DESCRIPTORS, VersionRange};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 use tonic::transport::server::Router;
+use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tracing::warn;
 
 use super::channel::Channels;
 use super::dial::Dial;
-use super::disk::Disk;
-use super::engine::{Begin, Engine};
-use super::found::{self, Found};
+use super::disk::{Disk, Found};
+use super::found;
 use super::handle::Handle;
 use super::peers::Peers;
+use super::server_loop::{Begin, ServerLoop};
 use super::spans::{Export, Spans};
 use super::{clock, http, random};
+use crate::aside::{self, Aside};
 use crate::error::ServeError;
 use crate::gate::Gates;
 use crate::inspect::{InspectService, break_deadlocks};
 use crate::limits::{PROBE_INTERVAL, PROBE_WAIT_MAX, STOP_WAIT_MAX};
-use crate::node::{Node, NodeConfig};
+use crate::machine::{MachineConfig, ServerMachine};
 use crate::replica::{Config, Replica};
 use crate::rpc::{
-    ClusterService, FaultService, FoundingService, LinkService, LockService, PeerService, Reach,
-    Running,
+    ClusterService, FaultService, FoundingService, LeaseService, LinkService, LockService,
+    PeerService, RightsService, Running, ServiceContext,
 };
 use crate::settings::Settings;
+use crate::tls::Tls;
+use crate::vital::Vital;
 
 /// A running lock server. It stops when it is dropped; [`stop`](Self::stop) waits until it has.
 #[derive(Debug)]
@@ -51,26 +58,23 @@ pub struct Server {
     addr: SocketAddr,
     http_addr: Option<SocketAddr>,
     announced: watch::Receiver<bool>,
+    running: watch::Receiver<bool>,
     health: HealthReporter,
     stop: oneshot::Sender<()>,
     living: JoinHandle<Result<(), ServeError>>,
 }
 
 impl Server {
-    /// Starts one that is alone and in memory, see [`start_with`](Self::start_with).
-    ///
-    /// # Errors
-    /// [`ServeError::AddressInUse`] or [`ServeError::Listen`].
+    /// Starts a standalone in-memory server. See [`start_with`](Self::start_with).
     pub async fn start(listen: SocketAddr) -> Result<Self, ServeError> {
         Self::start_with(&Settings::alone(listen)).await
     }
 
-    /// Starts one on the caller's tokio runtime, which needs time and I/O enabled. Port 0 takes a free
-    /// port; [`addr`](Self::addr) says which. A server that is alone serves when this returns; one of several
-    /// looks for the others first, see [`announced`](Self::announced).
+    /// Starts a server on the caller's tokio runtime, which needs time and I/O enabled. Port 0 picks a free port, which
+    /// [`addr`](Self::addr) returns.
     ///
-    /// # Errors
-    /// [`ServeError`], each in one line that says what to do.
+    /// A standalone server is serving when this returns. That takes up to a lease if it has no data directory and its
+    /// previous run had clients. A server with peers must find them first: see [`announced`](Self::announced).
     pub async fn start_with(settings: &Settings) -> Result<Self, ServeError> {
         let listen = settings.listen;
         let failed = |source| ServeError::listen(listen, source);
@@ -78,63 +82,69 @@ impl Server {
         Self::start_on(listener, settings).await
     }
 
-    /// The same on a socket that listens already.
-    pub(super) async fn start_on(
+    /// Starts a server on an existing listener.
+    ///
+    /// The box keeps the server's code in this crate. Every crate that awaits an `async fn` compiles it again.
+    pub(super) fn start_on(
         listener: TcpListener,
         settings: &Settings,
-    ) -> Result<Self, ServeError> {
+    ) -> Pin<Box<dyn Future<Output = Result<Self, ServeError>> + Send + '_>> {
+        Box::pin(Self::assemble(listener, settings))
+    }
+
+    async fn assemble(listener: TcpListener, settings: &Settings) -> Result<Self, ServeError> {
         let failed = |source| ServeError::listen(settings.listen, source);
         let addr = listener.local_addr().map_err(failed)?;
         if !addr.ip().is_loopback() && settings.tls.is_none() {
             warn!(%addr, "clients are not authenticated: whoever reaches this address gets locks");
         }
-        let gates = match settings.faults {
-            true => Gates::new(settings.server),
-            false => Gates::absent(),
-        };
-        let incoming = gates.incoming(listener);
-        let reach = Arc::new(Reach::new(
-            settings.server,
-            Channels {
-                tls: settings.tls.clone(),
-                gates: gates.clone(),
-            },
-            settings.access.clone(),
-        ));
-        let (health, router) = router(settings, &reach).await?;
-
+        aside::start().map_err(ServeError::Runtime)?;
+        let mut vital = Vital::default();
+        let context = service_context(settings, &mut vital);
+        let gates = context.channels.gates.clone();
+        let incoming = Incoming::new(
+            Listener::new(listener, Port::Locks),
+            settings.tls.as_ref().map(Tls::credentials),
+            move |socket| gates.accepted(socket),
+        );
         let export = Export::new(settings)?;
         let (announce, mut announced) = watch::channel(false);
+        let (runs, running) = watch::channel(false);
+        let (health, router) = router(&context, running.clone()).await;
         let (stop, stopped) = oneshot::channel();
         let life = Life {
+            bound: addr,
             endpoint: settings.advertised(addr),
             settings: settings.clone(),
-            reach: Arc::clone(&reach),
+            context: Arc::clone(&context),
             announce,
+            runs,
+            health: health.clone(),
             spans: export.as_ref().map(Export::spans).unwrap_or_default(),
         };
         let (close, closed) = oneshot::channel::<()>();
         let serving = router.serve_with_incoming_shutdown(incoming, async move {
-            // Told, or dropped.
+            // Dropping the sender is the signal.
             let _ = closed.await;
         });
         let mut serving = tokio::spawn(serving);
-        let (http_addr, looked_at) = http::serve(settings, &reach).await?;
+        let http_addr = http::serve(settings, &context, &mut vital).await?;
         let mut living = tokio::spawn(async move {
-            let lived = tokio::select! {
-                lived = life.live(stopped) => lived,
+            // After a failure, skip the graceful shutdown, so that the other servers take over at once.
+            tokio::select! {
+                lived = life.live(stopped, vital) => lived?,
                 ended = &mut serving => {
-                    return ended.map_err(|_| ServeError::Broken)?.map_err(ServeError::from);
+                    ended.map_err(|_| ServeError::Broken)??;
+                    return Err(ServeError::Broken);
                 }
-            };
-            drop(looked_at);
+            }
             // Connections close when their streams have ended, and those end with the loop.
             drop(close);
             let _ = timeout(STOP_WAIT_MAX, serving).await;
             if let Some(export) = export {
                 export.end().await;
             }
-            lived
+            Ok(())
         });
         if settings.peers.is_empty() {
             tokio::select! {
@@ -149,56 +159,50 @@ impl Server {
             addr,
             http_addr,
             announced,
+            running,
             health,
             stop,
             living,
         })
     }
 
-    /// Where it listens.
+    /// Returns the address that the server listens on.
     #[must_use]
     pub const fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Where its page is, if it has one.
+    /// Returns the address of the web page, if there is one.
     #[must_use]
     pub const fn http_addr(&self) -> Option<SocketAddr> {
         self.http_addr
     }
 
-    /// Waits until its cluster knows it. That takes a majority of the servers.
+    /// Waits until the server has announced itself to its cluster, which needs a majority of the servers.
     pub async fn announced(&self) {
         self.announcement().await;
     }
 
-    /// The same, apart from the server.
+    /// Returns a future like that of `announced`, which does not borrow the server.
     pub(crate) fn announcement(&self) -> impl Future<Output = ()> + Send + 'static {
-        let mut announced = self.announced.clone();
-        async move {
-            // Where it has ended nobody will ever say so.
-            if announced.wait_for(|announced| *announced).await.is_err() {
-                std::future::pending().await
-            }
-        }
+        once_true(self.announced.clone())
     }
 
-    /// Waits until it ends by itself.
-    ///
-    /// # Errors
-    /// Why it did.
+    /// Waits until the server has opened its storage and its loop runs.
+    pub(crate) fn running(&self) -> impl Future<Output = ()> + Send + 'static {
+        once_true(self.running.clone())
+    }
+
+    /// Waits until the server ends by itself, and returns the reason.
     pub async fn ended(&mut self) -> Result<(), ServeError> {
         (&mut self.living).await.map_err(|_| ServeError::Broken)?
     }
 
-    /// Stops it: streams end, then connections close. What is still open after [`STOP_WAIT_MAX`] is left
-    /// to its client. Its slots move to the others, where there are some.
+    /// Stops the server: streams end, then connections close. A connection that is still open after [`STOP_WAIT_MAX`]
+    /// is left to its client. The slots move to the other servers, if there are any.
     pub async fn stop(self) {
-        for service in SERVICES {
-            let not_serving = tonic_health::ServingStatus::NotServing;
-            self.health.set_service_status(service, not_serving).await;
-        }
-        // Where it has ended already there is nothing to stop.
+        report(&self.health, ServingStatus::NotServing).await;
+        // This fails only if the server has already ended.
         let _ = self.stop.send(());
         let _ = timeout(2 * STOP_WAIT_MAX, self.living).await;
     }
@@ -211,45 +215,73 @@ const SERVICES: [&str; 4] = [
     "glockwork.v1.Inspect",
 ];
 
+async fn report(health: &HealthReporter, status: ServingStatus) {
+    for service in SERVICES {
+        health.set_service_status(service, status).await;
+    }
+}
+
+/// Waits until the flag is set, or forever if the server ends first.
+async fn once_true(mut flag: watch::Receiver<bool>) {
+    if flag.wait_for(|flag| *flag).await.is_err() {
+        std::future::pending().await
+    }
+}
+
+fn service_context(settings: &Settings, vital: &mut Vital) -> Arc<ServiceContext> {
+    for endpoint in settings.peers.values() {
+        address::note_zone(endpoint.as_str());
+    }
+    let gates = if settings.faults {
+        let (gates, timer) = Gates::with_timer(settings.server);
+        vital.spawn("ends injected faults", timer);
+        gates
+    } else {
+        Gates::absent()
+    };
+    let tls = settings.tls.clone();
+    let channels = Channels { tls, gates };
+    Arc::new(ServiceContext::new(
+        settings.server,
+        channels,
+        settings.access.clone(),
+    ))
+}
+
 async fn router(
-    settings: &Settings,
-    reach: &Arc<Reach>,
-) -> Result<(HealthReporter, Router), ServeError> {
-    let link = LinkServer::new(LinkService::new(Arc::clone(reach)))
+    context: &Arc<ServiceContext>,
+    running: watch::Receiver<bool>,
+) -> (HealthReporter, Router) {
+    let lease = LeaseServer::new(LeaseService::new(Arc::clone(context), running));
+    let link = LinkServer::new(LinkService::new(Arc::clone(context)))
         .max_decoding_message_size(FRAME_BYTES_MAX);
-    let peer = PeerServer::new(PeerService::new(Arc::clone(reach)))
+    let peer = PeerServer::new(PeerService::new(Arc::clone(context)))
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
-    let cluster = ClusterServer::new(ClusterService::new(Arc::clone(reach)));
-    let lock = LockServer::new(LockService::new(Arc::clone(reach)));
-    let inspect = InspectServer::new(InspectService::new(Arc::clone(reach)));
-    let fault = FaultService::new(Arc::clone(reach));
+    let cluster = ClusterServer::new(ClusterService::new(Arc::clone(context)));
+    let lock = LockServer::new(LockService::new(Arc::clone(context)));
+    let inspect = InspectServer::new(InspectService::new(Arc::clone(context)));
+    let fault = FaultService::new(Arc::clone(context));
     let fault = FaultServer::new(fault);
-    let founding = FoundingServer::new(FoundingService::new(Arc::clone(reach)));
+    let founding = FoundingServer::new(FoundingService::new(Arc::clone(context)));
     let (health, health_service) = tonic_health::server::health_reporter();
-    health.set_serving::<LinkServer<LinkService>>().await;
-    health.set_serving::<ClusterServer<ClusterService>>().await;
-    health
-        .set_serving::<InspectServer<InspectService<Arc<Reach>>>>()
-        .await;
-    let mut builder = tonic::transport::Server::builder();
-    if let Some(tls) = &settings.tls {
-        builder = builder.tls_config(tls.server())?;
-    }
-    let router = builder
+    report(&health, ServingStatus::NotServing).await;
+    let router = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(PROBE_INTERVAL))
         .http2_keepalive_timeout(Some(PROBE_WAIT_MAX))
         .add_service(link)
-        .add_service(cluster)
+        .add_service(lease)
+        .add_service(Aside::only("/Status", cluster))
         .add_service(lock)
-        .add_service(inspect)
+        .add_service(Aside::all(inspect))
         .add_service(fault)
         .add_service(peer)
         .add_service(founding)
+        .add_service(RightsServer::new(RightsService(Arc::clone(context))))
         .add_service(health_service)
         .add_service(reflection().build_v1().expect(DESCRIPTOR_IS_OURS))
         .add_service(reflection().build_v1alpha().expect(DESCRIPTOR_IS_OURS));
-    Ok((health, router))
+    (health, router)
 }
 
 const DESCRIPTOR_IS_OURS: &str = "the descriptor was made by the compiler that made the code";
@@ -260,54 +292,78 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }
 
-/// On a stack frame of its own: what a server does until its loop runs needs one of several pages, which would all be
-/// touched for every lock.
+/// Polls the future in its own stack frame. The startup code needs a frame of several pages, which would otherwise all
+/// be touched for every lock.
 #[inline(never)]
 fn poll_apart<F: Future>(future: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F::Output> {
     future.poll(context)
 }
 
-/// What a server does from its start to its end.
+/// The state of the task that runs a server from startup to shutdown.
 struct Life {
     settings: Settings,
+    bound: SocketAddr,
     endpoint: Endpoint,
-    reach: Arc<Reach>,
+    context: Arc<ServiceContext>,
     announce: watch::Sender<bool>,
+    runs: watch::Sender<bool>,
+    health: HealthReporter,
     spans: Spans,
 }
 
 impl Life {
-    async fn live(mut self, stopped: oneshot::Receiver<()>) -> Result<(), ServeError> {
+    async fn live(
+        mut self,
+        stopped: oneshot::Receiver<()>,
+        mut vital: Vital,
+    ) -> Result<(), ServeError> {
         let mut stopped = stopped;
         let found = tokio::select! {
-            found = found::storage(&self.settings, &self.reach) => found?,
+            found = found::storage(&self.settings, self.bound, &self.context) => found?,
+            failure = vital.failure() => return Err(failure),
             _ = &mut stopped => return Ok(()),
         };
         let identity = found.stored.identity;
-        let (handle, told) = Handle::new();
-        let engine = self.engine(found, handle.clone())?;
-        self.reach.runs(Running {
+        let (handle, receiver) = Handle::new();
+        let server_loop = self.server_loop(found, handle.clone())?;
+        self.context.runs(Running {
             identity,
             handle: handle.clone(),
         });
-        // It ends with the loop.
-        tokio::spawn(break_deadlocks(Arc::clone(&self.reach)));
-        tokio::spawn(async move {
-            // Told, or dropped.
-            let _ = stopped.await;
+        report(&self.health, ServingStatus::Serving).await;
+        self.runs.send_replace(true);
+        let search = break_deadlocks(Arc::clone(&self.context));
+        vital.spawn("breaks deadlocks", aside::run(search));
+        if self.settings.tls.is_some() {
+            vital.spawn(
+                "counts sessions by certificate",
+                Arc::clone(&self.context).follow_owners(),
+            );
+        }
+        // Use a separate task, so that the loop does not poll these futures for every lock. Dropping the set aborts it.
+        let (fail, mut failed) = oneshot::channel();
+        let mut supervisor = JoinSet::new();
+        supervisor.spawn(async move {
+            tokio::select! {
+                // The `Server` was stopped or dropped.
+                _ = stopped => {}
+                failure = vital.failure() => drop(fail.send(failure)),
+            }
             handle.stop().await;
         });
-        let mut run = Box::pin(Box::new(engine).run(told));
-        Ok(poll_fn(|context| poll_apart(run.as_mut(), context)).await?)
+        let mut run = Box::pin(Box::new(server_loop).run(receiver));
+        poll_fn(|context| poll_apart(run.as_mut(), context)).await?;
+        failed.try_recv().map_or(Ok(()), Err)
     }
 
-    fn engine(&mut self, found: Found, handle: Handle) -> Result<Engine, ServeError> {
+    fn server_loop(&mut self, found: Found, handle: Handle) -> Result<ServerLoop, ServeError> {
         let Self {
             settings,
             endpoint,
-            reach,
+            context,
             announce,
             spans,
+            ..
         } = self;
         let identity = found.stored.identity;
         let versions = VersionRange::OURS;
@@ -320,7 +376,7 @@ impl Life {
         };
         let dial = Dial {
             ours,
-            channels: reach.channels.clone(),
+            channels: context.channels.clone(),
             timing: settings.timing,
         };
         let now = clock::now();
@@ -328,7 +384,7 @@ impl Life {
         let seed = random::number() as u64;
         let config = Config::of(&settings.timing);
         let replica = Replica::new(now, config, found.stored, seed, &mut actions)?;
-        let config = NodeConfig {
+        let config = MachineConfig {
             server: settings.server,
             nonce: random::number(),
             peer_endpoint: endpoint.clone(),
@@ -344,18 +400,19 @@ impl Life {
         };
         let disk = Disk::new(found.storage, says).map_err(ServeError::Runtime)?;
         let mut first = Vec::new();
-        let node = Node::new(now, config, replica, actions, &mut first);
-        Ok(Engine::new(Begin {
-            node,
+        let mut machine = ServerMachine::new(now, config, replica, actions, &mut first);
+        machine.serve_from(now.plus(found.wait_us));
+        Ok(ServerLoop::new(Begin {
+            machine,
             first,
             disk,
             peers: Peers::new(dial, settings.peers.clone()),
-            metrics: reach.metrics.clone(),
+            metrics: context.metrics.clone(),
             spans: std::mem::take(spans),
             fence: settings.fence.clone(),
             cluster: identity.cluster.0,
             handle,
-            others: reach.others.clone(),
+            others: context.others.clone(),
             announced: announce.clone(),
             tick: std::time::Duration::from_micros(settings.timing.tick_us),
         }))

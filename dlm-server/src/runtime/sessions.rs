@@ -1,6 +1,6 @@
-//! The streams of sessions that are open here: what is to be sent over each, and questions to them.
+//! The sessions' open streams: their outboxes, and queries to the sessions.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use dlm_core::SessionId;
@@ -13,21 +13,21 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::handle::Stopping;
+use crate::error::Stopping;
 use crate::limits::{LOOKS_MAX, OUTPUTS_QUEUED_MAX};
-use crate::node::StreamId;
+use crate::machine::StreamId;
 
-/// What waits for one session's stream.
+/// The unsent messages of one stream.
 #[derive(Debug, Default)]
 pub(crate) struct SessionQueue {
     messages: VecDeque<FromServer>,
     holders_queries: VecDeque<QueryId>,
     glocks_queries: VecDeque<GlocksQuery>,
-    /// Whether a frame was made of it since it was last looked at.
+    /// Whether a frame was taken since the last [`SessionQueue::has_waited`].
     moves: bool,
-    /// What the stream ends with, after all else.
+    /// The status that ends the stream after all messages.
     last: Option<Status>,
-    /// Frames that were sent, to be counted.
+    /// Counts the frames sent.
     sent: Counter,
 }
 
@@ -48,12 +48,12 @@ impl Queue for SessionQueue {
 }
 
 impl SessionQueue {
-    /// Whether something waits there since it was last asked.
+    /// Returns whether messages are queued and no frame was taken since the last call.
     fn has_waited(&mut self) -> bool {
         !std::mem::take(&mut self.moves) && !self.messages.is_empty()
     }
 
-    /// The stream ends with this status, and with nothing else that waits.
+    /// Drops all queued messages and ends the stream with this status.
     pub(crate) fn fail(&mut self, status: Status) {
         *self = Self {
             last: Some(status),
@@ -61,7 +61,6 @@ impl SessionQueue {
         };
     }
 
-    /// Nothing; `sent` counts the frames that are made of it.
     pub(crate) fn new(sent: Counter) -> Self {
         Self {
             sent,
@@ -72,29 +71,31 @@ impl SessionQueue {
 
 pub(crate) type SessionOutbox = Outbox<SessionQueue>;
 
-/// One open stream.
 #[derive(Debug)]
 struct Connected {
     session: SessionId,
     outbox: Arc<SessionOutbox>,
-    /// Whether something waits there for what comes next.
-    along: bool,
+    /// Whether the outbox has messages that wait for a later one.
+    lazy: bool,
 }
 
 /// When a message has to go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Goes {
+pub(super) enum Flush {
     /// As soon as the transport takes it.
     Now,
-    /// With what comes next, at the latest when [`Sessions::send_along`] is called for the second time. Nobody waits for
-    /// it, and a frame of its own would cost both ends as much as one that somebody waits for.
-    Along,
+    /// With the next message, or at the second call of [`Sessions::flush_lazy`] at the latest. No client waits
+    /// for it, and a frame of its own would cost both ends as much as an urgent one.
+    Piggyback,
 }
 
 /// All open streams, and the questions that are not answered yet.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     streams: BTreeMap<StreamId, Connected>,
+    by_session: BTreeSet<(SessionId, StreamId)>,
+    /// The streams that have [`Connected::lazy`] set.
+    lazy: Vec<StreamId>,
     questions: u64,
     holders: BTreeMap<QueryId, oneshot::Sender<HoldersReport>>,
     glocks: BTreeMap<QueryId, oneshot::Sender<GlocksReport>>,
@@ -110,36 +111,40 @@ impl Sessions {
         let connected = Connected {
             session,
             outbox,
-            along: false,
+            lazy: false,
         };
         self.streams.insert(stream, connected);
+        self.by_session.insert((session, stream));
     }
 
-    /// Whose stream it is.
+    fn remove(&mut self, stream: StreamId) -> Option<Connected> {
+        let connected = self.streams.remove(&stream)?;
+        self.by_session.remove(&(connected.session, stream));
+        Some(connected)
+    }
+
     pub(super) fn of(&self, stream: StreamId) -> Option<SessionId> {
         Some(self.streams.get(&stream)?.session)
     }
 
-    /// How many streams are open.
     pub(super) fn len(&self) -> usize {
         self.streams.len()
     }
 
-    /// Puts messages into a stream's queue. False where that is full: what queues there has been said
-    /// to be kept until it is acknowledged, and slot maps come on top, so a queue that long is one that
-    /// nobody reads.
+    /// Queues messages for a stream. Returns false if the queue is full. It has room for all unacknowledged
+    /// events plus slot maps, so a full queue means that the client does not read.
     pub(super) fn send(
         &mut self,
         stream: StreamId,
-        messages: impl Iterator<Item = (FromServer, Goes)>,
+        messages: impl Iterator<Item = (FromServer, Flush)>,
     ) -> bool {
         let Some(connected) = self.streams.get_mut(&stream) else {
             return true;
         };
-        let along = &mut connected.along;
+        let lazy = &mut connected.lazy;
         connected.outbox.put_along(|queue| {
             let mut wakes = false;
-            for (message, goes) in messages {
+            for (message, flush) in messages {
                 if queue.messages.len() >= OUTPUTS_QUEUED_MAX {
                     queue.fail(Status::resource_exhausted(format!(
                         "{OUTPUTS_QUEUED_MAX} messages wait to be read; read the stream while sending, and open \
@@ -148,26 +153,30 @@ impl Sessions {
                     return (false, true);
                 }
                 queue.messages.push_back(message);
-                wakes |= goes == Goes::Now;
+                wakes |= flush == Flush::Now;
             }
-            *along |= !wakes;
+            if !wakes && !std::mem::replace(lazy, true) { self.lazy.push(stream); }
             (true, wakes)
         })
     }
 
-    /// What waited for something that did not come.
-    pub(super) fn send_along(&mut self) {
-        for connected in self.streams.values_mut().filter(|one| one.along) {
+    /// Sends the lazy messages that no later message has taken along.
+    pub(super) fn flush_lazy(&mut self) {
+        self.lazy.retain(|stream| {
+            let Some(connected) = self.streams.get_mut(stream) else {
+                return false;
+            };
             connected.outbox.wake_for(|queue| {
-                connected.along = !queue.messages.is_empty();
+                connected.lazy = !queue.messages.is_empty();
                 queue.has_waited()
             });
-        }
+            connected.lazy
+        });
     }
 
-    /// A stream ends with a last word.
+    /// Ends a stream with a reason.
     pub(super) fn end(&mut self, stream: StreamId, why: StreamRefusal) {
-        if let Some(connected) = self.streams.remove(&stream) {
+        if let Some(connected) = self.remove(stream) {
             connected
                 .outbox
                 .put(|queue| queue.messages.push_back(FromServer::Refused { why }));
@@ -175,7 +184,7 @@ impl Sessions {
         }
     }
 
-    /// All streams end: the server stops.
+    /// Ends all streams, because the server stops.
     pub(super) fn stop(&mut self) {
         for connected in std::mem::take(&mut self.streams).into_values() {
             connected
@@ -185,20 +194,19 @@ impl Sessions {
         }
     }
 
-    /// A stream is over, whoever ended it.
     pub(super) fn closed(&mut self, stream: StreamId) {
-        if let Some(connected) = self.streams.remove(&stream) {
+        if let Some(connected) = self.remove(stream) {
             connected.outbox.end();
         }
     }
 
-    /// Asks a session for its local holders. Nobody answers where it has no stream here.
+    /// Asks a session for its local holders. There is no answer if it has no stream here.
     pub(super) fn ask_holders(
         &mut self,
         session: SessionId,
         answer: oneshot::Sender<HoldersReport>,
     ) {
-        self.holders.retain(|_, asked| !asked.is_closed());
+        forget_abandoned(&mut self.holders);
         let query = self.next_question();
         if self.ask(session, |queue| limited(&mut queue.holders_queries, query))
             && self.holders.len() < LOOKS_MAX * self.streams.len()
@@ -214,7 +222,7 @@ impl Sessions {
         after: GlocksQuery,
         answer: oneshot::Sender<GlocksReport>,
     ) {
-        self.glocks.retain(|_, asked| !asked.is_closed());
+        forget_abandoned(&mut self.glocks);
         let query = self.next_question();
         let asked = GlocksQuery { query, ..after };
         if self.ask(session, |queue| limited(&mut queue.glocks_queries, asked))
@@ -232,7 +240,7 @@ impl Sessions {
         if let Some(report) = holders
             && let Some(asked) = self.holders.remove(&report.query)
         {
-            // Who asked may have gone meanwhile.
+            // The caller may have gone.
             let _ = asked.send(report);
         }
         if let Some(report) = glocks
@@ -247,15 +255,23 @@ impl Sessions {
         QueryId(self.questions)
     }
 
-    /// By the newest of a session's streams.
+    /// Sends a query over the session's newest stream. Returns whether it has one.
     fn ask(&self, session: SessionId, put: impl FnOnce(&mut SessionQueue)) -> bool {
-        let mut newest = self.streams.values().rev();
-        let newest = newest.find(|connected| connected.session == session);
+        let all = (session, StreamId(0))..=(session, StreamId(u64::MAX));
+        let newest = self.by_session.range(all).next_back();
+        let newest = newest.and_then(|(_, stream)| self.streams.get(stream));
         newest.map(|connected| connected.outbox.put(put)).is_some()
     }
 }
 
-/// More than can be asked at once: nobody waits for the oldest any more.
+/// Forgets the oldest abandoned queries. All have the same time limit, so the others soon follow.
+fn forget_abandoned<T>(asked: &mut BTreeMap<QueryId, oneshot::Sender<T>>) {
+    while let Some(oldest) = asked.first_entry().filter(|one| one.get().is_closed()) {
+        oldest.remove();
+    }
+}
+
+/// Appends a query. If there are more than can be in progress, the oldest is abandoned and is dropped.
 fn limited<T>(queries: &mut VecDeque<T>, query: T) {
     if queries.len() >= LOOKS_MAX {
         queries.pop_front();

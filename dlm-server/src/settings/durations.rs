@@ -1,59 +1,40 @@
-//! The two leases that can be chosen, and all that follows from them.
+//! The two configurable leases, and the durations derived from them.
 
 use dlm_core::cluster::Timing;
 use dlm_core::cluster::timing::TimingRule;
 
-/// The longest lease. What is dead keeps its locks for as long, so nobody wants more; and no sum of
-/// durations comes near what a number holds.
+/// The longest lease. A dead session keeps its locks this long, so more is useless. The limit also keeps sums of
+/// durations from overflowing.
 pub(crate) const LEASE_MS_MAX: u64 = 3_600_000;
 
-/// All durations, with a session's lease of so many milliseconds. What is measured by the lease grows and
-/// shrinks with it.
+/// Sets the session lease, and scales the durations that depend on it.
 pub(crate) fn with_session_lease(timing: Timing, lease_ms: u64) -> Timing {
     let session_lease_us = lease_ms * 1000;
+    let scaled = |us: u64| us * session_lease_us / Timing::DEFAULT.session_lease_us;
     Timing {
         session_lease_us,
-        keepalive_us: scaled(
-            Timing::DEFAULT.keepalive_us,
-            session_lease_us,
-            Timing::DEFAULT.session_lease_us,
-        ),
-        session_margin_us: scaled(
-            Timing::DEFAULT.session_margin_us,
-            session_lease_us,
-            Timing::DEFAULT.session_lease_us,
-        ),
+        keepalive_us: scaled(Timing::DEFAULT.keepalive_us),
+        session_margin_us: scaled(Timing::DEFAULT.session_margin_us),
         reassert_us_max: Timing::DEFAULT.reassert_us_max.max(2 * session_lease_us),
         ..timing
     }
 }
 
-/// The same with a server's lease.
+/// Sets the server lease, and scales the durations that depend on it.
 pub(crate) fn with_server_lease(timing: Timing, lease_ms: u64) -> Timing {
     let server_lease_us = lease_ms * 1000;
-    let margin_us = scaled(
-        Timing::DEFAULT.server_margin_us,
-        server_lease_us,
-        Timing::DEFAULT.server_lease_us,
-    );
+    let scaled = |us: u64| us * server_lease_us / Timing::DEFAULT.server_lease_us;
+    let margin_us = scaled(Timing::DEFAULT.server_margin_us);
     Timing {
         server_lease_us,
-        server_renewal_us: scaled(
-            Timing::DEFAULT.server_renewal_us,
-            server_lease_us,
-            Timing::DEFAULT.server_lease_us,
-        ),
-        // It looks at the time once a tick, however short its lease is.
+        server_renewal_us: scaled(Timing::DEFAULT.server_renewal_us),
+        // The server checks the time only once a tick, however short its lease is.
         server_margin_us: margin_us.max(2 * timing.tick_us),
         ..timing
     }
 }
 
-fn scaled(part_us: u64, now_us: u64, before_us: u64) -> u64 {
-    part_us * now_us / before_us
-}
-
-/// Whether a lease fits the other durations; where it does not, why, and the shortest longer one that does.
+/// Applies a lease. If it breaks a timing rule, returns that rule and the shortest longer lease that fits.
 pub(crate) fn checked(
     timing: Timing,
     with: fn(Timing, u64) -> Timing,

@@ -1,14 +1,16 @@
-//! What is in effect, and why: to show (`dlm-server --check`).
+//! The settings in effect with their sources, as `dlm-server --check` prints them.
 
 use std::fmt;
 
 use serde_json::{Value, json};
 
-use super::layer::Layer;
+use super::layer::{self, Layer};
+use super::value::HIDDEN;
 use super::{Key, Settings, Source};
-use crate::access::{Access, Pattern};
+use crate::access::{Access, Pattern, Rule};
 
-/// All settings with where they come from. It prints as a file that says the same.
+/// All settings with their sources. It prints as an equivalent settings file, except for the fence command's
+/// arguments.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Effective {
     settings: Vec<(Key, Option<Value>, Source)>,
@@ -17,19 +19,15 @@ pub struct Effective {
 
 impl Effective {
     pub(super) fn new(settings: &Settings, given: &Layer) -> Self {
-        let with_source = |key: Key| {
-            let given = given.get(&key);
-            let source = given.map_or(Source::Default(key), |given| given.source.clone());
-            (key, value(settings, key), source)
-        };
+        let with_source = |key| (key, value(settings, key), layer::source(given, key));
         Self {
             settings: Key::ALL.map(with_source).to_vec(),
             access: settings.access.clone(),
         }
     }
 
-    /// As one JSON document: `settings` has a value and its source under each name, `access` and `servers`
-    /// are as in the file.
+    /// Returns one JSON document: `settings` has a value and its source under each name; `access` and `servers` are
+    /// as in the file.
     #[must_use]
     pub fn json(&self) -> Value {
         let with_source = |(key, value, source): &(Key, Option<Value>, Source)| {
@@ -41,13 +39,7 @@ impl Effective {
         let (rules, servers) = match &self.access {
             Access::Everything => (Value::Null, Value::Null),
             Access::ByCertificate { rules, servers } => {
-                let rules = rules.iter().map(|rule| {
-                    json!({
-                        "name": rule.name.text(),
-                        "lockspaces": texts(&rule.lockspaces),
-                        "admin": rule.admin,
-                    })
-                });
+                let rules = rules.iter().map(|rule| Value::from_iter(parts(rule)));
                 (rules.collect(), texts(servers))
             }
         };
@@ -55,7 +47,7 @@ impl Effective {
     }
 }
 
-/// JSON's texts, numbers and lists are TOML's as well.
+/// JSON's strings, numbers and arrays are valid TOML too.
 impl fmt::Display for Effective {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (key, value, source) in &self.settings {
@@ -69,13 +61,29 @@ impl fmt::Display for Effective {
         };
         writeln!(f, "servers = {}", texts(servers))?;
         for rule in rules {
-            let name = Value::from(rule.name.text());
-            writeln!(f, "\n[[access]]\nname = {name}")?;
-            writeln!(f, "lockspaces = {}", texts(&rule.lockspaces))?;
-            writeln!(f, "admin = {}", rule.admin)?;
+            writeln!(f, "\n[[access]]")?;
+            for (key, value) in parts(rule) {
+                writeln!(f, "{key} = {value}")?;
+            }
         }
         Ok(())
     }
+}
+
+fn parts(rule: &Rule) -> Vec<(&'static str, Value)> {
+    let mut parts = vec![
+        ("name", rule.name.text().into()),
+        ("lockspaces", texts(&rule.lockspaces)),
+        ("admin", rule.admin.into()),
+    ];
+    let grants = rule.grants();
+    for (key, list) in grants.lists() {
+        if !list.is_empty() {
+            parts.push((key, texts(list)));
+        }
+    }
+    parts.extend(grants.sessions_max.map(|max| ("sessions-max", max.into())));
+    parts
 }
 
 fn source_of(source: &Source) -> String {
@@ -97,7 +105,7 @@ fn value(settings: &Settings, key: Key) -> Option<Value> {
         Key::Id => settings.server.0.into(),
         Key::Listen => settings.listen.to_string().into(),
         Key::Advertise => {
-            // With a port that is yet to be taken there is none to show.
+            // With port 0, the address is unknown until the server listens.
             let known = settings.listen.port() != 0
                 || settings.advertised(([0, 0, 0, 0], 1).into()) == settings.advertise;
             known.then(|| settings.advertise.as_str().into())?
@@ -112,9 +120,10 @@ fn value(settings: &Settings, key: Key) -> Option<Value> {
         Key::Data => settings.data.as_ref()?.display().to_string().into(),
         Key::FenceCommand => {
             let program = fence?.program.to_string_lossy();
-            let words = std::iter::once(&*program).chain(fence?.args.iter().map(String::as_str));
-            // No byte of it is 0: it came as a text of the environment, the file or the command line.
-            shlex::try_join(words).ok()?.into()
+            // Quoting fails only on a NUL byte, which no program's path contains.
+            let program = shlex::try_quote(&program).ok()?;
+            let hidden = if fence?.args.is_empty() { "" } else { HIDDEN };
+            format!("{program}{hidden}").into()
         }
         Key::FenceSeconds => fence?.time_limit.as_secs().into(),
         Key::SessionLeaseMs => ms(settings.timing.session_lease_us),

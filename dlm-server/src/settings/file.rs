@@ -1,231 +1,217 @@
-//! The file: one TOML table of settings, and the rules of access, which only it can hold.
+//! Reads the TOML file: the settings, and the access rules, which only the file can hold.
 
-use std::ops::Range;
 use std::path::Path;
 
+use dlm_core::cluster::limits::SESSIONS_MAX;
+use glockwork_proto::text_file::{self, NOT_UTF8, Unreadable};
 use toml::de::{DeTable, DeValue};
 
-use super::Key;
-use super::key::{Kind, nearest};
 use super::layer::{Given, Layer};
 use super::mistake::{Mistake, Source};
-use crate::access::{Pattern, Rule};
+use super::table::{Key, Kind, nearest};
+use crate::access::{Grants, Pattern, Rule};
 
-/// What the file says.
 #[derive(Debug, Default)]
-pub(crate) struct FileSays {
+pub(crate) struct FileContents {
     pub(crate) layer: Layer,
-    /// The rules of access, each with where it stands.
     pub(crate) rules: Vec<(Rule, Source)>,
-    /// Who is a server.
     pub(crate) servers: Vec<Pattern>,
-    /// Where that stands.
     pub(crate) servers_at: Option<Source>,
     pub(crate) mistakes: Vec<Mistake>,
 }
 
-/// The most bytes in the file. A rule takes a hundred.
+/// The file's size limit. A rule takes about a hundred bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What the file has beside the settings.
+/// The top-level keys that have no flag.
 const ACCESS: &str = "access";
 const SERVERS: &str = "servers";
-const RULE: [&str; 3] = ["name", "lockspaces", "admin"];
+const RULE: [&str; 7] = [
+    "name",
+    "lockspaces",
+    "admin",
+    "look",
+    "orders",
+    "sessions",
+    "sessions-max",
+];
 
-/// Reads the file. Whatever is wrong with it is among the mistakes, and the rest of it counts.
-pub(crate) fn read(path: &Path) -> FileSays {
-    let shown = path.display().to_string();
-    let unread = |text: String| {
-        let source = Source::File {
-            path: shown.clone(),
-            line: None,
-        };
-        FileSays {
-            mistakes: vec![Mistake { source, text }],
-            ..FileSays::default()
-        }
+/// Reads the file. Invalid entries become mistakes, and the valid ones still count.
+pub(crate) fn read(path: &Path) -> FileContents {
+    let read = text_file::read(path, FILE_BYTES_MAX);
+    let path = path.display().to_string();
+    let (line, text) = match read {
+        Ok(text) => return parse(&path, &text),
+        Err(Unreadable::TooLong) => (
+            None,
+            format!("the file has more than {FILE_BYTES_MAX} bytes"),
+        ),
+        Err(Unreadable::NotUtf8 { line }) => (Some(line), NOT_UTF8.into()),
+        Err(Unreadable::Io(error)) => (
+            None,
+            format!("cannot read the file: {error}; give another one with --config"),
+        ),
     };
-    match std::fs::metadata(path) {
-        Ok(metadata) if metadata.len() > FILE_BYTES_MAX => {
-            return unread(format!("the file has more than {FILE_BYTES_MAX} bytes"));
-        }
-        Ok(_) | Err(_) => {}
-    }
-    match std::fs::read_to_string(path) {
-        Ok(text) => parse(&shown, &text),
-        Err(error) => unread(format!(
-            "cannot read the file: {error}; give another one with --config"
-        )),
+    let source = Source::File { path, line };
+    FileContents {
+        mistakes: vec![Mistake { source, text }],
+        ..FileContents::default()
     }
 }
 
-pub(crate) fn parse(path: &str, text: &str) -> FileSays {
-    let mut reader = Reader {
-        path,
-        text,
-        says: FileSays::default(),
-    };
+pub(crate) fn parse(path: &str, text: &str) -> FileContents {
+    let found = FileContents::default();
+    let mut reader = Reader { path, text, found };
     let (table, errors) = DeTable::parse_recoverable(text);
     for error in &errors {
-        let at = error.span().unwrap_or(0..0);
-        reader.wrong(&at, format!("this is not TOML: {}", error.message()));
+        let at = error.span().map_or(0, |span| span.start);
+        let not_toml = || format!("this is not TOML: {}", error.message());
+        reader.record(
+            at,
+            Err(text_file::pasted(text, at).unwrap_or_else(not_toml)),
+        );
     }
-    // After an error that nobody wrote, what follows is a guess.
+    reader.found.mistakes.dedup();
+    // After a syntax error the parser guesses, which would produce spurious mistakes.
     if errors.is_empty() {
-        reader.table(table.get_ref());
+        for (name, value) in table.get_ref() {
+            let result = reader.entry(name.get_ref(), value.get_ref(), name.span().start);
+            reader.record(name.span().start, result);
+        }
     }
-    reader.says
+    reader.found
 }
 
-/// A value, and where it stands.
-type At<'v, 't> = (&'v DeValue<'t>, Range<usize>);
-
+/// Collects a file's contents. Each `at` is a byte offset in `text`.
 struct Reader<'t> {
     path: &'t str,
     text: &'t str,
-    says: FileSays,
+    found: FileContents,
 }
 
 impl Reader<'_> {
-    fn source(&self, at: &Range<usize>) -> Source {
-        let before = &self.text.as_bytes()[..at.start.min(self.text.len())];
-        let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        Source::File {
-            path: self.path.into(),
-            line: Some(line),
+    fn source(&self, at: usize) -> Source {
+        let breaks = self.text.bytes().take(at).filter(|byte| *byte == b'\n');
+        let (path, line) = (self.path.into(), Some(breaks.count() + 1));
+        Source::File { path, line }
+    }
+
+    fn record(&mut self, at: usize, result: Result<(), String>) {
+        if let Err(text) = result {
+            let source = self.source(at);
+            self.found.mistakes.push(Mistake { source, text });
         }
     }
 
-    fn wrong(&mut self, at: &Range<usize>, text: String) {
-        let source = self.source(at);
-        self.says.mistakes.push(Mistake { source, text });
-    }
-
-    fn table(&mut self, table: &DeTable<'_>) {
-        for (name, value) in table {
-            let at = name.span();
-            let value: At<'_, '_> = (value.get_ref(), at.clone());
-            let name: &str = name.get_ref();
-            if let Some(key) = Key::ALL.into_iter().find(|key| key.name() == name) {
-                self.setting(key, value);
-            } else if name == ACCESS {
-                self.rules(value);
-            } else if name == SERVERS {
-                if let Some(names) = self.texts(SERVERS, value) {
-                    self.says.servers = names.iter().map(|one| Pattern::new(one)).collect();
-                    self.says.servers_at = Some(self.source(&at));
-                }
-            } else {
-                let known = Key::ALL.into_iter().map(Key::name);
-                self.unknown("setting", name, &at, known.chain([ACCESS, SERVERS]));
+    fn entry(&mut self, name: &str, value: &DeValue<'_>, at: usize) -> Result<(), String> {
+        if let Some(key) = Key::ALL.into_iter().find(|key| key.name() == name) {
+            let (values, source) = (strings(name, key.kind(), value)?, self.source(at));
+            self.found.layer.insert(key, Given { values, source });
+        } else if name == SERVERS {
+            self.found.servers = patterns(name, value)?;
+            self.found.servers_at = Some(self.source(at));
+        } else if name == ACCESS {
+            let no_array = "a rule of access is a table that begins with a line [[access]]";
+            for rule in value.as_array().ok_or(no_array)?.iter() {
+                let result = self.rule(rule.get_ref(), rule.span().start);
+                self.record(rule.span().start, result);
             }
+        } else {
+            let known = Key::ALL.map(Key::name).into_iter().chain([ACCESS, SERVERS]);
+            return Err(unknown(
+                "setting",
+                name,
+                nearest(name, known),
+                "docs/servers.md",
+            ));
         }
+        Ok(())
     }
 
-    fn unknown<'k>(
-        &mut self,
-        what: &str,
-        name: &str,
-        at: &Range<usize>,
-        known: impl IntoIterator<Item = &'k str>,
-    ) {
-        let meant = nearest(name, known);
-        let meant = meant.map_or_else(
-            || "docs/operations.md lists all".into(),
-            |meant| format!("perhaps `{meant}` is meant"),
-        );
-        self.wrong(at, format!("there is no {what} `{name}`; {meant}"));
-    }
-
-    fn setting(&mut self, key: Key, (value, at): At<'_, '_>) {
-        let kind = key.kind();
-        let values = match (kind, value) {
-            (Kind::Text, DeValue::String(text)) => Some(vec![text.to_string()]),
-            (Kind::Number, DeValue::Integer(number)) => Some(vec![number.to_string()]),
-            (Kind::Switch, DeValue::Boolean(switch)) => Some(vec![switch.to_string()]),
-            (Kind::List, DeValue::Array(_)) => self.texts(key.name(), (value, at.clone())),
-            _ => {
-                self.is_not(key.name(), kind, (value, at.clone()));
-                None
-            }
+    fn rule(&mut self, value: &DeValue<'_>, at: usize) -> Result<(), String> {
+        let DeValue::Table(table) = value else {
+            let is = value.type_str();
+            return Err(format!("a rule of access is a table, and not of type {is}"));
         };
-        if let Some(values) = values {
-            let source = self.source(&at);
-            self.says.layer.insert(key, Given { values, source });
-        }
-    }
-
-    fn is_not(&mut self, name: &str, kind: Kind, (value, at): At<'_, '_>) {
-        let (is, kind) = (value.type_str(), kind.in_file());
-        self.wrong(&at, format!("`{name}` is {kind}, and not of type {is}"));
-    }
-
-    fn texts(&mut self, name: &str, (value, at): At<'_, '_>) -> Option<Vec<String>> {
-        let texts = value.as_array().and_then(|array| {
-            let texts = array.iter().map(|one| one.get_ref().as_str());
-            texts.map(|one| one.map(str::to_owned)).collect()
-        });
-        if texts.is_none() {
-            self.is_not(name, Kind::List, (value, at));
-        }
-        texts
-    }
-
-    fn rules(&mut self, (value, at): At<'_, '_>) {
-        let Some(array) = value.as_array() else {
-            let text = "a rule of access is a table that begins with a line [[access]]";
-            return self.wrong(&at, text.into());
-        };
-        for one in array.iter() {
-            let at = one.span();
-            match one.get_ref() {
-                DeValue::Table(table) => self.rule(table, at),
-                other => self.wrong(
-                    &at,
-                    format!(
-                        "a rule of access is a table, and not of type {}",
-                        other.type_str()
-                    ),
-                ),
-            }
-        }
-    }
-
-    fn rule(&mut self, table: &DeTable<'_>, rule_at: Range<usize>) {
         let mut rule = Rule {
             name: Pattern::new(""),
             lockspaces: Vec::new(),
             admin: false,
         };
-        let mut named = false;
+        let mut grants = Grants::default();
         for (name, value) in table {
-            let at = name.span();
-            let value = value.get_ref();
-            match (name.get_ref().as_ref(), value) {
-                ("name", DeValue::String(text)) => {
-                    rule.name = Pattern::new(text);
-                    named = true;
-                }
-                ("lockspaces", _) => {
-                    let names = self.texts("lockspaces", (value, at));
-                    let names = names.unwrap_or_default();
-                    rule.lockspaces = names.iter().map(|one| Pattern::new(one)).collect();
-                }
-                ("admin", DeValue::Boolean(admin)) => rule.admin = *admin,
-                ("name", _) => {
-                    named = true;
-                    self.is_not("name", Kind::Text, (value, at));
-                }
-                ("admin", _) => self.is_not("admin", Kind::Switch, (value, at)),
-                (other, _) => self.unknown("part of a rule", other, &at, RULE),
-            }
+            let result = rule_part(&mut rule, &mut grants, name.get_ref(), value.get_ref());
+            self.record(name.span().start, result);
         }
-        if !named {
-            let text = "the rule has no `name`, that of a certificate; `name = \"*\"` is for all";
-            self.wrong(&rule_at, text.into());
+        let source = self.source(at);
+        self.found.rules.push((rule.with_grants(grants), source));
+        if table.keys().any(|name| name.get_ref() == "name") {
+            return Ok(());
         }
-        let source = self.source(&rule_at);
-        self.says.rules.push((rule, source));
+        Err("the rule has no `name`, that of a certificate; `name = \"*\"` is for all".into())
+    }
+}
+
+fn rule_part(
+    rule: &mut Rule,
+    grants: &mut Grants,
+    name: &str,
+    value: &DeValue<'_>,
+) -> Result<(), String> {
+    match name {
+        "name" => rule.name = Pattern::new(&strings(name, Kind::Text, value)?[0]),
+        "admin" => rule.admin = strings(name, Kind::Switch, value)? == ["true"],
+        "lockspaces" => rule.lockspaces = patterns(name, value)?,
+        "look" => grants.look = patterns(name, value)?,
+        "orders" => grants.orders = patterns(name, value)?,
+        "sessions" => grants.sessions = patterns(name, value)?,
+        "sessions-max" => grants.sessions_max = Some(sessions_max(value)?),
+        _ => {
+            let meant = nearest(name, RULE);
+            return Err(unknown("part of a rule", name, meant, "docs/access.md"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks a value's type, and returns it as a flag would give it: one string, or any number for a list.
+fn strings(name: &str, kind: Kind, value: &DeValue<'_>) -> Result<Vec<String>, String> {
+    let strings = match (kind, value) {
+        (Kind::Text, DeValue::String(text)) => Some(vec![text.to_string()]),
+        (Kind::Number, DeValue::Integer(number)) => Some(vec![number.to_string()]),
+        (Kind::Switch, DeValue::Boolean(switch)) => Some(vec![switch.to_string()]),
+        (Kind::List, DeValue::Array(items)) => {
+            let items = items.iter().map(|item| item.get_ref().as_str());
+            items.map(|item| item.map(str::to_owned)).collect()
+        }
+        _ => None,
+    };
+    let wanted = match kind {
+        Kind::Text => "a text in quotes",
+        Kind::Number => "a number",
+        Kind::Switch => "true or false",
+        Kind::List => "a list of texts, such as [\"a\", \"b\"]",
+    };
+    strings.ok_or_else(|| format!("`{name}` is {wanted}, and not of type {}", value.type_str()))
+}
+
+fn patterns(name: &str, value: &DeValue<'_>) -> Result<Vec<Pattern>, String> {
+    let texts = strings(name, Kind::List, value)?;
+    Ok(texts.iter().map(|text| Pattern::new(text)).collect())
+}
+
+fn sessions_max(value: &DeValue<'_>) -> Result<usize, String> {
+    value
+        .as_integer()
+        .and_then(|max| usize::from_str_radix(max.as_str(), max.radix()).ok())
+        .filter(|max| (1..=SESSIONS_MAX).contains(max))
+        .ok_or_else(|| format!("`sessions-max` is a number from 1 to {SESSIONS_MAX}"))
+}
+
+fn unknown(what: &str, name: &str, meant: Option<&str>, page: &str) -> String {
+    match meant {
+        Some(meant) => format!("there is no {what} `{name}`; perhaps `{meant}` is meant"),
+        None => format!("there is no {what} `{name}`; {page} lists all"),
     }
 }
 
@@ -269,6 +255,17 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_of_sessions_is_one_that_the_cluster_can_have() {
+        for max in ["0", "-1", "4097", "'7'", "1.5"] {
+            let found = mistakes(&format!("[[access]]\nname = 'a'\nsessions-max = {max}"));
+            assert_eq!(
+                found,
+                ["a.toml:3: `sessions-max` is a number from 1 to 4096"]
+            );
+        }
+    }
+
+    #[test]
     fn all_mistakes_are_found_at_once() {
         let found = mistakes(
             "id = \"3\"\nlistn = \"x\"\njoin = 1\npeer = \"1=a:1\"\n[[access]]\nnam = \"x\"\nadmin = 0\n",
@@ -289,6 +286,13 @@ mod tests {
                 "{text}: {found:#?}"
             );
         }
+    }
+
+    #[test]
+    fn an_unknown_name_points_at_its_page() {
+        assert!(mistakes("colour = 1")[0].ends_with("docs/servers.md lists all"));
+        let found = mistakes("[[access]]\nname = 'a'\ncolour = 1");
+        assert!(found[0].ends_with("docs/access.md lists all"));
     }
 
     #[test]

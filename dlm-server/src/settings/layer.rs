@@ -1,10 +1,9 @@
-//! Values as they were given in one place, before anybody looked at what they say.
+//! Unparsed values with their sources, and reading them from the flags and the environment.
 
 use std::collections::BTreeMap;
 
-use super::Key;
-use super::key::{ENVIRONMENT_PREFIX, Kind, nearest};
 use super::mistake::Source;
+use super::table::{ENVIRONMENT_PREFIX, Flags, Key, Kind, OLDER_VARIABLES, nearest};
 
 /// A value, or a list's values.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,37 +19,51 @@ impl Given {
     }
 }
 
-/// What one place says.
+/// The values from one source, or from several after merging.
 pub(crate) type Layer = BTreeMap<Key, Given>;
 
-/// The environment, as the program got it.
+/// The process's environment variables.
 pub type Environment = BTreeMap<String, String>;
 
-/// What the environment says. A variable that is empty says nothing: files of variables have such.
+/// Reads the settings in the environment. Empty variables count as unset, since environment files often have them.
 pub(crate) fn from_environment(environment: &Environment) -> Layer {
+    let older = OLDER_VARIABLES.map(|(key, name)| (key, name.to_owned()));
+    let current = Key::ALL.map(|key| (key, key.variable()));
     let mut layer = Layer::new();
-    for key in Key::ALL {
-        let names = [
-            key.older_variable().map(str::to_owned),
-            Some(key.variable()),
-        ];
-        for name in names.into_iter().flatten() {
-            let Some(value) = environment.get(&name).filter(|value| !value.is_empty()) else {
-                continue;
-            };
-            let values = match key.kind() {
-                Kind::List => value.split(',').map(|one| one.trim().to_owned()).collect(),
-                Kind::Text | Kind::Number | Kind::Switch => vec![value.clone()],
-            };
-            let source = Source::Environment(name);
-            layer.insert(key, Given { values, source });
+    for (key, name) in older.into_iter().chain(current) {
+        let Some(value) = environment.get(&name).filter(|value| !value.is_empty()) else {
+            continue;
+        };
+        let mut given = Given::one(value.clone(), Source::Environment(name));
+        if key.kind() == Kind::List {
+            let items = value.trim().split_terminator(',');
+            given.values = items.map(|item| item.trim().to_owned()).collect();
         }
+        layer.insert(key, given);
     }
     layer
 }
 
-/// Variables that nobody reads and that look as if somebody should. They cannot be mistakes: whoever runs
-/// programs for others sets variables of that prefix for ends of its own (`DLM_SERVER_SERVICE_HOST`).
+impl Flags {
+    pub(super) fn layer(self) -> Layer {
+        let mut layer = Layer::new();
+        for (key, values) in self.values() {
+            if !values.is_empty() {
+                let source = Source::Flag(key);
+                layer.insert(key, Given { values, source });
+            }
+        }
+        layer
+    }
+}
+
+pub(super) fn source(layer: &Layer, key: Key) -> Source {
+    let given = layer.get(&key);
+    given.map_or(Source::Default(key), |given| given.source.clone())
+}
+
+/// Returns warnings for variables that resemble a setting's. They cannot be errors, because orchestrators set
+/// variables with our prefix for their own purposes (`DLM_SERVER_SERVICE_HOST`).
 pub(crate) fn misspelt(environment: &Environment) -> Vec<String> {
     let mut known: Vec<String> = Key::ALL.map(Key::variable).to_vec();
     known.push(CONFIG_VARIABLE.into());
@@ -72,7 +85,6 @@ pub(crate) fn misspelt(environment: &Environment) -> Vec<String> {
     notes
 }
 
-/// Names the file in the environment.
 pub(crate) const CONFIG_VARIABLE: &str = "DLM_SERVER_CONFIG";
 
 #[cfg(test)]
@@ -87,7 +99,7 @@ mod tests {
     #[test]
     fn lists_are_taken_apart_and_nothing_is_nothing() {
         let layer = from_environment(&environment(&[
-            ("DLM_SERVER_PEER", "1=a:1, 2=b:2"),
+            ("DLM_SERVER_PEER", "1=a:1, 2=b:2,\r"),
             ("DLM_SERVER_DATA", ""),
         ]));
         assert_eq!(layer[&Key::Peer].values, ["1=a:1", "2=b:2"]);

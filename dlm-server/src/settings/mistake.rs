@@ -1,4 +1,4 @@
-//! What is wrong with settings: all of it at once, each in a line that says where it was given.
+//! Errors in the settings. Each prints as one line that starts with its source.
 
 use std::fmt;
 
@@ -7,18 +7,16 @@ use super::Key;
 /// Where a value was given.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// Nowhere.
+    /// The setting was not given.
     Default(Key),
-    /// In the file.
     File {
-        /// Which, as it was named.
+        /// The path as the user wrote it.
         path: String,
-        /// In which line, counted from 1; none where it is the file as a whole.
+        /// Counted from 1. `None` refers to the whole file.
         line: Option<usize>,
     },
-    /// In the environment, under this name.
+    /// The name of an environment variable.
     Environment(String),
-    /// On the command line.
     Flag(Key),
 }
 
@@ -37,36 +35,30 @@ impl fmt::Display for Source {
     }
 }
 
-/// One thing that is wrong.
+/// One error in the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mistake {
-    /// Where it was given.
     pub source: Source,
-    /// What is wrong and what to do, in one line.
+    /// The problem and its remedy, in one line.
     pub text: String,
 }
 
 impl fmt::Display for Mistake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A value may have come with a line break; the line stays one.
+        // A quoted value may contain a line break.
         let text = self.text.replace(char::is_control, " ");
         write!(f, "{}: {text}", self.source)
     }
 }
 
-/// Everything that is wrong, a line each; at least one.
+/// All errors in the settings; never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mistakes(pub Vec<Mistake>);
 
 impl fmt::Display for Mistakes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, mistake) in self.0.iter().enumerate() {
-            if place > 0 {
-                f.write_str("\n")?;
-            }
-            write!(f, "{mistake}")?;
-        }
-        Ok(())
+        let lines: Vec<String> = self.0.iter().map(Mistake::to_string).collect();
+        f.write_str(&lines.join("\n"))
     }
 }
 

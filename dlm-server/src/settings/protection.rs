@@ -1,70 +1,70 @@
-//! Whether a server is protected as it is meant to be: certificates, plain text, rules of access.
+//! Validates the security settings: certificates, plain text and access rules.
 
 use std::net::SocketAddr;
 
-use super::file::FileSays;
-use super::mistake::{Mistake, Source};
-use super::resolve::{Place, Resolver};
-use super::{Key, value};
-use crate::access::{Access, Rule};
-use crate::tls::{Tls, TlsFile, TlsFiles};
+use glockwork_net::tls::Material;
+
+use super::file::FileContents;
+use super::resolve::Resolver;
+use super::{Key, Settings, value};
+use crate::access::{Access, Pattern};
+use crate::tls::{Tls, TlsFile, TlsFiles, check_alone, check_among_servers, names};
+
+const TLS_KEYS: [Key; 3] = [Key::TlsCert, Key::TlsKey, Key::TlsCa];
 
 impl Resolver {
-    pub(super) fn tls(&mut self, place: Option<&Place>, says: &FileSays) -> Option<Tls> {
-        let keys = [Key::TlsCert, Key::TlsKey, Key::TlsCa];
-        let [cert, key, ca] = keys.map(|key| self.take(key, value::path));
-        if keys.iter().any(|key| self.is_given(*key)) {
-            for key in keys.into_iter().filter(|key| !self.given.contains_key(key)) {
-                let text =
-                    "TLS takes a certificate, its key and the authorities; give this one too";
-                self.mistakes.push(Mistake {
-                    source: Source::Default(key),
-                    text: text.into(),
-                });
+    pub(super) fn tls(&mut self) -> Option<Tls> {
+        let [cert, key, ca] = TLS_KEYS.map(|key| self.take(key, value::path));
+        let missing = "TLS takes a certificate, its key and the authorities; give this one too";
+        for key in TLS_KEYS {
+            if self.has_tls() && !self.is_given(key) {
+                self.wrong(key, missing);
             }
         }
         let (cert, key, ca) = (cert?, key?, ca?);
-        let tls = match Tls::read(&TlsFiles { cert, key, ca }) {
-            Ok(tls) => tls,
-            Err(errors) => {
-                for error in errors {
-                    let key = match error.file {
-                        TlsFile::Certificate => Key::TlsCert,
-                        TlsFile::Key => Key::TlsKey,
-                        TlsFile::Authority => Key::TlsCa,
-                    };
-                    self.wrong(key, error.to_string());
-                }
-                return None;
-            }
-        };
-        if let Some(place) = place.filter(|place| !place.peers.is_empty()) {
-            self.known_to_peers(&tls, place, says);
+        let tls = Tls::read(&TlsFiles { cert, key, ca });
+        for error in tls.as_ref().err().into_iter().flatten() {
+            let key = match error.file {
+                TlsFile::Certificate => Key::TlsCert,
+                TlsFile::Key => Key::TlsKey,
+                TlsFile::Authority => Key::TlsCa,
+            };
+            self.wrong(key, error.to_string());
         }
-        Some(tls)
+        tls.ok()
     }
 
-    /// The other servers have the same authority and the same rules, as far as this one can know.
-    fn known_to_peers(&mut self, tls: &Tls, place: &Place, says: &FileSays) {
-        if let Err(error) = tls.check_among_servers(&place.advertise) {
-            self.wrong(Key::TlsCert, error.to_string());
-        }
-        let names = tls.names();
-        let is_server = |name: &String| says.servers.iter().any(|one| one.matches(name));
-        if !names.iter().any(is_server) {
-            let text = format!(
-                "no name in the certificate ({}) is among `servers` in the file, by which servers know \
-                 each other; add one",
-                names.join(", ")
-            );
+    /// Checks that clients and peers will accept the certificate, and requires the same of each renewed one. Assumes
+    /// that the peers share our authority and rules.
+    pub(super) fn certificate_fits(&mut self, tls: &Tls, all: &Settings, servers: Vec<Pattern>) {
+        let (path, advertise) = (tls.files().cert.clone(), all.advertise.clone());
+        let is_alone = all.peers.is_empty();
+        let objections = move |material: &Material| {
+            if is_alone {
+                return Vec::from_iter(check_alone(material, &path, &advertise).err());
+            }
+            let refused = check_among_servers(material, &path, &advertise).err();
+            let mut found = Vec::from_iter(refused.map(|error| error.to_string()));
+            let names = names(material);
+            let is_server = |name: &String| servers.iter().any(|one| one.matches(name));
+            if !names.iter().any(is_server) {
+                found.push(format!(
+                    "no name in the certificate ({}) is among `servers` in the file, by which servers know \
+                     each other; add one",
+                    names.join(", ")
+                ));
+            }
+            found
+        };
+        let credentials = tls.credentials();
+        for text in objections(&credentials.current()) {
             self.wrong(Key::TlsCert, text);
         }
+        credentials.require(move |new| objections(new).into_iter().next().map_or(Ok(()), Err));
     }
 
     fn has_tls(&self) -> bool {
-        [Key::TlsCert, Key::TlsKey, Key::TlsCa]
-            .into_iter()
-            .any(|key| self.is_given(key))
+        TLS_KEYS.into_iter().any(|key| self.is_given(key))
     }
 
     pub(super) fn plain_text(&mut self, listen: Option<SocketAddr>, insecure: bool) {
@@ -84,16 +84,10 @@ impl Resolver {
         }
     }
 
-    pub(super) fn access(&mut self, says: FileSays) -> Access {
-        let FileSays {
-            rules,
-            servers,
-            servers_at,
-            ..
-        } = says;
+    pub(super) fn access(&mut self, contents: FileContents) -> Access {
+        let (rules, sources): (Vec<_>, Vec<_>) = contents.rules.into_iter().unzip();
         if !self.has_tls() {
-            let needless = rules.into_iter().map(|(_, at)| at).chain(servers_at);
-            for at in needless {
+            for at in sources.into_iter().chain(contents.servers_at) {
                 let text = "it says what certificates allow, and without TLS nobody shows one; set up TLS \
                             with --tls-cert, --tls-key and --tls-ca, or leave it out";
                 self.wrong_at(at, text);
@@ -105,7 +99,7 @@ impl Resolver {
                         there is none; docs/dlm-server.toml has examples";
             self.wrong(Key::TlsCa, text);
         }
-        let rules: Vec<Rule> = rules.into_iter().map(|(rule, _)| rule).collect();
+        let servers = contents.servers;
         Access::ByCertificate { rules, servers }
     }
 }

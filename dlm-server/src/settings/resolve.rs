@@ -1,4 +1,4 @@
-//! Which of what was given counts, and whether it fits together.
+//! Merges the sources of settings, parses the values and checks that they are consistent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -8,111 +8,135 @@ use std::time::Duration;
 use dlm_core::ServerId;
 use dlm_core::cluster::limits::SERVERS_MAX;
 use dlm_core::cluster::{Endpoint, Timing};
+use glockwork_net::address;
 
 use super::durations::{checked, with_server_lease, with_session_lease};
-use super::file::{self, FileSays};
+use super::file::{self, FileContents};
 use super::layer::{self, CONFIG_VARIABLE, Environment, Layer};
 use super::mistake::{Mistake, Mistakes, Source};
-use super::{Effective, Flags, Key, Loaded, Settings, value};
+use super::{Effective, Flags, Key, Settings, doubts, log_filter, value};
+use crate::DEFAULT_ENDPOINT;
 use crate::fence::FenceCommand;
 
-pub(super) fn load(flags: Flags, environment: &Environment) -> Result<Loaded, Mistakes> {
-    let in_environment = environment.get(CONFIG_VARIABLE);
-    let in_environment = in_environment.filter(|name| !name.is_empty());
-    let config = flags
-        .config
-        .clone()
-        .or_else(|| in_environment.map(PathBuf::from));
-    let mut says = config.as_deref().map_or_else(FileSays::default, file::read);
-    let mut given = std::mem::take(&mut says.layer);
-    given.extend(layer::from_environment(environment));
-    given.extend(flags.layer());
-    let (settings, given) = resolve(given, says)?;
-    Ok(Loaded {
-        effective: Effective::new(&settings, &given),
-        settings,
-        notes: layer::misspelt(environment),
-    })
+#[derive(Clone, Debug)]
+pub struct Loaded {
+    pub settings: Settings,
+    pub effective: Effective,
+    /// Warnings about likely mistakes, one line each.
+    pub notes: Vec<String>,
 }
 
-/// The settings, and what was given of them.
-pub(super) fn resolve(given: Layer, mut says: FileSays) -> Result<(Settings, Layer), Mistakes> {
-    let mistakes = std::mem::take(&mut says.mistakes);
-    let mut resolver = Resolver { given, mistakes };
-    let settings = resolver.settings(says);
-    match settings {
-        Some(settings) if resolver.mistakes.is_empty() => Ok((settings, resolver.given)),
-        _ => Err(Mistakes(resolver.mistakes)),
+impl Settings {
+    /// Merges the flags, the environment and the file that either of them names, and reads the certificates.
+    ///
+    /// # Errors
+    /// All mistakes found.
+    pub fn load(flags: Flags, environment: &Environment) -> Result<Loaded, Mistakes> {
+        let in_environment = environment.get(CONFIG_VARIABLE);
+        let in_environment = in_environment.filter(|name| !name.is_empty());
+        let config = flags
+            .config
+            .clone()
+            .or_else(|| in_environment.map(PathBuf::from));
+        let mut contents = config
+            .as_deref()
+            .map_or_else(FileContents::default, file::read);
+        let mut notes = layer::misspelt(environment);
+        if let Some(path) = config.filter(|_| {
+            contents.layer.is_empty() && contents.rules.is_empty() && contents.servers.is_empty()
+        }) {
+            notes.push(format!(
+                "{} sets nothing; is it the right file?",
+                path.display()
+            ));
+        }
+        let mut given = std::mem::take(&mut contents.layer);
+        given.extend(layer::from_environment(environment));
+        given.extend(flags.layer());
+        notes.extend(doubts::of_rules(&contents.rules));
+        let (settings, given) = resolve(given, contents)?;
+        notes.extend(doubts::of_settings(&settings, &given));
+        Ok(Loaded {
+            effective: Effective::new(&settings, &given),
+            settings,
+            notes,
+        })
     }
 }
 
-pub(super) struct Resolver {
-    pub(super) given: Layer,
-    pub(super) mistakes: Vec<Mistake>,
+/// Validates the merged values. Returns them beside the settings, for their sources.
+pub(super) fn resolve(
+    given: Layer,
+    mut contents: FileContents,
+) -> Result<(Settings, Layer), Mistakes> {
+    let mistakes = std::mem::take(&mut contents.mistakes);
+    let mut resolver = Resolver { given, mistakes };
+    let settings = resolver.settings(contents);
+    if resolver.mistakes.is_empty() {
+        Ok((settings, resolver.given))
+    } else {
+        Err(Mistakes(resolver.mistakes))
+    }
 }
 
-/// This server among the others.
-pub(super) struct Place {
-    server: ServerId,
-    pub(super) advertise: Endpoint,
-    pub(super) peers: BTreeMap<ServerId, Endpoint>,
-    join: bool,
-    data: Option<PathBuf>,
+type Parser<T> = fn(&str) -> Result<T, String>;
+
+pub(super) struct Resolver {
+    given: Layer,
+    mistakes: Vec<Mistake>,
 }
 
 impl Resolver {
-    fn settings(&mut self, says: FileSays) -> Option<Settings> {
-        let alone = Settings::alone(default_listen());
-        let listen = match self.is_given(Key::Listen) {
-            true => self.take(Key::Listen, value::address),
-            false => Some(alone.listen),
-        };
-        let http_listen = self.take(Key::HttpListen, value::address);
-        let metrics_listen = self.take(Key::MetricsListen, value::address);
-        let insecure = self.switch(Key::Insecure);
-        let faults = self.switch(Key::AllowFaults);
-        let log = self.take(Key::Log, value::log_filter);
+    /// Applies the given values to the defaults. The result is meaningful only if no mistake was recorded.
+    fn settings(&mut self, contents: FileContents) -> Settings {
+        let mut all = Settings::alone(DEFAULT_ENDPOINT.parse().expect("a constant, and tested"));
+        let listen = self.take_or(Key::Listen, address::parse, all.listen);
+        all.listen = listen.unwrap_or(all.listen);
+        all.http_listen = self.take(Key::HttpListen, address::parse);
+        all.metrics_listen = self.take(Key::MetricsListen, address::parse);
+        self.ports_differ([
+            (Key::Listen, listen),
+            (Key::HttpListen, all.http_listen),
+            (Key::MetricsListen, all.metrics_listen),
+        ]);
+        all.insecure = self.switch(Key::Insecure);
+        all.faults = self.switch(Key::AllowFaults);
+        all.log = self.take(Key::Log, log_filter).unwrap_or(all.log);
         let log_format = self.take(Key::LogFormat, value::log_format);
-        let otlp_endpoint = self.take(Key::OtlpEndpoint, value::collector);
-        let place = self.place(listen);
-        let fence = self.fence();
-        let timing = self.timing(fence.as_ref());
-        let tls = self.tls(place.as_ref(), &says);
-        self.plain_text(listen, insecure);
-        let access = self.access(says);
-        let (listen, place) = (listen?, place?);
-        Some(Settings {
-            server: place.server,
-            listen,
-            advertise: place.advertise,
-            peers: place.peers,
-            join: place.join,
-            data: place.data,
-            fence,
-            timing,
-            limits: alone.limits,
-            http_listen,
-            metrics_listen,
-            tls,
-            insecure,
-            access,
-            faults,
-            log: log.unwrap_or(alone.log),
-            log_format: log_format.unwrap_or_default(),
-            otlp_endpoint,
-        })
+        all.log_format = log_format.unwrap_or_default();
+        all.otlp_endpoint = self.take(Key::OtlpEndpoint, value::collector);
+        let has_address = self.membership(&mut all, listen).is_some();
+        all.fence = self.fence();
+        all.timing = self.timing(all.fence.as_ref());
+        all.tls = self.tls();
+        if let Some(tls) = all.tls.as_ref().filter(|_| has_address) {
+            self.certificate_fits(tls, &all, contents.servers.clone());
+        }
+        self.plain_text(listen, all.insecure);
+        all.access = self.access(contents);
+        all
     }
 
-    /// A list of nothing says that there is nothing.
+    fn ports_differ(&mut self, ports: [(Key, Option<SocketAddr>); 3]) {
+        for (number, &(key, at)) in ports.iter().enumerate() {
+            let same = ports[..number].iter().find(|(_, other)| *other == at);
+            if let (Some((other, _)), Some(at)) = (same, at.filter(|at| at.port() != 0)) {
+                self.wrong(
+                    key,
+                    format!("`{other}` has {at} already; give `{key}` a port of its own"),
+                );
+            }
+        }
+    }
+
+    /// Returns whether the setting has a value. An empty list counts as unset.
     pub(super) fn is_given(&self, key: Key) -> bool {
         let given = self.given.get(&key);
         given.is_some_and(|given| !given.values.is_empty())
     }
 
     pub(super) fn wrong(&mut self, key: Key, text: impl Into<String>) {
-        let given = self.given.get(&key);
-        let source = given.map_or(Source::Default(key), |given| given.source.clone());
-        self.wrong_at(source, text);
+        self.wrong_at(layer::source(&self.given, key), text);
     }
 
     pub(super) fn wrong_at(&mut self, source: Source, text: impl Into<String>) {
@@ -120,15 +144,18 @@ impl Resolver {
         self.mistakes.push(Mistake { source, text });
     }
 
-    /// The setting's value, where it was given and is one.
-    pub(super) fn take<T>(&mut self, key: Key, parse: fn(&str) -> Result<T, String>) -> Option<T> {
+    /// Parses a setting. Returns `None` if it is unset, or invalid, in which case it records a mistake.
+    pub(super) fn take<T>(&mut self, key: Key, parse: Parser<T>) -> Option<T> {
         let text = self.given.get(&key)?.values.first()?;
-        match parse(text) {
-            Ok(value) => Some(value),
-            Err(why) => {
-                self.wrong(key, why);
-                None
-            }
+        parse(text).map_err(|why| self.wrong(key, why)).ok()
+    }
+
+    /// Parses a setting that has a default. Returns `None` if it is invalid, so that dependent checks are skipped.
+    fn take_or<T>(&mut self, key: Key, parse: Parser<T>, default: T) -> Option<T> {
+        if self.is_given(key) {
+            self.take(key, parse)
+        } else {
+            Some(default)
         }
     }
 
@@ -136,21 +163,19 @@ impl Resolver {
         self.take(key, value::switch).unwrap_or(false)
     }
 
-    fn place(&mut self, listen: Option<SocketAddr>) -> Option<Place> {
-        let server = match self.is_given(Key::Id) {
-            true => self.take(Key::Id, value::server),
-            false => Some(ServerId(1)),
-        };
+    /// Sets the server's id, address, peers and directory. Returns `None` if a mistake leaves its address unknown.
+    fn membership(&mut self, all: &mut Settings, listen: Option<SocketAddr>) -> Option<()> {
+        let server = self.take_or(Key::Id, value::server, all.server);
         let peers = self.peers();
-        let join = self.switch(Key::Join);
-        let data = self.take(Key::Data, value::directory);
+        all.join = self.switch(Key::Join);
+        all.data = self.take(Key::Data, value::directory);
         let advertise = self.take(Key::Advertise, value::endpoint);
         if self.is_given(Key::Peer) && !self.is_given(Key::Data) {
             let text = "servers of a cluster keep its state on disk; name a directory with --data";
             self.wrong(Key::Peer, text);
         }
         let (server, mut peers) = (server?, peers?);
-        if join && peers.keys().all(|peer| *peer == server) {
+        if all.join && peers.keys().all(|peer| *peer == server) {
             let text =
                 "to join a cluster is to know a server of it; name one with --peer N=HOST:PORT";
             self.wrong(Key::Join, text);
@@ -163,16 +188,11 @@ impl Resolver {
             peers.insert(server, advertise.clone());
             self.peers_fit(&peers);
         }
-        Some(Place {
-            server,
-            advertise,
-            peers,
-            join,
-            data,
-        })
+        (all.server, all.advertise, all.peers) = (server, advertise, peers);
+        Some(())
     }
 
-    /// The peers as they were given; none where one of them is not one.
+    /// Parses the peers. Returns `None` if any of them is invalid.
     fn peers(&mut self) -> Option<BTreeMap<ServerId, Endpoint>> {
         let given = self.given.get(&Key::Peer);
         let texts = given.map_or_else(Vec::new, |given| given.values.clone());
@@ -289,15 +309,9 @@ impl Resolver {
             }
         }
         if let Some(fence) = fence {
-            // A day in microseconds is far from the end of a number.
+            // This cannot overflow: the limit is at most a day.
             timing.fence_us_max = fence.time_limit.as_secs() * 1_000_000;
         }
         timing
     }
-}
-
-fn default_listen() -> SocketAddr {
-    crate::DEFAULT_ENDPOINT
-        .parse()
-        .expect("a constant, and tested")
 }

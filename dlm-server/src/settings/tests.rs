@@ -1,4 +1,4 @@
-//! Settings as a whole: which place counts, what does not fit together, what is shown of it.
+//! Tests of the settings as a whole: precedence, conflicts and display.
 
 use std::fs;
 use std::path::Path;
@@ -30,7 +30,7 @@ fn settings(arguments: &[&str]) -> Settings {
         .settings
 }
 
-/// The lines that are said, each of them one line.
+/// Returns the error messages, and checks that each is a single line.
 fn refused(arguments: &[&str]) -> Vec<String> {
     let mistakes = load(arguments, &[]).unwrap_err();
     let lines: Vec<String> = mistakes.0.iter().map(ToString::to_string).collect();
@@ -39,7 +39,7 @@ fn refused(arguments: &[&str]) -> Vec<String> {
     lines
 }
 
-/// One line is said, which begins so and has that in it.
+/// Asserts that there is exactly one error, which starts with `begins` and contains `has`.
 #[track_caller]
 fn refused_for(arguments: &[&str], begins: &str, has: &str) {
     let lines = refused(arguments);
@@ -260,14 +260,14 @@ fn rules_without_tls_are_refused() {
     refused_for(&["--config", &file], &format!("{file}:2"), "without TLS");
 }
 
-/// What is printed is a file, and says the same.
+/// The printed settings are a valid file that yields the same settings.
 #[test]
 fn what_is_in_effect_is_a_file() {
     let files = Files::new();
     let arguments = [
         &THREE[..],
         &[
-            "--fence-command=sh -c 'echo \"a b\" \\\\'",
+            "--fence-command=true",
             "--metrics-listen=127.0.0.1:9",
             "--join",
         ],
@@ -282,7 +282,29 @@ fn what_is_in_effect_is_a_file() {
     );
 }
 
-/// The example has all settings, and is what it says: only the files that it names are not here.
+#[test]
+fn the_fence_commands_arguments_are_never_shown() {
+    let effective = load(&["--fence-command=true -P secret"], &[])
+        .unwrap()
+        .effective;
+    let shown = format!("{effective} {effective:?} {}", effective.json());
+    assert!(!shown.contains("secret"), "{shown}");
+    // A copy of the printed settings must not run the command without its arguments.
+    let files = Files::new();
+    let file = files.write("a.toml", &effective.to_string());
+    refused_for(&["--config", &file], &file, "write them again");
+    for line in [
+        "true 'secret",
+        "'true -P secret'",
+        "P=secret true",
+        "no-such-program secret",
+    ] {
+        let said = value::command(line).unwrap_err();
+        assert!(!said.contains("secret"), "{said}");
+    }
+}
+
+/// The example file mentions all settings, and is valid except that its TLS files do not exist here.
 #[test]
 fn the_example_is_true() {
     let text = include_str!("../../../docs/dlm-server.toml");
@@ -304,14 +326,14 @@ fn the_example_is_true() {
     given.retain(|key, _| ![Key::TlsCert, Key::TlsKey, Key::TlsCa].contains(key));
     let insecure = layer::Given::one("true".into(), Source::Flag(Key::Insecure));
     given.insert(Key::Insecure, insecure);
-    let (settings, _) = resolve::resolve(given, file::FileSays::default()).unwrap();
+    let (settings, _) = resolve::resolve(given, file::FileContents::default()).unwrap();
     assert_eq!(settings.timing, Timing::DEFAULT);
     assert_eq!(settings.peers.len(), 3);
 }
 
 #[test]
 fn every_setting_is_documented() {
-    let document = include_str!("../../../docs/operations.md");
+    let document = include_str!("../../../docs/servers.md");
     let rows: Vec<&str> = document
         .lines()
         .filter(|line| line.starts_with("| `"))

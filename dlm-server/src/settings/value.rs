@@ -1,28 +1,41 @@
-//! What a single value has to be. Each error says what to write, in one line without the setting's name.
+//! Parsers for single values. Each error is one line that explains what to write, without the setting's name.
 
 use std::env;
 use std::fmt::Display;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use dlm_core::ServerId;
 use dlm_core::cluster::Endpoint;
-use tracing_subscriber::EnvFilter;
+use glockwork_net::address;
 
-use super::LogFormat;
 use super::durations::LEASE_MS_MAX;
 
-/// What is logged where nothing else is said.
 pub(super) const LOG_DEFAULT: &str = "info,raft_engine=warn";
 
-/// The longest that a fence command may take: a day, in which somebody goes there and pulls the plug.
+/// The longest time limit for a fence command: a day, enough for an operator to pull the plug by hand.
 pub(super) const FENCE_SECONDS_MAX: u64 = 86_400;
 
-pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| {
-        format!("\"{text}\" is not an address; write IP:PORT, such as 127.0.0.1:7170 or [::1]:7170")
-    })
+/// Stands for the fence command's arguments, which often hold a password.
+pub(super) const HIDDEN: &str = " (arguments hidden)";
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LogFormat {
+    #[default]
+    Text,
+    /// One JSON document a line.
+    Json,
+}
+
+impl LogFormat {
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Text => "text",
+            Self::Json => "json",
+        }
+    }
 }
 
 pub(super) fn server(text: &str) -> Result<ServerId, String> {
@@ -34,7 +47,7 @@ pub(super) fn server(text: &str) -> Result<ServerId, String> {
     }
 }
 
-/// A host and a port, which others can connect to.
+/// Parses a `HOST:PORT` that others can connect to.
 pub(super) fn endpoint(text: &str) -> Result<Endpoint, String> {
     let wrong = |why: &dyn Display| {
         format!(
@@ -50,8 +63,8 @@ pub(super) fn endpoint(text: &str) -> Result<Endpoint, String> {
     }
     let address = match host.strip_prefix('[') {
         Some(rest) => {
-            let inner = rest.strip_suffix(']').and_then(|inner| inner.parse().ok());
-            let inner: Ipv6Addr =
+            let inner = rest.strip_suffix(']').and_then(address::ipv6);
+            let (inner, _zone) =
                 inner.ok_or_else(|| wrong(&"there is no IPv6 address in the brackets"))?;
             Some(IpAddr::V6(inner))
         }
@@ -72,9 +85,8 @@ pub(super) fn endpoint(text: &str) -> Result<Endpoint, String> {
     Endpoint::new(text).map_err(|why| wrong(&why))
 }
 
-/// An address as an endpoint.
 pub(super) fn endpoint_of(address: SocketAddr) -> Endpoint {
-    Endpoint::lossy(&address.to_string())
+    Endpoint::lossy(&address::text(address))
 }
 
 pub(super) fn peer(text: &str) -> Result<(ServerId, Endpoint), String> {
@@ -85,46 +97,33 @@ pub(super) fn peer(text: &str) -> Result<(ServerId, Endpoint), String> {
 }
 
 pub(super) fn switch(text: &str) -> Result<bool, String> {
-    text.parse()
+    text.to_ascii_lowercase()
+        .parse()
         .map_err(|_| format!("\"{text}\" is neither true nor false"))
 }
 
 pub(super) fn fence_seconds(text: &str) -> Result<u64, String> {
-    match text.parse() {
-        Ok(seconds @ 1..=FENCE_SECONDS_MAX) => Ok(seconds),
-        _ => Err(format!(
-            "\"{text}\" is not a number of seconds from 1 to {FENCE_SECONDS_MAX}"
-        )),
-    }
+    count(text, "seconds", FENCE_SECONDS_MAX)
 }
 
 pub(super) fn lease_ms(text: &str) -> Result<u64, String> {
-    match text.parse() {
-        Ok(ms @ 1..=LEASE_MS_MAX) => Ok(ms),
-        _ => Err(format!(
-            "\"{text}\" is not a number of milliseconds from 1 to {LEASE_MS_MAX}"
-        )),
-    }
+    count(text, "milliseconds", LEASE_MS_MAX)
 }
 
-pub(super) fn log_filter(text: &str) -> Result<String, String> {
-    match EnvFilter::try_new(text) {
-        Ok(_) => Ok(text.into()),
-        Err(error) => Err(format!(
-            "\"{text}\" is not a filter: {error}; write a level such as info, or info,dlm_server=debug"
-        )),
-    }
+fn count(text: &str, unit: &str, max: u64) -> Result<u64, String> {
+    let number = text.parse().ok().filter(|n| (1..=max).contains(n));
+    number.ok_or_else(|| format!("\"{text}\" is not a number of {unit} from 1 to {max}"))
 }
 
 pub(super) fn log_format(text: &str) -> Result<LogFormat, String> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "text" => Ok(LogFormat::Text),
         "json" => Ok(LogFormat::Json),
         _ => Err(format!("\"{text}\" is neither text nor json")),
     }
 }
 
-/// Where a collector is, over plain HTTP/2.
+/// Parses the URL of a trace collector, which must use plain HTTP/2.
 pub(super) fn collector(text: &str) -> Result<String, String> {
     let rest = text.strip_prefix("http://").ok_or_else(|| {
         format!("\"{text}\" is no collector's address; write http://HOST:PORT, such as http://127.0.0.1:4317")
@@ -140,7 +139,7 @@ pub(super) fn path(text: &str) -> Result<PathBuf, String> {
     Ok(text.into())
 }
 
-/// A directory, or one that is to be made.
+/// Parses the path of a directory, which need not exist yet.
 pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
     let path = path(text)?;
     if path.exists() && !path.is_dir() {
@@ -151,11 +150,14 @@ pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
     Ok(path)
 }
 
-/// A program and its arguments, in words as a shell has them. That the program is there is looked at now:
-/// it is first needed when a node is dead.
+/// Splits a command line as a shell does. Checks at startup that the program exists, because it first runs when a
+/// node is already dead.
 pub(super) fn command(text: &str) -> Result<(PathBuf, Vec<String>), String> {
+    if text.ends_with(HIDDEN) {
+        return Err("--check has left out the command's arguments; write them again".into());
+    }
     let words = shlex::split(text)
-        .ok_or_else(|| format!("`{text}` does not end: a quote or a backslash is left open"))?;
+        .ok_or("the command does not end: a quote or a backslash is left open")?;
     let mut words = words.into_iter();
     let program = words.next().map(PathBuf::from);
     let program = program.ok_or("there is no program in it; write PROGRAM ARG...")?;
@@ -166,9 +168,14 @@ pub(super) fn command(text: &str) -> Result<(PathBuf, Vec<String>), String> {
         env::split_paths(&paths).any(|directory| is_program(&directory.join(&program)))
     };
     if !found {
+        // The first word may be `PASSWORD=...`, or the whole line in quotes.
+        let program = program.to_string_lossy();
+        let shown = match program.split_once(|c: char| c == '=' || c.is_whitespace()) {
+            Some((start, _)) => format!("{start}..."),
+            None => program.into_owned(),
+        };
         return Err(format!(
-            "there is no program {} that may be executed; write its path",
-            program.display()
+            "there is no program {shown} that may be executed; write its path"
         ));
     }
     Ok((program, words.collect()))
@@ -190,6 +197,7 @@ mod tests {
             "dlm_1:1",
             "10.0.0.1:65535",
             "[2001:db8::1]:7170",
+            "[fe80::1%eth0]:7170",
             "localhost:7170",
         ] {
             assert_eq!(endpoint(good).unwrap().as_str(), good);
@@ -259,7 +267,8 @@ mod tests {
             assert!(collector(bad).is_err(), "{bad}");
         }
         assert_eq!(log_format("json"), Ok(LogFormat::Json));
-        assert!(log_format("JSON").is_err());
+        assert_eq!(log_format("JSON"), Ok(LogFormat::Json));
+        assert!(log_format("xml").is_err());
     }
 
     #[test]

@@ -1,9 +1,9 @@
-//! The identity that a new server draws before its cluster is founded.
+//! The random identity that a new server draws before its cluster is founded.
 //!
-//! The others count the server under this identity from the moment they hear of it, so it must be on the
-//! disk before anybody does: a server that introduced itself twice, as two, could be founded with twice.
-//! The file goes away when the storage is made, and before anything is acknowledged. So where it is, the
-//! server has not promised anything yet, and a storage that a crash left half made can be made again.
+//! Peers count the server under this identity as soon as they receive it, so it must be durable before it is sent: a
+//! server that announced two identities could take part in two foundings. The file is removed once the storage is
+//! created, before any write is acknowledged. So if the file exists, the server has promised nothing yet, and a storage
+//! left incomplete by a crash can be created again.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -11,36 +11,32 @@ use std::path::{Path, PathBuf};
 
 use dlm_core::ServerId;
 
-use super::ledger::digest;
+use super::format::{DRAFT_FILE, digest};
 use super::{StorageError, identity};
 use crate::members::ServerIdentity;
 
-/// The file's name.
-pub(super) const FILE: &str = "founding";
+pub(super) const FILE: &str = DRAFT_FILE;
 
-/// What the file is called while it is written.
+/// The temporary name while the file is written.
 pub(super) const NEW: &str = "founding.new";
 
 const FORMAT: u32 = 1;
 
-/// Who a new server will be, in whatever cluster.
+/// A new server's identity, without a cluster yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Draft {
-    /// Which server it is.
     pub server: ServerId,
-    /// The random number that its storage is known by.
+    /// The random number that identifies its storage.
     pub server_identity: ServerIdentity,
 }
 
 impl Draft {
-    /// The identity that the server `server` with the data directory `dir` drew when it was started for
-    /// the first time; or else a new one, of 16 bytes of the system's randomness. It is on the disk when
-    /// this returns. The directory is made where it is not there.
+    /// Returns the identity that `server` drew in `dir` at its first start, or else makes one from `random`, which
+    /// comes from the system's random source. The identity is durable on return. Creates `dir` if necessary.
     ///
     /// # Errors
-    /// [`StorageError::Exists`] where the directory is in use (open it, where it has a storage),
-    /// [`StorageError::Drafted`] where the identity was drawn for another server,
-    /// [`StorageError::Identity`] where the file is damaged, and what the disk says.
+    /// [`StorageError::Exists`] if the directory is in use (if it has a storage, open that), [`StorageError::Drafted`]
+    /// if the identity belongs to another server, [`StorageError::Identity`] if the file is damaged, and I/O errors.
     pub fn find_or_draw(
         dir: &Path,
         server: ServerId,
@@ -58,7 +54,7 @@ impl Draft {
                 server,
             }),
             None if is_alone(dir).map_err(failed)? => {
-                // 0 means in a message that the sender does not know it.
+                // In a message, 0 means that the sender does not know the identity.
                 let number = u128::from_le_bytes(random).max(1);
                 let server_identity = ServerIdentity(number);
                 let draft = Self {
@@ -75,7 +71,7 @@ impl Draft {
         }
     }
 
-    /// Reads the file, where there is one.
+    /// Reads the file, if it exists.
     pub(super) fn load(dir: &Path) -> Result<Option<Self>, StorageError> {
         let file = dir.join(FILE);
         let bytes = match fs::read(&file) {
@@ -94,7 +90,7 @@ impl Draft {
         })
     }
 
-    /// Removes the file, where there is one: the storage is made. On the disk when this returns.
+    /// Durably removes the file, if it exists. Called once the storage is complete.
     pub(super) fn remove(dir: &Path) -> Result<(), StorageError> {
         let file = dir.join(FILE);
         let removed = match fs::remove_file(&file) {
@@ -106,7 +102,7 @@ impl Draft {
             .map_err(|source| StorageError::io(format!("cannot remove {}", file.display()), source))
     }
 
-    /// Writes the file so that it is there as a whole or not at all.
+    /// Writes the file atomically.
     fn save(&self, dir: &Path) -> Result<(), StorageError> {
         let (new, file) = (dir.join(NEW), dir.join(FILE));
         let save = || -> io::Result<()> {
@@ -130,18 +126,18 @@ impl Draft {
     }
 }
 
-/// The directory may be new too, and is then to be found after a crash as the file is.
-fn sync_with_parents(dir: &Path) -> io::Result<()> {
+/// Syncs `dir` and its parent, so that a new directory also survives a crash.
+pub(super) fn sync_with_parents(dir: &Path) -> io::Result<()> {
     let dir: PathBuf = fs::canonicalize(dir)?;
     File::open(&dir)?.sync_all()?;
     match dir.parent().map(File::open) {
-        // Somebody else's directory may be one that we can write below and not read.
+        // The parent may belong to another user and be unreadable.
         None | Some(Err(_)) => Ok(()),
         Some(Ok(parent)) => parent.sync_all(),
     }
 }
 
-/// Whether there is nothing but a draft, or what an interrupted first start left of one.
+/// Checks that `dir` contains at most a draft and its temporary file.
 pub(super) fn is_alone(dir: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
@@ -232,7 +228,7 @@ mod tests {
         let text = fs::read(dir.join(FILE)).expect("read");
         create(dir, draft).expect("created");
         assert!(!dir.join(FILE).exists(), "it is not needed any more");
-        // A crash before the identity was there.
+        // Simulate a crash before the identity file is in place.
         fs::write(dir.join(FILE), &text).expect("written");
         fs::rename(dir.join(identity::FILE), dir.join("identity.new")).expect("renamed");
         let refused = EngineStorage::open(dir).expect_err("not made");
@@ -240,7 +236,7 @@ mod tests {
         assert_eq!(draw(dir, 1, 2).expect("found"), draft);
         create(dir, draft).expect("created again");
         assert!(!dir.join(FILE).exists());
-        // A crash after it.
+        // Simulate a crash after it is in place.
         fs::write(dir.join(FILE), &text).expect("written");
         let refused = create(dir, draft).expect_err("made already");
         assert!(matches!(refused, StorageError::Exists { .. }));

@@ -1,14 +1,14 @@
-//! The storage on a disk: the log in files of `raft-engine`, beside it the identity and the mark.
+//! Storage on disk: the log in `raft-engine` files, plus the identity and the mark.
 //!
-//! The engine's recovery is told to tolerate a torn tail, because a crash leaves one; it then cuts the
-//! last file at the first block that does not check, wherever that is. What it cut too much is found
-//! out afterwards (see [`storage`](super)). The stricter mode of the engine would refuse to open after
-//! an ordinary crash.
+//! The engine is configured to tolerate a torn tail, because its stricter mode would refuse to open after an ordinary
+//! crash. It therefore truncates the last file at the first bad checksum, wherever that is. A later check detects if it
+//! removed too much (see [`storage`](super)).
 
 use std::fs;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use raft::eraftpb::Entry;
 use raft_engine::{
@@ -16,9 +16,10 @@ use raft_engine::{
 };
 
 use super::draft::{self, Draft};
+use super::files::Files;
 use super::identity::{self, Identity};
-use super::ledger::{Ledger, Record};
 use super::mark::{self, Mark};
+use super::summary::{LogSummary, Record};
 use super::{Founding, Snapshot, Storage, StorageError, Stored, Write};
 
 /// The directory of the engine's files.
@@ -30,28 +31,28 @@ const GROUP: u64 = 1;
 const RECORD_KEY: &[u8] = b"record";
 const SNAPSHOT_KEY: &[u8] = b"snapshot";
 
-/// How large the engine's files get.
+/// Size limits for the engine's files.
 #[derive(Clone, Copy, Debug)]
 struct Sizes {
-    /// One of them, in bytes.
+    /// The target size of one file, in bytes.
     file: u64,
-    /// All of them, in bytes: from this size on the engine removes files whose entries are all dropped,
-    /// and copies together what is left of others.
+    /// The total size in bytes at which the engine removes files without live entries and compacts the others.
     files: u64,
 }
 
-/// The log is short and its entries are small; all files hold a usual log many times over.
+/// The log is short and its entries are small, so a typical log fits many times over.
 const SIZES: Sizes = Sizes {
     file: 4 << 20,
     files: 64 << 20,
 };
 
-/// A server's directory, open.
+/// An open server directory.
 pub struct EngineStorage {
     dir: PathBuf,
-    engine: Engine,
+    engine: Engine<Files>,
+    files: Files,
     mark: Mark,
-    ledger: Ledger,
+    summary: LogSummary,
     /// A write failed.
     poisoned: bool,
 }
@@ -75,21 +76,21 @@ impl MessageExt for Entries {
 }
 
 impl EngineStorage {
-    /// Makes the storage of a new server, in a directory that is empty or has this server's [`Draft`] in
-    /// it. A crash on the way leaves a directory without an identity, which cannot be opened; with a
-    /// draft in it, the storage can be made again.
+    /// Creates a new server's storage in a directory that is empty or holds this server's [`Draft`]. A crash midway
+    /// leaves a directory without an identity, which cannot be opened. If it has a draft, creation can be repeated.
     ///
     /// # Errors
-    /// [`StorageError::Exists`] where the directory has something else in it, and what the disk says.
+    /// [`StorageError::Exists`] if the directory contains anything else, and I/O errors.
     pub fn create(dir: &Path, identity: Identity, founding: Founding) -> Result<(), StorageError> {
-        Self::create_sized(dir, identity, founding, SIZES)
+        Self::create_on(dir, identity, founding, SIZES, Files::default())
     }
 
-    fn create_sized(
+    fn create_on(
         dir: &Path,
         identity: Identity,
         founding: Founding,
         sizes: Sizes,
+        files: Files,
     ) -> Result<(), StorageError> {
         let failed = |source| StorageError::io(format!("cannot make {}", dir.display()), source);
         fs::create_dir_all(dir).map_err(failed)?;
@@ -109,9 +110,10 @@ impl EngineStorage {
         }
         let mut storage = Self {
             dir: dir.to_owned(),
-            engine: open_engine(dir, sizes)?,
-            mark: Mark::create(dir, server_identity)?,
-            ledger: Ledger::new(server_identity),
+            engine: open_engine(dir, sizes, &files)?,
+            mark: Mark::create(dir, server_identity, &files)?,
+            files,
+            summary: LogSummary::new(server_identity),
             poisoned: false,
         };
         storage.write(&founding.write(&identity))?;
@@ -119,15 +121,15 @@ impl EngineStorage {
         Draft::remove(dir)
     }
 
-    /// Opens a server's storage, and gives all that was ever acknowledged by it, or fails.
+    /// Opens a server's storage and returns everything that it has acknowledged.
     ///
     /// # Errors
-    /// See [`storage`](super): what is missing or damaged, and what to do.
+    /// Fails if anything is missing or damaged; see [`storage`](super).
     pub fn open(dir: &Path) -> Result<(Self, Stored), StorageError> {
-        Self::open_sized(dir, SIZES)
+        Self::open_on(dir, SIZES, Files::default())
     }
 
-    fn open_sized(dir: &Path, sizes: Sizes) -> Result<(Self, Stored), StorageError> {
+    fn open_on(dir: &Path, sizes: Sizes, files: Files) -> Result<(Self, Stored), StorageError> {
         let identity = Identity::load(dir)?;
         Draft::remove(dir)?;
         let (mark, marked) = Mark::open(dir, identity.server_identity)?;
@@ -139,7 +141,7 @@ impl EngineStorage {
         if !log.is_dir() {
             return Err(StorageError::Missing { file: log });
         }
-        let engine = open_engine(dir, sizes)?;
+        let engine = open_engine(dir, sizes, &files)?;
         let truncated = |found| StorageError::Truncated {
             dir: dir.to_owned(),
             found,
@@ -157,37 +159,39 @@ impl EngineStorage {
         if record.batches < marked {
             return Err(truncated(record.batches));
         }
-        let (snapshot, entries) = read(&engine, &record).map_err(corrupt)?;
-        let (ledger, stored) =
-            Ledger::check(record, identity, snapshot, entries).map_err(corrupt)?;
-        // What the last life wrote without a sync was read and will be built on: from here on it counts.
-        engine
-            .sync()
-            .map_err(|error| failure(dir, "cannot sync the log", error))?;
-        mark.set(record.batches)?;
+        let found = read(&engine, &record);
+        // Report I/O errors first: a failed read does not mean that the log is corrupt.
+        checked(dir, &files, "cannot read the log", Ok(()))?;
+        let (snapshot, entries) = found.map_err(corrupt)?;
+        let (summary, stored) =
+            LogSummary::check(record, identity, snapshot, entries).map_err(corrupt)?;
+        // The previous process's unsynced writes count as durable from here on. `Files` synced each file before it was
+        // read; the engine's own `sync` does nothing.
+        let synced = files.sync_directory(&log);
+        synced.map_err(|source| StorageError::of_disk(dir, "cannot sync the log", source))?;
+        mark.set(record.batches, &files)?;
         let storage = Self {
             dir: dir.to_owned(),
             engine,
+            files,
             mark,
-            ledger,
+            summary,
             poisoned: false,
         };
         storage.drop_leftovers()?;
         Ok((storage, stored))
     }
 
-    /// The engine may have entries that our log does not have any more, and cannot have a gap.
+    /// Drops entries that the engine still has but our log does not, because the engine allows no gap.
     fn drop_leftovers(&self) -> Result<(), StorageError> {
-        let log = self.ledger.record().log();
+        let log = self.summary.record().log();
         match self.engine.last_index(GROUP) {
             Some(last) if last != *log.end() || log.is_empty() => {
                 let mut batch = LogBatch::default();
                 let index = last + 1;
                 batch.add_command(GROUP, Command::Compact { index });
-                self.engine
-                    .write(&mut batch, true)
-                    .map_err(|error| failure(&self.dir, "cannot write the log", error))?;
-                Ok(())
+                let written = self.engine.write(&mut batch, true).map(drop);
+                checked(&self.dir, &self.files, "cannot write the log", written)
             }
             _ => Ok(()),
         }
@@ -208,27 +212,25 @@ impl EngineStorage {
             batch.add_command(GROUP, Command::Compact { index });
         }
         batch.add_entries::<Entries>(GROUP, &write.entries)?;
-        let record = self.ledger.record().encode();
+        let record = self.summary.record().encode();
         batch.put(GROUP, RECORD_KEY.to_vec(), record)?;
         Ok(batch)
     }
 
-    fn try_write(&mut self, write: &Write) -> Result<(), StorageError> {
-        let failed = |what: &str, error| failure(&self.dir, what, error);
-        let mut batch = self
-            .batch(write)
-            .map_err(|error| failed("cannot write the log", error))?;
-        // The engine panics where a sync fails, and that is right: nobody knows what is on the disk.
-        self.engine
-            .write(&mut batch, write.sync)
-            .map_err(|error| failed("cannot write the log", error))?;
-        if write.sync {
-            self.mark.set(self.ledger.record().batches)?;
+    fn try_write(&self, write: &Write) -> Result<(), StorageError> {
+        let (dir, files) = (&self.dir, &self.files);
+        // Old files may go only when the batch that replaces them is on the disk.
+        let frees_files = write.restart.is_some() || write.compact.is_some();
+        let sync = write.sync || frees_files;
+        let batch = self.batch(write);
+        let written = batch.and_then(|mut batch| self.engine.write(&mut batch, sync));
+        checked(dir, files, "cannot write the log", written)?;
+        if sync {
+            self.mark.set(self.summary.record().batches, files)?;
         }
-        if write.restart.is_some() || write.compact.is_some() {
-            self.engine
-                .purge_expired_files()
-                .map_err(|error| failed("cannot remove old files of the log", error))?;
+        if frees_files {
+            let purged = self.engine.purge_expired_files();
+            checked(dir, files, "cannot remove old files of the log", purged)?;
         }
         Ok(())
     }
@@ -240,33 +242,37 @@ impl Storage for EngineStorage {
             let dir = self.dir.clone();
             return Err(StorageError::Poisoned { dir });
         }
-        self.ledger.take(write);
+        self.summary.take(write);
         let result = self.try_write(write);
         self.poisoned = result.is_err();
         result
     }
 }
 
-fn open_engine(dir: &Path, sizes: Sizes) -> Result<Engine, StorageError> {
+fn open_engine(dir: &Path, sizes: Sizes, files: &Files) -> Result<Engine<Files>, StorageError> {
     let config = Config {
         dir: dir.join(LOG).display().to_string(),
         recovery_mode: RecoveryMode::TolerateTailCorruption,
         recovery_threads: 1,
         target_file_size: ReadableSize(sizes.file),
         purge_threshold: ReadableSize(sizes.files),
-        // Entries that have come up again from a recycled file are one thing less to think of.
+        // Without recycling, stale entries cannot reappear from a reused file.
         enable_log_recycle: false,
         ..Config::default()
     };
-    // A file that is missing in the middle makes the engine panic while it puts its tables together.
-    let opened = catch_unwind(AssertUnwindSafe(|| Engine::open(config)));
+    // If a file in the middle is missing, the engine panics while it rebuilds its tables.
+    let open = || Engine::open_with_file_system(config, Arc::new(files.clone()));
+    let opened = catch_unwind(AssertUnwindSafe(open));
+    checked(dir, files, "cannot open the log", Ok(()))?;
     match opened {
         Ok(Ok(engine)) => Ok(engine),
         Ok(Err(Error::Other(error))) if error.to_string().contains("lock") => {
             let dir = dir.to_owned();
             Err(StorageError::Open { dir })
         }
-        Ok(Err(Error::Io(source))) => Err(failure(dir, "cannot open the log", Error::Io(source))),
+        Ok(Err(Error::Io(source))) => {
+            Err(StorageError::of_disk(dir, "cannot open the log", source))
+        }
         Ok(Err(error)) => Err(StorageError::Corrupt {
             dir: dir.to_owned(),
             what: error.to_string(),
@@ -278,8 +284,8 @@ fn open_engine(dir: &Path, sizes: Sizes) -> Result<Engine, StorageError> {
     }
 }
 
-/// Removes what a creation left that was interrupted. Nothing in it was ever acknowledged: with its
-/// draft beside it, nobody has opened it.
+/// Removes the remains of an interrupted creation. The draft still exists, so the storage was never opened and has
+/// acknowledged nothing.
 fn remove_half_made(dir: &Path) -> io::Result<()> {
     if dir.join(identity::FILE).exists() {
         return Ok(());
@@ -298,8 +304,8 @@ fn remove_half_made(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Everything the record speaks of.
-fn read(engine: &Engine, record: &Record) -> Result<(Option<Snapshot>, Vec<Entry>), String> {
+/// Reads the snapshot and the entries that `record` describes.
+fn read(engine: &Engine<Files>, record: &Record) -> Result<(Option<Snapshot>, Vec<Entry>), String> {
     let snapshot = match engine.get(GROUP, SNAPSHOT_KEY) {
         None => None,
         Some(bytes) => {
@@ -328,18 +334,21 @@ fn read(engine: &Engine, record: &Record) -> Result<(Option<Snapshot>, Vec<Entry
     Ok((snapshot, entries))
 }
 
-fn failure(dir: &Path, what: &str, error: Error) -> StorageError {
-    match error {
-        Error::Io(source) if source.kind() == io::ErrorKind::StorageFull => {
-            let dir = dir.to_owned();
-            StorageError::Full { dir }
-        }
-        Error::Io(source) => StorageError::io(format!("{what} in {}", dir.display()), source),
-        other => {
-            let what = format!("{what} in {}", dir.display());
-            StorageError::io(what, io::Error::other(other.to_string()))
-        }
-    }
+/// Returns the engine's result, unless a file operation failed: the engine does not see every failure.
+fn checked<T>(
+    dir: &Path,
+    files: &Files,
+    what: &str,
+    result: Result<T, Error>,
+) -> Result<T, StorageError> {
+    let result = result.map_err(|error| match error {
+        Error::Io(source) => source,
+        other => io::Error::other(other.to_string()),
+    });
+    files
+        .check()
+        .and(result)
+        .map_err(|source| StorageError::of_disk(dir, what, source))
 }
 
 #[cfg(test)]

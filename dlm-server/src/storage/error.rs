@@ -1,131 +1,103 @@
-//! Why a storage cannot be opened, made or written.
+//! Errors from opening, creating or writing a storage.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use dlm_core::ServerId;
 use thiserror::Error;
 
-/// The way on for a server that has lost what it acknowledged.
+/// The remedy for a server that has lost acknowledged writes.
 const REJOIN: &str = "this server must not go on as the member it was: remove it from the cluster, and \
     let it join as a new member with an empty directory";
 
-/// What is wrong with a server's storage.
 #[derive(Debug, Error)]
 pub enum StorageError {
-    /// There is nothing.
+    /// The directory holds no storage.
     #[error(
         "{dir} holds no server's storage; create one if this server is new; if it has been a member \
          before, its disk was wiped, and {REJOIN}"
     )]
-    NotCreated {
-        /// Where.
-        dir: PathBuf,
-    },
-    /// There is something already.
+    NotCreated { dir: PathBuf },
+    /// The directory is not empty.
     #[error("{dir} is not empty; a server's storage is created in an empty directory")]
-    Exists {
-        /// Where.
-        dir: PathBuf,
-    },
-    /// The directory is a new server's, and another's.
+    Exists { dir: PathBuf },
+    /// The directory holds another server's draft.
     #[error(
         "{file} says that this directory is server {}'s, and this is server {}; give each server a \
          directory of its own, or start this one with --id {}", found.0, server.0, found.0
     )]
     Drafted {
-        /// Which file says so.
+        /// The draft file.
         file: PathBuf,
-        /// Whose it is.
         found: ServerId,
-        /// Who wants it.
+        /// The server that tried to use the directory.
         server: ServerId,
     },
-    /// A file is not there that every storage has.
+    /// A required file is missing.
     #[error("{file} is missing; {REJOIN}")]
-    Missing {
-        /// Which.
-        file: PathBuf,
-    },
-    /// The identity is not readable.
+    Missing { file: PathBuf },
+    /// The identity or draft file is damaged.
     #[error("{file} is damaged ({what}); {REJOIN}")]
-    Identity {
-        /// Which file.
-        file: PathBuf,
-        /// How.
-        what: String,
-    },
-    /// A later program wrote it.
+    Identity { file: PathBuf, what: String },
+    /// A newer version wrote the storage.
     #[error("{file} has format {found}, this program knows {known}; run the program that wrote it")]
     Format {
-        /// Which file.
         file: PathBuf,
-        /// The format in it.
+        /// The file's format.
         found: u32,
-        /// The newest one known.
+        /// The newest supported format.
         known: u32,
     },
-    /// Identity, mark and log are not of one storage.
+    /// The files belong to different storages.
     #[error("the files in {dir} do not belong together ({what}); {REJOIN}")]
-    Mixed {
-        /// Where.
-        dir: PathBuf,
-        /// Which.
-        what: String,
-    },
-    /// Somebody has it open.
+    Mixed { dir: PathBuf, what: String },
+    /// Another process has the storage open.
     #[error("another process has {dir} open, a lock server perhaps; stop it first")]
-    Open {
-        /// Where.
-        dir: PathBuf,
-    },
-    /// Something that was acknowledged is gone.
+    Open { dir: PathBuf },
+    /// Acknowledged writes are lost.
     #[error(
         "the log in {dir} ends after batch {found}, and {marked} were on the disk: what this server \
          acknowledged is lost; {REJOIN}"
     )]
     Truncated {
-        /// Where.
         dir: PathBuf,
-        /// How many batches there are.
+        /// The batch count in the log.
         found: u64,
-        /// How many there must be.
+        /// The batch count in the mark.
         marked: u64,
     },
-    /// The log is not what was written.
+    /// The log or the mark is damaged.
     #[error("the log in {dir} is damaged ({what}); {REJOIN}")]
-    Corrupt {
-        /// Where.
-        dir: PathBuf,
-        /// How.
-        what: String,
-    },
-    /// There is no room.
+    Corrupt { dir: PathBuf, what: String },
+    /// The disk is full, or the quota is exceeded.
     #[error("no space is left in {dir}; make room and start the server again")]
-    Full {
-        /// Where.
-        dir: PathBuf,
-    },
+    Full { dir: PathBuf },
     /// The disk failed.
     #[error("{what}: {source}; look after the disk and start the server again")]
     Io {
-        /// What was being done, with which file.
+        /// The operation and the file.
         what: String,
-        /// Why it failed.
         source: io::Error,
     },
     /// A write failed earlier.
     #[error(
         "a write to {dir} failed before, and nothing is written after that; start the server again"
     )]
-    Poisoned {
-        /// Where.
-        dir: PathBuf,
-    },
+    Poisoned { dir: PathBuf },
 }
 
 impl StorageError {
-    pub(super) fn io(what: impl Into<String>, source: io::Error) -> Self {
+    /// Distinguishes a full disk from a broken one, because the remedies differ.
+    pub(super) fn of_disk(dir: &Path, what: &str, source: io::Error) -> Self {
+        match source.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full {
+                dir: dir.to_owned(),
+            },
+            _ => Self::io(format!("{what} in {}", dir.display()), source),
+        }
+    }
+
+    pub(crate) fn io(what: impl Into<String>, source: io::Error) -> Self {
         let what = what.into();
         Self::Io { what, source }
     }

@@ -1,4 +1,4 @@
-//! Whose storage it is: a small text file that a person can read.
+//! The identity file: a short, human-readable text that names the storage's cluster and server.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -7,30 +7,28 @@ use std::path::Path;
 
 use dlm_core::ServerId;
 
-use super::ledger::digest;
-use super::{StorageError, draft};
+use super::StorageError;
+use super::format::{DRAFT_FILE, digest};
 use crate::members::ServerIdentity;
 
 /// The newest format of a server's directory.
 pub const FORMAT: u32 = 1;
 
-/// The file's name.
 pub(super) const FILE: &str = "identity";
 
-/// What the file is called while it is written.
+/// The temporary name while the file is written.
 pub(super) const NEW: &str = "identity.new";
 
-/// The number that a cluster was given when it was founded: a random one, or [`cluster_of`] its first
-/// servers' identities, which are random. Messages of another cluster are not read.
+/// The id that a cluster gets at its founding: a random number, or [`cluster_of`] its first servers' random identities.
+/// Servers ignore messages from other clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
-/// The number of the cluster that these servers found together. Each of them computes it for itself.
+/// Computes the id of the cluster that these servers found together. Each of them computes it independently.
 ///
-/// It is FNV-1a in 128 bits (offset basis 0x6c62272e07bb014262b821756295c58d, prime 2^88 + 0x13b, from
-/// the function's IETF draft) over each server in order of number: its number in 8 bytes, its identity
-/// in 16, the lowest first. The identities are random and nobody's to choose, so a plain digest is
-/// enough to tell clusters apart.
+/// The id is 128-bit FNV-1a (offset basis 0x6c62272e07bb014262b821756295c58d, prime 2^88 + 0x13b, from the IETF draft)
+/// over the servers in id order: the id in 8 bytes and the identity in 16, both little-endian. Identities are random
+/// and cannot be chosen, so a non-cryptographic hash is enough to distinguish clusters.
 #[must_use]
 pub fn cluster_of(identities: &BTreeMap<ServerId, ServerIdentity>) -> ClusterId {
     let mut hash = FNV_OFFSET;
@@ -49,14 +47,12 @@ fn fnv(hash: u128, bytes: impl IntoIterator<Item = u8>) -> u128 {
     bytes.into_iter().fold(hash, step)
 }
 
-/// Whose storage it is.
+/// The cluster and server that a storage belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Which cluster's.
     pub cluster: ClusterId,
-    /// Which server's.
     pub server: ServerId,
-    /// The random number that it was given when it was created.
+    /// A random number, assigned when the storage was created.
     pub server_identity: ServerIdentity,
 }
 
@@ -70,13 +66,13 @@ impl Identity {
         format!("{text}check {check:016x}\n")
     }
 
-    /// Whether a server's storage was made in this directory: it has an identity, readable or not.
+    /// Checks whether `dir` has an identity file, readable or not, and thus a storage.
     #[must_use]
     pub fn is_kept_in(dir: &Path) -> bool {
         dir.join(FILE).exists()
     }
 
-    /// Writes the file so that it is there as a whole or not at all.
+    /// Writes the file atomically.
     pub(super) fn save(&self, dir: &Path) -> Result<(), StorageError> {
         let (new, file) = (dir.join(NEW), dir.join(FILE));
         let save = || -> io::Result<()> {
@@ -90,15 +86,14 @@ impl Identity {
             .map_err(|source| StorageError::io(format!("cannot write {}", file.display()), source))
     }
 
-    /// Reads the file.
     pub(super) fn load(dir: &Path) -> Result<Self, StorageError> {
         let file = dir.join(FILE);
         let text = match fs::read_to_string(&file) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let empty = fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none());
-                // Beside a draft nothing was ever acknowledged.
-                let new = empty || dir.join(draft::FILE).exists();
+                // If a draft exists, nothing was ever acknowledged.
+                let new = empty || dir.join(DRAFT_FILE).exists();
                 let dir = dir.to_owned();
                 return Err(match new {
                     true => StorageError::NotCreated { dir },
@@ -149,7 +144,7 @@ fn parse(text: &str) -> Option<Identity> {
 mod tests {
     use super::*;
 
-    /// The first three are the function's published test values.
+    /// The first three cases are FNV's published test vectors.
     #[test]
     fn the_clusters_number_is_the_same_everywhere() {
         for (text, expected) in [

@@ -1,8 +1,8 @@
-//! How many batches were on the disk for sure: the file that a log's end is measured by.
+//! The mark: a file that counts the durable batches, so that a truncated log can be detected.
 //!
-//! It has two places, written in turn, so that a write of it that is torn leaves the one before. A place
-//! is a sector of its own. The mark is written and synced after the batch and before the batch is
-//! acknowledged; so it never says more than there is, and never less than was acknowledged.
+//! It has two places, each in its own sector. The count's parity selects the place, and a torn write leaves the other
+//! intact. The mark is written and synced after the batch and before the acknowledgement. So it counts no more batches
+//! than are durable, and no fewer than were acknowledged.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -10,13 +10,13 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::StorageError;
-use super::ledger::digest;
+use super::files::Files;
+use super::format::digest;
 use crate::members::ServerIdentity;
 
-/// The file's name.
 pub(super) const FILE: &str = "mark";
 
-/// A disk writes a sector as a whole or not at all, as a rule; and where it does not, the digest tells.
+/// One sector, which a disk normally writes atomically. Otherwise the digest detects the torn write.
 const PLACE_BYTES: usize = 512;
 
 /// The file, open for writing.
@@ -28,8 +28,12 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// A new file for a log of no batches.
-    pub(super) fn create(dir: &Path, identity: ServerIdentity) -> Result<Self, StorageError> {
+    /// Creates the file with a count of zero.
+    pub(super) fn create(
+        dir: &Path,
+        identity: ServerIdentity,
+        files: &Files,
+    ) -> Result<Self, StorageError> {
         let path = dir.join(FILE);
         let failed = |source| StorageError::io(format!("cannot write {}", path.display()), source);
         let mut options = OpenOptions::new();
@@ -42,7 +46,7 @@ impl Mark {
             path,
             identity,
         };
-        mark.set(0)?;
+        mark.set(0, files)?;
         Ok(mark)
     }
 
@@ -65,7 +69,8 @@ impl Mark {
             path,
             identity,
         };
-        let found = [0, 1].map(|place| mark.read(place));
+        let failed = |source| StorageError::of_disk(dir, "cannot read the mark", source);
+        let found = [mark.read(0).map_err(failed)?, mark.read(1).map_err(failed)?];
         match found.into_iter().flatten().max() {
             Some(batches) => Ok((mark, batches)),
             None => Err(StorageError::Corrupt {
@@ -75,19 +80,18 @@ impl Mark {
         }
     }
 
-    /// So many batches are on the disk; when this returns, the mark is too.
-    pub(super) fn set(&self, batches: u64) -> Result<(), StorageError> {
+    /// Durably records that `batches` batches are on disk.
+    pub(super) fn set(&self, batches: u64, files: &Files) -> Result<(), StorageError> {
         let mut place = [0; PLACE_BYTES];
         let body = self.body(batches);
         place[..body.len()].copy_from_slice(&body);
         let at = batches % 2 * PLACE_BYTES as u64;
         let write = || {
             self.file.write_all_at(&place, at)?;
-            self.file.sync_data()
+            files.sync(&self.file, &self.path)
         };
-        write().map_err(|source| {
-            StorageError::io(format!("cannot write {}", self.path.display()), source)
-        })
+        let dir = self.path.parent().unwrap_or(&self.path);
+        write().map_err(|source| StorageError::of_disk(dir, "cannot write the mark", source))
     }
 
     fn body(&self, batches: u64) -> [u8; 32] {
@@ -99,13 +103,15 @@ impl Mark {
         body
     }
 
-    fn read(&self, place: u64) -> Option<u64> {
+    fn read(&self, place: u64) -> io::Result<Option<u64>> {
         let mut body = [0; 32];
         let at = place * PLACE_BYTES as u64;
-        self.file.read_exact_at(&mut body, at).ok()?;
-        let (batches, _) = body.split_first_chunk()?;
-        let batches = u64::from_le_bytes(*batches);
-        (self.body(batches) == body).then_some(batches)
+        match self.file.read_exact_at(&mut body, at) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+            read => read?,
+        }
+        let batches = body.first_chunk().copied().map(u64::from_le_bytes);
+        Ok(batches.filter(|batches| self.body(*batches) == body))
     }
 }
 
@@ -117,8 +123,9 @@ mod tests {
     fn a_torn_mark_leaves_the_one_before() {
         let dir = tempfile::tempdir().expect("a directory");
         let identity = ServerIdentity(5);
-        let mark = Mark::create(dir.path(), identity).expect("created");
-        (1..=7).for_each(|batches| mark.set(batches).expect("set"));
+        let files = Files::default();
+        let mark = Mark::create(dir.path(), identity, &files).expect("created");
+        (1..=7).for_each(|batches| mark.set(batches, &files).expect("set"));
         let open = |identity| Mark::open(dir.path(), identity).map(|(_, batches)| batches);
         assert_eq!(open(identity).expect("opened"), 7);
         assert!(open(ServerIdentity(6)).is_err(), "another disk's mark");

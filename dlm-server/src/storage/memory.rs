@@ -1,26 +1,26 @@
-//! A storage in memory that fails as a disk does, for tests and simulations.
+//! In-memory storage with simulated disk faults, for tests and simulations.
 
 use std::path::PathBuf;
 
 use super::identity::Identity;
-use super::ledger::Ledger;
+use super::summary::LogSummary;
 use super::{Founding, Snapshot, Storage, StorageError, Stored, Write};
 use raft::eraftpb::Entry;
 
-/// What happens to the next write.
+/// A fault to inject into the next write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// There is no space: nothing of it is written.
+    /// The disk is full, and nothing is written.
     Full,
     /// The disk fails: the write may or may not be there after a crash, like one that was not synced.
     Io,
 }
 
-/// The disk, and the process that has it open. [`crash`](Self::crash) leaves only the disk.
+/// Simulates a disk and the process that has it open. Only the disk survives [`crash`](Self::crash).
 #[derive(Clone, Debug)]
 pub struct MemoryStorage {
     identity: Identity,
-    /// What is on the disk; none after it was wiped.
+    /// The durable contents; `None` after a wipe.
     disk: Option<Disk>,
     /// Written and not synced, oldest first.
     unsynced: Vec<Write>,
@@ -30,14 +30,14 @@ pub struct MemoryStorage {
 
 #[derive(Clone, Debug)]
 struct Disk {
-    ledger: Ledger,
+    summary: LogSummary,
     snapshot: Option<Snapshot>,
     entries: Vec<Entry>,
 }
 
 impl Disk {
     fn take(&mut self, write: Write) {
-        self.ledger.take(&write);
+        self.summary.take(&write);
         if write.snapshot.is_some() {
             self.snapshot = write.snapshot;
         }
@@ -55,11 +55,11 @@ impl Disk {
 }
 
 impl MemoryStorage {
-    /// A new server's.
+    /// Creates a new server's storage.
     #[must_use]
     pub fn create(identity: Identity, founding: Founding) -> Self {
         let mut disk = Disk {
-            ledger: Ledger::new(identity.server_identity),
+            summary: LogSummary::new(identity.server_identity),
             snapshot: None,
             entries: Vec::new(),
         };
@@ -73,50 +73,49 @@ impl MemoryStorage {
         }
     }
 
-    /// Opens what the last crash left, or a new one.
+    /// Opens the storage after its creation or a crash.
     ///
     /// # Errors
-    /// [`StorageError::NotCreated`] where it was wiped, [`StorageError::Corrupt`] where it is damaged.
+    /// [`StorageError::NotCreated`] if it was wiped, [`StorageError::Corrupt`] if it is damaged.
     pub fn open(&mut self) -> Result<Stored, StorageError> {
         self.sync();
         let dir = Self::dir();
         let Some(disk) = &self.disk else {
             return Err(StorageError::NotCreated { dir });
         };
-        let record = *disk.ledger.record();
+        let record = *disk.summary.record();
         let (snapshot, entries) = (disk.snapshot.clone(), disk.entries.clone());
-        Ledger::check(record, self.identity, snapshot, entries)
+        LogSummary::check(record, self.identity, snapshot, entries)
             .map(|(_, stored)| stored)
             .map_err(|what| StorageError::Corrupt { dir, what })
     }
 
-    /// How many writes a crash could take away.
+    /// Counts the writes that a crash could lose.
     #[must_use]
     pub fn unsynced(&self) -> usize {
         self.unsynced.len()
     }
 
-    /// The process dies: of the writes that were not synced only the first `kept` are on the disk. The
-    /// one after them may have been torn; the log's checksums make a torn write none.
+    /// Simulates a crash that only the first `kept` unsynced writes survive. This also covers a torn write, which the
+    /// real log discards because of its checksum.
     pub fn crash(&mut self, kept: usize) {
         self.unsynced.truncate(kept);
         self.fault = None;
         self.poisoned = false;
     }
 
-    /// Makes the next write fail, or not fail after all.
+    /// Sets or clears the fault for the next write.
     pub fn fail(&mut self, fault: Option<Fault>) {
         self.fault = fault;
     }
 
-    /// Everything is gone.
+    /// Erases the disk.
     pub fn wipe(&mut self) {
         self.disk = None;
         self.unsynced.clear();
     }
 
-    /// Flips a bit in one of the entries or in the snapshot, chosen by `which`. False where there is
-    /// nothing to damage.
+    /// Flips a bit in an entry or the snapshot, chosen by `which`. Returns false if there is nothing to damage.
     pub fn corrupt(&mut self, which: usize) -> bool {
         let Some(disk) = &mut self.disk else {
             return false;
@@ -188,7 +187,7 @@ mod tests {
     use crate::members::{Members, ServerIdentity};
     use crate::storage::{Base, ClusterId, HardState};
 
-    /// The newest of what was written wins, nothing that was synced is lost, and damage is found.
+    /// The newest write wins, synced writes survive, and damage is detected.
     #[test]
     fn a_disk_fails_only_in_the_ways_it_was_told_to() {
         let identity = Identity {

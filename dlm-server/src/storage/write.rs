@@ -1,44 +1,41 @@
-//! What is written.
+//! A batch of writes and its parts.
 
 use raft::eraftpb::Entry;
 
 use crate::members::Members;
 
-/// What a server must not forget about elections, and may forget about what is committed.
+/// Raft's hard state. The term and vote must be durable; the commit index may be lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
-    /// The latest term it has seen.
+    /// The latest term that the server has seen.
     pub term: u64,
-    /// Whom it voted for in that term; 0 for nobody.
+    /// The server that it voted for in that term, or 0.
     pub vote: u64,
-    /// The last entry it knows to be committed.
+    /// The index of the last entry known to be committed.
     pub commit: u64,
 }
 
 /// An entry's place in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Base {
-    /// Its index.
     pub index: u64,
-    /// Its term.
     pub term: u64,
 }
 
-/// The state after an entry, which takes the place of all entries up to it.
+/// The state after an entry. It replaces all entries up to that one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
     /// The entry's index.
     pub index: u64,
-    /// Its term.
     pub term: u64,
-    /// Who belonged to the cluster then.
+    /// The cluster's members at that entry.
     pub members: Members,
-    /// The rest, as whoever applies the log wrote it; empty for the state that every cluster begins with.
+    /// The encoded state of the log's state machine; empty for the initial state.
     pub data: Vec<u8>,
 }
 
 impl Snapshot {
-    /// As bytes, see [`decode`](Self::decode).
+    /// Encodes the snapshot for [`decode`](Self::decode).
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.data.len() + 64);
         out.extend(self.index.to_le_bytes());
@@ -48,7 +45,7 @@ impl Snapshot {
         out
     }
 
-    /// The index, the term, the members, and all the rest is data.
+    /// Decodes the index, the term and the members. The remaining bytes are the data.
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let (index, rest) = bytes.split_first_chunk()?;
         let (term, rest) = rest.split_first_chunk()?;
@@ -63,27 +60,26 @@ impl Snapshot {
     }
 }
 
-/// One batch of writes. Its parts take effect in the order in which they stand here.
+/// One batch of writes. Its parts take effect in field order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Write {
-    /// Which one; they are acknowledged by number.
+    /// The number by which the batch is acknowledged.
     pub number: u64,
     /// Whether it must be on the disk before it is acknowledged.
     pub sync: bool,
-    /// A new state.
     pub(crate) hard: Option<HardState>,
     /// A new snapshot, which replaces the older one.
     pub(crate) snapshot: Option<Snapshot>,
-    /// The log is emptied and goes on after this entry.
+    /// Empties the log, which then continues after this entry.
     pub(crate) restart: Option<Base>,
     /// The log's entries up to this one are dropped.
     pub(crate) compact: Option<Base>,
-    /// New entries without a gap; whatever the log has from the first one's index on is replaced.
+    /// Consecutive new entries. They replace the log from the first one's index on.
     pub(crate) entries: Vec<Entry>,
 }
 
 impl Write {
-    /// How many entries it has.
+    /// Counts the new entries.
     #[must_use]
     pub fn entries(&self) -> usize {
         self.entries.len()

@@ -92,13 +92,13 @@ async fn nobody_else_gets_in() {
     let dial =
         |config: ClientTlsConfig| to_server(&endpoint, Some(&tls)).unwrap().tls_config(config);
 
-    let authority_only = Certificate::from_pem(&tls.authority_pem);
+    let (_, authority_only) = tls.for_tonic();
     let without = ClientTlsConfig::new().ca_certificate(authority_only.clone());
     assert!(
         ask(dial(without).unwrap()).await.is_err(),
         "without a certificate"
     );
-    let foreign = Authority::new().tls("node7").identity();
+    let (foreign, _) = Authority::new().tls("node7").for_tonic();
     let foreign = ClientTlsConfig::new()
         .ca_certificate(authority_only)
         .identity(foreign);

@@ -1,43 +1,95 @@
-//! What does not go on, and on what that waits.
+//! Reports blocked work and its causes.
 
 use std::collections::BTreeMap;
 
 use dlm_core::cluster::{ClusterState, FenceNeed, Origin, Phase};
-use dlm_core::{LockspaceId, SessionId, Tick};
+use dlm_core::{LockspaceId, SessionId, SlotId, Tick};
 use glockwork_proto::wire;
 use glockwork_proto::wire::blocked::By;
 
-use crate::node::Node;
+use super::LOOK_COST_MAX;
+use crate::machine::ServerMachine;
 
-/// What does not go on, as far as this server knows: what the cluster's state says, and what the masters here
-/// wait for.
+/// For each session, the number of local slots that wait for it. During a recovery every slot waits for every session,
+/// so the count is made in steps.
+#[derive(Debug, Default)]
+pub(crate) struct Awaited {
+    claims: BTreeMap<SessionId, u32>,
+    unknown: BTreeMap<(SessionId, LockspaceId), u32>,
+    counted: Option<SlotId>,
+}
+
+impl Awaited {
+    pub(super) fn of(machine: &ServerMachine) -> Self {
+        let mut awaited = Self::default();
+        while !awaited.step(machine) {}
+        awaited
+    }
+
+    /// Counts more slots, and returns true if none remain.
+    pub(crate) fn step(&mut self, machine: &ServerMachine) -> bool {
+        let mut work = 0;
+        for master in machine.masters() {
+            let slot = master.slot();
+            if Some(slot) <= self.counted || master.epoch() != machine.state().slot(slot).epoch {
+                continue;
+            }
+            if work >= LOOK_COST_MAX {
+                return false;
+            }
+            self.counted = Some(slot);
+            for session in master.awaited() {
+                work += 1;
+                *self.claims.entry(session).or_default() += 1;
+            }
+            for (session, lockspaces) in master.unknown() {
+                work += lockspaces.len();
+                for &lockspace in lockspaces {
+                    *self.unknown.entry((session, lockspace)).or_default() += 1;
+                }
+            }
+        }
+        true
+    }
+}
+
+/// Lists the blocked work that this server knows of, from the cluster state and its own masters.
 #[must_use]
-pub fn blocked(node: &Node, now: Tick) -> Vec<wire::Blocked> {
-    let state = node.state();
+pub fn blocked(machine: &ServerMachine, now: Tick) -> Vec<wire::Blocked> {
+    blocked_with(machine, now, Awaited::of(machine))
+}
+
+pub(super) fn blocked_with(
+    machine: &ServerMachine,
+    now: Tick,
+    awaited: Awaited,
+) -> Vec<wire::Blocked> {
+    let state = machine.state();
     let mut all = Vec::new();
-    if node.leader().is_none() {
+    if machine.leader().is_none() {
         all.push(by(By::NoLeader));
     }
-    if node.lease_left_us(now).is_none() {
-        let ours = |server| Some(server) == Some(node.server());
+    // A server whose disk lags does not know that its slots have gone to others.
+    if machine.lease_left_us(now).is_none() && !machine.replica().disk_lags() {
+        let ours = |server| Some(server) == Some(machine.server());
         let masters = state.slots().filter_map(|(_, slot)| slot.master);
         match masters.filter(|master| ours(master.server)).count() as u32 {
             0 => {}
             slots => all.push(wire::Blocked {
-                server: node.server().0,
+                server: machine.server().0,
                 slots,
                 ..by(By::NoLease)
             }),
         }
     }
     of_slots(state, &mut all);
-    of_masters(node, &mut all);
-    of_the_dead(node, &mut all);
+    of_masters(state, awaited, &mut all);
+    of_the_dead(machine, &mut all);
     all
 }
 
-/// Whether it is something that a master knows and the cluster's state does not have, so that every server
-/// has to say it for itself.
+/// Returns true if the cause is local to a server and absent from the cluster state, so that each server must report it
+/// itself.
 #[must_use]
 pub const fn is_a_servers_own(by: By) -> bool {
     matches!(by, By::NoLease | By::Reassert | By::UnknownLocks)
@@ -72,24 +124,11 @@ fn of_slots(state: &ClusterState, all: &mut Vec<wire::Blocked>) {
     }));
 }
 
-fn of_masters(node: &Node, all: &mut Vec<wire::Blocked>) {
-    let state = node.state();
-    let mut awaited: BTreeMap<SessionId, u32> = BTreeMap::new();
-    let mut unknown: BTreeMap<(SessionId, LockspaceId), u32> = BTreeMap::new();
-    for master in node.masters() {
-        if master.epoch() != state.slot(master.slot()).epoch {
-            continue;
-        }
-        for session in master.awaited() {
-            *awaited.entry(session).or_default() += 1;
-        }
-        for (session, lockspaces) in master.unknown() {
-            for &lockspace in lockspaces {
-                *unknown.entry((session, lockspace)).or_default() += 1;
-            }
-        }
-    }
-    all.extend(awaited.into_iter().map(|(session, slots)| wire::Blocked {
+fn of_masters(state: &ClusterState, awaited: Awaited, all: &mut Vec<wire::Blocked>) {
+    let Awaited {
+        claims, unknown, ..
+    } = awaited;
+    all.extend(claims.into_iter().map(|(session, slots)| wire::Blocked {
         slots,
         ..of_session(state, By::Reassert, session)
     }));
@@ -101,10 +140,10 @@ fn of_masters(node: &Node, all: &mut Vec<wire::Blocked>) {
     }));
 }
 
-/// Fences and replays.
-fn of_the_dead(node: &Node, all: &mut Vec<wire::Blocked>) {
-    let state = node.state();
-    let configured = node.has_fence_command();
+/// Adds the pending fences and replays.
+fn of_the_dead(machine: &ServerMachine, all: &mut Vec<wire::Blocked>) {
+    let state = machine.state();
+    let configured = machine.has_fence_command();
     for (session, need) in state.fences_wanted() {
         let phase = state.sessions().get(&session).map(|one| &one.phase);
         let Some(Phase::Dead { fence, .. }) = phase else {

@@ -6,14 +6,22 @@ use glockwork_proto::coverage::Coverage;
 use glockwork_proto::wire::lease_left::Who;
 use glockwork_proto::{render, wire};
 
-use super::blocked::blocked;
-use crate::node::Node;
+use super::blocked::{Awaited, blocked_with};
+use crate::machine::ServerMachine;
 use crate::replica::Role;
 
-/// What this server answers another one.
+/// Builds this server's reply to a peer's query for the cluster status.
 #[must_use]
-pub fn status(node: &Node, now: Tick) -> wire::ClusterStatusReply {
-    let leases = node.leases(now);
+pub fn status(machine: &ServerMachine, now: Tick) -> wire::ClusterStatusReply {
+    status_with(machine, now, Awaited::of(machine))
+}
+
+pub(crate) fn status_with(
+    machine: &ServerMachine,
+    now: Tick,
+    awaited: Awaited,
+) -> wire::ClusterStatusReply {
+    let leases = machine.leases(now);
     let left = |(who, left_us)| wire::LeaseLeft {
         who: Some(who),
         left_us,
@@ -22,45 +30,45 @@ pub fn status(node: &Node, now: Tick) -> wire::ClusterStatusReply {
     let servers = servers.map(|&(server, left_us)| (Who::Server(server.0), left_us));
     let sessions = leases.sessions.iter();
     let sessions = sessions.map(|&(session, left_us)| (Who::Session(session.0), left_us));
-    let lags = node.lags().map(|(server, entries)| wire::LogLag {
+    let lags = machine.lags().map(|(server, entries)| wire::LogLag {
         server: server.0,
         entries,
     });
-    let slots = node.served().map(|master| master.slot());
+    let slots = machine.served().map(|master| master.slot());
     wire::ClusterStatusReply {
-        reports: vec![report(node, now)],
+        reports: vec![report(machine, now)],
         leases: servers.chain(sessions).map(left).collect(),
-        blocked: blocked(node, now),
+        blocked: blocked_with(machine, now, awaited),
         coverage: Some(render::coverage(Coverage::of(slots))),
         lags: lags.collect(),
-        session_lease_us: node.timing().session_lease_us,
-        server_lease_us: node.timing().server_lease_us,
-        ..render::status(node.state(), node.leader(), node.server())
+        session_lease_us: machine.timing().session_lease_us,
+        server_lease_us: machine.timing().server_lease_us,
+        ..render::status(machine.state(), machine.leader(), machine.server())
     }
 }
 
-/// What this server says of itself.
+/// Builds this server's report on itself.
 #[must_use]
-pub fn report(node: &Node, now: Tick) -> wire::ServerReport {
-    let (role, term, _) = node.replica().role();
+pub fn report(machine: &ServerMachine, now: Tick) -> wire::ServerReport {
+    let (role, term, _) = machine.replica().role();
     let phase = |name: PhaseName| {
-        let masters = node.masters();
+        let masters = machine.masters();
         masters.filter(|master| master.phase() == name).count() as u32
     };
     let sum = |count: fn(&dlm_core::LockTable) -> usize| -> u64 {
-        let tables = node.served().map(|master| count(master.table()) as u64);
+        let tables = machine.served().map(|master| count(master.table()) as u64);
         tables.sum()
     };
-    let sessions = node.state().sessions().keys();
-    let connected = sessions.filter(|&&session| node.link(session).connected);
+    let sessions = machine.state().sessions().keys();
+    let connected = sessions.filter(|&&session| machine.link(session).connected);
     wire::ServerReport {
-        server: node.server().0,
+        server: machine.server().0,
         version: env!("CARGO_PKG_VERSION").into(),
-        uptime_us: now.since(node.started()),
+        uptime_us: now.since(machine.started()),
         role: raft_role(role).into(),
         term,
-        applied: node.state().applied().0,
-        lease_left_us: node.lease_left_us(now),
+        applied: machine.state().applied().0,
+        lease_left_us: machine.lease_left_us(now),
         serving: phase(PhaseName::Serving),
         recovering: phase(PhaseName::Recovering),
         arriving: phase(PhaseName::Arriving),

@@ -1,38 +1,75 @@
-//! How many there are, of everything: what the status and the list of lockspaces are made of.
+//! Counts of locks and resources, for the status and the list of lockspaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::SessionCounts;
+use dlm_core::cluster::ClusterState;
 use dlm_core::detail::LockspaceCounts;
 use dlm_core::{LockspaceId, SessionId, SlotId, Tick};
 use glockwork_proto::coverage::Coverage;
 use glockwork_proto::listing::LockspaceListing;
 use glockwork_proto::{render, wire};
 
+use super::scan::Scan;
 use super::walk;
-use crate::node::Node;
+use crate::machine::ServerMachine;
 
-/// Counts over slots.
+/// Counts summed over slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Of each session that has a lock.
+    /// Only sessions that have a lock.
     pub sessions: BTreeMap<SessionId, SessionCounts>,
-    /// Of each lockspace with a lock in it.
+    /// Only lockspaces that have a lock.
     pub lockspaces: BTreeMap<LockspaceId, LockspaceCounts>,
     /// Resources with a lock on them.
     pub resources: usize,
     /// Locks, held or waited for.
     pub locks: usize,
-    /// Those that convert or wait.
+    /// Converting or waiting locks.
     pub waiting: usize,
     /// The slots that were counted.
     pub slots: BTreeSet<SlotId>,
 }
 
-/// Counts on, from a slot; says where the rest begins.
+impl Counts {
+    /// Counts one step of a scan, and returns true if it was the last.
+    pub(crate) fn step(&mut self, machine: &ServerMachine, scan: &mut Scan) -> bool {
+        scan.step(machine, false, |table, places| {
+            for resource in table.resources_at(places.clone()) {
+                self.resources += 1;
+                self.lockspaces
+                    .entry(resource.lockspace)
+                    .or_default()
+                    .resources += 1;
+            }
+            for lock in table.locks_at(places) {
+                let waiting = usize::from(lock.waits_since.is_some());
+                self.locks += 1;
+                self.waiting += waiting;
+                let session = self.sessions.entry(lock.session).or_default();
+                session.locks += 1;
+                session.waiting += waiting;
+                let lockspace = self.lockspaces.entry(lock.lockspace).or_default();
+                lockspace.locks += 1;
+                lockspace.waiting += waiting;
+                lockspace.orphans += usize::from(lock.orphan);
+            }
+        });
+        if scan.is_done() {
+            self.slots.clone_from(&scan.slots);
+        }
+        scan.is_done()
+    }
+}
+
+/// Adds slots to `counts`, starting at `from`. Also returns the slot to resume at, if any.
 #[must_use]
-pub fn count(node: &Node, from: SlotId, mut counts: Counts) -> (Counts, Option<SlotId>) {
-    let next = walk(node, from, |master| {
+pub fn count(
+    machine: &ServerMachine,
+    from: SlotId,
+    mut counts: Counts,
+) -> (Counts, Option<SlotId>) {
+    let next = walk(machine, from, |master| {
         let table = master.table();
         counts.slots.insert(master.slot());
         counts.resources += table.resources();
@@ -41,7 +78,7 @@ pub fn count(node: &Node, from: SlotId, mut counts: Counts) -> (Counts, Option<S
         if table.locks() == 0 {
             return;
         }
-        for &session in node.state().sessions().keys() {
+        for &session in machine.state().sessions().keys() {
             let known = table.session_counts(session);
             if let Some(known) = known.filter(|known| known.locks > 0) {
                 let sum = counts.sessions.entry(session).or_default();
@@ -60,13 +97,13 @@ pub fn count(node: &Node, from: SlotId, mut counts: Counts) -> (Counts, Option<S
     (counts, next)
 }
 
-/// The server in numbers, as it answers another one.
+/// Builds this server's reply to a peer's status query.
 #[must_use]
-pub fn status(node: &Node, now: Tick, counts: &Counts) -> wire::StatusReply {
-    let state = node.state();
+pub fn status(machine: &ServerMachine, now: Tick, counts: &Counts) -> wire::StatusReply {
+    let state = machine.state();
     let sessions = state.sessions().iter().map(|(&id, session)| {
         let known = counts.sessions.get(&id).copied().unwrap_or_default();
-        let link = node.link(id);
+        let link = machine.link(id);
         wire::SessionStatus {
             session: id.0,
             name: session.name.as_str().into(),
@@ -80,22 +117,26 @@ pub fn status(node: &Node, now: Tick, counts: &Counts) -> wire::StatusReply {
     let lockspaces = state.lockspaces().values();
     wire::StatusReply {
         version: env!("CARGO_PKG_VERSION").into(),
-        uptime_us: now.since(node.started()),
+        uptime_us: now.since(machine.started()),
         lockspaces: lockspaces.map(|one| one.name.as_str().into()).collect(),
         sessions: sessions.collect(),
         resources: counts.resources as u64,
         locks: counts.locks as u64,
         waiting: counts.waiting as u64,
-        server: node.server().0,
-        leader: node.leader().map_or(0, |leader| leader.0),
+        server: machine.server().0,
+        leader: machine.leader().map_or(0, |leader| leader.0),
         coverage: Some(coverage(counts)),
     }
 }
 
-/// The lockspaces, as this server answers another one.
+/// Builds this server's reply to a peer's query for lockspaces.
 #[must_use]
-pub fn lockspaces(node: &Node, counts: &Counts) -> wire::LockspacesReply {
-    let state = node.state();
+pub fn lockspaces(machine: &ServerMachine, counts: &Counts) -> wire::LockspacesReply {
+    lockspaces_of(machine.state(), counts)
+}
+
+/// Builds the same reply off the loop from a copy of the state, because each lockspace may list thousands of sessions.
+pub(crate) fn lockspaces_of(state: &ClusterState, counts: &Counts) -> wire::LockspacesReply {
     let listing = state.lockspaces().iter().map(|(&id, lockspace)| {
         let known = counts.lockspaces.get(&id).copied().unwrap_or_default();
         let sessions = lockspace.sessions.iter().map(|&session| {

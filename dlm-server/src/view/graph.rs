@@ -1,4 +1,4 @@
-//! What the lock graph and the deadlock search are made of.
+//! Collects the input for the lock graph and the deadlock search.
 
 use std::collections::BTreeSet;
 
@@ -6,30 +6,38 @@ use dlm_core::deadlock::ResourceView;
 use dlm_core::{Epoch, LockspaceId, SessionId, SlotId, Tick};
 
 use super::walk;
-use crate::node::Node;
+use crate::machine::ServerMachine;
+
+#[doc(hidden)]
+pub use SlotLocks as Seen;
 
 /// The locks of some slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct SlotLocks {
     /// The locks, each resource with its slot's epoch.
     pub resources: Vec<(Epoch, ResourceView)>,
-    /// The slots that were looked at.
+    /// The slots that were visited.
     pub slots: BTreeSet<SlotId>,
 }
 
-/// Which resources are of interest.
+/// A filter on resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Which {
     /// Only those of this lockspace.
     pub lockspace: Option<LockspaceId>,
-    /// Only those that somebody waits for.
+    /// Only those with a waiter.
     pub waited_for: bool,
 }
 
-/// Looks on, from a slot; says where the rest begins.
+/// Adds slots to `seen`, starting at `from`. Also returns the slot to resume at, if any.
 #[must_use]
-pub fn look(node: &Node, which: Which, from: SlotId, mut seen: Seen) -> (Seen, Option<SlotId>) {
-    let next = walk(node, from, |master| {
+pub fn look(
+    machine: &ServerMachine,
+    which: Which,
+    from: SlotId,
+    mut seen: SlotLocks,
+) -> (SlotLocks, Option<SlotId>) {
+    let next = walk(machine, from, |master| {
         let table = master.table();
         let mut views = if which.waited_for {
             table.view_waiting()
@@ -45,30 +53,30 @@ pub fn look(node: &Node, which: Which, from: SlotId, mut seen: Seen) -> (Seen, O
     (seen, next)
 }
 
-/// The lockspaces that want deadlocks broken.
+/// Returns the lockspaces that have deadlock breaking enabled.
 #[must_use]
-pub fn breaking(node: &Node) -> BTreeSet<LockspaceId> {
-    let all = node.state().lockspaces().iter();
+pub fn breaking(machine: &ServerMachine) -> BTreeSet<LockspaceId> {
+    let all = machine.state().lockspaces().iter();
     let breaking = all.filter(|(_, one)| one.options.locks.breaks_deadlocks);
     breaking.map(|(&id, _)| id).collect()
 }
 
-/// The sessions that are dead, and not forgotten yet.
+/// Returns the dead sessions that are still in the cluster state.
 #[must_use]
-pub fn dead(node: &Node) -> BTreeSet<SessionId> {
-    let all = node.state().sessions().iter();
+pub fn dead(machine: &ServerMachine) -> BTreeSet<SessionId> {
+    let all = machine.state().sessions().iter();
     let dead = all.filter(|(_, session)| !session.is_live());
     dead.map(|(&session, _)| session).collect()
 }
 
-/// Whether somebody has waited so long, in microseconds, in a slot that is served here and a lockspace that
-/// wants deadlocks broken, or in `any`.
+/// Checks whether a request in a slot served here has waited at least `us` microseconds. Unless `any` is set, only
+/// lockspaces with deadlock breaking count.
 #[must_use]
-pub fn somebody_waits(node: &Node, now: Tick, us: u64, any: bool) -> bool {
-    let breaking = breaking(node);
+pub fn somebody_waits(machine: &ServerMachine, now: Tick, us: u64, any: bool) -> bool {
+    let breaking = breaking(machine);
     let wanted = |lockspace: LockspaceId| any || breaking.contains(&lockspace);
     (any || !breaking.is_empty())
-        && node.served().any(|master| {
+        && machine.served().any(|master| {
             let since = master.table().oldest_wait(wanted);
             since.is_some_and(|since| now.since(since) >= us)
         })

@@ -8,19 +8,18 @@ use dlm_core::{LockspaceId, SlotId};
 use glockwork_proto::render::{ListedResource, Names};
 
 use super::{LOOK_COST_MAX, first_slot};
-use crate::node::Node;
+use crate::machine::ServerMachine;
 
-/// Where a listing goes on.
+/// The position at which a listing resumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocksCursor {
     /// In this slot, or the next one that is served here.
     pub slot: SlotId,
-    /// From there on, where that slot is begun.
+    /// The position within that slot, if it is partly listed.
     pub within: Option<DetailCursor>,
 }
 
 impl LocksCursor {
-    /// The beginning.
     #[must_use]
     pub fn start() -> Self {
         Self {
@@ -35,18 +34,22 @@ impl LocksCursor {
 pub struct LocksPiece {
     /// The locks, slot by slot.
     pub resources: Vec<ListedResource>,
-    /// The slots that were looked at to the end.
+    /// The slots that were listed to their end.
     pub slots: Vec<SlotId>,
     /// Where the rest begins.
     pub next: Option<LocksCursor>,
 }
 
-/// The locks of one lockspace or of all, from a cursor on, as many as one look may take.
+/// Lists the locks of one lockspace or of all, starting at `from`, up to `LOOK_COST_MAX` of them.
 #[must_use]
-pub fn locks(node: &Node, lockspace: Option<LockspaceId>, from: &LocksCursor) -> LocksPiece {
+pub fn locks(
+    machine: &ServerMachine,
+    lockspace: Option<LockspaceId>,
+    from: &LocksCursor,
+) -> LocksPiece {
     let mut piece = LocksPiece::default();
     let mut room = LOOK_COST_MAX;
-    for master in node.served().filter(|master| master.slot() >= from.slot) {
+    for master in machine.served().filter(|master| master.slot() >= from.slot) {
         let slot = master.slot();
         if room == 0 {
             piece.next = Some(LocksCursor { slot, within: None });
@@ -55,7 +58,7 @@ pub fn locks(node: &Node, lockspace: Option<LockspaceId>, from: &LocksCursor) ->
         let begun = from.within.as_ref().filter(|_| slot == from.slot);
         let (page, within) = master.table().detail_page(lockspace, begun, room);
         let taken: usize = page.iter().map(|resource| resource.locks.len()).sum();
-        // Finding out that there is nothing has its price, too.
+        // An empty slot also costs work.
         room = room.saturating_sub(taken.max(1));
         let epoch = master.epoch();
         let listed = page
@@ -71,8 +74,7 @@ pub fn locks(node: &Node, lockspace: Option<LockspaceId>, from: &LocksCursor) ->
     piece
 }
 
-/// Puts a list into the order of lockspaces' and resources' names. The parts of a resource that came in
-/// several pieces stay in their order.
+/// Sorts by lockspace name and resource name. The parts of a resource that came in several pieces keep their order.
 pub fn sort(resources: &mut [ListedResource], names: &Names) {
     let mut known: BTreeMap<LockspaceId, String> = BTreeMap::new();
     for listed in resources.iter() {

@@ -1,43 +1,51 @@
-//! What one server has to say for a view of the cluster: pure functions of its machine, and how the answers
-//! of several servers become one.
+//! One server's share of a cluster view, as pure functions of its machine, and the merging of several servers' replies.
 //!
-//! The loop that owns the machine stands still while it is looked at, and leases depend on it. So a look has
-//! a limit ([`LOOK_COST_MAX`]): a view of all slots is put together of pieces, each of its own moment.
+//! A query blocks the loop that owns the machine, and leases depend on that loop. So each step has a limit
+//! ([`LOOK_COST_MAX`]), and a view of all slots consists of pieces read at different times. The server uses [`scan`]
+//! and [`listing`]; the functions that go slot by slot take time proportional to a slot's size.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | `locks.rs` | pages of locks |
-//! | `counts.rs` | how many there are: status, lockspaces |
-//! | `graph.rs` | what the lock graph and the deadlock search are made of |
-//! | `journal.rs` | what has happened, with names |
-//! | `cluster.rs`, `blocked.rs` | the cluster's status; what does not go on |
-//! | `merge/` | several servers' answers as one |
+//! | `scan.rs` | a pass over all tables, in steps |
+//! | `listing.rs` | resources in name order, in steps |
+//! | `locks.rs` | pages of locks, slot by slot |
+//! | `counts.rs` | counts for the status and the list of lockspaces |
+//! | `graph.rs` | input for the lock graph and the deadlock search |
+//! | `history.rs` | the lock history, with names |
+//! | `cluster.rs`, `blocked.rs` | the cluster's status; blocked work |
+//! | `merge/` | merging of several servers' replies |
 
 pub mod blocked;
 pub mod cluster;
 pub mod counts;
 pub mod graph;
-pub mod journal;
+pub mod history;
+pub mod listing;
 pub mod locks;
 pub mod merge;
+pub mod scan;
 
 use dlm_core::cluster::Endpoint;
+use dlm_core::detail::ResourceDetail;
 use dlm_core::recovery::SlotMaster;
 use dlm_core::{LockspaceId, ServerId, SlotId};
 use glockwork_proto::Name;
 use glockwork_proto::render::Names;
 
 use crate::error::LookError;
-use crate::node::Node;
+use crate::machine::ServerMachine;
 
-/// About how many locks one look walks over, or as many sessions: a few milliseconds. A server's lease has
-/// several tens of them to spare.
-pub const LOOK_COST_MAX: usize = 1 << 13;
+#[doc(hidden)]
+pub use history as journal;
 
-/// What people call the sessions and the lockspaces.
+/// Roughly how many locks or sessions one query step visits. That takes up to a millisecond, and a server's lease has
+/// several tens of milliseconds to spare.
+pub const LOOK_COST_MAX: usize = 1 << 11;
+
+/// Returns the names of all sessions and lockspaces.
 #[must_use]
-pub fn names(node: &Node) -> Names {
-    let state = node.state();
+pub fn names(machine: &ServerMachine) -> Names {
+    let state = machine.state();
     let sessions = state.sessions().iter();
     let lockspaces = state.lockspaces().iter();
     Names {
@@ -50,11 +58,36 @@ pub fn names(node: &Node) -> Names {
     }
 }
 
-/// The other servers, and where clients find them; `None`: no process of it is known.
+/// Looks up the names that these resources need. A session that has ended gets none.
+pub(crate) fn names_in<'a>(
+    machine: &ServerMachine,
+    resources: impl Iterator<Item = &'a ResourceDetail>,
+) -> Names {
+    let mut names = Names::default();
+    for resource in resources {
+        let name = || Name::lossy(&history::lockspace_name(machine, resource.lockspace));
+        names
+            .lockspaces
+            .entry(resource.lockspace)
+            .or_insert_with(name);
+        for lock in &resource.locks {
+            if !names.sessions.contains_key(&lock.session)
+                && let Some(known) = machine.state().sessions().get(&lock.session)
+            {
+                names
+                    .sessions
+                    .insert(lock.session, Name::lossy(known.name.as_str()));
+            }
+        }
+    }
+    names
+}
+
+/// Lists the other servers with their client endpoints: `None` if a server has no known process.
 #[must_use]
-pub fn others(node: &Node) -> Vec<(ServerId, Option<Endpoint>)> {
-    let servers = node.state().servers().iter();
-    let others = servers.filter(|(server, _)| **server != node.server());
+pub fn others(machine: &ServerMachine) -> Vec<(ServerId, Option<Endpoint>)> {
+    let servers = machine.state().servers().iter();
+    let others = servers.filter(|(server, _)| **server != machine.server());
     others
         .map(|(&server, one)| {
             let process = one.process();
@@ -63,41 +96,36 @@ pub fn others(node: &Node) -> Vec<(ServerId, Option<Endpoint>)> {
         .collect()
 }
 
-/// The lockspace of that name; an empty one stands for all.
-///
-/// # Errors
-/// [`LookError::NoSuchLockspace`].
-pub fn lockspace(node: &Node, name: &str) -> Result<Option<LockspaceId>, LookError> {
+/// Finds an open lockspace by name. An empty name gives `None`, which means all lockspaces.
+pub fn lockspace(machine: &ServerMachine, name: &str) -> Result<Option<LockspaceId>, LookError> {
     if name.is_empty() {
         return Ok(None);
     }
-    let mut all = node.state().lockspaces().iter();
+    let mut all = machine.state().lockspaces().iter();
     match all.find(|(_, one)| one.name.as_str() == name) {
         Some((&id, _)) => Ok(Some(id)),
         None => Err(LookError::NoSuchLockspace(name.into())),
     }
 }
 
-/// Visits the slots that are served here, from one on, until that has cost enough. Says where the next look
-/// begins.
+/// Visits the slots served here, starting at `from`, until the cost reaches its limit. Returns the slot to resume at.
 pub(crate) fn walk(
-    node: &Node,
+    machine: &ServerMachine,
     from: SlotId,
     mut visit: impl FnMut(&SlotMaster),
 ) -> Option<SlotId> {
     let mut cost = 0;
-    for master in node.served().filter(|master| master.slot() >= from) {
+    for master in machine.served().filter(|master| master.slot() >= from) {
         if cost >= LOOK_COST_MAX {
             return Some(master.slot());
         }
-        // A table knows every session, and a walk over it asks for each.
-        cost += master.table().locks() + node.state().sessions().len();
+        // A visitor may look up every session in each table.
+        cost += master.table().locks() + machine.state().sessions().len();
         visit(master);
     }
     None
 }
 
-/// The first slot.
 #[must_use]
 pub fn first_slot() -> SlotId {
     SlotId::all().next().expect("there are slots")

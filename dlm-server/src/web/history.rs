@@ -1,4 +1,4 @@
-//! What has happened to locks, as tables: the last events of all servers, and those of one resource.
+//! Lock events as HTML tables: the latest of all servers, and the history of one resource.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::SystemTime;
@@ -8,13 +8,10 @@ use glockwork_views::events::{Event, History, clock, date, object, what};
 use glockwork_views::graph::Object;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
-use super::sight::Unseen;
+use super::data::{EVENTS_SHOWN_MAX, PageError};
 use super::tables::{Cell, paragraph, table};
 
-/// The most events that the page shows.
-pub(super) const EVENTS_SHOWN_MAX: usize = 50;
-
-/// An event, and when it was by this machine's clock.
+/// An event with its time by this machine's clock.
 #[derive(Clone, Debug)]
 pub(super) struct Dated {
     at: SystemTime,
@@ -22,7 +19,7 @@ pub(super) struct Dated {
 }
 
 impl Dated {
-    /// An event that was just read.
+    /// Dates an event that was just received.
     pub(super) fn now(event: Event) -> Self {
         let at = date(&event, SystemTime::now());
         Self { at, event }
@@ -33,20 +30,19 @@ impl Dated {
 #[derive(Debug, Default)]
 pub(super) struct Recent {
     last: VecDeque<Dated>,
-    /// Of each server, the number of the last one. Whoever begins to watch reads some twice.
+    /// Each server's latest sequence number. A new watch repeats some events.
     read: BTreeMap<ServerId, u64>,
     missed: u64,
 }
 
 impl Recent {
-    /// Of these.
     pub(super) fn of(events: Vec<Event>) -> Self {
         let mut recent = Self::default();
         events.into_iter().for_each(|event| recent.push(event));
         recent
     }
 
-    /// Something happened.
+    /// Adds an event unless it is a duplicate.
     pub(super) fn push(&mut self, event: Event) {
         let read = self.read.entry(event.server).or_default();
         if event.sequence <= *read {
@@ -59,12 +55,12 @@ impl Recent {
         }
     }
 
-    /// So many more happened, and nobody read them.
+    /// Counts events that were dropped before they could be read.
     pub(super) fn miss(&mut self, events: u64) {
         self.missed += events;
     }
 
-    /// As a part of the page, the newest first.
+    /// Renders the events, newest first.
     pub(super) fn html(&self) -> String {
         let events = self.last.iter().rev();
         let mut html = events_table("The last events, the newest first", events);
@@ -76,11 +72,11 @@ impl Recent {
     }
 }
 
-/// What has happened to a resource, the oldest first.
-pub(super) fn of_resource(object: &Object, seen: Result<History, Unseen>) -> String {
+/// Renders a resource's history, oldest first.
+pub(super) fn of_resource(object: &Object, seen: Result<History, PageError>) -> String {
     let history = match seen {
         Ok(history) => history,
-        Err(unseen) => return paragraph("trouble", &unseen.to_string()),
+        Err(error) => return paragraph("trouble", &error.to_string()),
     };
     let title = format!(
         "{object}: what server {} remembers, as the master of slot {} in epoch {}",
@@ -97,7 +93,7 @@ pub(super) fn of_resource(object: &Object, seen: Result<History, Unseen>) -> Str
     html
 }
 
-/// The address of a resource's history, from the page.
+/// Returns the relative URL of a resource's history.
 pub(super) fn address(object: &Object) -> String {
     let lockspace = percent_encode(object.lockspace.as_bytes(), NON_ALPHANUMERIC);
     let name = percent_encode(object.name.as_bytes(), NON_ALPHANUMERIC);

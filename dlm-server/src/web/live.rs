@@ -1,45 +1,73 @@
-//! Who listens, and what they are told: parts of the page, each when it changes.
+//! Server-sent events: sends each part of the page to the listening browsers when it changes.
 //!
-//! The server looks at its cluster only while somebody listens, and once for all of them. A listener that does
-//! not read what it is told is dropped, with its connection: nothing is kept for it.
+//! The server polls its cluster only while there are listeners, and once for all of them. It disconnects a listener
+//! that stops reading, rather than buffer for it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use glockwork_views::graph::GraphSnapshot;
+use glockwork_views::graph::part::LeftOut;
 use hyper::body::Bytes;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use super::happening::Happening;
-use super::responder::Visit;
-use super::{Whole, page};
+use super::data::PageData;
+use super::feed::EventFeed;
+use super::page;
 use crate::inspect::Look;
 use crate::metrics::HttpMetrics;
 
-/// The most that listen at once: as many browsers as look at one server.
+/// The limit on browsers that have one server's page open.
 pub(super) const LISTENERS_MAX: usize = 32;
 
-/// The most events that wait for one listener. It reads them as they come, so one for which so many wait has
-/// stopped reading.
+/// The limit on events queued for one listener. A listener that falls this far behind has stopped reading.
 const EVENTS_QUEUED_MAX: usize = 16;
 
-/// How often the cluster is looked at while somebody listens.
+/// The shortest pause between two polls of the cluster.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// The pause after a look is so many times what it took, where that is more: a look that takes long has much to
-/// look at, or waits for a session that does not say what its tasks hold.
+/// The pause is at least this multiple of a poll's duration. A slow poll means many locks, or a session that does not
+/// report its holders.
 const PAUSE_FACTOR: u32 = 4;
 
-/// How often the times in a graph are told anew that is otherwise as it was.
+/// How often an unchanged graph is resent to refresh its waiting times.
 const TIMES_ANEW_AFTER: Duration = Duration::from_secs(5);
 
-/// How often something is said to those to whom there is nothing to say, to find out who has gone.
+/// How often a comment is sent to detect closed connections.
 const SIGN_OF_LIFE_AFTER: Duration = Duration::from_secs(15);
 
-/// How soon a browser connects again that lost its connection.
+/// Sets how soon a browser reconnects, in milliseconds.
 const RETRY: &str = "retry: 2000\n\n";
+
+/// Lets a request's handler control the lifetime of its connection.
+#[derive(Debug, Default)]
+pub(super) struct Visit {
+    listens: AtomicBool,
+    dropped: Notify,
+}
+
+impl Visit {
+    /// Exempts the connection from the time limit.
+    fn listens(&self) {
+        self.listens.store(true, Ordering::Relaxed);
+    }
+
+    /// Closes the connection and discards its unsent data.
+    fn close(&self) {
+        self.dropped.notify_one();
+    }
+
+    /// Waits until the connection must be closed.
+    pub(super) async fn over(&self, time_limit: Duration) {
+        let dropped = timeout(time_limit, self.dropped.notified()).await;
+        if dropped.is_err() && self.listens.load(Ordering::Relaxed) {
+            self.dropped.notified().await;
+        }
+    }
+}
 
 /// A part of the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +78,7 @@ pub(super) enum Part {
 }
 
 impl Part {
-    /// What the event is called, and the part of the page that it replaces.
+    /// Returns the event's name, which is also the name of the element that it replaces.
     const fn name(self) -> &'static str {
         match self {
             Self::Status => "status",
@@ -60,7 +88,7 @@ impl Part {
     }
 }
 
-/// Those that listen.
+/// The listeners of `/events`.
 #[derive(Debug)]
 pub(super) struct Live {
     audience: Mutex<Audience>,
@@ -71,8 +99,8 @@ pub(super) struct Live {
 #[derive(Debug, Default)]
 struct Audience {
     listeners: Vec<Listener>,
-    /// The last of each, for whoever comes now.
-    said: BTreeMap<Part, Bytes>,
+    /// The latest event for each part, which a new listener receives first.
+    latest: BTreeMap<Part, Bytes>,
 }
 
 #[derive(Debug)]
@@ -90,7 +118,7 @@ impl Live {
         }
     }
 
-    /// Takes one more, unless there are too many.
+    /// Adds a listener. Returns `None` if there are too many.
     pub(super) fn listen(&self, visit: &Arc<Visit>) -> Option<mpsc::Receiver<Bytes>> {
         let mut audience = self.audience();
         audience.listeners.retain(|one| !one.queue.is_closed());
@@ -104,7 +132,7 @@ impl Live {
             visit: Arc::clone(visit),
         };
         let retry = Bytes::from_static(RETRY.as_bytes());
-        for event in [&retry].into_iter().chain(audience.said.values()) {
+        for event in [&retry].into_iter().chain(audience.latest.values()) {
             self.give(&listener, event);
         }
         audience.listeners.push(listener);
@@ -113,18 +141,18 @@ impl Live {
         Some(events)
     }
 
-    /// Tells all of them that this is how the part looks now.
-    fn say(&self, part: Part, html: &str) {
+    /// Sends a part to all listeners if it has changed.
+    fn publish(&self, part: Part, html: &str) {
         let event = event(part.name(), html);
         let mut audience = self.audience();
-        if audience.said.get(&part) == Some(&event) {
+        if audience.latest.get(&part) == Some(&event) {
             return;
         }
         self.give_all(&mut audience, &event);
-        audience.said.insert(part, event);
+        audience.latest.insert(part, event);
     }
 
-    /// Tells them nothing, so that those who have gone are found out.
+    /// Sends a comment, so that closed connections are detected.
     fn sign_of_life(&self) {
         let comment = Bytes::from_static(b": nothing new\n\n");
         self.give_all(&mut self.audience(), &comment);
@@ -135,21 +163,21 @@ impl Live {
         self.metrics.listeners.set(audience.listeners.len() as i64);
     }
 
-    /// Whether it is still there.
+    /// Queues an event. Returns whether to keep the listener.
     fn give(&self, listener: &Listener, event: &Bytes) -> bool {
         match listener.queue.try_send(event.clone()) {
             Ok(()) => true,
             Err(mpsc::error::TrySendError::Closed(_)) => false,
             Err(mpsc::error::TrySendError::Full(_)) => {
-                listener.visit.drop_it();
+                listener.visit.close();
                 self.metrics.dropped.inc();
                 false
             }
         }
     }
 
-    /// Waits until somebody listens. Says whether nobody did for a while.
-    async fn somebody(&self) -> bool {
+    /// Waits until there is a listener. Returns whether it had to wait.
+    async fn wait_for_listener(&self) -> bool {
         let mut waited = false;
         loop {
             {
@@ -159,8 +187,8 @@ impl Live {
                 if !audience.listeners.is_empty() {
                     return waited;
                 }
-                // What was said is old by the time that somebody comes.
-                audience.said.clear();
+                // These events will be stale when the next listener arrives.
+                audience.latest.clear();
             }
             waited = true;
             self.came.notified().await;
@@ -173,7 +201,7 @@ impl Live {
     }
 }
 
-/// An event as it is sent. A line break of any kind would end a line of it.
+/// Encodes an event once for all listeners. A carriage return would end a line, so it becomes a space.
 fn event(name: &str, html: &str) -> Bytes {
     let mut text = format!("event: {name}\n");
     for line in html.lines() {
@@ -185,16 +213,16 @@ fn event(name: &str, html: &str) -> Bytes {
     text.into()
 }
 
-/// What was told last of the graph, and when.
+/// The last graph sent, and when.
 #[derive(Default)]
-struct Told {
-    graph: Option<(GraphSnapshot, Instant)>,
+struct SentGraph {
+    graph: Option<((GraphSnapshot, LeftOut), Instant)>,
 }
 
-impl Told {
-    /// Whether there is something to tell of it: what it shows is not what it showed, or its times are old.
-    fn is_news(&mut self, graph: &GraphSnapshot) -> bool {
-        let (timeless, now) = (graph.without_times(), Instant::now());
+impl SentGraph {
+    /// Returns whether the graph has changed or its waiting times are stale. If so, records it as sent.
+    fn is_news(&mut self, graph: &GraphSnapshot, left_out: LeftOut) -> bool {
+        let (timeless, now) = ((graph.without_times(), left_out), Instant::now());
         if let Some((before, when)) = &self.graph {
             let is_old = !graph.edges.is_empty() && now - *when >= TIMES_ANEW_AFTER;
             if *before == timeless && !is_old {
@@ -206,30 +234,29 @@ impl Told {
     }
 }
 
-/// Looks, and tells those who listen, until it is dropped.
-pub(super) async fn tell<L: Look>(whole: &Whole<L>) {
-    let (sight, live) = (&whole.sight, &whole.live);
-    let mut told = Told::default();
-    let mut happening = Happening::new();
+/// Polls the cluster and updates the listeners, until the future is dropped.
+pub(super) async fn update<L: Look>(data: &PageData<L>, live: &Live) {
+    let mut sent = SentGraph::default();
+    let mut feed = EventFeed::new();
     let mut quiet_since = Instant::now();
     loop {
-        if live.somebody().await {
-            told = Told::default();
-            happening = Happening::new();
+        if live.wait_for_listener().await {
+            sent = SentGraph::default();
+            feed = EventFeed::new();
         }
         let begun = Instant::now();
-        live.say(Part::Status, &page::status(sight.status().await));
-        match sight.graph(String::new()).await {
-            Ok(graph) if !told.is_news(&graph) => {}
-            graph => live.say(Part::Graph, &page::graph(graph)),
+        live.publish(Part::Status, &page::status(data.status().await));
+        match data.graph(String::new()).await {
+            Ok((graph, left_out)) if !sent.is_news(&graph, left_out) => {}
+            graph => live.publish(Part::Graph, &data.draw(|| page::graph(graph)).await),
         }
         if quiet_since.elapsed() >= SIGN_OF_LIFE_AFTER {
             live.sign_of_life();
             quiet_since = Instant::now();
         }
         let pause = LOOK_EVERY.max(begun.elapsed() * PAUSE_FACTOR);
-        happening.follow(sight, Instant::now() + pause).await;
-        live.say(Part::Recent, &happening.html());
+        feed.follow(data, Instant::now() + pause).await;
+        live.publish(Part::Recent, &feed.html());
     }
 }
 
@@ -246,9 +273,9 @@ mod tests {
         let live = live();
         let visit = Arc::new(Visit::default());
         let mut first = live.listen(&visit).unwrap();
-        live.say(Part::Graph, "<p>\none</p>");
-        live.say(Part::Graph, "<p>two</p>");
-        live.say(Part::Graph, "<p>two</p>");
+        live.publish(Part::Graph, "<p>\none</p>");
+        live.publish(Part::Graph, "<p>two</p>");
+        live.publish(Part::Graph, "<p>two</p>");
         let mut second = live.listen(&visit).unwrap();
         let all = |queue: &mut mpsc::Receiver<Bytes>| {
             let next = std::iter::from_fn(|| queue.try_recv().ok());
@@ -279,7 +306,7 @@ mod tests {
         let visit = Arc::new(Visit::default());
         let slow = live.listen(&visit).unwrap();
         for number in 0..=EVENTS_QUEUED_MAX {
-            live.say(Part::Status, &number.to_string());
+            live.publish(Part::Status, &number.to_string());
         }
         assert_eq!(live.audience().listeners.len(), 0);
         assert_eq!(live.metrics.dropped.get(), 1);

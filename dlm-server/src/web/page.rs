@@ -1,39 +1,40 @@
-//! The page and its parts. Each part is made here alone: it is in the page as that is loaded, and in the event
-//! that replaces it later.
+//! Renders the page and its parts. The first load and later events use the same function for a part.
 
+use glockwork_views::graph::part::LeftOut;
 use glockwork_views::graph::{GraphSnapshot, Lock, Resource, svg, text, time};
 use glockwork_views::{ClusterServer, ClusterSession, ClusterStatus, Coverage};
 
+use super::data::{GraphResult, PageData, PageError};
 use super::history::{Recent, address};
-use super::sight::{Sight, Unseen};
 use super::tables::{Cell, list, paragraph, table};
 use crate::inspect::Look;
 
 const PAGE: &str = include_str!("page.html");
 
-/// The most rows of a table: more can be read in JSON, and not by people.
+/// The limit on a table's rows. The JSON routes have the rest.
 const ROWS_MAX: usize = 100;
 
-/// The whole of it, as it is now, with what has happened to a resource.
-pub(super) async fn whole<L: Look>(sight: &Sight<L>, history: &str) -> String {
+/// Renders the whole page around `history`, which is HTML.
+pub(super) async fn whole<L: Look>(data: &PageData<L>, history: &str) -> String {
     let (seen, drawn, recent) =
-        tokio::join!(sight.status(), sight.graph(String::new()), sight.recent());
+        tokio::join!(data.status(), data.graph(String::new()), data.recent());
     let recent = match recent {
         Ok(events) => Recent::of(events).html(),
-        Err(unseen) => paragraph("trouble", &unseen.to_string()),
+        Err(error) => paragraph("trouble", &error.to_string()),
     };
-    // Nothing that is put in can have a mark in it: its angle brackets are escaped.
+    let drawn = data.draw(|| graph(drawn)).await;
+    // Inserted text cannot contain a placeholder, because its angle brackets are escaped.
     PAGE.replace("<!--status-->", &status(seen))
-        .replace("<!--graph-->", &graph(drawn))
+        .replace("<!--graph-->", &drawn)
         .replace("<!--recent-->", &recent)
         .replace("<!--history-->", history)
 }
 
-/// The servers, the sessions, and what does not go on.
-pub(super) fn status(seen: Result<ClusterStatus, Unseen>) -> String {
+/// Renders the servers, the sessions and the blocked work.
+pub(super) fn status(seen: Result<ClusterStatus, PageError>) -> String {
     let status = match seen {
         Ok(status) => status,
-        Err(unseen) => return paragraph("trouble", &unseen.to_string()),
+        Err(error) => return paragraph("trouble", &error.to_string()),
     };
     let slots = &status.slots;
     let leader = match status.leader {
@@ -121,11 +122,11 @@ fn sessions(sessions: &[ClusterSession]) -> String {
     )
 }
 
-/// Who waits for whom as a picture, the same in words, and what is waited for.
-pub(super) fn graph(seen: Result<GraphSnapshot, Unseen>) -> String {
-    let graph = match seen {
-        Ok(graph) => graph,
-        Err(unseen) => return paragraph("trouble", &unseen.to_string()),
+/// Renders the lock graph as a picture, as text and as a table of contended resources.
+pub(super) fn graph(seen: GraphResult) -> String {
+    let (graph, left_out) = match seen {
+        Ok(seen) => seen,
+        Err(error) => return paragraph("trouble", &error.to_string()),
     };
     let mut html = String::new();
     for cycle in 0..graph.cycles.len() {
@@ -136,8 +137,13 @@ pub(super) fn graph(seen: Result<GraphSnapshot, Unseen>) -> String {
     }
     if graph.cycles.is_empty() {
         let waits = counted(graph.edges.len(), "wait", "waits");
-        html.push_str(&paragraph("summary", &format!("No deadlock; {waits}")));
+        let summary = match left_out {
+            LeftOut::Nothing | LeftOut::Idle => format!("No deadlock; {waits}"),
+            _ => format!("No deadlock was found; the longest {waits}"),
+        };
+        html.push_str(&paragraph("summary", &summary));
     }
+    html.extend(left_out.complaint().map(|text| paragraph("note", text)));
     if !graph.silent.is_empty() {
         let silent = graph.silent.join(", ");
         let text = format!("did not report their tasks in time: {silent}");
@@ -149,7 +155,7 @@ pub(super) fn graph(seen: Result<GraphSnapshot, Unseen>) -> String {
     );
     html.push_str(&svg::render(&graph));
     html.push_str("</figure>\n");
-    html.push_str(&resources(&graph));
+    html.push_str(&resources(&graph, left_out));
     html
 }
 
@@ -160,14 +166,17 @@ fn counted(count: usize, one: &str, many: &str) -> String {
     }
 }
 
-/// What is waited for, and by whom. The rest is in JSON.
-fn resources(graph: &GraphSnapshot) -> String {
+/// Renders the contended resources and their waiters.
+fn resources(graph: &GraphSnapshot, left_out: LeftOut) -> String {
     let contended = graph.resources.iter().filter(|one| one.is_contended());
     let rows: Vec<[Cell; 5]> = contended
         .flat_map(|resource| resource.locks.iter().map(move |lock| row(resource, lock)))
         .collect();
     let total = counted(graph.resources.len(), "resource", "resources");
-    let caption = format!("What is waited for, of {total}");
+    let caption = match left_out {
+        LeftOut::Nothing => format!("What is waited for, of {total}"),
+        _ => "What is waited for".to_owned(),
+    };
     let columns = ["resource", "session", "granted", "wanted", "since"];
     table(&caption, columns, rows, ROWS_MAX)
 }
@@ -207,8 +216,8 @@ mod tests {
 
     #[test]
     fn what_cannot_be_seen_says_so_in_its_place() {
-        assert!(graph(Err(Unseen::Stuck)).contains("did not answer"));
-        assert!(status(Err(Unseen::NotText("<b>"))).contains("&lt;b&gt;"));
+        assert!(graph(Err(PageError::Stuck)).contains("did not answer"));
+        assert!(status(Err(PageError::NotText("<b>"))).contains("&lt;b&gt;"));
     }
 
     #[test]

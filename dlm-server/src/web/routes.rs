@@ -1,107 +1,189 @@
-//! Which path is what.
+//! The routes, their handlers, and the headers that every response has.
 
+use std::convert::Infallible;
+use std::future::ready;
 use std::sync::Arc;
 
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Extension, Router};
+use dlm_core::visible;
 use glockwork_proto::convert;
-use glockwork_views::graph::Object;
+use glockwork_views::graph::{Object, json, svg};
 use hyper::body::Incoming;
-use hyper::{Method, Request, StatusCode};
+use hyper::header::{
+    ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, HeaderValue,
+    REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+};
+use hyper::{Method, Request, StatusCode, Uri};
 use percent_encoding::percent_decode_str;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::Service;
 
-use super::answer::{self, Answer};
-use super::responder::Visit;
-use super::sight::Unseen;
+use super::data::PageError;
+use super::live::{LISTENERS_MAX, Visit};
 use super::{Site, Whole, history, page};
 use crate::error::LookError;
 use crate::inspect::Look;
 
-const STYLE: &str = include_str!("page.css");
-const SCRIPT: &str = include_str!("page.js");
-const ICON: &str = include_str!("icon.svg");
+/// Prometheus accepts this format as well as its own.
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const HTML: &str = "text/html; charset=utf-8";
+const CSS: &str = "text/css; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+const SVG: &str = "image/svg+xml; charset=utf-8";
+const JSON: &str = "application/json";
+const EVENT_STREAM: &str = "text/event-stream";
 
-/// Answers a request.
-pub(super) async fn answer<L: Look>(
-    request: &Request<Incoming>,
-    site: &Site<L>,
-    visit: &Arc<Visit>,
-) -> Answer {
-    if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        return answer::only_for_looking();
-    }
-    if request.uri().path() == "/metrics" {
-        return answer::found(answer::OPEN_METRICS, site.metrics().text());
-    }
-    let Site::Whole(whole) = site else {
-        return answer::instead(StatusCode::NOT_FOUND, "the metrics are at /metrics");
+/// The page loads from this server only, so a script injected through a name would not run. No other site may
+/// frame the page or read what it loads.
+const HEADERS: [(HeaderName, &str); 6] = [
+    (
+        CONTENT_SECURITY_POLICY,
+        "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
+         base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    ),
+    (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (REFERRER_POLICY, "no-referrer"),
+    (CACHE_CONTROL, "no-store"),
+    (
+        HeaderName::from_static("cross-origin-resource-policy"),
+        "same-origin",
+    ),
+    (
+        HeaderName::from_static("cross-origin-opener-policy"),
+        "same-origin",
+    ),
+];
+
+type SiteState<L> = State<Arc<Whole<L>>>;
+type Reply = Result<Response, PageError>;
+
+pub(super) fn router<L: Look>(site: Site<L>) -> Router {
+    let file = |kind, text: &'static str| get(move || ready(content(kind, text)));
+    let not_found = |hint: &'static str| move || ready(line(StatusCode::NOT_FOUND, hint));
+    let paths = "there is /, /history, /graph.svg, /graph.json, /status.json, /events, /health and /metrics";
+    let pages = match &site {
+        Site::Metrics(_) => Router::new().fallback(not_found("the metrics are at /metrics")),
+        Site::Whole(whole) => Router::new()
+            .route("/", get(index::<L>))
+            .route("/history", get(resource_history::<L>))
+            .route("/page.css", file(CSS, include_str!("page.css")))
+            .route("/page.js", file(SCRIPT, include_str!("page.js")))
+            .route("/icon.svg", file(SVG, include_str!("icon.svg")))
+            .route("/graph.svg", get(graph_svg::<L>))
+            .route("/graph.json", get(graph_json::<L>))
+            .route("/status.json", get(status::<L>))
+            .route("/health", get(health::<L>))
+            .route("/events", get(events::<L>))
+            .fallback(not_found(paths))
+            .with_state(Arc::clone(whole)),
     };
-    whole_answer(request, whole, visit)
-        .await
-        .unwrap_or_else(|unseen| answer::instead(unseen.status(), &unseen.to_string()))
+    let metrics = move || ready(content(OPEN_METRICS, site.metrics().text()));
+    pages.route("/metrics", get(metrics))
 }
 
-async fn whole_answer<L: Look>(
-    request: &Request<Incoming>,
-    whole: &Whole<L>,
-    visit: &Arc<Visit>,
-) -> Result<Answer, Unseen> {
-    let sight = &whole.sight;
-    let query = Query(request.uri().query().unwrap_or_default());
-    Ok(match request.uri().path() {
-        "/" => answer::found(answer::HTML, page::whole(sight, "").await),
-        "/history" => {
-            let object = Object {
-                lockspace: query.text("lockspace")?,
-                name: convert::resource_name(&query.bytes("name")).map_err(LookError::from)?,
-            };
-            let history = sight.history(&object).await;
-            let history = history::of_resource(&object, history);
-            let html = match query.has("part") {
-                true => history,
-                false => page::whole(sight, &history).await,
-            };
-            answer::found(answer::HTML, html)
-        }
-        "/page.css" => answer::found(answer::CSS, STYLE),
-        "/page.js" => answer::found(answer::SCRIPT, SCRIPT),
-        "/icon.svg" => answer::found(answer::SVG, ICON),
-        "/graph.svg" => {
-            let graph = sight.graph(query.text("lockspace")?).await?;
-            answer::found(answer::SVG, glockwork_views::graph::svg::render(&graph))
-        }
-        "/graph.json" => {
-            let graph = sight.graph(query.text("lockspace")?).await?;
-            answer::found(answer::JSON, glockwork_views::graph::json::render(&graph))
-        }
-        "/status.json" => {
-            let status = sight.status().await?;
-            let text = serde_json::to_string_pretty(&status);
-            let text = text.expect("numbers and strings are always JSON") + "\n";
-            answer::found(answer::JSON, text)
-        }
-        "/health" => {
-            sight.health().await?;
-            answer::instead(StatusCode::OK, "serving")
-        }
-        // Whoever asks for the head only does not stay.
-        "/events" if request.method() == Method::HEAD => {
-            answer::events(tokio::sync::mpsc::channel(1).1)
-        }
-        "/events" => match whole.live.listen(visit) {
-            Some(queue) => answer::events(queue),
-            None => return Err(Unseen::Listeners),
-        },
-        _ => answer::instead(
-            StatusCode::NOT_FOUND,
-            "there is /, /history, /graph.svg, /graph.json, /status.json, /events, /health and /metrics",
-        ),
-    })
+/// Routes a request and adds [`HEADERS`]. Refuses other methods than GET and HEAD on every path, known or not.
+pub(super) async fn respond(
+    mut router: Router,
+    request: Request<Incoming>,
+) -> Result<Response, Infallible> {
+    let mut response = if matches!(*request.method(), Method::GET | Method::HEAD) {
+        router.call(request).await?
+    } else {
+        let refusal = line(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD");
+        ([(ALLOW, "GET, HEAD")], refusal).into_response()
+    };
+    let headers = HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value)));
+    response.headers_mut().extend(headers);
+    Ok(response)
 }
 
-/// What stands after the question mark.
+async fn index<L: Look>(site: SiteState<L>) -> Response {
+    content(HTML, page::whole(&site.data, "").await)
+}
+
+async fn resource_history<L: Look>(site: SiteState<L>, uri: Uri) -> Reply {
+    let query = Query::of(&uri);
+    let object = Object {
+        lockspace: query.text("lockspace")?,
+        name: convert::resource_name(&query.bytes("name")).map_err(LookError::from)?,
+    };
+    let mut html = history::of_resource(&object, site.data.history(&object).await);
+    if !query.has("part") {
+        html = page::whole(&site.data, &html).await;
+    }
+    Ok(content(HTML, html))
+}
+
+async fn graph_svg<L: Look>(site: SiteState<L>, uri: Uri) -> Reply {
+    let (graph, _) = site.data.graph(Query::of(&uri).text("lockspace")?).await?;
+    Ok(content(SVG, site.data.draw(|| svg::render(&graph)).await))
+}
+
+async fn graph_json<L: Look>(site: SiteState<L>, uri: Uri) -> Reply {
+    let (graph, left_out) = site.data.graph(Query::of(&uri).text("lockspace")?).await?;
+    let text = site.data.draw(|| json::render_part(&graph, left_out)).await;
+    Ok(content(JSON, visible(&text).into_owned()))
+}
+
+async fn status<L: Look>(site: SiteState<L>) -> Reply {
+    let text = serde_json::to_string_pretty(&site.data.status().await?);
+    let text = text.expect("numbers and strings are always JSON") + "\n";
+    Ok(content(JSON, visible(&text).into_owned()))
+}
+
+async fn health<L: Look>(site: SiteState<L>) -> Reply {
+    site.data.health().await?;
+    Ok(line(StatusCode::OK, "serving"))
+}
+
+async fn events<L: Look>(
+    site: SiteState<L>,
+    method: Method,
+    visit: Extension<Arc<Visit>>,
+) -> Response {
+    // A HEAD request gets a closed queue, and takes no listener's place.
+    let queue = match method {
+        Method::HEAD => Some(tokio::sync::mpsc::channel(1).1),
+        _ => site.live.listen(&visit),
+    };
+    let Some(queue) = queue else {
+        let text = format!(
+            "{LISTENERS_MAX} pages are open already; close one of them, or look without /events"
+        );
+        return line(StatusCode::SERVICE_UNAVAILABLE, &text);
+    };
+    let stream = ReceiverStream::new(queue).map(Ok::<_, Infallible>);
+    content(EVENT_STREAM, Body::from_stream(stream))
+}
+
+fn content(kind: &'static str, body: impl Into<Body>) -> Response {
+    ([(CONTENT_TYPE, kind)], body.into()).into_response()
+}
+
+fn line(status: StatusCode, text: &str) -> Response {
+    (status, format!("{}\n", visible(text))).into_response()
+}
+
+impl IntoResponse for PageError {
+    fn into_response(self) -> Response {
+        line(self.status(), &self.to_string())
+    }
+}
+
+/// A query string. axum's extractor yields only UTF-8, but a resource's name may be any bytes.
 struct Query<'a>(&'a str);
 
-impl Query<'_> {
-    /// A value, decoded; empty where it is not given.
+impl<'a> Query<'a> {
+    fn of(uri: &'a Uri) -> Self {
+        Self(uri.query().unwrap_or_default())
+    }
+
+    /// Decodes a value, which is empty if the key is absent.
     fn bytes(&self, name: &str) -> Vec<u8> {
         let pairs = self.0.split('&').filter_map(|pair| pair.split_once('='));
         let mut values = pairs.filter(|(key, _)| *key == name);
@@ -112,15 +194,15 @@ impl Query<'_> {
         percent_decode_str(&value.replace('+', " ")).collect()
     }
 
-    /// Whether it is there, with a value or without.
+    /// Returns whether the key is present, with or without a value.
     fn has(&self, name: &str) -> bool {
         let mut pairs = self.0.split('&');
         pairs.any(|pair| pair.split('=').next() == Some(name))
     }
 
-    /// The same, where it is to be a text.
-    fn text(&self, name: &'static str) -> Result<String, Unseen> {
-        String::from_utf8(self.bytes(name)).map_err(|_| Unseen::NotText(name))
+    /// Decodes a value that must be UTF-8.
+    fn text(&self, name: &'static str) -> Result<String, PageError> {
+        String::from_utf8(self.bytes(name)).map_err(|_| PageError::NotText(name))
     }
 }
 

@@ -1,11 +1,11 @@
-//! HTML of names and numbers. Whatever comes from outside becomes text here, and never a tag.
+//! HTML building blocks. They escape all text, so that names from outside never become markup.
 
 use std::fmt::Write;
 
-/// A text as HTML has it, in an element or in an attribute's quotes.
+/// Escapes text for an element or a quoted attribute.
 pub(super) fn escaped(text: &str) -> String {
     let mut html = String::with_capacity(text.len());
-    for each in text.chars() {
+    for each in dlm_core::visible(text).chars() {
         match each {
             '&' => html.push_str("&amp;"),
             '<' => html.push_str("&lt;"),
@@ -19,15 +19,14 @@ pub(super) fn escaped(text: &str) -> String {
     html
 }
 
-/// What stands in a table's cell.
 pub(super) enum Cell {
     Text(String),
-    /// A text that leads to something of this server's.
+    /// A link to another page of this server.
     Link {
         text: String,
         address: String,
     },
-    /// To the right, so that digits stand below each other.
+    /// Right-aligned, so that digits line up.
     Number(u64),
 }
 
@@ -55,7 +54,7 @@ impl From<u32> for Cell {
     }
 }
 
-/// A table with these columns. Of more rows than `rows_max` only the number is told.
+/// Renders a table. Rows beyond `rows_max` are only counted.
 pub(super) fn table<const N: usize>(
     caption: &str,
     columns: [&str; N],
@@ -95,12 +94,11 @@ pub(super) fn table<const N: usize>(
     html
 }
 
-/// A paragraph of a class.
 pub(super) fn paragraph(class: &str, text: &str) -> String {
     format!("<p class=\"{class}\">{}</p>\n", escaped(text))
 }
 
-/// A list of lines; nothing where there are none.
+/// Renders a list, or nothing if it is empty.
 pub(super) fn list(class: &str, lines: impl IntoIterator<Item = String>) -> String {
     let lines: String = lines
         .into_iter()

@@ -1,4 +1,4 @@
-//! The HTTP port: the page and what programs get, who is refused, and what those are told who listen.
+//! Tests of the HTTP port: the page, the endpoints for programs, refused requests and server-sent events.
 
 use std::net::SocketAddr;
 
@@ -38,12 +38,11 @@ async fn get(at: SocketAddr, path: &str) -> String {
     said(at, &format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n")).await
 }
 
-/// What comes after the headers.
 fn body(reply: &str) -> &str {
     reply.split_once("\r\n\r\n").expect("a head and a body").1
 }
 
-/// Two sessions that wait for each other. Both are raw: they do not say which tasks they have.
+/// Creates two sessions that wait for each other. Both are raw, so they report no tasks.
 async fn deadlock(server: &Server) -> [Raw; 2] {
     let mut a = Raw::join(server, "<b>a</b>").await;
     let mut b = Raw::join(server, "b").await;
@@ -124,7 +123,7 @@ async fn what_it_has_not_and_what_it_does_not_do() {
     let long = "a".repeat(1 << 20);
     let request = format!("GET /{long} HTTP/1.1\r\nHost: a\r\n\r\n");
     let mut stream = TcpStream::connect(at).await.unwrap();
-    // It may be refused before all of it was sent.
+    // The server may refuse the request before it is fully sent.
     let _ = stream.write_all(request.as_bytes()).await;
     let mut reply = Vec::new();
     let _ = timeout(PATIENCE, stream.read_to_end(&mut reply)).await;
@@ -181,7 +180,7 @@ async fn what_happened_to_a_resource_is_told() {
     server.stop().await;
 }
 
-/// What a scrape has, and what the document's table has; both are all there is.
+/// A scrape and the table in `docs/monitoring.md` list the same server metrics.
 #[tokio::test]
 async fn all_metrics_are_documented_and_no_others_are() {
     let (server, at) = with_page().await;
@@ -195,7 +194,7 @@ async fn all_metrics_are_documented_and_no_others_are() {
         })
         .collect();
     served.sort();
-    let document = include_str!("../../../docs/operations.md");
+    let document = include_str!("../../../docs/monitoring.md");
     let rows = document.lines().filter_map(|line| line.strip_prefix("| `"));
     let names = rows.filter_map(|row| row.split(['`', '{']).next());
     let of_server =
@@ -240,7 +239,7 @@ async fn waits_denials_and_callbacks_are_counted() {
     server.stop().await;
 }
 
-/// An address that was free a moment ago.
+/// Returns an address that was free a moment ago.
 fn free() -> SocketAddr {
     let taken = std::net::TcpListener::bind(SocketAddr::from(ANY)).unwrap();
     taken.local_addr().unwrap()
@@ -262,7 +261,7 @@ async fn a_deadlock_is_shown_and_names_stay_names() {
     server.stop().await;
 }
 
-/// Somebody who listens.
+/// A subscriber to `/events`.
 struct Listener(Lines<BufReader<TcpStream>>);
 
 impl Listener {
@@ -273,7 +272,7 @@ impl Listener {
         Self(BufReader::new(stream).lines())
     }
 
-    /// Reads on until a line has this. Lines of chunks' lengths are between them, which is no matter.
+    /// Reads until a line contains `has`. The chunk-length lines in between do no harm.
     async fn until(&mut self, has: &str) -> String {
         let reading = async {
             loop {
@@ -320,7 +319,7 @@ async fn so_many_may_listen_and_one_more_is_told_so() {
     let text = get(at, "/metrics").await;
     assert!(text.contains("\nglockwork_http_listeners 32\n"), "{text}");
     server.stop().await;
-    // They end with the server.
+    // The event streams end with the server.
     let mut rest = String::new();
     let mut last = there.pop().expect("a listener").0.into_inner();
     let reading = timeout(PATIENCE, last.read_to_string(&mut rest));

@@ -12,11 +12,12 @@ use tonic_reflection::pb::{v1, v1alpha};
 
 use crate::raw::{Raw, Told, channel, serve};
 
-const SERVICES: [&str; 7] = [
+const SERVICES: [&str; 8] = [
     "glockwork.v1.Link",
     "glockwork.v1.Cluster",
     "glockwork.v1.Inspect",
     "glockwork.v1.Lock",
+    "glockwork.v1.Lease",
     "glockwork.v1.Peer",
     "glockwork.v1.Founding",
     "glockwork.v1.Fault",

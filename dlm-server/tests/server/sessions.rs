@@ -1,4 +1,4 @@
-//! Sessions over real streams: what one does, and what the others learn of it.
+//! Tests of sessions over real streams: their operations, and the effects on other sessions.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use dlm_core::cluster::Timing;
 use dlm_core::link::{Event, FromServer, StreamRefusal, ToServer};
 use dlm_core::{LockId, Mode, OpId, Refusal, Status};
 use dlm_server::embedded::{Server, Settings};
-use dlm_server::node::EVENTS_KEPT_MAX;
+use dlm_server::machine::EVENTS_KEPT_MAX;
 use glockwork_proto::OPERATIONS_PER_FRAME_MAX;
 use glockwork_proto::wire;
 use glockwork_proto::wire::inspect_client::InspectClient;
@@ -15,7 +15,7 @@ use tonic::Code;
 
 use crate::raw::{Ended, Link, PATIENCE, Raw, Told, channel, first_frame, frame, serve};
 
-/// A session's status, once it is so.
+/// Polls until the named session's status satisfies `so`.
 async fn until(server: &Server, name: &str, so: impl Fn(&wire::SessionStatus) -> bool) {
     let mut client = InspectClient::new(channel(server).await);
     let asked = async {
@@ -97,7 +97,7 @@ async fn an_answer_is_sent_again_until_it_is_acknowledged() {
     let mut a = Raw::join(&server, "a").await;
     a.acknowledges = false;
     a.request(1, "r", Mode::Ex).await;
-    // It is granted, and the answer stays in the stream.
+    // The lock is granted, and the reply stays unread in the stream.
     until(&server, "a", |one| one.locks == 1).await;
     for _ in 0..2 {
         a.seen = 0;
@@ -106,13 +106,13 @@ async fn an_answer_is_sent_again_until_it_is_acknowledged() {
         let granted = Told::Done(1, Status::Granted, Some(Mode::Ex));
         assert_eq!(a.told().await, granted);
     }
-    // Now it is: by what the next stream begins with, though another event was not.
+    // The next stream's hello acknowledges the grant, but not the unlock's reply.
     a.unlock(1).await;
     assert_eq!(a.told().await, Told::Done(1, Status::Unlocked, None));
     a.seen = 1;
     a.link_again().await;
     assert_eq!(a.told().await, Told::Done(1, Status::Unlocked, None));
-    // And by an acknowledgement.
+    // An explicit acknowledgement works too.
     let sequence = a.seen;
     a.link
         .send(frame(vec![ToServer::Acknowledge { sequence }]))
@@ -140,7 +140,7 @@ async fn what_is_sent_twice_is_done_once() {
     let request = a.request_for(1, "r", Mode::Ex);
     let request = a.numbered(request);
     let unlock = a.numbered(Raw::unlock_of(1));
-    // Once over one stream, twice over the next.
+    // Send duplicates on the same stream and on the next.
     a.send_all(vec![request.clone(), unlock.clone(), request.clone()])
         .await;
     a.link_again().await;
@@ -165,11 +165,11 @@ async fn a_newer_stream_ends_the_older() {
     assert!(matches!(welcome.messages[..], [FromServer::Welcome(_)]));
     let older = a.link.ended().await;
     assert_eq!(older.refusal(), StreamRefusal::OlderGeneration);
-    // Whoever comes with the same once more is as old.
+    // A second stream of the same generation is also refused.
     let mut late = Link::open(&channel(&server).await, first_frame(hello.clone())).await;
     let refused = late.ended().await;
     assert_eq!(refused.refusal(), StreamRefusal::OlderGeneration);
-    // The session has what it had.
+    // The session still holds its lock.
     a.generation = hello.generation;
     a.link_again().await;
     a.unlock(1).await;
@@ -182,14 +182,14 @@ async fn the_loss_of_a_stream_is_no_goodbye() {
     let mut a = Raw::join(&server, "a").await;
     let mut b = Raw::join(&server, "b").await;
     a.hold(1, "r", Mode::Ex).await;
-    // Its stream is dropped for one that is nobody's.
+    // Drop the session's stream by replacing it with one that has no session.
     a.link = Link::open(&channel(&server).await, wire::ToServerFrame::default()).await;
     until(&server, "a", |one| one.streams == 0).await;
     assert!(!b.could_get("r", Mode::Cr).await, "it is still held");
     b.request(1, "r", Mode::Ex).await;
     b.queued(1).await;
     a.link_again().await;
-    // What happened meanwhile, too.
+    // Callbacks from the time without a stream are delivered too.
     assert_eq!(a.told().await, Told::Blocking(1, Mode::Ex));
     a.unlock(1).await;
     let granted = Told::Done(1, Status::Granted, Some(Mode::Ex));
@@ -214,7 +214,7 @@ async fn a_goodbye_releases_at_once() {
     assert_eq!(refused.refusal(), StreamRefusal::SessionUnknown);
 }
 
-/// As short as it may be: elections take part in what a session has to outlive.
+/// The shortest valid timing. A session's lease must outlast an election, so elections are shortened too.
 const SHORT: Timing = Timing {
     heartbeat_us: 30_000,
     election_us_min: 90_000,
@@ -250,7 +250,7 @@ async fn who_does_not_renew_is_dead_after_its_lease() {
     assert_eq!(waiter.told().await, granted);
     let lease = Duration::from_micros(SHORT.session_lease_us);
     assert!(joins.elapsed() >= lease, "not before its lease was over");
-    // A stream, and reading from it, renews nothing.
+    // Neither an open stream nor reading from it renews the lease.
     let last = holder.link.ended().await;
     assert_eq!(last.refusal(), StreamRefusal::SessionDead);
     assert!(waiter.tokens[0] > holder.tokens[0]);
@@ -270,7 +270,7 @@ async fn who_is_evicted_keeps_its_locks_until_its_lease_is_over() {
     assert_eq!(last.refusal(), StreamRefusal::SessionDead);
     let mut again = Link::open(&channel(&server).await, first_frame(holder.next_hello())).await;
     assert_eq!(again.ended().await.refusal(), StreamRefusal::SessionDead);
-    // It may still believe that it holds it.
+    // The evicted session may still believe that it holds the lock.
     waiter.request(1, "r", Mode::Ex).await;
     let granted = Told::Done(1, Status::Granted, Some(Mode::Ex));
     assert_eq!(waiter.told().await, granted);
@@ -278,8 +278,7 @@ async fn who_is_evicted_keeps_its_locks_until_its_lease_is_over() {
     assert!(evicted.elapsed() >= lease);
 }
 
-/// More answers than are kept for a client that does not say that it has them: nothing more is taken from
-/// it, and nothing is lost.
+/// If a client's unacknowledged replies reach the limit, the server accepts no more of its operations and loses none.
 #[tokio::test]
 async fn who_acknowledges_nothing_is_stopped_and_loses_nothing() {
     let server = serve().await;
@@ -331,7 +330,7 @@ async fn who_acknowledges_nothing_is_stopped_and_loses_nothing() {
     }
 }
 
-/// Whether it is the answer to the operation of that number, as 0 or 1.
+/// Returns 1 if the message is a reply, and otherwise 0. Asserts that a reply is for operation `number`.
 fn answers(message: &FromServer, number: u64) -> u64 {
     match message {
         FromServer::Event {

@@ -239,25 +239,13 @@ async fn an_operator_may_evict() {
 }
 
 #[tokio::test]
-async fn a_stranger_may_only_look() {
+async fn a_stranger_joins_nothing() {
     let authority = Authority::new();
     let server = serve(&authority).await;
     let stranger = connect(server.addr(), &authority.issue("stranger", &[])).await;
-    let mut client = ClusterClient::new(stranger.clone());
-    let nonce = nonce();
-    let joined = client.join(join_request(nonce, "a")).await;
-    let session = joined.unwrap().into_inner().session;
-    let name = "abc".into();
-    let open = wire::OpenLockspaceRequest {
-        session,
-        nonce: render::identity(nonce),
-        name,
-        options: None,
-    };
-    denied(client.open_lockspace(open).await, &["\"stranger\""]);
-    let mut inspect = InspectClient::new(stranger);
-    let graph = inspect.graph(wire::GraphRequest::default()).await;
-    assert!(graph.is_ok());
+    let mut client = ClusterClient::new(stranger);
+    let joined = client.join(join_request(nonce(), "a")).await;
+    denied(joined, &["\"stranger\"", "lockspaces = "]);
 }
 
 #[tokio::test]

@@ -1,19 +1,22 @@
 //! The pure half of a cluster-filesystem node.
 //!
-//! [`fault`] is the protocol that the project exists for: what a task does that holds one file's
-//! cluster lock for a direct I/O and needs a page of another file. [`order`] is the one order of locks
-//! that it relies on. [`page`] is what the node knows about the pages of an inode, and [`gfs2`] the
-//! volume's format and everything that a filesystem does with it. [`ranges`] makes locks on bytes of a file out of
-//! those of a lock manager. There is no clock, no I/O and no thread here.
+//! [`direct_io`] is the protocol for a task that holds one file's cluster lock and needs a page of another file. It
+//! relies on the lock order in [`order`]. [`page`] tracks the state of an inode's pages. [`gfs2`] has the volume's
+//! format and the filesystem's operations. [`ranges`] builds byte-range locks from the lock manager's modes. The crate
+//! uses no clock, I/O or thread.
 #![no_std]
 
 extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-pub mod fault;
+mod compat;
+pub mod direct_io;
 pub mod gfs2;
 pub mod limits;
 pub mod order;
 pub mod page;
 pub mod ranges;
+
+#[doc(hidden)]
+pub use compat::fault;

@@ -1,32 +1,32 @@
-//! Locks on whole files, as flock(2) has them: glocks that protect nothing but themselves.
+//! flock(2) locks on whole files, implemented as glocks that protect no cached data.
 
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
-use dlm_client::glocks::{GlockError, Glocks, Holder, HolderRequest};
-use dlm_client::{GlockName, GlockType, HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::{GlockError, Glocks, Holder, HolderRequest};
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
 
 use super::{IfHeld, LockKind};
 use crate::cache::CachedInode;
-use crate::io::IoError;
+use crate::error::IoError;
 use crate::vfs::Filesystem;
 
-/// How long to wait before each further try, in milliseconds, as gfs2 does (`do_flock`): another node may have the glock
-/// cached without any use for it. The first try has told it to let go.
+/// The pause before each retry in milliseconds, as in gfs2's `do_flock`. Another node may have the glock cached but
+/// unused, and the first try sends it a callback.
 const TRIES_AFTER_MS: [u64; 3] = [1, 2, 4];
 
 /// A lock on a file as a whole. Dropping it unlocks.
 pub struct FlockGuard {
     holder: Holder,
     kind: LockKind,
-    /// Whoever has a file locked has it open: it is not freed.
+    /// Keeps the file open, so that it is not freed while it is locked.
     inode: Arc<CachedInode>,
     glocks: Glocks,
 }
 
 impl FlockGuard {
-    pub(super) fn new(
+    pub(crate) fn new(
         filesystem: &Filesystem,
         number: u64,
         kind: LockKind,
@@ -42,20 +42,19 @@ impl FlockGuard {
         })
     }
 
-    /// How the file is locked.
     #[must_use]
     pub const fn kind(&self) -> LockKind {
         self.kind
     }
 
-    /// Whether the node's session is over, and the lock perhaps somebody else's.
+    /// Returns true if the node's session has ended, so that another node may hold the lock.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.holder.lost()
     }
 
-    /// Locks the file in another way. As in Linux the old lock is given up first: others may come between, and on an
-    /// error it is gone.
+    /// Changes the lock's kind. As in Linux, the old lock is released first: another owner may get the lock in between,
+    /// and after an error none is held.
     ///
     /// # Errors
     /// As [`crate::Task::flock`].
@@ -91,7 +90,7 @@ fn lock(glocks: &Glocks, number: u64, kind: LockKind, if_held: IfHeld) -> Result
                 LockKind::Shared => State::Sh,
                 LockKind::Exclusive => State::Ex,
             },
-            // A state that is stronger than what the lock says would keep other nodes out.
+            // A cached state stronger than the requested one would block other nodes.
             flags: HolderFlags::EXACT | flags,
             // It belongs to an open file and not to a task (gfs2's `GL_NOPID`).
             owner: Owner(0),

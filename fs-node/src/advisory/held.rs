@@ -1,13 +1,11 @@
-//! What one owner has locked in one file, and how that changes.
+//! The range locks of one owner in one file.
 //!
-//! A change takes first and gives up afterwards, so that the owner has at every moment what he had before and goes on
-//! having. Taking is trying: all locks that are missing are asked for at once, and where one of them is refused the
-//! others are given back. **Nobody waits with locks that he does not have for good**, or others would wait for him who
-//! need not, and be told of deadlocks that are none. Whoever may wait does so for one lock that was refused, gives it
-//! back, and tries all of them again: with it in his hand he would refuse it to others who try, and they theirs to him,
-//! for ever.
+//! A change acquires before it releases, so the owner never loses a range that it keeps. It tries all missing locks at
+//! once, and releases them if any is refused. **An owner never waits while it holds provisional locks**, since these
+//! would block others needlessly and cause false deadlocks. Instead it waits for one refused lock, releases it, and
+//! tries them all again. If it kept that lock, two owners could refuse each other forever.
 //!
-//! Locks pass those that queue ([`RequestFlags::NOORDER`]), as in the kernel: only what is held keeps a lock away.
+//! Requests overtake waiters ([`RequestFlags::NOORDER`]), as in the kernel: only a granted lock blocks them.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -16,37 +14,56 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::task::Poll;
 
-use dlm_client::{Guard, LockError, RequestFlags};
+use dlm_locks::{Guard, LockError, Owner, RequestFlags};
 use fs_core::ranges::{Access, Block, LockKind, Ranges, cover};
 
 use super::IfHeld;
-use super::ranges::{Asker, mode};
+use super::ranges::{Asker, RangeLocks, mode};
 use crate::cache::CachedInode;
-use crate::io::IoError;
+use crate::error::IoError;
 
-/// A try. Nothing is refused for those who wait.
+/// A trylock that ignores waiters.
 const TRY: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::NOORDER);
 
-/// A wait. The lock manager takes a conversion for a deadlock where that would queue behind one that waits for it; these
-/// do not queue behind anybody, and look for deadlocks themselves.
+/// A waiting request. The lock manager reports a deadlock if a conversion queues behind one that waits for it. These
+/// requests ignore the queue's order, so they detect deadlocks themselves.
 const WAIT: RequestFlags = RequestFlags::NOORDER.union(RequestFlags::NODLCKWT);
 
 /// An owner's locks in a file. Dropping it unlocks all of them.
 pub(crate) struct HeldRanges {
     ranges: Ranges,
-    /// The blocks that these need.
+    /// The block locks that `ranges` needs.
     cover: BTreeMap<Block, Access>,
     /// The locks on them. During a change there are others, too.
     guards: BTreeMap<Block, Guard>,
-    /// Whoever has locks in a file has it open: it is not freed.
+    /// Keeps the file open, so that it is not freed while it has locks.
     _inode: Arc<CachedInode>,
 }
 
 /// A block, and how it is to be locked.
 type Want = (Block, Access);
 
-/// What became of a lock that was asked for: what there is now, and the answer.
+/// A request, the lock held after it, and its result.
 type Answered = (Want, Option<Guard>, Result<(), LockError>);
+
+impl RangeLocks {
+    /// Locks a range, or unlocks it if `kind` is `None`. Blocks the calling thread, which must not be the runtime's.
+    pub(crate) fn change(
+        &self,
+        held: &mut HeldRanges,
+        inode: u64,
+        owner: Owner,
+        range: Range<u64>,
+        kind: Option<LockKind>,
+        if_held: IfHeld,
+    ) -> Result<(), IoError> {
+        self.runtime.block_on(async {
+            // An unlock must not fail with EINTR.
+            let asker = self.asker(inode, owner, kind.is_some()).await?;
+            held.change(&asker, range, kind, if_held).await
+        })
+    }
+}
 
 impl HeldRanges {
     pub(crate) fn new(inode: Arc<CachedInode>) -> Self {
@@ -58,13 +75,12 @@ impl HeldRanges {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    /// Locks or unlocks a range. On an error everything is as it was; but where the session is lost, nothing is held any
-    /// more.
-    pub(super) async fn change(
+    /// Locks or unlocks a range. An error leaves the locks unchanged, unless the session is lost and all locks with it.
+    async fn change(
         &mut self,
         asker: &Asker<'_>,
         range: Range<u64>,
@@ -83,7 +99,7 @@ impl HeldRanges {
             })
             .collect();
         if let Err(error) = self.take(asker, &missing, if_held).await {
-            // What ended the session is the error already.
+            // `settle` fails only if the session has ended, and there is already an error to return.
             let _ = self.settle().await;
             return Err(error);
         }
@@ -92,14 +108,14 @@ impl HeldRanges {
         Ok(self.settle().await?)
     }
 
-    /// Takes all of these, or an error.
+    /// Acquires all of `wants`, or fails.
     async fn take(
         &mut self,
         asker: &Asker<'_>,
         wants: &[Want],
         if_held: IfHeld,
     ) -> Result<(), IoError> {
-        // One lock alone is had or not, and needs no door.
+        // A single request is atomic, so it needs no door (see `Asker::door`).
         let mut needs_door = wants.len() > 1;
         while wants.iter().any(|want| !self.has(want)) {
             let door = match needs_door {
@@ -109,9 +125,9 @@ impl HeldRanges {
             let Some(refused) = self.try_all(asker, wants).await? else {
                 return Ok(());
             };
-            // Before the door is open again: who comes next is not to find what is not kept.
+            // Release the provisional locks before the door, so that its next holder does not conflict with them.
             self.settle().await?;
-            // And nobody is to see one who waits with the door in his hand: that would look like a deadlock.
+            // Release the door before waiting: a waiter that holds it would look like a deadlock.
             if let Some(door) = door {
                 door.unlock().await?;
             }
@@ -123,7 +139,8 @@ impl HeldRanges {
                     }
                 }
                 IfHeld::Fail if needs_door => return Err(IoError::WouldBlock),
-                // In the way may be somebody who is about to be refused himself. Behind the door there is nobody.
+                // The conflict may be with another owner's provisional lock. Retry under the door, which excludes
+                // those.
                 IfHeld::Fail => needs_door = true,
             }
         }
@@ -135,7 +152,7 @@ impl HeldRanges {
         guard.is_some_and(|guard| guard.mode() == mode(access))
     }
 
-    /// Asks for all that are not there yet, at once. Returns the first that was refused.
+    /// Tries all missing locks at once, and returns the first that was refused.
     async fn try_all(
         &mut self,
         asker: &Asker<'_>,
@@ -164,7 +181,7 @@ impl HeldRanges {
         failed.map(|()| refused)
     }
 
-    /// Waits for one lock, holding nothing but what the owner has for good.
+    /// Waits for one lock, with no provisional locks held.
     async fn wait(&mut self, asker: &Asker<'_>, (block, access): Want) -> Result<(), IoError> {
         let had = self.cover.get(&block).copied();
         let waiting = async {
@@ -190,9 +207,9 @@ impl HeldRanges {
         waited
     }
 
-    /// Gives up whatever the ranges do not need. None of that has to wait for anybody.
+    /// Releases or downgrades the locks that the ranges do not need. This never waits for another owner.
     ///
-    /// What this process has no time to ask for is left to the next change.
+    /// Only the end of the session is an error. A downgrade that fails otherwise is left to the next change.
     async fn settle(&mut self) -> Result<(), LockError> {
         let mut asked = Vec::new();
         for (block, guard) in take(&mut self.guards) {
@@ -240,7 +257,7 @@ async fn weaken(
     }
 }
 
-/// Runs all of these to their ends, side by side: what they send goes out before the first is answered.
+/// Runs the futures concurrently to completion, so that all requests are sent without waiting for a reply.
 async fn all<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
     let mut running: Vec<_> = futures.into_iter().map(Box::pin).map(Some).collect();
     let mut done: Vec<Option<F::Output>> = running.iter().map(|_| None).collect();

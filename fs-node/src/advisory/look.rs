@@ -1,33 +1,32 @@
-//! Looking at the cluster's locks on ranges: who is in the way, and who waits for whom.
+//! Queries the cluster's range locks, to find conflicts and deadlocks.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use dlm_client::inspect::{self, InspectError, Resource};
-use dlm_client::{Mode, Owner};
+use dlm_admin::inspect::{self, InspectError, Resource};
+use dlm_locks::{Mode, Owner};
 use fs_core::ranges::{self, Access, Claim, LockKind, covered, gives_up};
 use tokio::time::sleep;
 
 use super::ranges::{RangeLocks, named_block};
-use crate::io::IoError;
+use crate::error::IoError;
 
-/// How long somebody waits before he looks for a deadlock: few waits last so long. Each further look comes after twice
-/// the time, since it is one at all locks.
+/// How long an owner waits before its first deadlock check. Few waits last that long. The interval then doubles,
+/// because each check lists all locks.
 const DEADLOCK_LOOK_FIRST: Duration = Duration::from_millis(250);
 const DEADLOCK_LOOK_EVERY_MAX: Duration = Duration::from_secs(8);
 
-/// How much later a deadlock has still to be there. The lock manager's own search waits as long.
+/// The delay before a second listing confirms a deadlock. The lock manager's own search uses the same delay.
 const SECOND_LOOK_AFTER: Duration = Duration::from_millis(50);
 
 /// A lock on a range, as the lock manager shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeLock {
-    /// Its bytes.
+    /// In bytes.
     pub range: Range<u64>,
-    /// How they are locked.
     pub kind: LockKind,
-    /// What the cluster calls the node of its owner.
+    /// The name of the owner's node in the cluster.
     pub node: String,
     /// That node's session.
     pub session: u64,
@@ -36,10 +35,11 @@ pub struct RangeLock {
 }
 
 impl RangeLocks {
-    /// The first lock of others that keeps `owner` from a range.
-    pub(super) fn in_the_way(
+    /// Finds the first lock of another owner that conflicts with the requested range.
+    pub(crate) fn in_the_way(
         &self,
-        (inode, owner): (u64, Owner),
+        inode: u64,
+        owner: Owner,
         range: &Range<u64>,
         kind: LockKind,
     ) -> Result<Option<RangeLock>, IoError> {
@@ -85,13 +85,13 @@ impl RangeLocks {
         }
     }
 
-    /// Shows all resources of the lockspace.
+    /// Calls `note` for each resource of the lockspace. Fails if the listing is incomplete.
     async fn look(&self, mut note: impl FnMut(Resource)) -> Result<(), IoError> {
         let unseen =
             |why: String| IoError::Lock(format!("the locks on ranges are not seen: {why}"));
         let mut listed = match inspect::locks(self.client.servers(), Some(&self.name)).await {
             Ok(listed) => listed,
-            // Whoever locks a range first opens it.
+            // The first range lock opens the lockspace, so there are no locks.
             Err(InspectError::NotFound { .. }) => return Ok(()),
             Err(error) => return Err(unseen(error.to_string())),
         };
@@ -130,14 +130,14 @@ impl RangeLocks {
         Ok(claims)
     }
 
-    /// Returns when `owner`, who waits, is to give up for the sake of others who wait for him.
+    /// Returns once the waiting `owner` is the victim of a deadlock.
     pub(super) async fn deadlock(&self, owner: Owner) {
         let me = self.named(owner);
         let mut pause = DEADLOCK_LOOK_FIRST;
         loop {
             sleep(pause).await;
             pause = (2 * pause).min(DEADLOCK_LOOK_EVERY_MAX);
-            // Who does not see all of it may see it later.
+            // If the listing fails or is incomplete, try again later.
             let Ok(before) = self.claims().await else {
                 continue;
             };

@@ -1,15 +1,11 @@
-//! Where a node's locks on ranges are: a lockspace of their own, opened with the first of them.
+//! The lockspace for a node's range locks, and the names and modes of the locks in it.
 
-use std::ops::Range;
-
-use dlm_client::{Client, ClusterOptions, Guard, LockError, Lockspace, Mode, Owner, RequestFlags};
-use fs_core::ranges::{Access, Block, LockKind};
+use dlm_locks::{Client, ClusterOptions, Guard, LockError, Lockspace, Mode, Owner, RequestFlags};
+use fs_core::ranges::{Access, Block};
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 
-use super::IfHeld;
-use super::held::HeldRanges;
-use crate::io::IoError;
+use crate::error::IoError;
 
 /// The node's side of all locks on ranges.
 pub(crate) struct RangeLocks {
@@ -22,7 +18,7 @@ pub(crate) struct RangeLocks {
     pub(super) runtime: Handle,
 }
 
-/// Who asks for locks on which file.
+/// Sends the requests of one owner for one file.
 pub(super) struct Asker<'a> {
     pub(super) place: &'a RangeLocks,
     lockspace: &'a Lockspace,
@@ -33,12 +29,12 @@ pub(super) struct Asker<'a> {
 }
 
 impl RangeLocks {
-    /// Those of the volume whose lockspace is called `volume`. `fenced` is as there.
+    /// Takes the name and the `fenced` option of the volume's own lockspace.
     pub(crate) fn new(client: &Client, volume: &str, fenced: bool, runtime: &Handle) -> Self {
         Self {
             client: client.clone(),
             name: format!("{volume}.ranges"),
-            // What they protect waits for the journal's replay by its own glocks.
+            // These locks need not wait for a journal's replay: the glocks of the data do that.
             options: ClusterOptions {
                 fenced,
                 ..ClusterOptions::default()
@@ -54,31 +50,26 @@ impl RangeLocks {
         self.interrupted.send_replace(on);
     }
 
-    pub(super) async fn interrupted(&self) {
-        // An error would say that the sender is gone, which is here.
-        let _ = self.interrupted.subscribe().wait_for(|&on| on).await;
+    /// Prepares requests of `owner` for locks in `inode`. Opens the lockspace on first use.
+    pub(super) async fn asker(
+        &self,
+        inode: u64,
+        owner: Owner,
+        interruptible: bool,
+    ) -> Result<Asker<'_>, IoError> {
+        let open = || self.client.lockspace_with(&self.name, self.options);
+        Ok(Asker {
+            place: self,
+            lockspace: self.opened.get_or_try_init(open).await?,
+            inode,
+            owner,
+            interruptible,
+        })
     }
 
-    /// Locks or unlocks a range for its owner. Blocks the calling thread, which must be none of the runtime's.
-    pub(super) fn change(
-        &self,
-        held: &mut HeldRanges,
-        (inode, owner): (u64, Owner),
-        (range, kind): (Range<u64>, Option<LockKind>),
-        if_held: IfHeld,
-    ) -> Result<(), IoError> {
-        self.runtime.block_on(async {
-            let open = || self.client.lockspace_with(&self.name, self.options);
-            let asker = Asker {
-                place: self,
-                lockspace: self.opened.get_or_try_init(open).await?,
-                inode,
-                owner,
-                // An unlock has no way to fail.
-                interruptible: kind.is_some(),
-            };
-            held.change(&asker, range, kind, if_held).await
-        })
+    pub(super) async fn interrupted(&self) {
+        // This cannot fail, since `self` owns the sender.
+        let _ = self.interrupted.subscribe().wait_for(|&on| on).await;
     }
 }
 
@@ -94,10 +85,10 @@ impl Asker<'_> {
         self.lockspace.request(name, mode, flags, self.owner).await
     }
 
-    /// Waits for the file's door: whoever asks for several blocks at once does so behind it.
+    /// Takes the file's door: a lock that serializes requests for several blocks.
     ///
-    /// Two who come at the same time and each get some of what both want would else both fail. Nobody waits for a range
-    /// while he has the door, so that it is free again after an answer or two.
+    /// Without it, two owners could each get some of the blocks and both fail. An owner never waits for a range while
+    /// it holds the door, so the door is free again after one or two round trips.
     pub(super) async fn door(&self) -> Result<Guard, IoError> {
         let name = format!("{:x} door", self.inode);
         let flags = RequestFlags::empty();
@@ -117,19 +108,19 @@ impl Asker<'_> {
     }
 }
 
-/// What the lock manager knows a block of a file as.
+/// Returns the resource name of a block.
 fn block_name(inode: u64, block: Block) -> String {
     format!("{inode:x} {block}")
 }
 
-/// The block of this file that a lock's name stands for, if it does.
+/// Parses a resource name. Returns `None` unless it names a block of this file.
 pub(super) fn named_block(inode: u64, name: &[u8]) -> Option<Block> {
     let (file, block) = std::str::from_utf8(name).ok()?.split_once(' ')?;
     let is_it = u64::from_str_radix(file, 16) == Ok(inode);
     is_it.then(|| block.parse().ok()).flatten()
 }
 
-/// The mode in which a block is locked.
+/// Returns the lock manager's mode for an access.
 pub(super) const fn mode(access: Access) -> Mode {
     match access {
         Access::SharedWithin => Mode::Cr,
@@ -155,7 +146,7 @@ impl From<LockError> for IoError {
 mod tests {
     use super::*;
 
-    /// What the proof of `fs_core::ranges` relies on is what the lock manager does.
+    /// The proof in `fs_core::ranges` relies on this.
     #[test]
     fn the_modes_exclude_each_other_as_the_accesses_do() {
         for one in Access::ALL {

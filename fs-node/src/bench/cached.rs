@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use fs_node::{Task, UserBuf};
 
+use super::BenchError;
 use super::stage::Stage;
-use super::tally::{Tally, Turn};
-use super::{BenchError, Case};
+use super::tally::{Case, Tally, Turn};
 
 /// Bytes of the file, all of which are cached.
 const FILE_BYTES: usize = 1 << 20;

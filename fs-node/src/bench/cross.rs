@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use fs_node::{Node, Policy, Protection, Share};
 
+use super::BenchError;
 use super::stage::Stage;
-use super::tally::{Turn, together};
-use super::{BenchError, Case};
+use super::tally::{Case, Turn, together};
 
 /// Bytes of each file, and of each write.
 const FILE_BYTES: usize = 1 << 20;

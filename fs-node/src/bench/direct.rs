@@ -6,9 +6,9 @@ use std::time::Duration;
 use fs_node::store::{DeviceFile, RawBuf, Store};
 use fs_node::{AlignedBuf, Task, UserBuf};
 
+use super::BenchError;
 use super::stage::Stage;
-use super::tally::{Tally, Turn};
-use super::{BenchError, Case};
+use super::tally::{Case, Tally, Turn};
 
 /// Bytes of each file.
 const FILE_BYTES: usize = 8 << 20;

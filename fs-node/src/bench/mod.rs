@@ -1,12 +1,13 @@
-//! `fs-node bench`: what a node costs, beside what the same costs without one.
+//! `fs-node bench`: compares the cost of operations on a node with their cost without one, the *floor*.
 //!
-//! A machine is never the same twice: what else runs, how warm it is. So everything is measured in turns, the floors
-//! too, and what is compared is of one run.
+//! A machine's speed varies with its load and temperature. So all cases, including the floors, are measured in
+//! alternating turns, and only results from the same run are compared.
 
 mod cached;
 mod cross;
 mod direct;
-mod fault;
+mod error;
+mod page_fault;
 mod processor;
 mod report;
 mod scaling;
@@ -20,17 +21,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use fs_node::{IoError, NodeError, VolumeError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
+use self::error::BenchError;
 use self::report::Report;
 use self::stage::Stage;
-use self::tally::Turn;
-use crate::demo::DemoError;
 use crate::demo::cluster::Cluster;
 use crate::demo::progress::Display;
-use crate::demo::volume::{PrepareError, Volume};
+use crate::demo::volume::Volume;
 
 pub(crate) const HELP: &str = "\
 Examples:
@@ -86,7 +85,7 @@ impl Scenario {
         value.get_name().to_owned()
     }
 
-    /// How many nodes it needs.
+    /// Returns the number of nodes needed.
     fn nodes(self) -> usize {
         match self {
             Self::Cross => 2,
@@ -96,66 +95,14 @@ impl Scenario {
     }
 }
 
-/// Why there is nothing to show.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum BenchError {
-    /// The volume cannot be had.
-    #[error(transparent)]
-    Prepare(#[from] PrepareError),
-    /// The lock server does not start.
-    #[error(transparent)]
-    Server(#[from] DemoError),
-    /// A node does not start, or does not leave.
-    #[error(transparent)]
-    Node(#[from] NodeError),
-    /// An operation failed.
-    #[error("an operation failed: {0}")]
-    Operation(#[from] IoError),
-    /// There is no file next to the volume to compare with.
-    #[error(transparent)]
-    Beside(#[from] VolumeError),
-    /// The operating system refused.
-    #[error("{what}: {source}")]
-    System {
-        /// What was to be done.
-        what: &'static str,
-        /// Why it was not.
-        source: io::Error,
-    },
-    /// The thread that measures panicked, and has said why.
-    #[error("the benchmark broke off; it has said why")]
-    Broken,
-    /// The result cannot be written.
-    #[error("cannot write the result: {0}")]
-    Output(io::Error),
-}
-
-impl BenchError {
-    /// For `map_err`: what was to be done when the system refused.
-    fn system(what: &'static str) -> impl Fn(io::Error) -> Self {
-        move |source| Self::System { what, source }
-    }
-}
-
-/// Something that is measured in turns.
-trait Case {
-    /// What of its scenario it is.
-    fn what(&self) -> String;
-
-    /// Does it for so long.
-    fn turn(&mut self, lasts: Duration) -> Result<Turn, BenchError>;
-}
-
-/// Measures until everything had its turns, or a signal comes.
-///
-/// # Errors
-/// [`BenchError`]; the lock server has ended by then, and the temporary files are gone.
+/// Runs the benchmark until all rounds are done or a signal arrives. Even on an error, it stops the lock server and
+/// removes the temporary files.
 pub(crate) async fn run(args: BenchArgs) -> Result<ExitCode, BenchError> {
     let listen = |kind| signal(kind).map_err(BenchError::system("listening for signals"));
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
     let mut hang_up = listen(SignalKind::hangup())?;
-    // Each once, however often it was named.
+    // Run each scenario once, even if it was named several times.
     let is_wanted = |one: &Scenario| args.scenarios.is_empty() || args.scenarios.contains(one);
     let scenarios = Scenario::value_variants().iter().copied();
     let scenarios: Vec<Scenario> = scenarios.filter(is_wanted).collect();
@@ -171,10 +118,10 @@ pub(crate) async fn run(args: BenchArgs) -> Result<ExitCode, BenchError> {
         endpoint: cluster.endpoint().into(),
     };
     let (done, measured) = oneshot::channel();
-    // A thread of its own, which a signal leaves where it is: the nodes are in this process and end with it.
+    // Use a separate thread, which is abandoned on a signal: the nodes run in this process and end with it.
     let thread = std::thread::Builder::new().name("bench".into());
     let started = thread.spawn(move || {
-        // Nobody listens any more after a signal.
+        // The receiver is gone after a signal.
         let _ = done.send(job.run());
     });
     let outcome = match started {
@@ -189,7 +136,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<ExitCode, BenchError> {
     };
     cluster.end().await;
     drop(volume);
-    // What comes now stands on a line of its own.
+    // Clear the progress line before further output.
     Display::new(true).clear();
     let Some(report) = outcome else {
         return Ok(ExitCode::from(crate::EXIT_INTERRUPTED));
@@ -204,7 +151,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<ExitCode, BenchError> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What the thread that measures needs.
+/// The input of the measuring thread.
 struct Job {
     scenarios: Vec<Scenario>,
     nodes: usize,
@@ -222,7 +169,7 @@ impl Job {
         let mut cases = Vec::new();
         for &scenario in &self.scenarios {
             let of_it = match scenario {
-                Scenario::Fault => fault::cases(&stage),
+                Scenario::Fault => page_fault::cases(&stage),
                 Scenario::Read => cached::reads(&stage),
                 Scenario::Write => cached::writes(&stage),
                 Scenario::Direct => direct::cases(&stage),
@@ -240,7 +187,7 @@ impl Job {
                 report.add(at, case.turn(self.lasts)?);
             }
         }
-        // Tasks and mappings are to be gone before their node.
+        // Tasks and mappings must be dropped before their node.
         drop(cases);
         stage.stop()?;
         Ok(report)

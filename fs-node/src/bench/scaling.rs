@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use fs_node::{Node, UserBuf};
 
+use super::BenchError;
 use super::stage::Stage;
-use super::tally::{Turn, together};
-use super::{BenchError, Case};
+use super::tally::{Case, Turn, together};
 
 /// How many nodes work at once.
 pub(super) const NODES: [usize; 4] = [1, 2, 4, 8];

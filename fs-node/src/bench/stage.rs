@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use dlm_client::{HoldTime, Servers};
+use dlm_locks::{HoldTime, Servers};
 use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, OnWithdraw, Policy, QuotaMode};
 
 use super::BenchError;
@@ -14,7 +14,7 @@ pub(super) struct Stage {
 }
 
 impl Stage {
-    /// Starts them.
+    /// Starts `count` nodes.
     pub(super) fn start(volume: PathBuf, endpoint: &str, count: usize) -> Result<Self, BenchError> {
         let servers = Servers::parse(endpoint).expect("the address of a server");
         let node = |number| {
@@ -36,22 +36,21 @@ impl Stage {
         Ok(Self { volume, nodes })
     }
 
-    /// The node that works alone.
+    /// Returns the node for single-node cases.
     pub(super) fn first(&self) -> &Node {
         &self.nodes[0]
     }
 
-    /// All of them.
     pub(super) fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
-    /// The directory that the volume is in.
+    /// Returns the directory that contains the volume.
     pub(super) fn directory(&self) -> &Path {
         self.volume.parent().expect("a file is in a directory")
     }
 
-    /// A new file, every byte of which has its place on the volume.
+    /// Creates a fully allocated file.
     pub(super) fn file(&self, name: &str, bytes: usize) -> Result<u64, BenchError> {
         let task = self.first().task("files");
         let inode = task.create_file(task.root(), name)?;
@@ -59,7 +58,7 @@ impl Stage {
         Ok(inode)
     }
 
-    /// Has them leave. Their tasks and mappings are gone.
+    /// Stops the nodes. Their tasks and mappings must already be dropped.
     pub(super) fn stop(self) -> Result<(), BenchError> {
         let stopped: Vec<_> = self.nodes.into_iter().map(Node::stop).collect();
         Ok(stopped.into_iter().collect::<Result<_, _>>()?)

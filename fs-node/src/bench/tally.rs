@@ -6,6 +6,15 @@ use std::time::{Duration, Instant};
 
 use super::BenchError;
 
+/// A benchmark case, measured in turns.
+pub(super) trait Case {
+    /// Returns the case's label within its scenario.
+    fn what(&self) -> String;
+
+    /// Runs the case for the given time.
+    fn turn(&mut self, lasts: Duration) -> Result<Turn, BenchError>;
+}
+
 /// What somebody did.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tally {

@@ -1,4 +1,4 @@
-//! What a page fault costs with nothing behind it: the floor that the node's own faults are measured against.
+//! Page faults without a filesystem behind them: the baseline for benchmarks of the node's own faults.
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::sync::Arc;
@@ -7,19 +7,20 @@ use std::thread::JoinHandle;
 use fs_core::limits::PAGE_BYTES;
 
 use super::memfd::UserMemory;
+use super::page_fault::AbortOnPanic;
 use super::{BusError, Memory, Protection, Share, Userfaultfd, access};
 
-/// Pages that are in memory, and a thread that maps whichever is touched: the system calls that serve a fault of a
-/// node, without a lock, an inode or a volume.
+/// Resident pages, and a thread that maps each on a fault. It makes the same system calls as a node's fault handler,
+/// without a lock, an inode or a volume.
 #[derive(Debug)]
 pub struct BareFaults {
     memory: Memory,
     uffd: Arc<Userfaultfd>,
-    /// The thread, and what ends it when it is closed.
+    /// The thread, and the pipe that stops it when closed.
     server: Option<(JoinHandle<()>, PipeWriter)>,
 }
 
-/// A mapping of all these pages, none of which is mapped before it is touched.
+/// A mapping of all the pages, each of which faults on its first access.
 #[derive(Debug)]
 pub struct BareMapping<'a> {
     memory: UserMemory,
@@ -27,10 +28,7 @@ pub struct BareMapping<'a> {
 }
 
 impl BareFaults {
-    /// So many pages.
-    ///
-    /// # Errors
-    /// The kernel's; no userfaultfd can be had.
+    /// Allocates the pages and starts the thread. Fails if userfaultfd is unavailable or a system call fails.
     pub fn start(pages: usize) -> io::Result<Self> {
         access::install();
         let memory = Memory::new(c"glockwork-bare", pages * PAGE_BYTES)?;
@@ -40,10 +38,8 @@ impl BareFaults {
         let serving = Arc::clone(&uffd);
         let thread = std::thread::Builder::new().name("bare-faults".into());
         let thread = thread.spawn(move || {
-            // Whoever sleeps in a fault that nobody serves sleeps for good.
-            if serve(&serving, &stop).is_err() {
-                std::process::abort();
-            }
+            let _guard = AbortOnPanic;
+            serve(&serving, &stop).expect("serving page faults");
         })?;
         Ok(Self {
             memory,
@@ -52,10 +48,7 @@ impl BareFaults {
         })
     }
 
-    /// Maps them all once more.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Creates a new mapping of all the pages.
     pub fn map(&self) -> io::Result<BareMapping<'_>> {
         let (share, protection) = (Share::Shared, Protection::ReadWrite);
         let memory = self
@@ -73,7 +66,7 @@ impl Drop for BareFaults {
     fn drop(&mut self) {
         if let Some((thread, stop)) = self.server.take() {
             drop(stop);
-            // It has said what there was to say.
+            // The thread reports its own panic.
             let _ = thread.join();
         }
     }
@@ -81,17 +74,11 @@ impl Drop for BareFaults {
 
 impl BareMapping<'_> {
     /// Loads the word at `offset`, a multiple of 8.
-    ///
-    /// # Errors
-    /// [`BusError`].
     pub fn load_u64(&self, offset: usize) -> Result<u64, BusError> {
         self.memory.load(offset)
     }
 
     /// Stores a word at `offset`, a multiple of 8.
-    ///
-    /// # Errors
-    /// [`BusError`].
     pub fn store_u64(&self, offset: usize, value: u64) -> Result<(), BusError> {
         self.memory.store(offset, value)
     }
@@ -104,7 +91,11 @@ fn serve(uffd: &Userfaultfd, stop: &PipeReader) -> io::Result<()> {
         for fault in faults.drain(..) {
             match fault.protected {
                 true => uffd.protect(fault.addr, PAGE_BYTES, false)?,
-                false => uffd.map_page(fault.addr, PAGE_BYTES, !fault.write)?,
+                false => uffd.map_page(
+                    fault.addr,
+                    PAGE_BYTES,
+                    !fault.write && uffd.maps_protected(),
+                )?,
             }
             uffd.wake(fault.addr, PAGE_BYTES)?;
         }
@@ -119,7 +110,7 @@ mod tests {
     #[test]
     fn every_mapping_shows_the_same_pages() {
         if Userfaultfd::open().is_err() {
-            // The tests of mappings say so loudly.
+            // The mapping tests report a missing userfaultfd.
             return;
         }
         let faults = BareFaults::start(2).expect("faults");

@@ -1,38 +1,43 @@
 //! One inode's pages: filled from the volume, mapped into user space, written back, dropped.
 //!
-//! Whoever brings a page in, maps it or pins it holds the inode's glock locally while he does it;
-//! whoever revokes runs when nobody holds it. So the glock decides who may, and the page lock, the mutex
-//! in here, makes each single step whole. Nothing is waited for under it.
+//! A thread holds the inode's glock locally while it fills, maps or pins a page, and revocation runs only when the
+//! glock has no holder. So the glock controls access, and the page lock (this file's mutex) makes each step atomic. No
+//! thread waits while holding the page lock.
 
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-use dlm_client::glocks::Holder;
-use fs_core::fault::Access;
+use dlm_locks::glocks::Holder;
+use fs_core::direct_io::Access;
 use fs_core::gfs2::disk::{Dinode, Time};
 use fs_core::gfs2::file;
 use fs_core::limits::PAGE_BYTES;
 use fs_core::page::{Lookup, Pages};
 
-use super::read_ahead::AHEAD;
-use super::{Cache, CacheCounters, Memory, Share, Userfaultfd, Vma};
+use super::mapping::Refusal;
+use super::{Cache, CacheCounters, Memory, Userfaultfd, Vma};
 use crate::store::RawBuf;
 use crate::volume::Volume;
 
-/// Bytes of memory that are made room for beside those that are read, so that a file is not mapped anew for each of its
-/// pages.
+/// Every page that an inode can have.
+pub(crate) const ALL: Range<usize> = 0..usize::MAX / PAGE_BYTES;
+
+/// Pages to read ahead: 128 KiB, the kernel's default.
+pub(super) const AHEAD: usize = (128 << 10) / PAGE_BYTES;
+
+/// How many bytes the memory file may grow beyond the pages being read. Growing ahead avoids a remap for each page.
 const GROWN_MAX: usize = 1 << 30;
 
-/// What the page lock protects.
+/// The state under the page lock.
 #[derive(Debug)]
 pub(super) struct Inner {
     pub(super) pages: Pages,
     pub(super) vmas: Vec<Arc<Vma>>,
-    /// Where loads and stores were refused, since the file had no such page: the refusal stays in the mapping until it
-    /// is taken back.
-    refused: Vec<(Arc<Vma>, usize)>,
+    /// Pages whose accesses were refused because the file had no such page. A refusal stays in its mapping until
+    /// `forgive`.
+    refused: Vec<(Arc<Vma>, Refusal)>,
 }
 
 /// An inode in the cache.
@@ -41,14 +46,14 @@ pub(crate) struct CachedInode {
     number: u64,
     pub(super) memory: Memory,
     inner: Mutex<Inner>,
-    /// Something that an operation may wait for changed: a fill or write-back ended, a pin went.
+    /// Signalled when a fill or write-back ends, or a page is unpinned.
     pub(super) changed: Condvar,
     last_use: AtomicU64,
-    /// By which the cluster knows that this node uses it.
+    /// The holder of the iopen glock, which shows other nodes that this node uses the inode.
     iopen: Mutex<Option<Holder>>,
-    /// When its content changed, where the volume does not say so yet.
+    /// A modification time that is not yet written to the volume.
     touched: Mutex<Option<Time>>,
-    /// Where the last read ended, a buffered one or one of a mapping: whoever goes on there reads on.
+    /// Where the last buffered or mapped read ended. A read that starts there is sequential.
     read_until: AtomicUsize,
     pub(crate) volume: Arc<Volume>,
     pub(super) uffd: Arc<Userfaultfd>,
@@ -120,14 +125,14 @@ impl CachedInode {
             .expect("a page lock's holder panicked")
     }
 
-    /// The inode as it is on the volume, under a glock that the caller holds.
+    /// Reads the on-disk inode. The caller holds its glock.
     pub(crate) fn dinode(&self) -> io::Result<Dinode> {
         self.volume.inode(self.number).map_err(io::Error::other)
     }
 
-    /// Brings page `index` in, with up to `ahead` pages that follow it, and returns with the page lock held and the
-    /// page there. The caller holds the glock in a state that covers `access`; a page to be written is dirty from now
-    /// on, and has its place on the volume already.
+    /// Makes page `index` resident, reading up to `ahead` following pages with it, and returns with the page lock held.
+    /// The caller holds the glock in a state that covers `access`. For a write, the page must already have its blocks,
+    /// and becomes dirty.
     fn page(
         &self,
         index: usize,
@@ -157,7 +162,7 @@ impl CachedInode {
         Ok(inner)
     }
 
-    /// Reads pages from the volume. What is in a hole or behind the file's end is zeros.
+    /// Reads pages from the volume. Holes and bytes past the end of the file read as zeros.
     fn fill(&self, run: Range<usize>) -> io::Result<()> {
         let dinode = self.dinode()?;
         let (offset, len) = (run.start * PAGE_BYTES, run.len() * PAGE_BYTES);
@@ -177,7 +182,7 @@ impl CachedInode {
             if self.volume.read_data(&dinode, offset as u64, &[buf])? < len {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            // Nobody promises what lies on the volume behind the end.
+            // The volume's contents past the end of the file are undefined.
             self.memory
                 .zero(size.clamp(offset, offset + len)..offset + len);
         }
@@ -187,18 +192,17 @@ impl CachedInode {
         Ok(())
     }
 
-    /// Brings page `index` in, for who does not use it under this lock. Up to `ahead` pages that follow are brought in as
-    /// well where this one has to be.
+    /// Makes page `index` resident without pinning or mapping it. A miss also reads up to `ahead` following pages.
     pub(crate) fn fault_in(&self, index: usize, access: Access, ahead: usize) -> io::Result<()> {
         self.page(index, access, ahead).map(drop)
     }
 
-    /// The first page in `range` that is not there, and that nobody reads just now.
+    /// Finds the first page in `range` that is neither resident nor being read.
     pub(crate) fn first_absent(&self, range: Range<usize>) -> Option<usize> {
         self.lock().pages.first_absent(range)
     }
 
-    /// Serves a fault of user space: brings the page in and maps it at `addr`.
+    /// Serves a user-space fault: makes the page resident and maps it at `addr`.
     pub(crate) fn map_page(
         &self,
         index: usize,
@@ -211,7 +215,7 @@ impl CachedInode {
         self.show(inner, access, vma, addr, protected)
     }
 
-    /// As [`Self::map_page`], but waits for nothing: `None` where the page is not there.
+    /// Works like [`Self::map_page`], but returns `None` instead of waiting if the page is not resident.
     pub(crate) fn map_resident_page(
         &self,
         index: usize,
@@ -230,7 +234,7 @@ impl CachedInode {
         Some(self.show(inner, access, vma, addr, protected))
     }
 
-    /// Maps a page that is there. The page lock is held: no invalidation comes between the look and the mapping.
+    /// Maps a resident page. The page lock prevents an invalidation between the lookup and the mapping.
     fn show(
         &self,
         inner: MutexGuard<'_, Inner>,
@@ -241,41 +245,39 @@ impl CachedInode {
     ) -> io::Result<()> {
         let result = if protected && access == Access::Write {
             self.uffd.protect(addr, PAGE_BYTES, false)
+        } else if access == Access::Read && vma.needs_protection() {
+            vma.map_protected(&self.uffd, addr)
         } else {
-            // A private mapping is mapped read-only by the kernel, and its first store makes a copy
-            // without a word to us; a shared one is protected until somebody writes.
-            let protect = vma.share() == Share::Shared && access == Access::Read;
-            self.uffd.map_page(addr, PAGE_BYTES, protect)
+            self.uffd.map_page(addr, PAGE_BYTES, false)
         };
         drop(inner);
         match result {
-            // The mapping went away in the meantime; whoever is asleep there was woken by that.
+            // The mapping was removed meanwhile, which woke the faulting threads.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
             other => other,
         }
     }
 
-    /// The file has no page where `vma` shows one at `addr`, as of now: that access fails, and later ones do until the
-    /// file grows. Returns whether the kernel can do that.
+    /// Makes accesses to `addr` in `vma` fail until the file grows, because it has no page there. Returns false if the
+    /// kernel cannot do that.
     pub(crate) fn refuse_page(&self, vma: &Arc<Vma>, addr: usize) -> bool {
         let mut inner = self.lock();
-        let refused = self.uffd.poison(addr, PAGE_BYTES);
-        if refused {
-            inner.refused.push((Arc::clone(vma), addr));
-        }
-        refused
+        let Some(refusal) = vma.refuse(&self.uffd, addr) else {
+            return false;
+        };
+        inner.refused.push((Arc::clone(vma), refusal));
+        true
     }
 
-    /// What was refused is asked for again: the file may have grown.
+    /// Clears all refusals so that the pages fault again, because the file may have grown.
     pub(crate) fn forgive(&self) {
         let mut inner = self.lock();
-        for (vma, addr) in std::mem::take(&mut inner.refused) {
-            vma.memory().forget_page(addr);
+        for (vma, refusal) in std::mem::take(&mut inner.refused) {
+            vma.forgive(refusal);
         }
     }
 
-    /// Brings page `index` in and pins it. Up to `ahead` pages that follow are brought in as well where this one has to
-    /// be.
+    /// Makes page `index` resident and pins it. A miss also reads up to `ahead` following pages.
     pub(crate) fn pin(&self, index: usize, access: Access, ahead: usize) -> io::Result<()> {
         self.page(index, access, ahead)?.pages.pin(index);
         Ok(())
@@ -286,8 +288,7 @@ impl CachedInode {
         self.changed.notify_all();
     }
 
-    /// Copies from the cache, at most to the end of the page that `offset` lies in. Up to `ahead` pages that follow are
-    /// brought in as well where this one has to be.
+    /// Copies from the cache, within the page that contains `offset`. A miss also reads up to `ahead` following pages.
     pub(crate) fn copy_out(&self, offset: usize, to: &mut [u8], ahead: usize) -> io::Result<()> {
         let inner = self.page(offset / PAGE_BYTES, Access::Read, ahead)?;
         self.memory.copy_to(offset, to);
@@ -295,7 +296,7 @@ impl CachedInode {
         Ok(())
     }
 
-    /// Copies into a page that has its place on the volume, at most to its end.
+    /// Copies into a single page, which must already have its blocks.
     pub(crate) fn copy_in(&self, offset: usize, from: &[u8]) -> io::Result<()> {
         let inner = self.page(offset / PAGE_BYTES, Access::Write, 0)?;
         self.memory.copy_from(offset, from);
@@ -303,20 +304,21 @@ impl CachedInode {
         Ok(())
     }
 
-    /// Copies into pages that [`Self::hold_pages`] pinned, whose places the volume is about to get. They are not dirty
-    /// by this.
+    /// Copies into pages that [`Self::hold_pages`] pinned, and whose blocks are about to be allocated. Does not mark
+    /// them dirty.
     pub(crate) fn copy_into_held(&self, offset: usize, from: &[u8]) {
         let _inner = self.lock();
         self.memory.copy_from(offset, from);
     }
 
-    /// How many write-backs have ended: for [`Self::update`] and [`Self::bypassed`], to be read before the volume is.
+    /// Counts the finished write-backs, as `since` for [`Self::update`] and [`Self::bypassed`]. Call it before reading
+    /// the volume.
     pub(crate) fn write_backs(&self) -> u64 {
         self.lock().pages.write_backs()
     }
 
-    /// A block of page `index` is in the journal from this moment on, as it was `since` then but for what an operation has
-    /// changed in it.
+    /// Records that a block of page `index` has just entered the journal. Apart from the operation's changes, it has
+    /// the contents from when `write_backs` returned `since`.
     pub(crate) fn bypassed(&self, index: usize, since: u64) {
         let mut inner = self.lock();
         if inner.pages.is_resident(index) {
@@ -324,8 +326,8 @@ impl CachedInode {
         }
     }
 
-    /// Bytes that are in the journal from this moment on: pages that are here show them too. The rest of their blocks is as
-    /// it was `since` then.
+    /// Copies bytes that have just entered the journal into the resident pages. The rest of their journaled blocks has
+    /// the contents from when `write_backs` returned `since`.
     pub(crate) fn update(&self, offset: usize, data: &[u8], since: u64) {
         let mut inner = self.lock();
         let mut done = 0;
@@ -340,11 +342,8 @@ impl CachedInode {
         }
     }
 
-    /// Brings the pages of `run` in and pins them; those that are in `whole` are not read, since every byte of them is
-    /// about to be written.
-    ///
-    /// # Errors
-    /// The device's; then nothing is pinned.
+    /// Makes the pages of `run` resident and pins them. Pages in `whole` are not read, since they are about to be
+    /// overwritten completely. After an error nothing is pinned.
     pub(crate) fn hold_pages(&self, run: Range<usize>, whole: &Range<usize>) -> io::Result<()> {
         for index in run.clone() {
             let page = if whole.contains(&index) {
@@ -371,7 +370,7 @@ impl CachedInode {
                 Lookup::Resident => return Ok(inner),
                 Lookup::Wait => inner = self.wait(inner),
                 Lookup::Fill => {
-                    // Touched, so that it can be mapped.
+                    // Touch the page, so that it can be mapped.
                     self.memory
                         .zero(index * PAGE_BYTES..(index + 1) * PAGE_BYTES);
                     inner.pages.filled(index..index + 1, true);
@@ -381,20 +380,20 @@ impl CachedInode {
         }
     }
 
-    /// Pages that are held have their places on the volume from now on: what was copied into them is to be written.
+    /// Marks held pages dirty, once their blocks are allocated.
     pub(crate) fn dirty_pages(&self, run: Range<usize>) {
         let mut inner = self.lock();
         run.for_each(|index| inner.pages.mark_dirty(index));
     }
 
-    /// Lets go of pages that were held.
+    /// Unpins the pages that `hold_pages` pinned.
     pub(crate) fn release_pages(&self, run: Range<usize>) {
         let mut inner = self.lock();
         run.for_each(|index| inner.pages.unpin(index, false));
         self.changed.notify_all();
     }
 
-    /// How many pages to bring in beside those of a read of `bytes` at `offset`: more for whoever reads on.
+    /// Returns how many pages to read ahead for a read of `bytes` at `offset`: more if it is sequential.
     pub(crate) fn read_on(&self, offset: usize, bytes: usize) -> usize {
         let pages = bytes.div_ceil(PAGE_BYTES);
         if self.goes_on(offset, bytes) {
@@ -404,7 +403,7 @@ impl CachedInode {
         }
     }
 
-    /// Whether a use of `bytes` at `offset` begins where the last one ended.
+    /// Records an access, and returns true if it starts where the previous one ended.
     pub(super) fn goes_on(&self, offset: usize, bytes: usize) -> bool {
         self.read_until.swap(offset + bytes, Ordering::Relaxed) == offset
     }
@@ -414,8 +413,8 @@ impl CachedInode {
         self.dropped(dropped, range);
     }
 
-    /// The file ends at byte `size` now: what was cached behind it is gone, from every mapping too, and the rest of the
-    /// last page is zeros.
+    /// Truncates the cache to `size` bytes: drops later pages, also from every mapping, and zeroes the rest of the last
+    /// page.
     pub(crate) fn cut(&self, size: usize) {
         let gone = size.div_ceil(PAGE_BYTES)..usize::MAX / PAGE_BYTES;
         let mut inner = self.lock();
@@ -430,8 +429,8 @@ impl CachedInode {
         }
     }
 
-    /// The file has a hole in the bytes `range` now: cached pages that lie in it are gone, and of those that lie in it
-    /// in part, that part is zeros.
+    /// Punches a hole over the bytes in `range`: drops the pages inside it, and zeroes its part of the pages at the
+    /// edges.
     pub(crate) fn punch(&self, range: Range<usize>) {
         let whole = range.start.div_ceil(PAGE_BYTES)..range.end / PAGE_BYTES;
         let mut inner = self.lock();
@@ -457,15 +456,15 @@ impl CachedInode {
             return;
         }
         self.resident.fetch_sub(count, Ordering::Relaxed);
-        // It takes the bytes away from every mapping of the inode at once. A page that a private mapping has copied is
-        // its owner's and stays. Without it, stale pages stay readable under no lock: there is nothing to go on with.
+        // This removes the pages from all mappings at once; only a private mapping's own copies stay. A failure is
+        // fatal, because stale pages would remain readable without a lock.
         self.memory
             .punch(range)
             .expect("dropping pages of a memory file");
     }
 
-    /// The glock is about to go: drops every page, from every mapping too. What is still dirty could
-    /// not be written back and is lost with it.
+    /// Drops every page, also from every mapping, before the glock is released. A page that is still dirty could not be
+    /// written back, and is lost.
     pub(crate) fn invalidate(&self) {
         let all = 0..usize::MAX / PAGE_BYTES;
         let there = 0..self.memory.len() / PAGE_BYTES;
@@ -485,7 +484,7 @@ impl CachedInode {
         self.forgive();
     }
 
-    /// A mapping of the inode was made: revocation has to reach it.
+    /// Registers a new mapping, so that revocation reaches it.
     pub(crate) fn add_vma(&self, vma: Arc<Vma>) {
         self.lock().vmas.push(vma);
     }

@@ -1,4 +1,4 @@
-//! Mappings of user space.
+//! User-space mappings of files.
 
 use std::io;
 use std::ops::Range;
@@ -9,18 +9,26 @@ use fs_core::limits::PAGE_BYTES;
 use super::access::{self, BusError};
 use super::memfd::UserMemory;
 use super::{Cache, CachedInode, Protection, Share, Userfaultfd};
-use crate::io::UserBuf;
 
-/// One mapping of an inode, as the node knows it.
+/// The node's record of one mapping of an inode.
 #[derive(Debug)]
 pub(crate) struct Vma {
     memory: UserMemory,
     /// It stays in the cache as long as it is mapped.
     inode: Arc<CachedInode>,
-    /// The page of the inode that its first page shows.
+    /// The file page at which the mapping starts.
     first_page: usize,
     share: Share,
     protection: Protection,
+}
+
+/// How accesses to the page at an address were made to fail.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Refusal {
+    /// With SIGBUS, since Linux 6.6.
+    Poisoned(usize),
+    /// With SIGSEGV.
+    Barred(usize),
 }
 
 impl Vma {
@@ -36,7 +44,6 @@ impl Vma {
         self.inode.number()
     }
 
-    /// The inode itself.
     pub(crate) fn cached(&self) -> &Arc<CachedInode> {
         &self.inode
     }
@@ -53,13 +60,13 @@ impl Vma {
         &self.memory
     }
 
-    /// The byte of the inode that `addr` shows.
+    /// Returns the file offset that is mapped at `addr`.
     pub(crate) const fn offset_at(&self, addr: usize) -> usize {
         self.first_page * PAGE_BYTES + (addr - self.memory.addr())
     }
 
-    /// Protects what this mapping shows of `pages` against stores. A private mapping shows nothing
-    /// that is writable and not its own.
+    /// Write-protects this mapping's part of `pages`. A private mapping needs none, since only its own copies are
+    /// writable.
     pub(crate) fn protect(&self, uffd: &Userfaultfd, pages: Range<usize>) -> io::Result<()> {
         let last = self.first_page + self.memory.len() / PAGE_BYTES;
         let shown = pages.start.max(self.first_page)..pages.end.min(last);
@@ -67,7 +74,60 @@ impl Vma {
             return Ok(());
         }
         let addr = self.memory.addr() + (shown.start - self.first_page) * PAGE_BYTES;
-        uffd.protect(addr, shown.len() * PAGE_BYTES, true)
+        let len = shown.len() * PAGE_BYTES;
+        match uffd.protect(addr, len, true) {
+            // A barred page splits the kernel's mapping, and an old kernel protects within one piece only.
+            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => (addr..addr + len)
+                .step_by(PAGE_BYTES)
+                .try_for_each(|page| uffd.protect(page, PAGE_BYTES, true)),
+            other => other,
+        }
+    }
+
+    /// Checks whether a page mapped for a load must be write-protected. The kernel itself maps a private page
+    /// read-only, and copies it on the first store without involving the node.
+    pub(crate) fn needs_protection(&self) -> bool {
+        self.share == Share::Shared && self.writable()
+    }
+
+    /// Maps the cached page at `addr` so that a store faults.
+    ///
+    /// Before Linux 6.4, mapping and protecting are two calls, and another thread's store between them would never be
+    /// written back. On those kernels both are done at a temporary address, and the page is then moved into place. The
+    /// move blocks until its userfaultfd message is read, so the thread that reads messages must not call this.
+    pub(crate) fn map_protected(&self, uffd: &Userfaultfd, addr: usize) -> io::Result<()> {
+        if uffd.maps_protected() {
+            return uffd.map_page(addr, PAGE_BYTES, true);
+        }
+        let (memory, offset) = (self.inode.memory(), self.offset_at(addr));
+        let page = memory.map_user(offset, PAGE_BYTES, self.share, self.protection)?;
+        uffd.register(page.addr(), PAGE_BYTES)?;
+        uffd.map_page(page.addr(), PAGE_BYTES, false)?;
+        uffd.protect(page.addr(), PAGE_BYTES, true)?;
+        self.memory.replace_page(addr, page)
+    }
+
+    /// Makes loads and stores of the page at `addr` fail until [`Self::forgive`]. Returns `None` if the kernel cannot.
+    pub(super) fn refuse(&self, uffd: &Userfaultfd, addr: usize) -> Option<Refusal> {
+        if uffd.poison(addr, PAGE_BYTES) {
+            return Some(Refusal::Poisoned(addr));
+        }
+        self.memory
+            .bar_page(addr, true)
+            .then_some(Refusal::Barred(addr))
+    }
+
+    pub(super) fn forgive(&self, refusal: Refusal) {
+        match refusal {
+            Refusal::Poisoned(addr) => self.memory.forget_page(addr),
+            Refusal::Barred(addr) => {
+                // A shared page has to fault again: early kernels forget its protection when access is given back.
+                if self.share == Share::Shared {
+                    self.memory.forget_page(addr);
+                }
+                self.memory.bar_page(addr, false);
+            }
+        }
     }
 
     pub(crate) fn make_inaccessible(&self) {
@@ -75,11 +135,10 @@ impl Vma {
     }
 }
 
-/// A mapping of a part of an inode into this process. Loads and stores fault for real and are coherent
-/// across the nodes. Unmapped when dropped; what was stored stays in the cache and is written back when
-/// the glock goes.
+/// A mapping of part of an inode into this process. Loads and stores take real page faults and are coherent across
+/// nodes. Dropping it unmaps it; stored data stays in the cache and is written back when the glock is released.
 ///
-/// It can be shared by threads. As with any shared mapping, racing accesses see each other's bytes.
+/// Threads can share it. As with any shared mapping, racing accesses see each other's bytes.
 #[derive(Debug)]
 pub struct Mapping {
     vma: Arc<Vma>,
@@ -114,13 +173,13 @@ impl Mapping {
         })
     }
 
-    /// Its first address.
+    /// Returns the start address.
     #[must_use]
     pub fn addr(&self) -> usize {
         self.vma.addr()
     }
 
-    /// Its bytes.
+    /// Returns the length in bytes.
     #[must_use]
     #[expect(clippy::len_without_is_empty, reason = "a mapping has at least a page")]
     pub fn len(&self) -> usize {
@@ -130,7 +189,7 @@ impl Mapping {
     /// Loads the word at `offset`, a multiple of 8.
     ///
     /// # Errors
-    /// [`BusError`] where the page cannot be had: a program would get SIGBUS.
+    /// [`BusError`] if the page is unavailable: a program would get SIGBUS.
     pub fn try_load_u64(&self, offset: usize) -> Result<u64, BusError> {
         self.vma.memory.load(offset)
     }
@@ -138,34 +197,34 @@ impl Mapping {
     /// Stores a word at `offset`, a multiple of 8.
     ///
     /// # Errors
-    /// [`BusError`] where the page cannot be had: a program would get SIGBUS.
+    /// [`BusError`] if the page is unavailable: a program would get SIGBUS.
     ///
     /// # Panics
-    /// If the mapping is read-only, where a program would get SIGSEGV.
+    /// If the mapping is read-only: a program would get SIGSEGV.
     pub fn try_store_u64(&self, offset: usize, value: u64) -> Result<(), BusError> {
         assert!(self.vma.writable(), "a store into a read-only mapping");
         self.vma.memory.store(offset, value)
     }
 
-    /// As [`Self::try_load_u64`].
+    /// Loads a word like [`Self::try_load_u64`].
     ///
     /// # Panics
-    /// Where a program would get SIGBUS.
+    /// If a program would get SIGBUS.
     #[must_use]
     pub fn load_u64(&self, offset: usize) -> u64 {
         self.try_load_u64(offset).expect("a load from a mapping")
     }
 
-    /// As [`Self::try_store_u64`].
+    /// Stores a word like [`Self::try_store_u64`].
     ///
     /// # Panics
-    /// Where a program would get SIGBUS or SIGSEGV.
+    /// If a program would get SIGBUS or SIGSEGV.
     pub fn store_u64(&self, offset: usize, value: u64) {
         self.try_store_u64(offset, value)
             .expect("a store into a mapping");
     }
 
-    /// A part of it as a buffer for I/O.
+    /// Returns part of the mapping as an I/O buffer.
     #[must_use]
     pub fn buf(&self, offset: usize, len: usize) -> UserBuf {
         assert!(offset + len <= self.len(), "a buffer outside the mapping");
@@ -181,10 +240,27 @@ impl Drop for Mapping {
         let addr = self.vma.addr();
         self.cache.remove_vma(addr);
         self.vma.cached().remove_vma(addr);
-        // An I/O in flight may keep the address range for a moment longer; without a fault handler nobody
-        // may touch it.
+        // An I/O in flight may keep the address range a little longer. It must not be accessed without a fault handler.
         self.vma.make_inaccessible();
-        // Wakes whoever is asleep in a fault here; the pages themselves stay cached.
+        // Wakes the threads that sleep in a fault here. The pages stay cached.
         let _ = self.cache.uffd.unregister(addr, self.vma.memory.len());
+    }
+}
+
+/// A piece of user memory: plain memory, or a part of a mapping of any inode of the volume, or both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UserBuf {
+    pub addr: usize,
+    pub len: usize,
+}
+
+impl UserBuf {
+    /// Describes a slice of plain memory.
+    #[must_use]
+    pub fn of(memory: &mut [u8]) -> Self {
+        Self {
+            addr: memory.as_mut_ptr() as usize,
+            len: memory.len(),
+        }
     }
 }

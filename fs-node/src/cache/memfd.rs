@@ -7,20 +7,23 @@
 use std::ffi::CStr;
 use std::io;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::ptr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use fs_core::limits::PAGE_BYTES;
 
 use super::access::{self, BusError};
+use super::backing::Backing;
 use crate::store::RawBuf;
 
 /// A memory file and the node's alias of it. It grows, and does not shrink.
 #[derive(Debug)]
 pub(crate) struct Memory {
-    fd: OwnedFd,
+    name: &'static CStr,
+    /// Made with the first byte: many cached inodes never have a page.
+    backing: OnceLock<Backing>,
     /// Where the alias is, and its bytes. Written in this order and read in the other, so that whoever sees a length
     /// sees an alias that is as long.
     alias: AtomicUsize,
@@ -59,16 +62,10 @@ impl Memory {
     ///
     /// # Errors
     /// The kernel's.
-    pub(crate) fn new(name: &CStr, len: usize) -> io::Result<Self> {
-        // SAFETY: the name is a C string; the call returns a new descriptor or -1.
-        let fd = unsafe { libc::memfd_create(name.as_ptr(), libc::MFD_CLOEXEC) };
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: the kernel just made this descriptor for us.
-        let fd = unsafe { OwnedFd::from_raw_fd(fd) };
+    pub(crate) fn new(name: &'static CStr, len: usize) -> io::Result<Self> {
         let memory = Self {
-            fd,
+            name,
+            backing: OnceLock::new(),
             alias: AtomicUsize::new(0),
             len: AtomicUsize::new(0),
             grown: Mutex::default(),
@@ -99,7 +96,7 @@ impl Memory {
         };
         self.lengthen(&mut grown, len)?;
         let access = libc::PROT_READ | libc::PROT_WRITE;
-        let alias = map(&self.fd, 0, len, libc::MAP_SHARED, access)?;
+        let alias = map(self.backing(), 0, len, libc::MAP_SHARED, access)?;
         let before = self.alias.swap(alias, Ordering::Release);
         self.len.store(len, Ordering::Release);
         if old > 0 {
@@ -112,12 +109,17 @@ impl Memory {
         if bytes <= grown.file {
             return Ok(());
         }
-        // SAFETY: a plain system call on our descriptor.
-        if unsafe { libc::ftruncate(self.fd.as_raw_fd(), bytes as libc::off_t) } < 0 {
-            return Err(io::Error::last_os_error());
+        if self.backing.get().is_none() {
+            let backing = Backing::new(self.name)?;
+            self.backing.get_or_init(|| backing);
         }
+        self.backing().lengthen(bytes)?;
         grown.file = bytes;
         Ok(())
+    }
+
+    fn backing(&self) -> &Backing {
+        self.backing.get().expect("a memory with bytes has a file")
     }
 
     /// Bytes that the node sees.
@@ -160,20 +162,12 @@ impl Memory {
     /// # Errors
     /// The kernel's.
     pub(crate) fn punch(&self, pages: Range<usize>) -> io::Result<()> {
-        let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
         let pages = pages.start..pages.end.min(self.len() / PAGE_BYTES);
         if pages.is_empty() {
             return Ok(());
         }
-        let start = (pages.start * PAGE_BYTES) as libc::off_t;
-        let len = (pages.len() * PAGE_BYTES) as libc::off_t;
-        // SAFETY: a plain system call on our descriptor.
-        let result = unsafe { libc::fallocate(self.fd.as_raw_fd(), mode, start, len) };
-        if result < 0 {
-            Err(io::Error::last_os_error())
-        } else {
-            Ok(())
-        }
+        self.backing()
+            .punch(pages.start * PAGE_BYTES, pages.len() * PAGE_BYTES)
     }
 
     /// Maps a part of the file for user space. Forks do not inherit it: a child would read and write
@@ -201,8 +195,9 @@ impl Memory {
             Protection::ReadWrite => libc::PROT_READ | libc::PROT_WRITE,
         };
         Ok(UserMemory {
-            addr: map(&self.fd, offset, len, flags, access)?,
+            addr: map(self.backing(), offset, len, flags, access)?,
             len,
+            access: Mutex::new(access),
         })
     }
 
@@ -212,15 +207,10 @@ impl Memory {
     /// # Errors
     /// EFAULT where not even the first byte is there.
     pub(crate) fn fetch_user(&self, offset: usize, addr: usize, len: usize) -> io::Result<usize> {
+        let (fd, offset) = self.backing().at(offset);
         // SAFETY: the kernel checks the address; it reads there and writes into our file.
-        let done = unsafe {
-            libc::pwrite(
-                self.fd.as_raw_fd(),
-                addr as *const _,
-                len,
-                offset as libc::off_t,
-            )
-        };
+        let done =
+            unsafe { libc::pwrite(fd.as_raw_fd(), addr as *const _, len, offset as libc::off_t) };
         usize::try_from(done).map_err(|_| io::Error::last_os_error())
     }
 
@@ -229,16 +219,11 @@ impl Memory {
     /// # Errors
     /// EFAULT where not even the first byte is there.
     pub(crate) fn store_user(&self, offset: usize, addr: usize, len: usize) -> io::Result<usize> {
+        let (fd, offset) = self.backing().at(offset);
         // SAFETY: the kernel checks the address; whoever called the node with it owns the memory there,
         // as with read(2).
-        let done = unsafe {
-            libc::pread(
-                self.fd.as_raw_fd(),
-                addr as *mut _,
-                len,
-                offset as libc::off_t,
-            )
-        };
+        let done =
+            unsafe { libc::pread(fd.as_raw_fd(), addr as *mut _, len, offset as libc::off_t) };
         usize::try_from(done).map_err(|_| io::Error::last_os_error())
     }
 }
@@ -260,6 +245,8 @@ impl Drop for Memory {
 pub(crate) struct UserMemory {
     addr: usize,
     len: usize,
+    /// Its `PROT_` flags. Locked while a page is opened, so that none opens after [`Self::make_inaccessible`].
+    access: Mutex<i32>,
 }
 
 impl UserMemory {
@@ -327,10 +314,47 @@ impl UserMemory {
         unsafe { libc::madvise(page as *mut _, PAGE_BYTES, libc::MADV_DONTNEED) };
     }
 
+    /// Makes loads and stores of the page at `addr` a SIGSEGV, or allows them again. Returns whether the kernel could.
+    pub(crate) fn bar_page(&self, addr: usize, on: bool) -> bool {
+        assert!((self.addr..self.addr + self.len).contains(&addr));
+        let access = self.access();
+        let wanted = if on { libc::PROT_NONE } else { *access };
+        // SAFETY: in the mapping, of which no Rust reference exists.
+        unsafe { libc::mprotect(addr as *mut _, PAGE_BYTES, wanted) == 0 }
+    }
+
+    /// Moves the mapping `page`, with its entry in the page table, to `addr` in one step. Does nothing if this mapping
+    /// is inaccessible.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub(crate) fn replace_page(&self, addr: usize, page: Self) -> io::Result<()> {
+        assert!((self.addr..self.addr + self.len).contains(&addr) && page.len == PAGE_BYTES);
+        let access = self.access();
+        if *access == libc::PROT_NONE {
+            return Ok(());
+        }
+        let flags = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
+        let (from, to) = (page.addr as *mut _, addr as *mut libc::c_void);
+        // SAFETY: both pages are ours, and no Rust reference points into them.
+        if unsafe { libc::mremap(from, PAGE_BYTES, PAGE_BYTES, flags, to) } == libc::MAP_FAILED {
+            return Err(io::Error::last_os_error());
+        }
+        // Its former address may be somebody else's already.
+        std::mem::forget(page);
+        Ok(())
+    }
+
     /// Takes every access away: from now on a load or store is a SIGSEGV instead of a page of zeros.
     pub(crate) fn make_inaccessible(&self) {
+        let mut access = self.access();
+        *access = libc::PROT_NONE;
         // SAFETY: the mapping is ours; whoever loads from it afterwards is told so by a signal.
-        unsafe { libc::mprotect(self.addr as *mut _, self.len, libc::PROT_NONE) };
+        unsafe { libc::mprotect(self.addr as *mut _, self.len, *access) };
+    }
+
+    fn access(&self) -> MutexGuard<'_, i32> {
+        self.access.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -405,6 +429,7 @@ impl AlignedBuf {
             memory: UserMemory {
                 addr: addr as usize,
                 len,
+                access: Mutex::new(libc::PROT_READ | libc::PROT_WRITE),
             },
         }
     }
@@ -432,7 +457,8 @@ impl std::ops::DerefMut for AlignedBuf {
     }
 }
 
-fn map(fd: &OwnedFd, offset: usize, len: usize, flags: i32, access: i32) -> io::Result<usize> {
+fn map(backing: &Backing, offset: usize, len: usize, flags: i32, access: i32) -> io::Result<usize> {
+    let (fd, offset) = backing.at(offset);
     // SAFETY: a new mapping at a place that the kernel chooses; nothing else is there.
     let addr = unsafe {
         libc::mmap(

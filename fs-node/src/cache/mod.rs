@@ -1,11 +1,16 @@
-//! Pages and mappings: real memory, whose faults are the node's to serve.
+//! The page cache and its mappings: real memory whose faults the node serves.
+//!
+//! This file, `inode.rs` and `mapping.rs` import each other because they are one linked structure, like the kernel's
+//! address space and its VMAs: a mapping finds its pages through its inode, an inode write-protects pages in all its
+//! mappings, and both are entered in the cache's tables.
 
 mod access;
+mod backing;
 mod bare;
-mod fault;
 mod inode;
-mod mapping;
+pub(crate) mod mapping;
 mod memfd;
+mod page_fault;
 mod read_ahead;
 mod userfaultfd;
 mod write_back;
@@ -19,23 +24,22 @@ use fs_core::limits::PAGE_BYTES;
 
 pub use access::BusError;
 pub use bare::{BareFaults, BareMapping};
-pub(crate) use fault::FaultServer;
-pub(crate) use inode::CachedInode;
+pub(crate) use inode::{ALL, CachedInode};
 pub use mapping::Mapping;
 pub(crate) use mapping::Vma;
 pub use memfd::{AlignedBuf, Protection, Share};
 pub(crate) use memfd::{Memory, zero_user};
+pub(crate) use page_fault::PageFaultHandler;
 pub(crate) use read_ahead::ReadAhead;
 pub use userfaultfd::OpenError;
 pub(crate) use userfaultfd::{Fault, Userfaultfd, thread_number};
-pub(crate) use write_back::ALL;
 
 use crate::volume::Volume;
 
-/// Inodes that are remembered: each has a memory file, and a mapping of it, of which a process has 65,530.
+/// The limit on cached inodes. Each has a mapped memory file, and a process may have only 65,530 mappings.
 const INODES_MAX: usize = 8192;
 
-/// What the cache did; occurrences since the node started.
+/// Counts of cache events since the node started.
 #[derive(Debug, Default)]
 pub(crate) struct CacheCounters {
     pub(crate) faults: AtomicU64,
@@ -56,12 +60,16 @@ pub(crate) struct Cache {
     /// Pages in the cache, all inodes together.
     resident: Arc<AtomicUsize>,
     pages_max: usize,
+    /// The inode count that triggers a reclaim. It exceeds [`INODES_MAX`] while many inodes cannot be evicted, so that
+    /// not every operation tries in vain.
+    inodes_max: AtomicUsize,
     /// Counts uses, to tell which inode was used least recently.
     clock: AtomicU64,
 }
 
 impl Cache {
     pub(crate) fn new(volume: Arc<Volume>, uffd: Arc<Userfaultfd>, pages_max: usize) -> Self {
+        backing::prepare();
         Self {
             volume,
             uffd,
@@ -70,14 +78,15 @@ impl Cache {
             vmas: RwLock::default(),
             resident: Arc::default(),
             pages_max,
+            inodes_max: AtomicUsize::new(INODES_MAX),
             clock: AtomicU64::new(0),
         }
     }
 
-    /// The inode `number`. Whether the volume has one of that number is known only under its glock.
+    /// Finds or creates the cache entry for inode `number`. Whether that inode exists is known only under its glock.
     ///
     /// # Errors
-    /// The kernel has no memory file to give.
+    /// If the kernel cannot create a memory file.
     pub(crate) fn inode(&self, number: u64) -> io::Result<Arc<CachedInode>> {
         let mut inodes = self.inodes.lock().expect("the inode table");
         let now = self.clock.fetch_add(1, Ordering::Relaxed);
@@ -91,7 +100,7 @@ impl Cache {
         Ok(inode)
     }
 
-    /// The inode `number`, if it is in the cache already.
+    /// Returns inode `number` if it is already cached.
     pub(crate) fn cached(&self, number: u64) -> Option<Arc<CachedInode>> {
         self.inodes
             .lock()
@@ -104,14 +113,14 @@ impl Cache {
         self.resident.clone()
     }
 
-    /// The mapping that `addr` lies in.
+    /// Finds the mapping that contains `addr`.
     pub(crate) fn vma_at(&self, addr: usize) -> Option<Arc<Vma>> {
         let vmas = self.vmas.read().expect("the mapping table");
         let (_, vma) = vmas.range(..=addr).next_back()?;
         (addr < vma.end()).then(|| vma.clone())
     }
 
-    /// Where the first mapping above `addr` starts.
+    /// Returns the start of the first mapping at or above `addr`.
     pub(crate) fn next_vma_start(&self, addr: usize) -> Option<usize> {
         let vmas = self.vmas.read().expect("the mapping table");
         vmas.range(addr..).next().map(|(&start, _)| start)
@@ -128,17 +137,23 @@ impl Cache {
         self.vmas.write().expect("the mapping table").remove(&addr);
     }
 
-    /// Whether a page of `inode` is there now.
+    /// Checks whether page `index` of inode `number` is cached.
     pub(crate) fn is_resident(&self, number: u64, index: usize) -> bool {
         self.cached(number)
             .is_some_and(|inode| inode.is_resident(index))
     }
 
-    /// Inodes with times that the volume does not have yet.
+    /// Lists the inodes with unwritten modification times.
     pub(crate) fn touched(&self) -> Vec<Arc<CachedInode>> {
         let mut touched = self.all();
         touched.retain(|inode| inode.touched().is_some());
         touched
+    }
+
+    /// Checks whether unwritten modification times keep so many inodes cached that they should be written now.
+    pub(crate) fn has_many_touched(&self) -> bool {
+        self.inodes_max.load(Ordering::Relaxed) > INODES_MAX
+            && self.touched().len() > INODES_MAX / 8
     }
 
     fn all(&self) -> Vec<Arc<CachedInode>> {
@@ -146,18 +161,18 @@ impl Cache {
         inodes.values().cloned().collect()
     }
 
-    /// Keeps the cache within its bounds: drops pages of the inodes that were used least recently,
-    /// writing back what is dirty, and forgets inodes that have neither pages nor users. `spare` is
-    /// the inode in use right now. Its caller holds no page lock.
+    /// Keeps the cache within its limits. Writes back and drops pages of the least recently used inodes, and evicts
+    /// inodes without pages or users. `spare`, the inode in use, comes last. The caller must hold no page lock.
     pub(crate) fn reclaim(&self, spare: u64) {
         let inodes = self.inodes.lock().expect("the inode table").len();
         let is_full = self.resident.load(Ordering::Relaxed) > self.pages_max;
-        if !is_full && inodes <= INODES_MAX {
+        let has_too_many = inodes > self.inodes_max.load(Ordering::Relaxed);
+        if !is_full && !has_too_many {
             return;
         }
-        // An eighth at once, so that it is not begun anew for each one that comes.
+        // Free an eighth at once, so that not every new page or inode triggers a reclaim.
         let kept = |most: usize| most - most / 8;
-        let surplus = match inodes > INODES_MAX {
+        let surplus = match has_too_many {
             true => inodes - kept(INODES_MAX),
             false => 0,
         };
@@ -178,20 +193,25 @@ impl Cache {
             }
         }
         drop(oldest);
-        // An inode that only the table knows has no mapping and no user.
+        // An inode that only the table references has no mapping and no user. Keep it if it has an unwritten time,
+        // which would otherwise be lost.
         let mut inodes = self.inodes.lock().expect("the inode table");
-        inodes.retain(|_, inode| Arc::strong_count(inode) > 1 || inode.resident() > 0);
+        inodes.retain(|_, inode| {
+            Arc::strong_count(inode) > 1 || inode.resident() > 0 || inode.touched().is_some()
+        });
+        let next = INODES_MAX.max(inodes.len() + inodes.len() / 8);
+        self.inodes_max.store(next, Ordering::Relaxed);
     }
 
-    /// Whether nobody here uses an inode, which may be cached all the same.
+    /// Checks that an inode has no user on this node. It may still be cached.
     pub(crate) fn is_idle(&self, number: u64) -> bool {
         let inodes = self.inodes.lock().expect("the inode table");
         let inode = inodes.get(&number);
         inode.is_none_or(|inode| Arc::strong_count(inode) == 1)
     }
 
-    /// Forgets an inode that nobody uses, dirty or not: it has no name, and nobody will read it. Returns whether it is
-    /// gone.
+    /// Evicts an unlinked inode if it has no user, and discards its dirty pages, which will never be read. Returns
+    /// whether it is gone.
     pub(crate) fn forget_idle(&self, number: u64) -> bool {
         let mut inodes = self.inodes.lock().expect("the inode table");
         let Some(inode) = inodes.get(&number) else {
@@ -205,7 +225,7 @@ impl Cache {
         idle
     }
 
-    /// Forgets an inode that nobody uses; what is dirty of it is written back first. Returns whether it is gone.
+    /// Writes back an inode's dirty pages, and evicts it if it has no user. Returns whether it is gone.
     pub(crate) fn evict(&self, number: u64) -> bool {
         let Some(inode) = self.cached(number) else {
             return true;
@@ -221,10 +241,7 @@ impl Cache {
         idle
     }
 
-    /// Writes every dirty page back.
-    ///
-    /// # Errors
-    /// The first error of the device; what could not be written stays dirty.
+    /// Writes every dirty page back. Stops at the first I/O error, and unwritten pages stay dirty.
     pub(crate) fn sync_all(&self) -> io::Result<()> {
         for inode in self.all() {
             inode.write_back(ALL)?;
@@ -232,14 +249,14 @@ impl Cache {
         Ok(())
     }
 
-    /// Tells the cluster that no inode is in use here any more.
+    /// Releases all iopen holders, so that no inode counts as in use on this node.
     pub(crate) fn close_all(&self) {
         for inode in self.all() {
             inode.iopen().take();
         }
     }
 
-    /// Makes every mapping inaccessible, so that nobody reads zeros once userfaultfd is closed.
+    /// Makes every mapping inaccessible, so that no thread reads zeros once the userfaultfd is closed.
     pub(crate) fn revoke_mappings(&self) {
         for vma in self.vmas.read().expect("the mapping table").values() {
             vma.make_inaccessible();
@@ -247,7 +264,7 @@ impl Cache {
     }
 }
 
-/// The page that byte `offset` lies in.
+/// Returns the index of the page that contains byte `offset`.
 pub(crate) const fn page_of(offset: usize) -> usize {
     offset / PAGE_BYTES
 }

@@ -1,40 +1,36 @@
-//! Pages that are read before anybody asks: whoever writes a mapping out from front to back finds there what comes next.
+//! Read-ahead for sequential access, such as writing a mapping out from front to back.
 //!
-//! The thread that reads them is a reader like any other, under the inode's glock, but it takes only one that the node has
-//! and that is free at that moment: nobody waits, here or on another node, for what nobody has asked for.
+//! The thread reads under the inode's glock like any reader, but takes it only if it is cached and free. So no task,
+//! here or on another node, waits for a speculative read.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use dlm_client::glocks::HolderRequest;
-use dlm_client::{GlockName, HolderFlags, Owner, Role, State};
-use fs_core::fault::Access;
+use dlm_locks::glocks::HolderRequest;
+use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use fs_core::direct_io::Access;
 use fs_core::limits::PAGE_BYTES;
 
-use super::CachedInode;
-use crate::io::IoError;
+use super::inode::{AHEAD, CachedInode};
+use crate::error::IoError;
 use crate::vfs::{Filesystem, VitalThread};
 
-/// As far as the kernel reads ahead by default: 128 KiB.
-pub(super) const AHEAD: usize = (128 << 10) / PAGE_BYTES;
-
-/// What comes while so much waits is left out: it would be read too late.
+/// The queue's capacity. Further requests are dropped, because they would be served too late.
 const WAITING_MAX: usize = 16;
 
-/// Who reads ahead for a node. Others wait for the pages that it reads.
+/// A node's read-ahead thread. Tasks wait for the pages that it is reading.
 pub(crate) struct ReadAhead(VitalThread<SyncSender<Wanted>>);
 
-/// Pages that are apt to be needed soon.
+/// Pages that will probably be needed soon.
 struct Wanted {
     inode: Arc<CachedInode>,
     pages: Range<usize>,
-    /// So many of them in one piece: as many as are needed at once.
+    /// Pages per read: as many as the task uses at once.
     run: usize,
 }
 
 impl ReadAhead {
-    /// Begins.
     pub(crate) fn start(filesystem: &Arc<Filesystem>) -> std::io::Result<Self> {
         let (wants, wanted) = sync_channel(WAITING_MAX);
         let thread = VitalThread::start("read-ahead", filesystem, wants, move |filesystem| {
@@ -43,8 +39,7 @@ impl ReadAhead {
         Ok(Self(thread))
     }
 
-    /// Somebody uses the pages `run` of an inode that has `pages` of them. If he goes on where somebody was before, what
-    /// follows is read.
+    /// Records an access to `run` in an inode of `pages` pages, and reads ahead if the access is sequential.
     pub(crate) fn follow(&self, inode: &Arc<CachedInode>, run: Range<usize>, pages: usize) {
         if !inode.goes_on(run.start * PAGE_BYTES, run.len() * PAGE_BYTES) {
             return;
@@ -54,7 +49,7 @@ impl ReadAhead {
             return;
         }
         self.0.tell(|wants| {
-            // Where there is no room it is read by whoever needs it.
+            // If the queue is full, the pages are read on demand.
             let _ = wants.try_send(Wanted {
                 inode: Arc::clone(inode),
                 pages: next,
@@ -63,7 +58,6 @@ impl ReadAhead {
         });
     }
 
-    /// Ends it.
     pub(crate) fn stop(&self) {
         self.0.stop();
     }
@@ -73,7 +67,7 @@ fn run(filesystem: &Filesystem, wanted: &Receiver<Wanted>) {
     while let Ok(mut wanted) = wanted.recv() {
         while !wanted.pages.is_empty() {
             if let Err(error) = wanted.read(filesystem) {
-                // Whoever needs these pages meets the same, and is told.
+                // A task that needs these pages gets the error itself.
                 tracing::trace!(inode = wanted.inode.number(), %error, "not read ahead");
                 break;
             }
@@ -82,7 +76,7 @@ fn run(filesystem: &Filesystem, wanted: &Receiver<Wanted>) {
 }
 
 impl Wanted {
-    /// Reads the first run that is not there, and leaves what comes after it. The glock is free again after each.
+    /// Reads the first run of absent pages and advances past it. Holds the glock for this run only.
     fn read(&mut self, filesystem: &Filesystem) -> Result<(), IoError> {
         let number = self.inode.number();
         let _holder = filesystem.glocks.lock(HolderRequest {
@@ -92,7 +86,7 @@ impl Wanted {
             owner: Owner(0),
             role: Role::Operation,
         })?;
-        // The file may have been cut meanwhile.
+        // The file may have been truncated meanwhile.
         let size = self.inode.dinode()?.size;
         let end = (size.div_ceil(PAGE_BYTES as u64) as usize).min(self.pages.end);
         let Some(first) = self.inode.first_absent(self.pages.start..end) else {
@@ -100,7 +94,7 @@ impl Wanted {
             return Ok(());
         };
         let run = self.run.min(end - first);
-        // Never back: a small cache drops what nobody uses yet as fast as it is read.
+        // Never go back: a small cache evicts unused pages as fast as they are read.
         self.pages.start = first + run;
         Ok(self.inode.fault_in(first, Access::Read, run - 1)?)
     }

@@ -1,13 +1,17 @@
-//! userfaultfd, from the kernel's interface up.
+//! A thin wrapper around the kernel's userfaultfd.
 //!
-//! The numbers are those of `linux/userfaultfd.h`; nothing but ioctls on one descriptor and reads of
-//! 32-byte messages. All `unsafe` of the fault path is here.
+//! The constants come from `linux/userfaultfd.h`. The interface consists of ioctls on one descriptor and reads of
+//! 32-byte messages. All `unsafe` code of the fault path is here.
 
 use std::fs::OpenOptions;
 use std::io::{self, PipeReader};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-/// A fault that the kernel reports: a thread is asleep in it until it is resolved or woken.
+use fs_core::limits::PAGE_BYTES;
+
+use super::{Memory, Protection, Share};
+
+/// A page fault reported by the kernel. The faulting thread sleeps until it is woken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     /// The address, rounded down to its page.
@@ -16,31 +20,50 @@ pub(crate) struct Fault {
     pub write: bool,
     /// Whether the page is mapped and write-protected (as opposed to not mapped).
     pub protected: bool,
-    /// The thread.
     pub thread: i32,
 }
 
-/// No userfaultfd can be had.
+/// No usable userfaultfd is available.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Neither way to get one is allowed.
+    /// Both the device and the system call failed.
     #[error(
         "userfaultfd is not available: /dev/userfaultfd: {device}; system call: {call}. Remedy: make \
          /dev/userfaultfd readable and writable for this user (in a container, pass it as a device), or \
          run as root, or use a kernel of 6.1 or later with CONFIG_USERFAULTFD"
     )]
     Denied {
-        /// What opening the device said.
+        /// The error from opening the device.
         device: io::Error,
-        /// What the system call said.
+        /// The error from the system call.
         call: io::Error,
     },
-    /// The kernel's userfaultfd lacks what the page cache is built on.
-    #[error(
-        "this kernel's userfaultfd lacks write protection or minor faults for shared memory (features \
-         {0:#x}); Linux 6.1 or later has them"
-    )]
+    /// The kernel's userfaultfd lacks a feature that the page cache needs.
+    #[error("{}", lack(*.0, page_bytes()))]
     Features(u64),
+}
+
+/// Explains why a kernel with these features and this page size cannot run a node, and what to do.
+fn lack(features: u64, page_bytes: usize) -> String {
+    if page_bytes != PAGE_BYTES {
+        return format!(
+            "this kernel has pages of {page_bytes} bytes; a node needs a kernel with pages of {PAGE_BYTES} bytes"
+        );
+    }
+    let what = match REQUIRED & !features {
+        0 => "fails to map and protect a page of shared memory",
+        missing if missing & FEATURE_MINOR_SHMEM != 0 => "lacks minor faults for shared memory",
+        _ => "lacks write protection for shared memory",
+    };
+    format!(
+        "this kernel's userfaultfd {what} (features {features:#x}); a node needs Linux 6.1 or later on x86-64, \
+         6.10 or later on arm64, with CONFIG_PTE_MARKER_UFFD_WP"
+    )
+}
+
+fn page_bytes() -> usize {
+    // SAFETY: takes a number and touches nothing.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
 }
 
 #[repr(C)]
@@ -109,6 +132,7 @@ const IOC_POISON: u64 = ioctl(3, 0x08, size_of::<CountedArg>());
 
 const MODE_MISSING_WP_MINOR: u64 = 1 | 2 | 4;
 const FEATURE_FLAG_WP: u64 = 1 << 0;
+const FEATURE_EVENT_REMAP: u64 = 1 << 2;
 const FEATURE_MISSING_SHMEM: u64 = 1 << 5;
 const FEATURE_THREAD_ID: u64 = 1 << 8;
 const FEATURE_MINOR_SHMEM: u64 = 1 << 10;
@@ -132,61 +156,56 @@ const USER_MODE_ONLY: libc::c_long = 1;
 
 const _: () = assert!(size_of::<Message>() == 32);
 
-/// A userfaultfd whose features are those that the page cache needs.
+/// A userfaultfd with the features that the page cache needs.
 #[derive(Debug)]
 pub(crate) struct Userfaultfd {
     fd: OwnedFd,
     poison: bool,
+    maps_protected: bool,
 }
 
 impl Userfaultfd {
-    /// Opens one: by `/dev/userfaultfd`, by the system call, or by the system call for faults of user
-    /// mode only, which every user may do (then a system call on an absent page gets EFAULT, while the
-    /// node's own I/O, which never lets the kernel fault, works as ever).
-    ///
-    /// # Errors
-    /// [`OpenError`], which says what to do.
+    /// Opens a userfaultfd. Tries `/dev/userfaultfd`, then the system call, then the system call for user-mode faults
+    /// only, which needs no privilege. In the last case, a system call on an absent page gets EFAULT. The node's own
+    /// I/O still works, because it never lets the kernel fault.
     pub(crate) fn open() -> Result<Self, OpenError> {
-        let device = match by_device() {
-            Ok(fd) => return Self::handshake(fd),
-            Err(error) => error,
-        };
-        if let Ok(fd) = by_call(0) {
-            return Self::handshake(fd);
+        // A descriptor accepts only one handshake, so each attempt needs a new one.
+        let offered = handshake(&descriptor()?, 0).unwrap_or(0);
+        if offered & REQUIRED != REQUIRED || page_bytes() != PAGE_BYTES {
+            return Err(OpenError::Features(offered));
         }
-        match by_call(USER_MODE_ONLY) {
-            Ok(fd) => Self::handshake(fd),
-            Err(call) => Err(OpenError::Denied { device, call }),
-        }
-    }
-
-    fn handshake(fd: OwnedFd) -> Result<Self, OpenError> {
-        let mut poison = true;
-        let mut arg = ApiArg {
-            api: API,
-            features: REQUIRED | FEATURE_POISON,
-            ioctls: 0,
-        };
-        if call(fd.as_raw_fd(), IOC_API, &mut arg).is_err() {
-            // Poisoning is younger (Linux 6.6) than the rest; without it a page that cannot be read
-            // gets its thread killed in another way.
-            poison = false;
-            arg = ApiArg {
-                api: API,
-                features: REQUIRED,
-                ioctls: 0,
+        let poison = offered & FEATURE_POISON;
+        // No feature bit tells whether a page can be mapped protected. If not, pages are moved, and only with
+        // EVENT_REMAP do they stay registered.
+        for (maps_protected, more) in [(true, 0), (false, FEATURE_EVENT_REMAP)] {
+            let uffd = Self {
+                fd: descriptor()?,
+                poison: poison != 0,
+                maps_protected,
             };
-            if call(fd.as_raw_fd(), IOC_API, &mut arg).is_err() {
-                return Err(OpenError::Features(arg.features));
+            if handshake(&uffd.fd, REQUIRED | poison | more).is_ok() && uffd.probe().is_ok() {
+                return Ok(uffd);
             }
         }
-        Ok(Self { fd, poison })
+        Err(OpenError::Features(offered))
     }
 
-    /// Registers a mapping: from now on its faults come here.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Maps and protects a page, as a fault will.
+    fn probe(&self) -> io::Result<()> {
+        let memory = Memory::new(c"glockwork-probe", PAGE_BYTES)?;
+        memory.zero(0..PAGE_BYTES);
+        let page = memory.map_user(0, PAGE_BYTES, Share::Shared, Protection::ReadWrite)?;
+        self.register(page.addr(), PAGE_BYTES)?;
+        self.map_page(page.addr(), PAGE_BYTES, self.maps_protected)?;
+        self.protect(page.addr(), PAGE_BYTES, true)
+    }
+
+    /// Returns whether [`Self::map_page`] can write-protect the page that it maps, which needs Linux 6.4.
+    pub(crate) const fn maps_protected(&self) -> bool {
+        self.maps_protected
+    }
+
+    /// Registers a mapping, so that its faults arrive on this descriptor.
     pub(crate) fn register(&self, addr: usize, len: usize) -> io::Result<()> {
         let mut arg = RegisterArg {
             start: addr as u64,
@@ -197,10 +216,7 @@ impl Userfaultfd {
         call(self.raw(), IOC_REGISTER, &mut arg)
     }
 
-    /// Gives a mapping back to the kernel; threads asleep in it are woken.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Unregisters a mapping, and wakes the threads that wait for its pages.
     pub(crate) fn unregister(&self, addr: usize, len: usize) -> io::Result<()> {
         call(
             self.raw(),
@@ -212,11 +228,8 @@ impl Userfaultfd {
         )
     }
 
-    /// Maps what the page cache has for `addr`, write-protected or not. A page that is mapped already is
-    /// left as it is. Nobody is woken: [`Self::wake`] does that.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Maps the cached page for `addr`, optionally write-protected. Leaves an already mapped page unchanged. Wakes no
+    /// thread: [`Self::wake`] does that.
     pub(crate) fn map_page(&self, addr: usize, len: usize, protect: bool) -> io::Result<()> {
         let mode = CONTINUE_DONTWAKE | if protect { CONTINUE_WP } else { 0 };
         let mut arg = CountedArg {
@@ -231,10 +244,7 @@ impl Userfaultfd {
         }
     }
 
-    /// Protects a range against writes, or lifts the protection. Nobody is woken.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Sets or lifts the write protection of a range. Wakes no thread.
     pub(crate) fn protect(&self, addr: usize, len: usize, on: bool) -> io::Result<()> {
         let mode = if on { PROTECT_WP } else { PROTECT_DONTWAKE };
         call(
@@ -248,10 +258,7 @@ impl Userfaultfd {
         )
     }
 
-    /// Wakes the threads that wait for a page in the range; they look again.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Wakes the threads that wait for a page in the range, so that they retry their access.
     pub(crate) fn wake(&self, addr: usize, len: usize) -> io::Result<()> {
         call(
             self.raw(),
@@ -263,8 +270,8 @@ impl Userfaultfd {
         )
     }
 
-    /// Makes accesses to an absent page fail: SIGBUS to a load or store, EFAULT to a system call.
-    /// `false` where the kernel cannot do that.
+    /// Makes accesses to an absent page fail: SIGBUS for a load or store, EFAULT for a system call. Returns `false` if
+    /// the kernel cannot do that.
     pub(crate) fn poison(&self, addr: usize, len: usize) -> bool {
         let mut arg = CountedArg {
             start: addr as u64,
@@ -275,10 +282,7 @@ impl Userfaultfd {
         self.poison && call(self.raw(), IOC_POISON, &mut arg).is_ok()
     }
 
-    /// Reads the faults that wait, as many as fit. Empty where there are none now.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Appends up to 32 pending faults to `faults`, without blocking.
     pub(crate) fn read(&self, faults: &mut Vec<Fault>) -> io::Result<()> {
         let mut messages = [Message {
             event: 0,
@@ -312,7 +316,7 @@ impl Userfaultfd {
                 .iter()
                 .filter(|m| m.event == EVENT_PAGEFAULT)
                 .map(|m| Fault {
-                    addr: m.address as usize & !(fs_core::limits::PAGE_BYTES - 1),
+                    addr: m.address as usize & !(PAGE_BYTES - 1),
                     write: m.flags & (FLAG_WRITE | FLAG_WP) != 0,
                     protected: m.flags & FLAG_WP != 0,
                     thread: m.thread as i32,
@@ -321,10 +325,7 @@ impl Userfaultfd {
         Ok(())
     }
 
-    /// Waits until a fault can be read; `false` once the other end of `stop` is closed.
-    ///
-    /// # Errors
-    /// The kernel's.
+    /// Waits until a fault can be read. Returns `false` once the other end of `stop` is closed.
     pub(crate) fn wait(&self, stop: &PipeReader) -> io::Result<bool> {
         let entry = |fd| libc::pollfd {
             fd,
@@ -349,10 +350,28 @@ impl Userfaultfd {
     }
 }
 
-/// The calling thread's number, as faults name it.
+/// Returns the calling thread's ID, as fault messages report it.
 pub(crate) fn thread_number() -> i32 {
     // SAFETY: takes nothing and touches nothing.
     unsafe { libc::gettid() }
+}
+
+fn descriptor() -> Result<OwnedFd, OpenError> {
+    by_device().or_else(|device| {
+        let made = by_call(0).or_else(|_| by_call(USER_MODE_ONLY));
+        made.map_err(|call| OpenError::Denied { device, call })
+    })
+}
+
+/// Asks for features, and returns all that the kernel has.
+fn handshake(fd: &OwnedFd, features: u64) -> io::Result<u64> {
+    let mut arg = ApiArg {
+        api: API,
+        features,
+        ioctls: 0,
+    };
+    call(fd.as_raw_fd(), IOC_API, &mut arg)?;
+    Ok(arg.features)
 }
 
 fn by_device() -> io::Result<OwnedFd> {
@@ -377,21 +396,21 @@ fn owned(fd: i64) -> io::Result<OwnedFd> {
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the kernel just made this descriptor for us, nobody else knows it.
+    // SAFETY: the kernel just created this descriptor, so it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
 }
 
 fn call<T>(fd: RawFd, request: u64, arg: &mut T) -> io::Result<()> {
     loop {
-        // SAFETY: every caller passes the argument structure that belongs to the request, and the
-        // kernel reads and writes no more than that. What the ranges in it name is memory that was
-        // mapped for user space and that no Rust reference points into.
+        // SAFETY: every caller passes the argument structure that belongs to the request, and the kernel reads and
+        // writes no more than that. Its ranges cover memory that was mapped for user space and that no Rust reference
+        // points into.
         let result = unsafe { libc::ioctl(fd, request as _, std::ptr::from_mut(arg)) };
         if result >= 0 {
             return Ok(());
         }
         let error = io::Error::last_os_error();
-        // EAGAIN: the address space changes at this moment (a fork, a munmap elsewhere).
+        // EAGAIN: the address space is changing (a fork, or a munmap elsewhere).
         if error.raw_os_error() != Some(libc::EAGAIN) {
             return Err(error);
         }
@@ -402,6 +421,14 @@ fn call<T>(fd: RawFd, request: u64, arg: &mut T) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refusal_names_what_the_kernel_lacks() {
+        let old_arm64 = lack(REQUIRED & !(FEATURE_FLAG_WP | FEATURE_WP_SHMEM), PAGE_BYTES);
+        assert!(old_arm64.contains("lacks write protection") && old_arm64.contains("6.10"));
+        assert!(lack(FEATURE_THREAD_ID, PAGE_BYTES).contains("lacks minor faults"));
+        assert!(lack(REQUIRED, 65_536).contains("pages of 65536 bytes"));
+    }
 
     #[test]
     fn the_requests_are_the_kernels() {

@@ -6,24 +6,20 @@ use std::sync::atomic::Ordering;
 
 use fs_core::limits::PAGE_BYTES;
 
+use super::ALL;
 use super::{AlignedBuf, CachedInode};
 use crate::store::RawBuf;
 
-/// Pages written back by one call: large enough to be cheap, small enough to copy at once.
+/// Pages per write: large enough to be cheap, small enough to copy at once.
 const WRITE_BACK_PAGES: usize = 64;
-
-/// Every page that an inode can have.
-pub(crate) const ALL: Range<usize> = 0..usize::MAX / PAGE_BYTES;
 
 impl CachedInode {
     /// Writes the dirty pages of `range` back and waits until none is being written.
     ///
-    /// A page is protected, marked clean and copied under the page lock, and the copy is written: a
-    /// store that comes later faults and makes the page dirty again, a pin that is in flight does so
-    /// when it goes.
+    /// Protects a page, marks it clean and copies it under the page lock, then writes the copy. A later store faults
+    /// and dirties the page again. An outstanding pin dirties it on release.
     ///
-    /// # Errors
-    /// The device's; the pages are dirty again.
+    /// If the write fails, the pages become dirty again.
     pub(crate) fn write_back(&self, range: Range<usize>) -> io::Result<()> {
         let mut copy: Option<AlignedBuf> = None;
         let mut inner = self.lock();
@@ -59,8 +55,8 @@ impl CachedInode {
         }
     }
 
-    /// Writes a copy of pages to where they belong. What lies behind the file's end goes nowhere, and is zeros in the
-    /// last block: a store into a mapping may have put something there, which no longer file may show.
+    /// Writes a copy of pages to their blocks. Skips bytes beyond the end of the file, and zeroes those in the last
+    /// block: a store into a mapping may have left data there, which must not appear if the file grows.
     fn write_run(&self, offset: usize, buf: &mut AlignedBuf, len: usize) -> io::Result<()> {
         let places = self.volume.places();
         let dinode = self.dinode()?;
@@ -95,11 +91,8 @@ impl CachedInode {
         }
     }
 
-    /// Writes back and drops the pages of `range`, so that direct I/O meets none of them. Waits for
-    /// their pins.
-    ///
-    /// # Errors
-    /// The device's; dirty pages stay.
+    /// Writes back and drops the pages of `range` before direct I/O. Waits until they are unpinned. If a write fails,
+    /// the dirty pages stay.
     pub(crate) fn clear(&self, range: Range<usize>) -> io::Result<()> {
         loop {
             self.write_back(range.clone())?;
@@ -114,7 +107,7 @@ impl CachedInode {
         }
     }
 
-    /// Drops up to `count` pages that nobody needs now, the clean ones first.
+    /// Writes dirty pages back, then drops up to `count` unused pages.
     pub(crate) fn reclaim(&self, count: usize) {
         if self.lock().pages.resident() > 0 && self.write_back(ALL).is_err() {
             return;

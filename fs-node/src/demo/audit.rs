@@ -1,25 +1,22 @@
-//! The last look: every region, read from the volume itself when all nodes are gone, against what its
-//! writer said it wrote.
+//! The final check: after all nodes have stopped, reads every region from the volume and compares it with its writer's
+//! record.
 
 use std::path::Path;
 
 use fs_node::gfs2::{Blocks, Error, directory, file, inode};
 use glockwork_volume::{Access, Device, VolumeError};
 
+use crate::workload::expected::ExpectedContents;
 use crate::workload::files::{DIRECTORY, name_of};
 use crate::workload::layout::{Layout, PAGE_BYTES};
-use crate::workload::ledger::Ledger;
 use crate::workload::stamp::page_of;
-use dlm_client::nodes::Errors;
+use dlm_admin::nodes::Errors;
 
-/// Compares the volume with the ledgers.
-///
-/// # Errors
-/// The volume cannot be read.
+/// Compares the volume with the expected contents. Fails only if the volume cannot be read.
 pub(crate) fn audit(
     path: &Path,
     layout: &Layout,
-    ledgers: &[Ledger],
+    ledgers: &[ExpectedContents],
 ) -> Result<Errors, VolumeError> {
     let device = Device::open(path, Access::Read)?;
     let root = device.superblock().root.address;

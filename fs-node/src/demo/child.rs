@@ -1,7 +1,7 @@
-//! The other end of the demo: a node, and the lock server, as child processes.
+//! The demo's child processes: the nodes and the lock server.
 //!
-//! A child lives no longer than the demo: the end of its standard input ends it, and the kernel kills it
-//! when its parent dies.
+//! A child never outlives the demo: it exits when its standard input closes, and the kernel kills it if its parent
+//! dies.
 
 use std::io::{self, BufRead, Read, Write};
 use std::net::SocketAddr;
@@ -10,48 +10,46 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+#[cfg(feature = "demo")]
+use dlm_server::embedded::run_alone;
 use fs_node::{Node, NodeConfig, NodeError};
 
 use super::protocol::{Event, Order};
 use crate::workload::crew::{Crew, CrewError};
-use crate::workload::ledger::Ledger;
+use crate::workload::expected::ExpectedContents;
 use crate::workload::progress::{Progress, break_up};
 
-/// How often a node says how far it is.
+/// How often a node reports its progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(250);
 /// Why a node process cannot go on.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChildError {
-    /// The node.
     #[error(transparent)]
     Node(#[from] NodeError),
-    /// Its tasks.
     #[error(transparent)]
     Crew(#[from] CrewError),
-    /// Orders or events do not get through.
+    /// The pipe to or from the demo failed.
     #[error("the demo cannot be heard: {0}")]
     Pipe(#[from] io::Error),
-    /// An order that is none.
+    /// A malformed order.
     #[error("this is no order: {0}; orders come from fs-node demo of the same version")]
     Order(#[from] serde_json::Error),
-    /// An order out of turn.
+    /// `Start` arrived without a `Prepare`.
     #[error("nothing was prepared that could be started")]
     Unprepared,
 }
 
-/// Tasks that run, and those that end them.
+/// The threads of a running workload.
 struct Running {
     progress: Arc<Progress>,
-    tasks: JoinHandle<Vec<Ledger>>,
+    tasks: JoinHandle<Vec<ExpectedContents>>,
     breaker: Option<JoinHandle<()>>,
 }
 
-/// Runs a node that does what its standard input says.
-///
-/// # Errors
-/// [`ChildError`]; the node is left as if it had crashed.
+/// Runs a node that takes orders from standard input. An error leaves the node as if it had crashed.
 pub(crate) fn serve_orders(config: NodeConfig) -> Result<(), ChildError> {
     die_with_parent();
+    die_with_any_thread();
     let node = Node::start(config)?;
     emit(&Event::Ready)?;
     let mut staged: Option<Crew> = None;
@@ -94,7 +92,7 @@ impl Running {
         let progress = crew.progress();
         let tasks = thread::spawn(move || {
             let result = crew.run(None, PROGRESS_EVERY, |ops| {
-                // A demo that is gone closes the input too, which ends this.
+                // If the demo has exited, standard input is closed too, which ends this process.
                 let _ = emit(&Event::Progress { ops });
             });
             match result {
@@ -119,13 +117,13 @@ impl Running {
         }
     }
 
-    /// Ends the tasks, whatever they wait for.
+    /// Stops the tasks, interrupting their waits.
     fn interrupt(&mut self, node: &Node) {
         let progress = &self.progress;
         self.breaker.get_or_insert_with(|| break_up(node, progress));
     }
 
-    fn join(self) -> Vec<Ledger> {
+    fn join(self) -> Vec<ExpectedContents> {
         if let Some(breaker) = self.breaker {
             breaker.join().expect("it only sleeps and tells");
         }
@@ -143,18 +141,15 @@ fn emit(event: &Event) -> io::Result<()> {
     out.flush()
 }
 
-/// Runs the lock server until the end of the standard input. Its first line of output is the address.
-///
-/// # Errors
-/// The server's.
+/// Runs a lock server until standard input closes. Prints its address as the first line.
 pub(crate) fn serve_locks(listen: SocketAddr) -> anyhow::Result<()> {
     die_with_parent();
     thread::spawn(|| {
-        // All that counts is the end; an error is one too. Locks in memory need no farewell.
+        // A read error counts as the end, too. A server in memory needs no clean shutdown.
         let _ = io::stdin().lock().read_to_end(&mut Vec::new());
         process::exit(0);
     });
-    dlm_server::embedded::run_alone(listen, |address| {
+    run_alone(listen, |address| {
         let mut out = io::stdout().lock();
         let said = writeln!(out, "{address}").and_then(|()| out.flush());
         if said.is_err() {
@@ -164,8 +159,40 @@ pub(crate) fn serve_locks(listen: SocketAddr) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Has the kernel kill this process when the one that started it dies. A parent that died before this
-/// call has closed the standard input, which ends the child as well.
+/// Runs the program `dlm-server`, which dies with this process.
+#[cfg(not(feature = "demo"))]
+fn run_alone(listen: SocketAddr, ready: impl FnOnce(SocketAddr)) -> anyhow::Result<()> {
+    use std::os::unix::process::CommandExt;
+
+    use rustix::process::{Signal, getpid, getppid, set_parent_process_death_signal};
+
+    let mut command = super::server_program::command(&std::env::current_exe()?, listen);
+    let parent = getpid();
+    let tie = move || {
+        set_parent_process_death_signal(Some(Signal::KILL))?;
+        // No signal comes if the parent died before that call.
+        if getppid() == Some(parent) {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::BrokenPipe.into())
+        }
+    };
+    // SAFETY: the closure makes two system calls, and neither allocates nor locks.
+    unsafe { command.pre_exec(tie) };
+    super::server_program::run(command, ready)
+}
+
+/// Ends this process if one of its threads panics, so that the demo reports the panic instead of waiting for a result.
+fn die_with_any_thread() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        process::exit(1);
+    }));
+}
+
+/// Asks the kernel to kill this process when its parent dies. If the parent is already dead, standard input is closed,
+/// which also ends the child.
 fn die_with_parent() {
     // SAFETY: this option takes one number and touches no memory.
     let result = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };

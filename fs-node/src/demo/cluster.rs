@@ -10,39 +10,34 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::DemoError;
-use super::process::{Process, Said};
+use super::process::{ChildOutput, Process};
 use super::protocol::{Event, Order};
 
 /// How long a process may take until it is ready.
 const START_WAIT: Duration = Duration::from_secs(20);
 
-/// What all nodes of a cluster have in common.
+/// The settings that all nodes share.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeSettings {
     /// The shared volume.
     pub(crate) volume: PathBuf,
-    /// How many nodes.
     pub(crate) nodes: usize,
-    /// A fixed minimum hold time in milliseconds, where the default is not wanted.
+    /// A fixed minimum hold time in milliseconds. `None` selects the default.
     pub(crate) hold_ms: Option<u64>,
 }
 
-/// The processes.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     server: Process,
     endpoint: String,
     nodes: Vec<Process>,
-    inbox: mpsc::UnboundedReceiver<(usize, Said)>,
+    inbox: mpsc::UnboundedReceiver<(usize, ChildOutput)>,
     /// A node that closed its output.
     gone: Option<usize>,
 }
 
 impl Cluster {
-    /// Starts the lock server on a free port of the loopback interface.
-    ///
-    /// # Errors
-    /// [`DemoError::Start`], [`DemoError::Died`].
+    /// Starts the lock server on a free loopback port.
     pub(crate) async fn start() -> Result<Self, DemoError> {
         let (sender, mut output) = mpsc::unbounded_channel();
         let arguments = ["lock-server", "--listen", "127.0.0.1:0"].map(OsString::from);
@@ -50,7 +45,7 @@ impl Cluster {
         let mut server = Process::start(name, &arguments, 0, sender).map_err(DemoError::Start)?;
         let (_sender, inbox) = mpsc::unbounded_channel();
         match timeout(START_WAIT, output.recv()).await {
-            Ok(Some((_, Said::Line(endpoint)))) => Ok(Self {
+            Ok(Some((_, ChildOutput::Line(endpoint)))) => Ok(Self {
                 server,
                 endpoint,
                 nodes: Vec::new(),
@@ -64,15 +59,12 @@ impl Cluster {
         }
     }
 
-    /// Where the lock server is.
+    /// Returns the lock server's address.
     pub(crate) fn endpoint(&self) -> &str {
         &self.endpoint
     }
 
     /// Starts the nodes and waits until all have joined.
-    ///
-    /// # Errors
-    /// [`DemoError::Start`], [`DemoError::Died`], [`DemoError::Silent`].
     pub(crate) async fn start_nodes(&mut self, settings: &NodeSettings) -> Result<(), DemoError> {
         let (sender, inbox) = mpsc::unbounded_channel();
         self.inbox = inbox;
@@ -96,11 +88,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until every node has said something that `wanted` accepts; hands those events back by
-    /// node.
-    ///
-    /// # Errors
-    /// [`DemoError::Died`]; [`DemoError::Silent`] when `patience` has run out.
+    /// Waits until every node has sent an event that `wanted` accepts, and returns these in node order. Fails with
+    /// [`DemoError::Silent`] if no event arrives for `patience`.
     pub(crate) async fn wait_for_all(
         &mut self,
         patience: Duration,
@@ -123,10 +112,8 @@ impl Cluster {
         Ok(events.into_iter().map(|(_, event)| event).collect())
     }
 
-    /// The next thing that a node says. Loses nothing where the future is dropped.
-    ///
-    /// # Errors
-    /// [`DemoError::Died`] for a node or the server; [`DemoError::Garbled`].
+    /// Returns the next event from any node. Cancel-safe. Fails with [`DemoError::Died`] if a node or the server has
+    /// died.
     pub(crate) async fn next(&mut self) -> Result<(usize, Event), DemoError> {
         while self.gone.is_none() {
             let said = tokio::select! {
@@ -135,7 +122,7 @@ impl Cluster {
                 said = self.inbox.recv() => said,
             };
             match said {
-                Some((number, Said::Line(line))) => {
+                Some((number, ChildOutput::Line(line))) => {
                     let event = serde_json::from_str(&line);
                     return event.map(|event| (number, event)).map_err(|source| {
                         DemoError::Garbled {
@@ -144,18 +131,15 @@ impl Cluster {
                         }
                     });
                 }
-                // Kept, so that it is not forgotten where the caller stops waiting for its last words.
-                Some((number, Said::Ended)) => self.gone = Some(number),
+                // Stored, because the caller may cancel while `lost` waits for the node's error output.
+                Some((number, ChildOutput::Ended)) => self.gone = Some(number),
                 None => return Err(DemoError::Start(io::ErrorKind::BrokenPipe.into())),
             }
         }
         Err(self.lost(self.gone.unwrap_or_default()).await)
     }
 
-    /// Gives all nodes an order of their own.
-    ///
-    /// # Errors
-    /// [`DemoError::Died`].
+    /// Sends each node the order built for its number.
     pub(crate) async fn order(&mut self, order: impl Fn(usize) -> Order) -> Result<(), DemoError> {
         for number in 0..self.nodes.len() {
             let line = serde_json::to_string(&order(number)).expect("an order is plain data");
@@ -166,10 +150,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops all nodes: they write back and release what they hold.
+    /// Stops all nodes, which write back and release their locks.
     ///
     /// # Errors
-    /// [`DemoError::Died`] for one that did not end well, [`DemoError::Hangs`] for one that was killed.
+    /// [`DemoError::Died`] if a node exited with a failure, [`DemoError::Hangs`] if it had to be killed.
     pub(crate) async fn stop_nodes(&mut self) -> Result<(), DemoError> {
         let mut first_error = None;
         for mut node in self.nodes.drain(..) {
@@ -185,22 +169,22 @@ impl Cluster {
         first_error.map_or(Ok(()), Err)
     }
 
-    /// Ends everything, whatever state it is in.
+    /// Stops all processes, whatever their state.
     pub(crate) async fn end(mut self) {
-        // All are told at once, so that the whole takes one grace period and not one each.
+        // Stop the nodes concurrently, so that they share one grace period.
         let nodes = self.nodes.drain(..).map(|mut node| {
             tokio::spawn(async move {
                 node.stop().await;
             })
         });
         for node in nodes.collect::<Vec<_>>() {
-            // It ends in any case; a panic of it has been printed.
+            // A panic of the task has already been printed.
             let _ = node.await;
         }
         self.server.stop().await;
     }
 
-    /// Why a node is gone: where the server is gone too, that is why.
+    /// Builds the error for a lost node. Blames the server if that has exited too.
     async fn lost(&mut self, number: usize) -> DemoError {
         tokio::time::sleep(Duration::from_millis(100)).await;
         if self.server.has_ended() {

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use dlm_client::graph::{Edge, GraphSnapshot, svg, text};
-use dlm_client::inspect;
-use dlm_client::{Role, Servers};
+use dlm_admin::graph::{Edge, GraphSnapshot, svg, text};
+use dlm_admin::inspect;
+use dlm_locks::{Role, Servers};
 use serde::Serialize;
 use tokio::time::timeout;
 
-/// How long the lock server may take to answer. It waits half a second for a node that is slow, and
-/// looks twice.
+/// The timeout for the lock server's reply. The server waits half a second for a slow node, and samples twice.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 
 /// One wait of a deadlock.
@@ -17,15 +16,14 @@ const ANSWER_WAIT: Duration = Duration::from_secs(5);
 pub(crate) struct EdgeReport {
     /// The task that waits.
     pub(crate) waiter: String,
-    /// The task in its way.
+    /// The task that blocks it.
     pub(crate) holder: String,
-    /// What both want.
     pub(crate) resource: String,
     /// The mode the waiter wants.
     pub(crate) wants: String,
     /// The mode the holder has.
     pub(crate) holds: String,
-    /// What the holder has it for: `operation`, `pin` or `fault`.
+    /// The purpose of the hold: `operation`, `pin` or `fault`.
     pub(crate) role: &'static str,
     /// How many pages the holder has pinned under it.
     pub(crate) pins: u32,
@@ -33,26 +31,24 @@ pub(crate) struct EdgeReport {
     pub(crate) waited_us: u64,
 }
 
-/// A deadlock that was seen twice, edge for edge.
+/// A deadlock whose edges were the same in two samples.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Deadlock {
     /// Its waits; the holder of each is the waiter of the next.
     pub(crate) edges: Vec<EdgeReport>,
-    /// The same for people.
+    /// The cycle as readable text.
     pub(crate) text: String,
     /// The whole graph as a picture.
     pub(crate) svg: String,
 }
 
-/// Looks for a deadlock; of several, one over as many nodes as possible.
-///
-/// # Errors
-/// One line, where the server cannot be asked.
+/// Looks for a deadlock, preferring the one that spans the most nodes. Fails with a one-line message if the query
+/// fails.
 pub(crate) async fn find(endpoint: &str) -> Result<Option<Deadlock>, String> {
     Ok(pick(&look(endpoint).await?))
 }
 
-/// The whole graph for people, or why there is none.
+/// Returns the whole graph as text, or an error message.
 pub(crate) async fn dump(endpoint: &str) -> String {
     look(endpoint)
         .await

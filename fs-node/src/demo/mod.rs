@@ -9,11 +9,14 @@ mod audit;
 pub(crate) mod child;
 pub(crate) mod cluster;
 mod deadlock;
+mod error;
 mod phase;
 mod process;
 pub(crate) mod progress;
 mod protocol;
 mod report;
+#[cfg(any(test, not(feature = "demo")))]
+mod server_program;
 mod table;
 pub(crate) mod volume;
 
@@ -22,111 +25,37 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use fs_node::Policy;
-use glockwork_volume::VolumeError;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::cluster::{Cluster, NodeSettings};
 use self::deadlock::Deadlock;
-use self::phase::Phase;
+pub(crate) use self::error::DemoError;
+use self::phase::PhasePlan;
 use self::progress::Display;
 use self::report::{Document, Record};
-use self::volume::{PrepareError, Volume};
+use self::volume::Volume;
 use crate::config::DemoConfig;
 use crate::workload::Group;
 
-/// The same-file group takes this part of the cross group's time, and at least half a second.
+/// The same-file group runs for the cross group's time divided by this, but at least half a second.
 const SAME_FILE_PART: u32 = 3;
 const SAME_FILE_LENGTH_MIN: Duration = Duration::from_millis(500);
 
-/// Why a demo did not come to its end.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DemoError {
-    /// The volume cannot be had.
-    #[error(transparent)]
-    Prepare(#[from] PrepareError),
-    /// The volume cannot be read at the end.
-    #[error("the volume cannot be checked: {0}")]
-    Audit(VolumeError),
-    /// A process cannot be started.
-    #[error("cannot start a process of this program: {0}")]
-    Start(io::Error),
-    /// A process ended by itself.
-    #[error("{name} died: {how}")]
-    Died {
-        /// Which.
-        name: String,
-        /// Its exit status and last words.
-        how: String,
-    },
-    /// A process says nothing.
-    #[error("{name} does not answer; if the machine is overloaded, try fewer --nodes or --tasks")]
-    Silent {
-        /// Which.
-        name: String,
-    },
-    /// A process does not end.
-    #[error("{name} did not stop by itself and was killed")]
-    Hangs {
-        /// Which.
-        name: String,
-    },
-    /// A process says something else than it should.
-    #[error("{name} said what is no event: {source}")]
-    Garbled {
-        /// Which.
-        name: String,
-        /// Why it is none.
-        source: serde_json::Error,
-    },
-    /// The lock graph cannot be had.
-    #[error("the lock graph cannot be read: {0}")]
-    Graph(String),
-    /// Nothing moves, and the graph shows no deadlock that could be broken up.
-    #[error(
-        "{policy} {group}: no operation ended for {seconds} s; the lock graph is above; run it again \
-         with the same --seed to see whether it comes back"
-    )]
-    Stuck {
-        /// The policy.
-        policy: Policy,
-        /// The operations.
-        group: Group,
-        /// How long.
-        seconds: u64,
-    },
-    /// The result cannot be written.
-    #[error("cannot write the result: {0}")]
-    Output(io::Error),
-    /// The lock graph's picture cannot be written.
-    #[error("cannot write {path}: {source}; give another path with --svg", path = path.display())]
-    Svg {
-        /// Where.
-        path: std::path::PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-}
-
-/// How a demo ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// Everything was as it must be.
+pub(crate) enum DemoOutcome {
     Passed,
-    /// Data errors, I/O errors, or a deadlock where there must be none.
+    /// Data errors, I/O errors, or a deadlock under a policy that promises none.
     Failed,
     /// A signal ended it.
     Interrupted,
 }
 
-/// Runs the demo to its end, or to the first signal.
-///
-/// # Errors
-/// [`DemoError`]; all processes have ended by then, and the temporary files are gone.
-pub(crate) async fn run(config: &DemoConfig) -> Result<Verdict, DemoError> {
+/// Runs the demo to completion or until a signal arrives. Even an error leaves no process or temporary file behind.
+pub(crate) async fn run(config: &DemoConfig) -> Result<DemoOutcome, DemoError> {
     let mut interrupt = signal(SignalKind::interrupt()).map_err(DemoError::Start)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(DemoError::Start)?;
     let mut hang_up = signal(SignalKind::hangup()).map_err(DemoError::Start)?;
-    // Not found out only when there is a deadlock to draw.
+    // Check the directory now, instead of failing when there is a deadlock to draw.
     let directory = config
         .svg
         .parent()
@@ -146,12 +75,12 @@ pub(crate) async fn run(config: &DemoConfig) -> Result<Verdict, DemoError> {
     let mut cluster = Cluster::start().await?;
     let outcome = tokio::select! {
         biased;
-        _ = interrupt.recv() => Ok(Verdict::Interrupted),
-        _ = terminate.recv() => Ok(Verdict::Interrupted),
-        _ = hang_up.recv() => Ok(Verdict::Interrupted),
+        _ = interrupt.recv() => Ok(DemoOutcome::Interrupted),
+        _ = terminate.recv() => Ok(DemoOutcome::Interrupted),
+        _ = hang_up.recv() => Ok(DemoOutcome::Interrupted),
         outcome = policies(config, &volume, &mut cluster, &mut display) => outcome,
     };
-    if !matches!(outcome, Ok(Verdict::Passed | Verdict::Failed)) {
+    if !matches!(outcome, Ok(DemoOutcome::Passed | DemoOutcome::Failed)) {
         display.clear();
     }
     cluster.end().await;
@@ -163,7 +92,7 @@ async fn policies(
     volume: &Volume,
     cluster: &mut Cluster,
     display: &mut Display,
-) -> Result<Verdict, DemoError> {
+) -> Result<DemoOutcome, DemoError> {
     let mut document = Document {
         seed: config.seed,
         nodes: config.layout.nodes,
@@ -181,13 +110,13 @@ async fn policies(
     display.clear();
     conclude(config, &document).map_err(DemoError::Output)?;
     Ok(if document.failed() {
-        Verdict::Failed
+        DemoOutcome::Failed
     } else {
-        Verdict::Passed
+        DemoOutcome::Passed
     })
 }
 
-/// Both groups under one policy, on nodes of their own, and the look at the volume afterwards.
+/// Runs both groups under one policy on fresh nodes, then audits the volume.
 async fn one_policy(
     config: &DemoConfig,
     volume: &Volume,
@@ -206,7 +135,7 @@ async fn one_policy(
         .await?;
     let phase = |group, length| {
         let (layout, seed) = (config.layout, config.seed);
-        Phase {
+        PhasePlan {
             policy,
             group,
             layout,
@@ -240,7 +169,7 @@ async fn one_policy(
     Ok([(Group::Cross, cross_record), (Group::SameFile, same_record)])
 }
 
-/// Tells of a deadlock that was found and has been broken up. Only the first one is drawn.
+/// Reports a deadlock that was found and broken. Draws only the first one.
 fn show_deadlock(
     config: &DemoConfig,
     display: &mut Display,

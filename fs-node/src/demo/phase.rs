@@ -1,4 +1,4 @@
-//! One group of operations under one policy: prepared, started, watched, ended.
+//! Prepares, starts, monitors and stops one group of operations under one policy.
 
 use std::time::{Duration, Instant};
 
@@ -10,61 +10,54 @@ use super::cluster::Cluster;
 use super::deadlock::{self, Deadlock};
 use super::progress::Display;
 use super::protocol::{Event, Order};
+use crate::workload::expected::ExpectedContents;
 use crate::workload::layout::Layout;
-use crate::workload::ledger::Ledger;
 use crate::workload::{Group, Plan};
-use dlm_client::nodes::{Errors, Tally};
+use dlm_admin::nodes::{Errors, Tally};
 
-/// A run without a single operation for this long is given up: no lock is held for a hundredth of it.
+/// A run is aborted if no operation completes for this long. No lock is held for even a hundredth of it.
 const STALL_MAX: Duration = Duration::from_secs(20);
-/// A run without an operation for this long is looked at.
+/// The demo checks for deadlocks if no operation completes for this long.
 const STALL_SUSPICIOUS: Duration = Duration::from_secs(2);
-/// How often the lock graph is asked for cycles.
+/// How often the demo checks the lock graph for cycles.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// How many times its length `block` may take to deadlock before the demo goes on without.
+/// The demo waits up to this many times the phase's length for `block` to deadlock.
 const PATIENCE: u32 = 10;
-/// How often the display moves.
+/// The display's refresh interval.
 const TICK: Duration = Duration::from_millis(100);
-/// Nodes whose operations are shown one by one: more do not fit a line.
+/// The number of per-node counts shown. More do not fit on a line.
 const NODES_SHOWN_MAX: usize = 6;
-/// Of a hundred operations, how many read.
 const READS_PERCENT: u8 = 50;
-/// How long the regions may take to be written.
+/// The timeout for the initial write of the regions.
 const PREPARE_WAIT: Duration = Duration::from_secs(60);
 
-/// What is to be run.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Phase {
-    /// The policy.
+pub(crate) struct PhasePlan {
     pub(crate) policy: Policy,
-    /// The operations.
     pub(crate) group: Group,
-    /// Nodes, tasks, files.
     pub(crate) layout: Layout,
-    /// The seed of all choices.
+    /// The seed of all random choices.
     pub(crate) seed: u64,
-    /// How long.
     pub(crate) length: Duration,
 }
 
-/// What came of it.
 #[derive(Debug)]
 pub(crate) struct PhaseResult {
     /// The sum over the nodes.
     pub(crate) tally: Tally,
     /// Operations of each node.
     pub(crate) node_ops: Vec<u64>,
-    /// What every task wrote.
-    pub(crate) ledgers: Vec<Ledger>,
-    /// The deadlock that ended it.
+    /// The contents that each task wrote.
+    pub(crate) ledgers: Vec<ExpectedContents>,
+    /// The deadlock that ended the phase.
     pub(crate) deadlock: Option<Deadlock>,
-    /// What the phase before had left behind that was wrong.
+    /// Data errors left by the previous phase.
     pub(crate) found: Errors,
 }
 
-/// A phase that runs.
+/// A running phase.
 struct Watch<'a> {
-    phase: Phase,
+    phase: PhasePlan,
     cluster: &'a mut Cluster,
     display: &'a mut Display,
     started: Instant,
@@ -74,14 +67,11 @@ struct Watch<'a> {
     ending: bool,
     extended: bool,
     deadlock: Option<Deadlock>,
-    results: Vec<Option<(Tally, Vec<Ledger>)>>,
+    results: Vec<Option<(Tally, Vec<ExpectedContents>)>>,
 }
 
-impl Phase {
-    /// Runs it on the cluster's nodes.
-    ///
-    /// # Errors
-    /// [`DemoError`]: a process died, or nothing moved for too long.
+impl PhasePlan {
+    /// Runs the phase on the cluster's nodes. Fails if a process dies or the run stalls.
     pub(crate) async fn run(
         self,
         cluster: &mut Cluster,
@@ -135,7 +125,7 @@ impl Phase {
         }
     }
 
-    /// Whether the demo is here to see a deadlock.
+    /// Returns whether this phase is meant to deadlock.
     fn awaits_deadlock(&self) -> bool {
         self.policy == Policy::Block && self.group == Group::Cross
     }
@@ -167,7 +157,7 @@ impl Watch<'_> {
                 self.results[node] = Some((tally, ledgers));
                 ops
             }
-            // Late answers of the phase before.
+            // Late replies from the previous phase.
             Event::Ready | Event::Prepared { .. } => return,
         };
         if ops > self.ops[node] {
@@ -197,7 +187,7 @@ impl Watch<'_> {
         suspicious && self.looked.elapsed() > LOOK_EVERY
     }
 
-    /// Asks for the lock graph. A deadlock is broken up at once.
+    /// Fetches the lock graph, and breaks any deadlock at once.
     async fn look(&mut self) -> Result<(), DemoError> {
         let found = deadlock::find(self.cluster.endpoint()).await;
         self.looked = Instant::now();
@@ -210,9 +200,9 @@ impl Watch<'_> {
         self.cluster.order(|_| Order::Interrupt).await
     }
 
-    /// Whether the time is up. `block` gets more of it where it has not deadlocked yet.
+    /// Returns whether the time is up. Extends it for `block` if that has not deadlocked yet.
     fn is_over(&mut self, elapsed: Duration) -> bool {
-        let Phase { policy, length, .. } = self.phase;
+        let PhasePlan { policy, length, .. } = self.phase;
         if elapsed < length {
             return false;
         }

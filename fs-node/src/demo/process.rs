@@ -1,4 +1,4 @@
-//! One child process as the demo sees it: orders in, events out, and its last words.
+//! The demo's handle on a child process: its input, its output, and the tail of its standard error.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -13,17 +13,16 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// Lines of a child's standard error that are kept: a panic with a backtrace.
+/// Lines kept of a child's standard error: enough for a panic with a backtrace.
 const LAST_WORDS_MAX: usize = 200;
 /// How long a child may take to end by itself.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// What a child's standard output said.
+/// An item from a child's standard output.
 #[derive(Debug)]
-pub(crate) enum Said {
-    /// A line.
+pub(crate) enum ChildOutput {
     Line(String),
-    /// It was closed: the process has ended, or is about to.
+    /// The output was closed: the process has exited, or is about to.
     Ended,
 }
 
@@ -38,16 +37,13 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Starts this very program with other arguments, in a process group of its own so that a Ctrl-C at
-    /// the terminal reaches only the demo. Its output goes to `inbox` under `number`.
-    ///
-    /// # Errors
-    /// The operating system's.
+    /// Starts this program with other arguments, in its own process group so that Ctrl-C at the terminal reaches only
+    /// the demo. The child's output goes to `inbox`, tagged with `number`.
     pub(crate) fn start(
         name: String,
         arguments: &[OsString],
         number: usize,
-        inbox: mpsc::UnboundedSender<(usize, Said)>,
+        inbox: mpsc::UnboundedSender<(usize, ChildOutput)>,
     ) -> io::Result<Self> {
         let mut child = Command::new(std::env::current_exe()?)
             .args(arguments)
@@ -72,15 +68,11 @@ impl Process {
         })
     }
 
-    /// What the demo calls it.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Sends a line.
-    ///
-    /// # Errors
-    /// The process is gone.
+    /// Sends a line. Fails if the process has exited.
     pub(crate) async fn send(&mut self, mut line: String) -> io::Result<()> {
         line.push('\n');
         match &mut self.input {
@@ -89,32 +81,27 @@ impl Process {
         }
     }
 
-    /// Waits until it has ended.
-    ///
-    /// # Errors
-    /// The operating system's.
+    /// Waits for the process to exit.
     pub(crate) async fn ended(&mut self) -> io::Result<ExitStatus> {
         self.child.wait().await
     }
 
-    /// Whether it has ended.
     pub(crate) fn has_ended(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// Closes its input and waits; kills it where that takes too long. The exit status, `None` where it
-    /// was killed.
+    /// Closes the child's input and returns its exit status. Kills it and returns `None` if it takes too long.
     pub(crate) async fn stop(&mut self) -> Option<ExitStatus> {
         drop(self.input.take());
         if let Ok(Ok(status)) = timeout(GRACE, self.child.wait()).await {
             return Some(status);
         }
-        // An error says that it has ended meanwhile.
+        // An error means that the child has exited meanwhile.
         let _ = self.child.kill().await;
         None
     }
 
-    /// How it ended and what it said last, in one line.
+    /// Describes the exit status and the last error output in one line.
     pub(crate) async fn epitaph(&mut self) -> String {
         let how = match timeout(GRACE, self.child.wait()).await {
             Ok(Ok(status)) => status.to_string(),
@@ -134,7 +121,7 @@ impl Process {
     }
 }
 
-/// The lines that say why: a panic's place and message, which a backtrace may follow, or the last two.
+/// Picks the lines that explain an exit: a panic's location and message without the backtrace, or else the last two.
 fn telling(words: &[String]) -> &[String] {
     let panic = words.iter().position(|line| line.contains("panicked at"));
     let from = panic.unwrap_or_else(|| words.len().saturating_sub(2));
@@ -144,24 +131,25 @@ fn telling(words: &[String]) -> &[String] {
 async fn forward(
     output: impl AsyncRead + Unpin,
     number: usize,
-    inbox: mpsc::UnboundedSender<(usize, Said)>,
+    inbox: mpsc::UnboundedSender<(usize, ChildOutput)>,
 ) {
     let mut lines = BufReader::new(output).lines();
-    // Whoever does not listen any more is about to kill the child.
+    // If the receiver is gone, the demo is about to kill the child.
     while let Ok(Some(line)) = lines.next_line().await {
-        let _ = inbox.send((number, Said::Line(line)));
+        let _ = inbox.send((number, ChildOutput::Line(line)));
     }
-    let _ = inbox.send((number, Said::Ended));
+    let _ = inbox.send((number, ChildOutput::Ended));
 }
 
 async fn remember(complaints: impl AsyncRead + Unpin, last_words: Arc<Mutex<VecDeque<String>>>) {
-    let mut lines = BufReader::new(complaints).lines();
-    while let Ok(Some(line)) = lines.next_line().await {
+    // Read bytes, so that a line with invalid UTF-8 does not end the loop.
+    let mut lines = BufReader::new(complaints).split(b'\n');
+    while let Ok(Some(line)) = lines.next_segment().await {
         let mut words = last_words.lock().unwrap_or_else(PoisonError::into_inner);
         if words.len() == LAST_WORDS_MAX {
             words.pop_front();
         }
-        words.push_back(line);
+        words.push_back(String::from_utf8_lossy(&line).into_owned());
     }
 }
 

@@ -1,12 +1,12 @@
-//! What the demo says to its node processes and what they answer: JSON, a line each, on the node's
-//! standard input and output. The end of its input tells a node to stop.
+//! The protocol between the demo and its nodes: one JSON message per line on the node's standard input and output. A
+//! node stops when its input closes.
 
 use fs_node::Policy;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::workload::Plan;
-use crate::workload::ledger::Ledger;
-use dlm_client::nodes::{Errors, Tally};
+use crate::workload::expected::ExpectedContents;
+use dlm_admin::nodes::{Errors, Tally};
 
 /// From the demo to a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -14,17 +14,15 @@ use dlm_client::nodes::{Errors, Tally};
 pub(crate) enum Order {
     /// Follow this policy, start the plan's tasks, write their regions, and wait.
     Prepare {
-        /// The policy.
         #[serde(serialize_with = "policy_name", deserialize_with = "policy_named")]
         policy: Policy,
-        /// What the tasks are to do.
         plan: Plan,
     },
     /// Let the tasks run.
     Start,
-    /// End the tasks after the operation each is in.
+    /// Stop each task after its current operation.
     Finish,
-    /// End the tasks, and every wait for a lock with them.
+    /// Stop the tasks, and interrupt all waits for locks.
     Interrupt,
 }
 
@@ -34,22 +32,21 @@ pub(crate) enum Order {
 pub(crate) enum Event {
     /// The node is part of the cluster.
     Ready,
-    /// The tasks wait. What they found of an earlier run in their regions was wrong so often.
+    /// The tasks are waiting for `Start`.
     Prepared {
-        /// Errors that the earlier run left behind.
+        /// Data errors that the previous run left in the tasks' regions.
         found: Errors,
     },
-    /// They run.
+    /// The tasks are running.
     Progress {
         /// Operations so far.
         ops: u64,
     },
-    /// They have ended.
+    /// The tasks have finished.
     Result {
-        /// What they counted.
         tally: Tally,
-        /// What they wrote.
-        ledgers: Vec<Ledger>,
+        /// The contents that each task wrote.
+        ledgers: Vec<ExpectedContents>,
     },
 }
 
@@ -85,7 +82,7 @@ mod tests {
             io_pages: 1,
             part_ios: 2,
         };
-        let ledgers = vec![Ledger::new(&layout, Writer { node: 1, task: 0 })];
+        let ledgers = vec![ExpectedContents::new(&layout, Writer { node: 1, task: 0 })];
         for event in [Event::Ready, Event::Result { tally, ledgers }] {
             let line = serde_json::to_string(&event).unwrap();
             assert_eq!(serde_json::from_str::<Event>(&line).unwrap(), event);

@@ -1,4 +1,4 @@
-//! What the demo says at the end: one record for each policy and group, as JSON and for the table.
+//! The demo's final report: one record per policy and group, for JSON and for the table.
 
 use fs_node::Policy;
 use serde::Serialize;
@@ -6,14 +6,13 @@ use serde::Serialize;
 use super::deadlock::EdgeReport;
 use super::phase::PhaseResult;
 use crate::workload::Group;
-use dlm_client::nodes::Errors;
+use dlm_admin::nodes::Errors;
 
-/// The whole document.
+/// The whole report.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Document {
-    /// The seed of all choices; with the same flags it gives the same choices again.
+    /// The random seed. The same seed and flags give the same choices.
     pub(crate) seed: u64,
-    /// How many nodes.
     pub(crate) nodes: usize,
     /// The cross group, a record for each policy.
     pub(crate) policies: Vec<Record>,
@@ -24,48 +23,43 @@ pub(crate) struct Document {
 /// One policy on one group.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Record {
-    /// The policy's name.
     pub(crate) policy: &'static str,
-    /// Whether it ended in a deadlock.
     pub(crate) deadlocked: bool,
     /// The deadlock: each edge's holder is the next one's waiter.
     pub(crate) cycle: Vec<EdgeReport>,
-    /// Operations.
     pub(crate) ops: u64,
-    /// Operations of all nodes in a second.
+    /// Operations per second, over all nodes.
     pub(crate) ops_per_s: f64,
-    /// Half of the operations took no longer, in microseconds.
+    /// The median latency in microseconds.
     pub(crate) p50_us: u64,
-    /// 99 of 100 took no longer.
+    /// The 99th percentile of the latency.
     pub(crate) p99_us: u64,
-    /// None took longer.
+    /// The maximum latency.
     pub(crate) max_us: u64,
-    /// Times an operation began again from where it was.
+    /// Times an operation restarted from its current position.
     pub(crate) retries: u64,
-    /// Trylocks that failed.
     pub(crate) trylock_failed: u64,
     /// Times locks were dropped and taken again.
     pub(crate) lock_cycles_total: u64,
-    /// The most in one operation.
+    /// The most lock cycles in one operation.
     pub(crate) lock_cycles_max: u32,
     /// Operations through bounce memory.
     pub(crate) bounced: u64,
     /// Operations that reached their policy's bound.
     pub(crate) fallbacks: u64,
-    /// Lock operations sent and callbacks received, of everything that ran, for each operation.
+    /// All lock operations sent and callbacks received during the run, divided by `ops`.
     pub(crate) lock_messages_per_op: f64,
-    /// The smallest and the largest part of all operations that one node did.
+    /// The smallest and the largest fraction of all operations that one node did.
     pub(crate) node_share_min_max: [f64; 2],
-    /// Pages that held what they must not hold, while it ran or on the volume afterwards.
+    /// Pages with wrong contents, found during the run or on the volume afterwards.
     pub(crate) data_errors: u64,
     /// Operations that failed, were short, or broke their policy's bound.
     pub(crate) io_errors: u64,
-    /// What the first few of both were.
+    /// Descriptions of the first few data and I/O errors.
     pub(crate) errors: Vec<String>,
 }
 
 impl Record {
-    /// The record of a run.
     pub(crate) fn new(policy: Policy, result: &PhaseResult) -> Self {
         let tally = &result.tally;
         let seconds = tally.elapsed_us as f64 / 1e6;
@@ -97,13 +91,12 @@ impl Record {
         record
     }
 
-    /// Data errors that were found when the run was over.
+    /// Adds data errors, such as those found after the run.
     pub(crate) fn add_data_errors(&mut self, errors: &Errors) {
         self.data_errors += errors.count;
         self.errors.extend(errors.first.iter().cloned());
     }
 
-    /// Whether it did what it must not.
     fn failed(&self) -> bool {
         let harmless = self.policy == Policy::Block.name();
         self.data_errors > 0 || self.io_errors > 0 || (self.deadlocked && !harmless)
@@ -111,7 +104,6 @@ impl Record {
 }
 
 impl Document {
-    /// Where a record of this group goes.
     pub(crate) fn add(&mut self, group: Group, record: Record) {
         match group {
             Group::Cross => self.policies.push(record),
@@ -119,8 +111,7 @@ impl Document {
         }
     }
 
-    /// Whether any run did what it must not: data or I/O errors, or a deadlock where the policy
-    /// promises none.
+    /// Returns whether any run had data or I/O errors, or deadlocked under a policy that promises not to.
     pub(crate) fn failed(&self) -> bool {
         self.policies
             .iter()
@@ -128,7 +119,7 @@ impl Document {
             .any(Record::failed)
     }
 
-    /// What the numbers say, in sentences.
+    /// Summarizes the results in sentences.
     pub(crate) fn sentences(&self) -> Vec<String> {
         let mut said: Vec<String> = self.policies.iter().map(sentence).collect();
         let records = || self.policies.iter().chain(&self.same_file);

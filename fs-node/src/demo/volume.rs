@@ -1,4 +1,4 @@
-//! The demo's volume. Nothing that somebody may want is overwritten.
+//! The demo's volume. The demo never overwrites a user's data.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -10,43 +10,32 @@ use fs_node::gfs2::format::{Options, lay_out};
 use glockwork_volume::{Access, Device, VolumeError};
 use tempfile::TempDir;
 
-/// Bytes of each node's journal: the smallest one.
+/// The size of each node's journal: the minimum allowed.
 const JOURNAL_BYTES: u64 = 8 << 20;
 
 /// A volume that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PrepareError {
-    /// There is no place for it.
     #[error(
         "cannot make a temporary directory: {0}; set TMPDIR to a directory that can be written"
     )]
     TempDir(io::Error),
-    /// It has too few journals.
     #[error(
         "{path} has {there} journals, and {wanted} nodes need one each; add some with gfs2_jadd"
     )]
     Journals {
-        /// The volume.
         path: PathBuf,
-        /// How many there are.
         there: usize,
-        /// How many there have to be.
         wanted: usize,
     },
-    /// It cannot be written.
     #[error("cannot write {path}: {source}", path = path.display())]
-    Write {
-        /// The volume.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// It cannot be read, or is none.
+    Write { path: PathBuf, source: io::Error },
+    /// The file is unreadable or not a volume.
     #[error(transparent)]
     Volume(#[from] VolumeError),
 }
 
-/// A volume that the nodes can use. A temporary one goes when this is dropped.
+/// A volume for the nodes. A temporary one is deleted on drop.
 #[derive(Debug)]
 pub(crate) struct Volume {
     path: PathBuf,
@@ -54,11 +43,8 @@ pub(crate) struct Volume {
 }
 
 impl Volume {
-    /// A new volume in a temporary directory, for so many nodes and with room for files of so many bytes; or the one at
-    /// `path`, in which nothing but the workload's own files is touched.
-    ///
-    /// # Errors
-    /// [`PrepareError`].
+    /// Checks the volume at `path`, on which the demo touches only the workload's own files. Without a path, creates a
+    /// temporary volume for `nodes` nodes and `bytes` of file data.
     pub(crate) fn prepare(
         path: Option<&Path>,
         nodes: usize,
@@ -91,14 +77,13 @@ impl Volume {
         })
     }
 
-    /// Where it is.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }
 
-/// Makes one. All of the file is written: I/O on a file that has its space never takes the lock of its inode, with which
-/// a node that waits for a page would stall another one's write.
+/// Creates a volume, and writes the whole backing file. I/O on allocated space never takes the host inode's lock, with
+/// which a node that waits for a page would stall another node's write.
 fn make(path: &Path, nodes: usize, bytes: u64) -> Result<(), PrepareError> {
     let failed = |source| PrepareError::Write {
         path: path.into(),

@@ -4,34 +4,33 @@ use std::ffi::CStr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use dlm_client::glocks::HolderRequest;
-use dlm_client::{GlockName, HolderFlags, Role};
-use fs_core::fault::Access;
+use dlm_locks::glocks::HolderRequest;
+use dlm_locks::{GlockName, HolderFlags, Role};
+use fs_core::direct_io::Access;
 use fs_core::limits::PAGE_BYTES;
 
-use super::IoError;
-use super::pieces::{Piece, Place};
+use super::pieces::{MemoryKind, Piece};
+use super::{IoContext, IoError};
 use crate::cache::{CachedInode, Memory, Share, Vma, page_of};
-use crate::node::Task;
 
 const NAME: &CStr = c"glockwork-bounce";
 
-/// Bytes moved under one hold of the glock, and of the memory that is kept for it.
+/// The most bytes moved under one hold of the glock, and the size of a pooled buffer.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 
-/// Memories of [`CHUNK_BYTES`] that nobody uses now, and how many are kept: as many as threads are apt to need at once.
-/// To make one takes ten times as long as to read a page that is cached.
+/// A pool of idle buffers, about as many as threads use at once. Creating one takes ten times as long as reading a
+/// cached page.
 static SPARE: Mutex<Vec<Arc<Memory>>> = Mutex::new(Vec::new());
 const SPARE_MAX: usize = 16;
 
-/// Memory of the node as large as the pieces that it stands for.
+/// A buffer of the node that stands in for pieces of user memory.
 pub(super) struct Bounce {
     pub(super) memory: Arc<Memory>,
     is_kept: bool,
 }
 
 impl Bounce {
-    /// So many zeros.
+    /// Allocates a zeroed buffer.
     pub(super) fn new(bytes: usize) -> Result<Self, IoError> {
         let bytes = bytes.max(1).next_multiple_of(PAGE_BYTES);
         Ok(Self {
@@ -40,7 +39,7 @@ impl Bounce {
         })
     }
 
-    /// [`CHUNK_BYTES`] of whatever was there before: for who reads only what he has written.
+    /// Takes [`CHUNK_BYTES`] from the pool. They contain old data, so the caller must write before it reads.
     pub(super) fn chunk() -> Result<Self, IoError> {
         let spare = spare().pop();
         let memory = match spare {
@@ -56,20 +55,25 @@ impl Bounce {
     /// Copies a piece of user memory in, to `to`; returns the bytes copied.
     ///
     /// # Errors
-    /// A lock that cannot be had; a page that cannot be read.
-    pub(super) fn copy_in(&self, task: &Task, piece: &Piece, to: usize) -> Result<usize, IoError> {
+    /// If the page cannot be locked or read.
+    pub(super) fn copy_in(
+        &self,
+        task: &IoContext<'_>,
+        piece: &Piece,
+        to: usize,
+    ) -> Result<usize, IoError> {
         let mut block = vec![0; piece.len];
-        match &piece.place {
-            Place::Plain => {
+        match &piece.kind {
+            MemoryKind::Plain => {
                 return Ok(self
                     .memory
                     .fetch_user(to, piece.addr, piece.len)
                     .unwrap_or(0));
             }
-            Place::Mapped(vma) if vma.share() == Share::Private => {
+            MemoryKind::Mapped(vma) if vma.share() == Share::Private => {
                 vma.memory().copy_to(piece.addr - vma.addr(), &mut block)?;
             }
-            Place::Mapped(vma) => {
+            MemoryKind::Mapped(vma) => {
                 let inode = hold(task, vma, piece, Access::Read)?;
                 inode.inode.copy_out(inode.offset, &mut block, 0)?;
             }
@@ -81,14 +85,14 @@ impl Bounce {
     /// Copies from `from` out to a piece of user memory; returns the bytes copied.
     ///
     /// # Errors
-    /// A lock that cannot be had; a page that cannot be read.
+    /// If the page cannot be locked or read.
     pub(super) fn copy_out(
         &self,
-        task: &Task,
+        task: &IoContext<'_>,
         piece: &Piece,
         from: usize,
     ) -> Result<usize, IoError> {
-        if let Place::Plain = piece.place {
+        if let MemoryKind::Plain = piece.kind {
             return Ok(self
                 .memory
                 .store_user(from, piece.addr, piece.len)
@@ -96,13 +100,13 @@ impl Bounce {
         }
         let mut block = vec![0; piece.len];
         self.memory.copy_to(from, &mut block);
-        match &piece.place {
-            Place::Mapped(vma) if vma.share() == Share::Shared => {
+        match &piece.kind {
+            MemoryKind::Mapped(vma) if vma.share() == Share::Shared => {
                 let inode = hold(task, vma, piece, Access::Write)?;
                 inode.inode.copy_in(inode.offset, &block)?;
             }
-            Place::Mapped(vma) => vma.memory().copy_from(piece.addr - vma.addr(), &block)?,
-            Place::Plain => unreachable!("handled above"),
+            MemoryKind::Mapped(vma) => vma.memory().copy_from(piece.addr - vma.addr(), &block)?,
+            MemoryKind::Plain => unreachable!("handled above"),
         }
         Ok(piece.len)
     }
@@ -118,33 +122,38 @@ impl Drop for Bounce {
 }
 
 fn spare() -> MutexGuard<'static, Vec<Arc<Memory>>> {
-    // Whole at every moment.
+    // A panic cannot leave the pool inconsistent.
     SPARE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A page under a glock that is held for it.
-struct Held<'a> {
+struct LockedPage<'a> {
     inode: &'a CachedInode,
     offset: usize,
-    _holder: dlm_client::glocks::Holder,
+    _holder: dlm_locks::glocks::Holder,
 }
 
-/// Enters the fault handler as a function: takes the glock of the page that `piece` lies in.
-fn hold<'a>(task: &Task, vma: &'a Vma, piece: &Piece, access: Access) -> Result<Held<'a>, IoError> {
-    let filesystem = task.filesystem();
+/// Locks and prepares the page that `piece` lies in, as a page fault would.
+fn hold<'a>(
+    task: &IoContext<'_>,
+    vma: &'a Vma,
+    piece: &Piece,
+    access: Access,
+) -> Result<LockedPage<'a>, IoError> {
+    let filesystem = task.filesystem;
     let holder = filesystem.glocks.lock(HolderRequest {
         name: GlockName::inode(vma.inode()),
         state: access.state(),
         flags: HolderFlags::empty(),
-        owner: task.owner(),
+        owner: task.owner,
         role: Role::Fault,
     })?;
     let offset = vma.offset_at(piece.addr);
     debug_assert_eq!(page_of(offset), page_of(offset + piece.len - 1));
-    filesystem.reach_page(task.owner(), vma.cached(), page_of(offset), access)?;
+    filesystem.reach_page(task.owner, vma.cached(), page_of(offset), access)?;
     let faults = &filesystem.cache.counters.faults;
     faults.fetch_add(1, Ordering::Relaxed);
-    Ok(Held {
+    Ok(LockedPage {
         inode: vma.cached(),
         offset,
         _holder: holder,

@@ -3,48 +3,47 @@
 //! User memory is touched with no lock held, before the glock is taken or after it is released, so that
 //! the buffer may lie in any mapping, one of the same file included.
 
-use dlm_client::State;
-use fs_core::fault::{Access, Direction};
+use dlm_locks::State;
+use fs_core::direct_io::{Access, Direction};
 use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::Dinode;
 use fs_core::limits::PAGE_BYTES;
 
 use super::bounce::{Bounce, CHUNK_BYTES};
 use super::pieces::{self, Piece};
-use super::{IoError, Outcome, UserBuf};
+use super::{IoContext, IoError, Outcome, UserBuf};
 use crate::cache::CachedInode;
-use crate::node::Task;
-use crate::vfs::Place;
+use crate::vfs::WritePosition;
 
 pub(crate) fn buffered_read(
-    task: &Task,
+    task: &IoContext<'_>,
     number: u64,
     offset: u64,
     bufs: &[UserBuf],
 ) -> Result<Outcome, IoError> {
-    let inode = task.filesystem().open_inode(number)?;
+    let inode = task.filesystem.open_inode(number)?;
     let dinode = look(task, number)?;
     let there = usize::try_from(dinode.size.saturating_sub(offset)).unwrap_or(usize::MAX);
     let total = bytes(bufs).min(there);
-    let pieces = pieces::cut(&task.filesystem().cache, bufs, total);
+    let pieces = pieces::cut(&task.filesystem.cache, bufs, total);
     let bytes = move_pieces(task, Direction::Read, &inode, offset as usize, &pieces)?;
-    task.filesystem().cache.reclaim(number);
-    task.filesystem().accessed(task.owner(), &dinode);
+    task.filesystem.cache.reclaim(number);
+    task.filesystem.accessed(task.owner, &dinode);
     Ok(Outcome {
         bytes,
         ..Outcome::default()
     })
 }
 
-/// `offset`: `None` is the end of the file, whoever made it end there.
+/// Writes at `offset`, or appends if that is `None`.
 pub(crate) fn buffered_write(
-    task: &Task,
+    task: &IoContext<'_>,
     number: u64,
     offset: Option<u64>,
     bufs: &[UserBuf],
 ) -> Result<Outcome, IoError> {
-    let inode = task.filesystem().open_inode(number)?;
-    let pieces = pieces::cut(&task.filesystem().cache, bufs, bytes(bufs));
+    let inode = task.filesystem.open_inode(number)?;
+    let pieces = pieces::cut(&task.filesystem.cache, bufs, bytes(bufs));
     let bytes = match offset {
         Some(offset) => {
             let offset = usize::try_from(offset);
@@ -53,27 +52,27 @@ pub(crate) fn buffered_write(
         }
         None => append(task, &inode, &pieces)?,
     };
-    task.filesystem().cache.reclaim(number);
+    task.filesystem.cache.reclaim(number);
     Ok(Outcome {
         bytes,
         ..Outcome::default()
     })
 }
 
-/// What all of `bufs` hold.
+/// Returns the total length of `bufs`.
 pub(super) fn bytes(bufs: &[UserBuf]) -> usize {
     bufs.iter()
         .fold(0, |sum: usize, buf| sum.saturating_add(buf.len))
 }
 
-/// What the file is like now.
-fn look(task: &Task, number: u64) -> Result<Dinode, IoError> {
-    let _holder = task.filesystem().hold(task.owner(), number, State::Sh)?;
-    task.filesystem().regular(number)
+/// Reads the file's inode under SH.
+fn look(task: &IoContext<'_>, number: u64) -> Result<Dinode, IoError> {
+    let _holder = task.filesystem.hold(task.owner, number, State::Sh)?;
+    task.filesystem.regular(number)
 }
 
-/// Each part of up to [`CHUNK_BYTES`] comes in one piece behind whatever others append.
-fn append(task: &Task, inode: &CachedInode, pieces: &[Piece]) -> Result<usize, IoError> {
+/// Appends `pieces`. Each part of up to [`CHUNK_BYTES`] is atomic with respect to other appends.
+fn append(task: &IoContext<'_>, inode: &CachedInode, pieces: &[Piece]) -> Result<usize, IoError> {
     let allowed = pieces::allowed(pieces, Access::Read);
     let parts: Vec<Piece> = pieces.iter().flat_map(split).collect();
     let mut parts = parts
@@ -96,8 +95,8 @@ fn append(task: &Task, inode: &CachedInode, pieces: &[Piece]) -> Result<usize, I
         if data.is_empty() {
             break;
         }
-        let filesystem = task.filesystem();
-        let written = filesystem.write_bytes(task.owner(), inode, Place::End, &data)?;
+        let filesystem = task.filesystem;
+        let written = filesystem.write_bytes(task.owner, inode, WritePosition::End, &data)?;
         done += written;
         if short || written < data.len() {
             break;
@@ -109,10 +108,10 @@ fn append(task: &Task, inode: &CachedInode, pieces: &[Piece]) -> Result<usize, I
     }
 }
 
-/// Moves `pieces`, the first of which belongs at `offset` of the inode less its `at`; returns how far
-/// into the I/O it came. EFAULT only where not a byte was moved.
+/// Transfers each piece at file offset `offset + piece.at`, and returns the position reached in the I/O. Fails with
+/// EFAULT only if no byte was transferred.
 pub(super) fn move_pieces(
-    task: &Task,
+    task: &IoContext<'_>,
     direction: Direction,
     inode: &CachedInode,
     offset: usize,
@@ -134,7 +133,7 @@ pub(super) fn move_pieces(
             Direction::Read => {
                 let place = offset + piece.at;
                 match from_cache(task, inode, place, &bounce, piece.len) {
-                    // It was cut meanwhile, and ends here.
+                    // The file was truncated meanwhile and ends here.
                     Ok(0) => return Ok(done),
                     Ok(len) => bounce.copy_out(
                         task,
@@ -169,7 +168,7 @@ pub(super) fn move_pieces(
     }
 }
 
-/// A piece may be as long as a mapping; the bounce memory is not.
+/// Splits a piece into parts that fit the bounce memory.
 fn split(piece: &Piece) -> impl Iterator<Item = Piece> {
     let piece = piece.clone();
     (0..piece.len).step_by(CHUNK_BYTES).map(move |from| Piece {
@@ -180,16 +179,16 @@ fn split(piece: &Piece) -> impl Iterator<Item = Piece> {
     })
 }
 
-/// Returns how many bytes the file has there.
+/// Copies from the page cache into `bounce`. Returns a short count at the end of the file.
 fn from_cache(
-    task: &Task,
+    task: &IoContext<'_>,
     inode: &CachedInode,
     offset: usize,
     bounce: &Bounce,
     len: usize,
 ) -> Result<usize, IoError> {
-    let filesystem = task.filesystem();
-    let _holder = filesystem.hold(task.owner(), inode.number(), State::Sh)?;
+    let filesystem = task.filesystem;
+    let _holder = filesystem.hold(task.owner, inode.number(), State::Sh)?;
     let size = usize::try_from(filesystem.regular(inode.number())?.size).unwrap_or(usize::MAX);
     let len = len.min(size.saturating_sub(offset));
     let end = size.div_ceil(PAGE_BYTES);
@@ -204,7 +203,7 @@ fn from_cache(
 }
 
 fn to_cache(
-    task: &Task,
+    task: &IoContext<'_>,
     inode: &CachedInode,
     offset: usize,
     bounce: &Bounce,
@@ -212,12 +211,11 @@ fn to_cache(
 ) -> Result<usize, IoError> {
     let mut data = vec![0; len];
     bounce.memory.copy_to(0, &mut data);
-    let place = Place::At(offset as u64);
-    task.filesystem()
-        .write_bytes(task.owner(), inode, place, &data)
+    let place = WritePosition::At(offset as u64);
+    task.filesystem.write_bytes(task.owner, inode, place, &data)
 }
 
-/// The parts of `offset..offset + len` that lie in one page each: where, and how long.
+/// Splits `offset..offset + len` at page boundaries into offsets and lengths.
 fn by_page(offset: usize, len: usize) -> impl Iterator<Item = (usize, usize)> {
     let end = offset + len;
     let mut from = offset;

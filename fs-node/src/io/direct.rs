@@ -1,43 +1,41 @@
 //! Direct I/O: between the volume and user memory, which may be mapped from other files of the volume.
 //!
-//! The I/O holds its target's glock (DF), walks the buffer and pins what lies in mappings, page by page,
-//! under the rules of its policy ([`fs_core::fault`]); then the kernel moves the bytes between the device
-//! and the pinned pages through the node's own view of them, which never faults.
+//! The I/O holds its target's glock in DF, walks the buffer, and pins each mapped page under the rules of its policy
+//! ([`fs_core::direct_io`]). The kernel then moves the bytes between the device and the pinned pages. It uses the
+//! node's own mapping of those pages, which never faults.
 
 mod pass;
 
-use dlm_client::glocks::HolderRequest;
-use dlm_client::{GlockName, HolderFlags, Role, State};
-use fs_core::fault::{Direction, Why};
-use fs_core::limits::PAGE_BYTES;
+use dlm_locks::glocks::HolderRequest;
+use dlm_locks::{GlockName, HolderFlags, Role, State};
+use fs_core::direct_io::{Direction, Why};
 
 use super::buffered;
 use super::pieces::{self, Piece};
-use super::{IoError, Outcome, UserBuf};
+use super::{IoContext, IoError, Outcome, UserBuf};
 use crate::cache::CachedInode;
-use crate::node::Task;
 use pass::{Exit, Pass};
 
-/// Bytes that one record covers. A longer I/O is done in parts: its bounce memory is bounded.
-const RECORD_BYTES_MAX: usize = 16 << 20;
+/// The most bytes in one pass. This bounds the bounce memory of a long I/O.
+const PASS_BYTES_MAX: usize = 16 << 20;
 
-pub(crate) fn direct(
-    task: &Task,
+pub(crate) fn direct_io(
+    task: &IoContext<'_>,
     direction: Direction,
     number: u64,
     offset: u64,
     bufs: &[UserBuf],
 ) -> Result<Outcome, IoError> {
-    let filesystem = task.filesystem();
+    let filesystem = task.filesystem;
     let inode = filesystem.open_inode(number)?;
     let align = filesystem.volume.store().alignment();
     let odd = |number: usize| !number.is_multiple_of(align);
     if odd(offset as usize) || bufs.iter().any(|buf| odd(buf.addr) || odd(buf.len)) {
         return Err(IoError::Unaligned { align });
     }
-    let mut there = length(task, direction, number, offset, bufs)?;
-    // The device knows no part of a sector, and the buffer has room for whole ones.
-    let total = there.next_multiple_of(align);
+    let mut available = length(task, direction, number, offset, bufs)?;
+    // The device transfers only whole sectors, and the aligned buffer has room for them.
+    let total = available.next_multiple_of(align);
     let mut pieces = pieces::cut(&filesystem.cache, bufs, total);
     let allowed = pieces::allowed(&pieces, direction.access());
     let bounced = pieces.iter().any(|piece| piece.bounced);
@@ -46,7 +44,7 @@ pub(crate) fn direct(
         ..Outcome::default()
     };
     while outcome.bytes < allowed {
-        let end = allowed.min(outcome.bytes + RECORD_BYTES_MAX);
+        let end = allowed.min(outcome.bytes + PASS_BYTES_MAX);
         let mut pass = Pass::new(task, direction, &inode, offset as usize, &pieces, end);
         let exit = pass.run(outcome.bytes);
         let stats = pass.stats();
@@ -54,16 +52,24 @@ pub(crate) fn direct(
         outcome.trylock_failed += stats.trylock_failed;
         outcome.lock_cycles += stats.lock_cycles;
         outcome.bytes = pass.done();
-        there = there.min(pass.there());
+        available = available.min(pass.available());
         drop(pass);
         match exit {
             Ok(Exit::Done) if outcome.bytes >= end => {}
             Ok(Exit::Done | Exit::Stopped) => break,
             Ok(Exit::Left(why)) => {
-                let place = (&*inode, offset as usize);
-                if leave(task, direction, place, &mut pieces, why, &mut outcome)? {
-                    // What it could not do at all was an error. Otherwise the file ends here.
-                    there = there.min(outcome.bytes);
+                let offset = offset as usize;
+                if leave(
+                    task,
+                    direction,
+                    &inode,
+                    offset,
+                    &mut pieces,
+                    why,
+                    &mut outcome,
+                )? {
+                    // A complete failure has returned an error, so the file ends here.
+                    available = available.min(outcome.bytes);
                     break;
                 }
             }
@@ -75,29 +81,29 @@ pub(crate) fn direct(
         inode.touch(crate::volume::now());
     }
     filesystem.cache.reclaim(number);
-    if outcome.bytes == 0 && total > 0 && there > 0 {
+    if outcome.bytes == 0 && total > 0 && available > 0 {
         return Err(IoError::Fault);
     }
-    outcome.bytes = outcome.bytes.min(there);
+    outcome.bytes = outcome.bytes.min(available);
     Ok(outcome)
 }
 
-/// How many bytes there are to move: less than the buffers hold where a read ends at the file's end. Any state of the
-/// glock but UN tells that, so that no page is dropped for the question.
+/// Returns the bytes to transfer: the buffers' length, or less if a read reaches the end of the file. The size is valid
+/// in any glock state but UN, so this takes the cached state and drops no pages.
 fn length(
-    task: &Task,
+    task: &IoContext<'_>,
     direction: Direction,
     number: u64,
     offset: u64,
     bufs: &[UserBuf],
 ) -> Result<usize, IoError> {
     let wanted = buffered::bytes(bufs);
-    let filesystem = task.filesystem();
+    let filesystem = task.filesystem;
     let _holder = filesystem.glocks.lock(HolderRequest {
         name: GlockName::inode(number),
         state: State::Df,
         flags: HolderFlags::ANY,
-        owner: task.owner(),
+        owner: task.owner,
         role: Role::Operation,
     })?;
     let size = filesystem.regular(number)?.size;
@@ -107,12 +113,13 @@ fn length(
     })
 }
 
-/// The record left the direct path: arranges for the rest of the I/O to take another. Returns whether it has taken it, to
-/// its end or to that of the file, which may lie within a sector.
+/// Switches the rest of the I/O to bounce memory or to the page cache. Returns whether that finished the I/O, possibly
+/// at the end of the file in the middle of a sector.
 fn leave(
-    task: &Task,
+    task: &IoContext<'_>,
     direction: Direction,
-    (inode, offset): (&CachedInode, usize),
+    inode: &CachedInode,
+    offset: usize,
     pieces: &mut [Piece],
     why: Why,
     outcome: &mut Outcome,
@@ -141,10 +148,10 @@ fn leave(
     Ok(false)
 }
 
-/// The rest of the I/O goes through the page cache. It leaves things as direct I/O does: what was written is on the
-/// volume, and not in the cache.
+/// Finishes the I/O through the page cache. As after direct I/O, written data end up on the volume and not in the
+/// cache.
 fn finish_buffered(
-    task: &Task,
+    task: &IoContext<'_>,
     direction: Direction,
     inode: &CachedInode,
     offset: usize,
@@ -170,7 +177,7 @@ fn bounce(pieces: &mut [Piece], which: impl Fn(&Piece) -> bool) {
     }
 }
 
-/// What is left of `pieces` when the first `done` bytes are gone.
+/// Returns `pieces` without their first `done` bytes.
 fn rest(pieces: &[Piece], done: usize) -> Vec<Piece> {
     let mut rest: Vec<Piece> = pieces
         .iter()
@@ -184,9 +191,4 @@ fn rest(pieces: &[Piece], done: usize) -> Vec<Piece> {
         first.len -= skip;
     }
     rest
-}
-
-/// The pages that the bytes `from..to` touch.
-const fn pages(from: usize, to: usize) -> std::ops::Range<usize> {
-    from / PAGE_BYTES..to.div_ceil(PAGE_BYTES)
 }

@@ -1,8 +1,8 @@
-//! What a buffer consists of: the node knows its own mappings, so it can tell before it touches anything.
+//! Splits a buffer by the kind of memory behind it. The node knows its own mappings, so this touches no page.
 
 use std::sync::Arc;
 
-use fs_core::fault::Access;
+use fs_core::direct_io::Access;
 use fs_core::limits::PAGE_BYTES;
 
 use super::UserBuf;
@@ -11,10 +11,10 @@ use crate::cache::{Cache, Share, Vma};
 /// The longest piece in a private mapping: it is bounced whole, and bounce memory is bounded.
 const PRIVATE_BYTES: usize = 1 << 20;
 
-/// Where a piece of a buffer lies.
+/// The memory behind a piece of a buffer.
 #[derive(Clone, Debug)]
-pub(super) enum Place {
-    /// Memory that is no mapping of the volume; the kernel knows whether it is there.
+pub(super) enum MemoryKind {
+    /// Not a mapping of the volume. Only the kernel knows whether the address is valid.
     Plain,
     /// In a mapping. A piece in a shared mapping lies in one page.
     Mapped(Arc<Vma>),
@@ -25,27 +25,27 @@ pub(super) enum Place {
 pub(super) struct Piece {
     pub(super) addr: usize,
     pub(super) len: usize,
-    /// Where it is in the I/O, in bytes from its start.
+    /// The offset from the start of the I/O.
     pub(super) at: usize,
-    pub(super) place: Place,
+    pub(super) kind: MemoryKind,
     /// Whether it goes through bounce memory.
     pub(super) bounced: bool,
 }
 
 impl Piece {
-    /// The shared mapping that it lies in.
+    /// Returns the piece's mapping if that is shared.
     pub(super) fn shared(&self) -> Option<&Arc<Vma>> {
-        match &self.place {
-            Place::Mapped(vma) if vma.share() == Share::Shared => Some(vma),
+        match &self.kind {
+            MemoryKind::Mapped(vma) if vma.share() == Share::Shared => Some(vma),
             _ => None,
         }
     }
 
-    /// Whether the mapping it lies in allows `access`. Plain memory is the kernel's to judge.
+    /// Checks that the piece's mapping allows `access`. The kernel checks plain memory.
     pub(super) fn allows(&self, access: Access) -> bool {
-        match &self.place {
-            Place::Plain => true,
-            Place::Mapped(vma) => access == Access::Read || vma.writable(),
+        match &self.kind {
+            MemoryKind::Plain => true,
+            MemoryKind::Mapped(vma) => access == Access::Read || vma.writable(),
         }
     }
 
@@ -54,8 +54,8 @@ impl Piece {
     }
 }
 
-/// Cuts the first `total` bytes of `bufs` into pieces. What lies in a private mapping is bounced: its
-/// pages may be its owner's copies, which the cache does not have.
+/// Cuts the first `total` bytes of `bufs` into pieces. Pieces in private mappings are bounced, because their pages may
+/// be private copies that the cache does not have.
 pub(super) fn cut(cache: &Cache, bufs: &[UserBuf], total: usize) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut at = 0;
@@ -80,12 +80,12 @@ pub(super) fn cut(cache: &Cache, bufs: &[UserBuf], total: usize) -> Vec<Piece> {
             let bounced = vma
                 .as_ref()
                 .is_some_and(|vma| vma.share() == Share::Private);
-            let place = vma.map_or(Place::Plain, Place::Mapped);
+            let kind = vma.map_or(MemoryKind::Plain, MemoryKind::Mapped);
             pieces.push(Piece {
                 addr,
                 len,
                 at,
-                place,
+                kind,
                 bounced,
             });
             addr += len;
@@ -95,7 +95,7 @@ pub(super) fn cut(cache: &Cache, bufs: &[UserBuf], total: usize) -> Vec<Piece> {
     pieces
 }
 
-/// The access-checked length: bytes up to the first piece whose mapping does not allow `access`.
+/// Counts the bytes before the first piece whose mapping does not allow `access`.
 pub(super) fn allowed(pieces: &[Piece], access: Access) -> usize {
     let bad = pieces.iter().find(|piece| !piece.allows(access));
     bad.map_or_else(|| pieces.last().map_or(0, Piece::end), |piece| piece.at)

@@ -1,47 +1,47 @@
-//! What only one node of the cluster is at a time, and how a node is found.
+//! Exclusive roles in the cluster, and the announcement of a node's address.
 
 use std::time::Duration;
 
-use dlm_client::nodes::{NODE_AT, NODE_NAMED, nodes_lockspace};
-use dlm_client::{Guard, LockError, Mode};
+use dlm_admin::nodes::{NODE_AT, NODE_NAMED, nodes_lockspace};
+use dlm_locks::{Guard, LockError, Mode};
 use tokio::time::timeout;
 
-use super::{Node, NodeError};
+use super::{Cancel, Node, NodeError};
 
-/// How long a node waits for the end of a session of its own name: that of its predecessor, which crashed. A lease, the
-/// margin, and a fence command that takes its time.
+/// How long a node waits for the session of a crashed predecessor with the same name to end. Covers a lease, the
+/// margin, and a slow fence command.
 const PREDECESSOR_MAX: Duration = Duration::from_secs(60);
 
-/// What only one node of the cluster is at a time. Given up when dropped, or when the node's session ends.
+/// A role that only one node holds at a time. Released on drop, or when the node's session ends.
 pub struct Claim {
     guard: Guard,
 }
 
 impl Claim {
-    /// The fencing token: every later holder has a larger one.
+    /// Returns the fencing token. Every later holder has a larger one.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.guard.token().0
     }
 
-    /// Whether it may be somebody else's by now.
+    /// Returns whether another node may hold the claim by now.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.guard.is_lost()
     }
 }
 
-/// By which a node is found and is the only one of its name, as long as it is kept.
+/// Publishes a node's address and reserves its name until dropped.
 pub struct Presence {
     _named: Guard,
     _at: Guard,
 }
 
 impl Node {
-    /// Waits at most `length` to be the only one in the cluster that is `what`. `None`: another one was all the time.
+    /// Waits at most `length` for the exclusive role `what`. Returns `None` on a timeout.
     ///
     /// # Errors
-    /// [`NodeError::Lockspace`] where the cluster cannot say.
+    /// [`NodeError::Lockspace`] if the lock request fails.
     pub fn claim_within(&self, what: &str, length: Duration) -> Result<Option<Claim>, NodeError> {
         let runtime = self.inner.runtime();
         let asking = async { timeout(length, self.inner.lockspace.lock(what, Mode::Ex)).await };
@@ -52,14 +52,26 @@ impl Node {
         }
     }
 
-    /// Says to the cluster that the node of this name is found at `address`, `HOST:PORT`: by locks in a lockspace
-    /// beside the volume's, so that whoever may list locks finds it. First the session of a predecessor has to end,
+    /// Announces that the node `name` listens at `address` (`HOST:PORT`). Takes locks in a lockspace beside the
+    /// volume's, so any client that may list locks can find the node. First waits for a predecessor's session to end,
     /// which may take its lease and its fence.
     ///
     /// # Errors
-    /// [`NodeError::Claimed`]: there is another node of that name. [`NodeError::Lockspace`], where the cluster cannot
-    /// say.
+    /// [`NodeError::Claimed`] if another node has this name. [`NodeError::Lockspace`] if a lock request fails.
     pub fn announce(&self, name: &str, address: &str) -> Result<Presence, NodeError> {
+        self.announce_unless(name, address, &Cancel::default())
+    }
+
+    /// Announces the node as [`Self::announce`] does, but stops waiting on a cancel.
+    ///
+    /// # Errors
+    /// As [`Self::announce`]; [`crate::IoError::Interrupted`] if the wait was cancelled.
+    pub fn announce_unless(
+        &self,
+        name: &str,
+        address: &str,
+        cancel: &Cancel,
+    ) -> Result<Presence, NodeError> {
         let nodes = nodes_lockspace(self.lockspace());
         let announcing = async {
             let lockspace = self.inner.client.lockspace(&nodes).await?;
@@ -76,7 +88,7 @@ impl Node {
                 _at: at,
             }))
         };
-        match self.inner.runtime().block_on(announcing) {
+        match self.inner.runtime().block_on(cancel.or(announcing))? {
             Ok(Some(presence)) => Ok(presence),
             Ok(None) => Err(NodeError::Claimed(format!(
                 "another node is called {name}, and has been for {} s; give this one another --name, or end that one",

@@ -1,4 +1,4 @@
-//! What nobody waits for reaches the volume all the same.
+//! Commits and writes back periodically. This thread takes no glock, so no other node can delay it.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -6,19 +6,15 @@ use std::time::Duration;
 
 use crate::vfs::{Filesystem, VitalThread};
 
-/// How often it looks whether the journal fills.
+/// How often the thread checks whether the journal is filling up.
 const LOOK: Duration = Duration::from_secs(1);
-/// After so many looks what was changed is committed: nobody loses more than that time's work who did not ask for more.
+/// Checks between commits. This bounds the work that a crash loses if tasks do not sync.
 const LOOKS_COMMIT: u32 = 5;
-/// After so many, all that is dirty is written back, as the kernel does it.
+/// Checks between write-backs of all dirty data, as in the kernel.
 const LOOKS_WRITE: u32 = 30;
-/// After so many, the others are told what this node changed of quotas: gfs2's mount option `quota_quantum`.
-const LOOKS_QUOTAS: u32 = 60;
 
-/// The thread that does it.
 pub(super) type Committer = VitalThread<Sender<()>>;
 
-/// Begins.
 pub(super) fn start(filesystem: &Arc<Filesystem>) -> std::io::Result<Committer> {
     let (stop, stopped) = channel();
     VitalThread::start("commit", filesystem, stop, move |filesystem| {
@@ -31,22 +27,17 @@ fn run(filesystem: &Filesystem, stopped: &Receiver<()>) {
     while stopped.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
         looks = looks.wrapping_add(1);
         let volume = &filesystem.volume;
-        if looks.is_multiple_of(LOOKS_QUOTAS)
-            && let Err(error) = filesystem.publish_quotas()
-        {
-            // The next time is as good. Where the node cannot go on at all, what follows here says so.
-            tracing::warn!(%error, "the others do not know what this node has changed of quotas");
-        }
+        let _duty = filesystem.retirement.duties.begin("writing to the volume");
         let done = if looks.is_multiple_of(LOOKS_WRITE) {
-            filesystem.settle_all().and_then(|()| filesystem.sync_all())
+            filesystem.sync_all()
         } else if looks.is_multiple_of(LOOKS_COMMIT) {
             filesystem.commit()
         } else {
-            let relieved = volume.log().relieve(volume);
-            relieved.map_err(|error| filesystem.failed(&error))
+            let written = volume.log().write_back_if_half_full(volume);
+            written.map_err(|error| filesystem.failed(&error))
         };
         if let Err(error) = done {
-            // Whatever failed has been said, and the node has withdrawn or lost its session.
+            // Each of these withdraws the node if it fails.
             tracing::debug!(%error, "nothing is committed any more");
             return;
         }

@@ -1,84 +1,52 @@
-//! What a node needs to start.
+//! A node's configuration.
 
-use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use dlm_client::{HoldTime, Servers};
-use fs_core::fault::Policy;
+use dlm_locks::{HoldTime, Servers};
+use fs_core::direct_io::Policy;
 use fs_core::gfs2::disk::Superblock;
 
-use crate::vfs::QuotaMode;
+use crate::vfs::{OnWithdraw, QuotaMode};
 
-/// Pages that a node caches at most, by default: 256 MiB.
+/// The default limit of the page cache: 256 MiB.
 pub const CACHE_PAGES_DEFAULT: usize = 1 << 16;
 
-/// What a node needs to start.
+/// The settings for starting a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// What the cluster calls it.
+    /// The node's name in the cluster.
     pub name: String,
     /// The shared volume.
     pub volume: PathBuf,
-    /// Where the lock servers are.
+    /// The lock servers' addresses.
     pub servers: Servers,
-    /// The volume's lockspace; `None`: that of the volume's own name in its cluster, as gfs2 has it.
+    /// The volume's lockspace. `None` selects the filesystem's name, as in gfs2.
     pub lockspace: Option<String>,
-    /// Whether locks of a node that died are given away only after the cluster's fence command succeeded, or somebody
-    /// vouched for it. Otherwise the end of its lease is enough where no command is configured: no lease stops a write
-    /// that the device already has.
+    /// Whether a dead node's locks are released only after the fence command succeeds or an operator confirms the
+    /// fence. Otherwise, if no command is configured, lease expiry is enough, although it cannot stop a write that has
+    /// already reached the device.
     pub fenced: bool,
-    /// Which rules direct I/O follows.
+    /// The locking policy for direct I/O.
     pub policy: Policy,
     /// The minimum hold time of its glocks.
     pub hold: HoldTime,
-    /// Pages in the cache at most.
+    /// The limit of the page cache.
     pub cache_pages_max: usize,
-    /// What is done with quotas.
+    /// Whether quotas are ignored, counted or enforced.
     pub quotas: QuotaMode,
-    /// Whether the storage fails on request ([`super::Node::fail_store`]).
+    /// Whether storage faults may be injected ([`super::Node::fail_store`]).
     pub allow_faults: bool,
-    /// What is done where the volume fails in a way that the node cannot go on after.
+    /// The action after a fatal failure of the volume.
     pub on_withdraw: OnWithdraw,
 }
 
 impl NodeConfig {
-    /// The lockspace's name, for the volume with this superblock.
+    /// Returns the lockspace's name for the volume with this superblock.
     pub(super) fn lockspace_of(&self, superblock: &Superblock) -> String {
         let own = || match superblock.filesystem() {
             "" => "glockwork".to_owned(),
             name => name.to_owned(),
         };
         self.lockspace.clone().unwrap_or_else(own)
-    }
-}
-
-/// What is done where dirty pages cannot be written back. gfs2 withdraws then (`gfs2_withdraw`): were the glock given
-/// up as if nothing had happened, other nodes would read what is no more true.
-#[derive(Clone, Default)]
-pub struct OnWithdraw(Option<Arc<End>>);
-
-type End = dyn Fn(&str) + Send + Sync;
-
-impl OnWithdraw {
-    /// Calls `end` with the reason, while the glock is still held. It is not to return: the process ends, its session
-    /// runs out, and the cluster fences it.
-    pub fn new(end: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(end)))
-    }
-
-    pub(crate) fn call(&self, why: &str) {
-        if let Some(end) = &self.0 {
-            end(why);
-        }
-    }
-}
-
-/// Without one the error is logged, and the pages are lost.
-impl fmt::Debug for OnWithdraw {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("OnWithdraw")
-            .field(&self.0.is_some())
-            .finish()
     }
 }

@@ -1,29 +1,36 @@
 //! A node: one session with the lock server, one page cache, and the tasks that do I/O.
 
+mod advisory;
+mod cancel;
 mod claim;
 mod committer;
 mod config;
+mod error;
 mod mount;
 mod open;
 mod operations;
+mod publisher;
 mod quotas;
 mod raw_page;
 mod recover;
+mod start;
 mod task;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
-use dlm_client::glocks::GlockCounters;
-use dlm_client::{
-    Client, ConnectError, ConnectOptions, Lease, LockError, Lockspace, SessionId, SessionLost,
-};
-use fs_core::fault::Policy;
+use dlm_locks::glocks::GlockCounters;
+use dlm_locks::{Client, Lease, Lockspace, SessionId, SessionLost};
+use fs_core::direct_io::Policy;
 use fs_core::limits::PAGE_BYTES;
+use glockwork_volume::Usage;
 
+pub use crate::vfs::OnWithdraw;
+pub use cancel::Cancel;
 pub use claim::{Claim, Presence};
-pub use config::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw};
+pub use config::{CACHE_PAGES_DEFAULT, NodeConfig};
+pub use error::NodeError;
 pub use open::Open;
 pub use quotas::{Quota, QuotaPage};
 pub use raw_page::RawPage;
@@ -31,79 +38,24 @@ pub use task::Task;
 
 use self::committer::Committer;
 use self::mount::Mounted;
+use self::publisher::Publisher;
 use self::recover::Recovery;
 use crate::advisory::RangeLocks;
-use crate::cache::{
-    Cache, FaultServer, Mapping, OpenError, Protection, ReadAhead, Share, Userfaultfd,
-};
-use crate::io::IoError;
-use crate::store::{DeviceFile, FaultyStore, Store, StoreFault, VolumeError};
-use crate::vfs::{Filesystem, Orphans};
-use crate::volume::Volume;
-
-/// A node that cannot start, map or stop.
-#[derive(Debug, thiserror::Error)]
-pub enum NodeError {
-    /// The volume.
-    #[error(transparent)]
-    Volume(#[from] VolumeError),
-    /// userfaultfd.
-    #[error(transparent)]
-    Userfaultfd(#[from] OpenError),
-    /// The lock server.
-    #[error(transparent)]
-    Connect(#[from] ConnectError),
-    /// The lockspace.
-    #[error("the lockspace cannot be opened: {0}")]
-    Lockspace(LockError),
-    /// Another node has what only one may have.
-    #[error("{0}")]
-    Claimed(String),
-    /// The session with the cluster is over.
-    #[error(transparent)]
-    Lost(#[from] SessionLost),
-    /// It was started without leave.
-    #[error(
-        "the storage does not fail on request, since the node was started without leave to do so"
-    )]
-    NoFaults,
-    /// A mapping that cannot be.
-    #[error(
-        "a mapping of inode {inode}: offset {offset} and length {len} must be multiples of {PAGE_BYTES}, and not empty"
-    )]
-    Range {
-        /// The inode.
-        inode: u64,
-        /// The mapping's first byte.
-        offset: u64,
-        /// Its length.
-        len: usize,
-    },
-    /// What was done to the volume failed.
-    #[error(transparent)]
-    Io(#[from] IoError),
-    /// The operating system refused.
-    #[error("{what}: {source}")]
-    System {
-        /// What was to be done.
-        what: &'static str,
-        /// Why it was not.
-        source: std::io::Error,
-    },
-}
+use crate::cache::{Mapping, PageFaultHandler, Protection, ReadAhead, Share};
+use crate::store::{FaultyStore, StoreFault};
+use crate::vfs::Filesystem;
 
 /// How full a volume is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
-    /// Bytes that files can have.
+    /// Bytes available to files, used or not.
     pub bytes_total: u64,
-    /// Those that are free.
     pub bytes_free: u64,
-    /// Inodes there are.
+    /// Inodes in use.
     pub inodes: u64,
 }
 
-/// What a node did since it started; occurrences.
+/// Event counts since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeCounters {
     /// Lock messages: operations sent and callbacks received.
@@ -114,7 +66,7 @@ pub struct NodeCounters {
     pub page_fills: u64,
     /// Pages written back to it.
     pub page_write_backs: u64,
-    /// Inodes dropped from the cache because their glock went.
+    /// Inodes dropped from the cache because their glock was demoted.
     pub invalidations: u64,
     /// Write-backs that failed.
     pub io_errors: u64,
@@ -122,12 +74,12 @@ pub struct NodeCounters {
     pub log_flushes: u64,
     /// Blocks written into its journal.
     pub log_blocks: u64,
-    /// Blocks of metadata written into their places.
+    /// Metadata blocks written in place.
     pub metadata_write_backs: u64,
-    /// Journals of nodes that died, which this one has replayed.
+    /// Journals of dead nodes that this node has replayed.
     pub replays: u64,
-    /// Journals that were dirty and nobody's when it mounted: those of a cluster that went down as a whole. What a node
-    /// leaves that dies alone a survivor has replayed before anybody gets its journal.
+    /// Journals that were dirty and unowned at mount, because the whole cluster went down. If a node dies alone, a
+    /// survivor replays its journal before any node can take it.
     pub journals_found_dirty: u64,
 }
 
@@ -137,13 +89,15 @@ pub(crate) struct Inner {
     client: Client,
     lockspace: Lockspace,
     store: Option<Arc<FaultyStore>>,
-    faults: FaultServer,
+    usage: Usage,
+    faults: PageFaultHandler,
     mounted: Mounted,
     recovery: Recovery,
     committer: Committer,
+    publisher: Publisher,
     read_ahead: ReadAhead,
     policy: AtomicU8,
-    /// Lock messages that the session had cost before the node was ready.
+    /// The session's lock messages before the node was ready.
     messages_before: AtomicU64,
     runtime: Option<tokio::runtime::Runtime>,
 }
@@ -155,141 +109,78 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens the volume, joins the cluster, mounts, and serves page faults from now on.
-    ///
-    /// # Errors
-    /// [`NodeError`], one line that says what is missing and what to do.
-    pub fn start(config: NodeConfig) -> Result<Self, NodeError> {
-        let system = |what| move |source| NodeError::System { what, source };
-        let mut device: Arc<dyn Store> = Arc::new(DeviceFile::open(&config.volume)?);
-        let mut store = None;
-        if config.allow_faults {
-            let faulty = Arc::new(FaultyStore::new(device));
-            store = Some(Arc::clone(&faulty));
-            device = faulty;
-        }
-        let volume = Arc::new(Volume::open(device)?);
-        let uffd = Arc::new(Userfaultfd::open()?);
-        let pages_max = config.cache_pages_max.max(1);
-        let cache = Arc::new(Cache::new(Arc::clone(&volume), uffd, pages_max));
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("locks")
-            .enable_all()
-            .build()
-            .map_err(system("starting the runtime"))?;
-        let (client, lockspace) = runtime.block_on(async {
-            let options = ConnectOptions {
-                servers: config.servers.clone(),
-                name: config.name.clone(),
-            };
-            let client = Client::connect(options).await?;
-            let name = config.lockspace_of(volume.superblock());
-            let lockspace = mount::open_lockspace(&client, &name, config.fenced).await;
-            Ok::<_, NodeError>((client, lockspace.map_err(NodeError::Lockspace)?))
-        })?;
-        let handle = runtime.handle().clone();
-        let _entered = handle.enter();
-        let (filesystem, mounted, recovery) =
-            mount::mount(&config, volume, cache, &client, &lockspace)?;
-        Orphans::start(&filesystem).map_err(system("starting a thread"))?;
-        recovery.mounted(&filesystem, mounted.found_dirty());
-        let committer = committer::start(&filesystem).map_err(system("starting a thread"))?;
-        let read_ahead = ReadAhead::start(&filesystem).map_err(system("starting a thread"))?;
-        let faults = FaultServer::start(Arc::clone(&filesystem))
-            .map_err(system("starting the fault handler"))?;
-        let (volume, runs) = (lockspace.name(), runtime.handle());
-        let inner = Inner {
-            ranges: RangeLocks::new(&client, volume, config.fenced, runs),
-            filesystem,
-            client,
-            lockspace,
-            store,
-            faults,
-            mounted,
-            recovery,
-            committer,
-            read_ahead,
-            policy: AtomicU8::new(config.policy as u8),
-            messages_before: AtomicU64::new(0),
-            runtime: Some(runtime),
-        };
-        let before = inner.messages();
-        inner.messages_before.store(before, Ordering::Relaxed);
-        Ok(Self {
-            inner: Arc::new(inner),
-        })
-    }
-
-    /// From now on direct I/O follows `policy`; I/O under way ends under the one it began with.
+    /// Sets the policy for new direct I/O. I/O in progress keeps its policy.
     pub fn set_policy(&self, policy: Policy) {
         self.inner.policy.store(policy as u8, Ordering::Relaxed);
     }
 
-    /// Under which rules direct I/O begins now.
+    /// Returns the policy for new direct I/O.
     #[must_use]
     pub fn policy(&self) -> Policy {
         self.inner.policy()
     }
 
-    /// Its session with the cluster.
     #[must_use]
     pub fn session(&self) -> SessionId {
         self.inner.client.id()
     }
 
-    /// How long the session lives if it cannot be renewed any more.
+    /// Returns how long the session lives without another renewal.
     ///
     /// # Errors
-    /// What ended it, once it has ended. From then on every I/O fails: the cluster gives the locks to others.
+    /// The reason, if the session has ended. From then on every I/O fails, and the cluster gives the locks to others.
     pub fn lease(&self) -> Result<Lease, SessionLost> {
         self.inner.client.lease()
     }
 
-    /// Waits for the end of the session, and says what it was. To be called in any tokio runtime.
+    /// Waits for the session to end, and returns the reason. Works in any tokio runtime.
     pub async fn lost(&self) -> SessionLost {
         self.inner.client.ended().await
     }
 
-    /// The volume's lockspace.
+    /// Returns the oldest job in progress on the node's background threads, and its age. An age that keeps growing
+    /// means that the volume hangs, or that another node does not release a lock.
+    #[must_use]
+    pub fn busy_with(&self) -> Option<(&'static str, Duration)> {
+        self.inner.filesystem.retirement.duties.oldest()
+    }
+
+    /// Returns the name of the volume's lockspace.
     #[must_use]
     pub fn lockspace(&self) -> &str {
         self.inner.lockspace.name()
     }
 
-    /// From now on the storage has this fault: for `length`, or until there is another.
+    /// Injects a storage fault, which lasts for `length` or until it is replaced.
     ///
     /// # Errors
-    /// [`NodeError::NoFaults`].
+    /// [`NodeError::NoFaults`] unless the node was started with `allow_faults`.
     pub fn fail_store(&self, fault: StoreFault, length: Option<Duration>) -> Result<(), NodeError> {
         let store = self.inner.store.as_ref().ok_or(NodeError::NoFaults)?;
         store.fail(fault, length);
         Ok(())
     }
 
-    /// The fault that the storage has now.
+    /// Returns the currently injected storage fault.
     #[must_use]
     pub fn store_fault(&self) -> StoreFault {
         let store = self.inner.store.as_ref();
         store.map_or(StoreFault::None, |store| store.fault())
     }
 
-    /// The first page of a file as it is on the volume, for whoever keeps nodes apart by other means than glocks. Nobody
-    /// else may use that file.
+    /// Gives raw access to a file's first page on the volume, for callers that exclude other nodes without glocks.
+    /// Nothing else may use the file.
     ///
     /// # Errors
-    /// [`NodeError::Io`]: the file has no such page.
+    /// [`NodeError::Io`] if the file has no such page.
     pub fn raw_page(&self, inode: u64) -> Result<RawPage, NodeError> {
         Ok(RawPage::new(&self.inner.filesystem, inode)?)
     }
 
-    /// How full the volume is, as far as this node knows: each counts for itself until it leaves.
-    ///
-    /// # Errors
-    /// [`NodeError::Io`].
+    /// Returns how full the volume is. Other nodes' changes appear within 30 s.
     pub fn space(&self) -> Result<Space, NodeError> {
         let filesystem = &self.inner.filesystem;
-        let numbers = filesystem.numbers(dlm_client::Owner(0))?;
+        let numbers = filesystem.numbers(dlm_locks::Owner(0))?;
         let bytes = |blocks: i64| (blocks.max(0).cast_unsigned()) << filesystem.block_shift();
         Ok(Space {
             bytes_total: bytes(numbers.total),
@@ -298,11 +189,11 @@ impl Node {
         })
     }
 
-    /// Maps a part of a file into this process. It may reach beyond the file's end, where loads and stores fail until
-    /// the file is longer.
+    /// Maps part of a file into this process. The mapping may extend beyond the end of the file, where loads and stores
+    /// fail until the file grows.
     ///
     /// # Errors
-    /// [`NodeError::Range`], [`NodeError::Io`], [`NodeError::System`].
+    /// [`NodeError::Range`] if the range is empty, too large or not page-aligned.
     pub fn map(
         &self,
         inode: u64,
@@ -329,14 +220,13 @@ impl Node {
         Mapping::new(&filesystem.cache, cached, offset, len, share, protection).map_err(system)
     }
 
-    /// While `on`, every I/O that waits for a lock ends with [`IoError::Interrupted`]. Plain loads and
-    /// stores are not told.
+    /// Makes every I/O that waits for a lock fail with [`crate::IoError::Interrupted`] while `on`. Does not affect
+    /// plain loads and stores.
     pub fn interrupt(&self, on: bool) {
         self.inner.filesystem.glocks.interrupt_all(on);
         self.inner.ranges.interrupt(on);
     }
 
-    /// What it did.
     #[must_use]
     pub fn counters(&self) -> NodeCounters {
         let cache = &self.inner.filesystem.cache.counters;
@@ -357,52 +247,46 @@ impl Node {
         }
     }
 
-    /// What its glocks did.
     #[must_use]
     pub fn glock_counters(&self) -> GlockCounters {
         self.inner.filesystem.glocks.counters()
     }
 
-    /// Its glocks, in the format of gfs2's debugfs file.
+    /// Lists the node's glocks in the format of gfs2's debugfs file.
     #[must_use]
     pub fn dump(&self) -> String {
         self.inner.filesystem.glocks.dump()
     }
 
-    /// Gives up what is cached of an inode, and its glock.
+    /// Drops an inode's cached data and releases its glock.
     pub fn forget(&self, inode: u64) {
         let glocks = &self.inner.filesystem.glocks;
-        glocks.demote(dlm_client::GlockName::inode(inode));
+        glocks.demote(dlm_locks::GlockName::inode(inode));
     }
 
-    /// Writes everything back that this node has changed, and makes it durable.
-    ///
-    /// # Errors
-    /// The device's.
+    /// Writes back all of this node's changes, and makes them durable.
     pub fn sync(&self) -> Result<(), NodeError> {
         Ok(self.inner.filesystem.sync_all()?)
     }
 
-    /// Writes back, gives every glock up and leaves the cluster; the journal is clean then. Tasks and mappings are to be
-    /// gone; a mapping that is left becomes inaccessible.
+    /// Writes back, releases all glocks and leaves the cluster with a clean journal. Drop tasks and mappings first: a
+    /// remaining mapping becomes inaccessible.
     ///
     /// # Errors
-    /// The device's. Then the session ends without a goodbye, and another node replays the journal.
+    /// If the device fails, the session ends without a goodbye, and another node replays the journal.
     pub fn stop(self) -> Result<(), NodeError> {
         let inner = &self.inner;
         let filesystem = &inner.filesystem;
         filesystem.cache.revoke_mappings();
+        inner.publisher.stop();
         inner.committer.stop();
         inner.read_ahead.stop();
-        filesystem.orphans.stop();
-        let result = inner.mounted.unmount(filesystem);
-        inner.mounted.release(filesystem);
-        filesystem.orphans.end();
-        filesystem.glocks.release_all();
+        let result = inner.mounted.leave(filesystem);
         inner.faults.stop();
-        // Until here a lock may be waited for that a dead node has.
+        // Recovery stops last, because the steps above may wait for a dead node's lock.
         inner.recovery.stop(inner.runtime());
         inner.runtime().block_on(inner.client.clone().close());
+        inner.usage.end();
         Ok(result?)
     }
 }
@@ -425,7 +309,7 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // The last clone may go on any thread, one of the runtime's own included.
+        // The last clone may be dropped on any thread, including the runtime's own.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

@@ -1,31 +1,33 @@
-//! Mounting: a journal of one's own, and none left that says something of the volume that is not there yet.
+//! Mounting: takes a journal, and replays all dirty journals that have no owner.
 //!
-//! A journal belongs to whoever has its glock in EX. A node that mounts takes the first that nobody has, and replays it
-//! if its former owner left it dirty; and as the first of a cluster that went down as a whole it replays the others'
-//! too. All of that happens under one glock, so that nodes mount one after the other. What is named to a node for a
-//! replay when it opens the lockspace it replays before it takes any lock ([`super::recover`]).
+//! A journal belongs to the node that holds its glock in EX. A mounting node takes the first free one, and replays it
+//! if it is dirty. After the whole cluster went down, the first node replays the others too. One glock serializes all
+//! mounts. A node runs the replays assigned to it on opening the lockspace before it takes any lock
+//! ([`super::recover`]).
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use dlm_client::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest};
-use dlm_client::{
+use dlm_locks::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest};
+use dlm_locks::{
     Client, ClusterOptions, GlockName, GlockType, HolderFlags, LockError, Lockspace, Owner, Role,
     SessionId, State,
 };
 use fs_core::gfs2::journal;
+use tokio::runtime::Handle;
+use tokio::time::sleep;
 
-use super::recover::Recovery;
-use super::{NodeConfig, NodeError};
+use super::{Cancel, NodeConfig, NodeError};
 use crate::cache::{ALL, Cache};
-use crate::io::IoError;
+use crate::error::IoError;
 use crate::store::VolumeError;
 use crate::vfs::{Filesystem, Groups, Hooks, Orphans, Quotas, Retirement};
 use crate::volume::{Log, Uncached, Volume};
 
-/// How long a node waits for a journal: that of its predecessor is free when the cluster has fenced it and its journal
-/// was replayed.
+/// Above this many glocks, a node drops the least recently used. A file has two, and each takes about 1 KiB.
+const GLOCKS_KEPT: usize = 1 << 18;
+
+/// How long a node waits for a journal. Its predecessor's becomes free after the fence and the replay.
 const JOURNAL_WAIT_MAX: Duration = Duration::from_secs(60);
 const JOURNAL_WAIT: Duration = Duration::from_millis(100);
 
@@ -35,25 +37,25 @@ const MOUNT: GlockName = GlockName {
     number: 0,
 };
 
-/// A journal of one's own, as long as it is kept.
+/// The ownership of a journal.
 pub(super) struct Mounted {
     number: usize,
     holders: Mutex<Option<Holders>>,
-    /// Journals that were dirty and nobody's.
+    /// Journals that were dirty and unowned at mount.
     found_dirty: u64,
 }
 
-/// What a journal's owner has locked as long as the volume is mounted.
+/// The glocks that a journal's owner holds while the volume is mounted.
 struct Holders {
     _journal: Holder,
-    /// The file in which it is said what he changed of the volume's numbers. Others look into it when they have his
-    /// journal, and a replay writes it past every cache; so nobody else may have it cached.
+    /// The file with the owner's statfs changes. The journal's next owner reads it, and a replay writes it bypassing
+    /// all caches, so no other node may cache it.
     _numbers: Holder,
-    /// The same for what he changed of quotas.
+    /// The file with the owner's quota changes, held for the same reason.
     _quotas: Holder,
 }
 
-/// Opens the volume's lockspace: one whose locks outlive their holder until its journal was replayed.
+/// Opens the volume's lockspace, in which a dead node's locks stay until its journal is replayed.
 pub(super) async fn open_lockspace(
     client: &Client,
     name: &str,
@@ -77,18 +79,12 @@ pub(super) const fn journal_glock(number: usize) -> GlockName {
 /// Mounts the volume for a session that has its lockspace open.
 pub(super) fn mount(
     config: &NodeConfig,
-    volume: Arc<Volume>,
     cache: Arc<Cache>,
-    client: &Client,
+    retirement: Arc<Retirement>,
     lockspace: &Lockspace,
-) -> Result<(Arc<Filesystem>, Mounted, Recovery), NodeError> {
-    volume.find_system()?;
-    let replayed = super::recover::replay_owed(&volume, lockspace)?;
-    let retirement = Arc::new(Retirement {
-        client: client.clone(),
-        on_withdraw: config.on_withdraw.clone(),
-    });
-    let recovery = Recovery::start(replayed, &volume, &retirement, lockspace);
+    cancel: &Cancel,
+) -> Result<(Arc<Filesystem>, Mounted), NodeError> {
+    let volume = Arc::clone(&cache.volume);
     let orphans = Orphans::new();
     let hooks = Hooks {
         wanted: orphans.wanted(),
@@ -102,14 +98,18 @@ pub(super) fn mount(
         ..GlockConfig::default()
     };
     let glocks = Glocks::new(lockspace, Arc::new(hooks), glock_config);
-    let one = lock(&glocks, MOUNT, HolderFlags::empty()).map_err(IoError::from)?;
-    // Whatever was read before belongs to nobody.
+    glocks.shrink_above(GLOCKS_KEPT);
+    let one = lock(&glocks, MOUNT, HolderFlags::empty(), cancel).map_err(IoError::from)?;
+    // No glock protects the blocks that were read so far.
     volume.forget_all();
-    let mounted = claim(&volume, &glocks, client.id())?;
+    let mounted = claim(&volume, &glocks, cancel)?;
     let journals = volume.system().journals.len();
     let quotas = Quotas::new(config.quotas, &volume, mounted.number);
+    let quotas = quotas.map_err(VolumeError::from)?;
+    // This is the last step that can fail: until here the journal is clean, and the node can simply leave.
+    open_log(&volume, mounted.number, retirement.client.id())?;
     let filesystem = Arc::new(Filesystem {
-        quotas: quotas.map_err(VolumeError::from)?,
+        quotas,
         groups: Groups::new(volume.index().groups().len(), mounted.number, journals),
         volume,
         cache,
@@ -123,21 +123,28 @@ pub(super) fn mount(
         inode.map_or(Ok(()), |inode| inode.write_back(ALL))
     });
     drop(one);
-    Ok((filesystem, mounted, recovery))
+    Ok((filesystem, mounted))
 }
 
-fn lock(glocks: &Glocks, name: GlockName, flags: HolderFlags) -> Result<Holder, GlockError> {
-    glocks.lock(HolderRequest {
+fn lock(
+    glocks: &Glocks,
+    name: GlockName,
+    flags: HolderFlags,
+    cancel: &Cancel,
+) -> Result<Holder, GlockError> {
+    let asking = glocks.lock_async(HolderRequest {
         name,
         state: State::Ex,
         flags,
         owner: Owner(0),
         role: Role::Operation,
-    })
+    });
+    let answer = Handle::current().block_on(cancel.or(asking));
+    answer.unwrap_or(Err(GlockError::Interrupted))
 }
 
-/// Takes a journal, and replays all that are dirty and nobody's.
-fn claim(volume: &Volume, glocks: &Glocks, session: SessionId) -> Result<Mounted, NodeError> {
+/// Takes a journal, and replays all dirty journals that have no owner.
+fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, NodeError> {
     let journals = volume.system().journals.len();
     let until = Instant::now() + JOURNAL_WAIT_MAX;
     let mut own: Option<Mounted> = None;
@@ -145,7 +152,7 @@ fn claim(volume: &Volume, glocks: &Glocks, session: SessionId) -> Result<Mounted
     loop {
         for number in 0..journals {
             let flags = HolderFlags::TRY | HolderFlags::NOCACHE;
-            let holder = match lock(glocks, journal_glock(number), flags) {
+            let holder = match lock(glocks, journal_glock(number), flags, cancel) {
                 Ok(holder) => holder,
                 Err(GlockError::TryFailed) => continue,
                 Err(error) => return Err(IoError::from(error).into()),
@@ -154,7 +161,7 @@ fn claim(volume: &Volume, glocks: &Glocks, session: SessionId) -> Result<Mounted
             if own.is_none() {
                 let files = volume.system().journals[number];
                 let hold = |file| {
-                    let holder = lock(glocks, GlockName::inode(file), HolderFlags::empty());
+                    let holder = lock(glocks, GlockName::inode(file), HolderFlags::empty(), cancel);
                     holder.map_err(IoError::from)
                 };
                 let holders = Holders {
@@ -162,7 +169,6 @@ fn claim(volume: &Volume, glocks: &Glocks, session: SessionId) -> Result<Mounted
                     _numbers: hold(files.statfs)?,
                     _quotas: hold(files.quota)?,
                 };
-                open_log(volume, number, session)?;
                 own = Some(Mounted {
                     number,
                     holders: Mutex::new(Some(holders)),
@@ -172,13 +178,15 @@ fn claim(volume: &Volume, glocks: &Glocks, session: SessionId) -> Result<Mounted
         }
         match own {
             Some(own) => return Ok(Mounted { found_dirty, ..own }),
-            None if Instant::now() < until => sleep(JOURNAL_WAIT),
+            None if Instant::now() < until => {
+                Handle::current().block_on(cancel.or(sleep(JOURNAL_WAIT)))?;
+            }
             None => return Err(VolumeError::Journals { journals }.into()),
         }
     }
 }
 
-/// Begins to write the journal `number`, which is clean. The caller has its glocks.
+/// Opens the clean journal `number` for writing. The caller holds its glocks.
 fn open_log(volume: &Volume, number: usize, session: SessionId) -> Result<(), VolumeError> {
     let files = volume.system().journals[number];
     let journal = journal::Journal::find(volume, files)?;
@@ -186,26 +194,27 @@ fn open_log(volume: &Volume, number: usize, session: SessionId) -> Result<(), Vo
     let local = journal::numbers(volume, files.statfs)?;
     let machine = journal::Log::new(journal, &head, local).of_session(session.0);
     volume.set_log(Log::new(machine));
-    // From here on a survivor knows whose it is.
+    // From here on, a survivor can identify the journal's owner.
     volume.log().claim(volume).map_err(VolumeError::Write)
 }
 
 impl Mounted {
-    /// Journals that were dirty and nobody's when this node came.
+    pub(super) const fn journal(&self) -> usize {
+        self.number
+    }
+
+    /// Returns how many journals were dirty and unowned at mount.
     pub(super) const fn found_dirty(&self) -> u64 {
         self.found_dirty
     }
 
-    /// Writes everything back, says what the node changed of the volume's numbers, and leaves a clean journal.
-    ///
-    /// # Errors
-    /// The device's.
-    pub(super) fn unmount(&self, filesystem: &Filesystem) -> Result<(), IoError> {
+    /// Writes everything back, publishes the node's quota and statfs changes, and leaves a clean journal.
+    fn unmount(&self, filesystem: &Filesystem) -> Result<(), IoError> {
         let volume = &filesystem.volume;
         loop {
-            filesystem.settle_all()?;
+            filesystem.settle_all(Owner(0))?;
             filesystem.publish_quotas()?;
-            filesystem.publish_numbers(self.number)?;
+            filesystem.publish_numbers(Owner(0), self.number, Duration::MAX)?;
             filesystem.sync_all()?;
             let ended = volume.log().end(volume);
             if ended.map_err(|error| filesystem.failed(&error))? {
@@ -214,10 +223,15 @@ impl Mounted {
         }
     }
 
-    /// Lets go of what a mounted volume holds for itself.
-    pub(super) fn release(&self, filesystem: &Filesystem) {
+    /// Unmounts, and releases all glocks.
+    pub(super) fn leave(&self, filesystem: &Filesystem) -> Result<(), IoError> {
+        filesystem.orphans.stop();
+        let result = self.unmount(filesystem);
         filesystem.cache.close_all();
         let holders = self.holders.lock();
         drop(holders.unwrap_or_else(PoisonError::into_inner).take());
+        filesystem.orphans.end();
+        filesystem.glocks.release_all();
+        result
     }
 }

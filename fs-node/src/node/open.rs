@@ -1,20 +1,20 @@
-//! Inodes that are kept open: their content stays when they lose their last name.
+//! Open inodes, which keep their contents after the last unlink.
 
 use std::sync::Arc;
 
 use super::Task;
 use crate::cache::CachedInode;
-use crate::io::IoError;
+use crate::error::IoError;
 
-/// An inode that is in use. Whoever takes its last name leaves it its content and its place on the volume; both go when
-/// nobody in the cluster has it open any more. The node is to stop after this is dropped.
+/// An open inode. After the last unlink, it keeps its contents and blocks until no node has it open. Drop this before
+/// stopping the node.
 #[derive(Debug)]
 pub struct Open {
     inode: Arc<CachedInode>,
 }
 
 impl Open {
-    /// Its number, for a task's operations.
+    /// Returns the inode number, for a task's operations.
     #[must_use]
     pub fn inode(&self) -> u64 {
         self.inode.number()
@@ -22,7 +22,7 @@ impl Open {
 }
 
 impl Task {
-    /// Opens what `name` stands for in a directory.
+    /// Opens the entry `name` of a directory.
     ///
     /// # Errors
     /// As [`Self::look_up`].
@@ -31,7 +31,7 @@ impl Task {
         let mut number = self.look_up(directory, name)?;
         loop {
             let inode = self.filesystem().open_inode(number)?;
-            // Until it was open it could lose its name, and its number become another inode's.
+            // Before it was open, the inode could have been unlinked and its number reused.
             let found = self.look_up(directory, name)?;
             if found == number {
                 return Ok(Open { inode });

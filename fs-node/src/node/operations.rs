@@ -1,6 +1,6 @@
-//! What a task does with names and inodes: the system calls of a filesystem, by inode numbers.
+//! A task's operations on names and inodes: a filesystem's system calls, by inode number.
 //!
-//! Who may do what is not asked here: a task is the node's own, as root is.
+//! There are no permission checks: a task has root's rights.
 
 use std::ops::Range;
 
@@ -11,24 +11,24 @@ use fs_core::gfs2::disk::Dinode;
 use fs_core::gfs2::namespace::{Content, New, RenameMode};
 
 use super::Task;
-use crate::io::IoError;
+use crate::error::IoError;
 use crate::vfs::SetAttributes;
 
-/// Symbolic links that one path may lead over: as many as Linux follows.
+/// The most symbolic links followed in one path, as in Linux.
 const LINKS_MAX: usize = 40;
 
 impl Task {
-    /// The root directory's inode.
+    /// Returns the root directory's inode.
     #[must_use]
     pub fn root(&self) -> u64 {
         self.filesystem().root()
     }
 
-    /// The inode that `name` stands for in a directory.
+    /// Returns the inode of the entry `name` in a directory.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::NotDirectory`]; here and below in [`IoError::Filesystem`], and whatever the volume
-    /// and the locks say.
+    /// [`Error::NotFound`], [`Error::NotDirectory`]. All operations wrap such errors in [`IoError::Filesystem`], and
+    /// can also fail with volume and lock errors.
     pub fn look_up(&self, directory: u64, name: impl AsRef<[u8]>) -> Result<u64, IoError> {
         let found = self
             .filesystem()
@@ -36,7 +36,7 @@ impl Task {
         Ok(found.inum.address)
     }
 
-    /// The inode at the end of a path from the root, over symbolic links.
+    /// Resolves a path from the root to an inode, following symbolic links.
     ///
     /// # Errors
     /// As [`Self::look_up`]; [`Error::Invalid`] for too many links.
@@ -65,7 +65,7 @@ impl Task {
         Ok(at)
     }
 
-    /// Names of a directory from `cookie` on; 0 is its beginning, and each name has the cookie that comes after it.
+    /// Lists a directory from `cookie`, which is 0 at the start. Each entry has the cookie to continue after it.
     ///
     /// # Errors
     /// As [`Self::look_up`].
@@ -74,7 +74,7 @@ impl Task {
             .list(self.owner(), directory, cookie, names_max)
     }
 
-    /// What an inode says of itself.
+    /// Returns an inode's attributes.
     ///
     /// # Errors
     /// As [`Self::look_up`].
@@ -82,7 +82,7 @@ impl Task {
         self.filesystem().attributes(self.owner(), inode)
     }
 
-    /// Changes it; a length cuts the file, or lets it grow with a hole.
+    /// Changes an inode's attributes. A new size truncates the file or extends it with a hole.
     ///
     /// # Errors
     /// [`Error::NotPermitted`], [`Error::TooLarge`], [`Error::IsDirectory`].
@@ -90,7 +90,7 @@ impl Task {
         self.filesystem().set_attributes(self.owner(), inode, set)
     }
 
-    /// Gives a file another length.
+    /// Sets a file's size.
     ///
     /// # Errors
     /// As [`Self::set_attributes`].
@@ -103,10 +103,10 @@ impl Task {
         self.set_attributes(inode, &set).map(drop)
     }
 
-    /// Makes an inode with a name, and says what it is.
+    /// Creates an inode under `name`, and returns its attributes.
     ///
     /// # Errors
-    /// [`Error::Exists`], [`Error::NoSpace`], and others as `open`, `mkdir`, `mknod` and `symlink` give them.
+    /// [`Error::Exists`], [`Error::NoSpace`], and others as for `open`, `mkdir`, `mknod` and `symlink`.
     pub fn create(
         &self,
         directory: u64,
@@ -117,7 +117,7 @@ impl Task {
             .create(self.owner(), directory, name.as_ref(), new)
     }
 
-    /// An empty file of root's, which others may read.
+    /// Creates an empty, world-readable file owned by root.
     ///
     /// # Errors
     /// As [`Self::create`].
@@ -126,7 +126,7 @@ impl Task {
         Ok(self.create(directory, name, &new)?.inum.address)
     }
 
-    /// An empty directory of root's, which others may read.
+    /// Creates an empty, world-readable directory owned by root.
     ///
     /// # Errors
     /// As [`Self::create`].
@@ -135,7 +135,7 @@ impl Task {
         Ok(self.create(parent, name, &new)?.inum.address)
     }
 
-    /// Gives an inode one more name.
+    /// Creates a hard link.
     ///
     /// # Errors
     /// As `link`.
@@ -144,7 +144,7 @@ impl Task {
             .link(self.owner(), inode, directory, name.as_ref())
     }
 
-    /// Takes a name from what is no directory. Its content goes when nobody in the cluster has it open.
+    /// Removes a name of a non-directory. The inode is freed when it has no name and no node has it open.
     ///
     /// # Errors
     /// As `unlink`.
@@ -162,7 +162,7 @@ impl Task {
             .remove_directory(self.owner(), parent, name.as_ref())
     }
 
-    /// Gives what is named `from` in one directory the name `to` in another, or the same.
+    /// Renames `from` in the directory `old` to `to` in the directory `new`, which may be the same.
     ///
     /// # Errors
     /// As `renameat2`.
@@ -176,15 +176,16 @@ impl Task {
         self.filesystem().rename(self.owner(), from, to, mode)
     }
 
-    /// Where a symbolic link leads.
+    /// Returns a symbolic link's target.
     ///
     /// # Errors
-    /// [`Error::Invalid`] where it is none.
+    /// [`Error::Invalid`] if the inode is not a symbolic link.
     pub fn read_link(&self, inode: u64) -> Result<Vec<u8>, IoError> {
         self.filesystem().read_link(self.owner(), inode)
     }
 
-    /// Gives the bytes `range` of a file places on the volume, and the file so many bytes at least unless `keep_size`.
+    /// Allocates blocks for a byte range of a file. Extends the file to cover the range or, with `keep_size`, stops at
+    /// the end of the file.
     ///
     /// # Errors
     /// [`Error::NoSpace`], and as [`Self::set_attributes`].
@@ -193,7 +194,7 @@ impl Task {
             .allocate(self.owner(), inode, range, keep_size)
     }
 
-    /// Makes a hole of the bytes `range` of a file.
+    /// Turns a byte range of a file into a hole.
     ///
     /// # Errors
     /// As [`Self::set_attributes`].
@@ -201,7 +202,7 @@ impl Task {
         self.filesystem().punch_hole(self.owner(), inode, range)
     }
 
-    /// The whole names of an inode's extended attributes, such as `user.colour`.
+    /// Lists the full names of an inode's extended attributes, such as `user.colour`.
     ///
     /// # Errors
     /// As [`Self::look_up`].
@@ -209,16 +210,16 @@ impl Task {
         self.filesystem().list_attributes(self.owner(), inode)
     }
 
-    /// The value of an extended attribute.
+    /// Returns the value of an extended attribute.
     ///
     /// # Errors
-    /// [`Error::NoAttribute`], [`Error::NotSupported`] for a class that the volume does not have.
+    /// [`Error::NoAttribute`]; [`Error::NotSupported`] for a namespace that the volume does not support.
     pub fn attribute(&self, inode: u64, name: impl AsRef<[u8]>) -> Result<Vec<u8>, IoError> {
         self.filesystem()
             .attribute(self.owner(), inode, name.as_ref())
     }
 
-    /// Gives an inode an extended attribute, or its attribute another value.
+    /// Creates or replaces an extended attribute.
     ///
     /// # Errors
     /// As `setxattr`.
@@ -233,7 +234,7 @@ impl Task {
             .set_attribute(self.owner(), inode, name.as_ref(), value, mode)
     }
 
-    /// Takes an extended attribute from an inode.
+    /// Removes an extended attribute.
     ///
     /// # Errors
     /// As `removexattr`.
@@ -242,16 +243,13 @@ impl Task {
             .remove_attribute(self.owner(), inode, name.as_ref())
     }
 
-    /// Returns when a file's content and inode survive any crash.
-    ///
-    /// # Errors
-    /// The device's. The node has withdrawn then.
+    /// Makes a file's contents and inode durable. If the device fails, the node withdraws.
     pub fn sync(&self, inode: u64) -> Result<(), IoError> {
         self.filesystem().sync_file(self.owner(), inode)
     }
 }
 
-/// A path's names, the last one first.
+/// Splits a path into its components, in reverse order.
 fn components(path: &[u8]) -> Vec<Vec<u8>> {
     let names = path.split(|&byte| byte == b'/');
     let names = names.filter(|name| !name.is_empty());

@@ -1,31 +1,31 @@
-//! What users and groups may have.
+//! Reading and setting user and group quotas.
 
 use fs_core::gfs2::quota::QuotaId;
 
 use fs_core::gfs2::disk::QuotaRecord;
 
 use super::Node;
-use crate::io::IoError;
+use crate::error::IoError;
 use crate::vfs::{QuotaMode, Quotas};
 
-/// How much the inodes of a user or a group may take up, and do.
+/// The limits and usage of a user or group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quota {
-    /// Bytes at most; `None`: any number.
+    /// The hard limit. `None` means unlimited.
     pub bytes_max: Option<u64>,
-    /// From how many bytes on its owner is to be warned, for programs that do that; `None`: never.
+    /// The warning threshold, for programs that issue warnings. `None` means never.
     pub bytes_warn: Option<u64>,
-    /// Bytes in use, as far as this node knows: each counts for itself, and tells the others within a minute. Below 0
-    /// where blocks were given back that nobody had counted.
+    /// Bytes in use, as far as this node knows: each node counts locally and publishes within a minute. Can be negative
+    /// if uncounted blocks were freed.
     pub bytes: i64,
 }
 
-/// Some quotas.
+/// One page of a quota listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QuotaPage {
     /// In the order of [`QuotaId::index`].
     pub quotas: Vec<(QuotaId, Quota)>,
-    /// Where the next ones begin; `None`: these are the last ones.
+    /// The start of the next page, or `None` if this is the last.
     pub next: Option<u64>,
 }
 
@@ -41,26 +41,20 @@ impl Quota {
 }
 
 impl Node {
-    /// What this node does with quotas.
     #[must_use]
     pub fn quota_mode(&self) -> QuotaMode {
         let quotas = self.inner.filesystem.quotas.as_ref();
         quotas.map_or(QuotaMode::Off, Quotas::mode)
     }
 
-    /// What a user or a group may have, and has. It is counted by nodes that were told to ([`crate::QuotaMode`]).
-    ///
-    /// # Errors
-    /// The volume's and the locks'.
+    /// Returns the limits and usage of a user or group. Only nodes with quotas enabled count usage
+    /// ([`crate::QuotaMode`]).
     pub fn quota(&self, id: QuotaId) -> Result<Quota, IoError> {
         let filesystem = &self.inner.filesystem;
         Ok(Quota::new(&filesystem.quota(id)?, filesystem.block_shift()))
     }
 
-    /// At most `count` quotas, from `from` on: 0, or [`QuotaPage::next`].
-    ///
-    /// # Errors
-    /// The volume's and the locks'.
+    /// Lists at most `count` quotas, starting at `from`: 0, or [`QuotaPage::next`].
     pub fn quotas(&self, from: u64, count: usize) -> Result<QuotaPage, IoError> {
         let filesystem = &self.inner.filesystem;
         let shift = filesystem.block_shift();
@@ -73,11 +67,8 @@ impl Node {
         })
     }
 
-    /// Says what a user or a group may have, in whole blocks: at least one, and what is over is not allowed. What it has
-    /// already it keeps.
-    ///
-    /// # Errors
-    /// The volume's and the locks'.
+    /// Sets the limits of a user or group, rounded down to whole blocks but at least one. Blocks that are already
+    /// allocated stay.
     pub fn set_quota(
         &self,
         id: QuotaId,

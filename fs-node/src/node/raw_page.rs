@@ -3,26 +3,26 @@
 use std::io;
 use std::sync::Arc;
 
-use dlm_client::{Owner, State};
+use dlm_locks::{Owner, State};
 use fs_core::gfs2::Error;
 use fs_core::limits::PAGE_BYTES;
 
 use crate::cache::AlignedBuf;
-use crate::io::IoError;
+use crate::error::IoError;
 use crate::store::RawBuf;
 use crate::vfs::Filesystem;
 
-/// The first page of a file, past the page cache and without a glock.
+/// The first page of a file, accessed without the page cache or a glock.
 pub struct RawPage {
     filesystem: Arc<Filesystem>,
-    /// Where it lies on the device.
+    /// The byte offset on the device.
     at: u64,
     buf: AlignedBuf,
 }
 
 impl RawPage {
     pub(super) fn new(filesystem: &Arc<Filesystem>, inode: u64) -> Result<Self, IoError> {
-        // Once, as any reader: the file's blocks stay where they are as long as it is not cut.
+        // Lock only for the lookup: the file's blocks do not move unless it is truncated.
         let _holder = filesystem.hold(Owner(0), inode, State::Sh)?;
         let dinode = filesystem.regular(inode)?;
         let at = if dinode.is_stuffed() {
@@ -41,38 +41,32 @@ impl RawPage {
         })
     }
 
-    /// Reads it.
-    ///
-    /// # Errors
-    /// The device's.
+    /// Reads the page from the device.
     pub fn read(&mut self) -> io::Result<()> {
         let bufs = [self.place()];
         whole(self.filesystem.volume.store().read(self.at, &bufs)?)
     }
 
-    /// Writes it.
-    ///
-    /// # Errors
-    /// The device's.
+    /// Writes the page to the device.
     pub fn write(&mut self) -> io::Result<()> {
         let bufs = [self.place()];
         whole(self.filesystem.volume.store().write(self.at, &bufs)?)
     }
 
-    /// One of its 512 words, as it was read or set.
+    /// Returns a word of the page, as last read or set.
     ///
     /// # Panics
-    /// There is no such word.
+    /// If `at` is 512 or more.
     #[must_use]
     pub fn word(&self, at: usize) -> u64 {
         let bytes = self.buf[at * 8..][..8].try_into();
         u64::from_le_bytes(bytes.expect("eight bytes"))
     }
 
-    /// Sets one of its words.
+    /// Sets a word of the page in memory.
     ///
     /// # Panics
-    /// There is no such word.
+    /// If `at` is 512 or more.
     pub fn set_word(&mut self, at: usize, word: u64) {
         self.buf[at * 8..][..8].copy_from_slice(&word.to_le_bytes());
     }

@@ -1,26 +1,30 @@
-//! Journals of nodes that died: replayed by one that lives, before anybody gets their locks.
+//! Replays the journals of dead nodes before their locks are released.
 //!
-//! The cluster names a survivor for each ([`Lockspace::replay_wanted`]). Which journal a dead node had stands in the
-//! journal itself: each of its headers has the number of the session that wrote it. The survivor takes no glock for that.
-//! What the dead node had locked stays locked until the replay is reported, so that nobody reads or writes it meanwhile.
+//! The cluster assigns each replay to a survivor ([`Lockspace::replay_wanted`]), which finds the journal by the session
+//! number in its headers. The survivor takes no glock: the dead node's locks stay until the replay is reported, so no
+//! node accesses those blocks meanwhile.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::time::Duration;
 
-use dlm_client::{Lockspace, SessionId};
+use dlm_locks::{LockError, Lockspace, SessionId};
 use fs_core::gfs2::disk::LogFlags;
 use fs_core::gfs2::journal;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::sleep;
 
 use super::NodeError;
 use crate::store::VolumeError;
 use crate::vfs::{Filesystem, Retirement};
 use crate::volume::{Uncached, Volume, now};
 
-/// The task that waits for the cluster to name this node for a replay. It does so before the node has a journal of its
-/// own: the one that the node waits for may be that of a dead node, and nobody else be there to replay it.
+const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(100);
+
+/// The task that runs the replays assigned to this node. It starts before the node has a journal, because the node may
+/// be waiting for a dead node's journal with no other node left to replay it.
 pub(super) struct Recovery {
     task: Mutex<Option<JoinHandle<()>>>,
     stopping: Arc<Notify>,
@@ -29,7 +33,7 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    /// Begins to wait. `replayed` journals were replayed before.
+    /// Starts the task. `replayed` counts the journals replayed so far.
     pub(super) fn start(
         replayed: u64,
         volume: &Arc<Volume>,
@@ -55,8 +59,8 @@ impl Recovery {
         }
     }
 
-    /// The volume is mounted: from now on what dead nodes had begun is brought to its end as well. For those whose
-    /// journals were replayed before, and `found_dirty` ones, that is now.
+    /// Records that the volume is mounted, so that later replays also complete the dead node's unfinished work. Starts
+    /// that now for earlier replays, including the `found_dirty` ones.
     pub(super) fn mounted(&self, filesystem: &Arc<Filesystem>, found_dirty: u64) {
         let first = self.filesystem.set(Arc::downgrade(filesystem));
         assert!(first.is_ok(), "a node mounts once");
@@ -65,13 +69,13 @@ impl Recovery {
         }
     }
 
-    /// Journals that this node has replayed for others.
+    /// Returns how many journals this node has replayed for others.
     pub(super) fn replayed(&self) -> u64 {
         self.replayed.load(Ordering::Relaxed)
     }
 
-    /// Waits no more, when a replay that is under way is done. What is named to this session from now on is named to
-    /// another one when it has ended; until then somebody may wait for it, this node among them.
+    /// Stops the task after any replay in progress. A replay assigned later is reassigned only when this session ends.
+    /// Until then it can block any node, including this one.
     pub(super) fn stop(&self, runtime: &Runtime) {
         self.stopping.notify_one();
         let task = self
@@ -80,7 +84,7 @@ impl Recovery {
             .unwrap_or_else(PoisonError::into_inner)
             .take();
         if let Some(task) = task {
-            // A task that panicked has said so.
+            // A panic of the task has already been printed.
             let _ = runtime.block_on(task);
         }
     }
@@ -96,11 +100,14 @@ async fn wait(
 ) {
     loop {
         let order = tokio::select! {
-            () = stopping.notified() => return,
+            // The cluster refuses the goodbye of a session that owes a replay.
+            biased;
             order = lockspace.replay_wanted() => order,
+            () = stopping.notified() => return,
         };
-        // The session's end is everybody's to hear, and ends this too.
+        // The session has ended, which is reported elsewhere.
         let Ok(order) = order else { return };
+        let _duty = retirement.duties.begin("replaying a journal");
         let dead_ones = Arc::clone(&volume);
         let done = spawn_blocking(move || replay_of(&dead_ones, order.dead)).await;
         let journals = match done {
@@ -110,11 +117,18 @@ async fn wait(
                 retirement.withdraw(&volume, &why);
                 return;
             }
-            Err(_) => return,
+            Err(error) => {
+                // Otherwise the runtime ends, and the session with it.
+                if error.is_panic() {
+                    let why = format!("the replay of the journal of {} has panicked", order.name);
+                    retirement.withdraw(&volume, &why);
+                }
+                return;
+            }
         };
         replayed.fetch_add(journals, Ordering::Relaxed);
-        // Another one is named where this session ends before it could say so.
-        if lockspace.replayed(order.dead).await.is_err() {
+        // If this session ends before it can report, the cluster reassigns the replay.
+        if report(&lockspace, order.dead).await.is_err() {
             continue;
         }
         if let Some(filesystem) = filesystem.get().and_then(Weak::upgrade) {
@@ -123,10 +137,17 @@ async fn wait(
     }
 }
 
-/// Replays the journals that the session `dead` had; says how many these were.
-///
-/// # Errors
-/// [`VolumeError`]. They are as dirty as before.
+/// Reports a replay, retrying while the session is busy: the dead node's locks stay blocked until the report arrives.
+async fn report(lockspace: &Lockspace, dead: SessionId) -> Result<(), LockError> {
+    loop {
+        match lockspace.replayed(dead).await {
+            Err(LockError::QueueFull | LockError::InFlight) => sleep(REPORT_AGAIN_AFTER).await,
+            reported => return reported,
+        }
+    }
+}
+
+/// Replays the journals of the session `dead`, and returns their count. A journal whose replay fails stays dirty.
 pub(super) fn replay_of(volume: &Volume, dead: SessionId) -> Result<u64, VolumeError> {
     let mut replayed = 0;
     for (number, &files) in volume.system().journals.iter().enumerate() {
@@ -141,11 +162,8 @@ pub(super) fn replay_of(volume: &Volume, dead: SessionId) -> Result<u64, VolumeE
     Ok(replayed)
 }
 
-/// Replays the journal `number` if it is dirty, and says whether it was. Nobody writes it: whoever had it is dead and
-/// fenced, or has left it.
-///
-/// # Errors
-/// [`VolumeError`].
+/// Replays the journal `number` if it is dirty, and returns whether it was. The journal must have no writer: its owner
+/// is dead and fenced, or has left.
 pub(super) fn replay(volume: &Volume, number: usize) -> Result<bool, VolumeError> {
     let raw = Uncached::new(volume);
     let files = volume.system().journals[number];
@@ -166,16 +184,13 @@ pub(super) fn replay(volume: &Volume, number: usize) -> Result<bool, VolumeError
     Ok(true)
 }
 
-/// Replays what this session was named for when it opened the lockspace, before it takes a lock there. Says how many
-/// journals these were.
-///
-/// # Errors
-/// [`VolumeError`]; [`NodeError::Lockspace`].
+/// Runs the replays assigned to this session when it opened the lockspace, before it takes a lock there. Returns the
+/// number of journals replayed.
 pub(super) fn replay_owed(volume: &Volume, lockspace: &Lockspace) -> Result<u64, NodeError> {
     let runtime = Handle::current();
     let mut replayed = 0;
     for _ in lockspace.replays() {
-        // Each is an order as well, which is to be taken.
+        // Each replay is also queued as an order, which must be consumed.
         let order = runtime.block_on(lockspace.replay_wanted())?;
         replayed += replay_of(volume, order.dead)?;
         let told = runtime.block_on(lockspace.replayed(order.dead));

@@ -1,20 +1,19 @@
-//! Tasks: what does I/O.
+//! Tasks, and their calls for I/O.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dlm_client::Owner;
-use fs_core::fault::{Direction, Policy};
+use dlm_locks::Owner;
+use fs_core::direct_io::Direction;
 
 use super::{Inner, Node};
 use crate::advisory::{HeldRanges, RangeLocks};
-use crate::cache::ReadAhead;
-use crate::io::{self, IoError, Outcome, UserBuf};
+use crate::io::{self, IoContext, IoError, Outcome, UserBuf};
 use crate::vfs::Filesystem;
 
 impl Node {
-    /// A task of the calling thread. `name` is what the lock graph calls it.
+    /// Creates a task for the calling thread. The lock graph shows it as `name`.
     #[must_use]
     pub fn task(&self, name: &str) -> Task {
         let owner = self.inner.filesystem.glocks.task(name);
@@ -29,13 +28,13 @@ impl Node {
     }
 }
 
-/// A task: what does I/O, as a thread of a user's program would. It belongs to one thread at a time.
+/// The owner of I/O and locks, like a thread of a user's program. One thread uses it at a time.
 pub struct Task {
     inner: Arc<Inner>,
     owner: Owner,
-    /// The thread that was told to the fault handler.
+    /// The thread last registered with the page-fault handler.
     thread: Cell<i32>,
-    /// What it has locked in files, by their inodes.
+    /// The task's range locks, by inode.
     ranges: RefCell<BTreeMap<u64, HeldRanges>>,
 }
 
@@ -43,15 +42,14 @@ impl Task {
     /// Reads by direct I/O from `offset` of `inode` into `bufs`, one after the other.
     ///
     /// # Errors
-    /// [`IoError`] where not a byte was transferred; otherwise the outcome says how many were.
+    /// [`IoError`] if no byte was transferred. A later failure gives a short count.
     pub fn direct_read(
         &self,
         inode: u64,
         offset: u64,
         bufs: &[UserBuf],
     ) -> Result<Outcome, IoError> {
-        self.enter();
-        io::direct(self, Direction::Read, inode, offset, bufs)
+        io::direct_io(&self.begin_io(), Direction::Read, inode, offset, bufs)
     }
 
     /// Writes `bufs` by direct I/O to `inode` at `offset`.
@@ -64,8 +62,7 @@ impl Task {
         offset: u64,
         bufs: &[UserBuf],
     ) -> Result<Outcome, IoError> {
-        self.enter();
-        io::direct(self, Direction::Write, inode, offset, bufs)
+        io::direct_io(&self.begin_io(), Direction::Write, inode, offset, bufs)
     }
 
     /// Reads through the page cache.
@@ -73,8 +70,7 @@ impl Task {
     /// # Errors
     /// As [`Self::direct_read`].
     pub fn read(&self, inode: u64, offset: u64, bufs: &[UserBuf]) -> Result<Outcome, IoError> {
-        self.enter();
-        io::buffered_read(self, inode, offset, bufs)
+        io::buffered_read(&self.begin_io(), inode, offset, bufs)
     }
 
     /// Writes into the page cache.
@@ -82,20 +78,28 @@ impl Task {
     /// # Errors
     /// As [`Self::direct_read`].
     pub fn write(&self, inode: u64, offset: u64, bufs: &[UserBuf]) -> Result<Outcome, IoError> {
-        self.enter();
-        io::buffered_write(self, inode, Some(offset), bufs)
+        io::buffered_write(&self.begin_io(), inode, Some(offset), bufs)
     }
 
-    /// Writes behind the file's end, whoever made it end there: up to 256 KiB come in one piece.
+    /// Appends to the file. Up to 256 KiB are atomic with respect to appends on all nodes.
     ///
     /// # Errors
     /// As [`Self::direct_read`].
     pub fn append(&self, inode: u64, bufs: &[UserBuf]) -> Result<Outcome, IoError> {
-        self.enter();
-        io::buffered_write(self, inode, None, bufs)
+        io::buffered_write(&self.begin_io(), inode, None, bufs)
     }
 
-    /// Tells the fault handler whose the calling thread's faults are.
+    fn begin_io(&self) -> IoContext<'_> {
+        self.enter();
+        IoContext {
+            filesystem: &self.inner.filesystem,
+            read_ahead: &self.inner.read_ahead,
+            owner: self.owner,
+            policy: self.inner.policy(),
+        }
+    }
+
+    /// Attributes the calling thread's page faults to this task.
     fn enter(&self) {
         let thread = crate::cache::thread_number();
         if self.thread.replace(thread) != thread {
@@ -107,20 +111,12 @@ impl Task {
         &self.inner.filesystem
     }
 
-    pub(crate) fn read_ahead(&self) -> &ReadAhead {
-        &self.inner.read_ahead
-    }
-
     pub(crate) const fn held_ranges(&self) -> &RefCell<BTreeMap<u64, HeldRanges>> {
         &self.ranges
     }
 
     pub(crate) fn range_locks(&self) -> &RangeLocks {
         &self.inner.ranges
-    }
-
-    pub(crate) fn policy(&self) -> Policy {
-        self.inner.policy()
     }
 
     pub(crate) const fn owner(&self) -> Owner {

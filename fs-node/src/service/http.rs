@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fs_node::Node;
+use glockwork_net::{Listener, Port};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
@@ -15,9 +16,10 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::metrics::Metrics;
+use super::watch::stall;
 
 /// The most connections at once; Prometheus has one.
 const CONNECTIONS_MAX: usize = 32;
@@ -25,8 +27,6 @@ const CONNECTIONS_MAX: usize = 32;
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The most bytes of a request, and its headers.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-/// How long nothing is accepted after the system refused, for want of open files for example.
-const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// As OpenMetrics has it.
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const TEXT_TYPE: &str = "text/plain; charset=utf-8";
@@ -56,24 +56,19 @@ impl Http {
     pub(super) async fn serve(self, node: Node) -> Infallible {
         let metrics = Metrics::of(node.clone());
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let mut listener = Listener::new(self.listener, Port::Http);
         loop {
             let place = Arc::clone(&places).acquire_owned().await;
             let place = place.expect("nobody closes it");
-            match self.listener.accept().await {
-                Ok((stream, _)) => {
-                    let (node, metrics) = (node.clone(), metrics.clone());
-                    tokio::spawn(async move {
-                        let _place = place;
-                        // Whoever is slower than that is closed.
-                        let _ =
-                            timeout(CONNECTION_WAIT_MAX, connection(stream, node, metrics)).await;
-                    });
+            let arrival = listener.accept().await;
+            let (node, metrics) = (node.clone(), metrics.clone());
+            // A client that takes longer is cut off.
+            tokio::spawn(timeout(CONNECTION_WAIT_MAX, async move {
+                let _place = place;
+                if let Some((stream, _file)) = arrival.http().await {
+                    connection(stream, node, metrics).await;
                 }
-                Err(error) => {
-                    tracing::debug!(%error, "a connection to the HTTP port was not accepted");
-                    sleep(ACCEPT_AGAIN_AFTER).await;
-                }
-            }
+            }));
         }
     }
 }
@@ -98,14 +93,17 @@ fn answer(request: &Request<Incoming>, node: &Node, metrics: &Metrics) -> Respon
         (&Method::GET | &Method::HEAD, "/metrics") => {
             (StatusCode::OK, METRICS_TYPE, metrics.text())
         }
-        (&Method::GET | &Method::HEAD, "/health") => match node.lease() {
-            Ok(_) => (StatusCode::OK, TEXT_TYPE, "well\n".into()),
-            Err(lost) => (
-                StatusCode::SERVICE_UNAVAILABLE,
-                TEXT_TYPE,
-                format!("{lost}\n"),
-            ),
-        },
+        (&Method::GET | &Method::HEAD, "/health") => {
+            let lost = node.lease().err().map(|lost| lost.to_string());
+            match lost.or_else(|| stall(node)) {
+                None => (StatusCode::OK, TEXT_TYPE, "well\n".into()),
+                Some(why) => (
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    TEXT_TYPE,
+                    format!("{why}\n"),
+                ),
+            }
+        }
         (&Method::GET | &Method::HEAD, _) => {
             let there = "there are /metrics and /health\n";
             (StatusCode::NOT_FOUND, TEXT_TYPE, there.into())

@@ -1,10 +1,10 @@
-//! What the node counts, for Prometheus; docs/operations.md has a line for each.
+//! The node's Prometheus metrics. docs/monitoring.md describes each.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dlm_client::glocks::GlockCounters;
+use dlm_locks::glocks::GlockCounters;
 use fs_node::{Node, NodeCounters};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
@@ -14,17 +14,16 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
-/// What all names begin with.
 const PREFIX: &str = "glockwork_node";
 
-/// The numbers. A clone has the same ones.
+/// The metrics registry. Clones share it.
 #[derive(Clone, Debug)]
 pub(super) struct Metrics {
     registry: Arc<Registry>,
 }
 
 impl Metrics {
-    /// Those of a node, as they are whenever somebody asks.
+    /// Registers a node's metrics, which are read at each scrape.
     pub(super) fn of(node: Node) -> Self {
         let mut registry = Registry::default();
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -39,7 +38,7 @@ impl Metrics {
         }
     }
 
-    /// The numbers as they are now, as OpenMetrics' text has them.
+    /// Encodes the current values as OpenMetrics text.
     pub(super) fn text(&self) -> String {
         let mut text = String::new();
         encode(&mut text, &self.registry).expect("a text takes all that is written to it");
@@ -84,19 +83,28 @@ impl Collector for Counted {
             metric.encode(to.encode_descriptor(name, help, None, metric.metric_type())?)?;
         }
         let left = self.0.lease().map_or(Duration::ZERO, |lease| lease.left());
-        let metric = ConstGauge::new(left.as_secs_f64());
-        let help = "What is left of the session's lease by the node's own clock; 0: it is over";
-        let unit = Unit::Seconds;
-        metric.encode(to.encode_descriptor(
-            "lease_left",
-            help,
-            Some(&unit),
-            metric.metric_type(),
-        )?)
+        let busy = self.0.busy_with().map_or(Duration::ZERO, |(_, age)| age);
+        for (name, help, time) in [
+            (
+                "lease_left",
+                "What is left of the session's lease by the node's own clock; 0: it is over",
+                left,
+            ),
+            (
+                "busy",
+                "Age of the oldest work that one of the node's own threads has not finished",
+                busy,
+            ),
+        ] {
+            let metric = ConstGauge::new(time.as_secs_f64());
+            let unit = Some(&Unit::Seconds);
+            metric.encode(to.encode_descriptor(name, help, unit, metric.metric_type())?)?;
+        }
+        Ok(())
     }
 }
 
-/// A counter: its name, what it counts, and how often that happened.
+/// A counter's name, help text and value.
 type Count = (&'static str, &'static str, u64);
 
 fn counts_of_node(node: NodeCounters) -> [Count; 10] {

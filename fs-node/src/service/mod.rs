@@ -1,16 +1,20 @@
-//! The node as a service: it joins a cluster, says where it is, and does what it is asked for over gRPC.
+//! The node as a service: it joins a cluster, announces its address, and takes orders over gRPC.
 //!
-//! | file | what |
+//! | file | job |
 //! |---|---|
-//! | `serve.rs` | from the start to the end of it |
-//! | `desk.rs` | what orders come down to |
-//! | `runs.rs` | the one workload that it has |
-//! | `http.rs`, `metrics.rs` | the HTTP port: what is counted, and whether the node is well |
+//! | `serve.rs` | startup and shutdown |
+//! | `orders.rs` | carries out orders |
+//! | `runs.rs` | the current workload |
+//! | `space.rs` | how full the volume is, for the node's status |
+//! | `watch.rs` | detects threads that die or hang |
+//! | `http.rs`, `metrics.rs` | the HTTP port: metrics and health |
 
-mod desk;
 mod http;
 mod metrics;
+mod orders;
 mod runs;
 mod serve;
+mod space;
+mod watch;
 
 pub(crate) use serve::{ServiceConfig, serve};

@@ -1,23 +1,23 @@
-//! The one workload that a node has at a time: prepared, running, or over.
+//! A node's single current workload: prepared, running, or ended.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use dlm_client::nodes::{self, Errors, OrderError, Phase, Workload, WorkloadResult};
+use dlm_admin::nodes::{self, Errors, OrderError, Phase, Workload, WorkloadResult};
 use fs_node::{Node, NodeError, Policy};
 
 use crate::workload::Plan;
 use crate::workload::crew::{Crew, CrewError, CrewResult};
+use crate::workload::expected::ExpectedContents;
 use crate::workload::layout::Layout;
-use crate::workload::ledger::Ledger;
 use crate::workload::progress::{Progress, break_up};
 use crate::workload::verify::verify;
 
-/// How often the thread that waits for the tasks looks at the clock.
+/// How often the thread that waits for the tasks checks the time.
 const TICK: Duration = Duration::from_millis(50);
 
-/// The workload, and what can be done with it.
+/// Controls the node's workload.
 #[derive(Clone)]
 pub(super) struct Runs {
     node: Node,
@@ -72,7 +72,7 @@ impl Runs {
         Self { node, state }
     }
 
-    /// What it does, and with which run.
+    /// Returns the current phase and run number.
     pub(super) fn phase(&self) -> (Phase, u64) {
         let state = self.state();
         (state.phase(), state.run())
@@ -87,7 +87,7 @@ impl Runs {
             if matches!(*state, State::Preparing { .. } | State::Running { .. }) {
                 return Err(OrderError::Busy { run: state.run() });
             }
-            // Tasks that were prepared before and not started end with this.
+            // This also ends tasks that were prepared earlier and never started.
             *state = State::Preparing { run };
         }
         self.node.set_policy(policy);
@@ -106,12 +106,12 @@ impl Runs {
         }
     }
 
-    /// Lets them go.
+    /// Lets the prepared tasks run.
     pub(super) fn start(&self, run: u64, length_us: Option<u64>) -> Result<(), OrderError> {
         let mut state = self.state();
         match &*state {
             State::Prepared { workload, .. } if workload.run == run => {}
-            // Asked twice, since the first answer was lost.
+            // A retry after a lost reply.
             State::Running { workload, .. } if workload.run == run => return Ok(()),
             State::Running { .. } => return Err(OrderError::Busy { run: state.run() }),
             _ => return Err(OrderError::NoRun { run }),
@@ -144,7 +144,7 @@ impl Runs {
         })
     }
 
-    /// What they did, interval by interval.
+    /// Returns the operation counts per interval.
     pub(super) fn progress(
         &self,
         run: u64,
@@ -166,7 +166,7 @@ impl Runs {
         }
     }
 
-    /// What came of them, once they have ended.
+    /// Returns the result, or `None` until the tasks have ended.
     pub(super) fn result(&self, run: u64) -> Result<Option<WorkloadResult>, OrderError> {
         match &*self.state() {
             State::Ended {
@@ -184,7 +184,7 @@ impl Runs {
         }
     }
 
-    /// Ends them.
+    /// Stops the tasks. With `interrupt`, also interrupts their waits for locks.
     pub(super) fn stop(&self, run: u64, interrupt: bool) -> Result<(), OrderError> {
         let mut state = self.state();
         if state.run() != run || run == 0 {
@@ -208,10 +208,10 @@ impl Runs {
         Ok(())
     }
 
-    /// Ends whatever runs, and waits for it at most so long.
+    /// Stops any workload, and waits for it for at most `within`.
     pub(super) fn end(&self, within: Duration) {
         let run = self.state().run();
-        // Nothing to end is as good.
+        // An error only means that there is no run to stop.
         let _ = self.stop(run, true);
         let until = std::time::Instant::now() + within;
         let busy = || {
@@ -229,7 +229,7 @@ impl Runs {
         }
     }
 
-    /// Reads what tasks of other nodes say they wrote.
+    /// Checks the volume against the ledgers of other nodes' tasks.
     pub(super) fn verify(
         &self,
         run: u64,
@@ -245,8 +245,8 @@ impl Runs {
             _ => return Err(OrderError::NoRun { run }),
         };
         let (plan, _) = self.plan(&workload)?;
-        let taken = |parts| Ledger::of_parts(&plan.layout, parts);
-        let ledgers: Option<Vec<Ledger>> = ledgers.into_iter().map(taken).collect();
+        let taken = |parts| ExpectedContents::of_parts(&plan.layout, parts);
+        let ledgers: Option<Vec<ExpectedContents>> = ledgers.into_iter().map(taken).collect();
         let ledgers = ledgers.ok_or_else(|| {
             OrderError::Unfit("these ledgers are of another workload's files".into())
         })?;
@@ -254,7 +254,7 @@ impl Runs {
         found.map_err(|error| OrderError::Failed(error.to_string()))
     }
 
-    /// What the tasks are to do, where the volume has room for it.
+    /// Builds the tasks' plan. Fails if there are too few files or the volume is too small.
     fn plan(&self, workload: &Workload) -> Result<(Plan, Policy), OrderError> {
         let layout = Layout {
             nodes: workload.nodes,
@@ -291,7 +291,7 @@ impl Runs {
         Ok((plan, policy))
     }
 
-    /// Whole at every moment.
+    /// Locks the state. Ignores poisoning, because the state is always consistent.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -305,14 +305,18 @@ fn summed(result: CrewResult, progress: &Progress) -> WorkloadResult {
     let stall = progress.stall();
     WorkloadResult {
         tally: result.tally,
-        ledgers: result.ledgers.into_iter().map(Ledger::into_parts).collect(),
+        ledgers: result
+            .ledgers
+            .into_iter()
+            .map(ExpectedContents::into_parts)
+            .collect(),
         stall_us: stall.length.as_micros() as u64,
         stall_at_us: stall.at.as_micros() as u64,
         witness: result.turns,
     }
 }
 
-/// The same policy by its name in the protocol, which has no names of the machine's.
+/// Converts the protocol's policy type, which is independent of the state machine's.
 pub(super) const fn policy(policy: nodes::Policy) -> Policy {
     match policy {
         nodes::Policy::Block => Policy::Block,

@@ -1,4 +1,4 @@
-//! A volume that cannot be opened.
+//! Errors from opening and mounting a volume.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,58 +12,41 @@ use fs_core::gfs2::space::IndexError;
 pub enum VolumeError {
     /// The file or device cannot be opened or read.
     #[error("cannot open the volume {path}: {source}")]
-    Open {
-        /// The volume.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The filesystem under it does not do direct I/O.
+    Open { path: PathBuf, source: io::Error },
+    /// The underlying filesystem does not support direct I/O.
     #[error(
         "{path} is on a filesystem without direct I/O (O_DIRECT); put the volume on a disk filesystem, \
          for example with TMPDIR or --volume"
     )]
-    NoDirectIo {
-        /// The volume.
-        path: PathBuf,
-    },
-    /// Reading or writing it failed.
+    NoDirectIo { path: PathBuf },
+    /// A read or write failed.
     #[error("I/O error on the volume {path}: {source}")]
-    Io {
-        /// The volume.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// It cannot be written.
+    Io { path: PathBuf, source: io::Error },
     #[error("the volume cannot be written: {0}")]
     Write(io::Error),
-    /// It is no gfs2 volume, or one that is not known here.
+    /// The volume is not gfs2, or has an unsupported format.
     #[error("the volume: {0}")]
     Superblock(#[from] SuperblockError),
-    /// Its resource groups cannot be.
+    /// The resource group index is invalid.
     #[error("the volume: {0}")]
     Index(#[from] IndexError),
-    /// Something in it cannot be read.
+    /// Metadata is damaged or unreadable.
     #[error("the volume: {0}")]
     Format(#[from] Error),
-    /// Its blocks are smaller than what the device takes at once.
+    /// The volume's blocks are smaller than the device's minimum I/O size.
     #[error(
         "the volume's blocks have {block} bytes, and its device takes {device} at least; make the volume with \
          -b {device}"
     )]
     Alignment {
-        /// Bytes of a block.
+        /// The block size in bytes.
         block: usize,
-        /// Bytes that the device takes at once.
+        /// The device's minimum I/O size in bytes.
         device: usize,
     },
     /// Every journal belongs to a node already.
     #[error(
         "all {journals} journals of the volume are in use; add some with gfs2_jadd, or make it with more (-j)"
     )]
-    Journals {
-        /// How many there are.
-        journals: usize,
-    },
+    Journals { journals: usize },
 }

@@ -2,49 +2,45 @@
 
 mod aligned;
 mod error;
-mod faulty;
+mod fault_injection;
 mod file;
+pub(crate) mod gate;
 
 pub(crate) use aligned::{read_block, write_blocks};
 pub use error::VolumeError;
-pub use faulty::{FaultyStore, StoreFault};
+pub use fault_injection::{FaultyStore, StoreFault};
 pub use file::DeviceFile;
+pub use gate::writer_name;
 
 use std::io;
 
-/// A piece of memory that the kernel is to read or write; it checks the address.
+/// A buffer for a system call. The kernel checks the address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RawBuf {
-    /// Its address in this process.
+    /// The address in this process.
     pub addr: usize,
-    /// Its bytes.
+    /// The length in bytes.
     pub len: usize,
 }
 
 /// A file or block device.
 pub trait Store: Send + Sync + std::fmt::Debug {
-    /// Its bytes.
+    /// Returns the size in bytes.
     fn size(&self) -> u64;
 
-    /// Reads from byte `offset` on into `bufs`, one after the other; returns the bytes read, less than
-    /// asked for only where an address in `bufs` is not mapped, or at the end.
+    /// Reads from byte `offset` into `bufs`, in order, and returns the byte count. The count is short only at an
+    /// unmapped address or the end of the device.
     ///
     /// # Errors
-    /// EFAULT where the very first byte has no address; whatever the device says.
+    /// EFAULT if the very first address is unmapped, or the device's error.
     fn read(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize>;
 
-    /// Writes `bufs` from byte `offset` on; as [`Self::read`].
-    ///
-    /// # Errors
-    /// As [`Self::read`].
+    /// Writes `bufs` at byte `offset`. Short counts and errors are as for [`Self::read`].
     fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize>;
 
-    /// What was written survives a loss of power after this.
-    ///
-    /// # Errors
-    /// Whatever the device says.
+    /// Makes completed writes survive a loss of power.
     fn flush(&self) -> io::Result<()>;
 
-    /// Offsets, lengths and addresses are multiples of this.
+    /// Returns the required alignment of offsets, lengths and addresses.
     fn alignment(&self) -> usize;
 }

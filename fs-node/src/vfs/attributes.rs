@@ -1,12 +1,12 @@
 //! Extended attributes.
 
-use dlm_client::{Owner, State};
+use dlm_locks::{Owner, State};
 use fs_core::gfs2::attribute::{self, SetMode, parse_name};
 use fs_core::gfs2::disk::AttributeClass;
 use fs_core::gfs2::inode;
 
 use super::Filesystem;
-use crate::io::IoError;
+use crate::error::IoError;
 
 impl Filesystem {
     fn attribute_name<'a>(&self, name: &'a [u8]) -> Result<(AttributeClass, &'a [u8]), IoError> {
@@ -14,10 +14,7 @@ impl Filesystem {
         parsed.map_err(IoError::Filesystem)
     }
 
-    /// The whole names of an inode's attributes.
-    ///
-    /// # Errors
-    /// The volume's and the glock's.
+    /// Lists the full names of an inode's attributes.
     pub(crate) fn list_attributes(
         &self,
         owner: Owner,
@@ -30,10 +27,7 @@ impl Filesystem {
         Ok(found.iter().map(attribute::Attribute::full_name).collect())
     }
 
-    /// An attribute's value.
-    ///
-    /// # Errors
-    /// [`fs_core::gfs2::Error::NoAttribute`]; the volume's and the glock's.
+    /// Returns an attribute's value, or [`fs_core::gfs2::Error::NoAttribute`].
     pub(crate) fn attribute(
         &self,
         owner: Owner,
@@ -47,7 +41,7 @@ impl Filesystem {
         value.map_err(|error| self.broken(error))
     }
 
-    /// Gives an inode an attribute, or its attribute another value.
+    /// Creates or replaces an attribute.
     ///
     /// # Errors
     /// As [`attribute::set`].
@@ -67,7 +61,7 @@ impl Filesystem {
         })
     }
 
-    /// Takes an attribute from an inode.
+    /// Removes an attribute.
     ///
     /// # Errors
     /// As [`attribute::remove`].

@@ -1,10 +1,9 @@
-//! Operations that change the volume: run over what is there, again with one more resource group where they need it,
-//! and into the journal in one piece.
+//! Runs operations that change the volume, and adds each to the journal atomically.
 //!
-//! An operation holds the glocks of its inodes. The resource groups' it does not know before it runs: it is run with
-//! those that it had to have so far, finds that it needs another, and has changed nothing. The groups are taken in the
-//! order of their addresses; one that lies below what is held is waited for only with nothing above it held. So no
-//! glock is waited for inside a transaction, and no two nodes wait for each other's groups.
+//! An operation holds the glocks of its inodes, but does not know its resource groups in advance. It runs with the
+//! groups held so far. If it needs another, it fails without effect and runs again with that group. Groups are locked
+//! in address order: before waiting for one, a task releases all higher ones. So no task waits for a glock inside a
+//! transaction, and no two nodes wait for each other's groups.
 
 mod groups;
 mod quotas;
@@ -12,54 +11,51 @@ mod quotas;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use dlm_client::glocks::{GlockError, Holder, HolderRequest};
-use dlm_client::{GlockName, HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
+use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Changes, Error, Need, Progress, Transaction, file, inode};
 
 use super::Filesystem;
 use super::quotas::{HeldQuota, locked};
-use crate::io::IoError;
+use crate::error::IoError;
 use crate::volume::now;
 
-/// An operation's surroundings.
+/// The state that an operation keeps between attempts.
 pub(crate) struct Change<'a> {
     filesystem: &'a Filesystem,
     owner: Owner,
-    /// Near which block new ones are to be.
+    /// The block to allocate near.
     goal: u64,
     held: BTreeMap<usize, Holder>,
     /// The group that new blocks come from.
     source: Option<usize>,
-    /// Groups that had not enough.
+    /// Groups that had too little space.
     full: BTreeSet<usize>,
-    /// Blocks whose former inode somebody still has a glock of.
+    /// Blocks whose former inode's glock is still held elsewhere.
     avoided: BTreeSet<u64>,
-    /// Whether groups are waited for by now, and not only tried.
+    /// Whether the operation now waits for groups instead of only trying them.
     patient: bool,
-    /// The quotas of those who get or lose blocks.
+    /// The quotas of the users and groups that gain or lose blocks.
     quotas: BTreeMap<QuotaId, HeldQuota>,
-    /// What a node had changed of quotas, and everybody is told now.
+    /// If the operation publishes quota changes: the node's pending changes, and the deltas that cancel them.
     said: Option<(&'a Mutex<Pending>, BTreeMap<QuotaId, i64>)>,
 }
 
-/// An operation that has been run, and changed nothing yet.
+/// The result of running an operation, not yet committed.
 struct Attempt<T> {
     value: T,
     changes: Changes,
-    /// Inodes that it made.
+    /// The inodes that it created.
     new: Vec<u64>,
-    /// By how many blocks quotas change, where these are counted.
+    /// The change of each quota in blocks, if quotas are enabled.
     used: BTreeMap<QuotaId, i64>,
 }
 
 impl Filesystem {
-    /// Runs an operation for the task `owner`, which holds the glocks of all inodes concerned, with new blocks near
-    /// `goal`.
-    ///
-    /// # Errors
-    /// The operation's; a glock's; the journal's. Nothing has changed then.
+    /// Runs an operation for the task `owner`, allocating near `goal`. The task holds the glocks of all inodes
+    /// involved. If the operation fails, or cannot be locked or journaled, nothing changes.
     pub(crate) fn change<T>(
         &self,
         owner: Owner,
@@ -69,7 +65,7 @@ impl Filesystem {
         self.change_data(owner, goal, None, operation, |_| {})
     }
 
-    /// As [`Self::change`], for an operation that surely takes new blocks: it does not have to find that out.
+    /// Works like [`Self::change`] for an operation that always allocates. Locks a group first, which saves an attempt.
     pub(crate) fn grow<T>(
         &self,
         owner: Owner,
@@ -81,8 +77,8 @@ impl Filesystem {
         change.run(None, operation, |_| {})
     }
 
-    /// As [`Self::change`], for an operation that gives the inode `data_of` new blocks for data. `then` makes their
-    /// pages dirty, at the moment in which the change is made.
+    /// Works like [`Self::change`] for an operation that allocates data blocks to the inode `data_of`. `then` dirties
+    /// their pages, atomically with the change.
     pub(crate) fn change_data<T>(
         &self,
         owner: Owner,
@@ -96,7 +92,7 @@ impl Filesystem {
 }
 
 impl<'a> Change<'a> {
-    /// One that tells everybody what a node had changed of quotas.
+    /// Creates a change that publishes a node's pending quota changes.
     pub(super) fn saying(
         filesystem: &'a Filesystem,
         goal: u64,
@@ -136,11 +132,11 @@ impl<'a> Change<'a> {
             let done = match self.attempt(&operation) {
                 Ok(done) => done,
                 Err(error @ Error::Needs(Need::Inode(_))) => {
-                    // Inodes come before groups: the caller begins anew.
+                    // Inodes precede groups in the lock order, so the caller must start over.
                     return Err(IoError::Filesystem(error));
                 }
                 Err(Error::Needs(need)) => {
-                    self.meet(need)?;
+                    self.satisfy(need)?;
                     continue;
                 }
                 Err(error) => return Err(filesystem.broken(error)),
@@ -198,7 +194,7 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Gives a whole operation to the journal, with what it changes of quotas.
+    /// Adds a whole operation to the journal, together with its quota changes.
     fn commit(
         &self,
         mut changes: Changes,
@@ -212,7 +208,7 @@ impl<'a> Change<'a> {
             (None, Some(quotas)) if !used.is_empty() => Some((quotas.pending(), used)),
             _ => None,
         };
-        // Held until the journal has it: all operations write into the same few blocks.
+        // Held until the journal has the changes, because all operations write the same few blocks.
         let mut pending = None;
         if let Some((all, used)) = counted {
             let space = Space {
@@ -230,8 +226,8 @@ impl<'a> Change<'a> {
         added.map_err(|error| self.filesystem.failed(&error))
     }
 
-    /// Gets what the operation has to have before it is run again.
-    fn meet(&mut self, need: Need) -> Result<(), IoError> {
+    /// Provides what the operation needs for its next attempt.
+    fn satisfy(&mut self, need: Need) -> Result<(), IoError> {
         match need {
             Need::Inode(_) => unreachable!("the caller's"),
             Need::Truncation(number) => self.finish_truncation(number),
@@ -244,9 +240,9 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// A crash came between the steps in which a file was cut. Whoever holds it in EX goes on with that.
+    /// Finishes a truncation that a crash interrupted. The caller holds the inode in EX.
     fn finish_truncation(&mut self, number: u64) -> Result<(), IoError> {
-        // Its groups may lie below those that are held, and its user's quota before those.
+        // The truncation may need groups below those held, and quotas precede groups in the lock order.
         self.held.clear();
         self.source = None;
         self.quotas.clear();
@@ -262,13 +258,13 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// The glocks of inodes that the operation made: as soon as it is committed somebody may look them up. Nobody else
-    /// can want a new one, but may still have that of a former inode in the same block; then the block is left alone
-    /// this time (`None`), since nobody is waited for here.
+    /// Locks the inodes that the operation created, because they can be looked up as soon as it commits. The glock of a
+    /// former inode in the same block may still be held elsewhere. This function never waits: it then marks the block
+    /// as avoided and returns `None`.
     ///
-    /// This node may have that glock as well, cached and about to go, as it does when it has just freed the former
-    /// inode. So it is held in any case: what is changed under a glock that goes meanwhile is still in this journal, and
-    /// among the blocks that this node remembers, when another node has changed it.
+    /// This node may itself have that glock cached and about to be released, as after freeing the former inode. So a
+    /// holder is always needed. Otherwise the glock could be released during the change, leaving stale blocks in this
+    /// node's journal and cache once another node changes them.
     fn new_inodes(&mut self, new: &[u64]) -> Result<Option<Vec<Holder>>, IoError> {
         let mut holders = Vec::with_capacity(new.len());
         for &number in new {

@@ -1,37 +1,35 @@
-//! Operations on a file's length and places, and what makes its content durable.
+//! Operations on a file's size and blocks, and syncing.
 
 use std::ops::Range;
 
-use dlm_client::{GlockName, Owner, State};
+use dlm_locks::{GlockName, Owner, State};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType, LogFlags, Time};
 use fs_core::gfs2::{Error, Progress, Transaction, file, inode};
 
 use super::Filesystem;
 use crate::cache::ALL;
-use crate::io::IoError;
+use crate::error::IoError;
 
-/// What is to change of an inode; `None` stays.
+/// Changes to an inode's attributes. `None` leaves one unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SetAttributes {
     /// The lower twelve bits of the mode.
     pub permissions: Option<u32>,
-    /// The owner.
     pub uid: Option<u32>,
-    /// The group.
     pub gid: Option<u32>,
     /// The length of a regular file.
     pub size: Option<u64>,
-    /// When it was read last.
+    /// The access time.
     pub accessed: Option<Time>,
-    /// When its content changed.
+    /// The modification time.
     pub modified: Option<Time>,
 }
 
 impl Filesystem {
-    /// Changes what an inode says of itself, its length first.
+    /// Changes an inode's attributes, starting with its size.
     ///
     /// # Errors
-    /// [`Error::NotPermitted`], [`Error::TooLarge`], [`Error::IsDirectory`]; the volume's and the glock's.
+    /// [`Error::NotPermitted`], [`Error::TooLarge`], [`Error::IsDirectory`], or a volume or lock error.
     pub(crate) fn set_attributes(
         &self,
         owner: Owner,
@@ -62,12 +60,12 @@ impl Filesystem {
             transaction.put_inode(&dinode)?;
             Ok(dinode)
         })?;
-        // It is written now, or was set to something else.
+        // The pending time has been written or overridden.
         *cached.touched() = None;
         Ok(dinode)
     }
 
-    /// Gives a file another length, under EX.
+    /// Sets a file's size. The caller holds EX.
     fn resize(&self, owner: Owner, number: u64, size: u64) -> Result<(), IoError> {
         let dinode = self.regular(number)?;
         if dinode.flags.contains(DinodeFlags::APPEND_ONLY) {
@@ -77,17 +75,17 @@ impl Filesystem {
             return Err(IoError::Filesystem(Error::TooLarge));
         }
         let cached = self.open_inode(number)?;
-        // What is behind the shorter of both ends is zeros, in the cache and, once written back, on the volume.
+        // Zero everything beyond the smaller of the two sizes, in the cache and, after write-back, on the volume.
         let kept = size.min(dinode.size);
         self.zero_rest(owner, number, kept)?;
         cached.cut(usize::try_from(kept).unwrap_or(usize::MAX));
-        // The zeros are on the volume before it says where the file ends.
+        // The zeros must reach the volume before the new size does.
         let data_of = Some(number).filter(|_| crate::volume::is_plain(&dinode));
         let truncate = |transaction: &mut Transaction<'_>| {
             let mut dinode = inode(transaction, number)?;
             Ok(file::truncate(transaction, &mut dinode, size)?.progress)
         };
-        // A last block that goes through the journal gets its zeros there.
+        // A journaled last block is zeroed through the journal.
         let since = cached.write_backs();
         let last = kept as usize / fs_core::limits::PAGE_BYTES;
         let cut = |_: &Progress| {
@@ -101,7 +99,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Makes the rest of the block zeros in which a file will end: a later growth shows it.
+    /// Zeroes the rest of the block that contains `end`, because growing the file later would expose it.
     fn zero_rest(&self, owner: Owner, number: u64, end: u64) -> Result<(), IoError> {
         let block = 1 << self.block_shift();
         let dinode = self.inode(number)?;
@@ -117,7 +115,7 @@ impl Filesystem {
         let dinode = self.inode(number)?;
         let there = self.volume.is_writable_in_place(&dinode, range.clone());
         if !there.map_err(|error| self.broken(error))? {
-            // A hole is zeros already.
+            // A hole already reads as zeros.
             return Ok(());
         }
         let zeros = vec![0; (range.end - range.start) as usize];
@@ -125,10 +123,11 @@ impl Filesystem {
             .map(drop)
     }
 
-    /// Gives the bytes `range` of a file their places, and the file so many bytes at least unless `keep_size`.
+    /// Allocates blocks for a byte range of a file. Extends the file to cover the range or, with `keep_size`, stops at
+    /// the end of the file.
     ///
     /// # Errors
-    /// [`Error::NoSpace`]: some of it may have places then; as [`Self::set_attributes`].
+    /// [`Error::NoSpace`], possibly after a partial allocation. Others as [`Self::set_attributes`].
     pub(crate) fn allocate(
         &self,
         owner: Owner,
@@ -136,7 +135,7 @@ impl Filesystem {
         range: Range<u64>,
         keep_size: bool,
     ) -> Result<(), IoError> {
-        /// Bytes whose zeros are in the cache at once.
+        /// Bytes per step, which bounds the zeroed pages in the cache.
         const STEP: u64 = 4 << 20;
         if range.is_empty() {
             return Err(IoError::Filesystem(Error::Invalid));
@@ -161,7 +160,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Makes a hole of the bytes `range` of a file, as far as it reaches.
+    /// Turns a byte range into a hole, up to the end of the file.
     ///
     /// # Errors
     /// As [`Self::set_attributes`].
@@ -184,16 +183,20 @@ impl Filesystem {
         let shift = self.block_shift();
         let block = 1 << shift;
         let first = range.start.next_multiple_of(block);
-        // The file's last block may go whole.
+        // A partial last block can be freed entirely.
         let last = match range.end == dinode.size {
             true => range.end.next_multiple_of(block),
             false => range.end / block * block,
         };
-        if dinode.is_stuffed() || first >= last {
+        if dinode.is_stuffed() || first > last {
             return self.overwrite_zeros(owner, number, range);
         }
-        self.overwrite_zeros(owner, number, range.start..first)?;
+        // Each partial block is zeroed by itself, because one may be a hole and the other not.
+        self.overwrite_zeros(owner, number, range.start..first.min(range.end))?;
         self.overwrite_zeros(owner, number, last.min(range.end)..range.end)?;
+        if first == last {
+            return Ok(());
+        }
         cached.write_back(ALL)?;
         cached.punch(range.start as usize..range.end as usize);
         let blocks = first >> shift..last >> shift;
@@ -207,7 +210,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Zeros over bytes that a file has, under EX; holes stay holes.
+    /// Zeroes existing bytes of a file, leaving holes alone. The caller holds EX.
     fn overwrite_zeros(&self, owner: Owner, number: u64, range: Range<u64>) -> Result<(), IoError> {
         if range.start >= range.end {
             return Ok(());
@@ -222,10 +225,7 @@ impl Filesystem {
             .map(drop)
     }
 
-    /// Everything that a file has survives any crash from now on.
-    ///
-    /// # Errors
-    /// The device's.
+    /// Makes a file's data and metadata durable.
     pub(crate) fn sync_file(&self, owner: Owner, number: u64) -> Result<(), IoError> {
         let cached = self.open_inode(number)?;
         let _holder = self.hold(owner, number, State::Sh)?;
@@ -240,19 +240,13 @@ impl Filesystem {
         flushed.map_err(|error| self.failed(&error))
     }
 
-    /// Every operation that has ended survives any crash from now on.
-    ///
-    /// # Errors
-    /// The device's.
+    /// Commits all completed operations by flushing the journal.
     pub(crate) fn commit(&self) -> Result<(), IoError> {
         let flushed = self.volume.log().flush(&self.volume, LogFlags::NORMAL);
         flushed.map_err(|error| self.failed(&error))
     }
 
-    /// Everything that this node has changed survives any crash from now on.
-    ///
-    /// # Errors
-    /// The device's.
+    /// Makes all of this node's changes durable, including dirty pages.
     pub(crate) fn sync_all(&self) -> Result<(), IoError> {
         let written = self.cache.sync_all();
         let flushed = written.and_then(|()| {
@@ -262,10 +256,7 @@ impl Filesystem {
         flushed.map_err(|error| self.failed(&error))
     }
 
-    /// Whether a file of that number can be mapped.
-    ///
-    /// # Errors
-    /// [`Error::NotFound`], [`Error::IsDirectory`], [`Error::Invalid`].
+    /// Checks that the inode exists and is a regular file.
     pub(crate) fn check_mappable(&self, number: u64) -> Result<(), IoError> {
         let _holder = self.hold(Owner(0), number, State::Sh)?;
         match self.inode(number)?.file_type() {

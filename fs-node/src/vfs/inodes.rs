@@ -1,22 +1,22 @@
-//! Inodes in use. Whoever has one cached holds its iopen glock in SH, so that the whole cluster knows whether an inode
-//! without a name can be freed.
+//! Inodes in use. A node that caches an inode holds its iopen glock in SH, so that any node can find out whether an
+//! unlinked inode can be freed.
 
 use std::sync::Arc;
 
-use dlm_client::glocks::HolderRequest;
-use dlm_client::{GlockName, GlockType, HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::HolderRequest;
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
 use fs_core::gfs2::{Blocks, Error, inode};
 
 use super::Filesystem;
 use crate::cache::CachedInode;
-use crate::io::IoError;
+use crate::error::IoError;
 use crate::volume::now;
 
-/// An access time that is older than this is brought up to date in any case: a day, as the kernel's `relatime` has it.
+/// An access time older than this is always updated: a day, as with the kernel's `relatime`.
 const ACCESSED_SECONDS_MAX: i64 = 24 * 60 * 60;
 
-/// The glock that says who has an inode open.
+/// Returns the glock that nodes hold while they have the inode open.
 pub(super) const fn iopen(number: u64) -> GlockName {
     GlockName {
         kind: GlockType::Iopen,
@@ -25,17 +25,18 @@ pub(super) const fn iopen(number: u64) -> GlockName {
 }
 
 impl Filesystem {
-    /// The inode `number`, in use from now on. Whether there is one is known under its glock.
+    /// Opens the inode `number`. The caller must check under its glock that it exists.
     ///
     /// # Errors
-    /// [`Error::NotFound`] where no inode can be; the glock's.
+    /// [`Error::NotFound`] if the number is outside the resource groups, or a lock error.
     pub(crate) fn open_inode(&self, number: u64) -> Result<Arc<CachedInode>, IoError> {
         if !self.volume.contains(number) {
             return Err(IoError::Filesystem(Error::NotFound));
         }
         let cached = self.cache.inode(number)?;
         let mut open = cached.iopen();
-        if open.is_none() {
+        let is_new = open.is_none();
+        if is_new {
             *open = Some(self.glocks.lock(HolderRequest {
                 name: iopen(number),
                 state: State::Sh,
@@ -45,11 +46,14 @@ impl Filesystem {
             })?);
         }
         drop(open);
+        if is_new {
+            self.cache.reclaim(number);
+        }
         Ok(cached)
     }
 
-    /// A file was read: its access time changes where it says nothing of the last change, or is a day old. Nobody waits
-    /// for that, and it is left out where another node is in the way.
+    /// Updates the access time after a read, if it is no later than the last change or is a day old. Skips the update
+    /// instead of waiting if another node holds the glock.
     pub(crate) fn accessed(&self, owner: Owner, dinode: &Dinode) {
         let (now, number) = (now(), dinode.inum.address);
         let is_stale = dinode.accessed <= dinode.modified
@@ -66,7 +70,7 @@ impl Filesystem {
             role: Role::Operation,
         });
         if holder.is_ok() {
-            // Whoever withdraws says so himself.
+            // A failure that withdraws the node is reported by the withdrawal.
             let _ = self.change(owner, number, |transaction| {
                 let mut dinode = inode(transaction, number)?;
                 dinode.accessed = now;

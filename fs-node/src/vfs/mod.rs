@@ -1,12 +1,13 @@
 //! The filesystem: operations on names, inodes and data, each under the glocks that gfs2 takes for it.
 //!
-//! The order of glocks is gfs2's: rename, directories before what is in them, regular inodes by their numbers, resource
-//! groups. What an operation changes is one transaction ([`change`]); what it reads it reads under the glock that covers
-//! it, from a cache that goes with the glock ([`objects`]).
+//! The lock order is gfs2's: rename, directories before their children, regular inodes by number, resource groups. An
+//! operation's changes form one transaction ([`change`]). It reads each block under the glock that covers it, from a
+//! cache that is invalidated with the glock ([`objects`]).
 
 mod attributes;
 mod change;
 mod data;
+mod duties;
 mod groups;
 mod inodes;
 mod names;
@@ -22,40 +23,39 @@ mod write;
 use std::io;
 use std::sync::Arc;
 
-use dlm_client::glocks::{Glocks, Holder, HolderRequest};
-use dlm_client::{GlockName, HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::{Glocks, Holder, HolderRequest};
+use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::{Error, Flaw};
 
 pub use self::data::SetAttributes;
+pub(crate) use self::duties::Duties;
 pub(crate) use self::groups::Groups;
+pub use self::objects::OnWithdraw;
 pub(crate) use self::objects::{Hooks, Retirement};
 pub(crate) use self::orphans::Orphans;
 pub use self::quotas::QuotaMode;
 pub(crate) use self::quotas::Quotas;
 pub(crate) use self::vital::{Vital, VitalThread};
-pub(crate) use self::write::Place;
+pub(crate) use self::write::WritePosition;
 use crate::cache::Cache;
-use crate::io::IoError;
+use crate::error::IoError;
 use crate::volume::Volume;
 
-/// A mounted filesystem: the volume, the page cache, and the glocks that say what of both is true.
+/// A mounted filesystem: the volume, the page cache, and the glocks that keep both coherent.
 pub(crate) struct Filesystem {
     pub(crate) volume: Arc<Volume>,
     pub(crate) cache: Arc<Cache>,
     pub(crate) glocks: Glocks,
     pub(crate) groups: Groups,
     pub(crate) orphans: Orphans,
-    /// `None`: nobody counts.
+    /// `None` if quotas are off.
     pub(crate) quotas: Option<Quotas>,
-    /// What is done where the node cannot go on.
+    /// Withdraws the node after a fatal error.
     pub(crate) retirement: Arc<Retirement>,
 }
 
 impl Filesystem {
     /// Waits for an inode's glock.
-    ///
-    /// # Errors
-    /// The glock's.
     pub(crate) fn hold(&self, owner: Owner, number: u64, state: State) -> Result<Holder, IoError> {
         Ok(self.glocks.lock(HolderRequest {
             name: GlockName::inode(number),
@@ -66,8 +66,8 @@ impl Filesystem {
         })?)
     }
 
-    /// Something in the volume is not as it has to be, or an operation cannot be done. What concerns one inode is that
-    /// one's trouble; what all of them rely on is the node's, which withdraws.
+    /// Converts a filesystem error, and logs any corruption. Damage to one inode fails only the operation. Damage to
+    /// shared structures withdraws the node.
     pub(crate) fn broken(&self, error: Error) -> IoError {
         if let Error::Corrupt(corrupt) = &error {
             tracing::error!(%corrupt, "the volume is damaged");
@@ -78,7 +78,8 @@ impl Filesystem {
         IoError::Filesystem(error)
     }
 
-    /// The journal or what it protects cannot be written: nobody knows what is on the volume now.
+    /// Withdraws the node after a failed write of the journal or the data it protects, because the volume's state is
+    /// now unknown.
     pub(crate) fn failed(&self, error: &io::Error) -> IoError {
         let why = format!("the volume cannot be written: {error}");
         self.retirement.withdraw(&self.volume, &why);

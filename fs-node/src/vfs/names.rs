@@ -1,18 +1,18 @@
 //! Operations on names.
 //!
-//! A directory's glock is taken before those of what is in it. Which inode a name stands for is looked up first, and
-//! what was looked up may be another by the time that its glock is held: then the operation says so
-//! ([`Need::Inode`]), has changed nothing, and begins anew.
+//! A directory's glock is taken before those of its children. An operation looks a name up first, so the name may refer
+//! to another inode by the time the glocks are held. The operation then fails without effect ([`Need::Inode`]) and
+//! starts over.
 
-use dlm_client::glocks::{Holder, HolderRequest};
-use dlm_client::{GlockName, GlockType, HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::{Holder, HolderRequest};
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::directory::{self, Batch, Found};
 use fs_core::gfs2::disk::{Dinode, FileType, Inum};
 use fs_core::gfs2::namespace::{self, Dentry, New, RenameMode};
 use fs_core::gfs2::{Error, Need, Transaction, file};
 
 use super::Filesystem;
-use crate::io::IoError;
+use crate::error::IoError;
 
 /// gfs2's `GFS2_RENAME_LOCK`.
 const RENAME: GlockName = GlockName {
@@ -20,19 +20,18 @@ const RENAME: GlockName = GlockName {
     number: 3,
 };
 
-/// Names in one piece of a listing, at most.
+/// The most entries in one batch of a listing.
 const BATCH_MAX: usize = 1024;
 
 impl Filesystem {
-    /// The root directory.
     pub(crate) fn root(&self) -> u64 {
         self.volume.superblock().root.address
     }
 
-    /// What `name` stands for in `directory`.
+    /// Looks up `name` in `directory`.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::NotDirectory`]; the volume's and the glock's.
+    /// [`Error::NotFound`], [`Error::NotDirectory`], or a volume or lock error.
     pub(crate) fn look_up(
         &self,
         owner: Owner,
@@ -50,13 +49,13 @@ impl Filesystem {
         found.map_err(|error| self.broken(error))
     }
 
-    /// The inode in block `number`, under a glock that the caller holds.
+    /// Reads the inode in block `number`. The caller holds its glock.
     pub(super) fn inode(&self, number: u64) -> Result<Dinode, IoError> {
         let inode = self.volume.inode(number);
         inode.map_err(|error| self.broken(error))
     }
 
-    /// Names of a directory from `cookie` on; 0 is its beginning.
+    /// Lists a directory from `cookie`, which is 0 at the start.
     ///
     /// # Errors
     /// As [`Self::look_up`].
@@ -78,7 +77,7 @@ impl Filesystem {
         Ok(batch)
     }
 
-    /// Makes an inode with a name.
+    /// Creates an inode under `name`.
     ///
     /// # Errors
     /// As [`namespace::create`].
@@ -96,7 +95,7 @@ impl Filesystem {
         })
     }
 
-    /// Gives an inode one more name.
+    /// Creates a hard link.
     ///
     /// # Errors
     /// As [`namespace::link`].
@@ -117,7 +116,7 @@ impl Filesystem {
         })
     }
 
-    /// Takes a name from an inode that is no directory.
+    /// Removes a name of a non-directory.
     ///
     /// # Errors
     /// As [`namespace::unlink`].
@@ -166,7 +165,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// The glock without which nothing moves between directories, on any node.
+    /// Takes the glock that serializes all renames between directories in the cluster.
     fn hold_renames(&self, owner: Owner) -> Result<Holder, IoError> {
         Ok(self.glocks.lock(HolderRequest {
             name: RENAME,
@@ -177,7 +176,7 @@ impl Filesystem {
         })?)
     }
 
-    /// An inode's glock in EX, unless the caller has it already.
+    /// Takes an inode's glock in EX, unless the caller already holds it.
     fn hold_other(
         &self,
         owner: Owner,
@@ -190,7 +189,7 @@ impl Filesystem {
             .transpose()
     }
 
-    /// Gives what is named `from` another name.
+    /// Renames `from` in the directory `old` to `to` in the directory `new`.
     ///
     /// # Errors
     /// As [`namespace::rename`].
@@ -201,7 +200,7 @@ impl Filesystem {
         (new, to): (u64, &[u8]),
         mode: RenameMode,
     ) -> Result<(), IoError> {
-        // Without it no directory moves, so that what lies above what stays as it is.
+        // No directory moves without this glock, so ancestry stays stable.
         let moves = (old != new).then(|| self.hold_renames(owner)).transpose()?;
         let gone = again(|| {
             let number = |found: Option<Found>| found.map(|found| found.inum.address);
@@ -235,9 +234,9 @@ impl Filesystem {
         Ok(())
     }
 
-    /// The directories of a rename, in the order in which they are locked: one that lies above the other first, since
-    /// others take a directory's glock and then that of one in it; otherwise by their numbers. Only one node at a time
-    /// moves something between directories.
+    /// Returns a rename's directories in lock order. An ancestor comes first, because other operations lock a parent
+    /// before its child. Unrelated directories are ordered by number. Only one node at a time renames between
+    /// directories.
     fn parents_in_order(
         &self,
         owner: Owner,
@@ -270,10 +269,7 @@ impl Filesystem {
         })
     }
 
-    /// The target of a symbolic link.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] where it is none.
+    /// Returns a symbolic link's target, or [`Error::Invalid`] for any other inode.
     pub(crate) fn read_link(&self, owner: Owner, number: u64) -> Result<Vec<u8>, IoError> {
         let _holder = self.hold(owner, number, State::Sh)?;
         let inode = self.inode(number)?;
@@ -285,10 +281,7 @@ impl Filesystem {
         target.map_err(|error| self.broken(error))
     }
 
-    /// What the inode says of itself, with times that are not written yet.
-    ///
-    /// # Errors
-    /// [`Error::NotFound`]; the glock's.
+    /// Returns an inode's attributes, including times that are not written yet.
     pub(crate) fn attributes(&self, owner: Owner, number: u64) -> Result<Dinode, IoError> {
         let _holder = self.hold(owner, number, State::Sh)?;
         let mut inode = self.inode(number)?;
@@ -299,7 +292,7 @@ impl Filesystem {
     }
 }
 
-/// Runs an operation again as long as it finds that a name stands for another inode than it did.
+/// Retries an operation while it finds that a name now refers to another inode.
 fn again<T>(mut operation: impl FnMut() -> Result<T, IoError>) -> Result<T, IoError> {
     loop {
         match operation() {

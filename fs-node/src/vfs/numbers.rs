@@ -1,19 +1,18 @@
-//! How full the volume is. Each node counts for itself what it takes and gives back, and adds that to the numbers of all
-//! when it leaves, as gfs2 does; what a node counted that died, whoever replayed its journal adds.
+//! The statfs counts. As in gfs2, each node counts its allocations and frees locally, and adds them to the global
+//! counts periodically and when it leaves. If a node dies, the one that replays its journal adds its counts.
 
-use dlm_client::glocks::{GlockError, HolderRequest};
-use dlm_client::{GlockName, GlockType, HolderFlags, Owner, Role, State};
+use std::time::Duration;
+
+use dlm_locks::glocks::{GlockError, HolderRequest};
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::journal;
 
 use super::Filesystem;
-use crate::io::IoError;
+use crate::error::IoError;
 
 impl Filesystem {
-    /// Blocks and inodes of the volume, as far as this node knows them: others count for themselves until they leave.
-    ///
-    /// # Errors
-    /// The volume's and the glock's.
+    /// Returns the volume's block and inode counts, without other nodes' unpublished changes.
     pub(crate) fn numbers(&self, owner: Owner) -> Result<StatfsChange, IoError> {
         let all = self.volume.system().statfs;
         let _holder = self.hold(owner, all, State::Sh)?;
@@ -21,23 +20,39 @@ impl Filesystem {
         Ok(numbers.map_err(|error| self.broken(error))? + self.volume.log().local())
     }
 
-    /// Adds what this node, which has the journal `number`, has counted. It has the glock of its own numbers all the time.
-    ///
-    /// # Errors
-    /// The volume's and the glock's.
-    pub(crate) fn publish_numbers(&self, number: usize) -> Result<(), IoError> {
+    /// Adds this node's counts to the global ones. The node owns journal `number`, and always holds the glock of its
+    /// local counts. Returns false if other nodes held the global counts for longer than `patience`.
+    pub(crate) fn publish_numbers(
+        &self,
+        owner: Owner,
+        number: usize,
+        patience: Duration,
+    ) -> Result<bool, IoError> {
         let (all, own) = self.number_files(number);
-        let _all = self.hold(Owner(0), all, State::Ex)?;
+        let inherited = journal::numbers(&*self.volume, own).map_err(|error| self.broken(error))?;
+        if [inherited, self.volume.log().local()] == [StatfsChange::default(); 2] {
+            return Ok(true);
+        }
+        let request = HolderRequest {
+            name: GlockName::inode(all),
+            state: State::Ex,
+            // If this node died with the glock cached, no node could read the counts until it is fenced.
+            flags: HolderFlags::NOCACHE,
+            owner,
+            role: Role::Operation,
+        };
+        let _all = match self.glocks.lock_within(request, patience) {
+            Err(GlockError::TimedOut) => return Ok(false),
+            held => held?,
+        };
         let local = self.volume.log().local();
-        self.change(Owner(0), all, |transaction| {
+        self.change(owner, all, |transaction| {
             journal::publish_own(transaction, all, own, local)
-        })
+        })?;
+        Ok(true)
     }
 
-    /// Adds what nodes had counted whose journals are nobody's, of quotas too.
-    ///
-    /// # Errors
-    /// The volume's and the glock's.
+    /// Publishes the statfs and quota changes left with unowned journals.
     pub(crate) fn publish_left(&self) -> Result<(), IoError> {
         for number in 0..self.volume.system().journals.len() {
             let journal = self.glocks.lock(HolderRequest {
@@ -52,7 +67,7 @@ impl Filesystem {
             });
             let _journal = match journal {
                 Ok(journal) => journal,
-                // Its owner says it himself.
+                // The journal's owner publishes its own changes.
                 Err(GlockError::TryFailed | GlockError::Recursion { .. }) => continue,
                 Err(error) => return Err(error.into()),
             };
@@ -77,12 +92,9 @@ impl Filesystem {
     }
 
     /// Writes the times that stores and direct writes changed.
-    ///
-    /// # Errors
-    /// The glock's; the device's.
-    pub(crate) fn settle_all(&self) -> Result<(), IoError> {
+    pub(crate) fn settle_all(&self, owner: Owner) -> Result<(), IoError> {
         for inode in self.cache.touched() {
-            let _holder = self.hold(Owner(0), inode.number(), State::Ex)?;
+            let _holder = self.hold(owner, inode.number(), State::Ex)?;
             let settled = inode.settle_times();
             settled.map_err(|error| self.failed(&error))?;
         }

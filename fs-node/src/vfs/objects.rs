@@ -1,13 +1,14 @@
-//! What is cached under which glock: gfs2's glock operations.
+//! gfs2's glock operations, which sync and invalidate cached objects, and the withdrawal when they fail.
 
+use std::fmt;
 use std::sync::Arc;
 
-use dlm_client::glocks::Objects;
-use dlm_client::{Client, GlockName, GlockType, State};
+use dlm_locks::glocks::Objects;
+use dlm_locks::{Client, GlockName, GlockType, State};
 
+use super::Duties;
 use super::orphans::Wanted;
 use crate::cache::{ALL, Cache};
-use crate::node::OnWithdraw;
 use crate::volume::Volume;
 
 /// The hooks of the node's glocks.
@@ -18,17 +19,18 @@ pub(crate) struct Hooks {
     pub(crate) wanted: Wanted,
 }
 
-/// How a node ends that cannot go on: gfs2's withdraw.
+/// Ends a node that cannot continue: gfs2's withdraw.
 pub(crate) struct Retirement {
     pub(crate) client: Client,
     pub(crate) on_withdraw: OnWithdraw,
+    pub(crate) duties: Duties,
 }
 
 impl Retirement {
-    /// Nothing is written to the volume any more, and the session ends without a goodbye: the cluster fences this node,
-    /// has another replay its journal, and only then gives its locks away.
+    /// Stops all writes and abandons the session. The cluster fences this node, has another replay its journal, and
+    /// only then releases its locks.
     pub(crate) fn withdraw(&self, volume: &Volume, why: &str) {
-        // Whoever finds the same trouble later has nothing to add.
+        // Log only the first failure.
         if volume.withdraw(why) {
             tracing::error!(why, "the node withdraws from the volume");
         }
@@ -42,12 +44,13 @@ impl Objects for Hooks {
         if volume_is_gone(&self.volume) {
             return;
         }
+        let _duty = self.retirement.duties.begin("writing back under a glock");
         let inode = inode_of(name).and_then(|number| self.cache.cached(number));
         let data = inode.map_or(Ok(()), |inode| {
             inode.write_back(ALL)?;
             inode.settle_times()
         });
-        if let Err(error) = data.and_then(|()| self.volume.surrender(name)) {
+        if let Err(error) = data.and_then(|()| self.volume.sync_for_release(name)) {
             let counter = &self.cache.counters.io_errors;
             counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             let why = format!("glock {name} cannot be written back: {error}");
@@ -85,11 +88,41 @@ impl Objects for Hooks {
     }
 }
 
-/// After a withdrawal nothing is written, and nobody gets the glock before this node is fenced.
+/// Checks for a withdrawal. Skipping the sync is safe then: the glock stays locked until this node is fenced.
 fn volume_is_gone(volume: &Volume) -> bool {
     volume.withdrawn().is_some()
 }
 
 fn inode_of(name: GlockName) -> Option<u64> {
     (name.kind == GlockType::Inode).then_some(name.number)
+}
+
+/// A callback for when dirty pages cannot be written back. gfs2 withdraws then (`gfs2_withdraw`), because other nodes
+/// would read stale data if the glock were released.
+#[derive(Clone, Default)]
+pub struct OnWithdraw(Option<Arc<End>>);
+
+type End = dyn Fn(&str) + Send + Sync;
+
+impl OnWithdraw {
+    /// Calls `end` with the reason while the glock is still held. `end` should exit the process, so that the session
+    /// expires and the cluster fences it.
+    pub fn new(end: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(end)))
+    }
+
+    pub(crate) fn call(&self, why: &str) {
+        if let Some(end) = &self.0 {
+            end(why);
+        }
+    }
+}
+
+/// Without one the error is logged, and the pages are lost.
+impl fmt::Debug for OnWithdraw {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("OnWithdraw")
+            .field(&self.0.is_some())
+            .finish()
+    }
 }

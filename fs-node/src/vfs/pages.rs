@@ -1,23 +1,23 @@
-//! Places on the volume for pages that are about to be written: what gfs2's `page_mkwrite` and its buffered writes do.
+//! Allocates blocks for pages that are about to be written, like gfs2's `page_mkwrite` and buffered writes.
 
 use std::ops::Range;
 
-use dlm_client::Owner;
-use fs_core::fault::Access;
+use dlm_locks::Owner;
+use fs_core::direct_io::Access;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
 use fs_core::gfs2::{file, inode};
 use fs_core::limits::PAGE_BYTES;
 
 use super::Filesystem;
 use crate::cache::CachedInode;
-use crate::io::IoError;
+use crate::error::IoError;
 
 impl Filesystem {
-    /// Makes sure that an inode has page `index`, and for a store also that the page has its place on the volume. The
-    /// caller holds the inode's glock in the state that `access` needs. Returns how many pages the inode has.
+    /// Checks that an inode has page `index` and, for a store, allocates the page's blocks. The caller holds the
+    /// inode's glock in the state that `access` needs. Returns the inode's page count.
     ///
     /// # Errors
-    /// [`IoError::NoPage`] behind the file's end; no space; the volume's.
+    /// [`IoError::NoPage`] beyond the end of the file. Also fails if the volume is full or fails.
     pub(crate) fn reach_page(
         &self,
         owner: Owner,
@@ -38,8 +38,8 @@ impl Filesystem {
         Ok(dinode.size.div_ceil(PAGE_BYTES as u64) as usize)
     }
 
-    /// Gives pages `run` of a file blocks where they have none, up to the file's end. New ones are dirty then: nothing
-    /// on the volume may show what was in these blocks before.
+    /// Allocates the missing blocks of the pages `run`, up to the end of the file. Dirties the pages, so that the
+    /// blocks' old contents are never exposed.
     pub(crate) fn place_pages(
         &self,
         owner: Owner,
@@ -64,10 +64,9 @@ impl Filesystem {
         placed.map(drop)
     }
 
-    /// Gives the bytes `range` of a file blocks where they have none, and the file so many bytes as far as it reaches,
-    /// up to `size`. `fill` hears of each part that has its places from now on, at the moment in which that is so: new
-    /// blocks have to be written whole, or they show what was there before. Returns the end of what has places; there is
-    /// an error only where nothing has.
+    /// Allocates the missing blocks of a byte range, extending the file as it goes, up to `size`. Calls `fill` for each
+    /// part, atomically with its allocation: new blocks must be written in full, or they expose old contents. Returns
+    /// the end of the allocated part, and fails only if that is empty.
     pub(super) fn place(
         &self,
         owner: Owner,

@@ -1,115 +1,34 @@
-//! Quotas at work: what tasks do is counted for the users and groups whose inodes it concerns, and refused where these
-//! would have too much.
+//! Quota accounting and enforcement: blocks are charged to their inode's user and group.
 //!
-//! Each has a glock, whose value says what it may have and has as far as everybody knows. Whoever changes the number of
-//! its blocks holds that in SH, so that nobody else says something new of it meanwhile; what the node itself has changed
-//! since is in its own file ([`Pending`]). As in gfs2 a node says that once in a while, when it leaves, and as soon as the
-//! nodes together could be over the limit if all did as much as this one. Until then they can be over it.
+//! Each quota has a glock, whose value block holds the limits and the published usage. An operation that changes the
+//! usage holds it in SH, so that no node publishes meanwhile. A node keeps its unpublished changes in its own file
+//! ([`quota::Pending`]). As in gfs2, it publishes them periodically, when it leaves, and as soon as the limit could be
+//! exceeded if every node had used as much. Until then, the nodes together can exceed the limit.
 
 mod mode;
+mod state;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
-use dlm_client::glocks::{Holder, HolderRequest};
-use dlm_client::{HolderFlags, Owner, Role, State};
+use dlm_locks::glocks::{Holder, HolderRequest};
+use dlm_locks::{HolderFlags, Owner, Role, State};
 use fs_core::gfs2::disk::QuotaRecord;
 use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::{Error, System};
 
 use super::Filesystem;
 use super::change::Change;
-use crate::io::IoError;
-use crate::volume::Volume;
+use crate::error::IoError;
 
 pub use mode::QuotaMode;
+pub(crate) use state::{HeldQuota, Quotas, locked};
 
-/// How many are said at once: one transaction is to have room for them.
+/// Quotas published at once. They must fit into one transaction.
 const TOGETHER_MAX: usize = 32;
 
-/// What a node knows of quotas.
-pub(crate) struct Quotas {
-    mode: QuotaMode,
-    pending: Mutex<Pending>,
-}
-
-/// The quota of a user or a group, held as it is.
-pub(super) struct HeldQuota {
-    _holder: Holder,
-    record: QuotaRecord,
-}
-
-impl Quotas {
-    /// Those of a node that has the journal `number` and the glocks of what belongs to it; `None` where none are wanted.
-    pub(crate) fn new(
-        mode: QuotaMode,
-        volume: &Volume,
-        number: usize,
-    ) -> Result<Option<Self>, Error> {
-        if mode == QuotaMode::Off {
-            return Ok(None);
-        }
-        let own = volume.system().journals[number].quota;
-        Ok(Some(Self {
-            mode,
-            pending: Mutex::new(Pending::read(volume, own)?),
-        }))
-    }
-
-    pub(crate) const fn mode(&self) -> QuotaMode {
-        self.mode
-    }
-
-    pub(super) const fn pending(&self) -> &Mutex<Pending> {
-        &self.pending
-    }
-
-    /// Refuses what would be too much.
-    pub(super) fn check(
-        &self,
-        used: &BTreeMap<QuotaId, i64>,
-        held: &BTreeMap<QuotaId, HeldQuota>,
-    ) -> Result<(), Error> {
-        let pending = locked(&self.pending);
-        let is_over = |(id, &more): (&QuotaId, &i64)| {
-            let record = held[id].record;
-            let now = record.value.saturating_add(pending.change(*id));
-            record.limit != 0 && more > 0 && now.saturating_add(more) > limit(&record)
-        };
-        match self.mode == QuotaMode::On && used.iter().any(is_over) {
-            true => Err(Error::QuotaExceeded),
-            false => Ok(()),
-        }
-    }
-
-    /// Those of whom the others have to know now (`need_sync`): if each of `nodes` nodes has taken as much as this one,
-    /// they are at the limit.
-    pub(super) fn urgent(&self, held: &BTreeMap<QuotaId, HeldQuota>, nodes: usize) -> Vec<QuotaId> {
-        let pending = locked(&self.pending);
-        let is_urgent = |(id, held): &(&QuotaId, &HeldQuota)| {
-            let (record, change) = (held.record, pending.change(**id));
-            let all = change.saturating_mul(nodes as i64);
-            record.limit != 0
-                && change > 0
-                && record.value < limit(&record)
-                && record.value.saturating_add(all) >= limit(&record)
-        };
-        let urgent = held.iter().filter(is_urgent);
-        urgent.map(|(&id, _)| id).collect()
-    }
-}
-
-/// A limit that is there.
-fn limit(record: &QuotaRecord) -> i64 {
-    i64::try_from(record.limit).unwrap_or(i64::MAX)
-}
-
-pub(super) fn locked(pending: &Mutex<Pending>) -> MutexGuard<'_, Pending> {
-    pending.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Filesystem {
-    /// Holds somebody's quota as it is.
+    /// Locks a quota in SH, and returns its published record.
     pub(super) fn hold_quota(&self, owner: Owner, id: QuotaId) -> Result<HeldQuota, IoError> {
         loop {
             let holder = self.lock_quota(owner, id, State::Sh)?;
@@ -121,7 +40,7 @@ impl Filesystem {
                 });
             }
             drop(holder);
-            // Nobody has said it since the lock is there, or a server took it along.
+            // The value block was never set, or was lost with a server.
             let holder = self.lock_quota(owner, id, State::Ex)?;
             let record = self.read_quota(owner, id)?;
             holder.set_value(record.to_value())?;
@@ -144,10 +63,7 @@ impl Filesystem {
         quota::record(&*self.volume, all, id).map_err(|error| self.broken(error))
     }
 
-    /// What a user or a group may have, and has, as far as this node knows.
-    ///
-    /// # Errors
-    /// The volume's and the glocks'.
+    /// Returns a quota's limits and usage, including this node's unpublished changes.
     pub(crate) fn quota(&self, id: QuotaId) -> Result<QuotaRecord, IoError> {
         let mut record = self.hold_quota(Owner(0), id)?.record;
         if let Some(quotas) = &self.quotas {
@@ -156,10 +72,7 @@ impl Filesystem {
         Ok(record)
     }
 
-    /// At most `count` of them, from the record `from` on, and where the next ones begin.
-    ///
-    /// # Errors
-    /// The volume's and the glocks'.
+    /// Returns at most `count` quotas from the index `from`, and the index to continue at.
     pub(crate) fn quotas(
         &self,
         from: u64,
@@ -180,7 +93,7 @@ impl Filesystem {
                 record.value = record.value.saturating_add(change);
             }
         }
-        // Those that only this node knows of may be among them, or all behind them.
+        // Quotas known only to this node may sort among the records read, or after them.
         let next = quotas.keys().nth(count).map(|id| id.index());
         if let Some(next) = next {
             quotas.retain(|id, _| id.index() < next);
@@ -188,10 +101,7 @@ impl Filesystem {
         Ok((quotas, next))
     }
 
-    /// Says how many blocks a user or a group may have, and from how many on it is to be warned; 0: any number.
-    ///
-    /// # Errors
-    /// The volume's and the glocks'.
+    /// Sets a quota's limit and warning threshold in blocks. 0 means none.
     pub(crate) fn set_quota(&self, id: QuotaId, limit: u64, warn: u64) -> Result<(), IoError> {
         let all = self.volume.system().quota;
         let holder = self.lock_quota(Owner(0), id, State::Ex)?;
@@ -208,10 +118,7 @@ impl Filesystem {
         Ok(holder.set_value(record.to_value())?)
     }
 
-    /// Says all that this node has changed of quotas.
-    ///
-    /// # Errors
-    /// The volume's and the glocks'.
+    /// Publishes all of this node's quota changes.
     pub(crate) fn publish_quotas(&self) -> Result<(), IoError> {
         match &self.quotas {
             Some(quotas) => self.publish_all(&quotas.pending),
@@ -219,7 +126,7 @@ impl Filesystem {
         }
     }
 
-    /// Says what whoever had the journal `number` had changed of quotas. The caller has that journal.
+    /// Publishes the quota changes of the former owner of journal `number`. The caller holds that journal's glock.
     pub(super) fn publish_left_quotas(&self, number: usize) -> Result<(), IoError> {
         if self.quotas.is_none() {
             return Ok(());
@@ -228,7 +135,38 @@ impl Filesystem {
         let own = journals[number].quota;
         let _own = self.hold(Owner(0), own, State::Ex)?;
         let left = Pending::read(&*self.volume, own).map_err(|error| self.broken(error))?;
+        self.erase_duplicates(number, &left)?;
         self.publish_all(&Mutex::new(left))
+    }
+
+    /// Repairs the quota changes inherited with this node's journal `number`, before any task adds to them.
+    pub(crate) fn repair_quota_changes(&self, number: usize) -> Result<(), IoError> {
+        let Some(quotas) = &self.quotas else {
+            return Ok(());
+        };
+        let found = locked(&quotas.pending).clone();
+        self.erase_duplicates(number, &found)
+    }
+
+    fn erase_duplicates(&self, number: usize, pending: &Pending) -> Result<(), IoError> {
+        let duplicates = pending.duplicates();
+        if let Some(first) = duplicates.first() {
+            tracing::error!(
+                "quota_change{number} is damaged: slot {} is a duplicate entry for {} {} ({} in all); the first entry \
+                 counts and duplicates are erased; run fs-node quotacheck when no node has the volume mounted",
+                first.slot,
+                if first.id.is_group { "group" } else { "user" },
+                first.id.id,
+                duplicates.len(),
+            );
+        }
+        let file = self.volume.system().journals[number].quota;
+        for some in duplicates.chunks(Pending::ERASED_MAX) {
+            self.change(Owner(0), file, |transaction| {
+                pending.erase(transaction, some)
+            })?;
+        }
+        Ok(())
     }
 
     fn publish_all(&self, pending: &Mutex<Pending>) -> Result<(), IoError> {
@@ -237,7 +175,7 @@ impl Filesystem {
         pieces.try_for_each(|ids| self.publish_some(pending, ids))
     }
 
-    /// Says what was changed of these, which are in their order.
+    /// Publishes the changes to `ids`, which must be sorted.
     pub(super) fn publish_some(
         &self,
         pending: &Mutex<Pending>,
@@ -249,7 +187,7 @@ impl Filesystem {
         }
         let all = self.volume.system().quota;
         let _all = self.hold(Owner(0), all, State::Ex)?;
-        // Whoever changes more of them waits for their glocks.
+        // These values are stable: a task that would change them waits for the glocks.
         let changes: BTreeMap<QuotaId, i64> = {
             let pending = locked(pending);
             let changes = ids.iter().map(|&id| (id, pending.change(id)));
@@ -261,8 +199,8 @@ impl Filesystem {
             |_| {},
         );
         let now = match said {
-            // The file of all quotas may need a block that there is not. What this node has changed stays in its own,
-            // whoever has that next.
+            // The global quota file may need a block on a full volume. The changes then stay in this node's file, and
+            // pass to its next owner if necessary.
             Err(IoError::Filesystem(Error::NoSpace)) => return Ok(()),
             said => said?,
         };

@@ -1,9 +1,10 @@
-//! Times that a store or a direct write changes: remembered with the inode, and written when its glock goes or the
-//! inode is written anyway. Journaling them for each write-fault would cost every hand-over of a page a flush more.
+//! Deferred time updates from stores and direct writes. They are cached with the inode, and written when its glock is
+//! demoted or the inode is written anyway. Journaling them at each write fault would add a flush to every handover of a
+//! page.
 
 use std::io;
 
-use dlm_client::GlockName;
+use dlm_locks::GlockName;
 use fs_core::gfs2::Blocks;
 use fs_core::gfs2::disk::{Dinode, Time};
 
@@ -11,12 +12,12 @@ use crate::cache::CachedInode;
 use crate::volume::Volume;
 
 impl CachedInode {
-    /// Its content changed at `now`.
+    /// Records that the contents changed at `now`.
     pub(crate) fn touch(&self, now: Time) {
         *self.touched() = Some(now);
     }
 
-    /// The times of `dinode`, as they are with what is not written yet.
+    /// Applies any pending time to `dinode`.
     pub(crate) fn refresh(&self, dinode: &mut Dinode) {
         if let Some(time) = *self.touched() {
             dinode.modified = dinode.modified.max(time);
@@ -24,10 +25,7 @@ impl CachedInode {
         }
     }
 
-    /// Writes them, under EX.
-    ///
-    /// # Errors
-    /// The device's.
+    /// Writes any pending time. The caller holds EX.
     pub(crate) fn settle_times(&self) -> io::Result<()> {
         let touched = self.touched().take();
         match touched {
@@ -38,9 +36,9 @@ impl CachedInode {
 }
 
 impl Volume {
-    /// Sets an inode's times of modification. Where the journal has nothing newer of its block the block is written in
-    /// its place at once: the times lie in its first 512 bytes, which a device writes whole or not at all, and what a
-    /// replay would bring back differs in nothing else.
+    /// Sets an inode's modification and change times. If the journal has no newer version of the block, writes it in
+    /// place at once. That is safe because the times lie in the first 512 bytes, which a device writes atomically, and
+    /// a replayed copy would differ in nothing else.
     fn write_times(&self, number: u64, time: Time) -> io::Result<()> {
         let glock = GlockName::inode(number);
         let block = self.read(number, glock).map_err(io::Error::other)?;

@@ -2,42 +2,39 @@
 
 use std::ops::Range;
 
-use dlm_client::{Owner, State};
+use dlm_locks::{Owner, State};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType};
 use fs_core::gfs2::{Error, Transaction, file, inode};
 use fs_core::limits::PAGE_BYTES;
 
 use super::Filesystem;
 use crate::cache::CachedInode;
-use crate::io::IoError;
+use crate::error::IoError;
 
 /// Where a write begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum WritePosition {
     /// At this byte.
     At(u64),
-    /// Where the file ends, whoever made it end there.
+    /// At the end of the file, including other nodes' appends.
     End,
 }
 
 impl Filesystem {
-    /// Writes `data` as one piece: nobody reads half of it while it is written. Returns how many bytes there was room
-    /// for.
-    ///
-    /// # Errors
-    /// No space for a single one; not a regular file; the volume's and the glock's.
+    /// Writes `data` to a regular file, atomically with respect to readers. Returns the bytes written: a full volume
+    /// gives a short count, or an error if no byte fits.
     pub(crate) fn write_bytes(
         &self,
         owner: Owner,
         cached: &CachedInode,
-        place: Place,
+        place: WritePosition,
         data: &[u8],
     ) -> Result<usize, IoError> {
         let _holder = self.hold(owner, cached.number(), State::Ex)?;
         let dinode = self.regular(cached.number())?;
         let offset = match place {
-            Place::At(offset) => offset,
-            Place::End => dinode.size,
+            WritePosition::At(offset) => offset,
+            WritePosition::End => dinode.size,
         };
         let flags = dinode.flags;
         let appends = flags.contains(DinodeFlags::APPEND_ONLY) && offset != dinode.size;
@@ -48,7 +45,7 @@ impl Filesystem {
         let end = end.filter(|&end| end <= i64::MAX as u64);
         let end = end.ok_or(IoError::Filesystem(Error::TooLarge))?;
         if offset > dinode.size {
-            // Somebody may have stored something behind the end, in a mapping of the last page.
+            // A store into a mapping of the last page may have left data beyond the end.
             cached.cut(dinode.size as usize);
         }
         let stays = self.volume.superblock().geometry.stuffed_bytes() as u64;
@@ -63,7 +60,7 @@ impl Filesystem {
         Ok(written)
     }
 
-    /// The inode of a regular file, under a glock that the caller holds.
+    /// Reads an inode and checks that it is a regular file. The caller holds its glock.
     pub(crate) fn regular(&self, number: u64) -> Result<Dinode, IoError> {
         let dinode = self.volume.inode(number);
         let dinode = dinode.map_err(|error| self.broken(error))?;
@@ -74,8 +71,8 @@ impl Filesystem {
         }
     }
 
-    /// What lies after the inode, or has its data in the journal. The cache has the same bytes at the same moment.
-    /// Returns how many bytes there was room for; an error where there was none.
+    /// Writes stuffed or journaled data, and updates the page cache at the same moment. Returns the bytes written, and
+    /// fails only if there were none.
     pub(super) fn write_journaled(
         &self,
         owner: Owner,
@@ -102,8 +99,8 @@ impl Filesystem {
         Ok(done)
     }
 
-    /// Data with blocks of their own: into pages, which become dirty when their blocks are known. Returns how many bytes
-    /// there was room for; an error where there was none.
+    /// Writes unjournaled data into pages, which become dirty once their blocks are allocated. Returns the bytes
+    /// written, and fails only if there were none.
     pub(super) fn write_pages(
         &self,
         owner: Owner,
@@ -122,14 +119,19 @@ impl Filesystem {
         };
         let range = offset..end as u64;
         let grows = range.end > dinode.size;
-        let written = match !grows && self.is_placed(dinode, range.clone())? {
-            true => {
-                fill(range.clone());
-                cached.touch(crate::volume::now());
-                Ok(range.end)
-            }
-            false => self.place(owner, dinode, range.clone(), range.end, fill),
+        let placed = if grows {
+            Ok(false)
+        } else {
+            self.is_placed(dinode, range.clone())
         };
+        let written = placed.and_then(|placed| {
+            if !placed {
+                return self.place(owner, dinode, range.clone(), range.end, fill);
+            }
+            fill(range.clone());
+            cached.touch(crate::volume::now());
+            Ok(range.end)
+        });
         cached.release_pages(run);
         Ok((written? - offset) as usize)
     }
@@ -140,8 +142,8 @@ impl Filesystem {
     }
 }
 
-/// The pages that need not be read before the bytes `range` are written: those that lie in it, and those behind the
-/// end of a file of `size` bytes.
+/// Returns the pages that need no read before a write of `range`: each of their bytes is overwritten or lies beyond
+/// `size`.
 fn overwritten(range: Range<usize>, size: usize) -> Range<usize> {
     let first = range.start.div_ceil(PAGE_BYTES);
     let last = match range.end >= size {

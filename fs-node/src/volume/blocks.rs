@@ -1,19 +1,18 @@
-//! Blocks of metadata that this node has read or changed, each under the glock that covers it.
+//! The cache of metadata blocks, keyed by the glock that covers each.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use dlm_client::GlockName;
+use dlm_locks::GlockName;
 use fs_core::gfs2::Block;
 
-/// Blocks that are remembered: 128 MiB of the largest ones.
+/// The cache's capacity: 128 MiB at the largest block size.
 const BLOCKS_MAX: usize = 32 << 10;
 
-/// How many go at once when there are too many.
-const EVICTED: usize = 1 << 10;
+/// Blocks evicted at once from a full cache.
+const EVICTED: usize = BLOCKS_MAX / 8;
 
-/// The blocks. They are as new as anybody's: what changes goes into the journal and in here at once.
+/// Cached blocks are always current, because a change enters the journal and this cache together.
 #[derive(Debug, Default)]
 pub(super) struct BlockCache {
     inner: Mutex<Inner>,
@@ -21,19 +20,23 @@ pub(super) struct BlockCache {
 
 #[derive(Debug, Default)]
 struct Inner {
-    blocks: BTreeMap<(GlockName, u64), Block>,
-    /// Where the next ones to go are looked for: a hand that goes round and round.
-    hand: Option<(GlockName, u64)>,
+    /// Each block with the value of `uses` at its last use.
+    blocks: BTreeMap<(GlockName, u64), (Block, u64)>,
+    uses: u64,
 }
 
 impl BlockCache {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Whole at every moment.
+        // Poisoning is harmless: the map is always consistent.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn get(&self, under: GlockName, number: u64) -> Option<Block> {
-        self.lock().blocks.get(&(under, number)).cloned()
+        let Inner { blocks, uses } = &mut *self.lock();
+        let (block, used) = blocks.get_mut(&(under, number))?;
+        *uses += 1;
+        *used = *uses;
+        Some(Block::clone(block))
     }
 
     pub(super) fn put(&self, under: GlockName, number: u64, block: Block) {
@@ -41,17 +44,18 @@ impl BlockCache {
         if inner.blocks.len() >= BLOCKS_MAX {
             inner.evict();
         }
-        inner.blocks.insert((under, number), block);
+        inner.uses += 1;
+        let used = inner.uses;
+        inner.blocks.insert((under, number), (block, used));
     }
 
-    /// Forgets everything.
     pub(super) fn clear(&self) {
         self.lock().blocks.clear();
     }
 
-    /// Forgets everything that a glock covered.
+    /// Drops all blocks that a glock covers.
     pub(super) fn forget(&self, under: GlockName) {
-        // One by one: there are few, and the others stay where they are.
+        // Remove them individually: there are few, and the rest of the map stays untouched.
         let mut inner = self.lock();
         let theirs = inner.blocks.range((under, 0)..=(under, u64::MAX));
         let theirs: Vec<_> = theirs.map(|(&place, _)| place).collect();
@@ -62,15 +66,12 @@ impl BlockCache {
 }
 
 impl Inner {
-    /// Any block can go: the journal knows what is not on the volume yet.
+    /// Drops the least recently used blocks. Any block can be dropped, because the journal keeps those not yet written
+    /// in place.
     fn evict(&mut self) {
-        let from = self.hand.map_or(Bound::Unbounded, Bound::Excluded);
-        let gone = self.blocks.range((from, Bound::Unbounded)).take(EVICTED);
-        let gone: Vec<_> = gone.map(|(&place, _)| place).collect();
-        self.hand = gone.last().copied().filter(|_| gone.len() == EVICTED);
-        for place in gone {
-            self.blocks.remove(&place);
-        }
+        let mut uses: Vec<u64> = self.blocks.values().map(|&(_, used)| used).collect();
+        let oldest_kept = *uses.select_nth_unstable(EVICTED).1;
+        self.blocks.retain(|_, (_, used)| *used >= oldest_kept);
     }
 }
 
@@ -90,6 +91,20 @@ mod tests {
         cache.forget(GlockName::inode(2));
         let known = |inode| cache.get(GlockName::inode(inode), 5).is_some();
         assert_eq!([known(1), known(2), known(3)], [true, false, true]);
+    }
+
+    #[test]
+    fn new_files_do_not_push_out_the_leaves_of_their_directory() {
+        const LEAVES: u64 = 2048;
+        let (cache, directory) = (BlockCache::default(), GlockName::inode(1));
+        let block = Block::from(vec![0; 512]);
+        for leaf in 0..LEAVES {
+            cache.put(directory, leaf, block.clone());
+        }
+        for file in LEAVES..3 * BLOCKS_MAX as u64 {
+            cache.put(GlockName::inode(file), file, block.clone());
+            assert!(cache.get(directory, file % LEAVES).is_some(), "{file}");
+        }
     }
 
     #[test]

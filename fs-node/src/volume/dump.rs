@@ -1,13 +1,12 @@
-//! What gfs2's debugfs file says of an object, after the line of its glock. Only what is at hand: it looks, and reads
-//! nothing.
+//! The object lines that follow a glock's line in gfs2's debugfs file. Uses only cached blocks, and does no I/O.
 
-use dlm_client::GlockName;
+use dlm_locks::GlockName;
 use fs_core::gfs2::disk::{Dinode, Group};
 
 use super::Volume;
 
 impl Volume {
-    /// An inode's line: formal and real number, type, flags, size, cached pages.
+    /// Formats an inode's line: formal and real number, type, flags, size, cached pages.
     pub(crate) fn dump_inode(&self, number: u64, pages: impl FnOnce() -> usize) -> Option<String> {
         let block = self.blocks.get(GlockName::inode(number), number)?;
         let inode = Dinode::decode(&block, number).ok()?;
@@ -22,7 +21,7 @@ impl Volume {
         ))
     }
 
-    /// A resource group's line: flags, free blocks, inodes.
+    /// Formats a resource group's line: flags, free blocks, inodes.
     pub(crate) fn dump_group(&self, name: GlockName) -> Option<String> {
         let block = self.blocks.get(name, name.number)?;
         let group = Group::decode(&block, name.number).ok()?;

@@ -1,14 +1,15 @@
-//! The journal at work: what is around [`fs_core::gfs2::journal::Log`].
+//! The I/O driver for the journal's state machine, [`fs_core::gfs2::journal::Log`].
 //!
-//! The machine knows what has to be written, in which order, and what that makes true. Here it is written. One flush
-//! is under way at a time; whoever wants one meanwhile waits for the next, which takes along what all of them have.
+//! The machine decides what to write and in which order, and tracks the effects. This file does the writing. One flush
+//! runs at a time. Threads that need one meanwhile all share the next.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::panic::resume_unwind;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::{io, iter, thread};
 
-use dlm_client::GlockName;
+use dlm_locks::GlockName;
 use fs_core::gfs2::disk::{LogFlags, StatfsChange};
 use fs_core::gfs2::journal;
 use fs_core::gfs2::journal::log::{Flush, Release, Which, WriteBack};
@@ -17,13 +18,20 @@ use fs_core::gfs2::{Block, Blocks, Changes, Error};
 use super::{Volume, now};
 use crate::store::write_blocks;
 
-/// Blocks that go to their places along with those of one glock: 16 MiB of the largest ones.
+/// Up to this many committed blocks are all written back when one glock is released: 16 MiB at the largest block size.
 const ALONG_MAX: usize = 4096;
+
+/// The most threads in one write-back. A large directory's leaves are scattered over the volume, so writing them
+/// serially would cost each new file a round trip to the device.
+const WRITERS_MAX: usize = 8;
+
+/// This many separate writes justify starting a thread.
+const RUNS_PER_WRITER: usize = 32;
 
 /// This node's journal.
 pub(crate) struct Log {
     state: Mutex<State>,
-    /// Held while a flush is written.
+    /// Held during a flush or a write-back.
     flushing: Mutex<()>,
     /// Writes back the data of an inode.
     data: OnceLock<Box<WriteData>>,
@@ -35,8 +43,8 @@ type WriteData = dyn Fn(u64) -> io::Result<()> + Send + Sync;
 
 struct State {
     machine: journal::Log,
-    /// The inodes whose new blocks are in the batch under way: their data are written first, so that no crash leaves
-    /// blocks in a file that have somebody else's bytes.
+    /// Inodes with new blocks in the current batch. Their data is written first, so that a crash cannot expose another
+    /// file's old bytes.
     ordered: BTreeSet<u64>,
 }
 
@@ -47,14 +55,13 @@ struct Counters {
     written_back: AtomicU64,
 }
 
-/// What a journal did; occurrences since the volume was mounted.
+/// Event counts since the volume was mounted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogCounters {
-    /// Flushes.
     pub(crate) flushes: u64,
     /// Blocks written into the journal.
     pub(crate) blocks: u64,
-    /// Blocks written into their places.
+    /// Blocks written in place.
     pub(crate) written_back: u64,
 }
 
@@ -67,7 +74,7 @@ impl std::fmt::Debug for Log {
 }
 
 impl State {
-    /// Gives a whole operation to the machine, and to those who read. False: the journal is full.
+    /// Adds a whole operation to the machine and the block cache. Returns false if the journal is full.
     fn take(&mut self, volume: &Volume, changes: &Changes) -> bool {
         let taken = self.machine.add(changes.clone()).is_ok();
         if taken {
@@ -81,7 +88,7 @@ impl State {
 }
 
 impl Log {
-    /// Drives a machine that begins after a clean head.
+    /// Wraps a machine that starts after a clean journal head.
     pub(crate) fn new(machine: journal::Log) -> Self {
         Self {
             state: Mutex::new(State {
@@ -94,22 +101,21 @@ impl Log {
         }
     }
 
-    /// Says who writes files' data back.
+    /// Sets the callback that writes back a file's data.
     pub(crate) fn set_data(&self, write: impl Fn(u64) -> io::Result<()> + Send + Sync + 'static) {
         let first = self.data.set(Box::new(write));
         assert!(first.is_ok(), "a volume has one page cache");
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // The machine's own invariants end the node before anybody can see it half stepped.
+        // Poisoning is harmless: a broken invariant ends the node before any thread sees a half-finished step.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A whole operation. `data_of`: the inode that got new blocks for data; `then` runs at the same moment, for
-    /// whatever has to be true of these blocks when the operation is committed: that their pages are dirty.
+    /// Adds a whole operation. `data_of` is the inode that got new data blocks. `then` runs atomically with the
+    /// addition and dirties their pages, which must happen before the commit.
     ///
-    /// # Errors
-    /// The device's, where the journal was full and could not be emptied.
+    /// Fails if the volume is withdrawn or a write fails, such as while emptying a full journal.
     pub(crate) fn add(
         &self,
         volume: &Volume,
@@ -119,7 +125,7 @@ impl Log {
     ) -> io::Result<()> {
         volume.alive()?;
         let bytes = volume.geometry().block_bytes();
-        // At once: later the page cache may have something newer for the same place.
+        // Write these now: later, the page cache may have newer data for the same blocks.
         let ordered = std::mem::take(&mut changes.ordered);
         let ordered = ordered.iter().map(|(&number, block)| (number, block));
         write_blocks(volume.store(), bytes, ordered)?;
@@ -128,7 +134,7 @@ impl Log {
             let mut state = self.state();
             if state.take(volume, &changes) {
                 state.ordered.extend(data_of);
-                // Last: whoever writes a dirty page back at this moment has to find out where it belongs.
+                // Dirty the pages last, because a concurrent write-back must be able to find their blocks.
                 then();
                 return Ok(());
             }
@@ -137,11 +143,11 @@ impl Log {
         }
     }
 
-    /// Changes that follow from what is there at the moment in which they are made: `make` sees every other operation
-    /// whole or not at all. They have no data that go to their place first.
+    /// Computes changes from the current state and adds them atomically: `make` sees every other operation entirely or
+    /// not at all. The changes must have no ordered data.
     ///
     /// # Errors
-    /// As [`Self::add`]; what `make` says.
+    /// As [`Self::add`], or the error of `make`.
     pub(super) fn add_following(
         &self,
         volume: &Volume,
@@ -159,75 +165,72 @@ impl Log {
         }
     }
 
-    /// Everything goes to its place, and the journal is empty.
+    /// Empties the journal by writing all blocks in place.
     fn make_room(&self, volume: &Volume) -> io::Result<()> {
         self.flush(volume, LogFlags::NORMAL)?;
         self.write_back(volume, Which::All)?;
         self.trim(volume)
     }
 
-    /// Says in the journal what of it is in its place, so that there are no copies of that any more.
+    /// Writes a header that drops the journal's copies of blocks already written in place.
     fn trim(&self, volume: &Volume) -> io::Result<()> {
         let _one = self.one();
-        // Whatever others added meanwhile goes along.
+        // This also commits any operations added meanwhile.
         self.write_batch(volume, |machine| {
             machine.begin_trim(now(), LogFlags::NORMAL)
         })
     }
 
-    /// The newest bytes of a block that the volume does not have yet.
+    /// Returns a block's newest version, if that is not yet written in place.
     pub(super) fn latest(&self, number: u64) -> Option<Block> {
         self.state().machine.latest(number)
     }
 
-    /// Whether a block was given back by something that is not committed.
+    /// Returns whether an uncommitted operation freed the block.
     pub(crate) fn is_pending(&self, number: u64) -> bool {
         self.state().machine.is_pending(number)
     }
 
-    /// What this node changed of the volume's numbers since it last said so.
+    /// Returns this node's unpublished statfs changes.
     pub(crate) fn local(&self) -> StatfsChange {
         self.state().machine.local()
     }
 
-    /// Whether something that belongs to a glock is not committed.
+    /// Returns whether the glock covers uncommitted changes.
     pub(super) fn has_uncommitted(&self, name: GlockName) -> bool {
         self.state().machine.has_uncommitted(name)
     }
 
-    /// Whether blocks were given back that nobody can have before the next flush.
+    /// Returns whether there are uncommitted operations, whose freed blocks cannot be reused until the next flush.
     pub(crate) fn has_pending(&self) -> bool {
         let state = self.state();
         state.machine.newest() > state.machine.durable()
     }
 
-    /// Whoever writes the journal or blocks to their places does so alone: an older version of a block never comes after
-    /// a newer one.
+    /// Serializes journal writes and in-place writes, so that an older version of a block never overwrites a newer one.
     fn one(&self) -> MutexGuard<'_, ()> {
         self.flushing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Commits everything that was added before: it survives any crash from now on.
-    ///
-    /// # Errors
-    /// The device's. The volume is withdrawn then: nobody knows what is committed.
+    /// Makes all operations added so far durable. A failure withdraws the volume, because the journal's state is then
+    /// unknown.
     pub(crate) fn flush(&self, volume: &Volume, flags: LogFlags) -> io::Result<()> {
         let wanted = self.state().machine.newest();
         let _one = self.one();
         if self.state().machine.durable() >= wanted {
-            // Somebody else's flush took it along.
+            // Another thread's flush has committed them.
             return Ok(());
         }
         self.write_batch(volume, |machine| machine.begin_flush(now(), flags))
     }
 
-    /// Makes the batch a flush, and commits it: the data of new blocks first. The caller is the only one who writes.
+    /// Commits the current batch, writing the data of new blocks first. The caller holds `flushing`.
     fn write_batch(
         &self,
         volume: &Volume,
         begin: impl FnOnce(&mut journal::Log) -> Option<Flush>,
     ) -> io::Result<()> {
-        // After a flush that failed there is none.
+        // No flush may follow a failed one.
         volume.alive()?;
         let (flush, ordered) = {
             let mut state = self.state();
@@ -246,7 +249,7 @@ impl Log {
         }
     }
 
-    /// Writes a flush, and tells the machine.
+    /// Writes a flush, and reports its completion to the machine.
     fn commit(&self, volume: &Volume, flush: Flush) -> io::Result<()> {
         let written = self.write(volume, &flush);
         written.map_err(|error| withdrawn(volume, error))?;
@@ -259,7 +262,7 @@ impl Log {
         let (store, bytes) = (volume.store(), volume.geometry().block_bytes());
         let blocks = flush.blocks.iter().map(|(number, block)| (*number, block));
         write_blocks(store, bytes, blocks)?;
-        // The header says that everything before it is there, so everything before it has to be.
+        // The header commits the blocks before it, so they must be durable first.
         store.flush()?;
         write_blocks(store, bytes, [(flush.header.0, &flush.header.1)])?;
         store.flush()?;
@@ -269,10 +272,7 @@ impl Log {
         Ok(())
     }
 
-    /// Writes committed blocks into their places.
-    ///
-    /// # Errors
-    /// The device's. They stay in the journal.
+    /// Writes committed blocks in place. If that fails, they stay in the journal.
     pub(crate) fn write_back(&self, volume: &Volume, which: Which) -> io::Result<()> {
         let _one = self.one();
         let blocks = self.state().machine.to_write_back(which);
@@ -294,13 +294,33 @@ impl Log {
     fn place(volume: &Volume, blocks: &[WriteBack]) -> io::Result<()> {
         volume.alive()?;
         let (store, bytes) = (volume.store(), volume.geometry().block_bytes());
-        let places = blocks.iter().map(|back| (back.number, &back.block));
-        write_blocks(store, bytes, places)?;
+        let runs: Vec<&[WriteBack]> = blocks
+            .chunk_by(|one, next| one.number + 1 == next.number)
+            .collect();
+        let next = AtomicUsize::new(0);
+        let write = || {
+            let own = iter::from_fn(|| runs.get(next.fetch_add(1, Ordering::Relaxed)).copied());
+            write_blocks(
+                store,
+                bytes,
+                own.flatten().map(|back| (back.number, &back.block)),
+            )
+        };
+        thread::scope(|scope| {
+            // If a thread cannot be started, the others do its share.
+            let writers = (runs.len() / RUNS_PER_WRITER).min(WRITERS_MAX);
+            let spawn = |_| thread::Builder::new().spawn_scoped(scope, write).ok();
+            let others: Vec<_> = (1..writers).filter_map(spawn).collect();
+            write()?;
+            others
+                .into_iter()
+                .try_for_each(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        })?;
         store.flush()
     }
 
-    /// See [`Volume::surrender`].
-    pub(super) fn surrender(&self, volume: &Volume, name: GlockName) -> io::Result<()> {
+    /// See [`Volume::sync_for_release`].
+    pub(super) fn sync_for_release(&self, volume: &Volume, name: GlockName) -> io::Result<()> {
         loop {
             volume.alive()?;
             let next = self.state().machine.before_release(name);
@@ -313,8 +333,8 @@ impl Log {
         }
     }
 
-    /// What goes to its place because a glock goes: whoever wants one file will want others, and many blocks in the
-    /// order of their places cost little more than one, which costs a flush of the device.
+    /// Chooses the blocks to write back for a glock's release. Prefers all: a node that wants one file will want
+    /// others, and many sorted blocks cost little more than one, which already needs a device flush.
     fn along(&self, name: GlockName) -> Which {
         match self.state().machine.usage().committed {
             0..=ALONG_MAX => Which::All,
@@ -323,34 +343,28 @@ impl Log {
     }
 
     fn revoke(&self, volume: &Volume, name: GlockName) -> io::Result<()> {
-        // Where all is in its place one header lets go of everybody's copies. It is written once: what is left then is
-        // revoked.
+        // If all blocks are in place, one header drops the copies of all glocks. Try that once, then revoke any that
+        // remain.
         if self.state().machine.usage().committed == 0 {
             self.trim(volume)?;
             if self.state().machine.before_release(name) != Release::Revoke {
                 return Ok(());
             }
         }
-        // Full: then the journal is emptied, and has no copies that could be revoked.
+        // If the journal is full, empty it, which leaves no copies to revoke.
         let revoked = self.state().machine.revoke_all_of(name);
         revoked.or_else(|_| self.make_room(volume))
     }
 
-    /// Says whose journal this is.
-    ///
-    /// # Errors
-    /// The device's.
+    /// Writes a header that names this session as the journal's owner.
     pub(crate) fn claim(&self, volume: &Volume) -> io::Result<()> {
         let _one = self.one();
         let claim = self.state().machine.begin_claim(now(), LogFlags::NORMAL);
         self.commit(volume, claim)
     }
 
-    /// Leaves a clean journal: everything is in its place, and what this node changed of the volume's numbers is said.
-    /// Returns whether it is; not where a thread that was still at work has added something, even numbers.
-    ///
-    /// # Errors
-    /// The device's.
+    /// Writes all blocks in place and marks the journal clean. The statfs changes must already be published. Returns
+    /// false if another thread has added anything meanwhile, even just statfs changes.
     pub(crate) fn end(&self, volume: &Volume) -> io::Result<bool> {
         self.flush(volume, LogFlags::SHUTDOWN)?;
         self.write_back(volume, Which::All)?;
@@ -367,11 +381,8 @@ impl Log {
         Ok(true)
     }
 
-    /// Brings committed blocks to their places where the journal is half full.
-    ///
-    /// # Errors
-    /// The device's.
-    pub(crate) fn relieve(&self, volume: &Volume) -> io::Result<()> {
+    /// Writes the older half of the committed blocks in place if the journal is half full.
+    pub(crate) fn write_back_if_half_full(&self, volume: &Volume) -> io::Result<()> {
         let usage = self.state().machine.usage();
         if usage.used < usage.length / 2 {
             return Ok(());
@@ -379,7 +390,6 @@ impl Log {
         self.write_back(volume, Which::Oldest(usage.committed.div_ceil(2)))
     }
 
-    /// What it did.
     pub(crate) fn counters(&self) -> LogCounters {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         LogCounters {
@@ -390,7 +400,7 @@ impl Log {
     }
 }
 
-/// The volume cannot be used any more, and why.
+/// Withdraws the volume because of `error`, and returns the error.
 fn withdrawn(volume: &Volume, error: io::Error) -> io::Error {
     volume.withdraw(&format!("the journal cannot be written: {error}"));
     error

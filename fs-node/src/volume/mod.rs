@@ -1,7 +1,10 @@
-//! A gfs2 volume that this node has mounted: its blocks, its journal, and where files' data lie.
+//! A mounted gfs2 volume: its blocks, its journal, and the location of file data.
 //!
-//! Everything here is used under glocks that the caller holds; nothing here waits for one. What a glock's revocation
-//! needs ([`Volume::surrender`]) can therefore always go on.
+//! Callers hold the necessary glocks, and nothing here waits for one. So the work for a demotion
+//! ([`Volume::sync_for_release`]) can always proceed.
+//!
+//! This file and `log.rs` import each other because the journal is part of the volume's block cache: a read looks in
+//! the journal for a block's newest version, and a flush writes through the volume's device.
 
 mod blocks;
 mod data;
@@ -13,7 +16,7 @@ mod uncached;
 use std::io;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use dlm_client::GlockName;
+use dlm_locks::GlockName;
 use fs_core::gfs2::disk::{Dinode, Geometry, LogFlags, SUPERBLOCK_OFFSET, Superblock, Time};
 use fs_core::gfs2::space::Index;
 use fs_core::gfs2::{Block, Blocks, Changed, Changes, Corrupt, Error, Flaw, System, inode};
@@ -25,29 +28,24 @@ pub(crate) use self::remembered::Remembered;
 pub(crate) use self::uncached::Uncached;
 use crate::store::{RawBuf, Store, VolumeError, read_block, write_blocks};
 
-/// A volume. Clones of the `Arc` around it are the same.
 #[derive(Debug)]
 pub(crate) struct Volume {
     store: Arc<dyn Store>,
     superblock: Superblock,
-    /// Blocks that the device has room for.
+    /// The device's size in blocks.
     length: u64,
     index: OnceLock<Index>,
     system: OnceLock<System>,
     blocks: BlockCache,
-    /// An operation changes several blocks, one after the other. Whoever looks where pages belong without a glock, since
-    /// he writes back what is dirty, sees all of them as they were before or as they are after it. Taken before every
-    /// lock of the journal's but that of a flush.
+    /// Makes an operation's changes to several blocks atomic for write-back, which maps pages to blocks without a
+    /// glock. Lock order: after the journal's `flushing`, before its other locks.
     places: RwLock<()>,
     log: OnceLock<Log>,
     withdrawn: OnceLock<String>,
 }
 
 impl Volume {
-    /// Reads the superblock, which nothing changes while a volume is in use.
-    ///
-    /// # Errors
-    /// [`VolumeError`].
+    /// Reads the superblock, which never changes while the volume is in use.
     pub(crate) fn open(store: Arc<dyn Store>) -> Result<Self, VolumeError> {
         let page = fs_core::limits::PAGE_BYTES;
         // A device that is too short for a superblock has none.
@@ -71,16 +69,13 @@ impl Volume {
         })
     }
 
-    /// Reads where everything else is. The caller holds the glocks of the system's files, or nobody else can have the
-    /// volume.
-    ///
-    /// # Errors
-    /// [`VolumeError`].
+    /// Reads the resource group index and locates the system files. The caller holds their glocks, or has exclusive use
+    /// of the volume.
     pub(crate) fn find_system(&self) -> Result<(), VolumeError> {
         let index = System::group_index(self, &self.superblock)?;
         let index = Index::decode(&index, self.geometry(), self.length)?;
         let system = System::find(self, &self.superblock)?;
-        // Whoever asks twice gets the first answer.
+        // A second call keeps the first result.
         let _ = (self.index.set(index), self.system.set(system));
         Ok(())
     }
@@ -93,7 +88,7 @@ impl Volume {
         &*self.store
     }
 
-    /// Its resource groups; none before [`Self::find_system`].
+    /// Returns the resource group index, which is empty before [`Self::find_system`].
     pub(crate) fn index(&self) -> &Index {
         static NONE: OnceLock<Index> = OnceLock::new();
         self.index
@@ -101,22 +96,22 @@ impl Volume {
             .unwrap_or_else(|| NONE.get_or_init(Index::default))
     }
 
-    /// The system's files.
+    /// Returns the locations of the system files.
     pub(crate) fn system(&self) -> &System {
         self.system.get().expect("it was found when it was mounted")
     }
 
-    /// This node's journal.
+    /// Returns this node's journal.
     pub(crate) fn log(&self) -> &Log {
         self.log.get().expect("it was claimed when it was mounted")
     }
 
-    /// From now on changes go to this journal.
+    /// Sets the journal for all further changes.
     pub(crate) fn set_log(&self, log: Log) {
         assert!(self.log.set(log).is_ok(), "a node has one journal");
     }
 
-    /// The inode in block `number`, under a glock that the caller holds.
+    /// Reads the inode in block `number`. The caller holds its glock.
     ///
     /// # Errors
     /// As [`inode`].
@@ -124,7 +119,7 @@ impl Volume {
         if !self.contains(number) {
             return Err(Error::NotFound);
         }
-        // Whoever asks by number may have one of something that is gone.
+        // The caller's number may be stale, so a block without an inode is not corruption.
         inode(self, number).map_err(|error| match error {
             Error::Corrupt(Corrupt {
                 block,
@@ -134,37 +129,28 @@ impl Volume {
         })
     }
 
-    /// The glock is about to go, to somebody who may change what it protects, or to whom a stale block would be a lie:
-    /// whatever it covers goes to its place on the volume, and nothing of it is ever replayed from the journal.
-    ///
-    /// # Errors
-    /// The device's. Then the glock may not go.
-    pub(crate) fn surrender(&self, name: GlockName) -> io::Result<()> {
+    /// Prepares a glock's release to another node, which may read or change its blocks: writes them in place, and
+    /// ensures that they are never replayed from the journal. If this fails, the glock must not be released.
+    pub(crate) fn sync_for_release(&self, name: GlockName) -> io::Result<()> {
         match self.log.get() {
-            Some(log) => log.surrender(self, name),
+            Some(log) => log.sync_for_release(self, name),
             None => Ok(()),
         }
     }
 
-    /// What belongs to a glock survives any crash from now on, and what was written past the journal too.
-    ///
-    /// # Errors
-    /// The device's.
+    /// Makes a glock's changes durable, along with writes that bypassed the journal.
     pub(crate) fn sync(&self, name: GlockName) -> io::Result<()> {
         let log = self.log();
         if log.has_uncommitted(name) {
-            // Its flushes are the device's too.
+            // A journal flush also flushes the device.
             return log.flush(self, LogFlags::SYNC);
         }
         self.alive()?;
         self.store.flush()
     }
 
-    /// Writes an inode's block of which only times are new: in its place, or through the journal where that has the
-    /// block.
-    ///
-    /// # Errors
-    /// The device's.
+    /// Writes an inode block in which only times changed: through the journal if that has the block, otherwise in
+    /// place.
     pub(crate) fn write_inode_block(
         &self,
         under: GlockName,
@@ -191,43 +177,43 @@ impl Volume {
         Ok(())
     }
 
-    /// How many blocks the device has room for.
+    /// Returns the device's size in blocks.
     pub(crate) const fn length(&self) -> u64 {
         self.length
     }
 
-    /// No operation changes where anything belongs while this is kept.
+    /// Keeps all block mappings stable until the guard is dropped.
     pub(crate) fn places(&self) -> RwLockReadGuard<'_, ()> {
         self.places.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An operation changes where something belongs, as long as this is kept.
+    /// Locks the block mappings for a change.
     fn change_places(&self) -> RwLockWriteGuard<'_, ()> {
         self.places.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets every block that was read.
+    /// Empties the block cache.
     pub(crate) fn forget_all(&self) {
         self.blocks.clear();
     }
 
-    /// Forgets the blocks that a glock covered.
+    /// Drops the cached blocks that a glock covers.
     pub(crate) fn forget(&self, name: GlockName) {
         self.blocks.forget(name);
     }
 
-    /// Nothing is written any more: the volume is in a state that the node does not understand, or its device failed.
-    /// Returns whether it was not known before.
+    /// Stops all writes, because the volume is inconsistent or its device failed. Returns whether this is the first
+    /// withdrawal.
     pub(crate) fn withdraw(&self, why: &str) -> bool {
         self.withdrawn.set(why.to_owned()).is_ok()
     }
 
-    /// Why nothing is written any more.
+    /// Returns the reason for the withdrawal, if any.
     pub(crate) fn withdrawn(&self) -> Option<&str> {
         self.withdrawn.get().map(String::as_str)
     }
 
-    /// Refuses to go on after a withdrawal.
+    /// Fails if the volume was withdrawn.
     fn alive(&self) -> io::Result<()> {
         match self.withdrawn() {
             None => Ok(()),
@@ -250,7 +236,7 @@ impl Blocks for Volume {
     fn contains(&self, number: u64) -> bool {
         match self.index.get() {
             Some(index) => index.group_of(number).is_some(),
-            // This is what leads to the index.
+            // The index itself is still being read.
             None => number < self.length,
         }
     }
@@ -262,7 +248,7 @@ impl Blocks for Volume {
         if let Some(block) = self.blocks.get(under, number) {
             return Ok(block);
         }
-        // What the journal has and the volume has not is newer.
+        // The journal's copy is newer than the one in place.
         let journaled = self.log.get().and_then(|log| log.latest(number));
         let block = match journaled {
             Some(block) => block,
@@ -280,7 +266,7 @@ impl Blocks for Volume {
     }
 }
 
-/// The moment of an operation.
+/// Returns the wall-clock time, for timestamps.
 pub(crate) fn now() -> Time {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let since = since.unwrap_or_default();

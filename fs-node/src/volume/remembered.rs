@@ -1,19 +1,18 @@
-//! A volume as far as its blocks are in memory: for who may not wait for the device.
+//! A view of only the cached blocks of a volume, for callers that must not wait for the device.
 
-use dlm_client::GlockName;
+use dlm_locks::GlockName;
 use fs_core::gfs2::disk::{Dinode, Geometry};
 use fs_core::gfs2::{Block, Blocks, Error, file, inode};
 use fs_core::limits::PAGE_BYTES;
 
 use super::{Volume, is_plain};
 
-/// See the module's text. What it says is true under the glocks that the caller holds, and an error says nothing but
-/// that the device has to be asked.
+/// Results are valid under the glocks that the caller holds. An error only means a cache miss.
 pub(crate) struct Remembered<'a>(pub(crate) &'a Volume);
 
 impl Remembered<'_> {
-    /// Whether an inode has page `index`, and for `writes` whether that page has its place on the volume. `false` where
-    /// nobody remembers.
+    /// Returns whether an inode has page `index` and, if `writes`, whether the page's blocks are allocated. Returns
+    /// `false` on a cache miss.
     pub(crate) fn has_page(&self, number: u64, index: usize, writes: bool) -> bool {
         let Ok(inode) = inode(self, number) else {
             return false;

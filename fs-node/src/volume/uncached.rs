@@ -1,9 +1,9 @@
-//! A volume past every cache and without any glock: for journals of others, before anybody gets their locks.
+//! Volume access without caches or glocks, for replaying other nodes' journals before their locks are released.
 
 use std::cell::RefCell;
 use std::io;
 
-use dlm_client::GlockName;
+use dlm_locks::GlockName;
 use fs_core::gfs2::disk::Geometry;
 use fs_core::gfs2::journal::Store;
 use fs_core::gfs2::{Block, Blocks, Corrupt, Error};
@@ -12,17 +12,15 @@ use super::Volume;
 use crate::cache::AlignedBuf;
 use crate::store::{RawBuf, VolumeError, write_blocks};
 
-/// What is read at once where blocks are read one after the other: a journal has many thousands of them, and others wait
-/// until it is replayed.
+/// The read-ahead for sequential reads. A journal has many thousands of blocks, and other nodes wait for its replay.
 const AHEAD_BYTES: usize = 1 << 20;
 
-/// See the module's text.
 pub(crate) struct Uncached<'a> {
     volume: &'a Volume,
     ahead: RefCell<Ahead>,
 }
 
-/// Blocks that lie one after the other, the last that were read.
+/// The run of consecutive blocks that was read last.
 #[derive(Default)]
 struct Ahead {
     first: u64,
@@ -32,7 +30,6 @@ struct Ahead {
 }
 
 impl<'a> Uncached<'a> {
-    /// That of `volume`.
     pub(crate) fn new(volume: &'a Volume) -> Self {
         Self {
             volume,
@@ -40,7 +37,7 @@ impl<'a> Uncached<'a> {
         }
     }
 
-    /// So many blocks, or those that there are.
+    /// Reads `count` blocks, or fewer at the end of the device.
     fn read_run(&self, first: u64, count: usize) -> io::Result<Vec<Block>> {
         let bytes = self.geometry().block_bytes();
         let left = self.volume.length() - first;
@@ -98,7 +95,7 @@ impl Store for Uncached<'_> {
 
     fn write(&self, number: u64, block: Block) -> Result<(), VolumeError> {
         self.volume.alive().map_err(VolumeError::Write)?;
-        // They may be what was read ahead.
+        // The read-ahead buffer may contain this block.
         self.ahead.borrow_mut().blocks.clear();
         let bytes = self.geometry().block_bytes();
         let written = write_blocks(self.volume.store(), bytes, [(number, &block)]);

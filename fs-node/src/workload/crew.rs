@@ -6,30 +6,28 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dlm_client::nodes::{Errors, Tally, Witnessed};
+use dlm_admin::nodes::{Errors, Tally, Witnessed};
 use fs_node::{Node, NodeError};
 
 use super::Plan;
+use super::expected::ExpectedContents;
 use super::files::Files;
 use super::gate::Gate;
-use super::ledger::Ledger;
 use super::progress::Progress;
 use super::stamp::Writer;
 use super::turns::Turns;
 use super::worker::Worker;
 
-/// What a crew leaves behind.
 #[derive(Debug)]
 pub(crate) struct CrewResult {
     /// The sum over its tasks.
     pub(crate) tally: Tally,
-    /// What each task wrote.
-    pub(crate) ledgers: Vec<Ledger>,
-    /// What came of the turns that were taken with other nodes.
+    /// The contents that each task wrote.
+    pub(crate) ledgers: Vec<ExpectedContents>,
+    /// The result of the mutual exclusion check in `turns.rs`.
     pub(crate) turns: Witnessed,
 }
 
-/// Why a crew has no result.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CrewError {
     /// A file cannot be mapped.
@@ -41,30 +39,24 @@ pub(crate) enum CrewError {
     /// The regions cannot be written.
     #[error("{writer} cannot prepare its regions: {reason}")]
     Prepare {
-        /// The task.
         writer: Writer,
-        /// What its tally says.
+        /// The task's first I/O error.
         reason: String,
     },
-    /// What others wrote cannot be read.
+    /// A file cannot be read for verification.
     #[error("file {file} cannot be read to verify it: {why}")]
-    Verify {
-        /// Which.
-        file: usize,
-        /// Why.
-        why: String,
-    },
+    Verify { file: usize, why: String },
     /// Names cannot be verified.
     #[error("what was written cannot be read to verify it: {0}")]
     Names(#[from] fs_node::IoError),
-    /// A task ended without a result: a fault in this program.
+    /// A task ended without a result, which is a bug.
     #[error("a task of the workload died; its message is above")]
     Died,
 }
 
 enum Report {
     Prepared(Result<Errors, (Writer, Errors)>),
-    Finished(Box<(Tally, Ledger)>),
+    Finished(Box<(Tally, ExpectedContents)>),
 }
 
 /// The tasks of one node. Those that were never started end when it is dropped.
@@ -84,15 +76,12 @@ impl Drop for Crew {
 }
 
 impl Crew {
-    /// Starts a thread for each task; they check what `ledgers` say an earlier crew left, write their
-    /// regions anew, and wait. Also returns what those checks found.
-    ///
-    /// # Errors
-    /// [`CrewError`].
+    /// Starts a thread for each task. Each checks its regions against an earlier crew's `ledgers`, rewrites them, and
+    /// waits. Also returns the errors that those checks found.
     pub(crate) fn prepare(
         node: &Node,
         plan: Plan,
-        ledgers: Vec<Ledger>,
+        ledgers: Vec<ExpectedContents>,
     ) -> Result<(Self, Errors), CrewError> {
         let files = match plan.has_regions() {
             true => Files::map(node, &plan.layout)?,
@@ -110,7 +99,7 @@ impl Crew {
             reports,
             turns: turns.transpose()?,
         };
-        let mut known: BTreeMap<Writer, Ledger> = ledgers
+        let mut known: BTreeMap<Writer, ExpectedContents> = ledgers
             .into_iter()
             .map(|ledger| (ledger.writer(), ledger))
             .collect();
@@ -137,16 +126,13 @@ impl Crew {
         Ok((crew, found))
     }
 
-    /// What can be asked and told while it runs.
+    /// Returns the handle for monitoring and stopping the tasks.
     pub(crate) fn progress(&self) -> Arc<Progress> {
         Arc::clone(&self.progress)
     }
 
-    /// Lets the tasks run for `length` where it is given, or until they are stopped or interrupted, and calls `tick`
-    /// every `every`.
-    ///
-    /// # Errors
-    /// [`CrewError::Died`], [`CrewError::Thread`].
+    /// Runs the tasks until they are stopped or interrupted, or for `length` if given. Calls `tick` with the operation
+    /// count at intervals of `every`.
     pub(crate) fn run(
         mut self,
         length: Option<Duration>,
@@ -190,7 +176,7 @@ impl Crew {
         self.progress.end();
         result.tally.elapsed_us = start.elapsed().as_micros() as u64;
         result.tally.lock_messages = self.node.counters().lock_messages - messages_before;
-        result.ledgers.sort_by_key(Ledger::writer);
+        result.ledgers.sort_by_key(ExpectedContents::writer);
         if let Some(turns) = turns {
             result.turns = turns.join().map_err(|_| CrewError::Died)?;
         }
@@ -202,7 +188,7 @@ impl Crew {
         plan: Plan,
         me: Writer,
         files: &Arc<Files>,
-        ledger: Option<Ledger>,
+        ledger: Option<ExpectedContents>,
         sender: Sender<Report>,
     ) -> Result<(), CrewError> {
         let (node, files) = (self.node.clone(), Arc::clone(files));
@@ -218,7 +204,7 @@ impl Crew {
                 }
             };
             let ready = prepared.is_ok();
-            // Nobody listens only where the whole crew was given up.
+            // The send fails only if the crew was dropped.
             if sender.send(Report::Prepared(prepared)).is_err() || !ready {
                 return;
             }

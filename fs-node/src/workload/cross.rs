@@ -7,16 +7,16 @@ use fs_node::UserBuf;
 use rand::Rng;
 
 use super::layout::{PAGE_BYTES, Span};
-use super::ring::{Piece, Place};
+use super::ring::{BufferKind, Piece};
 use super::stamp::{Writer, page_of};
 use super::transfer::{Call, Ended};
 use super::worker::{Worker, load_page};
 
-/// The most pages of somebody else's region that one check looks at.
+/// The most pages of another task's region that one check reads.
 const CHECK_PAGES_MAX: usize = 4;
 
 impl Worker {
-    /// One operation of the group, or one check of what others write.
+    /// Runs one operation of the group, or one check of another task's data.
     pub(super) fn cross(&mut self) -> Result<(), Ended> {
         let (checks, list) = (self.rng.random_ratio(1, 8), self.rng.random_ratio(2, 7));
         match (checks, self.reads(), list) {
@@ -59,11 +59,14 @@ impl Worker {
         let pieces = self.ring.list(target, span, &mut self.rng);
         for piece in &pieces {
             match piece.place {
-                Place::Mapped(file) => self.make_source(file, piece.span, sequence)?,
-                Place::Plain => {}
+                BufferKind::Mapped(file) => self.make_source(file, piece.span, sequence)?,
+                BufferKind::Plain => {}
             }
         }
-        for piece in pieces.iter().filter(|piece| piece.place == Place::Plain) {
+        for piece in pieces
+            .iter()
+            .filter(|piece| piece.place == BufferKind::Plain)
+        {
             self.fill_plain(piece.span, sequence);
         }
         self.ledger.begin(target, span, sequence);
@@ -79,18 +82,18 @@ impl Worker {
         self.write_plain(target, span, sequence)?;
         self.plain.fill(0);
         for piece in &pieces {
-            if let Place::Mapped(file) = piece.place {
+            if let BufferKind::Mapped(file) = piece.place {
                 self.ledger.begin(file, piece.span, sequence);
             }
         }
         self.list_operation(Call::DirectRead, target, span, &pieces)?;
         for piece in &pieces {
             match piece.place {
-                Place::Mapped(file) => {
+                BufferKind::Mapped(file) => {
                     self.ledger.commit(file, piece.span);
                     self.check_mapped(file, piece.span)?;
                 }
-                Place::Plain => self.check_plain(target, piece.span),
+                BufferKind::Plain => self.check_plain(target, piece.span),
             }
         }
         Ok(())
@@ -107,19 +110,18 @@ impl Worker {
         let mut mappings = 0;
         for piece in pieces {
             match piece.place {
-                Place::Mapped(file) => {
+                BufferKind::Mapped(file) => {
                     mappings += 1;
                     bufs.push(self.mapped(file, piece.span));
                 }
-                Place::Plain => bufs.push(self.unmapped(piece.span)),
+                BufferKind::Plain => bufs.push(self.unmapped(piece.span)),
             }
         }
         self.operation(call, target, span, &bufs, mappings)
     }
 
-    /// Makes the pages of a mapping carry `sequence`: by stores, so that they are resident and writable,
-    /// or by a write past the cache and loads, so that they are resident and read-only, or by the write
-    /// alone, so that they are not there at all.
+    /// Stamps the pages of a mapping with `sequence`, leaving them in a random state: writable (by stores), read-only
+    /// (by a direct write and loads), or absent (by a direct write alone).
     fn make_source(&mut self, file: usize, span: Span, sequence: u64) -> Result<(), Ended> {
         match self.rng.random_range(0..4) {
             0..2 => self.store(file, span, sequence)?,
@@ -132,7 +134,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Looks at a few pages of another task's region in any file, by loads or past the cache.
+    /// Checks a few pages of another task's region in a random file, by loads or by direct I/O.
     pub(super) fn check_others(&mut self) -> Result<(), Ended> {
         let layout = self.plan.layout;
         let others: Vec<Writer> = layout
@@ -177,7 +179,7 @@ impl Worker {
         }
     }
 
-    /// One I/O's worth of pages anywhere in the region.
+    /// Picks one I/O's worth of pages anywhere in the region.
     pub(super) fn any_span(&mut self) -> Span {
         let pages = self.plan.layout.io_pages;
         Span {

@@ -1,13 +1,12 @@
-//! Who owns which part of which file.
+//! The division of files among tasks.
 //!
-//! Every file is divided into one region for each task of each node, and only its owner ever writes a
-//! region. A region is two or more parts of one I/O's size each. A stamp counts its page within the part, so
-//! that the same words are right at the same page of any file, and in any part: data may be moved
-//! between files, and between the parts of one file, without being written anew.
+//! Every file has one region for each task of each node, and only the owner writes it. A region has two or more parts,
+//! each the size of one I/O. A stamp numbers its page within the part, so the same words are valid in any part of any
+//! file. Data can thus be copied between files and parts without new stamps.
+
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
-
-use super::stamp::Writer;
 
 /// Bytes in a page, which is also the unit of all I/O here.
 pub(crate) const PAGE_BYTES: usize = 4096;
@@ -31,7 +30,7 @@ pub(crate) struct Layout {
     pub(crate) files: usize,
     /// Pages in one I/O, 1 to [`HALF_PAGES_MAX`].
     pub(crate) io_pages: usize,
-    /// I/Os in a region, from 2 on.
+    /// I/Os in a region, at least 2.
     pub(crate) part_ios: usize,
 }
 
@@ -40,29 +39,25 @@ pub(crate) struct Layout {
 pub(crate) struct Span {
     /// The first page, counted from the region's start.
     pub(crate) page: usize,
-    /// How many.
     pub(crate) pages: usize,
 }
 
 impl Span {
-    /// The pages, one by one.
     pub(crate) const fn range(self) -> std::ops::Range<usize> {
         self.page..self.page + self.pages
     }
 
-    /// Bytes in the range.
     pub(crate) const fn bytes(self) -> usize {
         self.pages * PAGE_BYTES
     }
 }
 
 impl Layout {
-    /// Pages in a region.
     pub(crate) const fn region_pages(&self) -> usize {
         self.part_ios * self.io_pages
     }
 
-    /// All writers, in the order of their regions.
+    /// Returns all writers, in the order of their regions.
     pub(crate) fn writers(&self) -> impl Iterator<Item = Writer> + use<> {
         let tasks = self.tasks;
         (0..self.nodes * tasks).map(move |i| Writer {
@@ -71,20 +66,35 @@ impl Layout {
         })
     }
 
-    /// Bytes that every file needs.
+    /// Returns the size of each file.
     pub(crate) const fn inode_bytes(&self) -> u64 {
         (self.nodes * self.tasks * self.region_pages() * PAGE_BYTES) as u64
     }
 
-    /// Where a page of `writer`'s region starts in every file, in bytes.
+    /// Returns the byte offset of a page of `writer`'s region, which is the same in every file.
     pub(crate) const fn offset(&self, writer: Writer, page: usize) -> usize {
         let region = writer.node as usize * self.tasks + writer.task as usize;
         (region * self.region_pages() + page) * PAGE_BYTES
     }
 
-    /// The page number that a stamp carries at `page` of a region.
+    /// Returns the page number that stamps carry at `page` of a region.
     pub(crate) const fn stamp_page(&self, page: usize) -> u16 {
         (page % self.io_pages) as u16
+    }
+}
+
+/// One task of one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(crate) struct Writer {
+    /// The node's index.
+    pub(crate) node: u8,
+    /// The task's index on that node.
+    pub(crate) task: u8,
+}
+
+impl fmt::Display for Writer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node{}/task{}", self.node, self.task)
     }
 }
 

@@ -1,17 +1,17 @@
-//! Workloads that bring the fault protocol into every case it has, and check what they read.
+//! Workloads that exercise every case of the direct-I/O protocol, and check the data they read.
 //!
-//! Read [`layout`] and [`stamp`] for what is in the files, [`ring`] for who uses which of them; [`cross`],
-//! [`same_file`], [`counters`], [`mixed`] and [`names`] for the operations, [`worker`] for one task and [`crew`] for all
-//! tasks of a node. What is written is known exactly to its writer ([`ledger`]) and in part to everybody else
-//! ([`witness`]). [`turns`] looks at the lock service itself.
+//! See [`layout`] and [`stamp`] for the files' contents, and [`ring`] for the choice of files; [`cross`],
+//! [`same_file`], [`counters`], [`mixed`] and [`names`] for the operations; [`worker`] for one task and [`crew`] for
+//! all tasks of a node. A writer checks its own data exactly ([`expected`]), and other tasks check it in part
+//! ([`witness`]). [`turns`] checks the lock service itself.
 
 mod counters;
 pub(crate) mod crew;
 mod cross;
+pub(crate) mod expected;
 pub(crate) mod files;
 pub(crate) mod gate;
 pub(crate) mod layout;
-pub(crate) mod ledger;
 mod mixed;
 mod names;
 pub(crate) mod progress;
@@ -24,35 +24,32 @@ pub(crate) mod verify;
 mod witness;
 mod worker;
 
-pub(crate) use dlm_client::nodes::Group;
+pub(crate) use dlm_admin::nodes::Group;
 use fs_node::Policy;
 use serde::{Deserialize, Serialize};
 
 use self::layout::Layout;
 
-/// What the tasks of one node are to do.
+/// The workload for the tasks of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
-    /// The operations.
     pub(crate) group: Group,
     /// The geometry, the same on all nodes.
     pub(crate) layout: Layout,
-    /// All random choices come from it, the node and the task.
+    /// Determines all random choices, together with the node and the task.
     pub(crate) seed: u64,
-    /// Which node of the layout this one is.
+    /// This node's index in the layout.
     pub(crate) node: u8,
-    /// Of a hundred operations, how many read.
+    /// The percentage of operations that read.
     pub(crate) reads_percent: u8,
-    /// Lock cycles in one operation are checked against the number of its mappings: the promise of the
-    /// policy `ordered`.
+    /// Whether to check an operation's lock cycles against its number of mappings, the bound that `ordered` promises.
     pub(crate) bounded: bool,
-    /// The number of the run in which this node takes turns with the others: in the inode after the files'. `None`: it
-    /// does not.
+    /// The run number for the mutual exclusion check, which uses a file of its own. `None` disables the check.
     pub(crate) turns: Option<u64>,
 }
 
 impl Plan {
-    /// Whether tasks have regions in files that are mapped: not where all that counts are names.
+    /// Returns whether tasks have regions in mapped files. Pure namespace workloads have none.
     pub(crate) const fn has_regions(&self) -> bool {
         !matches!(
             self.group,
@@ -60,7 +57,7 @@ impl Plan {
         )
     }
 
-    /// Whether operations under `policy` are held to the number of their mappings.
+    /// Returns whether `policy` bounds an operation's lock cycles by its number of mappings.
     pub(crate) const fn bounds(policy: Policy) -> bool {
         matches!(policy, Policy::Ordered)
     }

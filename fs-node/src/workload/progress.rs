@@ -1,20 +1,20 @@
-//! How the tasks of a node get on: operations in each tenth of a second, and the longest time without one.
+//! The progress of a node's tasks: operations per tenth of a second, and the longest stall.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use dlm_client::nodes;
-use dlm_client::nodes::INTERVAL_US;
+use dlm_admin::nodes;
+use dlm_admin::nodes::INTERVAL_US;
 use fs_node::Node;
 
-/// How long waits are interrupted: long enough for every task that waits to be told.
+/// How long an interrupt lasts: enough to reach every waiting task.
 const INTERRUPT_FOR: Duration = Duration::from_millis(10);
-/// How long they are left alone after that: several times the hold time of the locks they want.
+/// The pause between interrupts: several times the locks' hold time.
 const INTERRUPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the tasks of a crew share while they run.
+/// The state that a crew's running tasks share.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     pace: Mutex<Pace>,
@@ -32,7 +32,7 @@ pub(crate) struct Stall {
 #[derive(Debug, Default)]
 struct Pace {
     started: Option<Instant>,
-    /// How long it ran, once it has ended.
+    /// The run's duration, once it has ended.
     ran: Option<Duration>,
     operations: u64,
     intervals: Vec<u32>,
@@ -68,7 +68,7 @@ impl Pace {
         self.intervals[interval] += 1;
     }
 
-    /// The intervals that are over, at most so many from `from` on.
+    /// Returns the counts of at most `max` completed intervals, starting at `from`.
     fn intervals(&self, from: u64, max: usize, now: Duration) -> Vec<u32> {
         let over = interval(now) + usize::from(self.ran.is_some());
         let from = usize::try_from(from).unwrap_or(usize::MAX).min(over);
@@ -83,7 +83,7 @@ fn interval(now: Duration) -> usize {
 }
 
 impl Progress {
-    /// The tasks begin.
+    /// Records the start of the run.
     pub(super) fn start(&self) {
         self.pace().started = Some(Instant::now());
     }
@@ -94,7 +94,7 @@ impl Progress {
         pace.count(now);
     }
 
-    /// All tasks have ended.
+    /// Records that all tasks have ended.
     pub(super) fn end(&self) {
         let mut pace = self.pace();
         let now = pace.elapsed();
@@ -108,17 +108,16 @@ impl Progress {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Operations so far.
     pub(crate) fn operations(&self) -> u64 {
         self.pace().operations
     }
 
-    /// The longest time without an operation.
+    /// Returns the longest time without an operation.
     pub(crate) fn stall(&self) -> Stall {
         self.pace().stall
     }
 
-    /// What another node is told: the intervals that are over, at most so many from `from` on.
+    /// Reports at most `intervals_max` completed intervals, starting at `from`.
     pub(crate) fn report(&self, from: u64, intervals_max: usize) -> nodes::Progress {
         let pace = self.pace();
         let now = pace.elapsed();
@@ -129,26 +128,26 @@ impl Progress {
         }
     }
 
-    /// Whether all tasks have ended.
+    /// Returns whether all tasks have ended.
     pub(crate) fn ended(&self) -> bool {
         self.ended.load(Ordering::Acquire)
     }
 
-    /// Tells all tasks to end after the operation they are in.
+    /// Makes each task stop after its current operation.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
     }
 
-    /// Whole at every moment, whoever panicked with it.
+    /// Locks the counts. Ignores poisoning, because they are always consistent.
     fn pace(&self) -> MutexGuard<'_, Pace> {
         self.pace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Ends the tasks, whatever they wait for; the thread ends when they have.
+/// Stops the tasks and interrupts their waits, from a thread that exits when they have ended.
 ///
-/// A task may be between two I/Os and run into the next deadlock, so this happens again and again; and loads and
-/// stores are not to be interrupted but need locks too, so there is time in between.
+/// The interrupt repeats, because a task between two I/Os may run into the next deadlock. The pauses let loads and
+/// stores get their locks, since those must not be interrupted.
 pub(crate) fn break_up(node: &Node, progress: &Arc<Progress>) -> JoinHandle<()> {
     progress.stop();
     let (node, progress) = (node.clone(), Arc::clone(progress));

@@ -1,13 +1,12 @@
-//! Which files an operation uses: the choice that makes the rings.
+//! Chooses each operation's files so that the waits form rings.
 //!
-//! Node `i` of `n` reads and writes the files `f` with `f % n == i`, into and out of mappings of files
-//! that belong to other nodes, mostly the next one: node 0 holds one of its files and needs one of node
-//! 1's, which holds it and needs one of node 2's, and so on round to node 0. Since the ring closes from
-//! the last file to the first, the lock that is needed second is in order for some operations and out
-//! of order for others.
+//! Node `i` of `n` reads and writes the files `f` with `f % n == i`. Its buffers are mappings of other nodes' files,
+//! mostly the next node's: node 0 holds one of its files and needs one of node 1, which holds that and needs one of
+//! node 2, and so on back to node 0. Since the ring wraps from the last file to the first, the second lock is in order
+//! for some operations and out of order for others.
 //!
-//! A list names its files in an order that is one for all tasks of a node (and another on every node).
-//! So whatever deadlocks does so across nodes, where no lock manager of one kernel would see it.
+//! All tasks of a node list files in the same order, which differs between nodes. So every deadlock spans nodes, and no
+//! single kernel's lock manager would see it.
 
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -16,19 +15,17 @@ use super::layout::{Layout, Span};
 
 /// Where one piece of a buffer list lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum BufferKind {
     /// In the mapping of a file.
     Mapped(usize),
     /// In plain memory.
     Plain,
 }
 
-/// One piece of a buffer list: these pages of the I/O's range come from (or go to) that place.
+/// One piece of a buffer list: some pages of the I/O's range, and the memory for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Piece {
-    /// Where.
-    pub(crate) place: Place,
-    /// Which pages.
+    pub(crate) place: BufferKind,
     pub(crate) span: Span,
 }
 
@@ -44,12 +41,11 @@ pub(crate) struct Ring {
 const LIST_FILES: usize = 3;
 
 impl Ring {
-    /// The ring as node `node` sees it.
     pub(crate) fn new(layout: &Layout, node: usize) -> Self {
         let around = (1..=layout.files).map(|step| (node + step) % layout.files);
         let (own, foreign): (Vec<_>, Vec<_>) =
             around.partition(|file| file % layout.nodes == node % layout.nodes);
-        // A node alone has only files of its own: it uses them for both, as two tasks of one node would.
+        // A lone node owns all files, so it uses them as both targets and buffers.
         let foreign = if foreign.is_empty() {
             own.clone()
         } else {
@@ -62,12 +58,12 @@ impl Ring {
         }
     }
 
-    /// A file to do I/O on.
+    /// Picks a file to do I/O on.
     pub(crate) fn target(&self, rng: &mut SmallRng) -> usize {
         self.own[rng.random_range(0..self.own.len())]
     }
 
-    /// A file whose mapping is the buffer of an I/O on `target`: mostly the next one round the ring.
+    /// Picks the file whose mapping is the buffer for an I/O on `target`: mostly the next one in the ring.
     pub(crate) fn neighbour(&self, target: usize, rng: &mut SmallRng) -> usize {
         let others = self.others(target);
         if rng.random_ratio(1, 4) {
@@ -79,16 +75,16 @@ impl Ring {
             .expect("the list of others is not empty")
     }
 
-    /// The pieces of a list over `span` for an I/O on `target`: mappings of three other files where the
-    /// range has that many pages, with a piece of plain memory in between.
+    /// Builds a buffer list over `span` for an I/O on `target`: mappings of up to three other files, with plain memory
+    /// in between if the range has enough pages.
     pub(crate) fn list(&self, target: usize, span: Span, rng: &mut SmallRng) -> Vec<Piece> {
         let mut files = self.others(target);
         while files.len() > LIST_FILES.min(span.pages) {
             files.remove(rng.random_range(0..files.len()));
         }
-        let mut places: Vec<Place> = files.into_iter().map(Place::Mapped).collect();
+        let mut places: Vec<BufferKind> = files.into_iter().map(BufferKind::Mapped).collect();
         if places.len() < span.pages {
-            places.insert(1, Place::Plain);
+            places.insert(1, BufferKind::Plain);
         }
         cut(span, places.len(), rng)
             .into_iter()
@@ -184,8 +180,8 @@ mod tests {
                 let files: Vec<usize> = pieces
                     .iter()
                     .filter_map(|piece| match piece.place {
-                        Place::Mapped(file) => Some(file),
-                        Place::Plain => None,
+                        BufferKind::Mapped(file) => Some(file),
+                        BufferKind::Plain => None,
                     })
                     .collect();
                 prop_assert!(!files.is_empty() && !files.contains(&target));

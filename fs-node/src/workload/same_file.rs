@@ -8,12 +8,12 @@ use fs_node::{Mapping, Protection, Share, UserBuf};
 use rand::Rng;
 
 use super::layout::{PAGE_BYTES, Span};
-use super::ring::{Piece, Place, cut};
+use super::ring::{BufferKind, Piece, cut};
 use super::transfer::{Call, Ended};
 use super::worker::{Worker, load_page, store_pages};
 
 impl Worker {
-    /// One operation of the group.
+    /// Runs one operation of the group.
     pub(super) fn same_file(&mut self) -> Result<(), Ended> {
         if self.reads() {
             match self.rng.random_range(0..6) {
@@ -34,7 +34,7 @@ impl Worker {
         }
     }
 
-    /// A direct read into a mapping of the same file: of the same range, or of the other half.
+    /// Reads by direct I/O into a mapping of the same file, at the same range or in the next part.
     fn read_into_itself(&mut self, same_range: bool) -> Result<(), Ended> {
         let file = self.ring.target(&mut self.rng);
         let (span, sequence) = (self.half_span(), self.fresh());
@@ -53,7 +53,7 @@ impl Worker {
         Ok(())
     }
 
-    /// A direct write from a mapping of the same file: of the same range, or of the other half.
+    /// Writes by direct I/O from a mapping of the same file, at the same range or in the next part.
     fn write_from_itself(&mut self, same_range: bool) -> Result<(), Ended> {
         let file = self.ring.target(&mut self.rng);
         let (span, sequence) = (self.half_span(), self.fresh());
@@ -71,8 +71,8 @@ impl Worker {
         self.check_on_disk(file, span)
     }
 
-    /// A direct write from a private mapping of the same or another file: from the file's own content
-    /// seen through it, or from pages that were written, which the file must never see.
+    /// Writes by direct I/O from a private mapping of the same or another file. Its pages are either unmodified, or
+    /// private copies that must never reach the mapped file.
     fn write_from_private(&mut self) -> Result<(), Ended> {
         let target = self.ring.target(&mut self.rng);
         let source = self.same_or_other(target);
@@ -95,7 +95,7 @@ impl Worker {
         Ok(())
     }
 
-    /// A direct read into a private mapping: what is read is in it, and the file behind it unchanged.
+    /// Reads by direct I/O into a private mapping. Checks that the data arrives and the mapped file is unchanged.
     fn read_into_private(&mut self) -> Result<(), Ended> {
         let target = self.ring.target(&mut self.rng);
         let behind = self.same_or_other(target);
@@ -121,11 +121,13 @@ impl Worker {
         let (pieces, private) = self.mixed_list(target, span)?;
         for piece in &pieces {
             match piece.place {
-                Place::Mapped(file) if file == target => self.store(file, piece.span, sequence)?,
-                Place::Mapped(_) => {
+                BufferKind::Mapped(file) if file == target => {
+                    self.store(file, piece.span, sequence)?
+                }
+                BufferKind::Mapped(_) => {
                     store_pages(&private, 0, self.me, &self.plan, piece.span, sequence)?;
                 }
-                Place::Plain => self.fill_plain(piece.span, sequence),
+                BufferKind::Plain => self.fill_plain(piece.span, sequence),
             }
         }
         self.ledger.begin(target, span, sequence);
@@ -143,19 +145,27 @@ impl Worker {
         self.mixed_operation(Call::DirectRead, target, span, &pieces, &private)?;
         for piece in &pieces {
             match piece.place {
-                Place::Mapped(file) if file == target => self.check_mapped(file, piece.span)?,
-                Place::Mapped(_) => self.check_private(&private, piece.span, target, piece.span)?,
-                Place::Plain => self.check_plain(target, piece.span),
+                BufferKind::Mapped(file) if file == target => {
+                    self.check_mapped(file, piece.span)?
+                }
+                BufferKind::Mapped(_) => {
+                    self.check_private(&private, piece.span, target, piece.span)?
+                }
+                BufferKind::Plain => self.check_plain(target, piece.span),
             }
         }
         Ok(())
     }
 
-    /// A list over the range itself in the file's own shared mapping, a private mapping of another
-    /// file, and plain memory; and that private mapping.
+    /// Builds a buffer list from the target's shared mapping of the same range, plain memory, and a private mapping of
+    /// another file. Also returns the private mapping.
     fn mixed_list(&mut self, target: usize, span: Span) -> Result<(Vec<Piece>, Mapping), Ended> {
         let other = self.ring.neighbour(target, &mut self.rng);
-        let mut places = vec![Place::Mapped(target), Place::Plain, Place::Mapped(other)];
+        let mut places = vec![
+            BufferKind::Mapped(target),
+            BufferKind::Plain,
+            BufferKind::Mapped(other),
+        ];
         places.truncate(span.pages);
         let spans = cut(span, places.len(), &mut self.rng);
         let pieces = spans.into_iter().zip(places);
@@ -174,19 +184,19 @@ impl Worker {
         let mut bufs = Vec::with_capacity(pieces.len());
         for piece in pieces {
             bufs.push(match piece.place {
-                Place::Mapped(file) if file == target => self.mapped(file, piece.span),
-                Place::Mapped(_) => region_buf(private, piece.span),
-                Place::Plain => self.unmapped(piece.span),
+                BufferKind::Mapped(file) if file == target => self.mapped(file, piece.span),
+                BufferKind::Mapped(_) => region_buf(private, piece.span),
+                BufferKind::Plain => self.unmapped(piece.span),
             });
         }
         let mappings = pieces
             .iter()
-            .filter(|piece| piece.place != Place::Plain)
+            .filter(|piece| piece.place != BufferKind::Plain)
             .count();
         self.operation(call, target, span, &bufs, mappings)
     }
 
-    /// A buffered write from the mapping of the same range, of the other half, or of another file.
+    /// Does a buffered write from a mapping of the same range, the next part, or another file.
     fn buffered_write(&mut self) -> Result<(), Ended> {
         let target = self.ring.target(&mut self.rng);
         let source = self.same_or_other(target);
@@ -209,7 +219,7 @@ impl Worker {
         }
     }
 
-    /// A buffered read into the mapping of the same range, of the other half, or of another file.
+    /// Does a buffered read into a mapping of the same range, the next part, or another file.
     fn buffered_read(&mut self) -> Result<(), Ended> {
         let target = self.ring.target(&mut self.rng);
         let sink = self.same_or_other(target);
@@ -228,7 +238,7 @@ impl Worker {
         Ok(())
     }
 
-    /// A new private mapping of this task's region in `file`.
+    /// Creates a private mapping of this task's region in `file`.
     fn private(&mut self, file: usize) -> Result<Mapping, Ended> {
         let layout = self.plan.layout;
         let offset = layout.offset(self.me, 0) as u64;
@@ -249,7 +259,7 @@ impl Worker {
         })
     }
 
-    /// Checks pages of a private mapping, which must carry what is in `file` at `span`.
+    /// Checks that the pages `at` of a private mapping match `span` of `file`.
     fn check_private(
         &mut self,
         private: &Mapping,
@@ -272,7 +282,7 @@ impl Worker {
         }
     }
 
-    /// Some pages within one part of the region.
+    /// Picks some pages within one part of the region.
     fn half_span(&mut self) -> Span {
         let half = self.plan.layout.io_pages;
         let pages = self.rng.random_range(1..=half);
@@ -283,7 +293,7 @@ impl Worker {
         }
     }
 
-    /// The same pages of the next part.
+    /// Returns the same pages of the next part.
     const fn other_half(&self, span: Span) -> Span {
         let half = self.plan.layout.io_pages;
         Span {
@@ -293,7 +303,7 @@ impl Worker {
     }
 }
 
-/// The pages of `span` in a mapping of just one region.
+/// Returns the pages of `span` in a mapping of a single region.
 fn region_buf(mapping: &Mapping, span: Span) -> UserBuf {
     mapping.buf(span.page * PAGE_BYTES, span.bytes())
 }

@@ -1,20 +1,17 @@
-//! Stamps: what every 8-byte word of a workload's file says about itself.
+//! Stamps: every 8-byte word of a workload's file encodes its writer, position and age.
 //!
-//! | bits | what |
+//! | bits | field |
 //! |---|---|
 //! | 0 to 4 | the writer's node |
 //! | 5 to 9 | the writer's task on it |
 //! | 10 to 18 | the word's number in its page |
-//! | 19 to 30 | the page's number in its region, counted within one half (see [`super::layout`]) |
+//! | 19 to 30 | the page's number within its part of the region (see [`super::layout`]) |
 //! | 31 to 63 | sequence number, from 1 |
 //!
-//! A word of zero was never written. Whatever lands at the wrong place, comes from the wrong task or is
-//! older than it may be shows at once, and the word says where it came from.
+//! A zero word was never written. A word that is misplaced, stale or from the wrong task is detected at once, and shows
+//! where it came from.
 
-use std::fmt;
-
-use serde::{Deserialize, Serialize};
-
+pub(crate) use super::layout::Writer;
 use super::layout::{HALF_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX};
 
 /// Words in a page.
@@ -29,27 +26,11 @@ const _: () = assert!(WORDS <= 1 << 9 && HALF_PAGES_MAX <= 1 << 12);
 /// The words of one page.
 pub(crate) type PageWords = [u64; WORDS];
 
-/// Who wrote a word: one task of one node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(crate) struct Writer {
-    /// The node's index.
-    pub(crate) node: u8,
-    /// The task's index on that node.
-    pub(crate) task: u8,
-}
-
-impl fmt::Display for Writer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "node{}/task{}", self.node, self.task)
-    }
-}
-
-/// A word's content, taken apart.
+/// A decoded word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
-    /// Who wrote it.
     pub(crate) writer: Writer,
-    /// The page within a half of the writer's region.
+    /// The page within a part of the writer's region.
     pub(crate) page: u16,
     /// The word within the page.
     pub(crate) word: u16,
@@ -58,7 +39,7 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
-    /// The word that carries this stamp.
+    /// Encodes the stamp as a word.
     pub(crate) fn pack(self) -> u64 {
         assert!(
             (1..=SEQUENCE_MAX).contains(&self.sequence),
@@ -71,7 +52,7 @@ impl Stamp {
             | self.sequence << 31
     }
 
-    /// The stamp in `word`; `None` where nothing was ever written.
+    /// Decodes `word`. Returns `None` if it was never written.
     pub(crate) const fn unpack(word: u64) -> Option<Self> {
         if word == 0 {
             return None;
@@ -88,7 +69,7 @@ impl Stamp {
         })
     }
 
-    /// The words of a whole page.
+    /// Builds the words of a whole page.
     pub(crate) fn fill(writer: Writer, page: u16, sequence: u64) -> PageWords {
         std::array::from_fn(|word| {
             Self {
@@ -101,8 +82,7 @@ impl Stamp {
         })
     }
 
-    /// The sequence number in `word`, if it is this writer's word for this place (0 where it was never
-    /// written).
+    /// Returns the sequence number in `word` if writer and position match, or 0 if it was never written.
     pub(crate) fn sequence_at(word: u64, writer: Writer, page: u16, index: usize) -> Option<u64> {
         match Self::unpack(word) {
             None => Some(0),
@@ -117,7 +97,7 @@ impl Stamp {
         }
     }
 
-    /// What a word says, in words.
+    /// Describes a word for an error message.
     pub(crate) fn describe(word: u64) -> String {
         match Self::unpack(word) {
             None => "nothing (zero)".into(),
@@ -129,7 +109,7 @@ impl Stamp {
     }
 }
 
-/// The words of one page of plain memory.
+/// Returns the words of one page of plain memory.
 pub(crate) fn page_of(bytes: &[u8], page: usize) -> PageWords {
     let bytes = &bytes[page * PAGE_BYTES..][..PAGE_BYTES];
     std::array::from_fn(|index| {

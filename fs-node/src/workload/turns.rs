@@ -1,30 +1,30 @@
-//! Exclusion seen from outside: nodes take turns under a lock, and each holder writes down its token where all of them
-//! look.
+//! An external check of mutual exclusion: nodes take turns under a lock, and each holder writes its token to a shared
+//! page.
 //!
-//! The page lies on the volume itself, and neither glocks nor the page cache stand between: a holder that finds
-//! something else there than it wrote, or a token that is not older than its own, was not alone.
+//! Nodes access the page directly on the volume, without glocks or the page cache. Exclusion was violated if a holder
+//! finds its mark overwritten, or finds a token that is not older than its own.
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use dlm_client::nodes::{Errors, Witnessed};
+use dlm_admin::nodes::{Errors, Witnessed};
 use fs_node::{Claim, Node, NodeError, RawPage};
 
 use super::Plan;
 use super::files;
 use super::progress::Progress;
 
-/// What the lock is called.
+/// The lock's name.
 const TURNS: &str = "turns";
-/// How long a holder leaves its token before it looks again.
+/// How long a holder waits before it rereads its token.
 const TURN: Duration = Duration::from_millis(1);
 /// How long a node leaves the lock to others.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long it waits before it looks whether it is to end.
+/// How long a node waits for the lock before it checks whether to stop.
 const WAIT: Duration = Duration::from_millis(200);
 
-/// A node's part in them, before they begin.
+/// One node's part in the check.
 pub(super) struct Turns {
     node: Node,
     page: RawPage,
@@ -32,7 +32,7 @@ pub(super) struct Turns {
     index: u8,
 }
 
-/// What a holder writes down.
+/// The record that a holder writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark {
     run: u64,
@@ -41,10 +41,7 @@ struct Mark {
 }
 
 impl Turns {
-    /// Prepares for them: in the run of this number.
-    ///
-    /// # Errors
-    /// The node's: the volume has no inode for it.
+    /// Prepares the check for the given run. Fails if the shared page's file is unavailable.
     pub(super) fn new(node: &Node, plan: &Plan, run: u64) -> Result<Self, NodeError> {
         Ok(Self {
             node: node.clone(),
@@ -54,10 +51,7 @@ impl Turns {
         })
     }
 
-    /// Takes them until `progress` says that it is enough.
-    ///
-    /// # Errors
-    /// No thread is to be had.
+    /// Starts a thread that takes turns until `progress` is stopped.
     pub(super) fn start(self, progress: Arc<Progress>) -> std::io::Result<JoinHandle<Witnessed>> {
         let thread = thread::Builder::new().name("turns".into());
         thread.spawn(move || self.take(&progress))
@@ -74,7 +68,7 @@ impl Turns {
         while !progress.stopping() {
             match self.node.claim_within(TURNS, WAIT) {
                 Ok(Some(claim)) => {
-                    // A session that ends, or a volume that fails, in the middle of a turn makes it none.
+                    // A turn does not count if the session ends or the volume fails during it.
                     if self.turn(&claim, &mut witnessed.violations).is_some() {
                         pause_ends(&mut witnessed);
                         witnessed.grants += 1;
@@ -90,7 +84,7 @@ impl Turns {
         witnessed
     }
 
-    /// One turn; `None` where the lock or the volume went away in the middle.
+    /// Takes one turn. Returns `None` if the lock is lost before the write, or the volume fails.
     fn turn(&mut self, claim: &Claim, violations: &mut Errors) -> Option<()> {
         let mine = Mark {
             run: self.run,
@@ -101,7 +95,7 @@ impl Turns {
         if found.run == mine.run && found.token >= mine.token {
             violations.note(|| mine.not_alone(found));
         }
-        // A holder looks at its clock before it writes: after that others may be there.
+        // Check the lease before writing: once it has expired, another node may hold the lock.
         if claim.is_lost() {
             return None;
         }

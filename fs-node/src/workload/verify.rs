@@ -1,22 +1,23 @@
-//! Reads, through this node's locks, what tasks of other nodes say they wrote.
+//! Verifies the data of other nodes' tasks by reading it under this node's locks.
 
-use dlm_client::nodes::{Errors, Group};
+use dlm_admin::nodes::{Errors, Group};
 use fs_node::{AlignedBuf, Node, UserBuf};
 
 use super::Plan;
 use super::counters::word_at;
 use super::crew::CrewError;
+use super::expected::ExpectedContents;
 use super::files::Files;
 use super::layout::PAGE_BYTES;
-use super::ledger::Ledger;
 use super::names;
 use super::stamp::page_of;
 
-/// Compares the volume with the ledgers, and says what was wrong.
-///
-/// # Errors
-/// [`CrewError::Map`], [`CrewError::Verify`]: it cannot be read.
-pub(crate) fn verify(node: &Node, plan: &Plan, ledgers: &[Ledger]) -> Result<Errors, CrewError> {
+/// Compares the volume with the ledgers, and returns the mismatches. Fails only if the data cannot be read.
+pub(crate) fn verify(
+    node: &Node,
+    plan: &Plan,
+    ledgers: &[ExpectedContents],
+) -> Result<Errors, CrewError> {
     if plan.group == Group::Counters {
         return counters(node, plan, ledgers);
     }
@@ -31,7 +32,7 @@ pub(crate) fn verify(node: &Node, plan: &Plan, ledgers: &[Ledger]) -> Result<Err
     Ok(errors)
 }
 
-fn regions(node: &Node, plan: &Plan, ledgers: &[Ledger]) -> Result<Errors, CrewError> {
+fn regions(node: &Node, plan: &Plan, ledgers: &[ExpectedContents]) -> Result<Errors, CrewError> {
     let layout = &plan.layout;
     let files = Files::open(node, layout)?;
     let task = node.task("verify");
@@ -59,10 +60,10 @@ fn regions(node: &Node, plan: &Plan, ledgers: &[Ledger]) -> Result<Errors, CrewE
     Ok(errors)
 }
 
-fn counters(node: &Node, plan: &Plan, ledgers: &[Ledger]) -> Result<Errors, CrewError> {
+fn counters(node: &Node, plan: &Plan, ledgers: &[ExpectedContents]) -> Result<Errors, CrewError> {
     let layout = &plan.layout;
     let files = Files::map(node, layout)?;
-    // The loads below are this task's.
+    // Attributes the page faults below to this task.
     let _task = node.task("verify");
     let mut errors = Errors::default();
     for ledger in ledgers {

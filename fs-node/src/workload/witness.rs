@@ -1,29 +1,29 @@
-//! What a reader remembers of other writers' regions: time never runs backwards there.
+//! Checks that a reader never sees another writer's region go back in time.
 //!
-//! A reader does not know what another task has written by now. But every word must be that task's, be
-//! at its place, and never be older than what this reader saw there before: under a coherent cache a
-//! page may be torn while it is written, a word may not.
+//! A reader does not know how far another task has got. But every word must come from that task, be in the right
+//! position, and be no older than the one this reader last saw there. With a coherent cache, a page may be torn during
+//! a write, but a word may not.
 
 use std::collections::BTreeMap;
 
-use dlm_client::nodes::Errors;
+use dlm_admin::nodes::Errors;
 
 use super::layout::Layout;
 use super::stamp::{PageWords, Stamp, WORDS, Writer};
 
-/// Pages that one reader remembers (4 KiB of sequence numbers each, so 8 MiB a task). Of further pages
-/// only owner and place are checked.
+/// Pages that one reader remembers (4 KiB of sequence numbers each, so 8 MiB per task). Further pages are checked only
+/// for owner and position.
 const REMEMBERED_PAGES_MAX: usize = 2048;
 
-/// One reader's memory.
+/// The sequence numbers that one reader has seen.
 #[derive(Debug, Default)]
 pub(crate) struct Witness {
     seen: BTreeMap<(usize, Writer, usize), Box<PageWords>>,
 }
 
 impl Witness {
-    /// Checks one page of `writer`'s region in `file` against what was seen before, and remembers it.
-    /// The first word that may not be there is described.
+    /// Checks one page of `writer`'s region in `file` against earlier reads, and remembers it. Reports only the first
+    /// invalid word.
     pub(crate) fn check(
         &mut self,
         layout: &Layout,
@@ -39,7 +39,7 @@ impl Witness {
         }
     }
 
-    /// The same for one word, by its place, of a page that stamps call `number`. Whether it may be there.
+    /// Checks and remembers one word, and returns whether it is valid. `number` is the page number in its stamp.
     pub(crate) fn check_word(
         &mut self,
         (file, writer, page): (usize, Writer, usize),

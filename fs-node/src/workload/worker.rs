@@ -1,15 +1,18 @@
-//! One task of a workload: what it knows, how it writes stamps and how it checks them.
+//! One task of a workload: its state, and how it writes and checks stamps.
+//!
+//! This file, `transfer.rs` and `names/mod.rs` import each other because all three implement `Worker`: its checks of
+//! stamps, its I/O calls, and its operations on names, whose state it owns.
 
 use std::sync::Arc;
 
-use dlm_client::nodes::Tally;
+use dlm_admin::nodes::Tally;
 use fs_node::{AlignedBuf, BusError, Mapping, Node, Task, UserBuf};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
+use super::expected::ExpectedContents;
 use super::files::Files;
 use super::layout::{PAGE_BYTES, Span};
-use super::ledger::Ledger;
 use super::names::Names;
 use super::progress::Progress;
 use super::ring::Ring;
@@ -18,7 +21,7 @@ use super::transfer::{Call, Ended};
 use super::witness::Witness;
 use super::{Group, Plan};
 
-/// Failed operations after which a task gives up: the error is in the tally, more of it says nothing.
+/// A task gives up after this many failed operations, because more would add nothing to the tally.
 const FAILURES_MAX: u32 = 3;
 
 /// A task with its state. Lives on one thread.
@@ -31,11 +34,11 @@ pub(super) struct Worker {
     pub(super) progress: Arc<Progress>,
     pub(super) ring: Ring,
     pub(super) rng: SmallRng,
-    pub(super) ledger: Ledger,
+    pub(super) ledger: ExpectedContents,
     pub(super) witness: Witness,
     pub(super) tally: Tally,
     pub(super) names: Names,
-    /// Plain memory that I/O reads and writes, one page for each of a region's.
+    /// Plain memory for I/O, the size of a region.
     pub(super) plain: AlignedBuf,
     /// Plain memory for checks, of the same size.
     pub(super) proof: AlignedBuf,
@@ -43,14 +46,14 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// A task that has done nothing. `ledger` is what an earlier run left of its regions.
+    /// Creates a task. `ledger` describes its regions after an earlier run.
     pub(super) fn new(
         plan: Plan,
         me: Writer,
         node: Node,
         files: Arc<Files>,
         progress: Arc<Progress>,
-        ledger: Option<Ledger>,
+        ledger: Option<ExpectedContents>,
     ) -> Self {
         let layout = plan.layout;
         let bytes = layout.region_pages() * PAGE_BYTES;
@@ -63,7 +66,7 @@ impl Worker {
             progress,
             ring: Ring::new(&layout, me.node.into()),
             rng: SmallRng::seed_from_u64(seed_of(plan.seed, me, plan.group)),
-            ledger: ledger.unwrap_or_else(|| Ledger::new(&layout, me)),
+            ledger: ledger.unwrap_or_else(|| ExpectedContents::new(&layout, me)),
             witness: Witness::default(),
             tally: Tally::default(),
             names: Names::default(),
@@ -73,8 +76,8 @@ impl Worker {
         }
     }
 
-    /// Checks what an earlier run left in its regions (where `known`), and writes them all anew, so that
-    /// everybody may read them. Numbers go on from the largest one found.
+    /// Checks the task's regions against the earlier run's ledger if `known`, then rewrites them so that any task may
+    /// read them. Sequence numbers continue from the largest found.
     pub(super) fn prepare(&mut self, known: bool) -> Result<(), Ended> {
         if self.plan.group == Group::Counters {
             return self.prepare_counters();
@@ -107,7 +110,7 @@ impl Worker {
         (0..self.plan.layout.files).try_for_each(|file| self.write_plain(file, whole, sequence))
     }
 
-    /// Does operations until it is told to stop, is interrupted, or nothing works any more.
+    /// Runs operations until the task is stopped, is interrupted, or has failed too often.
     pub(super) fn run(&mut self) {
         let mut failures = 0;
         while !self.progress.stopping() && failures < FAILURES_MAX {
@@ -142,41 +145,40 @@ impl Worker {
         }
     }
 
-    /// What it counted, and what it wrote.
-    pub(super) fn finish(self) -> (Tally, Ledger) {
+    pub(super) fn finish(self) -> (Tally, ExpectedContents) {
         (self.tally, self.ledger)
     }
 
-    /// A new sequence number.
+    /// Returns a new sequence number.
     pub(super) const fn fresh(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
     }
 
-    /// Numbers go on after this one.
+    /// Makes future sequence numbers exceed `sequence`.
     pub(super) const fn goes_on_after(&mut self, sequence: u64) {
         if self.sequence < sequence {
             self.sequence = sequence;
         }
     }
 
-    /// Whether the next operation is to read.
+    /// Decides at random whether the next operation reads.
     pub(super) fn reads(&mut self) -> bool {
         self.rng.random_range(0..100) < self.plan.reads_percent
     }
 
-    /// The node's shared mapping of a file.
+    /// Returns the node's shared mapping of a file.
     pub(super) fn mapping(&self, file: usize) -> &Mapping {
         self.files.mapping(file)
     }
 
-    /// The pages of `span` in the mapping of `file`, as a buffer.
+    /// Returns the pages of `span` in the mapping of `file`, as a buffer.
     pub(super) fn mapped(&self, file: usize, span: Span) -> UserBuf {
         let offset = self.plan.layout.offset(self.me, span.page);
         self.mapping(file).buf(offset, span.bytes())
     }
 
-    /// The pages of `span` in plain memory, as a buffer.
+    /// Returns the pages of `span` in plain memory, as a buffer.
     pub(super) fn unmapped(&mut self, span: Span) -> UserBuf {
         UserBuf::of(&mut self.plain[span.page * PAGE_BYTES..][..span.bytes()])
     }
@@ -241,7 +243,7 @@ impl Worker {
         }
     }
 
-    /// Checks pages by reading them past the page cache.
+    /// Checks pages by reading them with direct I/O.
     pub(super) fn check_on_disk(&mut self, file: usize, span: Span) -> Result<(), Ended> {
         let buf = UserBuf::of(&mut self.proof[span.page * PAGE_BYTES..][..span.bytes()]);
         self.aside(Call::DirectRead, file, span, &[buf])?;
@@ -288,8 +290,8 @@ pub(super) fn load_page(mapping: &Mapping, offset: usize) -> Result<PageWords, B
     Ok(words)
 }
 
-/// A seed of its own for every task and group; the same for all policies, so that they are compared on
-/// the same choices.
+/// Derives a distinct seed for each task and group. It is the same for all policies, so that they are compared on the
+/// same choices.
 pub(super) fn seed_of(seed: u64, writer: Writer, group: Group) -> u64 {
     let own = u64::from(writer.node) << 16 | u64::from(writer.task) << 8 | group as u64;
     // Any odd constant will do: the generator hashes its seed. This one is 2^64 over the golden ratio.

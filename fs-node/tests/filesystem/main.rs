@@ -1,7 +1,14 @@
 //! Nodes on a real volume: what one does the others see, and `fsck.gfs2` is content when they are gone.
 
+mod alerts;
+mod many_files;
+mod orphans;
+mod outside;
+mod process;
 mod quotas;
+mod space;
 mod stage;
+mod starting;
 
 use std::collections::VecDeque;
 use std::sync::Mutex;

@@ -1,9 +1,15 @@
 //! What users and groups may have holds on all nodes, and is counted by all.
 
-use fs_node::gfs2::Error;
-use fs_node::gfs2::quota::QuotaId;
-use fs_node::{IoError, Node, QuotaMode, SetAttributes, Task, UserBuf};
+use std::os::unix::fs::FileExt;
 
+use fs_node::gfs2::disk::{BlockHeader, QuotaChange};
+use fs_node::gfs2::quota::QuotaId;
+use fs_node::gfs2::{self, Error};
+use fs_node::{IoError, Node, QuotaMode, SetAttributes, Task, UserBuf};
+use glockwork_volume::{Access, Device};
+use rustix::process::Signal;
+
+use super::process::Process;
 use super::stage::Stage;
 
 const USER: QuotaId = QuotaId::user(1000);
@@ -144,4 +150,38 @@ fn a_full_volume_is_in_no_quotas_way() {
     task.unlink(task.root(), "rest").expect("unlinked");
     drop(task);
     stage.end(vec![node]);
+}
+
+#[test]
+fn further_entries_for_one_user_are_reported_and_erased_and_the_first_one_counts() {
+    let Some(stage) = Stage::new(1) else { return };
+    let device = Device::open(&stage.volume(), Access::Read).expect("a volume");
+    let changes = device.system().expect("its files").journals[0].quota;
+    let changes = gfs2::inode(&device, changes).expect("an inode");
+    let extents: Vec<_> = gfs2::file::extents(&device, &changes, 0..changes.size / 4096).collect();
+    drop(device);
+    let blocks = extents.into_iter().flatten().flat_map(|extent| {
+        let first = extent.address.expect("no hole");
+        first..first + extent.length()
+    });
+    // One in each block: more than a transaction erases.
+    for (change, block) in (5..).zip(blocks) {
+        let mut entry = [0; QuotaChange::BYTES];
+        QuotaChange {
+            change,
+            user: true,
+            id: USER.id,
+        }
+        .encode(&mut entry, 0);
+        let at = block * 4096 + BlockHeader::BYTES as u64;
+        stage.image().write_all_at(&entry, at).expect("damaged");
+    }
+    let mut node = Process::node(&stage, "first");
+    assert!(node.says("quota_change0 is damaged").contains("user 1000"));
+    node.says("has joined");
+    node.signal(Signal::TERM);
+    assert_eq!(node.exit_code(), Some(0));
+    let node = stage.node("second");
+    assert_eq!(has(&node, USER), 5 * 4096);
+    node.stop().expect("stopped");
 }

@@ -1,20 +1,21 @@
-//! A lock server, a volume of mkfs.gfs2's, and nodes.
+//! The test fixture: a lock server, a volume created by mkfs.gfs2, and nodes.
 
+use std::fs::File;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
-use dlm_client::{HoldTime, Servers};
+use dlm_locks::{HoldTime, Servers};
 use dlm_server::embedded::Server;
 use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, OnWithdraw, Policy, QuotaMode};
 use glockwork_volume::quotacheck::Quotacheck;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-/// Everything goes when it is dropped.
+/// Stops the server and deletes the volume on drop.
 pub(crate) struct Stage {
     directory: TempDir,
-    runtime: Runtime,
+    pub(crate) runtime: Runtime,
     server: Option<Server>,
     endpoint: String,
 }
@@ -24,12 +25,16 @@ impl Stage {
         Self::with(journals, &[])
     }
 
-    /// With more options for mkfs.gfs2.
+    /// Creates a stage with extra options for mkfs.gfs2.
     pub(crate) fn with(journals: usize, options: &[&str]) -> Option<Self> {
+        Self::sized(200 << 20, journals, options)
+    }
+
+    pub(crate) fn sized(bytes: u64, journals: usize, options: &[&str]) -> Option<Self> {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("volume");
-        let file = std::fs::File::create(&path).expect("a file");
-        file.set_len(200 << 20).expect("a size");
+        let file = File::create(&path).expect("a file");
+        file.set_len(bytes).expect("a size");
         let journals = journals.to_string();
         let made = Command::new("mkfs.gfs2")
             .args([
@@ -65,6 +70,10 @@ impl Stage {
         self.directory.path().join("volume")
     }
 
+    pub(crate) fn servers(&self) -> Servers {
+        Servers::parse(&self.endpoint).expect("an address")
+    }
+
     pub(crate) fn node(&self, name: &str) -> Node {
         self.node_counting(name, QuotaMode::Account)
     }
@@ -73,7 +82,7 @@ impl Stage {
         Node::start(NodeConfig {
             name: name.to_owned(),
             volume: self.volume(),
-            servers: Servers::parse(&self.endpoint).expect("an address"),
+            servers: self.servers(),
             lockspace: None,
             fenced: false,
             policy: Policy::Ordered,
@@ -114,7 +123,7 @@ impl Stage {
         assert_eq!(self.wrong_quotas(), "[]\n");
     }
 
-    /// Those that say something else than what there is, as JSON.
+    /// Returns the quotas that differ from the actual usage, as JSON.
     pub(crate) fn wrong_quotas(&self) -> String {
         let check = Quotacheck {
             image: self.volume(),

@@ -14,7 +14,7 @@ use fs_core::gfs2::{Block, Blocks, Corrupt, Error, System};
 use glock_core::GlockName;
 use rustix::fs::{OFlags, SeekFrom};
 
-use crate::VolumeError;
+use crate::{Usage, Use, VolumeError};
 
 /// Blocks that are remembered: a directory's leaves and an inode's pointers are read again and again.
 const CACHED_MAX: usize = 4096;
@@ -28,7 +28,7 @@ pub enum Access {
     Write,
 }
 
-/// A volume that is there. Only this program uses it: nobody else's locks are asked for.
+/// A volume that is there. While it is open for writing, no node of this machine has it mounted.
 #[derive(Debug)]
 pub struct Device {
     path: PathBuf,
@@ -37,6 +37,7 @@ pub struct Device {
     superblock: Superblock,
     index: Index,
     cached: RefCell<BTreeMap<u64, Block>>,
+    _usage: Option<Usage>,
 }
 
 impl Device {
@@ -45,21 +46,27 @@ impl Device {
     /// # Errors
     /// [`VolumeError`].
     pub fn open(path: &Path, access: Access) -> Result<Self, VolumeError> {
-        let mut device = Self::find(path, access)?;
-        device.index = device.read_index()?;
-        Ok(device)
+        Self::find(path, access)?.with_index()
+    }
+
+    /// Reads the index of resource groups, which [`Self::find`] leaves out.
+    pub(crate) fn with_index(mut self) -> Result<Self, VolumeError> {
+        self.index = self.read_index()?;
+        Ok(self)
     }
 
     /// Opens one whose index of resource groups may not be whole before its journals are replayed: it is not read,
     /// and any block of the volume may be pointed to.
     ///
     /// # Errors
-    /// [`VolumeError`]; a block device that is mounted is busy for whoever wants to write.
+    /// [`VolumeError`]; a volume that is mounted on this machine is busy for whoever wants to write.
     pub fn find(path: &Path, access: Access) -> Result<Self, VolumeError> {
         let io = |source| VolumeError::Io {
             path: path.into(),
             source,
         };
+        let usage = (access == Access::Write).then(|| Usage::begin(path, Use::Write));
+        let usage = usage.transpose().map_err(io)?;
         let exclusive = match access {
             Access::Read => OFlags::empty(),
             // Of a file it says nothing; a block device is refused then while a kernel has it mounted.
@@ -89,6 +96,7 @@ impl Device {
             superblock,
             index: Index::default(),
             cached: RefCell::default(),
+            _usage: usage,
         })
     }
 

@@ -1,4 +1,4 @@
-//! What can go wrong with a volume, in one line that says what to do.
+//! Volume errors. Each message is one actionable line.
 
 use std::path::PathBuf;
 
@@ -6,50 +6,34 @@ use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::SuperblockError;
 use fs_core::gfs2::space::IndexError;
 
-/// Why nothing could be done with a volume.
+/// Why a volume cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
-    /// The file or device.
+    /// An I/O error on the file or device.
     #[error("{path}: {source}", path = path.display())]
     Io {
-        /// Which.
         path: PathBuf,
-        /// Why.
         source: std::io::Error,
     },
-    /// Its superblock.
+    /// The superblock is unusable.
     #[error("{path}: {source}", path = path.display())]
     Superblock {
-        /// Which.
         path: PathBuf,
-        /// Why.
         source: SuperblockError,
     },
-    /// Its resource groups.
+    /// The resource group index is unusable.
     #[error("{path}: {source}", path = path.display())]
-    Index {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: IndexError,
-    },
-    /// Something in it.
+    Index { path: PathBuf, source: IndexError },
+    /// Another on-disk structure is unusable.
     #[error("{path}: {source}", path = path.display())]
-    Format {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: Error,
-    },
+    Format { path: PathBuf, source: Error },
 }
 
-/// Why something was not done with a volume, or not reported.
+/// Why an operation on a volume failed, or could not be reported.
 #[derive(Debug, thiserror::Error)]
 pub enum ReportError {
-    /// The volume.
     #[error(transparent)]
     Volume(#[from] VolumeError),
-    /// What was to be said of it could not be written.
     #[error("the report cannot be written: {0}")]
     Output(#[from] std::io::Error),
 }

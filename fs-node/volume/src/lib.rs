@@ -10,6 +10,8 @@ pub mod mkfs;
 pub mod quotacheck;
 mod quotas;
 pub mod replay;
+mod usage;
 
 pub use device::{Access, Device};
 pub use error::{ReportError, VolumeError};
+pub use usage::{Usage, Use};

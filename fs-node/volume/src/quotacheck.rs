@@ -45,8 +45,9 @@ impl Quotacheck {
             sound(&overlay, overlay.system(), overlay.index())
                 .map_err(|source| overlay.device().error(source))?
         } else {
-            replay(&Device::find(&self.image, Access::Write)?, now())?;
-            let device = Device::open(&self.image, Access::Write)?;
+            let device = Device::find(&self.image, Access::Write)?;
+            replay(&device, now())?;
+            let device = device.with_index()?;
             let system = device.system()?;
             let quotas = sound(&device, &system, device.index());
             let quotas = quotas.map_err(|source| device.error(source))?;
@@ -101,12 +102,28 @@ fn correct(
         return Ok(());
     };
     let journal = Journal::find(device, files).map_err(failed)?;
+    let commit = |changes| {
+        let head = journal::look(device, &journal).map_err(failed)?;
+        journal::commit(device, &journal, &head, changes, now(), LogFlags::USERSPACE)
+    };
+    // A second entry for one user must not begin to count when the first is gone.
+    for node in &pending {
+        for some in node.duplicates().chunks(Pending::ERASED_MAX) {
+            let space = Space {
+                index: device.index(),
+                held: &[],
+                is_pending: &|_| false,
+            };
+            let mut transaction = Transaction::new(device, space, now());
+            node.erase(&mut transaction, some).map_err(failed)?;
+            commit(transaction.finish())?;
+        }
+    }
     let mut rest = quotas.iter().peekable();
     while rest.peek().is_some() {
         let changes = correct_some(device, system, &mut pending, &mut rest).map_err(failed)?;
         if !changes.is_empty() {
-            let head = journal::look(device, &journal).map_err(failed)?;
-            journal::commit(device, &journal, &head, changes, now(), LogFlags::USERSPACE)?;
+            commit(changes)?;
         }
     }
     Ok(())

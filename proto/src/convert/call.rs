@@ -1,18 +1,18 @@
-//! Calls of the cluster service, and how they end.
+//! Decodes the cluster service's calls and their answers.
 
 use dlm_core::call::{Call, CallAnswer};
 use dlm_core::cluster::{Endpoint, NamedReplay};
 use dlm_core::{LockspaceId, SessionId};
 
 use super::cluster::{
-    join, join_reply, keepalive_reply, lockspace_name, map_reply, nonce, open_lockspace_reply,
-    options, plain_reply, text,
+    join, join_reply, keepalive_reply, map_reply, open_lockspace_reply, plain_reply,
 };
+use super::fields::{lockspace_name, nonce, options, text};
 use super::founding::{identity, server};
 use crate::error::WireError;
 use crate::wire;
 
-/// Versions that somebody speaks: there is at least one.
+/// Checks that a version range is not empty.
 pub(super) const fn versions(min: u32, max: u32) -> Result<(), WireError> {
     if min > max {
         return Err(WireError::VersionRange { min, max });
@@ -20,7 +20,7 @@ pub(super) const fn versions(min: u32, max: u32) -> Result<(), WireError> {
     Ok(())
 }
 
-/// A session begins.
+/// Decodes a request to start a session.
 ///
 /// # Errors
 /// [`WireError::NonceLength`], [`WireError::Text`] or [`WireError::VersionRange`].
@@ -35,7 +35,7 @@ pub fn call_join(wire: wire::JoinRequest) -> Result<Call, WireError> {
     })
 }
 
-/// A session lives.
+/// Decodes a keepalive.
 ///
 /// # Errors
 /// [`WireError::NonceLength`].
@@ -46,7 +46,7 @@ pub fn call_keep_alive(wire: wire::KeepAliveRequest) -> Result<Call, WireError> 
     })
 }
 
-/// A session ends.
+/// Decodes a request to end a session.
 ///
 /// # Errors
 /// [`WireError::NonceLength`].
@@ -57,7 +57,7 @@ pub fn call_goodbye(wire: wire::GoodbyeRequest) -> Result<Call, WireError> {
     })
 }
 
-/// A session opens a lockspace.
+/// Decodes a request to open a lockspace.
 ///
 /// # Errors
 /// [`WireError::NonceLength`], [`WireError::Text`] or [`WireError::LockspaceOptions`].
@@ -70,7 +70,7 @@ pub fn call_open_lockspace(wire: wire::OpenLockspaceRequest) -> Result<Call, Wir
     })
 }
 
-/// A session leaves a lockspace.
+/// Decodes a request to leave a lockspace.
 ///
 /// # Errors
 /// [`WireError::NonceLength`].
@@ -82,7 +82,7 @@ pub fn call_leave_lockspace(wire: wire::LeaveLockspaceRequest) -> Result<Call, W
     })
 }
 
-/// A session has replayed a journal.
+/// Decodes a session's report that it has replayed a journal.
 ///
 /// # Errors
 /// [`WireError::NonceLength`].
@@ -97,21 +97,21 @@ pub fn call_replayed(wire: wire::ReplayedRequest) -> Result<Call, WireError> {
     })
 }
 
-/// An operator declares a session dead.
+/// Decodes an operator's request to declare a session dead.
 #[must_use]
 pub const fn call_evict(wire: wire::EvictRequest) -> Call {
     let session = SessionId(wire.session);
     Call::Evict { session }
 }
 
-/// An operator has made sure that a dead session does nothing any more.
+/// Decodes an operator's confirmation that a dead session is fenced.
 #[must_use]
 pub const fn call_confirm_fence(wire: wire::ConfirmFenceRequest) -> Call {
     let session = SessionId(wire.session);
     Call::FenceConfirmed { session }
 }
 
-/// A server is added.
+/// Decodes a request to add a server.
 ///
 /// # Errors
 /// [`WireError::Missing`], [`WireError::Text`], [`WireError::IdentityLength`].
@@ -123,7 +123,7 @@ pub fn call_add_server(wire: wire::AddServerRequest) -> Result<Call, WireError> 
     })
 }
 
-/// Where somebody is found.
+/// Decodes a network address.
 ///
 /// # Errors
 /// [`WireError::Text`].
@@ -131,7 +131,7 @@ pub fn endpoint(what: &'static str, wire: String) -> Result<Endpoint, WireError>
     text(what, wire)
 }
 
-/// A server is removed.
+/// Decodes a request to remove a server.
 ///
 /// # Errors
 /// [`WireError::Missing`].
@@ -140,16 +140,13 @@ pub fn call_remove_server(wire: wire::RemoveServerRequest) -> Result<Call, WireE
     Ok(Call::RemoveServer { server })
 }
 
-/// Where the slots are.
+/// Decodes a request for the slot map.
 #[must_use]
 pub const fn call_map(_: wire::MapRequest) -> Call {
     Call::Map
 }
 
-/// A call that another server relays.
-///
-/// # Errors
-/// [`WireError::Missing`], or what is wrong with the call.
+/// Decodes a call that another server relayed.
 pub fn call(wire: wire::CallAsked) -> Result<Call, WireError> {
     use wire::call_asked::Kind;
 
@@ -169,10 +166,7 @@ pub fn call(wire: wire::CallAsked) -> Result<Call, WireError> {
     })
 }
 
-/// The answer to a call that was relayed.
-///
-/// # Errors
-/// [`WireError::Missing`], or what is wrong with the answer.
+/// Decodes the answer to a relayed call.
 pub fn call_answer(wire: wire::CallAnswered) -> Result<CallAnswer, WireError> {
     use wire::call_answered::Kind;
 

@@ -1,44 +1,21 @@
-//! What the calls of the cluster service carry, and the entries of the log.
+//! Decodes the cluster service's messages and the Raft log's entries.
 
 use dlm_core::cluster::{
-    Attest, ClusterOptions, Command, CommandRefusal, FenceOutcome, Join, Name, NamedReplay,
-    ReplayOrder, ServerStarted, Text, Versions,
+    Attest, Command, CommandRefusal, FenceOutcome, Join, NamedReplay, ReplayOrder, ServerStarted,
+    Versions,
 };
 use dlm_core::link::SlotMap;
 use dlm_core::{Epoch, Incarnation, LockspaceId, LogIndex, ServerId, SessionId, SlotId};
 use prost::Message;
 
 use super::cluster_state::{death, fenced, role};
-use super::lockspace_options;
+use super::fields::{lockspace_name, nonce, options, slot_id, text};
 use super::slot_map::slot_map;
-use crate::cluster::{Alive, Answer, Joined, Opened};
+use crate::cluster::{Alive, CallOutcome, Joined, Opened};
 use crate::error::WireError;
 use crate::wire;
 use crate::wire::cluster_refusal::Why;
 use crate::wire::log_entry;
-
-pub(super) fn nonce(bytes: &[u8]) -> Result<u128, WireError> {
-    let taken: Result<[u8; 16], _> = bytes.try_into();
-    let bytes = bytes.len();
-    taken
-        .map(u128::from_be_bytes)
-        .map_err(|_| WireError::NonceLength { bytes })
-}
-
-pub(super) fn text<const BYTES_MAX: usize>(
-    what: &'static str,
-    text: String,
-) -> Result<Text<BYTES_MAX>, WireError> {
-    Text::new(text).map_err(|why| WireError::Text { what, why })
-}
-
-pub(super) fn options(wire: wire::ClusterOptions) -> Result<ClusterOptions, WireError> {
-    Ok(ClusterOptions {
-        locks: lockspace_options(wire.locks.unwrap_or_default())?,
-        fenced: wire.fenced,
-        replayed: wire.replayed,
-    })
-}
 
 fn refusal(wire: wire::ClusterRefusal) -> Result<CommandRefusal, WireError> {
     let unknown = WireError::Enumeration {
@@ -83,19 +60,22 @@ fn refusal(wire: wire::ClusterRefusal) -> Result<CommandRefusal, WireError> {
 fn answer<T>(
     head: Option<wire::ReplyHead>,
     done: impl FnOnce() -> Result<T, WireError>,
-) -> Result<Answer<T>, WireError> {
+) -> Result<CallOutcome<T>, WireError> {
     let head = head.unwrap_or_default();
     if let Some(why) = head.refusal {
-        return Ok(Answer::Refused(refusal(why)?));
+        return Ok(CallOutcome::Refused(refusal(why)?));
     }
     match head.leader {
-        None => Ok(Answer::Done(done()?)),
-        Some(leader) if leader.is_empty() => Ok(Answer::Leader(None)),
-        Some(leader) => Ok(Answer::Leader(Some(text("the leader's address", leader)?))),
+        None => Ok(CallOutcome::Done(done()?)),
+        Some(leader) if leader.is_empty() => Ok(CallOutcome::Leader(None)),
+        Some(leader) => Ok(CallOutcome::Leader(Some(text(
+            "the leader's address",
+            leader,
+        )?))),
     }
 }
 
-/// What a client joins with.
+/// Decodes a join request.
 ///
 /// # Errors
 /// [`WireError::NonceLength`] or [`WireError::Text`].
@@ -117,11 +97,8 @@ pub fn join(wire: wire::JoinRequest) -> Result<Join, WireError> {
     })
 }
 
-/// What a client that joins is answered.
-///
-/// # Errors
-/// Any [`WireError`] about its head.
-pub fn join_reply(wire: wire::JoinReply) -> Result<Answer<Joined>, WireError> {
+/// Decodes the reply to a join request.
+pub fn join_reply(wire: wire::JoinReply) -> Result<CallOutcome<Joined>, WireError> {
     let done = Joined {
         session: SessionId(wire.session),
         joined: LogIndex(wire.joined),
@@ -131,11 +108,8 @@ pub fn join_reply(wire: wire::JoinReply) -> Result<Answer<Joined>, WireError> {
     answer(wire.head, || Ok(done))
 }
 
-/// The answer to a keepalive.
-///
-/// # Errors
-/// [`WireError::Text`], or any about its head.
-pub fn keepalive_reply(wire: wire::KeepAliveReply) -> Result<Answer<Alive>, WireError> {
+/// Decodes the reply to a keepalive.
+pub fn keepalive_reply(wire: wire::KeepAliveReply) -> Result<CallOutcome<Alive>, WireError> {
     answer(wire.head, || {
         let replays = wire.replays.into_iter().map(replay_order);
         Ok(Alive {
@@ -153,19 +127,15 @@ fn replay_order(wire: wire::ReplayOrder) -> Result<ReplayOrder, WireError> {
     })
 }
 
-/// The answer to a call that has nothing to say but how it ended.
-///
-/// # Errors
-/// Any [`WireError`] about its head.
-pub fn plain_reply(wire: wire::PlainReply) -> Result<Answer<()>, WireError> {
+/// Decodes a reply that has no payload.
+pub fn plain_reply(wire: wire::PlainReply) -> Result<CallOutcome<()>, WireError> {
     answer(wire.head, || Ok(()))
 }
 
-/// The answer to who opens a lockspace.
-///
-/// # Errors
-/// [`WireError::LockspaceOptions`], or any about its head.
-pub fn open_lockspace_reply(wire: wire::OpenLockspaceReply) -> Result<Answer<Opened>, WireError> {
+/// Decodes the reply to a request to open a lockspace.
+pub fn open_lockspace_reply(
+    wire: wire::OpenLockspaceReply,
+) -> Result<CallOutcome<Opened>, WireError> {
     answer(wire.head, || {
         Ok(Opened {
             lockspace: LockspaceId(wire.lockspace),
@@ -175,12 +145,11 @@ pub fn open_lockspace_reply(wire: wire::OpenLockspaceReply) -> Result<Answer<Ope
     })
 }
 
-/// The slot map.
+/// Decodes the reply with the slot map.
 ///
 /// # Errors
-/// [`WireError::Missing`] where it has not all slots in order, what is wrong with one of them, or any about
-/// its head.
-pub fn map_reply(wire: wire::MapReply) -> Result<Answer<SlotMap>, WireError> {
+/// [`WireError::Missing`] unless the map lists all slots in order, or the error of an invalid field.
+pub fn map_reply(wire: wire::MapReply) -> Result<CallOutcome<SlotMap>, WireError> {
     answer(wire.head, || {
         let map = slot_map(wire.map.unwrap_or_default())?;
         let named = map.slots.iter().map(|place| place.slot);
@@ -189,10 +158,6 @@ pub fn map_reply(wire: wire::MapReply) -> Result<Answer<SlotMap>, WireError> {
         }
         Ok(map)
     })
-}
-
-pub(super) fn slot_id(number: u32) -> Result<SlotId, WireError> {
-    SlotId::new(number).ok_or(WireError::Slot { number })
 }
 
 const fn replay(wire: wire::NamedReplayCommand) -> NamedReplay {
@@ -210,10 +175,10 @@ fn fence_outcome(wire: wire::FenceResultCommand) -> Result<FenceOutcome, WireErr
     })
 }
 
-/// An entry of the log.
+/// Decodes a Raft log entry.
 ///
 /// # Errors
-/// [`WireError::Bytes`], or what is wrong with a part of it.
+/// [`WireError::Bytes`], or the error of an invalid field.
 pub fn command(bytes: &[u8]) -> Result<Command, WireError> {
     use log_entry::Command as Wire;
 
@@ -262,10 +227,6 @@ pub fn command(bytes: &[u8]) -> Result<Command, WireError> {
             slots => of_slots(slots)?,
         },
     )
-}
-
-pub(super) fn lockspace_name(name: String) -> Result<Name, WireError> {
-    text("a lockspace's name", name)
 }
 
 pub(super) fn started(wire: wire::ServerStartedCommand) -> Result<ServerStarted, WireError> {

@@ -1,4 +1,4 @@
-//! The cluster's state, from a snapshot.
+//! Decodes the cluster's state from a snapshot.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use dlm_core::cluster::{
 use dlm_core::{Epoch, Incarnation, LockspaceBase, LockspaceId, LogIndex, ServerId, SessionId};
 use prost::Message;
 
-use super::cluster::{lockspace_name, nonce, options, text};
+use super::fields::{lockspace_name, nonce, options, text};
 use crate::error::WireError;
 use crate::wire;
 
@@ -40,7 +40,7 @@ pub(super) fn death(value: i32) -> Result<Death, WireError> {
     })
 }
 
-/// What a session was fenced by; `None` where it was not.
+/// Decodes how a session was fenced. Returns `None` if it was not.
 pub(super) fn fenced(value: i32) -> Result<Option<Fenced>, WireError> {
     let what = "fence";
     Ok(match wire::FencedBy::try_from(value) {
@@ -167,10 +167,7 @@ fn all<W, K: Ord, V>(
     wire.into_iter().map(one).collect()
 }
 
-/// The parts of a state. Whether they go together is not checked.
-///
-/// # Errors
-/// What is wrong with one of them.
+/// Decodes the parts of a state, without checking that they are consistent.
 pub fn parts(wire: wire::ClusterSnapshot) -> Result<Parts, WireError> {
     Ok(Parts {
         applied: LogIndex(wire.applied),
@@ -183,10 +180,10 @@ pub fn parts(wire: wire::ClusterSnapshot) -> Result<Parts, WireError> {
     })
 }
 
-/// A snapshot.
+/// Decodes a snapshot, and checks that it is consistent.
 ///
 /// # Errors
-/// [`WireError::Bytes`], [`WireError::State`], or what is wrong with a part of it.
+/// [`WireError::Bytes`], [`WireError::State`], or the error of an invalid field.
 pub fn snapshot(bytes: &[u8]) -> Result<ClusterState, WireError> {
     let what = "snapshot";
     let wire = wire::ClusterSnapshot::decode(bytes).map_err(|_| WireError::Bytes { what })?;

@@ -1,9 +1,12 @@
-//! What a session reads on a stream.
+//! The fallback decoder for frames that a server sends to a session.
+//!
+//! **The usual frames never get here: `frames/from_server.rs` decodes them straight from their bytes.** This file
+//! handles all other frames, and reports what is wrong with a malformed one.
 
 use dlm_core::link::{Done, Event, FromServer, StreamRefusal, Welcome};
 use dlm_core::{Epoch, Incarnation, LockId, OpId, Owner, StatusFlags, Token};
 
-use super::cluster::slot_id;
+use super::fields::slot_id;
 use super::slot_map::slot_map;
 use super::{mode, mode_or_none, status, value};
 use crate::error::WireError;
@@ -11,10 +14,10 @@ use crate::holders::QueryId;
 use crate::link::FromServerFrame;
 use crate::wire;
 
-/// What a server sends.
+/// Decodes a frame from a server.
 ///
 /// # Errors
-/// [`WireError::EventKind`], [`WireError::Missing`], or what is wrong with a part of it.
+/// [`WireError::EventKind`], [`WireError::Missing`], or the error of an invalid field.
 pub fn from_server_frame(frame: wire::FromServerFrame) -> Result<FromServerFrame, WireError> {
     let mut messages = Vec::with_capacity(frame.items.len() + 1);
     if let Some(wire) = frame.welcome {
@@ -111,7 +114,7 @@ fn done(wire: &wire::Done) -> Result<Done, WireError> {
         status: status(wire.status, wire.refusal)?,
         mode: mode_or_none(wire.mode)?,
         token: Token(wire.token),
-        // Bits without a name here are a newer server's.
+        // Ignore unknown bits: they come from a newer server.
         flags: StatusFlags::from_bits_truncate(wire.flags as u8),
         value: read.map(|read| (wire.value_number, read)),
         value_sequence: wire.value_sequence,

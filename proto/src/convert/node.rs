@@ -1,18 +1,18 @@
-//! What a node says of itself, and what it is asked.
+//! Decodes a node's status, and requests to a node.
 
 use dlm_core::SessionId;
 
 use crate::error::WireError;
 use crate::name::Name;
 use crate::node::{
-    NodeCounters, NodeStatus, Phase, Policy, STORE_DELAY_US_MAX, StoreFailure, StoreFault,
+    NodeCounters, NodeStatus, Policy, STORE_DELAY_US_MAX, StoreFailure, StoreFault, WorkloadPhase,
 };
 use crate::wire;
 
-/// What a node says of itself.
+/// Decodes a node's status.
 ///
 /// # Errors
-/// [`WireError::Enumeration`], or what is wrong with a name.
+/// [`WireError::Enumeration`], or the error of an invalid name.
 pub fn node_status(wire: wire::NodeStatusReply) -> Result<NodeStatus, WireError> {
     Ok(NodeStatus {
         name: Name::new(wire.name)?,
@@ -29,12 +29,12 @@ pub fn node_status(wire: wire::NodeStatusReply) -> Result<NodeStatus, WireError>
         phase: phase(wire.phase)?,
         run: wire.run,
         counters: wire.counters.map_or_else(NodeCounters::default, counters),
-        // What is newer than this program is some fault, and none that it knows the length of.
+        // The status does not carry a delay's length. An unknown fault from a newer node decodes as no fault.
         store_fault: store_fault(wire.store_fault, 0).unwrap_or(StoreFault::None),
     })
 }
 
-/// The rules of direct I/O.
+/// Decodes a direct-I/O policy.
 ///
 /// # Errors
 /// [`WireError::Enumeration`].
@@ -52,13 +52,13 @@ pub fn policy(value: i32) -> Result<Policy, WireError> {
     }
 }
 
-fn phase(value: i32) -> Result<Phase, WireError> {
+fn phase(value: i32) -> Result<WorkloadPhase, WireError> {
     use wire::WorkloadPhase as Wire;
     match Wire::try_from(value) {
-        Ok(Wire::Idle) => Ok(Phase::Idle),
-        Ok(Wire::Prepared) => Ok(Phase::Prepared),
-        Ok(Wire::Running) => Ok(Phase::Running),
-        Ok(Wire::Ended) => Ok(Phase::Ended),
+        Ok(Wire::Idle) => Ok(WorkloadPhase::Idle),
+        Ok(Wire::Prepared) => Ok(WorkloadPhase::Prepared),
+        Ok(Wire::Running) => Ok(WorkloadPhase::Running),
+        Ok(Wire::Ended) => Ok(WorkloadPhase::Ended),
         Ok(Wire::Unspecified) | Err(_) => Err(WireError::Enumeration {
             what: "phase of a workload",
             value,
@@ -66,7 +66,7 @@ fn phase(value: i32) -> Result<Phase, WireError> {
     }
 }
 
-/// A fault that a node's storage is to have.
+/// Decodes a request to inject a fault into a node's storage.
 ///
 /// # Errors
 /// [`WireError::Enumeration`], [`WireError::StoreDelay`].
@@ -125,7 +125,7 @@ mod tests {
             bytes_total: 12,
             bytes_free: 1 << 20,
             policy: Policy::TryCycle,
-            phase: Phase::Running,
+            phase: WorkloadPhase::Running,
             run: 5,
             counters: NodeCounters {
                 lock_messages: 1,

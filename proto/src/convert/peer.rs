@@ -1,4 +1,4 @@
-//! What one server reads of another.
+//! Decodes the messages between servers.
 
 use dlm_core::call::CallId;
 use dlm_core::cluster::ServerStarted;
@@ -6,8 +6,9 @@ use dlm_core::peer::{PeerMessage, Proposal};
 use dlm_core::{Epoch, Incarnation, LogIndex, SessionId, Tick};
 
 use super::call::{call, call_answer, versions};
-use super::cluster::{serving, slot_id, started, text};
+use super::cluster::{serving, started};
 use super::cluster_state::death;
+use super::fields::{slot_id, text};
 use super::founding::{identity, server};
 use super::peer_image::image;
 use crate::error::WireError;
@@ -16,10 +17,10 @@ use crate::peer::{PeerFrame, PeerHello, PeerWelcome};
 use crate::version::VersionRange;
 use crate::wire;
 
-/// What a server sends.
+/// Decodes a frame from another server.
 ///
 /// # Errors
-/// [`WireError::HelloNotAlone`], [`WireError::PeerMessagesTooMany`], or what is wrong with a part of it.
+/// [`WireError::HelloNotAlone`], [`WireError::PeerMessagesTooMany`], or the error of an invalid field.
 pub fn peer_frame(frame: wire::PeerFrame) -> Result<PeerFrame, WireError> {
     let count = frame.items.len();
     if count > PEER_MESSAGES_MAX {
@@ -50,10 +51,10 @@ fn hello(wire: wire::PeerHello) -> Result<PeerHello, WireError> {
     })
 }
 
-/// The answer to a hello.
+/// Decodes the reply to a hello.
 ///
 /// # Errors
-/// [`WireError::IdentityLength`], or [`WireError::Missing`] where the server has no number.
+/// [`WireError::IdentityLength`], or [`WireError::Missing`] if the server has no number.
 pub fn peer_welcome(wire: &wire::PeerWelcome) -> Result<PeerWelcome, WireError> {
     Ok(PeerWelcome {
         cluster: identity("a cluster's identity", &wire.cluster)?,
@@ -123,7 +124,7 @@ fn proposal(wire: wire::Proposed) -> Result<Proposal, WireError> {
     })
 }
 
-/// A log's entry is taken as it is; what comes over the network is not.
+/// Validates a proposal from the network. The same command in a log entry is trusted without these checks.
 fn of_a_server(started: ServerStarted) -> Result<ServerStarted, WireError> {
     server(started.server.0)?;
     versions(started.versions.min, started.versions.max)?;

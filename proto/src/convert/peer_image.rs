@@ -1,4 +1,4 @@
-//! A piece of a slot's table, and what its sessions may not know yet.
+//! Decodes a chunk of a slot's lock table, with the replies that its sessions may not have received.
 
 use dlm_core::peer::{HandedLedger, HandedSession, PeerMessage};
 use dlm_core::recovery::{
@@ -9,7 +9,7 @@ use dlm_core::{
     ValueBlock,
 };
 
-use super::cluster::slot_id;
+use super::fields::slot_id;
 use super::from_server::event;
 use super::{mode, mode_or_none, queue, resource_name, value};
 use crate::error::WireError;
@@ -99,7 +99,7 @@ fn lock(wire: &wire::ImageLock) -> Result<ImageLock, WireError> {
         granted: mode_or_none(wire.granted)?,
         requested: mode_or_none(wire.requested)?,
         told: mode(wire.told)?,
-        // Bits without a name here are a newer server's.
+        // Ignore unknown bits: they come from a newer server.
         status: StatusFlags::from_bits_truncate(bits("status flags", wire.status_flags)?),
         marks: bits("marks of a lock", wire.marks)?,
         unstored: wire.unstored.as_deref().map(value).transpose()?,

@@ -1,10 +1,10 @@
-//! Slots and their masters.
+//! Decodes the slot map.
 
 use dlm_core::link::{MasterPlace, PlaceOrigin, SlotMap, SlotPlace};
 use dlm_core::slot::SLOTS;
 use dlm_core::{Epoch, Incarnation, LogIndex, ServerId};
 
-use super::cluster::{slot_id, text};
+use super::fields::{slot_id, text};
 use crate::error::WireError;
 use crate::wire;
 

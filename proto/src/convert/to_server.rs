@@ -1,4 +1,7 @@
-//! What a server reads on a stream.
+//! The fallback decoder for frames that a session sends to a server.
+//!
+//! **The usual frames never get here: `frames/to_server.rs` decodes them straight from their bytes.** This file
+//! handles all other frames, and reports what is wrong with a malformed one.
 
 use dlm_core::link::{EverywhereKind, Hello, OperationKind, ToServer};
 use dlm_core::{
@@ -8,7 +11,7 @@ use dlm_core::{
 use prost::bytes::Bytes;
 
 use super::claims::claim;
-use super::cluster::{nonce, slot_id};
+use super::fields::{nonce, slot_id};
 use super::holders::report;
 use super::mode;
 use crate::error::WireError;
@@ -17,12 +20,12 @@ use crate::link::ToServerFrame;
 use crate::trace::TraceContext;
 use crate::wire;
 
-/// What a session sends. An operation that is asked for in vain is read as
+/// Decodes a frame from a session. An operation with an invalid resource name or value block becomes
 /// [`ToServer::Unreadable`].
 ///
 /// # Errors
 /// [`WireError::HelloNotAlone`], [`WireError::OperationsTooMany`], [`WireError::ItemKind`],
-/// [`WireError::OperationKind`], or what is wrong with a part of it.
+/// [`WireError::OperationKind`], or the error of an invalid field.
 pub fn to_server_frame(frame: wire::ToServerFrame) -> Result<ToServerFrame, WireError> {
     let alone = frame.items.is_empty()
         && frame.acknowledge.is_none()
@@ -32,7 +35,7 @@ pub fn to_server_frame(frame: wire::ToServerFrame) -> Result<ToServerFrame, Wire
     if frame.hello.is_some() && !alone {
         return Err(WireError::HelloNotAlone);
     }
-    // Before anything is made of it.
+    // Check the limit before decoding any item.
     let count: usize = frame.items.iter().map(entries_of).sum();
     let count = count.max(frame.traces.len());
     if count > OPERATIONS_PER_FRAME_MAX {
@@ -61,7 +64,7 @@ fn trace(wire: &wire::OperationTrace) -> Result<(OpId, TraceContext), WireError>
     Ok((OpId(wire.op), context.ok_or(WireError::Trace)?))
 }
 
-/// As [`ToServerFrame::entries_of`].
+/// Counts entries as [`ToServerFrame::entries_of`] does.
 fn entries_of(item: &wire::ToServerItem) -> usize {
     match &item.kind {
         Some(wire::to_server_item::Kind::Claims(of)) => (2 * of.claims.len()).max(1),

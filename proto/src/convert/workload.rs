@@ -1,15 +1,15 @@
-//! A workload's orders, and what comes of them.
+//! Decodes workloads and their results.
 
 use super::node::policy;
 use crate::error::WireError;
 use crate::node::{
-    Errors, Group, LEDGER_PAGES_MAX, Latencies, Ledger, Legal, PART_PAGES_MAX, Progress, Report,
-    Tally, WORKLOAD_FILES_MAX, WORKLOAD_NODES_MAX, WORKLOAD_PAGES_MAX, WORKLOAD_TASKS_MAX,
-    Witnessed, Workload, WorkloadResult,
+    Errors, Group, LEDGER_PAGES_MAX, Latencies, Legal, PART_PAGES_MAX, Progress, Report, Tally,
+    WORKLOAD_FILES_MAX, WORKLOAD_NODES_MAX, WORKLOAD_PAGES_MAX, WORKLOAD_TASKS_MAX, Witnessed,
+    Workload, WorkloadLedger, WorkloadResult,
 };
 use crate::wire::{self, workload_report};
 
-/// What a node is to do.
+/// Decodes a node's workload, and checks its limits.
 ///
 /// # Errors
 /// [`WireError::Enumeration`], [`WireError::WorkloadShape`].
@@ -34,7 +34,7 @@ pub fn workload(wire: &wire::Workload) -> Result<Workload, WireError> {
     };
     let nodes = within("nodes", wire.nodes, 1, WORKLOAD_NODES_MAX)?;
     let io_pages = within("pages in one I/O", wire.io_pages, 1, WORKLOAD_PAGES_MAX)?;
-    // What is not set is what it was before it could be.
+    // The default matches senders that do not have this field.
     let part_ios = if wire.part_ios == 0 { 2 } else { wire.part_ios };
     let part_ios_max = (PART_PAGES_MAX / io_pages).max(2);
     let workload = Workload {
@@ -75,7 +75,7 @@ fn within(what: &'static str, value: u32, min: usize, max: usize) -> Result<usiz
     }
 }
 
-/// What a node says while it runs one, or when it has ended.
+/// Decodes a node's progress report or final result.
 ///
 /// # Errors
 /// [`WireError::Missing`], [`WireError::Latencies`], [`WireError::Ledger`].
@@ -105,7 +105,7 @@ pub fn workload_report(wire: wire::WorkloadReport) -> Result<Report, WireError> 
     }
 }
 
-/// Errors and the first few of them; none where nothing is said.
+/// Decodes an error count with its first few messages. An absent field means no errors.
 #[must_use]
 pub fn workload_errors(wire: Option<wire::WorkloadErrors>) -> Errors {
     let wire = wire.unwrap_or_default();
@@ -115,11 +115,12 @@ pub fn workload_errors(wire: Option<wire::WorkloadErrors>) -> Errors {
     }
 }
 
-/// What tasks know of what they wrote.
+/// Decodes the expected contents of the pages that each task wrote.
 ///
 /// # Errors
-/// [`WireError::Ledger`]: a task that cannot be, or pages whose numbers make no sense, or too many of them.
-pub fn ledgers(wire: Vec<wire::WorkloadLedger>) -> Result<Vec<Ledger>, WireError> {
+/// [`WireError::Ledger`] if a node or task index is out of range, a page's sequence numbers are inconsistent, or there
+/// are too many pages.
+pub fn ledgers(wire: Vec<wire::WorkloadLedger>) -> Result<Vec<WorkloadLedger>, WireError> {
     let mut pages = 0;
     let mut one = |wire: wire::WorkloadLedger| {
         let (node, task) = (wire.node, wire.task);
@@ -142,7 +143,7 @@ pub fn ledgers(wire: Vec<wire::WorkloadLedger>) -> Result<Vec<Ledger>, WireError
             let legal = pairs.map(|(&certain, &attempted)| Legal { certain, attempted });
             files.push(legal.collect());
         }
-        Ok(Ledger {
+        Ok(WorkloadLedger {
             node: node as u8,
             task: task as u8,
             files,
@@ -250,7 +251,7 @@ mod tests {
         tally.data_errors.note(|| "wrong".into());
         let result = WorkloadResult {
             tally,
-            ledgers: vec![Ledger {
+            ledgers: vec![WorkloadLedger {
                 node: 3,
                 task: 1,
                 files: vec![vec![legal], vec![Legal::default()]],

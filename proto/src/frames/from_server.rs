@@ -1,4 +1,4 @@
-//! What a server sends: answers to operations, and what happened to locks.
+//! The fast encoder and decoder for a server's common frames: completions, queue notices and blocking callbacks.
 
 use dlm_core::link::{Done, Event, FromServer};
 use dlm_core::{Epoch, LockId, OpId, SlotId, StatusFlags, Token, ValueBlock};
@@ -9,13 +9,13 @@ use super::writer::Writer;
 use crate::convert;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::link::FromServerFrame;
-use crate::render::words;
+use crate::render::enums;
 use crate::spare;
 
-/// Few events take less on the wire.
+/// Used to estimate a frame's event count. Few encoded events are smaller.
 const EVENT_BYTES: usize = 20;
 
-/// False, with nothing written, where there is anything else in it.
+/// Encodes a frame. Returns `false` and writes nothing if the frame needs the fallback encoder in `render`.
 pub(super) fn write(frame: &FromServerFrame, to: &mut impl BufMut) -> bool {
     let FromServerFrame {
         messages,
@@ -62,11 +62,11 @@ pub(super) fn write(frame: &FromServerFrame, to: &mut impl BufMut) -> bool {
     true
 }
 
-/// Its fields, the last one first. Returned is the field that it is in.
+/// Writes an event's fields in reverse order, and returns the number of the enclosing field.
 fn write_event(writer: &mut Writer, event: &Event) -> u8 {
     match event {
         Event::Done(done) => {
-            let (status, refusal) = words::status(done.status);
+            let (status, refusal) = enums::status(done.status);
             writer.number(10, done.value_sequence);
             if let Some((number, value)) = &done.value {
                 writer.number(9, *number);
@@ -74,7 +74,7 @@ fn write_event(writer: &mut Writer, event: &Event) -> u8 {
             }
             writer.number(7, done.flags.bits());
             writer.number(6, done.token.0);
-            writer.number(5, words::mode_or_none(done.mode) as u64);
+            writer.number(5, enums::mode_or_none(done.mode) as u64);
             writer.number(4, refusal as u64);
             writer.number(3, status as u64);
             writer.number(2, done.lock.0);
@@ -88,7 +88,7 @@ fn write_event(writer: &mut Writer, event: &Event) -> u8 {
             5
         }
         Event::Blocking { lock, mode } => {
-            writer.number(2, words::mode(*mode) as u64);
+            writer.number(2, enums::mode(*mode) as u64);
             writer.number(1, lock.0);
             6
         }
@@ -96,7 +96,7 @@ fn write_event(writer: &mut Writer, event: &Event) -> u8 {
     }
 }
 
-/// `None` where there is anything else in it, or something is wrong.
+/// Decodes a frame. Returns `None` if it is uncommon or malformed, and needs the fallback decoder in `convert`.
 pub(super) fn read(bytes: &[u8]) -> Option<FromServerFrame> {
     let mut frame = Reader::new(bytes);
     let room = (bytes.len() / EVENT_BYTES + 1).min(OPERATIONS_PER_FRAME_MAX);
@@ -104,7 +104,7 @@ pub(super) fn read(bytes: &[u8]) -> Option<FromServerFrame> {
     while let Some(mut item) = frame.message(2)? {
         let mut of = item.message(1)??;
         item.end()?;
-        // The fields are read in the order in which they stand here.
+        // Order matters: each read consumes the next field.
         let sequence = of.number(1)?;
         let slot = of.optional(2)?;
         let epoch = Epoch(of.small(3)?);
@@ -129,7 +129,7 @@ fn read_event(mut event: Reader<'_>) -> Option<Event> {
     let field = event.next()?;
     let mut of = event.message(field)??;
     event.end()?;
-    // As above.
+    // Order matters: each read consumes the next field.
     let read = match field {
         4 => Event::Done(read_done(&mut of)?),
         5 => Event::Queued {
@@ -152,7 +152,7 @@ fn read_done(of: &mut Reader<'_>) -> Option<Done> {
     let (status, refusal) = (word(of.small(3)?)?, word(of.small(4)?)?);
     let mode = convert::mode_or_none(word(of.small(5)?)?).ok()?;
     let token = Token(of.number(6)?);
-    // Bits without a name here are a newer server's.
+    // Ignore unknown bits: they come from a newer server.
     let flags = StatusFlags::from_bits_truncate(of.small(7)? as u8);
     let value = of.bytes(8)?.map(ValueBlock::new).transpose().ok()?;
     let value_number = of.number(9)?;

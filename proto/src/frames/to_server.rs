@@ -1,4 +1,4 @@
-//! What a session sends: operations on locks, and that events came.
+//! The fast encoder and decoder for a session's common frames: lock operations and acknowledgements.
 
 use dlm_core::link::{OperationKind, ToServer};
 use dlm_core::{
@@ -11,13 +11,13 @@ use super::writer::Writer;
 use crate::convert;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::link::ToServerFrame;
-use crate::render::words;
+use crate::render::enums;
 use crate::spare;
 
-/// Few operations take less on the wire.
+/// Used to estimate a frame's operation count. Few encoded operations are smaller.
 const OPERATION_BYTES: usize = 20;
 
-/// False, with nothing written, where there is anything else in it.
+/// Encodes a frame. Returns `false` and writes nothing if the frame needs the fallback encoder in `render`.
 pub(super) fn write(frame: &ToServerFrame, to: &mut impl BufMut) -> bool {
     let ToServerFrame {
         messages,
@@ -73,7 +73,7 @@ pub(super) fn write(frame: &ToServerFrame, to: &mut impl BufMut) -> bool {
     true
 }
 
-/// Its fields, the last one first. Returned is the field that it is in.
+/// Writes an operation's fields in reverse order, and returns the number of the enclosing field.
 fn operation(writer: &mut Writer, kind: &OperationKind) -> u8 {
     match kind {
         OperationKind::Request {
@@ -86,7 +86,7 @@ fn operation(writer: &mut Writer, kind: &OperationKind) -> u8 {
         } => {
             writer.number(6, owner.0);
             writer.number(5, flags.bits());
-            writer.number(4, words::mode(*mode) as u64);
+            writer.number(4, enums::mode(*mode) as u64);
             let name = name.as_bytes();
             if !name.is_empty() {
                 writer.bytes(3, name);
@@ -107,7 +107,7 @@ fn operation(writer: &mut Writer, kind: &OperationKind) -> u8 {
             }
             writer.number(4, owner.0);
             writer.number(3, flags.bits());
-            writer.number(2, words::mode(*mode) as u64);
+            writer.number(2, enums::mode(*mode) as u64);
             writer.number(1, lock.0);
             5
         }
@@ -132,7 +132,7 @@ fn operation(writer: &mut Writer, kind: &OperationKind) -> u8 {
     }
 }
 
-/// `None` where there is anything else in it, or something is wrong.
+/// Decodes a frame. Returns `None` if it is uncommon or malformed, and needs the fallback decoder in `convert`.
 pub(super) fn read(bytes: &[u8]) -> Option<ToServerFrame> {
     let mut frame = Reader::new(bytes);
     let room = (bytes.len() / OPERATION_BYTES + 1).min(OPERATIONS_PER_FRAME_MAX);
@@ -144,7 +144,7 @@ pub(super) fn read(bytes: &[u8]) -> Option<ToServerFrame> {
         let number = item.number(1)?;
         let mut of = item.message(2)??;
         item.end()?;
-        // The fields are read in the order in which they stand here.
+        // Order matters: each read consumes the next field.
         messages.push(ToServer::Operation {
             number,
             op: OpId(of.number(1)?),
@@ -166,7 +166,7 @@ fn read_kind(mut operation: Reader<'_>) -> Option<OperationKind> {
     let field = operation.next()?;
     let mut of = operation.message(field)??;
     operation.end()?;
-    // As above.
+    // Order matters: each read consumes the next field.
     let kind = match field {
         4 => OperationKind::Request {
             lockspace: LockspaceId(of.small(1)?),

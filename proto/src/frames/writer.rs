@@ -1,15 +1,14 @@
-//! Writes a message from its end: where the length of a part is due, the part is there.
+//! Encodes a message back to front, so that each part's length is known when its prefix is written.
 
 /// More than an operation or an event takes with the longest name or value in it.
 const BYTES_MAX: usize = 512;
 
-/// What was written of a message so far: the end of it.
 pub(super) struct Writer {
     bytes: [u8; BYTES_MAX],
     at: usize,
 }
 
-/// A place in a message, to count from.
+/// The position at which a nested message ends.
 #[derive(Clone, Copy)]
 pub(super) struct End(usize);
 
@@ -24,18 +23,18 @@ impl Writer {
         }
     }
 
-    /// All of it; what is written next begins another one.
+    /// Returns the message and starts a new one.
     pub(super) fn take(&mut self) -> &[u8] {
         let at = core::mem::replace(&mut self.at, BYTES_MAX);
         &self.bytes[at..]
     }
 
-    /// Where what is written next ends.
+    /// Marks the end of the fields that are written next.
     pub(super) const fn end(&self) -> End {
         End(self.at)
     }
 
-    /// A number, which is left out where it is 0.
+    /// Writes a number, unless it is 0.
     pub(super) fn number(&mut self, field: u8, value: impl Into<u64>) {
         let value = value.into();
         if value != 0 {
@@ -43,13 +42,14 @@ impl Writer {
         }
     }
 
-    /// A number that is there, whichever it is.
+    /// Writes a number, even if it is 0.
+    #[inline]
     pub(super) fn optional(&mut self, field: u8, value: impl Into<u64>) {
         self.varint(value.into());
         self.byte(field << 3 | VARINT);
     }
 
-    /// Bytes that are there, also where there are none.
+    /// Writes bytes, even if they are empty.
     pub(super) fn bytes(&mut self, field: u8, value: &[u8]) {
         let end = self.end();
         self.at -= value.len();
@@ -57,7 +57,8 @@ impl Writer {
         self.message(field, end);
     }
 
-    /// What was written since is the message in that field.
+    /// Wraps all fields since `end` into a nested message.
+    #[inline]
     pub(super) fn message(&mut self, field: u8, end: End) {
         self.varint((end.0 - self.at) as u64);
         self.byte(field << 3 | LENGTH);
@@ -68,10 +69,16 @@ impl Writer {
         self.bytes[self.at] = byte;
     }
 
-    fn varint(&mut self, mut value: u64) {
+    #[inline]
+    fn varint(&mut self, value: u64) {
         if value < 0x80 {
             return self.byte(value as u8);
         }
+        self.long_varint(value);
+    }
+
+    #[inline(never)]
+    fn long_varint(&mut self, mut value: u64) {
         let groups = (u64::BITS - value.leading_zeros()).div_ceil(7) as usize;
         self.at -= groups;
         let places = &mut self.bytes[self.at..self.at + groups];

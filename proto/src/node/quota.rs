@@ -1,20 +1,17 @@
-//! What users and groups may have on a volume.
+//! User and group quotas on a volume.
 
-/// The most quotas that a node says at once.
+/// The maximum number of quotas in one reply.
 pub const QUOTAS_MAX: usize = 10_000;
 
-/// What a user or a group may have, and has, as far as a node knows.
+/// A user's or group's limits and usage, as far as one node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
-    /// Whose it is.
     pub owner: QuotaOwner,
-    /// What it may have.
     pub limits: QuotaLimits,
-    /// Bytes that it has; below 0 where something was given back that nobody had counted.
+    /// The bytes in use. Negative if space was freed that had never been counted.
     pub bytes: i64,
 }
 
-/// Whom a quota is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuotaOwner {
     /// A user, by number.
@@ -23,14 +20,13 @@ pub enum QuotaOwner {
     Group(u32),
 }
 
-/// What somebody may have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QuotaLimits {
-    /// Bytes at most; `None`: any number.
+    /// The hard limit. `None` means unlimited.
     pub bytes_max: Option<u64>,
-    /// From how many bytes on its owner is to be warned, by programs that do that; `None`: never.
+    /// The usage at which programs that support warnings should warn the owner. `None` means never.
     pub bytes_warn: Option<u64>,
 }
 
-/// Some quotas, and where the next ones begin; `None`: there are no more.
+/// A page of quotas, and the start of the next page if there is one.
 pub type QuotaPage = (Vec<Quota>, Option<u64>);

@@ -1,23 +1,22 @@
-//! What a run counted: on one task, on a node, over the cluster.
+//! The counters of a workload run, for a task, a node or the cluster.
 
 use serde::{Deserialize, Serialize};
 
 use super::latencies::Latencies;
 
-/// Errors that are described in full; the rest are only counted.
+/// How many errors are described in full. The rest are only counted.
 const DESCRIBED_MAX: usize = 5;
 
 /// Errors of one kind: how many, and what the first few were.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Errors {
-    /// How many.
     pub count: u64,
     /// The first few, a line each.
     pub first: Vec<String>,
 }
 
 impl Errors {
-    /// Notes one more.
+    /// Records an error.
     pub fn note(&mut self, describe: impl FnOnce() -> String) {
         self.count += 1;
         if self.first.len() < DESCRIBED_MAX {
@@ -25,7 +24,7 @@ impl Errors {
         }
     }
 
-    /// Adds another log's errors.
+    /// Adds the errors of `other`.
     pub fn merge(&mut self, other: &Self) {
         self.count += other.count;
         let room = DESCRIBED_MAX - self.first.len().min(DESCRIBED_MAX);
@@ -33,41 +32,40 @@ impl Errors {
     }
 }
 
-/// Counts of one run. An operation is one direct (or, in the same-file group, buffered) I/O whose
-/// buffer lies in mappings; the stores, the checks and the preparing I/O around it are done but neither
-/// counted nor timed. Their errors are.
+/// The counters of one run. An operation is one direct (or, in the same-file group, buffered) I/O whose buffer is
+/// mapped. The stores, checks and preparatory I/O around it are neither counted nor timed, but their errors are
+/// counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
-    /// Operations that ended well.
+    /// Successful operations.
     pub ops: u64,
     /// Their latencies, in microseconds.
     pub latency_us: Latencies,
-    /// Times an I/O was begun again from where it was.
+    /// How often an I/O was restarted from its current position.
     pub retries: u64,
-    /// Trylocks that failed.
     pub trylock_failed: u64,
     /// Times that locks were dropped and taken again in order.
     pub lock_cycles: u64,
-    /// The most of them in one operation.
+    /// The most lock cycles in one operation.
     pub lock_cycles_max: u32,
-    /// Operations that went through bounce memory.
+    /// Operations that used a bounce buffer.
     pub bounced: u64,
-    /// Operations that reached a bound of their policy and ended another way.
+    /// Operations that reached a bound of their policy and finished on a fallback path.
     pub fallbacks: u64,
     /// Operations that were interrupted.
     pub interrupted: u64,
-    /// Pages that held what they must not hold.
+    /// Pages with wrong contents.
     pub data_errors: Errors,
     /// I/O that failed or was short, and operations that broke their policy's bound.
     pub io_errors: Errors,
-    /// Lock operations sent and callbacks received while it ran (of a whole node).
+    /// Lock operations sent and callbacks received by the whole node during the run.
     pub lock_messages: u64,
     /// How long it ran, in microseconds.
     pub elapsed_us: u64,
 }
 
 impl Tally {
-    /// Adds what another task or node counted beside this one.
+    /// Adds the counters of another task or node that ran concurrently.
     pub fn merge(&mut self, other: &Self) {
         self.ops += other.ops;
         self.latency_us.merge(&other.latency_us);

@@ -1,4 +1,4 @@
-//! A workload: what nodes are to do, what they say while they do it, and what comes of it.
+//! A workload's parameters, progress reports and results.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,46 +9,44 @@ use super::tally::{Errors, Tally};
 
 /// How long an interval of a [`Progress`] is, in microseconds.
 pub const INTERVAL_US: u64 = 100_000;
-/// The most nodes in a workload: a stamp has five bits for them, and half are for a rainy day.
+/// The maximum number of nodes in a workload. A stamp has five bits for the node, and half of the values are reserved.
 pub const WORKLOAD_NODES_MAX: usize = 16;
-/// The most tasks on a node: a thread each.
+/// The maximum number of tasks on a node. Each is a thread.
 pub const WORKLOAD_TASKS_MAX: usize = 32;
-/// The most files: each is mapped as a whole by every node.
+/// The maximum number of files. Every node maps each file in full.
 pub const WORKLOAD_FILES_MAX: usize = 256;
-/// The most pages in one I/O (4 MiB): far above any window or chunk that a node uses.
+/// The maximum number of pages in one I/O (4 MiB): far above any window or chunk that a node uses.
 pub const WORKLOAD_PAGES_MAX: usize = 1024;
-/// The most pages of a file that are one task's (64 MiB): it has memory for two of them.
+/// The maximum number of pages in one task's part of a file (64 MiB). A task has memory for two parts.
 pub const PART_PAGES_MAX: usize = 1 << 14;
-/// The most pages that the tasks of a node write, in all files together: their ledgers have to fit a message.
+/// The maximum number of pages that a node's tasks write across all files. Their ledgers must fit into one message.
 pub const LEDGER_PAGES_MAX: usize = 1 << 20;
 
 /// Which operations a workload is made of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Group {
-    /// Direct I/O whose buffer lies in mappings of other files: two and more cluster locks at once.
+    /// Direct I/O whose buffer is mapped from other files, which needs two or more cluster locks at once.
     Cross,
-    /// Direct and buffered I/O whose buffer lies in a mapping of the very same file, and private
-    /// mappings.
+    /// Direct and buffered I/O whose buffer is mapped from the same file, and private mappings.
     SameFile,
-    /// Loads and stores of words in pages that all nodes share: counters in memory that is mapped.
+    /// Loads and stores of counters in mapped pages that all nodes share.
     Counters,
     /// Buffered I/O, direct I/O, loads and stores in any order on the same files.
     Mixed,
     /// Logs to which the tasks of all nodes append records.
     Append,
-    /// Mailboxes: messages are written aside, renamed into their place, taken, and unlinked.
+    /// Mailboxes: messages are written under a temporary name, renamed into place, consumed, and unlinked.
     Spool,
     /// Trees of directories that are made, moved, listed and removed.
     Tree,
-    /// Files that are open and have no name.
+    /// Files that are unlinked while open.
     Unlinked,
-    /// All of that on one volume, but the counters, whose pages are laid out in another way.
+    /// All other groups on one volume, except `Counters`, whose pages have a different layout.
     Everything,
 }
 
 impl Group {
-    /// All of them.
     pub const ALL: [Self; 9] = [
         Self::Cross,
         Self::SameFile,
@@ -61,7 +59,7 @@ impl Group {
         Self::Everything,
     ];
 
-    /// The name on the command line and in reports.
+    /// Returns the name used on the command line and in reports.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -95,13 +93,13 @@ impl FromStr for Group {
     }
 }
 
-/// The rules that direct I/O follows, by their names: what they are stands in the node's fault protocol.
+/// The direct-I/O policies by name. `fs_core::direct_io` defines their behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Policy {
-    /// Waits for whatever it needs, and deadlocks.
+    /// Waits for every lock that it needs, and can deadlock.
     Block,
-    /// gfs2's since Linux 5.16.
+    /// The policy of gfs2 since Linux 5.16.
     Nofault,
     /// The proposal of May 2023.
     TryCycle,
@@ -110,10 +108,10 @@ pub enum Policy {
 }
 
 impl Policy {
-    /// All of them, the worst first.
+    /// All policies, worst first.
     pub const ALL: [Self; 4] = [Self::Block, Self::Nofault, Self::TryCycle, Self::Ordered];
 
-    /// The name on the command line and in reports.
+    /// Returns the name used on the command line and in reports.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -140,93 +138,91 @@ impl FromStr for Policy {
     }
 }
 
-/// What one node is to do in a workload. All but `index` is the same on all nodes.
+/// One node's workload parameters. All fields except `index` are the same on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {
-    /// The caller's number for it, another one for each workload.
+    /// A unique number for this run, chosen by the caller.
     pub run: u64,
-    /// The operations.
     pub group: Group,
-    /// The rules of direct I/O.
+    /// The direct-I/O policy.
     pub policy: Policy,
     /// How many nodes run it, 1 to [`WORKLOAD_NODES_MAX`].
     pub nodes: usize,
-    /// Which of them this is, from 0.
+    /// This node's index, from 0.
     pub index: usize,
-    /// Tasks on each, 1 to [`WORKLOAD_TASKS_MAX`].
+    /// Tasks per node, 1 to [`WORKLOAD_TASKS_MAX`].
     pub tasks: usize,
-    /// How many files, 2 to [`WORKLOAD_FILES_MAX`], in the directory `workload`; beside them is the witness's.
+    /// The number of files in the directory `workload`, 2 to [`WORKLOAD_FILES_MAX`], not counting the witness's file.
     pub files: usize,
     /// Pages of 4 KiB in one I/O, 1 to [`WORKLOAD_PAGES_MAX`].
     pub io_pages: usize,
-    /// How many I/Os' worth of pages each task has in each file for itself, from 2 on; at most [`PART_PAGES_MAX`] pages.
+    /// The size of each task's own part of each file, in I/Os: at least 2, and at most [`PART_PAGES_MAX`] pages.
     pub part_ios: usize,
-    /// All choices come from it, the node and the task.
+    /// Seeds all random choices, together with the node and task indexes.
     pub seed: u64,
-    /// Of a hundred operations, how many read.
+    /// The percentage of operations that are reads.
     pub reads_percent: u8,
     /// How long it runs, in microseconds.
     pub length_us: u64,
 }
 
-/// What a node says while its tasks run.
+/// A node's report while its tasks are running.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The number of the first interval in `ops`, counted from the start; each is [`INTERVAL_US`] long.
     pub first: u64,
     /// Operations that ended in each interval.
     pub ops: Vec<u32>,
-    /// How long it runs, in microseconds.
+    /// The time since the start, in microseconds.
     pub elapsed_us: u64,
 }
 
-/// One message of a node that runs a workload.
+/// A message from a node that runs a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// It runs.
     Progress(Progress),
-    /// It has ended.
     Ended(Box<WorkloadResult>),
 }
 
-/// What came of a workload on one node.
+/// The result of a workload on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WorkloadResult {
     /// The sum over its tasks.
     pub tally: Tally,
-    /// What each task wrote.
-    pub ledgers: Vec<Ledger>,
+    /// The expected contents of each task's pages.
+    pub ledgers: Vec<WorkloadLedger>,
     /// The longest time in which no operation ended, in microseconds.
     pub stall_us: u64,
     /// When that began, in microseconds from the start.
     pub stall_at_us: u64,
-    /// What the task found that takes turns with other nodes.
+    /// The findings of the witness task, which takes turns with other nodes.
     pub witness: Witnessed,
 }
 
-/// What came of taking turns under a lock, each holder writing down its token where all of them look.
+/// The result of a mutual exclusion check: nodes take turns under a lock, and each writes its token to a shared file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Witnessed {
-    /// Turns.
+    /// The number of turns.
     pub grants: u64,
-    /// Turns in which somebody else had been there meanwhile, or had had a later token.
+    /// Turns in which another holder intruded, or had already written a later token.
     pub violations: Errors,
     /// The longest time without a turn, in microseconds.
     pub stall_us: u64,
 }
 
-/// Legal sequence numbers of one page.
+/// The range of sequence numbers that one page may contain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Legal {
-    /// The last that is certain to be there.
+    /// The last write that is known to have succeeded.
     pub certain: u64,
-    /// The last that was attempted.
+    /// The last write that was attempted.
     pub attempted: u64,
 }
 
-/// What one task knows of the pages that only it writes: by file, then by page.
+/// The expected contents of the pages that only one task writes: by file, then by page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ledger {
+#[serde(rename = "Ledger", expecting = "struct Ledger")]
+pub struct WorkloadLedger {
     /// The node's index.
     pub node: u8,
     /// The task's index on that node.

@@ -1,16 +1,17 @@
-//! Calls of the cluster service, and how they end.
+//! Encodes the cluster service's calls and their answers.
 
 use dlm_core::call::{Call, CallAnswer};
 use dlm_core::cluster::Join;
 
 use super::cluster::{
-    join, join_reply, keepalive_reply, map_reply, nonce, open_lockspace_reply, options, plain_reply,
+    join, join_reply, keepalive_reply, map_reply, open_lockspace_reply, plain_reply,
 };
-use crate::cluster::{Alive, Answer, Joined, Opened};
+use super::fields::{nonce, options};
+use crate::cluster::{Alive, CallOutcome, Joined, Opened};
 use crate::wire;
 use crate::wire::call_asked::Kind;
 
-/// A call: what a client sends to the method of that name, and a server relays as it is.
+/// Encodes a call. A client sends it to the method of the same name, and a server relays it unchanged.
 #[must_use]
 pub fn call(call: Call) -> Kind {
     match call {
@@ -85,7 +86,7 @@ pub fn call(call: Call) -> Kind {
     }
 }
 
-/// The answer to a call that was relayed.
+/// Encodes the answer to a relayed call.
 #[must_use]
 pub fn call_answer(answer: CallAnswer) -> wire::CallAnswered {
     use wire::call_answered::Kind;
@@ -96,28 +97,31 @@ pub fn call_answer(answer: CallAnswer) -> wire::CallAnswered {
             joined,
             version,
             lease_us,
-        } => Kind::Join(join_reply(Answer::Done(Joined {
+        } => Kind::Join(join_reply(CallOutcome::Done(Joined {
             session,
             joined,
             version,
             lease_us,
         }))),
         CallAnswer::Alive { map_index, replays } => {
-            Kind::KeepAlive(keepalive_reply(Answer::Done(Alive { map_index, replays })))
+            Kind::KeepAlive(keepalive_reply(CallOutcome::Done(Alive {
+                map_index,
+                replays,
+            })))
         }
         CallAnswer::Opened {
             lockspace,
             options,
             replays,
-        } => Kind::OpenLockspace(open_lockspace_reply(Answer::Done(Opened {
+        } => Kind::OpenLockspace(open_lockspace_reply(CallOutcome::Done(Opened {
             lockspace,
             options,
             replays,
         }))),
-        CallAnswer::Map(map) => Kind::Map(map_reply(Answer::Done(map))),
-        CallAnswer::Done => Kind::Plain(plain_reply(Answer::Done(()))),
-        CallAnswer::NotLeader(leader) => Kind::Plain(plain_reply(Answer::Leader(leader))),
-        CallAnswer::Refused(why) => Kind::Plain(plain_reply(Answer::Refused(why))),
+        CallAnswer::Map(map) => Kind::Map(map_reply(CallOutcome::Done(map))),
+        CallAnswer::Done => Kind::Plain(plain_reply(CallOutcome::Done(()))),
+        CallAnswer::NotLeader(leader) => Kind::Plain(plain_reply(CallOutcome::Leader(leader))),
+        CallAnswer::Refused(why) => Kind::Plain(plain_reply(CallOutcome::Refused(why))),
         CallAnswer::Failed => Kind::Failed(wire::CallFailed {}),
     };
     wire::CallAnswered { kind: Some(kind) }

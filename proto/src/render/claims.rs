@@ -1,10 +1,10 @@
-//! What a session claims when a slot's master was lost.
+//! Encodes the claims that a session sends after a slot's master was lost.
 
 use dlm_core::recovery::{Claim, KnownValue, Stands};
 use prost::bytes::Bytes;
 
+use super::enums;
 use super::value_bytes;
-use super::words;
 use crate::wire;
 
 pub(super) fn claim(claim: Claim) -> wire::Claim {
@@ -15,7 +15,7 @@ pub(super) fn claim(claim: Claim) -> wire::Claim {
         owner: claim.owner.0,
         flags: claim.flags.bits(),
         stands: Some(stands(claim.stands)),
-        granted: words::mode_or_none(claim.granted).into(),
+        granted: enums::mode_or_none(claim.granted).into(),
         token: claim.token.0,
         orphan: claim.orphan,
         uses_values: claim.uses_values,
@@ -27,7 +27,7 @@ pub(super) fn claim(claim: Claim) -> wire::Claim {
 fn stands(stands: Stands) -> wire::claim::Stands {
     match stands {
         Stands::Granted { mode, unanswered } => wire::claim::Stands::Held(wire::ClaimHeld {
-            mode: words::mode(mode).into(),
+            mode: enums::mode(mode).into(),
             unanswered: unanswered.map(|op| op.0),
         }),
         Stands::Converting {
@@ -37,15 +37,15 @@ fn stands(stands: Stands) -> wire::claim::Stands {
             serial,
             given,
         } => wire::claim::Stands::Converting(wire::ClaimConverting {
-            held: words::mode(held).into(),
-            wanted: words::mode(wanted).into(),
+            held: enums::mode(held).into(),
+            wanted: enums::mode(wanted).into(),
             op: op.0,
             serial,
             given: given.as_ref().map(value_bytes),
         }),
         Stands::Waiting { wanted, op, serial } => {
             wire::claim::Stands::Waiting(wire::ClaimWaiting {
-                wanted: words::mode(wanted).into(),
+                wanted: enums::mode(wanted).into(),
                 op: op.0,
                 serial,
             })

@@ -1,35 +1,19 @@
-//! What the calls of the cluster service carry, and the entries of the log.
+//! Encodes the cluster service's messages and the Raft log's entries.
 
 use dlm_core::cluster::{
-    Attest, ClusterOptions, Command, CommandRefusal, FenceOutcome, Join, NamedReplay, ReplayOrder,
-    ServerStarted,
+    Attest, Command, CommandRefusal, FenceOutcome, Join, NamedReplay, ReplayOrder, ServerStarted,
 };
 use dlm_core::link::SlotMap;
 use dlm_core::{Epoch, Incarnation, LockspaceId, ServerId, SessionId, SlotId};
 use prost::Message;
-use prost::bytes::Bytes;
 
 use super::cluster_state::{death, fenced, role};
+use super::fields::{nonce, options};
 use super::slot_map::slot_map;
-use super::words::lockspace_options;
-use crate::cluster::{Alive, Answer, Joined, Opened};
+use crate::cluster::{Alive, CallOutcome, Joined, Opened};
 use crate::wire;
 use crate::wire::cluster_refusal::Why;
 use crate::wire::log_entry;
-
-pub(super) fn nonce(nonce: u128) -> Bytes {
-    Bytes::copy_from_slice(&nonce.to_be_bytes())
-}
-
-/// What a lockspace chose for itself.
-#[must_use]
-pub const fn options(options: ClusterOptions) -> wire::ClusterOptions {
-    wire::ClusterOptions {
-        locks: Some(lockspace_options(options.locks)),
-        fenced: options.fenced,
-        replayed: options.replayed,
-    }
-}
 
 fn refusal(why: CommandRefusal) -> wire::ClusterRefusal {
     let mut wire = wire::ClusterRefusal::default();
@@ -73,15 +57,15 @@ fn refusal(why: CommandRefusal) -> wire::ClusterRefusal {
     wire
 }
 
-/// The head of a reply, and what the rest of it says where the call is done.
-fn answer<T>(answer: Answer<T>) -> (Option<wire::ReplyHead>, Option<T>) {
+/// Returns the reply's head if the call failed, or its payload if it succeeded.
+fn answer<T>(answer: CallOutcome<T>) -> (Option<wire::ReplyHead>, Option<T>) {
     let head = match answer {
-        Answer::Done(done) => return (None, Some(done)),
-        Answer::Leader(leader) => wire::ReplyHead {
+        CallOutcome::Done(done) => return (None, Some(done)),
+        CallOutcome::Leader(leader) => wire::ReplyHead {
             leader: Some(leader.map(String::from).unwrap_or_default()),
             refusal: None,
         },
-        Answer::Refused(why) => wire::ReplyHead {
+        CallOutcome::Refused(why) => wire::ReplyHead {
             leader: None,
             refusal: Some(refusal(why)),
         },
@@ -89,7 +73,6 @@ fn answer<T>(answer: Answer<T>) -> (Option<wire::ReplyHead>, Option<T>) {
     (Some(head), None)
 }
 
-/// What a client joins with.
 #[must_use]
 pub fn join(join: &Join) -> wire::JoinRequest {
     let attests = |attest: Attest| wire::Attest {
@@ -105,9 +88,8 @@ pub fn join(join: &Join) -> wire::JoinRequest {
     }
 }
 
-/// What a client that joins is answered.
 #[must_use]
-pub fn join_reply(reply: Answer<Joined>) -> wire::JoinReply {
+pub fn join_reply(reply: CallOutcome<Joined>) -> wire::JoinReply {
     let (head, done) = answer(reply);
     let Some(done) = done else {
         return wire::JoinReply {
@@ -124,9 +106,8 @@ pub fn join_reply(reply: Answer<Joined>) -> wire::JoinReply {
     }
 }
 
-/// The answer to a keepalive.
 #[must_use]
-pub fn keepalive_reply(reply: Answer<Alive>) -> wire::KeepAliveReply {
+pub fn keepalive_reply(reply: CallOutcome<Alive>) -> wire::KeepAliveReply {
     let (head, done) = answer(reply);
     let Some(done) = done else {
         return wire::KeepAliveReply {
@@ -149,16 +130,15 @@ fn replay_order(order: ReplayOrder) -> wire::ReplayOrder {
     }
 }
 
-/// The answer to a call that has nothing to say but how it ended.
+/// Encodes a reply that has no payload.
 #[must_use]
-pub fn plain_reply(reply: Answer<()>) -> wire::PlainReply {
+pub fn plain_reply(reply: CallOutcome<()>) -> wire::PlainReply {
     let (head, _) = answer(reply);
     wire::PlainReply { head }
 }
 
-/// The answer to who opens a lockspace.
 #[must_use]
-pub fn open_lockspace_reply(reply: Answer<Opened>) -> wire::OpenLockspaceReply {
+pub fn open_lockspace_reply(reply: CallOutcome<Opened>) -> wire::OpenLockspaceReply {
     let (head, done) = answer(reply);
     let Some(done) = done else {
         return wire::OpenLockspaceReply {
@@ -174,9 +154,8 @@ pub fn open_lockspace_reply(reply: Answer<Opened>) -> wire::OpenLockspaceReply {
     }
 }
 
-/// The slot map.
 #[must_use]
-pub fn map_reply(reply: Answer<SlotMap>) -> wire::MapReply {
+pub fn map_reply(reply: CallOutcome<SlotMap>) -> wire::MapReply {
     let (head, done) = answer(reply);
     wire::MapReply {
         head,
@@ -212,7 +191,7 @@ fn fence_result(session: SessionId, outcome: &FenceOutcome) -> wire::FenceResult
     }
 }
 
-/// An entry of the log, encoded.
+/// Encodes a Raft log entry.
 #[must_use]
 pub fn command(command: &Command) -> Vec<u8> {
     use log_entry::Command as Wire;

@@ -1,4 +1,4 @@
-//! The cluster's state: as a snapshot, and for whoever looks at it.
+//! Encodes the cluster's state, as a snapshot or a status reply.
 
 use dlm_core::cluster::{
     ClusterState, Death, Fenced, Life, Lockspace, LockspaceNumbers, Master, Origin, Phase, Replays,
@@ -7,7 +7,7 @@ use dlm_core::cluster::{
 use dlm_core::{LockspaceBase, ServerId};
 use prost::Message;
 
-use super::cluster::{nonce, options};
+use super::fields::{nonce, options};
 use crate::wire;
 
 pub(super) const fn role(role: Role) -> wire::ServerRole {
@@ -167,14 +167,13 @@ fn state(state: &ClusterState) -> wire::ClusterSnapshot {
     }
 }
 
-/// A snapshot, encoded.
+/// Encodes the whole state as a snapshot.
 #[must_use]
 pub fn snapshot(of: &ClusterState) -> Vec<u8> {
     state(of).encode_to_vec()
 }
 
-/// What a server answers who asks for the cluster's status. Without nonces: who knows a session's can
-/// attest for it.
+/// Encodes the cluster's status. Omits the nonces, because any client that knows a session's nonce can attest for it.
 #[must_use]
 pub fn status(
     of: &ClusterState,

@@ -1,17 +1,16 @@
-//! A server's journal.
+//! Encodes a server's lock history.
 
 use prost::bytes::Bytes;
 
-use super::words;
+use super::enums;
 use crate::events::{Event, EventKind, History};
 use crate::wire;
 
-/// An event.
 #[must_use]
 pub fn event(event: Event) -> wire::Event {
     let by = event.by.map(|(by, name)| (by.0, name));
     let (by, by_name) = by.unwrap_or_default();
-    let status = event.status.map(words::status);
+    let status = event.status.map(enums::status);
     wire::Event {
         server: event.server.0,
         sequence: event.sequence,
@@ -24,8 +23,8 @@ pub fn event(event: Event) -> wire::Event {
         session_name: event.session_name,
         lock: event.lock.0,
         owner: event.owner.0,
-        had: words::mode_or_none(event.had).into(),
-        mode: words::mode_or_none(event.mode).into(),
+        had: enums::mode_or_none(event.had).into(),
+        mode: enums::mode_or_none(event.mode).into(),
         token: event.token.0,
         waited_us: event.waited_us,
         held_us: event.held_us,
@@ -39,7 +38,6 @@ pub fn event(event: Event) -> wire::Event {
     }
 }
 
-/// The last events of a resource.
 #[must_use]
 pub fn history(history: History) -> wire::HistoryReply {
     wire::HistoryReply {
@@ -53,7 +51,6 @@ pub fn history(history: History) -> wire::HistoryReply {
     }
 }
 
-/// A kind of event.
 #[must_use]
 pub const fn event_kind(kind: EventKind) -> wire::EventKind {
     match kind {

@@ -1,10 +1,9 @@
-//! What a fence agent is asked and answers.
+//! Encodes requests to a fence agent, and its replies.
 
-use super::cluster::nonce;
+use super::fields::nonce;
 use crate::fence::{FenceAnswer, FenceOrder, FenceOutcome};
 use crate::wire;
 
-/// Somebody to fence.
 #[must_use]
 pub fn fence_order(order: &FenceOrder) -> wire::FenceRequest {
     wire::FenceRequest {
@@ -16,7 +15,6 @@ pub fn fence_order(order: &FenceOrder) -> wire::FenceRequest {
     }
 }
 
-/// Somebody is fenced.
 #[must_use]
 pub fn fence_answer(answer: FenceAnswer) -> wire::FenceReply {
     let outcome = match answer.outcome {

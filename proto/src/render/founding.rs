@@ -1,18 +1,17 @@
-//! Servers that introduce themselves.
+//! Encodes the introductions between servers.
 
 use prost::bytes::Bytes;
 
-use super::cluster::nonce;
+use super::fields::nonce;
 use crate::founding::{Introduction, Standing};
 use crate::wire;
 
-/// The random number that a server's storage was given.
+/// Encodes the random number that identifies a server's storage.
 #[must_use]
 pub fn identity(identity: u128) -> Bytes {
     nonce(identity)
 }
 
-/// A server introduces itself.
 #[must_use]
 pub fn introduction(of: &Introduction) -> wire::Introduction {
     let you = match of.you {

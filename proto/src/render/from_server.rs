@@ -1,19 +1,19 @@
-//! What a server writes on a stream.
+//! The fallback encoder for frames that a server sends to a session. `frames/from_server.rs` encodes the common ones.
 
 use dlm_core::link::{Done, Event, FromServer, StreamRefusal, Welcome};
 
+use super::enums;
 use super::slot_map::slot_map;
 use super::value_bytes;
-use super::words;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::link::FromServerFrame;
 use crate::wire;
 
-/// What a server sends.
+/// Encodes a frame for a session.
 ///
 /// # Panics
-/// Where the messages count more than [`OPERATIONS_PER_FRAME_MAX`]: the caller splits them
-/// ([`FromServerFrame::of_queue`]).
+/// If the messages count as more than [`OPERATIONS_PER_FRAME_MAX`] entries. The caller must split them with
+/// [`FromServerFrame::of_queue`].
 #[must_use]
 pub fn from_server_frame(frame: FromServerFrame) -> wire::FromServerFrame {
     use wire::from_server_item::Kind;
@@ -78,7 +78,7 @@ pub(super) fn event(event: Event) -> wire::stream_event::Kind {
         }),
         Event::Blocking { lock, mode } => Kind::Blocking(wire::Blocking {
             lock: lock.0,
-            mode: words::mode(mode).into(),
+            mode: enums::mode(mode).into(),
         }),
         Event::Orphaned { lock, owner } => Kind::Orphaned(wire::Orphaned {
             lock: lock.0,
@@ -99,14 +99,14 @@ pub(super) fn event(event: Event) -> wire::stream_event::Kind {
 }
 
 fn done(done: &Done) -> wire::Done {
-    let (status, refusal) = words::status(done.status);
+    let (status, refusal) = enums::status(done.status);
     let read = done.value.as_ref();
     wire::Done {
         op: done.op.0,
         lock: done.lock.0,
         status: status.into(),
         refusal: refusal.into(),
-        mode: words::mode_or_none(done.mode).into(),
+        mode: enums::mode_or_none(done.mode).into(),
         token: done.token.0,
         flags: done.flags.bits().into(),
         value: read.map(|(_, value)| value_bytes(value)),

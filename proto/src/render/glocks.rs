@@ -1,12 +1,11 @@
-//! What is written of glocks: by a session for the server, and by the server for whoever dumps them.
+//! Encodes glock dumps: the server's query, the session's report, and the pages that the server returns.
 
 use prost::bytes::Bytes;
 
-use super::words;
+use super::enums;
 use crate::glocks::{Glock, GlockHolder, GlocksPage, GlocksQuery, GlocksReport};
 use crate::wire;
 
-/// A page of a dump.
 #[must_use]
 pub fn glocks_page(page: &GlocksPage) -> wire::GlocksPage {
     wire::GlocksPage {
@@ -41,9 +40,9 @@ fn glock(glock: &Glock) -> wire::Glock {
     let object = glock.object.as_ref();
     wire::Glock {
         name: Bytes::copy_from_slice(glock.name.as_bytes()),
-        state: words::mode(glock.state).into(),
-        target: words::mode(glock.target).into(),
-        demanded: words::mode_or_none(glock.demanded).into(),
+        state: enums::mode(glock.state).into(),
+        target: enums::mode(glock.target).into(),
+        demanded: enums::mode_or_none(glock.demanded).into(),
         demanded_us: glock.demanded_us,
         flags: glock.flags,
         references: glock.references,
@@ -57,7 +56,7 @@ fn glock(glock: &Glock) -> wire::Glock {
 fn holder(holder: &GlockHolder) -> wire::GlockHolder {
     let task = holder.task.as_ref();
     wire::GlockHolder {
-        state: words::mode(holder.state).into(),
+        state: enums::mode(holder.state).into(),
         flags: holder.flags,
         granted: holder.granted,
         owner: holder.owner.0,

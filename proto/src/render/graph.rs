@@ -1,4 +1,4 @@
-//! The lock graph, with names in the place of numbers.
+//! Encodes the lock graph, with session and lockspace names resolved.
 
 use std::collections::BTreeMap;
 
@@ -6,29 +6,27 @@ use dlm_core::deadlock::{Edge, Graph, HolderReport, LockView, NodeReport, Resour
 use dlm_core::{Epoch, LockspaceId, Owner, ResourceName, SessionId, Tick};
 use prost::bytes::Bytes;
 
-use super::{coverage, words};
+use super::{coverage, enums};
 use crate::coverage::Coverage;
 use crate::name::Name;
 use crate::wire;
 
-/// What people call the things that the lock table numbers.
+/// The names of sessions and lockspaces, which the lock table knows only by number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
-    /// The sessions.
     pub sessions: BTreeMap<SessionId, Name>,
-    /// The lockspaces.
     pub lockspaces: BTreeMap<LockspaceId, Name>,
 }
 
 impl Names {
-    /// The session's name, or its number where it has ended meanwhile.
+    /// Returns the session's name, or its number if it has since ended.
     #[must_use]
     pub fn session(&self, session: SessionId) -> String {
         let name = self.sessions.get(&session);
         name.map_or_else(|| format!("session {}", session.0), Name::to_string)
     }
 
-    /// The lockspace's name, or its number where it was closed meanwhile.
+    /// Returns the lockspace's name, or its number if it has since been closed.
     #[must_use]
     pub fn lockspace(&self, lockspace: LockspaceId) -> String {
         let name = self.lockspaces.get(&lockspace);
@@ -36,26 +34,25 @@ impl Names {
     }
 }
 
-/// Everything that a picture of the locks is made of.
+/// The inputs for a lock graph reply.
 #[derive(Clone, Copy, Debug)]
 pub struct GraphParts<'a> {
     /// The locks.
     pub resources: &'a [ResourceView],
-    /// Which tasks stand behind them.
+    /// The sessions' reports of which tasks hold or wait for each lock.
     pub reports: &'a [NodeReport],
-    /// Who waits for whom.
+    /// The wait-for graph.
     pub graph: &'a Graph,
-    /// Names.
     pub names: &'a Names,
-    /// Which sessions did not say in time.
+    /// The sessions that did not report in time.
     pub silent: &'a [SessionId],
-    /// When the locks were looked at.
+    /// When the locks were read.
     pub now: Tick,
-    /// What is missing.
+    /// Which slots and servers are missing.
     pub coverage: &'a Coverage,
 }
 
-/// The answer to a `GraphRequest`.
+/// Encodes the reply to a `GraphRequest`.
 #[must_use]
 pub fn graph_reply(parts: GraphParts<'_>) -> wire::GraphReply {
     let behind = Behind::index(parts.reports);
@@ -90,7 +87,7 @@ pub fn graph_reply(parts: GraphParts<'_>) -> wire::GraphReply {
     }
 }
 
-/// The cycles of a graph, each by itself.
+/// Encodes each cycle of a graph with its own copy of the edges.
 #[must_use]
 pub fn cycles(graph: &Graph, reports: &[NodeReport], names: &Names) -> Vec<wire::Cycle> {
     let behind = Behind::index(reports);
@@ -101,8 +98,8 @@ pub fn cycles(graph: &Graph, reports: &[NodeReport], names: &Names) -> Vec<wire:
     cycles.collect()
 }
 
-/// The locks of one server for another one, each resource with the epoch of its slot: without what stands
-/// behind them, which whoever asked finds out.
+/// Encodes one server's locks for another server, each resource with its slot's epoch. Omits the tasks, which the
+/// requesting server collects itself.
 #[must_use]
 pub fn graph_resources(
     resources: &[(Epoch, ResourceView)],
@@ -129,7 +126,7 @@ fn graph_resource(resource: &ResourceView, names: &Names) -> wire::GraphResource
     }
 }
 
-/// The reports, by what they are asked for.
+/// An index of the task names and holders in the sessions' reports.
 struct Behind<'a> {
     tasks: BTreeMap<(SessionId, Owner), &'a str>,
     holders: BTreeMap<(SessionId, LockspaceId, &'a ResourceName), &'a [HolderReport]>,
@@ -179,9 +176,9 @@ fn graph_lock(lock: &LockView, names: &Names, now: Tick) -> wire::GraphLock {
         session: lock.session.0,
         session_name: names.session(lock.session),
         lock: lock.lock.0,
-        queue: words::queue(lock.queue).into(),
-        granted: words::mode_or_none(lock.granted).into(),
-        requested: words::mode_or_none(lock.requested).into(),
+        queue: enums::queue(lock.queue).into(),
+        granted: enums::mode_or_none(lock.granted).into(),
+        requested: enums::mode_or_none(lock.requested).into(),
         age_us: now.since(lock.since),
         owner: lock.owner.0,
         serial: lock.serial,
@@ -197,9 +194,9 @@ fn graph_holder(
 ) -> wire::GraphHolder {
     wire::GraphHolder {
         task: behind.task(session, holder.owner),
-        mode: words::mode(holder.mode).into(),
+        mode: enums::mode(holder.mode).into(),
         granted: holder.granted,
-        role: words::role(holder.role).into(),
+        role: enums::role(holder.role).into(),
         pins: holder.pins,
         age_us: holder.age_us,
         owner: holder.owner.0,
@@ -218,10 +215,10 @@ fn graph_edge(edge: &Edge, behind: &Behind<'_>, names: &Names) -> wire::GraphEdg
         holder: Some(task(edge.holder)),
         lockspace: names.lockspace(edge.lockspace),
         name: Bytes::copy_from_slice(edge.name.as_bytes()),
-        wants: words::mode(edge.wants).into(),
-        holds: words::mode(edge.holds).into(),
-        reason: words::reason(edge.reason).into(),
-        role: words::role(edge.role).into(),
+        wants: enums::mode(edge.wants).into(),
+        holds: enums::mode(edge.holds).into(),
+        reason: enums::reason(edge.reason).into(),
+        role: enums::role(edge.role).into(),
         pins: edge.pins,
         waited_us: edge.waited_us,
     }

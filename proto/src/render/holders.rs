@@ -1,9 +1,9 @@
-//! What a session says of the tasks behind its locks.
+//! Encodes a session's report of the tasks that hold or wait for its locks.
 
 use dlm_core::deadlock::{GlockReport, HolderReport};
 use prost::bytes::Bytes;
 
-use super::words;
+use super::enums;
 use crate::holders::HoldersReport;
 use crate::limits::REPORT_ENTRIES_MAX;
 use crate::wire;
@@ -25,7 +25,7 @@ pub(super) fn report(report: &HoldersReport) -> wire::HoldersReport {
             .take_while(|glock| fits(1 + glock.holders.len()))
             .map(glock_holders)
             .collect(),
-        // After the glocks: a task without a name is still shown by its number.
+        // The glocks get the space first, because a task without a name can still be shown by its number.
         tasks: report
             .tasks
             .iter()
@@ -50,9 +50,9 @@ fn local_holder(holder: &HolderReport) -> wire::LocalHolder {
     wire::LocalHolder {
         serial: holder.serial,
         owner: holder.owner.0,
-        mode: words::mode(holder.mode).into(),
+        mode: enums::mode(holder.mode).into(),
         granted: holder.granted,
-        role: words::role(holder.role).into(),
+        role: enums::role(holder.role).into(),
         pins: holder.pins,
         age_us: holder.age_us,
     }

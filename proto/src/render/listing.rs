@@ -1,4 +1,4 @@
-//! What a server lists, with names in the place of numbers.
+//! Encodes listings of locks and lockspaces, with names resolved.
 
 use std::vec;
 
@@ -6,9 +6,9 @@ use dlm_core::detail::{LockDetail, ResourceDetail};
 use dlm_core::{Epoch, ServerId, Tick};
 use prost::bytes::Bytes;
 
+use super::enums;
 use super::graph::Names;
 use super::value_bytes;
-use super::words;
 use crate::coverage::Coverage;
 use crate::limits::LOCKS_PER_PAGE_MAX;
 use crate::listing::LockspaceListing;
@@ -17,17 +17,15 @@ use crate::wire;
 /// A resource with its locks, and the epoch of its slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedResource {
-    /// The epoch.
     pub epoch: Epoch,
-    /// The resource.
     pub detail: ResourceDetail,
 }
 
-/// The pages of a listing of one server's locks, each made when it is asked for.
+/// An iterator that encodes a listing of one server's locks, a page at a time.
 #[derive(Debug)]
 pub struct LocksPages {
     resources: vec::IntoIter<ListedResource>,
-    /// What did not fit into the last page of a resource that is begun.
+    /// The remainder of a resource that did not fit into the previous page.
     rest: Option<ListedResource>,
     names: Names,
     server: ServerId,
@@ -36,7 +34,7 @@ pub struct LocksPages {
 }
 
 impl LocksPages {
-    /// The pages for locks that `server` masters and that were looked at until `now`.
+    /// Creates the pages for locks that `server` masters. Ages are relative to `now`.
     #[must_use]
     pub fn new(
         resources: Vec<ListedResource>,
@@ -53,19 +51,19 @@ impl LocksPages {
         }
     }
 
-    /// As of a server that had been running for so long; otherwise its clock began with it.
+    /// Sets the server's uptime. The default assumes that its clock started at zero.
     #[must_use]
     pub fn since(self, uptime_us: u64) -> Self {
         Self { uptime_us, ..self }
     }
 
-    /// How long the server had been running.
+    /// Returns the server's uptime at the time of the listing.
     #[must_use]
     pub const fn uptime_us(&self) -> u64 {
         self.uptime_us
     }
 
-    /// As much of the resource as has room for so many locks, and so many locks.
+    /// Encodes a resource with at most `room` locks, and returns their count. Keeps the remainder for the next page.
     fn part(&mut self, listed: ListedResource, room: usize) -> (wire::LockedResource, usize) {
         let ListedResource {
             epoch,
@@ -110,7 +108,7 @@ impl Iterator for LocksPages {
         {
             let (part, count) = self.part(resource, room);
             page.resources.push(part);
-            // A resource has a lock on it.
+            // Every resource counts as at least one lock.
             room -= count.max(1);
         }
         (!page.resources.is_empty()).then_some(page)
@@ -123,25 +121,25 @@ fn locked_lock(lock: &LockDetail, names: &Names, now: Tick) -> wire::LockedLock 
         session_name: names.session(lock.session),
         lock: lock.lock.0,
         owner: lock.owner.0,
-        queue: words::queue(lock.queue).into(),
-        granted: words::mode_or_none(lock.granted).into(),
-        requested: words::mode_or_none(lock.requested).into(),
+        queue: enums::queue(lock.queue).into(),
+        granted: enums::mode_or_none(lock.granted).into(),
+        requested: enums::mode_or_none(lock.requested).into(),
         flags: lock.flags.bits(),
         status_flags: lock.status.bits().into(),
         token: lock.token.0,
-        told: words::mode_or_none(lock.told).into(),
+        told: enums::mode_or_none(lock.told).into(),
         age_us: now.since(lock.since),
         orphan: lock.orphan,
     }
 }
 
-/// The answer to a `LockspacesRequest`.
+/// Encodes the reply to a `LockspacesRequest`.
 #[must_use]
 pub fn lockspaces(lockspaces: Vec<LockspaceListing>, coverage: Coverage) -> wire::LockspacesReply {
     let lockspaces = lockspaces.into_iter().map(|lockspace| wire::Lockspace {
         name: lockspace.name,
         id: lockspace.id.0,
-        options: Some(words::lockspace_options(lockspace.options)),
+        options: Some(enums::lockspace_options(lockspace.options)),
         sessions: lockspace
             .sessions
             .into_iter()

@@ -1,9 +1,8 @@
-//! What a node says of itself, and what it is asked.
+//! Encodes a node's status, and requests to a node.
 
-use crate::node::{NodeStatus, Phase, Policy, StoreFailure, StoreFault};
+use crate::node::{NodeStatus, Policy, StoreFailure, StoreFault, WorkloadPhase};
 use crate::wire;
 
-/// What a node says of itself.
 #[must_use]
 pub fn node_status(status: NodeStatus) -> wire::NodeStatusReply {
     let counters = status.counters;
@@ -45,16 +44,16 @@ pub(super) const fn policy(policy: Policy) -> wire::WorkloadPolicy {
     }
 }
 
-const fn phase(phase: Phase) -> wire::WorkloadPhase {
+const fn phase(phase: WorkloadPhase) -> wire::WorkloadPhase {
     match phase {
-        Phase::Idle => wire::WorkloadPhase::Idle,
-        Phase::Prepared => wire::WorkloadPhase::Prepared,
-        Phase::Running => wire::WorkloadPhase::Running,
-        Phase::Ended => wire::WorkloadPhase::Ended,
+        WorkloadPhase::Idle => wire::WorkloadPhase::Idle,
+        WorkloadPhase::Prepared => wire::WorkloadPhase::Prepared,
+        WorkloadPhase::Running => wire::WorkloadPhase::Running,
+        WorkloadPhase::Ended => wire::WorkloadPhase::Ended,
     }
 }
 
-/// Asks for a fault of a node's storage.
+/// Encodes a request to inject a fault into a node's storage.
 #[must_use]
 pub fn store_failure(failure: StoreFailure) -> wire::FailStoreRequest {
     let (fault, delay_us) = store_fault(failure.fault);

@@ -1,21 +1,22 @@
-//! What one server writes to another.
+//! Encodes the messages between servers.
 
 use dlm_core::peer::{PeerMessage, Proposal};
 use dlm_core::{Incarnation, Tick};
 
 use super::call::{call, call_answer};
-use super::cluster::{nonce, on_slot, serving, started};
+use super::cluster::{on_slot, serving, started};
 use super::cluster_state::death;
+use super::fields::nonce;
 use super::peer_image::image;
 use crate::limits::PEER_MESSAGES_MAX;
 use crate::peer::{PeerFrame, PeerHello, PeerWelcome};
 use crate::wire;
 
-/// What a server sends.
+/// Encodes a frame for another server.
 ///
 /// # Panics
-/// Where there are more than [`PEER_MESSAGES_MAX`] messages, or any with the hello: the caller splits them
-/// ([`PeerFrame::of_queue`]).
+/// If there are more than [`PEER_MESSAGES_MAX`] messages, or any together with the hello. The caller must split them
+/// with [`PeerFrame::of_queue`].
 #[must_use]
 pub fn peer_frame(frame: PeerFrame) -> wire::PeerFrame {
     assert!(frame.messages.len() <= PEER_MESSAGES_MAX);
@@ -37,7 +38,7 @@ fn hello(hello: PeerHello) -> wire::PeerHello {
     }
 }
 
-/// The answer to a hello.
+/// Encodes the reply to a hello.
 #[must_use]
 pub fn peer_welcome(welcome: PeerWelcome) -> wire::PeerWelcome {
     wire::PeerWelcome {

@@ -1,4 +1,4 @@
-//! A piece of a slot's table, and what its sessions may not know yet.
+//! Encodes a chunk of a slot's lock table, with the replies that its sessions may not have received.
 
 use dlm_core::link::Event;
 use dlm_core::peer::{HandedLedger, HandedSession};
@@ -6,9 +6,9 @@ use dlm_core::recovery::{ImageChunk, ImageEntry, ImageLock, ImageResource, Image
 use dlm_core::{Epoch, ResourceName, SlotId};
 use prost::bytes::Bytes;
 
+use super::enums;
 use super::from_server::event;
 use super::value_bytes;
-use super::words;
 use crate::wire;
 
 pub(super) fn image(
@@ -91,10 +91,10 @@ fn lock(image: &ImageLock) -> wire::ImageLock {
         serial: image.serial,
         token: image.token.0,
         flags: image.flags.bits(),
-        queue: words::queue(image.queue).into(),
-        granted: words::mode_or_none(image.granted).into(),
-        requested: words::mode_or_none(image.requested).into(),
-        told: words::mode(image.told).into(),
+        queue: enums::queue(image.queue).into(),
+        granted: enums::mode_or_none(image.granted).into(),
+        requested: enums::mode_or_none(image.requested).into(),
+        told: enums::mode(image.told).into(),
         status_flags: image.status.bits().into(),
         marks: image.marks.into(),
         unstored: image.unstored.as_ref().map(value_bytes),

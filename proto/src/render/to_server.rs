@@ -1,27 +1,26 @@
-//! What a session writes on a stream.
+//! The fallback encoder for frames that a session sends to a server. `frames/to_server.rs` encodes the common ones.
 
 use dlm_core::link::{EverywhereKind, Hello, OperationKind, ToServer};
 use dlm_core::{OpId, ValueBlock};
 use prost::bytes::Bytes;
 
 use super::claims::claim;
-use super::cluster::nonce;
+use super::enums;
+use super::fields::nonce;
 use super::holders::report;
 use super::value_bytes;
-use super::words;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::link::ToServerFrame;
 use crate::trace::TraceContext;
 use crate::wire;
 use crate::wire::to_server_item::Kind;
 
-/// What a session sends. A report with more than
-/// [`REPORT_ENTRIES_MAX`](crate::limits::REPORT_ENTRIES_MAX) entries is cut after the last glock that fits.
-/// Whoever builds a graph from it misses edges then, but finds none that is not there.
+/// Encodes a frame for a server. A report with more than [`REPORT_ENTRIES_MAX`](crate::limits::REPORT_ENTRIES_MAX)
+/// entries is truncated after the last glock that fits. A graph built from it then lacks edges, but has no false ones.
 ///
 /// # Panics
-/// Where the messages count more than [`OPERATIONS_PER_FRAME_MAX`]: the caller splits them
-/// ([`ToServerFrame::of_queue`]).
+/// If the messages count as more than [`OPERATIONS_PER_FRAME_MAX`] entries. The caller must split them with
+/// [`ToServerFrame::of_queue`].
 #[must_use]
 pub fn to_server_frame(frame: ToServerFrame) -> wire::ToServerFrame {
     let count: usize = frame.messages.iter().map(ToServerFrame::entries_of).sum();
@@ -77,7 +76,7 @@ pub fn to_server_frame(frame: ToServerFrame) -> wire::ToServerFrame {
                 };
                 (number, Kind::Claims(claims))
             }
-            // Only reading makes one, and it has nothing left of what was read: no kind says so.
+            // Only the decoder creates this, and it discards the original operation. So encode one without a kind.
             ToServer::Unreadable { number, op, .. } => {
                 let operation = wire::SlotOperation {
                     op: op.0,
@@ -127,7 +126,7 @@ fn operation(kind: OperationKind) -> wire::slot_operation::Kind {
             lockspace: lockspace.0,
             lock: lock.0,
             name: Bytes::copy_from_slice(name.as_bytes()),
-            mode: words::mode(mode).into(),
+            mode: enums::mode(mode).into(),
             flags: flags.bits(),
             owner: owner.0,
         }),
@@ -139,7 +138,7 @@ fn operation(kind: OperationKind) -> wire::slot_operation::Kind {
             value: given,
         } => Kind::Convert(wire::Convert {
             lock: lock.0,
-            mode: words::mode(mode).into(),
+            mode: enums::mode(mode).into(),
             flags: flags.bits(),
             owner: owner.0,
             value: value(given.as_ref()),

@@ -1,10 +1,9 @@
-//! A workload's orders, and what comes of them.
+//! Encodes workloads and their results.
 
 use super::node::policy;
-use crate::node::{Errors, Group, Ledger, Report, Tally, Workload, WorkloadResult};
+use crate::node::{Errors, Group, Report, Tally, Workload, WorkloadLedger, WorkloadResult};
 use crate::wire::{self, workload_report};
 
-/// What a node is to do.
 #[must_use]
 pub fn workload(workload: &Workload) -> wire::Workload {
     let group = match workload.group {
@@ -34,7 +33,7 @@ pub fn workload(workload: &Workload) -> wire::Workload {
     }
 }
 
-/// What a node says while it runs one, or when it has ended.
+/// Encodes a node's progress report or final result.
 #[must_use]
 pub fn workload_report(report: Report) -> wire::WorkloadReport {
     let report = match report {
@@ -64,7 +63,6 @@ fn workload_result(result: WorkloadResult) -> wire::WorkloadResult {
     }
 }
 
-/// Errors and the first few of them.
 #[must_use]
 pub fn workload_errors(errors: Errors) -> wire::WorkloadErrors {
     wire::WorkloadErrors {
@@ -73,10 +71,10 @@ pub fn workload_errors(errors: Errors) -> wire::WorkloadErrors {
     }
 }
 
-/// What tasks know of what they wrote.
+/// Encodes the expected contents of the pages that each task wrote.
 #[must_use]
-pub fn ledgers(ledgers: Vec<Ledger>) -> Vec<wire::WorkloadLedger> {
-    let one = |ledger: Ledger| wire::WorkloadLedger {
+pub fn ledgers(ledgers: Vec<WorkloadLedger>) -> Vec<wire::WorkloadLedger> {
+    let one = |ledger: WorkloadLedger| wire::WorkloadLedger {
         node: ledger.node.into(),
         task: ledger.task.into(),
         files: ledger

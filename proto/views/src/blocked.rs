@@ -1,4 +1,4 @@
-//! What does not go on in a cluster, and on what that waits.
+//! The conditions that block progress in a cluster.
 
 use std::fmt;
 
@@ -6,75 +6,51 @@ use glockwork_proto::wire;
 use glockwork_proto::wire::blocked::By;
 use serde::Serialize;
 
-/// Something that does not go on.
+/// A condition that blocks progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "by", rename_all = "snake_case")]
 pub enum Blocked {
-    /// No leader is known: nothing is decided.
+    /// No leader is known, so nothing can be committed.
     NoLeader,
     /// A server has no lease, and its slots wait for it.
-    NoLease {
-        /// Which server.
-        server: u64,
-        /// How many slots.
-        slots: u32,
-    },
-    /// No server runs that may take the slots.
-    NoMaster {
-        /// How many slots.
-        slots: u32,
-    },
-    /// Slots recover: a session has not said yet what it holds there.
-    Reassert {
-        /// The session.
-        session: Named,
-        /// In how many slots.
-        slots: u32,
-    },
-    /// Slots are on their way from a server.
-    Handover {
-        /// Which server.
-        server: u64,
-        /// How many slots.
-        slots: u32,
-    },
-    /// A dead session is not fenced: what it holds stays.
+    NoLease { server: u64, slots: u32 },
+    /// No running server is eligible to master the slots.
+    NoMaster { slots: u32 },
+    /// Recovering slots are waiting for a session's claims.
+    Reassert { session: Named, slots: u32 },
+    /// Slots are moving away from a server.
+    Handover { server: u64, slots: u32 },
+    /// A dead session is not fenced yet, so its locks remain.
     Fence {
-        /// The session.
         session: Named,
-        /// Whether its fence is the command; else its lease is waited for.
+        /// True if the fence runs the fence command, false if it waits for the lease to expire.
         command: bool,
-        /// How often that failed.
+        /// How often the command has failed.
         failures: u32,
-        /// Why it failed the last time, or cannot be run; empty where it did not and can.
+        /// Why the command last failed or cannot run. Otherwise empty.
         failure: String,
     },
-    /// A dead session's journal is to be replayed.
+    /// A dead session's journal needs a replay.
     Replay {
         /// The dead session.
         session: Named,
-        /// In which lockspace.
         lockspace: String,
-        /// Who is to replay it; `null`: whoever opens the lockspace next.
+        /// The session assigned to the replay. If `null`, the next session to open the lockspace does it.
         replayer: Option<Named>,
     },
-    /// A lockspace is closed in some slots: a dead session may have locks there that nobody knows.
+    /// A lockspace is closed in some slots, because a dead session may hold unknown locks there.
     UnknownLocks {
         /// The dead session.
         session: Named,
-        /// The lockspace.
         lockspace: String,
-        /// In how many slots.
         slots: u32,
     },
 }
 
-/// A session.
+/// A session's number and name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Named {
-    /// Its number.
     pub number: u64,
-    /// What people call it.
     pub name: String,
 }
 
@@ -100,6 +76,8 @@ fn fence(
     match failures {
         0 if failure.is_empty() => return f.write_str(" command to end"),
         0 => write!(f, ", and {failure}")?,
+        1 if failure.is_empty() => f.write_str(", which failed and is tried again")?,
+        _ if failure.is_empty() => write!(f, ", which failed {failures} times")?,
         1 => write!(f, ", which failed with \"{failure}\" and is tried again")?,
         _ => write!(
             f,
@@ -122,7 +100,7 @@ impl fmt::Display for Blocked {
             ),
             Self::NoLease { server, slots } => write!(
                 f,
-                "{} of server {server} wait for its lease: it does not reach the leader",
+                "{} of server {server} wait for its lease: it does not reach the leader, or has just restarted without --data",
                 these(*slots)
             ),
             Self::NoMaster { slots } => write!(
@@ -180,7 +158,7 @@ fn these(slots: u32) -> String {
     }
 }
 
-/// What the server says; `None` where it is newer and says something else.
+/// Decodes a blocking condition. Returns `None` for an unknown kind from a newer server.
 pub(crate) fn blocked(wire: wire::Blocked) -> Option<Blocked> {
     let (server, slots) = (wire.server, wire.slots);
     let by = wire.by();

@@ -1,4 +1,4 @@
-//! The cluster: its servers, its sessions, its slots, and what does not go on.
+//! The cluster's status: servers, sessions, slots, and anything that blocks progress.
 
 use std::collections::BTreeMap;
 
@@ -9,70 +9,62 @@ use serde::Serialize;
 use crate::Coverage;
 use crate::blocked::{Blocked, blocked};
 
-/// The cluster's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ClusterStatus {
-    /// The server that leads; `null` where none is known.
+    /// `null` if no leader is known.
     pub leader: Option<u64>,
-    /// The server whose view this is: the leader, where it was reached.
+    /// The server that produced this status: the leader, if it was reachable.
     pub server: u64,
-    /// The last entry of the log that it has applied.
+    /// The last log entry that the server has applied.
     pub applied: u64,
-    /// A session's lease in full, in microseconds.
+    /// The full length of a session's lease, in microseconds.
     pub session_lease_us: u64,
-    /// A server's.
     pub server_lease_us: u64,
-    /// The servers.
     pub servers: Vec<ClusterServer>,
     /// The sessions, dead ones included.
     pub sessions: Vec<ClusterSession>,
-    /// The slots.
     pub slots: Slots,
-    /// What does not go on, and on what that waits.
+    /// The conditions that block progress.
     pub blocked: Vec<Blocked>,
-    /// What is missing in this.
+    /// Which slots and servers are missing.
     pub coverage: Coverage,
 }
 
-/// The slots as the cluster's state has them.
+/// The number of slots in each phase, according to the cluster's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Slots {
-    /// They are served.
     pub serving: u32,
-    /// Their masters wait for what clients have in them.
+    /// Slots that are waiting for their clients' claims.
     pub recovering: u32,
-    /// Their tables are on their way from one server to another.
+    /// Slots whose tables are in transit between servers.
     pub moving: u32,
-    /// They have no master.
     pub masterless: u32,
 }
 
-/// A server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ClusterServer {
-    /// Its number.
     pub server: u64,
     /// `learner`, `voter` or `leaving`.
     pub role: &'static str,
-    /// Where the other servers find it.
+    /// The address for other servers.
     pub peer_endpoint: String,
-    /// Where clients find it; `null` where it is down.
+    /// The address for clients. `null` if the server is down.
     pub endpoint: Option<String>,
-    /// The number of its process; `null` where it is down.
+    /// Identifies the server's current process. `null` if the server is down.
     pub incarnation: Option<u64>,
-    /// The oldest and the newest protocol version that it speaks; `null` before it ever started.
+    /// The oldest and newest protocol versions that it supports. `null` if it has never started.
     pub protocol: Option<[u32; 2]>,
     /// How many slots it masters.
     pub slots: u32,
-    /// What is left of its lease as the leader counts it, in microseconds.
+    /// The time left on its lease by the leader's clock, in microseconds.
     pub lease_left_us: Option<u64>,
     /// How many entries its log is behind the leader's.
     pub lag: Option<u64>,
-    /// What it says of itself; `null` where it did not answer.
+    /// `null` if the server did not answer.
     pub report: Option<Report>,
 }
 
-/// What a server says of itself.
+/// A server's report of its own state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
     /// The program's version.
@@ -81,21 +73,20 @@ pub struct Report {
     pub uptime_us: u64,
     /// `follower`, `candidate` or `leader`.
     pub raft: &'static str,
-    /// The term that it is in.
     pub term: u64,
-    /// The last entry of the log that it has applied.
+    /// The last log entry that the server has applied.
     pub applied: u64,
-    /// What is left of its lease by its own count; `null`: it has none and serves nothing.
+    /// The time left on its lease by its own clock. `null` if it has no lease, and so serves nothing.
     pub lease_left_us: Option<u64>,
     /// The slots that it serves.
     pub serving: u32,
-    /// Those that wait for what clients have in them.
+    /// Slots that are waiting for their clients' claims.
     pub recovering: u32,
-    /// Those whose tables are on their way to it.
+    /// Slots whose tables are moving to this server.
     pub arriving: u32,
-    /// Those whose tables are on their way from it.
+    /// Slots whose tables are moving away from this server.
     pub leaving: u32,
-    /// Those whose tables did not arrive whole.
+    /// Slots whose tables did not arrive intact.
     pub broken: u32,
     /// The sessions that have a stream to it.
     pub streams: u32,
@@ -103,24 +94,21 @@ pub struct Report {
     pub resources: u64,
     /// Locks, held or waited for.
     pub locks: u64,
-    /// Those that convert or wait.
+    /// Converting or waiting locks.
     pub waiting: u64,
 }
 
-/// A session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ClusterSession {
-    /// Its number.
     pub session: u64,
-    /// Its name.
     pub name: String,
-    /// `live`; `dead`: it is not fenced; `fenced`: journals of it are to be replayed.
+    /// `live`, `dead` (not yet fenced), or `fenced` (its journals still need a replay).
     pub state: &'static str,
-    /// What is left of its lease as the leader counts it, in microseconds.
+    /// The time left on its lease by the leader's clock, in microseconds.
     pub lease_left_us: Option<u64>,
     /// Why it is dead, in words.
     pub death: Option<&'static str>,
-    /// The version of the protocol that it speaks.
+    /// The negotiated protocol version.
     pub protocol: u32,
     /// The lockspaces that it has open.
     pub lockspaces: Vec<String>,
@@ -166,14 +154,17 @@ fn read(reply: wire::ClusterStatusReply, coverage: Coverage) -> ClusterStatus {
         ..server(one)
     });
     let servers = servers.collect();
-    let lockspaces = &state.lockspaces;
+    let mut open: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+    for lockspace in &state.lockspaces {
+        for &session in &lockspace.sessions {
+            open.entry(session)
+                .or_default()
+                .push(lockspace.name.clone());
+        }
+    }
     let sessions = state.sessions.into_iter().map(|one| ClusterSession {
         lease_left_us: left.get(&Some((1, one.session))).copied(),
-        lockspaces: lockspaces
-            .iter()
-            .filter(|lockspace| lockspace.sessions.contains(&one.session))
-            .map(|lockspace| lockspace.name.clone())
-            .collect(),
+        lockspaces: open.remove(&one.session).unwrap_or_default(),
         ..session(one)
     });
     ClusterStatus {

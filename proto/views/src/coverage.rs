@@ -3,11 +3,11 @@
 use glockwork_proto::{WireError, convert, coverage, wire};
 use serde::Serialize;
 
-/// What a view shows, and what it lacks.
+/// How many slots a view covers, and which servers it lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Coverage {
-    /// How many slots were looked at, of [`SLOTS`]. The others recover, are on their way to another server,
-    /// have no master, or have one that was not reached.
+    /// How many of the [`SLOTS`] were read. The others are recovering or moving, or their master is missing or
+    /// unreachable.
     pub slots: usize,
     /// The servers that were asked and did not answer.
     pub unreachable: Vec<Unreachable>,
@@ -19,19 +19,19 @@ pub const SLOTS: usize = dlm_core::slot::SLOTS as usize;
 /// A server that did not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Unreachable {
-    /// Which.
     pub server: u64,
-    /// Where it was asked; `null` where no process of it is known.
+    /// The address that was tried. `null` if the server has no known process.
     pub endpoint: Option<String>,
     /// Why there is no answer.
     pub why: String,
 }
 
 impl Coverage {
-    /// What the server says. One that does not say is older than this, and alone: it looks at all there is.
+    /// Decodes a server's coverage. An absent field means full coverage, because only an older, standalone server omits
+    /// it.
     ///
     /// # Errors
-    /// [`WireError`] where it names what there is not.
+    /// [`WireError`] if a field is out of range.
     pub fn read(wire: Option<wire::Coverage>) -> Result<Self, WireError> {
         match wire {
             None => Ok(Self {
@@ -42,13 +42,13 @@ impl Coverage {
         }
     }
 
-    /// Whether nothing is missing.
+    /// Returns whether nothing is missing.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.slots == SLOTS && self.unreachable.is_empty()
     }
 
-    /// What is missing, a line for each thing; for people.
+    /// Returns a human-readable line for each gap.
     #[must_use]
     pub fn complaints(&self) -> Vec<String> {
         let unreachable = self.unreachable.iter().map(|one| {

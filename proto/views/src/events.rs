@@ -1,4 +1,4 @@
-//! What happens to locks, as people and programs are told.
+//! Formats lock events as text and as JSON.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer};
 
 use crate::graph::{Object, json, time};
 
-/// What it happened to; `None` where it is about a slot.
+/// Returns the event's resource, or `None` for a slot event.
 #[must_use]
 pub fn object(event: &Event) -> Option<Object> {
     let of_lock = !event.kind.is_of_slot();
@@ -18,14 +18,14 @@ pub fn object(event: &Event) -> Option<Object> {
     })
 }
 
-/// When it happened, by this machine's clock; `read` is when it was read.
+/// Returns the event's time by this machine's clock. `read` is when the event was received.
 #[must_use]
 pub fn date(event: &Event, read: SystemTime) -> SystemTime {
     let age = Duration::from_micros(event.age_us);
     read.checked_sub(age).unwrap_or(UNIX_EPOCH)
 }
 
-/// The time of day in UTC, to the millisecond.
+/// Formats the time of day in UTC, to the millisecond.
 #[must_use]
 pub fn clock(at: SystemTime) -> String {
     let since = at.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -34,7 +34,7 @@ pub fn clock(at: SystemTime) -> String {
     format!("{hours:02}:{minutes:02}:{seconds:02}.{ms:03}")
 }
 
-/// The modes, and how long it took.
+/// Describes an event's modes and durations.
 #[must_use]
 pub fn what(event: &Event) -> String {
     let Some(object) = object(event) else {
@@ -76,11 +76,11 @@ pub fn what(event: &Event) -> String {
     )
 }
 
-/// What stands over the columns of [`line()`].
+/// The column headings for [`line()`].
 pub const HEADER: &str =
     "TIME (UTC)    EVENT      SESSION           RESOURCE                      WHAT";
 
-/// One line: when, what, whose, on what, and how.
+/// Formats an event as one line: time, kind, session, resource and details.
 #[must_use]
 pub fn line(event: &Event, read: SystemTime) -> String {
     let (at, kind) = (clock(date(event, read)), event.kind.name());
@@ -99,7 +99,7 @@ pub fn line(event: &Event, read: SystemTime) -> String {
     line.trim_end().to_owned()
 }
 
-/// Why a request or a conversion got nothing, as metrics call it.
+/// Returns the metrics label for the reason why a request or conversion was denied.
 #[must_use]
 pub const fn denial(status: Status) -> &'static str {
     match status {
@@ -130,58 +130,54 @@ pub const fn denial(status: Status) -> &'static str {
     }
 }
 
-/// An event as one JSON object: modes by their two letters, times in microseconds, names with every byte that
-/// is not printable ASCII as `\xNN`. What an event of its kind does not have is `null`.
+/// An event as one JSON object. Modes have two letters, times are in microseconds, and bytes of a name that are not
+/// printable UTF-8 appear as `\xNN`. Fields that do not apply to the event's kind are `null`.
 #[derive(Clone, Debug, Serialize)]
 pub struct EventDocument<'a> {
-    /// Which server's journal it is in.
+    /// The server that recorded the event.
     pub server: u64,
-    /// Its number there.
+    /// The position in that server's history.
     pub sequence: u64,
-    /// When it happened, in microseconds since 1970, by the clock of whoever made this.
+    /// Microseconds since 1970, by the clock of the process that created this document.
     pub time_us: u64,
     /// [`EventKind::name`].
     pub kind: &'static str,
-    /// The resource, and the glock that its name is of.
+    /// The resource, and the glock if the name is a glock's.
     #[serde(flatten)]
     pub object: Option<Object>,
-    /// Whose lock it is.
+    /// The session that owns the lock.
     pub session: u64,
-    /// What people call that session.
     pub session_name: &'a str,
     /// The lock's number in that session.
     pub lock: u64,
-    /// The task that asked last.
+    /// The task that made the last request.
     pub owner: u64,
-    /// The mode that it had, or has.
+    /// The lock's previous mode. For a wait or a callback, its current mode.
     #[serde(serialize_with = "json::mode_or_none")]
     pub had: Option<Mode>,
-    /// The mode that it has now, waits for, was denied, or that somebody wants.
+    /// The mode that was granted, awaited or denied. For a callback, the mode that the blocked request wants.
     #[serde(serialize_with = "json::mode_or_none")]
     pub mode: Option<Mode>,
-    /// The grant's fencing token; 0 where there is none.
+    /// The grant's fencing token, or zero if there is none.
     pub token: u64,
-    /// How long it had waited.
+    /// How long the request waited, in microseconds, if it waited.
     pub waited_us: Option<u64>,
-    /// How long it had had the mode that it gave up.
+    /// How long the lock held the mode that it gave up, in microseconds.
     pub held_us: Option<u64>,
     /// Why it was denied: [`denial`].
     #[serde(serialize_with = "reason")]
     pub denied: Option<Status>,
-    /// Of a callback: the session that wants it.
+    /// For a callback: the session that wants the lock.
     pub by: Option<u64>,
-    /// And what people call that.
     pub by_name: Option<&'a str>,
-    /// Whether it went with its task, its session, or the session's leave.
+    /// Whether the lock was removed because its task or session ended, or the session left the lockspace.
     pub ended: bool,
-    /// The slot.
     pub slot: u32,
-    /// That one's epoch.
     pub epoch: u32,
 }
 
 impl<'a> EventDocument<'a> {
-    /// Of an event that was read then.
+    /// Creates the document for an event that was received at `read`.
     #[must_use]
     pub fn new(event: &'a Event, read: SystemTime) -> Self {
         let since = date(event, read).duration_since(UNIX_EPOCH);
@@ -221,7 +217,7 @@ pub(crate) mod examples {
 
     use super::*;
 
-    /// The direct I/O of a node on an inode.
+    /// Returns a sample event for a node's lock on an inode.
     pub(crate) fn event(kind: EventKind) -> Event {
         Event {
             server: ServerId(1),
@@ -283,7 +279,7 @@ TIME (UTC)    EVENT      SESSION           RESOURCE                      WHAT
             assert!(line(&event(kind), UNIX_EPOCH).contains(kind.name()));
         }
         assert_eq!(clock(UNIX_EPOCH + READ), "01:02:03.004");
-        // What is older than the clock's zero is of then.
+        // A time before the epoch is shown as the epoch.
         assert_eq!(
             clock(date(&event(EventKind::Waits), UNIX_EPOCH)),
             "00:00:00.000"

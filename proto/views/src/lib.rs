@@ -1,19 +1,22 @@
-//! What servers say of a cluster, as plain data that programs read and people are shown: in `dlm`, in a node's
-//! demo, and on a server's own page. Made of wire types here and drawn here, so that all of them show the same.
+//! Views of a cluster as plain data, text and pictures. `dlm`, the node's demo and the server's web page all use this
+//! crate to decode and render the servers' replies, so that they agree.
 //!
-//! | module | what |
+//! | module | contents |
 //! |---|---|
 //! | [`graph`] | the lock graph: text, JSON, DOT, SVG |
-//! | [`events`] | what happens to locks: a line, a JSON object |
-//! | [`names`] | what people may mean when they write a resource's name |
-//! | [`pattern`] | names with `*` and `?` in them |
-//! | [`ClusterStatus`] | servers, sessions, slots, and what does not go on |
-//! | [`Coverage`] | what a view lacks |
+//! | [`events`] | lock events, as a line or a JSON object |
+//! | [`duration`] | the parser for `500ms`, `5s` and `2m` |
+//! | [`names`] | the possible meanings of a resource name that a user typed |
+//! | [`pattern`] | name patterns with `*` and `?` |
+//! | [`ClusterStatus`] | servers, sessions, slots, and anything that blocks progress |
+//! | [`Coverage`] | the slots and servers that a view lacks |
 
+pub mod duration;
 pub mod events;
 pub mod graph;
 pub mod names;
 pub mod pattern;
+pub mod terminal;
 
 mod blocked;
 mod cluster;

@@ -1,46 +1,36 @@
 //! Patterns of names: `*` stands for any text, `?` for one character.
 
+use wildmatch::WildMatch;
+
 use crate::graph::Object;
 
-/// Whether all of the name is what the pattern describes.
+/// Returns whether the whole name matches the pattern.
 #[must_use]
 pub fn fits(pattern: &str, name: &str) -> bool {
-    let (pattern, name): (Vec<char>, Vec<char>) =
-        (pattern.chars().collect(), name.chars().collect());
-    let (mut at, mut seen) = (0, 0);
-    // Where the last star stands, and how much of the name it has taken so far.
-    let mut star: Option<(usize, usize)> = None;
-    while seen < name.len() {
-        match pattern.get(at) {
-            Some('*') => {
-                star = Some((at, seen));
-                at += 1;
-            }
-            Some(&each) if each == '?' || each == name[seen] => {
-                at += 1;
-                seen += 1;
-            }
-            // The last star takes one more; what stands before it need not be tried again.
-            _ => match &mut star {
-                None => return false,
-                Some((star, taken)) => {
-                    *taken += 1;
-                    (at, seen) = (*star + 1, *taken);
-                }
-            },
-        }
-    }
-    pattern[at..].iter().all(|&each| each == '*')
+    WildMatch::new(pattern).matches(name)
 }
 
-/// Whether the object's name is: as it is shown (`inode 0x102ab`, `nightly`), a glock also as `2/102ab`, and any
-/// as it goes over the wire, with every byte that is not printable ASCII as `\xNN`.
+/// Returns whether any spelling of the object's name matches: as it is shown (`inode 0x102ab`, `nightly`), a glock's
+/// also as `2/102ab`, or with every byte that is not printable ASCII as `\xNN`.
 #[must_use]
 pub fn fits_object(pattern: &str, object: &Object) -> bool {
+    let matcher = WildMatch::new(pattern);
+    // This escapes bytes that are not UTF-8, so the matcher only ever sees text.
+    let name = object.name.to_string();
     let glock = object.glock();
-    let shown = glock.map(|glock| [object.resource(), glock.to_string()]);
-    let shown = shown.iter().flatten();
-    fits(pattern, &object.name.to_string()) || shown.into_iter().any(|shown| fits(pattern, shown))
+    let as_glock = glock.map(|glock| [object.resource(), glock.to_string()]);
+    matcher.matches(&name)
+        || as_glock.iter().flatten().any(|name| matcher.matches(name))
+        // Only if the pattern contains an escape. Otherwise `*3*` would match `büro`.
+        || (pattern.contains("\\x") && matcher.matches(&in_ascii(&name)))
+}
+
+fn in_ascii(shown: &str) -> String {
+    let spelled = |byte: u8| match byte {
+        ..0x80 => char::from(byte).to_string(),
+        _ => byte.escape_ascii().to_string(),
+    };
+    shown.bytes().map(spelled).collect()
 }
 
 #[cfg(test)]
@@ -75,6 +65,9 @@ mod tests {
             ("night*", &b"nightly"[..], true),
             ("night", b"nightly", false),
             ("a\\x0a", b"a\n", true),
+            ("a\\xff*", b"a\xffb", true),
+            ("a*b", b"a\xffb", true),
+            ("a\\xfe*", b"a\xffb", false),
             ("inode *", glock, true),
             ("2/102ab", glock, true),
             ("       2*", glock, true),

@@ -1,16 +1,14 @@
-//! The record of a direct I/O whose buffer is mapped from another file.
+//! Exercises the `LockSet` of a direct I/O whose buffer is mapped from another file.
 
-use fs_core::fault::{Access, Action, Direction, Event, Policy, Record};
+use fs_core::direct_io::{Access, Action, Direction, Event, LockSet, Policy};
 use fs_core::order::Key;
-
-use crate::Turn;
 
 /// Pages of the buffer.
 const PAGES: usize = 16;
 
-/// Goes over the buffer. The first trylocks fail, as often as `refusals` says.
+/// Walks the buffer. The first `refusals` trylocks fail.
 fn run(target: u64, mapping: u64, mut refusals: u32, actions: &mut Vec<Action>) {
-    let mut record = Record::new(Policy::Ordered, Direction::Write, Key::new(1, target));
+    let mut record = LockSet::new(Policy::Ordered, Direction::Write, Key::new(1, target));
     let mut page = 0;
     let mut next = Some(Event::Begin);
     loop {
@@ -44,13 +42,13 @@ fn run(target: u64, mapping: u64, mut refusals: u32, actions: &mut Vec<Action>) 
     }
 }
 
-pub(crate) fn two_files() -> Turn {
+pub(crate) fn two_files() -> Box<dyn FnMut()> {
     let mut actions = Vec::new();
     Box::new(move || run(1, 2, 0, &mut actions))
 }
 
-/// The mapped file comes first in the order, and somebody has it.
-pub(crate) fn cycled() -> Turn {
+/// Forces a lock cycle: the mapped file comes first in the lock order, and its trylock fails.
+pub(crate) fn cycled() -> Box<dyn FnMut()> {
     let mut actions = Vec::new();
     Box::new(move || run(2, 1, 1, &mut actions))
 }

@@ -6,8 +6,6 @@ use glock_core::GlockName;
 use glockwork_proto::frames::Frame;
 use glockwork_proto::link::ToServerFrame;
 
-use crate::Turn;
-
 const LOCKSPACE: LockspaceId = LockspaceId(1);
 
 fn frame() -> ToServerFrame {
@@ -34,7 +32,7 @@ fn frame() -> ToServerFrame {
     }
 }
 
-pub(crate) fn written() -> Turn {
+pub(crate) fn written() -> Box<dyn FnMut()> {
     let frame = frame();
     let mut bytes = Vec::new();
     Box::new(move || {
@@ -43,7 +41,7 @@ pub(crate) fn written() -> Turn {
     })
 }
 
-pub(crate) fn read() -> Turn {
+pub(crate) fn read() -> Box<dyn FnMut()> {
     let mut bytes = Vec::new();
     frame().write(&mut bytes);
     Box::new(move || {

@@ -5,8 +5,6 @@ use glock_core::{
     Glock, GlockName, HoldTime, HolderFlags, HolderId, Input, Output, Release, State,
 };
 
-use crate::Turn;
-
 struct Node {
     glock: Glock,
     out: Vec<Output>,
@@ -59,7 +57,7 @@ impl Node {
     }
 }
 
-pub(crate) fn cached() -> Turn {
+pub(crate) fn cached() -> Box<dyn FnMut()> {
     let mut node = Node::new();
     Box::new(move || {
         node.hold();
@@ -68,7 +66,7 @@ pub(crate) fn cached() -> Turn {
 }
 
 /// Another node wants it: what is cached is written back and dropped, and then it is asked for again.
-pub(crate) fn given_up() -> Turn {
+pub(crate) fn given_up() -> Box<dyn FnMut()> {
     let mut node = Node::new();
     Box::new(move || {
         node.step(Input::Callback { wanted: Mode::Ex });

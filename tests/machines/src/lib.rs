@@ -1,4 +1,4 @@
-//! What the pure machines are given to do where it is measured what that costs.
+//! Workloads that measure the cost of the pure machines.
 //!
 //! ```text
 //! $ cargo bench -p glockwork-machines                       # nanoseconds
@@ -12,19 +12,16 @@ mod locks;
 mod sessions;
 mod volumes;
 
-/// Does the same once more: the machine is afterwards as it was before.
+/// Runs one iteration, and leaves the machine as it was.
 pub type Turn = Box<dyn FnMut()>;
 
-/// Something that a machine does again and again.
 #[derive(Clone, Copy, Debug)]
 pub struct Work {
-    /// What it is called.
     pub name: &'static str,
-    /// Makes the machine, and what is to be done with it.
+    /// Sets up the machine.
     pub begin: fn() -> Turn,
 }
 
-/// All of it.
 pub const ALL: [Work; 13] = [
     Work {
         name: "lock table: lock and unlock",

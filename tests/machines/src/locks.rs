@@ -1,82 +1,92 @@
 //! The lock table.
 
+use dlm_core::link::OperationKind;
+use dlm_core::operation::{Action, Operation};
+use dlm_core::outputs::Outputs;
 use dlm_core::{
-    Input, Limits, LockId, LockTable, LockspaceId, Mode, OpId, Output, Owner, RequestFlags,
-    SessionId, Tick,
+    Limits, LockId, LockTable, LockspaceId, Mode, OpId, Owner, RequestFlags, SessionId, Tick,
 };
 use glock_core::GlockName;
-
-use crate::Turn;
 
 const LOCKSPACE: LockspaceId = LockspaceId(1);
 const PLAIN: RequestFlags = RequestFlags::empty();
 
 struct Table {
     table: LockTable,
-    out: Vec<Output>,
+    out: Outputs,
     ops: u64,
 }
 
 impl Table {
-    /// One in which sessions 1 to `sessions` have the lockspace open.
+    /// Makes a table in which sessions 1 to `sessions` have the lockspace open.
     fn new(sessions: u64) -> Self {
         let mut table = Self {
             table: LockTable::new(Limits::DEFAULT, 0x5eed),
-            out: Vec::new(),
+            out: Outputs::default(),
             ops: 0,
         };
         for session in (1..=sessions).map(SessionId) {
-            table.step(Input::SessionStarted { session });
-            let lockspace = LOCKSPACE;
-            table.step(Input::OpenLockspace { session, lockspace });
+            table.table.add_session(session);
+            table.table.open_lockspace(session, LOCKSPACE);
         }
         table
     }
 
-    fn step(&mut self, input: Input) {
+    fn operate(&mut self, session: u64, kind: OperationKind) {
         self.ops += 1;
-        self.out.clear();
-        self.table.step(Tick(self.ops), input, &mut self.out);
-    }
-
-    /// Each lock has the number of its resource.
-    fn request(&mut self, session: u64, number: u64, mode: Mode) {
-        self.step(Input::Request {
+        self.out.events.clear();
+        let operation = Operation {
             session: SessionId(session),
             op: OpId(self.ops),
-            lockspace: LOCKSPACE,
-            lock: LockId(number),
-            name: GlockName::inode(number).resource(),
-            mode,
-            flags: PLAIN,
-            owner: Owner(0),
-        });
+            action: Action::Single(kind),
+        };
+        self.table
+            .operate(Tick(self.ops), &operation, &mut self.out);
+        self.table.finish(Tick(self.ops), &mut self.out);
+    }
+
+    /// Requests a lock whose ID is its resource's number.
+    fn request(&mut self, session: u64, number: u64, mode: Mode) {
+        self.operate(
+            session,
+            OperationKind::Request {
+                lockspace: LOCKSPACE,
+                lock: LockId(number),
+                name: GlockName::inode(number).resource(),
+                mode,
+                flags: PLAIN,
+                owner: Owner(0),
+            },
+        );
     }
 
     fn convert(&mut self, mode: Mode) {
-        self.step(Input::Convert {
-            session: SessionId(1),
-            op: OpId(self.ops),
-            lock: LockId(1),
-            mode,
-            flags: PLAIN,
-            owner: Owner(0),
-            value: None,
-        });
+        self.operate(
+            1,
+            OperationKind::Convert {
+                lock: LockId(1),
+                mode,
+                flags: PLAIN,
+                owner: Owner(0),
+                value: None,
+            },
+        );
     }
 
     fn unlock(&mut self, session: u64, number: u64) {
-        self.step(Input::Unlock {
-            session: SessionId(session),
-            op: OpId(self.ops),
-            lock: LockId(number),
-            flags: PLAIN,
-            value: None,
-        });
+        self.operate(
+            session,
+            OperationKind::Unlock {
+                lock: LockId(number),
+                flags: PLAIN,
+                value: None,
+                quiet: false,
+            },
+        );
     }
 }
 
-pub(crate) fn alone() -> Turn {
+pub(crate) fn alone() -> Box<dyn FnMut()> {
     let mut table = Table::new(1);
     Box::new(move || {
         table.request(1, 1, Mode::Ex);
@@ -84,7 +94,7 @@ pub(crate) fn alone() -> Turn {
     })
 }
 
-pub(crate) fn converted() -> Turn {
+pub(crate) fn converted() -> Box<dyn FnMut()> {
     let mut table = Table::new(1);
     table.request(1, 1, Mode::Pr);
     Box::new(move || {
@@ -93,8 +103,8 @@ pub(crate) fn converted() -> Turn {
     })
 }
 
-/// All eight sessions hold or wait, always.
-pub(crate) fn handed_on() -> Turn {
+/// Passes one lock among eight sessions, all of which always hold it or wait for it.
+pub(crate) fn handed_on() -> Box<dyn FnMut()> {
     const SESSIONS: u64 = 8;
     let mut table = Table::new(SESSIONS);
     (1..=SESSIONS).for_each(|session| table.request(session, 1, Mode::Ex));
@@ -107,13 +117,13 @@ pub(crate) fn handed_on() -> Turn {
     })
 }
 
-pub(crate) fn among_many() -> Turn {
+pub(crate) fn among_many() -> Box<dyn FnMut()> {
     const LOCKS: u64 = 10_000;
     let mut table = Table::new(1);
     (0..LOCKS).for_each(|number| table.request(1, number, Mode::Pr));
     let mut number = 0;
     Box::new(move || {
-        // A step that has no factor in common with their number visits all, far from each other.
+        // A large stride that is coprime to `LOCKS` visits every lock in scattered order.
         number = (number + 6_181) % LOCKS;
         table.unlock(1, number);
         table.request(1, number, Mode::Pr);

@@ -1,43 +1,50 @@
-//! A session and the server that masters all slots, without anything between them.
+//! A session connected directly to a server that masters all slots, without a network.
 
 use std::collections::VecDeque;
 
 use dlm_core::cluster::{Endpoint, Name, Timing, Versions};
 use dlm_core::link::OperationKind;
 use dlm_core::{Limits, LockId, LockspaceId, Mode, Owner, RequestFlags, ServerId, Tick};
+use dlm_server::machine::{self, MachineConfig, ServerMachine};
 use dlm_server::members::ServerIdentity;
-use dlm_server::node::{self, Node, NodeConfig};
 use dlm_server::replica::{self, Replica};
 use dlm_server::storage::{ClusterId, Founding, Identity, MemoryStorage, Storage};
 use glock_core::GlockName;
-use glock_core::session::{self, Answer, Session, Ticket};
+use glock_core::session::{self, Outcome, Request, SessionMachine, Tag};
 
-use crate::Turn;
-
-/// A cluster that does not agree on anything after so many ticks never will.
+/// A cluster that has made no progress after this many ticks never will.
 const TICKS_MAX: usize = 10_000;
 
-/// Something that one of the two is told.
-enum Said {
-    ToSession(session::Input),
-    ToServer(node::Input),
+/// A tag that leaves a listener with each lock, as the driver's tags do.
+struct Caller(u64);
+
+impl Tag for Caller {
+    type Listener = u64;
+
+    fn listener(&self) -> Option<u64> {
+        Some(self.0)
+    }
+}
+
+enum Message {
+    ToSession(session::Incoming),
+    ToServer(machine::Input),
 }
 
 struct Both {
     now: Tick,
-    session: Session,
-    server: Node,
+    session: SessionMachine<Caller>,
+    server: ServerMachine,
     disk: MemoryStorage,
-    said: VecDeque<Said>,
-    from_session: Vec<session::Output>,
-    from_server: Vec<node::Output>,
+    in_transit: VecDeque<Message>,
+    from_session: Vec<session::Action<Caller>>,
+    from_server: Vec<machine::Output>,
     lockspace: Option<LockspaceId>,
-    tickets: u64,
     answered: u64,
 }
 
 impl Both {
-    /// Both, with a lockspace open.
+    /// Connects a session to a server and opens a lockspace.
     fn new() -> Self {
         let now = Tick(1_000_000);
         let endpoint = Endpoint::new("server:7170").expect("an address");
@@ -51,7 +58,7 @@ impl Both {
         let stored = disk.open().expect("the disk is whole");
         let mut actions = Vec::new();
         let replica = Replica::new(now, replica::Config::DEFAULT, stored, 1, &mut actions);
-        let config = NodeConfig {
+        let config = MachineConfig {
             server: identity.server,
             nonce: 1,
             endpoint: endpoint.clone(),
@@ -63,7 +70,7 @@ impl Both {
         };
         let replica = replica.expect("its configuration is sound");
         let mut from_server = Vec::new();
-        let server = Node::new(now, config, replica, actions, &mut from_server);
+        let server = ServerMachine::new(now, config, replica, actions, &mut from_server);
         let config = session::Config {
             name: name.clone(),
             nonce: 2,
@@ -75,19 +82,17 @@ impl Both {
         };
         let mut both = Self {
             now,
-            session: Session::new(now, config),
+            session: SessionMachine::new(now, config),
             server,
             disk,
-            said: VecDeque::new(),
+            in_transit: VecDeque::new(),
             from_session: Vec::new(),
             from_server,
             lockspace: None,
-            tickets: 1,
             answered: 0,
         };
         both.until(|both| both.session.id().is_some());
-        both.tell(session::Input::OpenLockspace {
-            ticket: Ticket(1),
+        both.submit(Request::Open {
             name,
             options: None,
         });
@@ -105,42 +110,46 @@ impl Both {
                 return;
             }
             self.now = self.now.plus(Timing::DEFAULT.tick_us);
-            self.said.push_back(Said::ToServer(node::Input::Tick));
-            self.tell(session::Input::Clock);
+            self.in_transit
+                .push_back(Message::ToServer(machine::Input::Tick));
+            self.in_transit
+                .push_back(Message::ToSession(session::Incoming::Clock));
+            self.deliver_all();
         }
         panic!("a session and a server do not come together");
     }
 
-    fn tell(&mut self, input: session::Input) {
-        self.said.push_back(Said::ToSession(input));
-        while let Some(said) = self.said.pop_front() {
-            match said {
-                Said::ToSession(input) => {
-                    self.session.step(self.now, input, &mut self.from_session);
+    fn deliver_all(&mut self) {
+        while let Some(message) = self.in_transit.pop_front() {
+            match message {
+                Message::ToSession(input) => {
+                    self.session.handle(self.now, input, &mut self.from_session);
                 }
-                Said::ToServer(input) => self.server.step(self.now, input, &mut self.from_server),
+                Message::ToServer(input) => {
+                    self.server.step(self.now, input, &mut self.from_server)
+                }
             }
-            self.hear();
+            self.route_outputs();
         }
     }
 
-    fn hear(&mut self) {
+    fn route_outputs(&mut self) {
         for output in self.from_session.drain(..) {
-            self.said.push_back(Said::ToServer(match output {
-                session::Output::Call { call, request, .. } => {
+            self.in_transit.push_back(Message::ToServer(match output {
+                session::Action::Call { call, request, .. } => {
                     let asked = *request;
-                    node::Input::Call { call, asked }
+                    machine::Input::Call { call, asked }
                 }
-                session::Output::Open { stream, hello, .. } => {
-                    let stream = node::StreamId(stream.0);
-                    node::Input::StreamOpened { stream, hello }
+                session::Action::Open { stream, hello, .. } => {
+                    let stream = machine::StreamId(stream.0);
+                    machine::Input::StreamOpened { stream, hello }
                 }
-                session::Output::Send { stream, message } => {
-                    let stream = node::StreamId(stream.0);
-                    node::Input::StreamMessage { stream, message }
+                session::Action::Send { stream, message } => {
+                    let stream = machine::StreamId(stream.0);
+                    machine::Input::StreamMessage { stream, message }
                 }
-                session::Output::Answer { answer, .. } => {
-                    if let Answer::Opened { lockspace, .. } = answer {
+                session::Action::Answer { answer, .. } => {
+                    if let Outcome::Opened { lockspace, .. } = answer {
                         self.lockspace = Some(lockspace);
                     } else {
                         self.answered += 1;
@@ -151,28 +160,37 @@ impl Both {
             }));
         }
         for output in self.from_server.drain(..) {
-            self.said.push_back(match output {
-                node::Output::Persist(write) => {
+            self.in_transit.push_back(match output {
+                machine::Output::Persist(write) => {
                     self.disk.write(&write).expect("the disk is whole");
                     let number = write.number;
-                    Said::ToServer(node::Input::Persisted { number })
+                    Message::ToServer(machine::Input::Persisted { number })
                 }
-                node::Output::Answer { call, answer } => {
-                    Said::ToSession(session::Input::Answered { call, answer })
+                machine::Output::Answer { call, answer } => {
+                    Message::ToSession(session::Incoming::Answered { call, answer })
                 }
-                node::Output::StreamSend { stream, message } => {
+                machine::Output::StreamSend { stream, message } => {
                     let stream = session::StreamId(stream.0);
-                    Said::ToSession(session::Input::Received { stream, message })
+                    Message::ToSession(session::Incoming::Received { stream, message })
                 }
                 _ => continue,
             });
         }
     }
 
+    fn submit(&mut self, request: Request) {
+        self.session.submit(
+            self.now,
+            request,
+            Caller(self.answered),
+            &mut self.from_session,
+        );
+        self.route_outputs();
+        self.deliver_all();
+    }
+
     fn operate(&mut self, kind: OperationKind) {
-        self.tickets += 1;
-        let ticket = Ticket(self.tickets);
-        self.tell(session::Input::Operate { ticket, kind });
+        self.submit(Request::Lock(kind));
     }
 
     fn lock(&mut self, number: u64) {
@@ -196,8 +214,8 @@ impl Both {
     }
 }
 
-/// While it has a thousand others.
-pub(crate) fn pair() -> Turn {
+/// Takes and releases one lock while the session holds a thousand others.
+pub(crate) fn pair() -> Box<dyn FnMut()> {
     const OTHERS: u64 = 1000;
     let mut both = Both::new();
     (1..=OTHERS).for_each(|number| both.lock(number));

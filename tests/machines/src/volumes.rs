@@ -5,8 +5,6 @@ use fs_core::gfs2::format::{Options, lay_out};
 use fs_core::gfs2::namespace::{Content, Dentry, New, create, unlink};
 use fs_core::gfs2::{Image, Progress, file, inode};
 
-use crate::Turn;
-
 const NOW: Time = Time {
     seconds: 1,
     nanoseconds: 0,
@@ -31,7 +29,7 @@ fn volume() -> (Image, u64) {
     (layout.image(), layout.superblock().root.address)
 }
 
-pub(crate) fn file() -> Turn {
+pub(crate) fn file() -> Box<dyn FnMut()> {
     let (mut volume, root) = volume();
     Box::new(move || {
         let made = volume.run(NOW, |tx| create(tx, root, b"file", &NEW));
@@ -48,7 +46,7 @@ pub(crate) fn file() -> Turn {
     })
 }
 
-pub(crate) fn data() -> Turn {
+pub(crate) fn data() -> Box<dyn FnMut()> {
     let (mut volume, root) = volume();
     let made = volume.run(NOW, |tx| create(tx, root, b"file", &NEW));
     let number = made.expect("a file").inum.address;

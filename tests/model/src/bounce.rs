@@ -1,7 +1,6 @@
-//! The parts of a direct I/O that hold one lock at a time: faulting in what is missing, bounce memory, and the
-//! path through the page cache.
+//! The parts of a direct I/O that hold one lock at a time: prefaulting, bounce buffers, and the buffered fallback.
 
-use fs_core::fault::{Access, Direction, Event, Why};
+use fs_core::direct_io::{Access, Direction, Event, Why};
 use fs_core::limits::PAGE_BYTES;
 use glock_core::{HolderFlags, Release};
 
@@ -28,7 +27,7 @@ impl Turn<'_> {
         }
     }
 
-    /// What a read brought into bounce memory goes to where it belongs, with no lock held.
+    /// Copies the data of a read from the bounce buffer to the user's pages, with no other lock held.
     pub(crate) fn copy_out(&mut self, task: usize, from: u8) {
         let work = self.direct(task);
         let io = self.io(task).clone();
@@ -44,7 +43,7 @@ impl Turn<'_> {
         }
     }
 
-    /// After a pass: nothing is left to do, or the rest takes the path that the record named.
+    /// Ends the I/O after a pass, or continues it on the path that the lock set chose.
     pub(crate) fn route(&mut self, task: usize) {
         let work = self.direct(task);
         let io = self.io(task);
@@ -73,8 +72,8 @@ impl Turn<'_> {
     }
 }
 
-/// The pages from `first` on through the page cache: user memory is touched with no lock held. In the end
-/// the file is as direct I/O leaves it.
+/// Schedules buffered I/O for the pages from `first` on. User memory is touched with no other lock held. At the end,
+/// the file's page is written back and dropped, as after direct I/O.
 fn buffered(work: &Direct<'_>, first: u8, before: &mut dyn FnMut(&[Step])) {
     let (lock, release) = (work.target, Release::Normal);
     before(&[

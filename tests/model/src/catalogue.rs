@@ -1,6 +1,6 @@
-//! Worlds with names.
+//! The named worlds.
 
-use fs_core::fault::{Access, Direction, Policy};
+use fs_core::direct_io::{Access, Direction, Policy};
 
 use crate::setup::{Order, Setup, Work};
 
@@ -8,13 +8,11 @@ use crate::setup::{Order, Setup, Work};
 pub struct Entry {
     /// Its name on the command line.
     pub name: &'static str,
-    /// What it is.
     pub about: &'static str,
-    /// Makes it, for a policy and a number of nodes, over which its tasks are spread.
+    /// Builds the world for a policy, with its tasks spread over the given number of nodes.
     pub make: fn(Policy, u8) -> Setup,
 }
 
-/// All of them.
 pub const CATALOGUE: [Entry; 12] = [
     Entry {
         name: "cross",
@@ -143,13 +141,13 @@ pub const CATALOGUE: [Entry; 12] = [
     },
 ];
 
-/// The world of that name.
+/// Looks up a world by name.
 #[must_use]
 pub fn entry(name: &str) -> Option<&'static Entry> {
     CATALOGUE.iter().find(|entry| entry.name == name)
 }
 
-/// The nodes of three tasks.
+/// Assigns three tasks to nodes, round-robin.
 const fn spread(nodes: u8) -> [u8; 3] {
     [0, 1 % nodes, 2 % nodes]
 }

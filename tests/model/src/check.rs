@@ -1,36 +1,40 @@
-//! The whole check of one world.
+//! Implements stateright's `Model` for a world, and checks it exhaustively.
 
-use stateright::{Checker, Model};
+use stateright::{Checker, Model, Property};
 
 use crate::endless::{self, Endless, TooMany};
-use crate::properties::THROUGH;
+use crate::properties::{self, THROUGH};
+use crate::sabotage::Sabotage;
+use crate::setup::{Lock, Work};
+use crate::site::Site;
+use crate::turn::{Cluster, Turn};
 use crate::world::{Happening, World};
 
-/// The most states that are looked at: they take some gigabytes.
+/// The maximum number of states to explore. This many take a few gigabytes.
 pub const STATES_MAX: usize = 20_000_000;
 
-/// What the check of a world found.
+/// The result of checking a world.
 #[derive(Clone, Debug)]
 pub struct Findings {
     /// How many states there are.
     pub states: usize,
-    /// The properties that do not hold, in the order of their names, each with the shortest way to a state
-    /// that breaks it. Of what ought to be possible and is not there is no way.
+    /// The violated properties, sorted by name, each with its shortest counterexample. The path is empty if a state
+    /// that should be reachable is not.
     pub broken: Vec<(&'static str, Vec<Happening>)>,
-    /// Whether a state can come again; see [`endless::Search::cyclic`].
+    /// Whether a state can recur; see [`endless::Search::cyclic`].
     pub cyclic: bool,
     /// An execution that never ends though the scheduler is fair.
     pub endless: Option<Endless<Happening>>,
 }
 
 impl Findings {
-    /// Whether there is nothing wrong.
+    /// Returns whether the check found no problem.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.broken.is_empty() && self.endless.is_none()
     }
 
-    /// How the property of this name is broken, if it is.
+    /// Returns the counterexample for the named property, if it is violated.
     #[must_use]
     pub fn broken(&self, name: &str) -> Option<&[Happening]> {
         let mut broken = self.broken.iter();
@@ -40,7 +44,7 @@ impl Findings {
     }
 }
 
-/// Looks at every state of `world`, and for executions that never end.
+/// Checks every state of `world`, and searches for livelocks.
 ///
 /// # Errors
 /// There are more states than [`STATES_MAX`].
@@ -63,4 +67,72 @@ pub fn check(world: &World) -> Result<Findings, TooMany> {
         cyclic: found.cyclic,
         endless: found.endless,
     })
+}
+
+impl Model for World {
+    type State = Cluster;
+    type Action = Happening;
+
+    fn init_states(&self) -> Vec<Cluster> {
+        let cached = self.setup.cached.iter();
+        let state = cached.fold(self.start(), |state, &page| self.cache(state, page));
+        let mut turn = Turn::new(&self.setup, &state);
+        for task in 0..self.setup.tasks.len() {
+            turn.settle(task);
+        }
+        vec![turn.end()]
+    }
+
+    fn actions(&self, state: &Cluster, actions: &mut Vec<Happening>) {
+        self.happenings(state, |happening| {
+            actions.push(happening);
+            false
+        });
+    }
+
+    fn next_state(&self, state: &Cluster, happening: Happening) -> Option<Cluster> {
+        let mut turn = Turn::new(&self.setup, state);
+        match happening {
+            Happening::Task(task) => turn.step(usize::from(task)),
+            Happening::Master(place) => {
+                let place = usize::from(place);
+                let lock = usize::from(self.setup.lock_of(place));
+                let node = usize::from(self.setup.node_of(place));
+                let message = turn.state.sites[place].edit().up.pop_front()?;
+                let master = turn.state.masters[lock];
+                let (master, news) = self.masters.step(master, node, message);
+                turn.state.masters[lock] = master;
+                for (node, news) in news {
+                    let place = self.setup.place(node as u8, lock as Lock);
+                    turn.state.sites[place].edit().down.push_back(news);
+                }
+            }
+            Happening::Node(place) => turn.at(usize::from(place), Site::hear),
+            Happening::Hook(place) => {
+                let keeps_pages = self.setup.sabotage == Some(Sabotage::PagesKept);
+                turn.at(usize::from(place), |site, answers| {
+                    site.hook_done(keeps_pages, answers);
+                });
+            }
+            Happening::Timer(place) => turn.at(usize::from(place), Site::timer),
+            Happening::Interrupt(task) => turn.interrupt(usize::from(task)),
+            Happening::GiveUp { task, early } => {
+                let task = usize::from(task);
+                if let Work::Rename { locks, .. } = &self.setup.tasks[task].work {
+                    turn.give_up(task, locks, early);
+                }
+            }
+        }
+        Some(turn.end())
+    }
+
+    fn format_step(&self, state: &Cluster, happening: Happening) -> Option<String> {
+        let next = self.next_state(state, happening)?;
+        let said = self.say(state, happening, &next);
+        Some(format!("{said}\n\n{}", self.sum_up(&next)))
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        properties::all()
+    }
 }

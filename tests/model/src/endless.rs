@@ -1,72 +1,45 @@
-//! Executions that never end.
+//! Finds livelocks: executions that never end.
 //!
-//! A model checker that looks at states, or at paths to states without a successor, does not see that
-//! everybody is busy for ever and nobody gets on; stateright's *eventually* properties take a cycle for a path
-//! that ended well. Here the whole graph of states is kept, and searched for a cycle that a fair scheduler
-//! could go round in for ever. What is fair is said for each thing that can happen: [`Fairness`].
+//! A model checker that examines only states, or paths to terminal states, misses executions in which tasks stay busy
+//! forever without progress. stateright's *eventually* properties treat a cycle as a successful path. So this module
+//! keeps the whole state graph, and searches it for a cycle that a fair scheduler could repeat forever. Each action has
+//! its own [`Fairness`].
 //!
-//! The graph's strongly connected components are found first (Tarjan). One in which something is possible
-//! everywhere and always leads out is left some time. Of one in which something strongly fair is possible here
-//! and there and always leads out, only what remains without those places can be gone round in: its
-//! components are looked at in turn.
+//! The search first finds the strongly connected components (Tarjan). If a fair action is enabled in every state of a
+//! component and always leads out of it, the execution eventually leaves. If a strongly fair action is enabled in some
+//! states and always leads out, a fair cycle must avoid those states. The search removes them and examines the
+//! components of the remainder.
 
-use std::error::Error;
-use std::fmt;
 use std::hash::Hash;
 
 use stateright::Model;
 
 use crate::graph::Graph;
+pub use crate::graph::TooMany;
+pub use crate::round::Fairness;
 use crate::round::Round;
 
 /// An execution that never ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endless<A> {
-    /// What happens first.
+    /// The actions that lead to the cycle.
     pub before: Vec<A>,
-    /// What happens again and again after that.
+    /// The actions that repeat forever.
     pub cycle: Vec<A>,
 }
 
-/// When something that is possible has to happen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fairness {
-    /// Never.
-    None,
-    /// If it stays possible for ever: somebody is about to do it.
-    Weak,
-    /// If it is possible again and again: a time is running that others do not stop.
-    Strong,
-}
-
-/// What a search found.
+/// The result of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Search<A> {
     /// How many states there are.
     pub states: usize,
-    /// Whether a state can come again. If none can, every execution ends, however unfair the scheduler is.
+    /// Whether a state can recur. If none can, every execution ends, however unfair the scheduler is.
     pub cyclic: bool,
     /// An execution that never ends though the scheduler is fair, if there is one.
     pub endless: Option<Endless<A>>,
 }
 
-/// There are more states than the search may look at.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TooMany(pub usize);
-
-impl fmt::Display for TooMany {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "there are more than {} states; take fewer nodes or tasks",
-            self.0
-        )
-    }
-}
-
-impl Error for TooMany {}
-
-/// Looks for an execution of `model` that never ends and is as fair as `fairness` says.
+/// Searches `model` for an infinite execution that satisfies `fairness`.
 ///
 /// # Errors
 /// There are more than `states_max` states. Each costs some 50 bytes.
@@ -84,7 +57,7 @@ where
     let states = graph.states();
     let mut pending = graph.components(&vec![true; states]);
     let cyclic = !pending.is_empty();
-    // The earliest first, so that the way to it is short.
+    // Start with the earliest component, so that the path to it is short.
     pending.reverse();
     while let Some(component) = pending.pop() {
         let round = Round {
@@ -118,7 +91,7 @@ where
 mod tests {
     use super::*;
 
-    /// A graph by its edges; the first state is 0.
+    /// A graph given by its edges. The initial state is 0.
     struct Drawn(&'static [(u32, char, u32)]);
 
     impl Model for Drawn {
@@ -141,7 +114,7 @@ mod tests {
         }
     }
 
-    /// `x` need not happen; `s` happens if it is possible again and again.
+    /// Makes `x` optional, `s` strongly fair, and all other actions weakly fair.
     fn fairness(action: &char) -> Fairness {
         match action {
             'x' => Fairness::None,
@@ -179,10 +152,10 @@ mod tests {
 
     #[test]
     fn a_cycle_that_only_an_unfair_scheduler_goes_round_in_is_none() {
-        // Whoever does `c` is never let.
+        // `c` is always enabled but never scheduled.
         let unfair = &[(0, 'a', 1), (1, 'b', 0), (0, 'c', 2), (1, 'c', 2)];
         assert_eq!(endless(unfair), None);
-        // Here it is not possible for a moment, each time round.
+        // Here `c` is disabled once in each round.
         assert_eq!(
             endless(&[(0, 'a', 1), (1, 'b', 0), (0, 'c', 2)]),
             some("", "ab")
@@ -197,7 +170,7 @@ mod tests {
     #[test]
     fn what_is_strongly_fair_ends_a_cycle_in_which_it_is_possible_at_times() {
         assert_eq!(endless(&[(0, 'a', 1), (1, 'b', 0), (0, 's', 2)]), None);
-        // It does not end one beside it.
+        // `s` does not end a cycle that avoids the state in which it is enabled.
         let edges = &[
             (0, 'a', 1),
             (1, 'b', 0),
@@ -206,13 +179,13 @@ mod tests {
             (2, 'd', 1),
         ];
         assert_eq!(endless(edges), some("a", "cd"));
-        // Nor one that it is part of.
+        // Nor does it end a cycle that it is part of.
         assert_eq!(endless(&[(0, 's', 1), (1, 'b', 0)]), some("", "sb"));
     }
 
     #[test]
     fn the_way_round_does_what_it_has_to() {
-        // A short way round leaves `c` out, which is possible all along it.
+        // The shortest cycle omits `c`, although `c` is enabled throughout.
         let edges = &[
             (0, 'a', 1),
             (1, 'b', 0),

@@ -1,27 +1,28 @@
-//! The graph of all states of a model, as far as executions that never end need it.
+//! A model's state graph, reduced to what the livelock search needs.
 
 use std::collections::{HashMap, VecDeque};
+use std::error::Error;
+use std::fmt;
 use std::hash::Hash;
 
 use stateright::Model;
 
-use crate::endless::TooMany;
 use crate::shared::hash_of;
 
-/// The graph of all states: numbers in the order in which they were found, and edges.
+/// The state graph. States are numbered in order of discovery.
 pub(crate) struct Graph<A> {
-    /// Where the edges of each state begin; one more than there are states.
+    /// The index of each state's first edge, plus a final entry for the end.
     first: Vec<u32>,
     edges: Vec<(A, u32)>,
-    /// From where each state was found first, by which edge.
+    /// The index of the edge by which each state was discovered.
     found: Vec<u32>,
 }
 
 impl<A: Copy + Ord> Graph<A> {
-    /// Goes through all states, the nearest first.
+    /// Explores all states breadth-first.
     ///
     /// # Errors
-    /// There are more than `states_max`.
+    /// There are more than `states_max` states.
     pub(crate) fn explore<M>(model: &M, states_max: usize) -> Result<Self, TooMany>
     where
         M: Model<Action = A>,
@@ -62,23 +63,22 @@ impl<A: Copy + Ord> Graph<A> {
         Ok(graph)
     }
 
-    /// How many states there are.
     pub(crate) const fn states(&self) -> usize {
         self.found.len()
     }
 
-    /// What can happen in a state, and where it leads.
+    /// Returns a state's enabled actions, each with its successor state.
     pub(crate) fn edges_of(&self, state: u32) -> &[(A, u32)] {
         let [from, to] = [state, state + 1].map(|at| self.first[at as usize] as usize);
         &self.edges[from..to]
     }
 
-    /// The components with an edge inside, among the states that `part` says; each in its order, the one with
-    /// the earliest state first.
+    /// Returns the strongly connected components that contain an edge, among the states selected by `part`. Each is
+    /// sorted, and they are ordered by their earliest state.
     pub(crate) fn components(&self, part: &[bool]) -> Vec<Vec<u32>> {
         const NEW: u32 = u32::MAX;
         let states = self.found.len();
-        // The number of the visit; the earliest visit that is reached from there and not done with.
+        // Tarjan's index and lowlink for each state.
         let (mut visited, mut lowest) = (vec![NEW; states], vec![NEW; states]);
         let mut open = vec![false; states];
         let (mut stack, mut path, mut visits) = (Vec::new(), Vec::new(), 0);
@@ -128,12 +128,12 @@ impl<A: Copy + Ord> Graph<A> {
         components
     }
 
-    /// What can happen in a state.
+    /// Returns a state's enabled actions.
     pub(crate) fn possible(&self, state: u32) -> impl Iterator<Item = A> {
         self.edges_of(state).iter().map(|&(action, _)| action)
     }
 
-    /// How the state was found first.
+    /// Returns the path by which the state was discovered.
     pub(crate) fn path_to(&self, state: u32) -> Vec<A> {
         let mut path = Vec::new();
         let mut at = state;
@@ -146,3 +146,19 @@ impl<A: Copy + Ord> Graph<A> {
         path
     }
 }
+
+/// The number of states exceeds the search's limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TooMany(pub usize);
+
+impl fmt::Display for TooMany {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "there are more than {} states; take fewer nodes or tasks",
+            self.0
+        )
+    }
+}
+
+impl Error for TooMany {}

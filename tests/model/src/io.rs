@@ -1,56 +1,19 @@
-//! A direct I/O, as the node does it: the passes over the buffer, and what becomes of what a pass leaves.
+//! Models a node's direct I/O: the passes over the buffer, and how an unfinished pass continues.
 //!
-//! One step of a pass is one action of the real [`Record`]. What the model has in place of the volume and of
-//! user memory is how far the I/O has come, in pages.
+//! One step of a pass is one action of the real [`LockSet`]. Instead of a volume and user memory, the model tracks only
+//! the I/O's progress in pages.
 
-use fs_core::fault::{Access, Action, Direction, Event, Policy, Record, Why};
+use fs_core::direct_io::{Access, Action, Direction, Event, LockSet, Policy, Why};
 use fs_core::limits::PAGE_BYTES;
 use glock_core::{HolderFlags, Input};
 
 use crate::sabotage::Sabotage;
-use crate::setup::{Lock, Setup, Work, key_of};
-use crate::task::{Hold, Step, Task, alone};
+use crate::setup::{Lock, Work, key_of};
+use crate::task::{Hold, Io, Step, alone};
 use crate::turn::Turn;
-
-/// How far a direct I/O has come.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Io {
-    /// The pass's record.
-    pub(crate) record: Option<Record>,
-    /// The page of the buffer that the walk stands at.
-    pub(crate) at: u8,
-    /// How many pages were moved.
-    pub(crate) done: u8,
-    /// Pages that go through bounce memory, a bit each.
-    pub(crate) bounced: u8,
-    /// Why the last pass left the direct path.
-    pub(crate) left: Option<Why>,
-    /// Under `ordered`: how often locks were dropped to be taken again in order.
-    pub(crate) cycles: u8,
-}
-
-impl Io {
-    /// An I/O that has yet to begin.
-    pub(crate) const fn new() -> Self {
-        Self {
-            record: None,
-            at: 0,
-            done: 0,
-            bounced: 0,
-            left: None,
-            cycles: 0,
-        }
-    }
-
-    /// Whether a page of the buffer goes through bounce memory.
-    pub(crate) const fn is_bounced(&self, page: u8) -> bool {
-        self.bounced >> page & 1 == 1
-    }
-}
 
 /// The work of a task that does a direct I/O.
 pub(crate) struct Direct<'a> {
-    /// Read or write.
     pub(crate) direction: Direction,
     /// The file that is read or written.
     pub(crate) target: Lock,
@@ -59,7 +22,7 @@ pub(crate) struct Direct<'a> {
 }
 
 impl<'a> Turn<'a> {
-    /// What the task does.
+    /// Returns the parameters of the task's direct I/O.
     pub(crate) fn direct(&self, task: usize) -> Direct<'a> {
         match &self.setup.tasks[task].work {
             Work::Direct {
@@ -75,19 +38,19 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// How far it has come.
+    /// Returns the progress of the task's direct I/O.
     pub(crate) fn io(&mut self, task: usize) -> &mut Io {
         let io = self.task(task).io.as_mut();
         io.expect("it is there until the I/O is over")
     }
 
-    /// One step of a direct I/O that no other task can see.
+    /// Runs a direct-I/O step that no other task can observe.
     pub(crate) fn io_step(&mut self, task: usize, step: Step) {
         match step {
             Step::Pass => self.pass(task),
             Step::Walk => self.walk(task),
             Step::Tell(event) => self.tell(task, event),
-            Step::Answer => {
+            Step::HolderResult => {
                 let refused = std::mem::take(&mut self.task(task).refused);
                 let event = if refused {
                     Event::Refused
@@ -103,10 +66,10 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Begins a pass. What is to be written from bounce memory is copied into it first, with no lock held.
+    /// Begins a pass. A write first copies its bounced pages into the bounce buffer, with no other lock held.
     fn pass(&mut self, task: usize) {
         let work = self.direct(task);
-        let record = Record::new(self.setup.policy, work.direction, key_of(work.target))
+        let record = LockSet::new(self.setup.policy, work.direction, key_of(work.target))
             .with_rounds_max(self.setup.rounds_max);
         let io = self.io(task);
         io.record = Some(record);
@@ -129,7 +92,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// The next page of the buffer, or the end: everything is submitted and released.
+    /// Handles the buffer's next page. At the end of the buffer, submits the pages and releases all locks.
     fn walk(&mut self, task: usize) {
         let buffer = self.direct(task).buffer;
         let io = self.io(task);
@@ -168,7 +131,7 @@ impl<'a> Turn<'a> {
         );
     }
 
-    /// Whether the page is there. The target's own page is the one that the I/O moves, and never counts.
+    /// Returns whether the page is resident. The target's own page never counts, because the I/O transfers it.
     fn is_resident(&self, task: usize, lock: Lock, access: Access) -> bool {
         let site = &self.state.sites[self.setup.place(self.setup.tasks[task].node, lock)];
         lock != self.direct(task).target
@@ -176,7 +139,7 @@ impl<'a> Turn<'a> {
             && site.glock.state().covers(access.state())
     }
 
-    /// The two mistakes that are made here, if one of them is asked for.
+    /// Applies the `PinsUnheld` or `Converts` sabotage if it is enabled, and returns whether it did.
     fn is_pinned_wrongly(&mut self, task: usize, page: (Lock, Access), resident: bool) -> bool {
         let (lock, access) = page;
         match self.setup.sabotage {
@@ -198,14 +161,14 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Tells the record something, and puts what it wants done before everything else.
+    /// Passes an event to the lock set, and schedules the resulting actions before the task's other steps.
     fn tell(&mut self, task: usize, event: Event) {
         let counts = self.setup.policy == Policy::Ordered;
         let mut actions = Vec::new();
         let io = self.io(task);
         let record = io.record.as_mut().expect("a pass has one");
         record.step(event, &mut actions);
-        // What the other policies count does not end them.
+        // Only `ordered` bounds its lock cycles, so the model does not count them for other policies.
         let stats = record.take_stats();
         io.cycles += if counts { stats.lock_cycles as u8 } else { 0 };
         if event == Event::End {
@@ -258,7 +221,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// The target was taken: its page is written back and dropped, and it shows whether the I/O allocates.
+    /// Writes back and drops the target's page once its lock is taken, and checks whether the I/O must allocate.
     fn revalidate(&mut self, task: usize) {
         let work = self.direct(task);
         self.clear(task, work.target);
@@ -287,7 +250,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// The pinned pages are moved. All locks that this needs are there, and are kept together.
+    /// Transfers the pinned pages. The task holds all the locks for this, and the node keeps them together.
     fn submit(&mut self, task: usize) {
         let holds = self.state.tasks[task].holds.iter().enumerate();
         let held = holds.filter(|(_, hold)| matches!(hold, Hold::Held(_)));
@@ -315,19 +278,8 @@ impl<'a> Turn<'a> {
     }
 }
 
-/// Whether the task's walk would look at something that others change: whether a page is there. Only
-/// `nofault` cares, and whoever pins what is there.
-pub(crate) fn looks(setup: &Setup, task: &Task, number: usize) -> bool {
-    let looks = setup.policy == Policy::Nofault || setup.sabotage == Some(Sabotage::PinsUnheld);
-    let Work::Direct { buffer, .. } = &setup.tasks[number].work else {
-        return false;
-    };
-    let at_a_page = |io: &Io| usize::from(io.at) < buffer.len() && !io.is_bounced(io.at);
-    looks && task.io.as_deref().is_some_and(at_a_page)
-}
-
-/// The most cycles that `ordered` may need for this buffer: one for each other file in it, two where it is
-/// both read and written.
+/// Returns the maximum number of lock cycles that `ordered` may need: one for each other file in the buffer, or two if
+/// the buffer is both read and written.
 pub(crate) fn cycles_max(target: Lock, buffer: &[(Lock, Access)]) -> u8 {
     let mut files: Vec<Lock> = buffer.iter().map(|&(lock, _)| lock).collect();
     files.sort_unstable();

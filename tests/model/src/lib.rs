@@ -1,11 +1,10 @@
-//! A model check of the fault protocol: every state that a few tasks on a few nodes can get into.
+//! A model checker for the direct-I/O protocol. It explores every state that a few tasks on a few nodes can reach.
 //!
-//! The machines are the real ones: [`fs_core::fault::Record`] decides which locks a direct I/O takes and in
-//! which order, [`glock_core::Glock`] is each node's side of each lock, [`dlm_core::LockTable`] is the lock
-//! manager. The model has in it what is around them on a node and in a cluster: tasks and their steps, pages
-//! and pins, hooks, the log that a write-back flushes, messages under way in both directions, times that end.
-//! Whatever can happen next is tried, in every state that it leads to. stateright does that, and looks for
-//! states that break one of the [`properties`]; [`endless`] looks for executions that never end.
+//! The state machines are the real ones: [`fs_core::direct_io::LockSet`] decides which locks a direct I/O takes and in
+//! which order, [`glock_core::Glock`] is each node's side of each lock, and [`dlm_core::LockTable`] is the lock
+//! manager. The model supplies their environment: tasks and their steps, pages and pins, hooks, the log that a
+//! write-back flushes, messages in transit in both directions, and timers. stateright tries every enabled action in
+//! every reachable state, and looks for states that violate one of the [`properties`]. [`endless`] looks for livelocks.
 //!
 //! ```console
 //! $ cargo run -p glockwork-model -- cross --policy block       # prints how two reads deadlock
@@ -14,21 +13,20 @@
 //! $ cargo run -p glockwork-model -- ring --serve localhost:3000     # to walk through the states
 //! ```
 //!
-//! How to read it: [`setup`] says what is explored, and [`catalogue`] has the worlds with names; [`world`]
-//! has the states and what can happen; `task.rs` the steps of tasks, `turn.rs` what one does, `io.rs` and
-//! `bounce.rs` direct I/O as the node does it; `site.rs` a node's side of a lock, `master.rs` the lock manager's; [`trace`] puts
-//! it into words.
+//! [`setup`] defines a world's parameters, and [`catalogue`] lists the named worlds. [`world`] defines the states and
+//! actions. `task.rs` defines a task's steps, and `turn.rs` executes them. `io.rs` and `bounce.rs` model the node's
+//! direct I/O. `site.rs` is a node's side of a lock, and `master.rs` the lock manager's. [`trace`] prints executions.
 //!
-//! # What is left out
+//! # Abstractions
 //!
-//! What makes no difference to what can happen later is not in a state, so that there are finitely many and
-//! those that are alike are one: tokens, the numbers of operations, positions in the lock table, counters,
-//! and times. A glock's clock stands still between two of its timers; any timer may end at any moment, but
-//! that the minimum hold time is far longer than a thread needs that was just woken.
+//! A state omits everything that cannot affect future behaviour: tokens, operation numbers, positions in the lock
+//! table, counters and times. This keeps the state space finite and merges equivalent states. A glock's clock is frozen
+//! between two of its timers. Any timer may expire at any moment, except that the minimum hold time is assumed to be
+//! far longer than a newly woken thread needs to run.
 //!
-//! A file has one page. Messages of one lock keep their order in each direction, as the links of a cluster
-//! keep it; nothing is lost, since a link is made again and what was not acknowledged comes again. Lock
-//! servers, sessions and nodes live all the while: `tests/src/sim/` has a world in which they do not.
+//! A file has one page. The messages for one lock stay in order in each direction, as on a cluster's links. None is
+//! lost, because a real link reconnects and resends unacknowledged messages. Lock servers, sessions and nodes never
+//! fail: the simulator in `tests/sim/src/` covers that.
 
 mod bounce;
 pub mod catalogue;

@@ -1,8 +1,8 @@
-//! Explores a world of the catalogue, and prints how each property that does not hold is broken.
+//! Explores a world from the catalogue, and prints a counterexample for each violated property.
 
 use std::process::ExitCode;
 
-use fs_core::fault::Policy;
+use fs_core::direct_io::Policy;
 use glockwork_model::catalogue::{self, CATALOGUE};
 use glockwork_model::check::check;
 use glockwork_model::sabotage::Sabotage;
@@ -32,7 +32,7 @@ It ends with 0 where nothing is broken, with 1 where something is, with 2 where 
 Worlds (cross without one):
 ";
 
-/// What the command line says.
+/// The command-line options.
 struct Options {
     world: &'static catalogue::Entry,
     policy: Policy,

@@ -1,13 +1,12 @@
-//! The lock manager's side: the real lock table of each lock.
+//! The lock manager's side: a real lock table for each lock.
 //!
-//! Locks of different resources have nothing to do with each other, and in a cluster their slots may well
-//! have different masters; so each lock of the model has a table of its own. All tables begin alike and are
-//! told the same kinds of things, so that the model as a whole meets few different ones. Each is kept once,
-//! as the messages that lead to it, and what it answered to a message is remembered: a state has a number in
-//! place of a table.
+//! Locks on different resources are independent, and in a cluster their slots may have different masters. So each lock
+//! in the model has its own table. All tables start empty and receive the same kinds of messages, so few distinct
+//! tables occur. Each is stored once, as the messages that produce it, and its replies are memoized. A state holds a
+//! number instead of a table.
 //!
-//! Two tables are the same if they go on alike: positions, tokens, times and the numbers of operations are
-//! left out of the comparison, the order of the locks is in it.
+//! Two tables are equal if their future behaviour is: the comparison ignores positions, tokens, times and operation
+//! numbers, but includes the order of the locks.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -20,17 +19,16 @@ use glock_core::Message;
 
 use crate::setup::NODES_MAX;
 
-/// What the lock manager says to a node about one lock.
+/// A message from the lock manager to a node about one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum News {
     /// The answer to the last message.
     Reply {
-        /// How it ended.
         status: Status,
         /// The mode that the node has now.
         mode: Option<Mode>,
     },
-    /// Somebody wants the lock in this mode.
+    /// Another node wants the lock in this mode.
     Blocking(Mode),
 }
 
@@ -38,21 +36,21 @@ pub(crate) enum News {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Master {
     number: u32,
-    /// What each node has been granted.
+    /// The mode granted to each node.
     pub(crate) granted: [Mode; NODES_MAX],
 }
 
 impl Master {
-    /// The table on which nothing was asked for yet.
+    /// The empty table.
     pub(crate) const NEW: Self = Self {
         number: 0,
         granted: [Mode::Nl; NODES_MAX],
     };
 }
 
-/// A node's lock, as far as the table's further behaviour depends on it.
+/// The fields of a node's lock that affect the table's future behaviour.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Place {
+struct LockSummary {
     session: SessionId,
     queue: Queue,
     granted: Option<Mode>,
@@ -65,15 +63,15 @@ struct Place {
 
 struct Known {
     master: Master,
-    /// How to come to it from an empty table.
+    /// The messages that produce this table from an empty one.
     past: Vec<(usize, Message)>,
-    /// What came of the messages that it was told already.
+    /// The memoized result of each message applied to this table so far.
     next: HashMap<(usize, Message), Answered>,
 }
 
 type Answered = (Master, Vec<(usize, News)>);
 
-/// All tables that were met.
+/// All distinct lock tables seen so far.
 pub(crate) struct Masters {
     inner: Mutex<Met>,
 }
@@ -81,8 +79,8 @@ pub(crate) struct Masters {
 struct Met {
     /// By number.
     known: Vec<Known>,
-    /// The number of each, by what it is.
-    numbers: HashMap<Vec<Place>, u32>,
+    /// Each table's number, by its contents.
+    numbers: HashMap<Vec<LockSummary>, u32>,
 }
 
 const LOCKSPACE: LockspaceId = LockspaceId(1);
@@ -92,7 +90,7 @@ const OPERATION: OpId = OpId(1);
 const CANCEL: OpId = OpId(2);
 
 impl Masters {
-    /// Only the new table is known.
+    /// Starts with only the empty table.
     pub(crate) fn new() -> Self {
         let new = Known {
             master: Master::NEW,
@@ -107,7 +105,7 @@ impl Masters {
         }
     }
 
-    /// What becomes of `master` when `node` tells it `message`, and what it says to whom.
+    /// Applies `message` from `node` to `master`. Returns the new table and its messages to the nodes.
     pub(crate) fn step(&self, master: Master, node: usize, message: Message) -> Answered {
         let mut inner = self.inner.lock().expect("nobody panics with it");
         let Met { known, numbers } = &mut *inner;
@@ -137,7 +135,7 @@ impl Masters {
         answered
     }
 
-    /// The locks of a table as the lock manager shows them; `None` where there are none.
+    /// Returns the lock manager's view of a table's locks, or `None` if it has none.
     pub(crate) fn view(&self, master: Master) -> Option<ResourceView> {
         let inner = self.inner.lock().expect("nobody panics with it");
         let table = replay(&inner.known[master.number as usize].past);
@@ -149,7 +147,7 @@ fn session(node: usize) -> SessionId {
     SessionId(node as u64)
 }
 
-/// A table that was told all of this.
+/// Builds a table by applying the messages in `past`.
 fn replay(past: &[(usize, Message)]) -> LockTable {
     let mut table = LockTable::new(Limits::DEFAULT, 1);
     let mut out = Vec::new();
@@ -165,7 +163,7 @@ fn replay(past: &[(usize, Message)]) -> LockTable {
     table
 }
 
-/// One message of a node; what is said because of it.
+/// Applies one message from a node, and returns the table's messages to the nodes.
 fn tell(table: &mut LockTable, node: usize, message: Message) -> Vec<(usize, News)> {
     let (session, lock, op) = (session(node), LOCK, OPERATION);
     let input = match message {
@@ -206,8 +204,7 @@ fn tell(table: &mut LockTable, node: usize, message: Message) -> Vec<(usize, New
     out.into_iter().filter_map(news).collect()
 }
 
-/// What a node hears of an output. That its operation waits, and how its cancel ended, does not reach the
-/// glock.
+/// Converts a table output to a message for a node. Queue notices and the replies to cancels do not reach the glock.
 fn news(output: Output) -> Option<(usize, News)> {
     match output {
         Output::Done { op: CANCEL, .. } | Output::Queued { .. } => None,
@@ -222,9 +219,9 @@ fn news(output: Output) -> Option<(usize, News)> {
     }
 }
 
-fn places(table: &LockTable) -> Vec<Place> {
+fn places(table: &LockTable) -> Vec<LockSummary> {
     let place = |entry| match entry {
-        ImageEntry::Lock(lock) => Some(Place {
+        ImageEntry::Lock(lock) => Some(LockSummary {
             session: lock.session,
             queue: lock.queue,
             granted: lock.granted,
@@ -242,7 +239,7 @@ fn places(table: &LockTable) -> Vec<Place> {
         .collect()
 }
 
-fn granted(places: &[Place]) -> [Mode; NODES_MAX] {
+fn granted(places: &[LockSummary]) -> [Mode; NODES_MAX] {
     let mut granted = [Mode::Nl; NODES_MAX];
     for place in places {
         granted[place.session.0 as usize] = place.granted.unwrap_or(Mode::Nl);
@@ -288,7 +285,7 @@ mod tests {
             let (alone, _) = masters.step(around, 1, convert(Mode::Nl));
             around = masters.step(alone, 1, convert(Mode::Pr)).0;
         }
-        // The newest grant stands first, and nothing else is new.
+        // The newest grant comes first, and nothing else has changed.
         assert_eq!(around, shared);
     }
 }

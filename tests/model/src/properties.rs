@@ -1,19 +1,19 @@
-//! What must be true of every state.
+//! The properties that the model checker verifies.
 //!
-//! | name | statement | who relies on it |
+//! | name | statement | needed for |
 //! |---|---|---|
-//! | everybody ends | where nothing can happen any more, every task is through | everybody who waits |
-//! | deadlocks are seen | of whoever waits for ever for a lock, the lock manager's deadlock search shows the cycle | whoever looks for the reason |
-//! | locks are what they say | whoever holds a lock has it of the lock manager | exclusion between nodes |
-//! | no stale page | a page is readable under SH or EX and writable under EX, at the lock manager | the data |
+//! | everybody ends | if no action is left, every task has finished | every waiter |
+//! | deadlocks are seen | if a task waits forever for a lock, the deadlock search finds a cycle | diagnosis |
+//! | locks are what they say | the lock manager has granted every lock that a task holds | exclusion between nodes |
+//! | no stale page | a page is readable only under SH or EX at the lock manager, writable only under EX | coherence |
 //! | pins under locks | a task holds the lock of every page that it has pinned | revocation, which waits for pins |
-//! | cycles are bounded | under `ordered` an I/O drops its locks once for each other file in its buffer, twice where it reads and writes it | its end |
-//! | everybody can get through | there is an execution in which all tasks are through | that the rest is said of something |
-//! | nothing goes wrong | no machine breaks an invariant, and no wait fails | all of the above |
+//! | cycles are bounded | `ordered` cycles at most once per other file, twice if read and written | termination |
+//! | everybody can get through | in some execution, all tasks finish | keeping the other checks from being vacuous |
+//! | nothing goes wrong | no state machine breaks an invariant, and no wait fails | all of the above |
 
 use stateright::Property;
 
-use fs_core::fault::Policy;
+use fs_core::direct_io::Policy;
 use glock_core::State;
 
 use crate::io::cycles_max;
@@ -22,24 +22,23 @@ use crate::task::Hold;
 use crate::waits;
 use crate::world::{Cluster, World};
 
-/// That every task ends, as far as a single state can say it.
+/// No state is a deadlock.
 pub const ENDS: &str = "everybody ends";
-/// That the lock manager knows why somebody does not.
+/// The lock manager detects every deadlock.
 pub const SEEN: &str = "deadlocks are seen";
-/// That a hold is one.
+/// The lock manager has granted every lock that a task holds.
 pub const HOLDS: &str = "locks are what they say";
-/// That pages are there under their locks only.
+/// A page is cached only under its lock.
 pub const PAGES: &str = "no stale page";
-/// That pins are there under their locks only.
+/// A page is pinned only under its lock.
 pub const PINS: &str = "pins under locks";
-/// That `ordered` keeps its promise.
+/// `ordered` stays within its bound on lock cycles.
 pub const CYCLES: &str = "cycles are bounded";
-/// That there is something to look at.
+/// Some execution finishes all tasks, so the check is not vacuous.
 pub const THROUGH: &str = "everybody can get through";
-/// That nothing else is wrong.
+/// No invariant is broken, and no wait fails.
 pub const RIGHT: &str = "nothing goes wrong";
 
-/// All of them.
 pub fn all() -> Vec<Property<World>> {
     vec![
         Property::always(ENDS, |world, state| !is_deadlock(world, state)),
@@ -55,19 +54,20 @@ pub fn all() -> Vec<Property<World>> {
     ]
 }
 
-/// Whether some task has something left to do and nothing can happen any more.
+/// Returns whether a task is unfinished although the world can make no progress.
 pub fn is_deadlock(world: &World, state: &Cluster) -> bool {
     !state.tasks.iter().all(|task| task.is_over()) && world.is_still(state)
 }
 
-/// What is done wrong on purpose makes tasks wait for other things than locks.
+/// Checks that the lock manager detects any deadlock. Sabotaged worlds are exempt, because their tasks can wait for
+/// things other than locks.
 fn is_seen(world: &World, state: &Cluster) -> bool {
     world.setup.sabotage.is_some()
         || !is_deadlock(world, state)
         || !waits::graph(world, state).cycles.is_empty()
 }
 
-/// What the lock manager lets a node do under a lock.
+/// Returns the glock state that the lock manager has granted to a place.
 fn granted(world: &World, state: &Cluster, place: usize) -> State {
     let lock = usize::from(world.setup.lock_of(place));
     let node = usize::from(world.setup.node_of(place));
@@ -113,7 +113,7 @@ fn cycles(world: &World, state: &Cluster) -> bool {
     })
 }
 
-/// What went wrong, if something did.
+/// Returns the first violation recorded by a task or a site, if any.
 pub fn wrong(state: &Cluster) -> Option<&'static str> {
     let tasks = state.tasks.iter().filter_map(|task| task.wrong);
     let sites = state.sites.iter().filter_map(|site| site.violation);

@@ -1,23 +1,21 @@
-//! Going round in a part of the graph of states, as a fair scheduler could.
+//! Finds a fair cycle within one component of the state graph.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
-use crate::endless::Fairness;
 use crate::graph::Graph;
 
-/// A component that may be gone round in.
+/// A strongly connected component that may contain a fair cycle.
 pub(crate) struct Round<'a, A, F> {
-    /// The graph.
     pub(crate) graph: &'a Graph<A>,
     /// The component's states.
     pub(crate) inside: BTreeSet<u32>,
-    /// When what is possible has to happen.
+    /// Returns each action's fairness.
     pub(crate) fairness: &'a F,
 }
 
 impl<A: Copy + Ord, F: Fn(&A) -> Fairness> Round<'_, A, F> {
-    /// The states in which something is possible that has to happen and always leads out; none if a fair
-    /// scheduler can stay in the component.
+    /// Returns the states with an enabled action that must eventually happen and always leaves the component. The set
+    /// is empty if a fair scheduler can stay in the component.
     pub(crate) fn left_some_time(&self) -> BTreeSet<u32> {
         let mut possible: BTreeMap<A, usize> = BTreeMap::new();
         let mut stays = BTreeSet::new();
@@ -44,8 +42,8 @@ impl<A: Copy + Ord, F: Fn(&A) -> Fairness> Round<'_, A, F> {
         self.inside.iter().filter(leaves).copied().collect()
     }
 
-    /// What has to happen on a way through `states`, the last of which is reached by `action`, if it is to
-    /// be fair: what is still to do of `owed`.
+    /// Removes from `owed` the obligations that taking `action` to state `to` meets: the action itself, and weakly fair
+    /// actions that are disabled in `to`.
     fn pay(&self, owed: &mut BTreeSet<A>, action: A, to: u32) {
         let there: BTreeSet<A> = self.graph.possible(to).collect();
         owed.retain(|one| {
@@ -54,8 +52,8 @@ impl<A: Copy + Ord, F: Fn(&A) -> Fairness> Round<'_, A, F> {
         });
     }
 
-    /// A way from `start` through the component and back that is fair: what is possible at the start, and
-    /// what is strongly fair and possible anywhere in the component, happens on it or stops being possible.
+    /// Returns a fair cycle from `start` through the component. Each weakly fair action that is enabled at `start` is
+    /// taken or becomes disabled. Each strongly fair action that is enabled anywhere in the component is taken.
     pub(crate) fn walk(&self, start: u32) -> Vec<A> {
         let is = |fairness| move |action: &A| (self.fairness)(action) == fairness;
         let at_start = self.graph.possible(start).filter(is(Fairness::Weak));
@@ -86,7 +84,7 @@ impl<A: Copy + Ord, F: Fn(&A) -> Fairness> Round<'_, A, F> {
         way
     }
 
-    /// The shortest way inside of the component from `from` to an edge that `ends` is true of.
+    /// Returns the shortest path within the component from `from` to an edge that satisfies `ends`.
     fn way(&self, from: u32, ends: impl Fn(A, u32) -> bool) -> Vec<(A, u32)> {
         let mut came: HashMap<u32, (u32, A)> = HashMap::new();
         let mut pending = VecDeque::from([from]);
@@ -114,4 +112,15 @@ impl<A: Copy + Ord, F: Fn(&A) -> Fairness> Round<'_, A, F> {
         }
         unreachable!("everything in a component is reached from everywhere in it")
     }
+}
+
+/// When an enabled action must eventually happen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fairness {
+    /// Never.
+    None,
+    /// If it stays enabled forever, like a thread that is ready to run.
+    Weak,
+    /// If it is enabled infinitely often, like a timer that other tasks cannot stop.
+    Strong,
 }

@@ -1,39 +1,35 @@
-//! What is explored: nodes, locks, tasks, a policy.
+//! The parameters of a world: nodes, locks, tasks and a policy.
 
 use std::fmt;
 
-use fs_core::fault::{Access, Direction, Policy};
+use fs_core::direct_io::{Access, Direction, Policy};
 use fs_core::order::Key;
 use glock_core::{GlockName, GlockType};
 
 use crate::sabotage::Sabotage;
 
-/// The most nodes.
 pub const NODES_MAX: usize = 3;
-/// The most locks.
 pub const LOCKS_MAX: usize = 6;
 
 /// A lock: files come first, then resource groups, so that the numbers are the global order.
 pub type Lock = u8;
 
-/// What a task does, once.
+/// The operation that a task performs, once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Work {
     /// Direct I/O on `target`; its buffer is mapped from other files, or from the target itself. A write
     /// into a hole finds that it needs EX.
     Direct {
-        /// Read or write.
         direction: Direction,
         /// The file that it reads or writes.
         target: Lock,
-        /// The buffer's pages: whose each is, and what is done to it.
+        /// The buffer's pages: the file that each is mapped from, and how it is accessed.
         buffer: Vec<(Lock, Access)>,
     },
     /// A load from a mapping, or a store to it.
     Touch {
         /// The file that is mapped.
         lock: Lock,
-        /// Load or store.
         access: Access,
     },
     /// An operation on several inodes, such as a rename, and a transaction under all their locks.
@@ -55,11 +51,10 @@ pub enum Work {
 pub enum Order {
     /// One after the other in the global order.
     Sorted,
-    /// All at once, in any order; whoever does not get them within a time gives all of them up and asks
-    /// again, as gfs2's rename does. The time is longer than everything takes that ends by itself, but for
-    /// `early` times.
+    /// All at once, in any order. After a timeout, the task releases all of them and retries, as gfs2's rename does.
+    /// The timeout expires only if nothing else can happen, except for up to `early` times.
     AtOnce {
-        /// How often it ends too early.
+        /// How often the timeout may expire prematurely.
         early: u8,
     },
 }
@@ -67,18 +62,16 @@ pub enum Order {
 /// One task: where it runs and what it does.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Plan {
-    /// Its node.
     pub node: u8,
-    /// Its work.
     pub work: Work,
 }
 
 /// A world to explore.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// The rules of direct I/O.
+    /// The direct-I/O policy.
     pub policy: Policy,
-    /// The bound on rounds without progress, where the policy needs one.
+    /// The bound on rounds without progress, if the policy needs one.
     pub rounds_max: Option<u32>,
     /// Whether pages that were faulted in are protected by the minimum hold time.
     pub hold_time: bool,
@@ -86,35 +79,33 @@ pub struct Setup {
     pub slow: bool,
     /// How many nodes there are.
     pub nodes: u8,
-    /// How many files.
     pub files: u8,
     /// How many resource groups.
     pub groups: u8,
-    /// Files whose page is a hole, each with the group that it gets its block of when it is written: the
-    /// inode's lock is held, then the group's, then a transaction.
+    /// Files whose page is a hole, each with the resource group that a write allocates from. The write takes the
+    /// inode's lock, then the group's, then opens a transaction.
     pub holes: Vec<(Lock, Lock)>,
-    /// The tasks.
     pub tasks: Vec<Plan>,
-    /// Pages that are in a node's cache at the start, with the lock: node, file, what was done to it.
+    /// Pages that are initially cached, together with their locks: node, file and kind of access.
     pub cached: Vec<(u8, Lock, Access)>,
     /// How many pages a direct I/O pins before it submits them.
     pub pins_max: u8,
     /// Whether a direct I/O that waits for a lock may be interrupted.
     pub interrupts: bool,
-    /// The node that loses its patience, at any moment, while it waits for its first lock on something
+    /// The node whose patience timer may expire at any moment while it waits for its first lock on a resource
     /// ([`Newcomer`](glock_core::Newcomer)).
     pub impatient: Option<u8>,
-    /// What is done wrong on purpose.
+    /// A deliberately injected bug.
     pub sabotage: Option<Sabotage>,
 }
 
 impl Setup {
-    /// `nodes` nodes with `files` files and no task yet.
+    /// Creates a setup without tasks.
     #[must_use]
     pub const fn new(policy: Policy, nodes: u8, files: u8) -> Self {
         Self {
             policy,
-            // The bounds of the policies are large only so that they are rarely reached.
+            // A small bound is enough: the real bounds are large only so that they are rarely reached.
             rounds_max: Some(2),
             hold_time: true,
             slow: false,
@@ -131,14 +122,14 @@ impl Setup {
         }
     }
 
-    /// With another task.
+    /// Adds a task.
     #[must_use]
     pub fn with(mut self, node: u8, work: Work) -> Self {
         self.tasks.push(Plan { node, work });
         self
     }
 
-    /// With a direct I/O of `target` whose buffer are pages of `buffer`.
+    /// Adds a direct I/O on `target` whose buffer has one page from each file in `buffer`.
     #[must_use]
     pub fn direct(self, node: u8, direction: Direction, target: Lock, buffer: &[Lock]) -> Self {
         let access = direction.access();
@@ -151,7 +142,7 @@ impl Setup {
         self.with(node, work)
     }
 
-    /// With another resource group, and a hole in each of these files that is to be filled from it.
+    /// Adds a resource group, and gives each of `files` a hole that is allocated from it.
     #[must_use]
     pub fn holes_in(mut self, files: &[Lock]) -> Self {
         let group = self.locks();
@@ -160,7 +151,7 @@ impl Setup {
         self
     }
 
-    /// The group of which a file's page gets its block when it is written, if it has none.
+    /// Returns the resource group that a write to the file allocates from, if its page is a hole.
     #[must_use]
     pub fn hole(&self, lock: Lock) -> Option<Lock> {
         let mut holes = self.holes.iter();
@@ -169,31 +160,29 @@ impl Setup {
             .map(|&(_, group)| group)
     }
 
-    /// How many locks there are.
+    /// Returns the number of locks.
     #[must_use]
     pub const fn locks(&self) -> u8 {
         self.files + self.groups
     }
 
-    /// The number of a node's side of a lock.
+    /// Returns the index of a *place*: one node's side of one lock.
     #[must_use]
     pub const fn place(&self, node: u8, lock: Lock) -> usize {
         (node * self.locks() + lock) as usize
     }
 
-    /// The node of a place.
     #[must_use]
     pub const fn node_of(&self, place: usize) -> u8 {
         place as u8 / self.locks()
     }
 
-    /// The lock of a place.
     #[must_use]
     pub const fn lock_of(&self, place: usize) -> Lock {
         place as u8 % self.locks()
     }
 
-    /// The glock's name.
+    /// Returns the glock's name.
     #[must_use]
     pub const fn name(&self, lock: Lock) -> GlockName {
         if lock < self.files {
@@ -206,7 +195,7 @@ impl Setup {
         }
     }
 
-    /// What it is called in a trace.
+    /// Returns the lock's name in a trace.
     #[must_use]
     pub fn word(&self, lock: Lock) -> String {
         if lock < self.files {
@@ -217,13 +206,13 @@ impl Setup {
     }
 }
 
-/// The file's key in the order of locks.
+/// Returns the file's key in the lock order.
 #[must_use]
 pub const fn key_of(lock: Lock) -> Key {
     Key::new(0, lock as u64)
 }
 
-/// The file of a key.
+/// Returns the file for a key.
 #[must_use]
 pub const fn lock_of(key: Key) -> Lock {
     key.inode as Lock

@@ -1,13 +1,13 @@
-//! A node's side of one lock: the real glock machine, the page that it protects, and what is on its way to
-//! the lock manager and back.
+//! A node's side of one lock: the real glock state machine, the page that it protects, and the messages in transit to
+//! and from the lock manager.
 //!
-//! Each file has one page: the range that direct I/O on the file moves, and what mappings of the file map.
-//! What happens with several pages of a file is the same several times, under the same lock.
+//! Each file has one page, which direct I/O transfers and mappings map. More pages would only repeat the same behaviour
+//! under the same lock.
 
 use std::collections::VecDeque;
 
 use dlm_core::{Owner, Tick, Token};
-use fs_core::fault::Access;
+use fs_core::direct_io::Access;
 use glock_core::glock::{Phase, Transition};
 use glock_core::invariants;
 use glock_core::{
@@ -16,19 +16,17 @@ use glock_core::{
 
 use crate::master::News;
 
-/// The minimum hold time, in ticks. A glock's clock stands still between two of its timers, so that one
-/// tick stands for all times.
+/// The minimum hold time, in ticks. A glock's clock is frozen between two of its timers, so one tick represents any
+/// duration.
 const HOLD: u64 = 1;
-/// What it shows. There is room for a change before it, of which the hold time is over.
+/// The frozen clock's value. It leaves room for an earlier state change whose hold time has expired.
 const NOW: Tick = Tick(HOLD);
 
-/// What the machine tells a task: it holds the lock, or why it does not.
-pub(crate) type Answer = (HolderId, Result<(), Failure>);
+/// The glock's answer to a task: a grant, or the reason for the failure.
+pub(crate) type HolderResult = (HolderId, Result<(), Failure>);
 
-/// See the module's text.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Site {
-    /// The machine.
     pub(crate) glock: Glock,
     /// Whether the page is in the cache, mapped and readable.
     pub(crate) resident: bool,
@@ -36,18 +34,18 @@ pub(crate) struct Site {
     pub(crate) dirty: bool,
     /// How many pins it has.
     pub(crate) pins: u8,
-    /// Whether the machine's timer runs.
+    /// Whether the glock's timer is running.
     armed: bool,
     /// Messages to the lock manager.
     pub(crate) up: VecDeque<Message>,
-    /// What it said.
+    /// Messages from the lock manager.
     pub(crate) down: VecDeque<News>,
-    /// The invariant of the machine that was broken, if one was.
+    /// The glock invariant that was violated, if any.
     pub(crate) violation: Option<&'static str>,
 }
 
 impl Site {
-    /// A lock of which nothing is cached.
+    /// Creates a site with nothing cached.
     pub(crate) fn new(name: GlockName, hold_time: bool) -> Self {
         let hold = if hold_time {
             HoldTime::fixed(HOLD)
@@ -66,18 +64,18 @@ impl Site {
         }
     }
 
-    /// One thing that happens to the machine.
-    pub(crate) fn step(&mut self, input: Input, answers: &mut Vec<Answer>) {
+    /// Passes one input to the glock.
+    pub(crate) fn step(&mut self, input: Input, answers: &mut Vec<HolderResult>) {
         self.step_at(NOW, input, answers);
     }
 
-    /// Until when the lock is good for an operation that needs others with it.
+    /// Returns until when the lock is usable by an operation that also needs other locks.
     pub(crate) fn useful_until(&self) -> Tick {
         self.glock.useful_until(NOW)
     }
 
-    /// The machine's timer ends.
-    pub(crate) fn timer(&mut self, answers: &mut Vec<Answer>) {
+    /// Fires the glock's timer.
+    pub(crate) fn timer(&mut self, answers: &mut Vec<HolderResult>) {
         let patience = self.glock.patience_ends();
         self.armed &= patience.is_some();
         let then = patience.unwrap_or(NOW.plus(HOLD));
@@ -85,7 +83,7 @@ impl Site {
         self.glock.rebase(then, NOW);
     }
 
-    fn step_at(&mut self, now: Tick, input: Input, answers: &mut Vec<Answer>) {
+    fn step_at(&mut self, now: Tick, input: Input, answers: &mut Vec<HolderResult>) {
         let mut outputs = Vec::new();
         self.glock.step(now, input, &mut outputs);
         let mut at = 0;
@@ -94,15 +92,15 @@ impl Site {
             match output {
                 Output::Granted { holder, .. } => answers.push((holder, Ok(()))),
                 Output::Failed { holder, why } => answers.push((holder, Err(why))),
-                // The phase says which hook runs.
+                // The glock's phase already records which hook is running.
                 Output::Sync | Output::Invalidate { .. } => {}
-                // As on the node: nothing but pages is read in, and those when they are needed.
+                // As on a real node, only pages are read in, and only on demand.
                 Output::Instantiate => {
                     let done = Input::Instantiated { ok: true };
                     self.glock.step(now, done, &mut outputs);
                 }
                 Output::Dlm(message) => self.up.push_back(anonymous(message)),
-                // Whether that one ends is the world's to say.
+                // `World::time_passes` decides separately whether the patience timer expires.
                 Output::ArmTimer { at } => self.armed |= self.glock.patience_ends() != Some(at),
             }
         }
@@ -111,8 +109,8 @@ impl Site {
         }
     }
 
-    /// The lock manager's next word.
-    pub(crate) fn hear(&mut self, answers: &mut Vec<Answer>) {
+    /// Delivers the lock manager's next message.
+    pub(crate) fn hear(&mut self, answers: &mut Vec<HolderResult>) {
         let input = match self.down.pop_front() {
             Some(News::Reply { status, mode }) => Input::Reply {
                 value: None,
@@ -126,14 +124,14 @@ impl Site {
         self.step(input, answers);
     }
 
-    /// Whether the timer runs and there is something that it would end.
+    /// Returns whether the timer is running and a demotion is waiting for it.
     pub(crate) fn waits_for_time(&self) -> bool {
         let held = || self.glock.holders().any(|holder| holder.granted);
         let delayed = |demand: Demand| !demand.is_due(NOW) || !held();
         self.armed && self.glock.demand().is_some_and(delayed)
     }
 
-    /// The change whose write-back runs. It flushes the log first.
+    /// Returns the transition whose write-back is running. A write-back flushes the log first.
     pub(crate) fn syncing(&self) -> Option<Transition> {
         match *self.glock.phase() {
             Phase::Syncing(change) => Some(change),
@@ -141,7 +139,7 @@ impl Site {
         }
     }
 
-    /// The change whose invalidation runs. It waits for pins.
+    /// Returns the transition whose invalidation is running. An invalidation waits for pins.
     pub(crate) fn invalidating(&self) -> Option<Transition> {
         match *self.glock.phase() {
             Phase::Invalidating(change) => Some(change),
@@ -149,8 +147,8 @@ impl Site {
         }
     }
 
-    /// The hook that runs has done its work.
-    pub(crate) fn hook_done(&mut self, keeps_pages: bool, answers: &mut Vec<Answer>) {
+    /// Completes the running hook.
+    pub(crate) fn hook_done(&mut self, keeps_pages: bool, answers: &mut Vec<HolderResult>) {
         self.dirty = false;
         if self.invalidating().is_some() && !keeps_pages {
             self.resident = false;
@@ -158,13 +156,13 @@ impl Site {
         self.step(Input::HookDone, answers);
     }
 
-    /// The page is brought in under a hold that covers `access`.
+    /// Brings the page in. The caller holds the lock in a state that covers `access`.
     pub(crate) const fn touch(&mut self, access: Access) {
         self.resident = true;
         self.dirty |= matches!(access, Access::Write);
     }
 
-    /// Whether a load or a store gets by without a fault.
+    /// Returns whether a load or store succeeds without a fault.
     pub(crate) const fn is_mapped(&self, access: Access) -> bool {
         match access {
             Access::Read => self.resident,
@@ -172,8 +170,8 @@ impl Site {
         }
     }
 
-    /// Whether the node may have anything cached: more than the machine's state, since that is what the
-    /// lock manager last confirmed.
+    /// Returns the state that the cached page requires. This comes from the page, because the glock's own state is only
+    /// what the lock manager last confirmed.
     pub(crate) fn caches(&self) -> State {
         match (self.resident, self.dirty) {
             (false, _) => State::Un,
@@ -183,7 +181,7 @@ impl Site {
     }
 }
 
-/// The lock manager does nothing with the task's number but show it.
+/// Clears the task's number, which the lock manager uses only for display.
 const fn anonymous(message: Message) -> Message {
     let nobody = Owner(0);
     match message {

@@ -1,20 +1,18 @@
-//! A task: what it holds, and what it has yet to do.
+//! A task's held locks and remaining steps.
 
-use fs_core::fault::{Access, Action, Event};
+use fs_core::direct_io::{Access, Action, Event, LockSet, Why};
 use glock_core::{HolderFlags, Release, State};
 
-use crate::io::Io;
 use crate::setup::{LOCKS_MAX, Lock, Order, Work};
 
-/// What a task has to do with a lock.
+/// A task's relation to one lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Hold {
-    /// Nothing.
     #[default]
     Free,
-    /// It asked for it in this state and has no answer yet.
+    /// Requested in this state, and not yet answered.
     Asked(State),
-    /// It holds it in this state.
+    /// Held in this state.
     Held(State),
 }
 
@@ -23,44 +21,36 @@ pub(crate) enum Hold {
 pub(crate) enum Step {
     /// Asks for a lock and waits for the answer.
     Lock {
-        /// Which.
         lock: Lock,
-        /// The state.
         state: State,
-        /// How.
         flags: HolderFlags,
     },
-    /// Asks for a lock, and goes on.
+    /// Requests a lock without waiting.
     Ask {
-        /// Which. The state is EX.
+        /// Always requested in EX.
         lock: Lock,
     },
-    /// Everything that was asked for is held.
+    /// Waits until all requested locks are held.
     Collect,
-    /// Lets a lock go.
     Unlock {
-        /// Which.
         lock: Lock,
-        /// How.
         release: Release,
     },
-    /// A load from a mapping or a store to it; it faults where it has to, as often as it has to.
+    /// Loads from or stores to a mapping, faulting as often as necessary.
     Access {
         /// The file.
         lock: Lock,
-        /// Load or store.
         access: Access,
-        /// Whether a fault was served for it, and it is tried again.
+        /// Whether this is a retry after a fault was served.
         again: bool,
     },
     /// Brings the file's page in; its lock is held.
     Page {
         /// The file.
         lock: Lock,
-        /// What is done to the page.
         access: Access,
     },
-    /// The file's page has a block now, and is in the cache; its lock and the group's are held, and a
+    /// Allocates a block for the file's page and caches the page. The file's and the group's locks are held, and a
     /// transaction is open.
     Fill {
         /// The file.
@@ -71,32 +61,31 @@ pub(crate) enum Step {
         /// The file.
         lock: Lock,
     },
-    /// Opens a transaction. It waits for a flush of the log that is under way.
+    /// Opens a transaction, after waiting for any log flush in progress.
     Begin,
     /// Ends the transaction.
     Commit,
-    /// A direct I/O begins a pass: a record from its first event to its last.
+    /// Begins a pass of a direct I/O, which spans one lock set from its first event to its last.
     Pass,
-    /// The pass looks at the buffer's next page.
+    /// Handles the buffer's next page.
     Walk,
-    /// The record is told something.
+    /// Passes an event to the lock set.
     Tell(Event),
-    /// The record is told how its trylock ended.
-    Answer,
-    /// What the record wants done.
+    /// Passes the result of a trylock to the lock set.
+    HolderResult,
+    /// Executes an action of the lock set.
     Do(Action),
-    /// What was read into bounce memory, from this page of the buffer on, is copied out.
+    /// Copies read data out of the bounce buffer, starting at this page.
     CopyOut(u8),
-    /// The pass is over: if the I/O is not, by which path it goes on.
+    /// Ends the pass, and chooses the path for the rest of the I/O, if any.
     Route,
 }
 
-/// See the module's text.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Task {
-    /// The next step is the last one.
+    /// A stack: the next step is at the end.
     pub(crate) steps: Vec<Step>,
-    /// What it has to do with each lock.
+    /// Indexed by lock.
     pub(crate) holds: [Hold; LOCKS_MAX],
     /// The files whose pages it has pinned, once for each pin.
     pub(crate) pins: Vec<Lock>,
@@ -104,16 +93,15 @@ pub(crate) struct Task {
     pub(crate) in_transaction: bool,
     /// Whether its last trylock failed.
     pub(crate) refused: bool,
-    /// How many of its waits for several locks may still end too early.
+    /// How many more of its waits for several locks may time out prematurely.
     pub(crate) early: u8,
-    /// The direct I/O that it is in.
+    /// The direct I/O in progress.
     pub(crate) io: Option<Box<Io>>,
-    /// What went wrong that never may, if something did.
+    /// The violation that the task ran into, if any.
     pub(crate) wrong: Option<&'static str>,
 }
 
 impl Task {
-    /// A task that has yet to begin.
     pub(crate) fn new(work: &Work) -> Self {
         let mut task = Self {
             steps: Vec::new(),
@@ -143,7 +131,7 @@ impl Task {
         task
     }
 
-    /// Puts steps before all others, the first one first.
+    /// Schedules `steps`, in order, before all pending steps.
     pub(crate) fn then(&mut self, steps: &[Step]) {
         self.steps.extend(steps.iter().rev());
     }
@@ -178,7 +166,7 @@ impl Task {
         self.then(&steps);
     }
 
-    /// Gives up what it was about to do: it only releases what it holds.
+    /// Discards the pending steps, and schedules the release of all held locks.
     pub(crate) fn abandon(&mut self) {
         self.steps.clear();
         if self.io.as_ref().is_some_and(|io| io.record.is_some()) {
@@ -194,17 +182,16 @@ impl Task {
         }
     }
 
-    /// Whether everything is done.
     pub(crate) fn is_over(&self) -> bool {
         self.steps.is_empty()
     }
 
-    /// Whether it waits for an answer.
+    /// Returns whether the task is waiting for a lock.
     pub(crate) fn waits(&self) -> bool {
         self.asked().is_some()
     }
 
-    /// The first lock of those that it waits for.
+    /// Returns the lowest lock that the task is waiting for.
     pub(crate) fn asked(&self) -> Option<Lock> {
         let asked = self
             .holds
@@ -213,7 +200,7 @@ impl Task {
         asked.map(|lock| lock as Lock)
     }
 
-    /// The file whose page it is about to use, after a fault for it was served.
+    /// Returns the file whose page the task is about to access after a served fault.
     pub(crate) fn uses_fault(&self) -> Option<Lock> {
         match self.steps.last() {
             Some(&Step::Access {
@@ -223,13 +210,13 @@ impl Task {
         }
     }
 
-    /// Whether it waits for several locks at once.
+    /// Returns whether the task is waiting for several locks at once.
     pub(crate) fn waits_for_all(&self) -> bool {
         self.steps.last() == Some(&Step::Collect) && self.waits()
     }
 }
 
-/// Waits for a lock in EX.
+/// Returns the step that waits for a lock in EX.
 pub(crate) const fn exclusive(lock: Lock) -> Step {
     Step::Lock {
         lock,
@@ -238,7 +225,7 @@ pub(crate) const fn exclusive(lock: Lock) -> Step {
     }
 }
 
-/// Touches one page of a file under its lock, with nothing else held, as bounce memory is filled and emptied.
+/// Returns the steps that touch a file's page under only its own lock, as in a copy to or from a bounce buffer.
 pub(crate) const fn alone(lock: Lock, access: Access, flags: HolderFlags) -> [Step; 3] {
     [
         Step::Lock {
@@ -254,8 +241,8 @@ pub(crate) const fn alone(lock: Lock, access: Access, flags: HolderFlags) -> [St
     ]
 }
 
-/// What comes before a page of a hole is written under its inode's lock: the order is inode, resource group,
-/// transaction.
+/// Returns the steps that allocate a block for a hole, under the inode's lock. The correct order is inode, resource
+/// group, transaction.
 pub(crate) const fn allocate(lock: Lock, group: Lock, transaction_first: bool) -> [Step; 5] {
     let (first, second) = if transaction_first {
         (Step::Begin, exclusive(group))
@@ -268,4 +255,39 @@ pub(crate) const fn allocate(lock: Lock, group: Lock, transaction_first: bool) -
         release,
     };
     [first, second, Step::Fill { lock }, Step::Commit, unlock]
+}
+
+/// The progress of a direct I/O.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Io {
+    /// The lock set of the current pass.
+    pub(crate) record: Option<LockSet>,
+    /// The walk's current page of the buffer.
+    pub(crate) at: u8,
+    /// How many pages were transferred.
+    pub(crate) done: u8,
+    /// A bitmap of the pages that use the bounce buffer.
+    pub(crate) bounced: u8,
+    /// Why the last pass left the direct path.
+    pub(crate) left: Option<Why>,
+    /// Under `ordered`: how often locks were dropped to be taken again in order.
+    pub(crate) cycles: u8,
+}
+
+impl Io {
+    pub(crate) const fn new() -> Self {
+        Self {
+            record: None,
+            at: 0,
+            done: 0,
+            bounced: 0,
+            left: None,
+            cycles: 0,
+        }
+    }
+
+    /// Returns whether a page uses the bounce buffer.
+    pub(crate) const fn is_bounced(&self, page: u8) -> bool {
+        self.bounced >> page & 1 == 1
+    }
 }

@@ -1,8 +1,8 @@
-//! What happened, in words.
+//! Formats executions as text.
 
 use std::fmt::{self, Write};
 
-use fs_core::fault::{Access, Action, Event};
+use fs_core::direct_io::{Access, Action, Event};
 use glock_core::{HolderFlags, Message, State};
 use stateright::Model;
 
@@ -17,11 +17,11 @@ use crate::world::{Cluster, Happening, World};
 pub struct Trace<'a> {
     world: &'a World,
     happenings: &'a [Happening],
-    /// From where on it goes round for ever.
+    /// The index at which the infinite cycle begins.
     round: Option<usize>,
 }
 
-/// What happened up to a state.
+/// Returns a printable trace of the path to a state.
 #[must_use]
 pub const fn trace<'a>(world: &'a World, happenings: &'a [Happening]) -> Trace<'a> {
     Trace {
@@ -31,7 +31,7 @@ pub const fn trace<'a>(world: &'a World, happenings: &'a [Happening]) -> Trace<'
     }
 }
 
-/// An execution that never ends, in words.
+/// Formats an execution that never ends.
 #[must_use]
 pub fn endless(world: &World, found: &Endless<Happening>) -> String {
     let all = [&found.before[..], &found.cycle].concat();
@@ -82,7 +82,7 @@ fn node(node: u8) -> char {
 }
 
 impl World {
-    /// One step in words.
+    /// Describes one step.
     #[must_use]
     pub fn say(&self, before: &Cluster, happening: Happening, after: &Cluster) -> String {
         let place = |place: u8| {
@@ -183,7 +183,7 @@ impl World {
         }
     }
 
-    /// Who holds what and waits for what.
+    /// Describes the locks that each task holds and waits for.
     #[must_use]
     pub fn sum_up(&self, state: &Cluster) -> String {
         let mut text = String::new();

@@ -1,25 +1,33 @@
-//! One step of one task, and what follows from it at once.
+//! Executes one step of one task, with its immediate consequences.
 //!
-//! What a task does by itself, between two things that others can see, happens together with the first of
-//! them: it would only multiply the states. What others can see, or change, is a step of its own: taking and
-//! releasing a lock, a load or store, opening a transaction.
+//! Steps that other tasks cannot observe run together with the preceding observable step, because interleaving them
+//! would only multiply the states. A step that other tasks can observe or affect runs separately: taking or releasing a
+//! lock, a load or store, or opening a transaction.
 
 use dlm_core::Owner;
-use fs_core::fault::{Access, Action, Event, Trial};
+use fs_core::direct_io::{Access, Action, Event, Policy, Trial};
 use glock_core::{Failure, HolderFlags, HolderId, Input, Release, State};
 
-use crate::io;
+use crate::master::Master;
 use crate::sabotage::Sabotage;
 use crate::setup::{Lock, Setup, Work, lock_of};
-use crate::site::{Answer, Site};
-use crate::task::{Hold, Step, Task, allocate, alone};
-use crate::world::Cluster;
+use crate::shared::Shared;
+use crate::site::{HolderResult, Site};
+use crate::task::{Hold, Io, Step, Task, allocate, alone};
 
-/// A state in the making.
+/// A state: the lock manager, the nodes, the tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Cluster {
+    /// The table of each lock.
+    pub(crate) masters: Vec<Master>,
+    /// Each node's side of each lock: see [`Setup::place`].
+    pub(crate) sites: Vec<Shared<Site>>,
+    pub(crate) tasks: Vec<Shared<Task>>,
+}
+
+/// A state under construction.
 pub(crate) struct Turn<'a> {
-    /// What is explored.
     pub(crate) setup: &'a Setup,
-    /// The state.
     pub(crate) state: Cluster,
 }
 
@@ -30,7 +38,7 @@ impl<'a> Turn<'a> {
         Self { setup, state }
     }
 
-    /// The state, whole again.
+    /// Seals and returns the new state.
     pub(crate) fn end(mut self) -> Cluster {
         for site in &mut self.state.sites {
             site.seal();
@@ -41,7 +49,7 @@ impl<'a> Turn<'a> {
         self.state
     }
 
-    /// A task, to be changed.
+    /// Returns a task for modification.
     pub(crate) fn task(&mut self, task: usize) -> &mut Task {
         self.state.tasks[task].edit()
     }
@@ -50,13 +58,13 @@ impl<'a> Turn<'a> {
         self.setup.place(self.setup.tasks[task].node, lock)
     }
 
-    /// The side of `lock` on the task's node, to be changed.
+    /// Returns the site of `lock` on the task's node, for modification.
     pub(crate) fn site(&mut self, task: usize, lock: Lock) -> &mut Site {
         let place = self.place(task, lock);
         self.state.sites[place].edit()
     }
 
-    /// The task's next step.
+    /// Runs the task's next step.
     pub(crate) fn step(&mut self, task: usize) {
         let Some(step) = self.task(task).steps.pop() else {
             return;
@@ -89,7 +97,7 @@ impl<'a> Turn<'a> {
                     Trial::OneCallback => HolderFlags::TRY_1CB,
                     Trial::Local => HolderFlags::NOBLOCK,
                 };
-                self.task(task).then(&[Step::Answer]);
+                self.task(task).then(&[Step::HolderResult]);
                 self.ask(task, lock_of(held.key), held.state, flags);
             }
             Step::Do(Action::Unlock { key, cycle }) => {
@@ -100,13 +108,13 @@ impl<'a> Turn<'a> {
                 };
                 self.unlock(task, lock_of(key), release);
             }
-            // One that had to wait for something.
+            // A local step that `settle` could not run earlier.
             other => self.own_step(task, other),
         }
         self.settle(task);
     }
 
-    /// Does what no other task can see, until there is something that one can.
+    /// Runs the task's steps until one is blocked or observable by other tasks.
     pub(crate) fn settle(&mut self, task: usize) {
         while let Some(&step) = self.state.tasks[task].steps.last() {
             let seen = is_seen(self.setup, &self.state, task, step);
@@ -133,7 +141,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Whether the page is a hole that is about to be written: then it is filled first, and `step` comes again.
+    /// Returns whether the access writes to a hole. If so, schedules the allocation and then `step` again.
     pub(crate) fn needs_block(
         &mut self,
         task: usize,
@@ -155,7 +163,7 @@ impl<'a> Turn<'a> {
         true
     }
 
-    /// The page of a file is written back and dropped, under its lock.
+    /// Writes back and drops a file's page, under its lock.
     pub(crate) fn clear(&mut self, task: usize, lock: Lock) {
         let site = self.site(task, lock);
         (site.resident, site.dirty) = (false, false);
@@ -174,7 +182,7 @@ impl<'a> Turn<'a> {
         });
     }
 
-    /// Asks for a lock that is held already: the machine would refuse the task itself, so it asks as nobody.
+    /// Requests a lock that the task already holds. Uses owner 0, because the glock would refuse a recursive request.
     pub(crate) fn convert(&mut self, task: usize, lock: Lock, state: State) {
         self.task(task).holds[usize::from(lock)] = Hold::Asked(state);
         let input = Input::Enqueue {
@@ -196,7 +204,7 @@ impl<'a> Turn<'a> {
         });
     }
 
-    /// The task gives up the lock that it waits for, and its I/O.
+    /// Cancels the task's wait for a lock, which abandons its I/O.
     pub(crate) fn interrupt(&mut self, task: usize) {
         if let Some(lock) = self.state.tasks[task].asked() {
             let holder = HolderId(task as u64);
@@ -206,7 +214,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// The task has waited for several locks for long enough: it gives up all and asks again.
+    /// Times out a wait for several locks: releases them all and requests them again.
     pub(crate) fn give_up(&mut self, task: usize, locks: &[Lock], early: bool) {
         for &lock in locks {
             self.unlock(task, lock, Release::Normal);
@@ -218,8 +226,8 @@ impl<'a> Turn<'a> {
         it.ask_for_all(locks);
     }
 
-    /// Something happens at a site, and those that it concerns go on.
-    pub(crate) fn at(&mut self, place: usize, act: impl FnOnce(&mut Site, &mut Vec<Answer>)) {
+    /// Applies `act` to a site, and resumes the tasks that get an answer.
+    pub(crate) fn at(&mut self, place: usize, act: impl FnOnce(&mut Site, &mut Vec<HolderResult>)) {
         let mut answers = Vec::new();
         act(self.state.sites[place].edit(), &mut answers);
         let lock = place % usize::from(self.setup.locks());
@@ -238,7 +246,7 @@ impl<'a> Turn<'a> {
         };
         task.holds[lock] = match answer {
             Ok(()) => Hold::Held(state),
-            Err(Failure::TryFailed) if task.steps.last() == Some(&Step::Answer) => {
+            Err(Failure::TryFailed) if task.steps.last() == Some(&Step::HolderResult) => {
                 task.refused = true;
                 Hold::Free
             }
@@ -254,7 +262,7 @@ impl<'a> Turn<'a> {
     }
 }
 
-/// Whether another task can see this step, or change what it does.
+/// Returns whether another task can observe this step or affect its result.
 fn is_seen(setup: &Setup, state: &Cluster, task: usize, step: Step) -> bool {
     match step {
         Step::Lock { .. }
@@ -264,12 +272,12 @@ fn is_seen(setup: &Setup, state: &Cluster, task: usize, step: Step) -> bool {
         | Step::Begin
         | Step::Do(Action::Lock(_) | Action::Try(..) | Action::Unlock { .. }) => true,
         Step::Page { .. } => setup.slow,
-        Step::Walk => io::looks(setup, &state.tasks[task], task),
+        Step::Walk => looks(setup, &state.tasks[task], task),
         _ => false,
     }
 }
 
-/// Whether the task can go on: it waits for no lock, and nothing else is in the way of its next step.
+/// Returns whether the task can run its next step: neither a lock nor anything else blocks it.
 pub(crate) fn can_step(setup: &Setup, state: &Cluster, task: usize) -> bool {
     let (it, plan) = (&state.tasks[task], &setup.tasks[task]);
     let site = |lock| &state.sites[setup.place(plan.node, lock)];
@@ -278,7 +286,7 @@ pub(crate) fn can_step(setup: &Setup, state: &Cluster, task: usize) -> bool {
         None => false,
         Some(Step::Ask { .. }) => true,
         Some(_) if waits => false,
-        // A flush that waits or runs lets nobody in.
+        // A pending or running log flush blocks new transactions.
         Some(Step::Begin) => !(0..setup.locks()).any(|lock| site(lock).syncing().is_some()),
         Some(&Step::Clear { lock }) => site(lock).pins == 0,
         Some(Step::Do(Action::Revalidate)) => match plan.work {
@@ -287,4 +295,15 @@ pub(crate) fn can_step(setup: &Setup, state: &Cluster, task: usize) -> bool {
         },
         Some(_) => true,
     }
+}
+
+/// Checks whether the walk's next step depends on a page being resident, which other tasks can change. It does only
+/// under `nofault`, and under the sabotage that pins without a hold.
+fn looks(setup: &Setup, task: &Task, number: usize) -> bool {
+    let looks = setup.policy == Policy::Nofault || setup.sabotage == Some(Sabotage::PinsUnheld);
+    let Work::Direct { buffer, .. } = &setup.tasks[number].work else {
+        return false;
+    };
+    let at_a_page = |io: &Io| usize::from(io.at) < buffer.len() && !io.is_bounced(io.at);
+    looks && task.io.as_deref().is_some_and(at_a_page)
 }

@@ -1,8 +1,7 @@
-//! The replay of a scenario, and where the answers differ.
+//! Replays scenarios and reports the answers that differ from the recording.
 //!
-//! A recording lists the events of one step by client, and not by time; for one lock their order is the
-//! kernel's. So two answers agree if what the call returned is equal and, for every lock, the sequence of
-//! its events is.
+//! A recording groups a step's events by client, not by time, but keeps the kernel's order for each lock. So two
+//! answers agree if they have the same return value and, for every lock, the same sequence of events.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,18 +10,15 @@ use super::language::Operation;
 use super::recording::Scenario;
 use super::{Event, Kernel, What};
 
-/// A step that was answered otherwise.
+/// A step whose answer differs from the recording.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Disagreement {
-    /// In which scenario.
     pub scenario: String,
-    /// Which step.
     pub step: u64,
-    /// The operation.
     pub operation: String,
-    /// What the recording has.
+    /// The recorded answer.
     pub expected: String,
-    /// What came.
+    /// The answer in the replay.
     pub got: String,
 }
 
@@ -75,8 +71,8 @@ fn replay_one(scenario: &Scenario, kernel: &mut impl Kernel) -> Vec<Disagreement
             kernel.step(&Operation::NoBlockingCallbacks);
         }
         let (ret, events) = kernel.step(&step.operation);
-        let expected = Answer::new(&step.ret, &step.events);
-        let got = Answer::new(ret, &events);
+        let expected = ComparedReply::new(&step.ret, &step.events);
+        let got = ComparedReply::new(ret, &events);
         if expected != got {
             disagreements.push(Disagreement {
                 scenario: scenario.name.clone(),
@@ -90,15 +86,14 @@ fn replay_one(scenario: &Scenario, kernel: &mut impl Kernel) -> Vec<Disagreement
     disagreements
 }
 
-/// An answer as it is compared: by client and tag.
+/// An answer with its events grouped by client and tag, for comparison.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Answer<'a> {
+pub struct ComparedReply<'a> {
     ret: &'a str,
     events: BTreeMap<(u64, &'a str), Vec<&'a What>>,
 }
 
-impl<'a> Answer<'a> {
-    /// The answer with these events.
+impl<'a> ComparedReply<'a> {
     #[must_use]
     pub fn new(ret: &'a str, list: &'a [Event]) -> Self {
         let mut events: BTreeMap<_, Vec<&What>> = BTreeMap::new();
@@ -110,7 +105,7 @@ impl<'a> Answer<'a> {
     }
 }
 
-impl fmt::Display for Answer<'_> {
+impl fmt::Display for ComparedReply<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.ret)?;
         for ((client, tag), events) in &self.events {

@@ -17,7 +17,7 @@ use std::fmt;
 
 use dlm_core::{Mode, RequestFlags};
 
-/// What a request, conversion or unlock carries.
+/// The arguments of a request, conversion or unlock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
     /// Flags, by name or as bits.
@@ -26,68 +26,48 @@ pub struct Options {
     pub value: String,
     /// Whether the completion address is null.
     pub no_completion: bool,
-    /// The length given for the name, where it is not the name's.
+    /// Overrides the length of the resource's name.
     pub name_length: Option<usize>,
 }
 
-/// One operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Asks for a new lock.
     Lock {
-        /// Who.
         client: u64,
         /// The client's name for the lock.
         tag: String,
         /// The resource's name, before its length is changed.
         resource: String,
-        /// The mode; `None` where its number is no mode's.
+        /// `None` if the mode's number is invalid.
         mode: Option<Mode>,
-        /// The rest.
         options: Options,
     },
     /// Asks for another mode.
     Convert {
-        /// Who.
         client: u64,
-        /// Which lock.
         tag: String,
-        /// The mode; `None` where its number is no mode's.
+        /// `None` if the mode's number is invalid.
         mode: Option<Mode>,
-        /// The rest.
         options: Options,
     },
-    /// Gives a lock up, or with `CANCEL` what it waits for.
+    /// Releases a lock or, with `CANCEL`, cancels its pending operation.
     Unlock {
-        /// Who.
         client: u64,
-        /// Which lock.
         tag: String,
-        /// The rest.
         options: Options,
     },
     /// The client goes away.
-    Close {
-        /// Who.
-        client: u64,
-    },
+    Close { client: u64 },
     /// Time passes.
-    Wait {
-        /// How much, in milliseconds.
-        ms: u64,
-    },
+    Wait { ms: u64 },
     /// The tag means this lock id from now on.
-    RawLockId {
-        /// The tag.
-        tag: String,
-        /// The id.
-        number: u64,
-    },
+    RawLockId { tag: String, number: u64 },
     /// The next lock asks for no blocking callbacks.
     NoBlockingCallbacks,
 }
 
-/// A line that is not of the language.
+/// A syntax error in a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParseError(String);
 
@@ -100,10 +80,7 @@ impl fmt::Display for ParseError {
 impl std::error::Error for ParseError {}
 
 impl Operation {
-    /// Reads a line.
-    ///
-    /// # Errors
-    /// What is wrong with it.
+    /// Parses one line.
     pub fn parse(line: &str) -> Result<Self, ParseError> {
         let mut words = Words(line.split_whitespace(), line);
         let operation = match words.next("an operation")? {
@@ -194,7 +171,7 @@ impl<'a> Words<'a> {
         mode.ok_or_else(|| self.error(&format!("{word:?} is no mode")))
     }
 
-    /// All words that are left, and the mode that they leave of `mode`.
+    /// Parses the remaining words as options. Also returns `mode`, unless `modeval` overrides it.
     fn options(&mut self, mode: Mode) -> Result<(Option<Mode>, Options), ParseError> {
         let (mut mode, mut options) = (Some(mode), Options::default());
         while let Some(word) = self.0.next() {

@@ -4,14 +4,13 @@
 //! |---|---|
 //! | `language.rs` | the operations of a recording |
 //! | `recording.rs` | a recording: scenarios of steps, each with what the kernel answered |
-//! | `desk.rs` | what stands between a program and the kernel's lock manager: lock ids, tags, buffers, closed clients |
+//! | `desk.rs` | the layer between a program and the lock manager: lock ids, tags, buffers, closed clients |
 //! | `table.rs` | the lock table of `dlm-core` behind that desk |
 //! | `grpc.rs` | a lock server behind that desk, asked over gRPC |
 //! | `compare.rs` | the replay, and where the answers differ |
 //! | `random.rs` | random scenarios in the same language |
 //!
-//! Whatever answers operations is a [`Kernel`]. Another way to the lock manager implements
-//! [`desk::Locks`] and gets the rest from [`desk::Desk`].
+//! A [`Kernel`] answers operations. To add a backend, implement [`desk::Locks`] and wrap it in [`desk::Desk`].
 
 pub mod compare;
 pub mod desk;
@@ -21,23 +20,23 @@ pub mod random;
 pub mod recording;
 pub mod table;
 
-pub use compare::{Answer, Disagreement, Outcome, replay};
+#[doc(hidden)]
+pub use compare::ComparedReply as Answer;
+pub use compare::{ComparedReply, Disagreement, Outcome, replay};
 pub use grpc::Server;
 pub use language::Operation;
 pub use recording::{ReadError, Scenario, read};
 pub use table::Table;
 
-/// What a call returned: `lkid` (accepted, a lock id was given), `0`, or an errno such as `-EINVAL`.
+/// A call's return value: `lkid` (accepted, with a new lock id), `0`, or an errno such as `-EINVAL`.
 pub type Ret = &'static str;
 
-/// What arrived because of a step.
+/// A callback caused by a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// To which client.
     pub client: u64,
-    /// With the tag that the client gave the lock last.
+    /// The tag that the client last gave the lock.
     pub tag: String,
-    /// What.
     pub what: What,
 }
 
@@ -50,10 +49,10 @@ pub enum What {
         status: String,
         /// Names of status flags, in the order of their bits.
         flags: Vec<String>,
-        /// The caller's buffer without its trailing zeros, where it was copied back.
+        /// The caller's buffer without its trailing zeros, if it was copied back.
         value: Option<String>,
     },
-    /// The lock is in the way of this mode.
+    /// The lock blocks a request for this mode.
     Blocking {
         /// The mode's name.
         mode: String,
@@ -62,6 +61,6 @@ pub enum What {
 
 /// A lock manager as the recordings see one: clients, tags, return values, callbacks.
 pub trait Kernel {
-    /// Does one operation, and returns everything that came of it.
+    /// Runs one operation, and returns its return value and callbacks.
     fn step(&mut self, operation: &Operation) -> (Ret, Vec<Event>);
 }

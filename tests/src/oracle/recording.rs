@@ -6,11 +6,11 @@
 //! | `i` | the step's number in it |
 //! | `op` | the operation |
 //! | `ret` | what the call returned |
-//! | `ev` | what arrived because of it |
+//! | `ev` | the callbacks that it caused |
 //!
-//! That a lock asked for no blocking callbacks (`nobast`) is not in there; it is in the list of scenarios
-//! that the recording was made from, `NAME.scenarios.txt` beside `NAME.jsonl`, where there is one. A
-//! recording may also say it itself, by a step `nobast` or by `"nobast":true` in the lock's own.
+//! These keys do not show that a lock asked for no blocking callbacks (`nobast`). That comes from the recording's
+//! source, `NAME.scenarios.txt` beside `NAME.jsonl`, if it exists. A recording may also contain a `nobast` step, or
+//! `"nobast":true` in the lock's step.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -28,23 +28,16 @@ use super::{Event, What};
 pub enum ReadError {
     /// The file cannot be read.
     #[error("{}: {source}", path.display())]
-    File {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
+    File { path: PathBuf, source: io::Error },
     /// The file has no steps.
     #[error("{}: there is no step in it; a recording has one a line, as JSON", .0.display())]
     Empty(PathBuf),
     /// A line is not a step.
     #[error("{}:{line}: {what}", path.display())]
     Line {
-        /// In which file.
         path: PathBuf,
         /// Which line, from 1.
         line: usize,
-        /// What is wrong with it.
         what: String,
     },
 }
@@ -52,33 +45,25 @@ pub enum ReadError {
 /// A scenario: it begins with every client closed, and on resources of its own.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// Its name.
     pub name: String,
-    /// What was done.
     pub steps: Vec<Step>,
 }
 
-/// One step.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// Its number.
     pub number: u64,
     /// The operation as it stands in the recording.
     pub text: String,
-    /// The operation.
     pub operation: Operation,
     /// Whether it asks for no blocking callbacks.
     pub no_blocking_callbacks: bool,
-    /// What the call returned.
+    /// The call's return value.
     pub ret: String,
-    /// What arrived.
+    /// The callbacks that the step caused.
     pub events: Vec<Event>,
 }
 
-/// Reads a recording.
-///
-/// # Errors
-/// Where a file or a line cannot be read.
+/// Reads a recording. Fails if the file is unreadable, empty or malformed.
 pub fn read(path: &Path) -> Result<Vec<Scenario>, ReadError> {
     let text = text_of(path)?;
     let silent = silent_steps(path)?;
@@ -117,7 +102,7 @@ fn text_of(path: &Path) -> Result<String, ReadError> {
     })
 }
 
-/// Scenario and index of the steps that come behind a `nobast`.
+/// Returns the scenario and index of each step that follows a `nobast`.
 fn silent_steps(recording: &Path) -> Result<BTreeSet<(String, usize)>, ReadError> {
     let path = recording.with_extension("scenarios.txt");
     let mut found = BTreeSet::new();
@@ -183,7 +168,7 @@ fn event(json: &Value) -> Result<Event, String> {
     })
 }
 
-/// Names of status flags, in one string or in a list, in the order of their bits.
+/// Parses status flag names from a string or a list, and returns them in bit order.
 fn flags(json: &Value) -> Result<Vec<String>, String> {
     let bad = || format!("sbf {json} is no list of DEMOTED, VALNOTVALID and ALTMODE");
     let words: Vec<&str> = match json {

@@ -130,6 +130,14 @@ impl Servers {
         self.run(number);
     }
 
+    /// Gives a server another address, which all servers have in their settings from their next start on.
+    ///
+    /// # Panics
+    /// If no port is free.
+    pub fn readdress(&mut self, number: usize) {
+        self.addresses[number - 1] = free(1).expect("a free port")[0];
+    }
+
     /// Waits until every server that runs is ready: it answers, and its cluster has a leader where it is one.
     ///
     /// # Panics
@@ -247,7 +255,9 @@ impl Servers {
                 command.arg("--peer").arg(format!("{peer}={address}"));
             }
         }
-        command.args(&self.options.arguments);
+        command
+            .args(&self.options.arguments)
+            .env("STATE_DIRECTORY", self.dir.path());
         let log = self.dir.path().join(format!("server{number}.log"));
         let process = Process::start(&format!("server {number}"), &mut command, &log);
         self.processes[number - 1] = Some(process.expect("a server starts"));

@@ -1,4 +1,4 @@
-//! Servers, contenders and their witness together: what a test of faults needs.
+//! The fixture for fault tests: servers, contending clients, and their witness file.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,16 +14,15 @@ use super::contend::{LOCKSPACE, kept_name};
 use super::masters::{Masters, master_of, not_served};
 use super::{Contender, Contending, PATIENCE, Pulse, Servers, ServersOptions, Witness};
 
-/// How often something that is waited for is looked at.
+/// The polling interval.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 /// How many locks are tried at once.
 const TRIES_AT_ONCE: usize = 4096;
 
-/// What a stage is set up with.
+/// The settings of a stage.
 #[derive(Clone, Debug)]
 pub struct StageOptions {
-    /// The servers.
     pub servers: ServersOptions,
     /// How many clients there are, each a process with a session.
     pub contenders: usize,
@@ -31,7 +30,7 @@ pub struct StageOptions {
     pub locks_per_server: usize,
     /// How long each is held.
     pub hold_ms: u64,
-    /// How many locks each client keeps, beside.
+    /// How many additional locks each client holds throughout.
     pub keep: usize,
 }
 
@@ -53,35 +52,33 @@ impl Default for StageOptions {
 /// A cluster under load.
 #[derive(Debug)]
 pub struct Stage {
-    /// The servers.
     pub servers: Servers,
     /// The clients.
     pub contenders: Vec<Contender>,
-    /// What holders wrote.
+    /// The log of the holders' actions.
     pub witness: Witness,
     lockspace: LockspaceId,
     locks: Vec<String>,
     keep: usize,
 }
 
-/// What was found when a stage was taken down.
+/// The result of the checks at the end of a stage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// How many grants the witness saw.
     pub grants: usize,
-    /// What it saw that must not be.
+    /// The first violation in the witness file.
     pub violation: Option<String>,
     /// Clients whose first session lived to the end.
     pub lived: usize,
     /// Clients that lost a session, with the reason of the first loss.
     pub lost: BTreeMap<String, String>,
-    /// Locks that living sessions kept and that somebody else could have, or of which they were told that they
-    /// are lost.
+    /// Kept locks of live sessions that another client could take, or that were reported lost.
     pub locks_lost: usize,
 }
 
 impl Stage {
-    /// Starts everything; returns when every contended lock was granted to somebody.
+    /// Starts servers and clients, and waits until every contended lock has been granted.
     ///
     /// # Panics
     /// If that takes too long.
@@ -119,7 +116,7 @@ impl Stage {
         stage
     }
 
-    /// So many names for each server's part of the locks.
+    /// Picks `per_server` lock names that each server masters.
     async fn choose(&mut self, per_server: usize) {
         let client = self.client("chooser").await;
         let lockspace = client.lockspace(LOCKSPACE).await.expect("the lockspace");
@@ -135,14 +132,14 @@ impl Stage {
                 self.locks.push(name);
             }
         }
-        // It ends with this session, and is made again under the same name, with its resources in the same slots.
+        // The lockspace ends with this session. Reopened under the same name, it keeps its resources' slots.
         client.close().await;
     }
 
-    /// A session of the test's own.
+    /// Opens a session for the test itself.
     ///
     /// # Panics
-    /// If there is none to be had.
+    /// If the connection fails.
     pub async fn client(&self, name: &str) -> Client {
         let servers = self.servers.endpoints();
         let servers = dlm_client::Servers::parse(&servers).expect("addresses");
@@ -151,15 +148,15 @@ impl Stage {
         connecting.await.expect("a session")
     }
 
-    /// The slot map, of whichever server answers with the newest.
+    /// Returns the newest slot map that any server has.
     ///
     /// # Panics
-    /// If none does.
+    /// If no server answers.
     pub async fn map(&self) -> SlotMap {
         self.try_map().await.expect("a server that answers")
     }
 
-    /// The same, where there is one.
+    /// Returns the newest slot map, or `None` if no server answers.
     pub async fn try_map(&self) -> Option<SlotMap> {
         let mut newest: Option<SlotMap> = None;
         for server in self.servers.numbers() {
@@ -175,13 +172,13 @@ impl Stage {
         newest
     }
 
-    /// The locks that are contended for.
+    /// Returns the contended locks.
     #[must_use]
     pub fn locks(&self) -> &[String] {
         &self.locks
     }
 
-    /// Those of them that a server masters.
+    /// Returns the contended locks that a server masters.
     #[must_use]
     pub fn locks_of(&self, map: &SlotMap, server: usize) -> Vec<String> {
         let locks = self.locks.iter();
@@ -189,16 +186,16 @@ impl Stage {
         its.cloned().collect()
     }
 
-    /// The server that masters a lock; none where nobody does.
+    /// Returns a lock's master, if it has one.
     #[must_use]
     pub fn master_of(&self, map: &SlotMap, lock: &str) -> Option<usize> {
         master_of(map, self.lockspace, lock)
     }
 
-    /// The server that leads.
+    /// Waits for a leader and returns its number.
     ///
     /// # Panics
-    /// If none does for long.
+    /// If that takes too long.
     pub async fn leader(&mut self) -> usize {
         let before = Instant::now();
         loop {
@@ -214,7 +211,7 @@ impl Stage {
         }
     }
 
-    /// A server that does not lead.
+    /// Returns a follower's number.
     pub async fn follower(&mut self) -> usize {
         let leader = self.leader().await;
         let mut others = self.servers.numbers().filter(|other| *other != leader);
@@ -230,7 +227,7 @@ impl Stage {
             .await;
     }
 
-    /// Waits until every slot is served, and every server has a part.
+    /// Waits until every slot is served, and every server has an even share.
     ///
     /// # Panics
     /// If that takes too long.
@@ -249,7 +246,7 @@ impl Stage {
             .await;
     }
 
-    /// Waits until a server that is to go masters nothing any more.
+    /// Waits until every slot is served by a server other than `server`.
     ///
     /// # Panics
     /// If that takes too long.
@@ -308,14 +305,14 @@ impl Stage {
         }
     }
 
-    /// When locks were granted.
+    /// Reads the grant times that the contenders recorded.
     #[must_use]
     pub fn pulse(&self) -> Pulse {
         let files = self.contenders.iter().map(|one| one.pulse().to_owned());
         Pulse::read(&files.collect::<Vec<PathBuf>>())
     }
 
-    /// Looks whether what is kept is kept, ends all clients, and judges.
+    /// Checks that the kept locks are still held, ends all clients, and checks the witness file.
     ///
     /// # Panics
     /// If a client does not end.
@@ -345,7 +342,7 @@ impl Stage {
         verdict
     }
 
-    /// How many of the locks can be had by somebody else that clients keep whose session lives.
+    /// Counts the kept locks of live sessions that a new client does not find locked.
     async fn taken_away(&mut self) -> usize {
         let client = self.client("thief").await;
         let lockspace = client.lockspace(LOCKSPACE).await.expect("the lockspace");

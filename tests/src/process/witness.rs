@@ -1,24 +1,24 @@
-//! A file that tells what holders of locks did, in an order that nobody disputes.
+//! A file that records the actions of lock holders in a single order.
 //!
-//! Whoever holds a lock appends lines to it, each with one write to a file opened for appending, so that the
-//! lines of all processes stand in the order in which they were written:
+//! A holder appends each line with one write in append mode, so the lines of all processes appear in the order in which
+//! they were written:
 //!
 //! ```text
 //! grant 17 node1 nightly EX      it was granted the lock, under this token
 //! write 17 node1 nightly         it relies on it
 //! release 17 node1 nightly       it is about to give it back
-//! lost 17 node1 nightly          it was told that the lock is lost
+//! lost 17 node1 nightly          it was notified that the lock is lost
 //! died - node1 -                 written by the test: its process is gone
 //! ```
 //!
 //! A shell under `dlm lock` can write them: `echo "grant $GLOCKWORK_TOKEN me $GLOCKWORK_LOCK $GLOCKWORK_MODE"`.
 //!
-//! A process that is stopped cannot say when. So a lock that its holder loses, or whose holder dies, counts as
-//! held up to the last thing that was done under it; whoever does something later is found out.
+//! A suspended process cannot record when it stopped. So a lock that is lost, or whose holder dies, counts as held
+//! until the last action under it. An action after the next conflicting grant is a violation.
 //!
-//! Between looking whether a lock is lost and writing there is a moment in which a process can be stopped, and
-//! then it writes late: that is what SEMANTICS.md says of operations in flight, and no fault of the locks. Who
-//! does both in [`Witness::moment`] is not stopped there by a test that stops processes in [`Witness::still`].
+//! A process that is suspended between checking its lock and writing will write late. That is an operation in flight
+//! (docs/guarantees.md), not a locking bug. To exclude it, the holder does both in [`Witness::moment`], and the test
+//! suspends processes in [`Witness::still`].
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -33,11 +33,11 @@ use crate::checkers::{
 };
 use crate::sim::ProcessId;
 
-/// A file of what holders did.
+/// A log file of the holders' actions.
 #[derive(Clone, Debug)]
 pub struct Witness(PathBuf);
 
-/// What a line says.
+/// The action that a line records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Deed {
     Grant(Mode),
@@ -47,71 +47,49 @@ enum Deed {
 }
 
 impl Witness {
-    /// The file at `path`, which need not exist.
+    /// Uses the file at `path`, which need not exist.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
 
-    /// Where it is.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// A lock was granted.
-    ///
-    /// # Errors
-    /// What the system says; of all that writes.
+    /// Records a grant.
     pub fn grant(&self, token: Token, client: &str, lock: &str, mode: Mode) -> io::Result<()> {
         let mode = mode.name();
         self.append(&format!("grant {} {client} {lock} {mode}\n", token.0))
     }
 
-    /// Something is done that relies on the lock.
-    ///
-    /// # Errors
-    /// See [`grant`](Self::grant).
+    /// Records an action that relies on the lock.
     pub fn write(&self, token: Token, client: &str, lock: &str) -> io::Result<()> {
         self.append(&format!("write {} {client} {lock}\n", token.0))
     }
 
-    /// The lock is about to be given back.
-    ///
-    /// # Errors
-    /// See [`grant`](Self::grant).
+    /// Records that the holder is about to release the lock.
     pub fn release(&self, token: Token, client: &str, lock: &str) -> io::Result<()> {
         self.append(&format!("release {} {client} {lock}\n", token.0))
     }
 
-    /// The holder was told that the lock is lost.
-    ///
-    /// # Errors
-    /// See [`grant`](Self::grant).
+    /// Records that the holder was notified of the lock's loss.
     pub fn lost(&self, token: Token, client: &str, lock: &str) -> io::Result<()> {
         self.append(&format!("lost {} {client} {lock}\n", token.0))
     }
 
-    /// A holder's process is gone.
-    ///
-    /// # Errors
-    /// See [`grant`](Self::grant).
+    /// Records that a holder's process is gone.
     pub fn died(&self, client: &str) -> io::Result<()> {
         self.append(&format!("died - {client} -\n"))
     }
 
-    /// Runs `act` in one piece, as far as [`still`](Self::still) goes. Several may be in theirs at once.
-    ///
-    /// # Errors
-    /// What the system says.
+    /// Runs `act` atomically with respect to [`still`](Self::still). Several moments may overlap.
     pub fn moment<T>(&self, act: impl FnOnce() -> T) -> io::Result<T> {
         self.locked(FlockOperation::LockShared, act)
     }
 
-    /// Runs `act` while nobody is in a [`moment`](Self::moment).
-    ///
-    /// # Errors
-    /// What the system says.
+    /// Runs `act` while no process is in a [`moment`](Self::moment).
     pub fn still<T>(&self, act: impl FnOnce() -> T) -> io::Result<T> {
         self.locked(FlockOperation::LockExclusive, act)
     }
@@ -124,7 +102,7 @@ impl Witness {
         Ok(done)
     }
 
-    /// What is in it so far.
+    /// Returns the file's contents so far.
     #[must_use]
     pub fn text(&self) -> String {
         fs::read_to_string(&self.0).unwrap_or_default()
@@ -136,15 +114,15 @@ impl Witness {
 
     fn append(&self, line: &str) -> io::Result<()> {
         let mut file = self.open()?;
-        // One write, so that nothing stands in the midst of a line.
+        // Use a single write, so that lines do not interleave.
         file.write_all(line.as_bytes())
     }
 
-    /// Judges what is in it: no two held what excludes each other, and every token is larger than those that it
-    /// excludes. Says how many grants there were, since a run without any shows nothing.
+    /// Checks that no incompatible locks overlapped, and that each token is larger than those of earlier incompatible
+    /// grants. Returns the number of grants, because a run without any proves nothing.
     ///
     /// # Errors
-    /// The first violation; what is no line is one.
+    /// The first violation. A malformed line counts as one.
     ///
     /// # Panics
     /// If the file cannot be read.
@@ -163,14 +141,14 @@ struct Hold<'a> {
     from: usize,
     /// The last line that relies on it.
     last: usize,
-    /// Whether its holder gave it back or lost it, or is gone; it holds until the end otherwise.
+    /// Whether the holder released it, lost it, or died. Otherwise it is held until the end of the file.
     over: bool,
 }
 
 fn judge(text: &str) -> Result<usize, Violation> {
     let holds = holds(text)?;
     let end = text.lines().count();
-    // By line: what ends comes before what begins there, and a line ends what it says itself.
+    // Sort by line. If a hold begins and ends on the same line, its beginning comes first.
     let mut facts: Vec<(usize, bool, usize)> = Vec::new();
     for (at, hold) in holds.iter().enumerate() {
         facts.push((hold.from, false, at));
@@ -312,7 +290,7 @@ mod tests {
         let found = refused(text);
         assert_eq!(found.property, "exclusion");
         assert!(found.text.contains("line 2: grant 2 b x EX"), "{found}");
-        // One that never says that it ended holds until the end.
+        // A hold with no recorded end lasts until the end of the file.
         assert_eq!(
             refused("grant 1 a x EX\ngrant 2 b x PR\n").property,
             "exclusion"

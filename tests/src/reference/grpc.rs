@@ -1,4 +1,4 @@
-//! The page of the services: from the descriptors, what each service is for from the list here.
+//! Generates the gRPC reference page from the descriptors, and from the list of services below.
 
 use std::fmt::Write as _;
 
@@ -8,27 +8,32 @@ use super::prose::{cell, paragraphs, slug};
 use super::schema::{Call, Content, Field, FieldKind, File, Payload, Service, Type, files};
 use super::{Page, ReferenceError};
 
-/// What is said of a service besides its file's comments.
+/// Details of a service that are not in its file's comments.
 struct Known {
     service: &'static str,
     by: &'static str,
-    /// Whom it is for.
     whom: &'static str,
-    /// It is part of how servers work together, and no client has to do with it.
+    /// Whether only servers use the service.
     is_internal: bool,
 }
 
 const LOCK_SERVER: &str = "lock server";
 
 /// Every service. The page has them in this order.
-const SERVICES: [Known; 9] = [
+const SERVICES: [Known; 11] = [
     known("Cluster", LOCK_SERVER, "clients, and operators by `dlm`"),
+    known("Lease", LOCK_SERVER, "clients"),
     known("Link", LOCK_SERVER, "clients that hold locks"),
     known("Lock", LOCK_SERVER, "operators: `dlm purge`"),
     known(
         "Inspect",
         LOCK_SERVER,
         "whoever looks at locks: `dlm`, the page",
+    ),
+    known(
+        "Rights",
+        LOCK_SERVER,
+        "nodes and fence agents, about their callers",
     ),
     known("Fault", LOCK_SERVER, "tests: `dlm fault`"),
     known(
@@ -75,7 +80,7 @@ pub(super) fn page() -> Result<Page, ReferenceError> {
     })
 }
 
-/// All files, in the order of the services in the list.
+/// Returns all files, in the order of `SERVICES`.
 fn sorted() -> Result<Vec<File>, ReferenceError> {
     let mut all = Vec::new();
     for encoded in [SERVER_DESCRIPTORS, NODE_DESCRIPTORS, FENCE_DESCRIPTORS] {
@@ -212,7 +217,7 @@ fn one_field(field: &Field, text: &mut String) {
     );
 }
 
-/// A comment under a heading, where there is one.
+/// Appends a comment as paragraphs, unless it is empty.
 fn said(about: &str, text: &mut String) {
     if !about.is_empty() {
         let _ = write!(text, "\n{}\n", paragraphs(about));
@@ -225,7 +230,7 @@ fn payload(payload: &Payload) -> String {
     format!("{stream}[{}](#{anchor})", payload.message)
 }
 
-// Headings name what they are of: a service, a message and an enum may be called the same.
+// Headings include the item's kind, because a service, a message and an enum may share a name.
 
 fn service_heading(service: &Service) -> String {
     format!("service {}", service.name)

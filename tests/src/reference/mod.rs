@@ -1,11 +1,11 @@
-//! The reference pages in `docs/reference/`, written by the programs themselves: what their `--help` says, and
-//! what the `.proto` files say.
+//! Generates the pages in `docs/reference/` from the programs' `--help` and the `.proto` files.
 //!
-//! [`pages`] makes all of them, [`write()`] puts them where they belong, and [`difference`] says which one is not
-//! what would be written. `cargo run -p tests --bin reference` is the program, `tests/tests/reference.rs` the test.
+//! [`pages`] renders them, [`write()`] saves them, and [`difference`] finds a stale one. The program is `cargo run -p
+//! tests --bin reference`, and the test is `tests/tests/reference.rs`.
 
 mod grpc;
 mod index;
+mod page;
 mod programs;
 mod prose;
 mod schema;
@@ -15,58 +15,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use thiserror::Error;
-
+pub use self::page::{COMMAND, DIRECTORY, Page, ReferenceError};
 use crate::process::Binaries;
 
-/// How the pages are written again. The programs are built first, since their help is taken from what was built.
-pub const COMMAND: &str = "cargo build --bins && cargo run -p tests --bin reference";
-
-/// The pages' directory, from the repository's root.
-pub const DIRECTORY: &str = "docs/reference";
-
-/// A page.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
-    /// Its file in the directory.
-    pub name: String,
-    /// What is in it.
-    pub text: String,
-}
-
-/// Why there are no pages.
-#[derive(Debug, Error)]
-pub enum ReferenceError {
-    /// A program does not say what it takes.
-    #[error("{command} does not print its help: {why}; `cargo build --bins` builds the programs")]
-    Help {
-        /// The program and its arguments.
-        command: String,
-        /// In words.
-        why: String,
-    },
-    /// The descriptors cannot be read, or lack something.
-    #[error("the descriptors of the .proto files: {0}")]
-    Descriptors(String),
-    /// A service that nobody has said anything of.
-    #[error(
-        "service {0} is not in the list of services in tests/src/reference/grpc.rs; say there who it is for"
-    )]
-    UnknownService(String),
-    /// A page cannot be read or written.
-    #[error("{path}: {source}")]
-    File {
-        /// From the repository's root.
-        path: String,
-        /// The system's answer.
-        source: io::Error,
-    },
-}
-
-/// All pages, as they are to be.
-///
-/// # Errors
-/// [`ReferenceError`], except of files.
+/// Renders all pages in memory.
 pub fn pages(binaries: &Binaries) -> Result<Vec<Page>, ReferenceError> {
     let mut pages = vec![index::page()];
     for program in programs::PROGRAMS {
@@ -76,10 +28,7 @@ pub fn pages(binaries: &Binaries) -> Result<Vec<Page>, ReferenceError> {
     Ok(pages)
 }
 
-/// Writes the pages, and removes what is in their directory and is no page.
-///
-/// # Errors
-/// [`ReferenceError::File`].
+/// Writes the pages, and removes all other files from their directory.
 pub fn write(pages: &[Page]) -> Result<(), ReferenceError> {
     let directory = directory();
     fs::create_dir_all(&directory).map_err(|source| file_error("", source))?;
@@ -93,11 +42,10 @@ pub fn write(pages: &[Page]) -> Result<(), ReferenceError> {
     Ok(())
 }
 
-/// What is the first thing in the directory that is not as [`write()`] would leave it, in a line; `None` where
-/// nothing is.
+/// Describes in one line the first difference between the directory and the result of [`write()`], if any.
 ///
 /// # Errors
-/// [`ReferenceError::File`], of a file that is there and cannot be read.
+/// [`ReferenceError::File`] if a file exists but cannot be read.
 pub fn difference(pages: &[Page]) -> Result<Option<String>, ReferenceError> {
     for page in pages {
         let path = format!("{DIRECTORY}/{}", page.name);
@@ -119,13 +67,13 @@ pub fn difference(pages: &[Page]) -> Result<Option<String>, ReferenceError> {
     Ok(stranger.map(|name| format!("{DIRECTORY}/{name} is no page")))
 }
 
-/// The number of the first line, from 1, that two texts do not have in common.
+/// Returns the number, from 1, of the first line in which two texts differ.
 fn first_line_apart(one: &str, other: &str) -> usize {
     let same = one.lines().zip(other.lines()).take_while(|(a, b)| a == b);
     same.count() + 1
 }
 
-/// The files in the directory that are no pages, by name.
+/// Returns the names of the files in the directory that are not pages.
 fn strangers(pages: &[Page]) -> Result<BTreeSet<String>, ReferenceError> {
     let entries = match fs::read_dir(directory()) {
         Ok(entries) => entries,

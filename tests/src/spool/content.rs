@@ -2,6 +2,10 @@
 
 use super::Slot;
 
+/// The number of contiguous cells at the start of a file.
+const NEAR: usize = 8;
+/// The offset of the other cells: so large that their block addresses do not fit in the inode.
+const FAR: u64 = 3 << 20;
 /// Bytes of a cell: a page.
 pub const CELL_BYTES: usize = 4096;
 /// Its words.
@@ -78,6 +82,13 @@ pub fn judge(slot: Slot, cell: usize, bytes: &[u8]) -> Result<Found, String> {
         oldest,
         words: count,
     })
+}
+
+/// Returns a cell's byte offset in its file.
+#[must_use]
+pub const fn offset(cell: usize) -> u64 {
+    let at = (cell * CELL_BYTES) as u64;
+    if cell < NEAR { at } else { FAR + at }
 }
 
 #[cfg(test)]

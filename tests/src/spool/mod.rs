@@ -1,8 +1,8 @@
-//! What a mail spool and a build do at once, so that whoever reads a block knows whose it is and how old.
+//! A workload that resembles a mail spool and a build, in which every block identifies its owner and age.
 //!
-//! Each clerk of each node has a few files, and only he changes them; everybody reads them. Every word of a file says
-//! what it belongs to ([`content`]). A clerk writes down on the [`Board`] what others must see from now on, and says on
-//! standard output what has to be there after any crash ([`Said`]); whoever started him keeps that ([`Ledger`]).
+//! Each clerk on each node is the only writer of a few files, and all clerks read them. Every word of a file identifies
+//! its origin ([`content`]). A clerk posts on the [`Board`] the state that others must see from now on, and prints on
+//! standard output the state that must survive a crash ([`Said`]). The parent process records that in a [`Ledger`].
 
 mod board;
 pub mod content;
@@ -10,6 +10,7 @@ mod ledger;
 mod said;
 
 pub use board::Board;
+pub use content::offset;
 pub use ledger::Ledger;
 pub use said::{Cells, File, Said};
 
@@ -21,32 +22,26 @@ pub const CLERKS: usize = 3;
 pub const FILES: usize = 5;
 /// Parts of a file that are written. Between them are holes.
 pub const CELLS: usize = 12;
-/// Cells at a file's beginning, one beside the other.
-const NEAR: usize = 8;
-/// Where the others are: so far that the inode has no room for the addresses.
-const FAR: u64 = 3 << 20;
 
-/// The directories in which files are, all of them everybody's.
+/// The directories that hold the files, shared by all clerks.
 pub const DIRECTORIES: [&str; 3] = ["new", "read", "build"];
 
-/// A clerk's file. It may be there or not.
+/// Identifies a clerk's file, which may not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot {
     /// The node, counted from 0.
     pub node: usize,
-    /// The clerk on it.
     pub clerk: usize,
-    /// Which of his files.
+    /// The index among the clerk's files.
     pub file: usize,
 }
 
 impl Slot {
-    /// All there are.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..NODES * CLERKS * FILES).map(Self::nth)
     }
 
-    /// The one with this number.
+    /// Returns the slot with this index.
     #[must_use]
     pub const fn nth(number: usize) -> Self {
         Self {
@@ -56,22 +51,15 @@ impl Slot {
         }
     }
 
-    /// Its number.
+    /// Returns the slot's index among all slots.
     #[must_use]
     pub const fn number(self) -> usize {
         (self.node * CLERKS + self.clerk) * FILES + self.file
     }
 
-    /// Its name, in whichever directory it is.
+    /// Returns the file's name, which is the same in every directory.
     #[must_use]
     pub fn name(self) -> String {
         format!("node{}-clerk{}-file{}", self.node, self.clerk, self.file)
     }
-}
-
-/// Where a cell begins in its file.
-#[must_use]
-pub const fn offset(cell: usize) -> u64 {
-    let at = (cell * content::CELL_BYTES) as u64;
-    if cell < NEAR { at } else { FAR + at }
 }

@@ -1,31 +1,30 @@
-//! The page that shows both answers beside each other.
+//! Generates the page that compares the kernel's results with the node's.
 
 use std::fmt::Write;
 
-use fs_core::fault::Direction;
+use fs_core::direct_io::Direction;
 
 use super::recording::{Answer, Case, Memory, Recorded};
 
-/// Where it is, from the repository's root.
+/// The page's path, from the repository's root.
 pub(crate) const PATH: &str = "docs/matrix.md";
 
 const HEAD: &str = "\
-# The buffer's matrix
+# I/O results by buffer type
 
-A buffer for `read` and `write` can lie anywhere: in a mapping of another file, of the same file, of a hole, behind a \
-file's end. Here is what gfs2 of Linux 6.1 returns for each, and what a node of ours does.
+The buffer of a `read` or `write` may be a mapping of another file, of the same file, of a hole, or past the end of \
+a file. These tables compare a node's results with those of gfs2 on Linux 6.1.
 
-Made by `GLOCKWORK_WRITE=1 cargo test -p tests --test matrix`. It does the 192 I/Os that were recorded of the kernel \
-(`tests/data/kernel-gfs2/gfs2_matrix_*.txt`) on a real volume, under each policy whose I/O ends: `nofault`, `try-cycle` \
-and `ordered`. Another node writes the files before each I/O and reads them after it, and every byte is compared. The \
-test fails where an answer is not the kernel's, except where the kernel never answers, or where this page is not what \
-it would write.
+The test that generates this page ([command](../CONTRIBUTING.md#build-and-test)) repeats 192 recorded I/Os \
+(`tests/data/kernel-gfs2/gfs2_matrix_*.txt`) on a real volume under `nofault`, `try-cycle` and `ordered`. Another \
+node writes the files before each I/O and verifies every byte afterwards. The test fails if this page is stale, or \
+if the kernel returned a different result.
 
-File A is read or written from its beginning; B is another file. Each I/O is done with a buffer that was used before \
-and with one that was not; both answer the same. A number is what the call returns, in bytes.
+File A is read or written from its start; B is another file. Each I/O runs with a touched and an untouched buffer, \
+with the same result. Numbers are return values, in bytes.
 ";
 
-/// The page, of what was recorded and what our node answered.
+/// Renders the kernel's recorded results beside the node's.
 pub(crate) fn page(answers: &[(Recorded, Answer)]) -> String {
     let mut page = HEAD.to_owned();
     let mut lens: Vec<usize> = answers.iter().map(|(one, _)| one.case.len).collect();
@@ -61,7 +60,7 @@ pub(crate) fn page(answers: &[(Recorded, Answer)]) -> String {
     page
 }
 
-/// Both answers to one I/O, with a buffer that was used before and with one that was not.
+/// Formats the kernel's and the node's result for one I/O. Touched and untouched buffers must give the same.
 fn cells<'a>(both: impl Iterator<Item = &'a (Recorded, Answer)>) -> (String, String) {
     let mut cells: Vec<_> = both
         .map(|(theirs, ours)| (cell(&theirs.answer), cell(ours)))

@@ -1,15 +1,15 @@
-//! What Linux's gfs2 answered, as it was recorded.
+//! The recorded results of Linux's gfs2.
 
 use std::fs;
 use std::path::Path;
 
-use fs_core::fault::Direction;
+use fs_core::direct_io::Direction;
 
-/// Where the recordings lie, and which there are: one of a full virtual machine, one of user-mode Linux.
+/// The recordings: one from a full virtual machine, and one from user-mode Linux.
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/kernel-gfs2");
 const RECORDINGS: [&str; 2] = ["gfs2_matrix_qemu.txt", "gfs2_matrix_uml.txt"];
 
-/// What the buffer of an I/O lies in. File A is the one that is read or written.
+/// The memory behind an I/O's buffer. File A is the one that is read or written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Memory {
     /// Anonymous memory.
@@ -26,7 +26,7 @@ pub(crate) enum Memory {
     Hole,
     /// A private mapping of A, of the very bytes that are read or written.
     Private,
-    /// A shared mapping of B for loads alone.
+    /// A read-only shared mapping of B.
     ReadOnly,
 }
 
@@ -43,7 +43,7 @@ impl Memory {
         Self::ReadOnly,
     ];
 
-    /// Its name in the recording.
+    /// Returns the name used in the recording.
     const fn name(self) -> &'static str {
         match self {
             Self::Plain => "anon",
@@ -61,7 +61,7 @@ impl Memory {
 /// One I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Case {
-    /// Past the page cache (`O_DIRECT`), or through it.
+    /// Whether the I/O bypasses the page cache (`O_DIRECT`).
     pub(crate) is_direct: bool,
     pub(crate) direction: Direction,
     pub(crate) memory: Memory,
@@ -74,22 +74,22 @@ pub(crate) struct Case {
 /// How an I/O ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// It returned so many bytes.
+    /// It returned this byte count.
     Bytes(usize),
     /// It returned -1 and this error.
     Error(String),
-    /// It did not end within three seconds, and would not have.
+    /// It hung. The recording gave up after three seconds.
     Never,
 }
 
-/// A case and what the kernel made of it.
+/// A case with the kernel's result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Recorded {
     pub(crate) case: Case,
     pub(crate) answer: Answer,
 }
 
-/// All cases. Both recordings say the same of them, but for times.
+/// Reads all cases, and asserts that both recordings agree except for timings.
 pub(crate) fn recorded() -> Vec<Recorded> {
     let [one, other] = RECORDINGS.map(|name| {
         let text = fs::read_to_string(Path::new(DIRECTORY).join(name));

@@ -1,7 +1,7 @@
-//! Two nodes: one does what the recorded program did; the other writes the files before that, and looks at them
-//! afterwards. So the first has nothing of them cached, and what is seen is what the cluster sees.
+//! Two nodes: one repeats the recorded program's I/O, and the other writes the files before and checks them after. So
+//! the first starts with a cold cache, and the check sees the data as the rest of the cluster does.
 
-use fs_core::fault::Direction;
+use fs_core::direct_io::Direction;
 use fs_core::limits::PAGE_BYTES;
 use fs_node::{AlignedBuf, Mapping, Node, Policy, Protection, Share, Task, UserBuf};
 use tests::cluster::{Cluster, file};
@@ -13,11 +13,11 @@ const BYTES_MAX: usize = 1 << 20;
 const FILE_BYTES: usize = 2 * BYTES_MAX;
 const A: u64 = file(1);
 const B: u64 = file(2);
-/// B where it has an end or no blocks.
+/// Variants of B: one that ends inside the buffer, and one without blocks.
 const SHORT: u64 = file(3);
 const HOLE: u64 = file(4);
-/// How far B goes on behind the buffer's middle where it ends there. The recorded answers are those of any number from
-/// 1 to a page's bytes.
+/// How many bytes the short B extends past the buffer's middle. Any value from 1 to the page size gives the recorded
+/// results.
 const TAIL: usize = 100;
 
 /// Volume and nodes.
@@ -27,11 +27,11 @@ pub(crate) struct Stage {
     other: Node,
 }
 
-/// A buffer, and what is in it.
+/// A buffer and its expected contents.
 struct Buffer {
     mapping: Option<Mapping>,
     plain: AlignedBuf,
-    /// What a program reads there. It is shorter than the buffer where the file ends.
+    /// The readable bytes. Shorter than the buffer if the mapped file ends first.
     content: Vec<u8>,
 }
 
@@ -50,8 +50,7 @@ impl Stage {
         self.cluster.endpoint()
     }
 
-    /// Does it, and returns how it ended. Fails where the bytes of the buffer or of the files are not what they have to
-    /// be by that.
+    /// Runs a case and returns its result. Panics if the contents of the buffer or file do not match that result.
     pub(crate) fn run(&self, case: Case) -> Answer {
         let mut file = pattern(1, 2 * case.len);
         self.write(A, &file);
@@ -85,7 +84,7 @@ impl Stage {
                 }
             }
             Direction::Write => {
-                // Behind the end of what is mapped are zeros, to the end of the page.
+                // The mapping reads as zeros from the end of its file to the end of the page.
                 let mut source = content.clone();
                 source.resize(len, 0);
                 file[..bytes].copy_from_slice(&source[..bytes]);
@@ -98,7 +97,7 @@ impl Stage {
         answer
     }
 
-    /// The buffer of a case, used or not.
+    /// Creates a case's buffer, and touches it if the case requires that.
     fn buffer(&self, case: Case) -> Buffer {
         let len = case.len;
         let shared = |inode, offset: usize| (inode, offset as u64, Share::Shared);
@@ -193,7 +192,7 @@ impl Stage {
 }
 
 impl Buffer {
-    /// What a program finds in it now.
+    /// Reads the buffer's current contents.
     fn seen(&self) -> Vec<u8> {
         let Some(mapping) = &self.mapping else {
             return self.plain[..self.content.len()].to_vec();
@@ -207,8 +206,8 @@ impl Buffer {
     }
 }
 
-/// Uses each page that the file has as a program would: it loads a word and, where it may, stores one. What is stored
-/// into a private mapping is the program's own.
+/// Loads a word from each page of the file and, if the mapping is writable, stores one. In a private mapping it stores
+/// a different word, which must not reach the file.
 fn touch(mapping: &Mapping, content: &mut [u8], protection: Protection, share: Share) {
     for at in (0..content.len()).step_by(PAGE_BYTES) {
         let word = mapping.load_u64(at);
@@ -223,7 +222,7 @@ fn touch(mapping: &Mapping, content: &mut [u8], protection: Protection, share: S
     }
 }
 
-/// Bytes that are not those of another file or place.
+/// Generates words that are unique to the file and offset.
 fn pattern(file: u64, len: usize) -> Vec<u8> {
     let words = (0..len.div_ceil(8) as u64).map(|at| (file << 56) + at + 1);
     let mut bytes: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();

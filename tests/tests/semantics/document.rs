@@ -1,4 +1,4 @@
-//! SEMANTICS.md names tests; each of them exists.
+//! Checks the test names that the pages in `docs/` cite beside their claims.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,7 +9,18 @@ fn root() -> &'static Path {
     tests.parent().expect("the workspace")
 }
 
-/// The names of all functions below a directory.
+/// Returns the text of all pages in `docs/`.
+fn manual() -> String {
+    let entries = fs::read_dir(root().join("docs")).expect("the manual");
+    let pages: Vec<String> = entries
+        .map(|entry| entry.expect("an entry").path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+        .map(|path| fs::read_to_string(path).expect("a page"))
+        .collect();
+    pages.join("\n")
+}
+
+/// Collects the names of all functions below a directory.
 fn functions(directory: &Path, found: &mut BTreeSet<String>) {
     for entry in fs::read_dir(directory).expect("a directory of sources") {
         let path = entry.expect("an entry").path();
@@ -28,7 +39,7 @@ fn functions(directory: &Path, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Where a table's last column is headed `test`, the names in backquotes in it.
+/// Returns the backquoted names in every table's last column, if that is headed `test`.
 fn named_tests(document: &str) -> Vec<String> {
     let (mut names, mut in_table) = (Vec::new(), false);
     for line in document.lines() {
@@ -38,7 +49,7 @@ fn named_tests(document: &str) -> Vec<String> {
         };
         let cells = cells.trim_end_matches([' ', '|']);
         let last = cells.rsplit(" | ").next().unwrap_or_default();
-        if last == "test" || last.starts_with("test (") {
+        if last == "test" {
             in_table = true;
         }
         if in_table {
@@ -51,7 +62,7 @@ fn named_tests(document: &str) -> Vec<String> {
 
 #[test]
 fn every_test_that_the_document_names_exists() {
-    let document = fs::read_to_string(root().join("SEMANTICS.md")).expect("the document");
+    let document = manual();
     let mut known = BTreeSet::new();
     for directory in ["client", "dlm-server", "fs-node", "proto", "tests"] {
         functions(&root().join(directory), &mut known);
@@ -65,14 +76,13 @@ fn every_test_that_the_document_names_exists() {
         } else {
             known.contains(&name)
         };
-        assert!(exists, "SEMANTICS.md names {name}, which does not exist");
+        assert!(exists, "the manual names {name}, which does not exist");
     }
 }
 
-/// And each of those that are written for it is named by it.
 #[test]
 fn every_test_of_this_directory_is_named_in_the_document() {
-    let document = fs::read_to_string(root().join("SEMANTICS.md")).expect("the document");
+    let document = manual();
     let named: BTreeSet<String> = named_tests(&document).into_iter().collect();
     for entry in fs::read_dir(root().join("tests/tests/semantics")).expect("this directory") {
         let path = entry.expect("an entry").path();
@@ -82,7 +92,7 @@ fn every_test_of_this_directory_is_named_in_the_document() {
         let text = fs::read_to_string(&path).expect("a source");
         for test in text.split("#[test]\nfn ").skip(1) {
             let name = test.split('(').next().expect("a name");
-            assert!(named.contains(name), "SEMANTICS.md does not name {name}");
+            assert!(named.contains(name), "the manual does not name {name}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! What SEMANTICS.md promises of the lock manager, a test a claim: each is named there, and `document.rs`
-//! checks that what is named there exists.
+//! One test for each claim that docs/locks.md makes about the lock manager. The document names the tests, and
+//! `document.rs` checks that they exist.
 //!
 //! The scenarios are played on the real lock table, in the language of the recordings (`script.rs`).
 

@@ -1,43 +1,41 @@
-//! Demands: somebody wants the glock, and when it must go.
+//! Demotion requests ("demands") and their deadlines.
 
 use dlm_core::{Mode, Tick};
 
 use super::event::Output;
 use super::flags::HolderFlags;
 use super::state::State;
-use super::transition::{Phase, Why};
+use super::transition::{GlockPhase, Why};
 use super::{Glock, Outputs};
 
-/// A demotion that is wanted.
+/// A pending request to demote the glock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Demand {
     /// The state to demote to. A second demand for another state makes it UN.
     pub to: State,
-    /// When it was first wanted.
+    /// When the first request arrived.
     pub since: Tick,
     /// When it must run.
     pub due: Due,
 }
 
-/// When a demand must run. It is fixed when the demand arrives and never moves to a later time, so that
-/// no stream of local holders keeps the glock from the others.
+/// When a demand must run. The time is fixed on arrival, so a stream of local holders cannot starve other nodes. Only
+/// `Glock::keep` can postpone it, at most once per state change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Due {
     /// From this moment on.
     At(Tick),
-    /// A hold time after the answer that is under way (gfs2 does the same: what is about to be granted
-    /// is to be used).
+    /// One minimum hold time after the pending reply, so that the coming grant gets used. gfs2 does the same.
     AfterReply,
 }
 
 impl Demand {
-    /// Whether a glock in `state` does no more harm to whoever demanded it.
+    /// Returns whether a glock in `state` no longer blocks the requester.
     #[must_use]
     pub fn satisfied_by(&self, state: State) -> bool {
         state == State::Un || state == self.to
     }
 
-    /// Whether it must run now.
     #[must_use]
     pub fn is_due(&self, now: Tick) -> bool {
         matches!(self.due, Due::At(at) if at <= now)
@@ -45,13 +43,13 @@ impl Demand {
 }
 
 impl Glock {
-    /// A blocking callback.
+    /// Turns a blocking callback into a demand.
     pub(super) fn callback(&mut self, now: Tick, wanted: Mode) {
         let due = if let Some(until) = self.kept {
             Due::At(until.max(now))
         } else if !self.serves_fault() {
             Due::At(now)
-        } else if matches!(self.phase, Phase::Asking(_)) {
+        } else if matches!(self.phase, GlockPhase::Asking(_)) {
             Due::AfterReply
         } else {
             Due::At(self.changed_at.plus(self.hold.now))
@@ -63,8 +61,8 @@ impl Glock {
         });
     }
 
-    /// Whether a page fault was served since the state last changed, or one waits to be: only then is
-    /// there a thread that has yet to use its page.
+    /// Returns whether a page fault is waiting, or was served since the last state change. Only then can a thread still
+    /// need time to use its page.
     fn serves_fault(&self) -> bool {
         self.fault_served
             || self
@@ -73,7 +71,8 @@ impl Glock {
                 .any(|waiter| waiter.flags.contains(HolderFlags::FAULT))
     }
 
-    /// How long it is good for an operation that needs other glocks with it: a minimum hold time, or until it has to go.
+    /// Returns the time until which an operation on several glocks can count on this one: the demand's deadline if the
+    /// glock is already kept, otherwise `hold.together` from now.
     #[must_use]
     pub fn useful_until(&self, now: Tick) -> Tick {
         match (self.kept, self.demand) {
@@ -85,9 +84,10 @@ impl Glock {
         }
     }
 
-    /// Somebody who holds it has all the others that he needs, and needs them together: it goes when the first of these
-    /// goes. While he waited for them somebody may have demanded it; he gets to use it, and others after him, as if that
-    /// demand had come now. That happens once after each change of the state, so that nobody waits for longer.
+    /// Keeps the glock for an operation that now holds all of its glocks, until the first of them must be demoted.
+    ///
+    /// A demand that arrived while the operation waited for the others is treated as if it arrived now, so that this
+    /// operation and later ones can use the set. That happens only once per state change, which bounds the delay.
     pub(super) fn keep(&mut self, until: Tick) {
         if !self.queue.any_granted() {
             return;
@@ -100,7 +100,7 @@ impl Glock {
         self.kept = Some(until);
     }
 
-    /// The node itself wants it gone; nothing delays that.
+    /// Demands UN on behalf of this node, ignoring all hold times.
     pub(super) fn demand_now(&mut self, now: Tick) {
         self.in_use_until = now;
         self.kept = Some(now);
@@ -111,17 +111,18 @@ impl Glock {
         });
     }
 
-    /// A page fault was served, and its thread runs again soon. If that took longer than the minimum hold time
-    /// (a slow device, a resource group that another node had), what is demanded may be due already, and the
-    /// thread would find its page gone, as it may each time that it faults: it gets the time from now on.
-    /// Nobody is granted meanwhile, so that this happens to those only who held when the demand became due.
+    /// Gives a faulting thread a new minimum hold time if the original one has expired.
+    ///
+    /// After a slow fault (a slow device, a resource group held by another node) a demand may already be due, and the
+    /// thread could lose its page on every attempt. No holder is granted while a demand is due, so only those that held
+    /// the glock at that point can delay it.
     pub(super) fn let_use(&mut self, now: Tick) {
         if self.changed_at.plus(self.hold.now) <= now {
             self.in_use_until = now.plus(self.hold.now);
         }
     }
 
-    /// A holder gives way: what is demanded is due.
+    /// Makes any demand due now, because a holder yields.
     pub(super) fn hasten(&mut self, now: Tick) {
         self.in_use_until = now;
         self.kept = self.kept.map(|until| until.min(now));
@@ -142,8 +143,8 @@ impl Glock {
         }
     }
 
-    /// Forgets a demand that the state satisfies already. Only where nothing is under way: an answer
-    /// under way may change the state.
+    /// Drops a demand that the state already satisfies. Call it only while idle, because a pending reply may change the
+    /// state.
     pub(super) fn drop_satisfied_demand(&mut self) {
         if self
             .demand
@@ -153,9 +154,10 @@ impl Glock {
         }
     }
 
-    /// Runs a due demand, and says whether there was one. While there is, nobody is granted: whoever
-    /// comes now stands behind it. It waits for the holders that there are; a try would wait with it,
-    /// for tasks that may in turn wait for the one that tries, so tries fail instead.
+    /// Runs a due demand, and returns whether there is one.
+    ///
+    /// A due demand blocks new grants and waits for the current holders. Tries fail instead of waiting with it, because
+    /// those holders may in turn be waiting for the trying task.
     pub(super) fn run_demand(&mut self, now: Tick, out: &mut Outputs) -> bool {
         self.drop_satisfied_demand();
         let Some(demand) = self.demand else {
@@ -185,7 +187,7 @@ impl Glock {
         }
     }
 
-    /// An answer has come: a demand that waited for it gets its hour.
+    /// Sets the deadline of a demand that was waiting for the reply.
     pub(super) fn fix_due_after_reply(&mut self, now: Tick) {
         let at = now.plus(self.hold.now);
         if let Some(demand) = &mut self.demand {

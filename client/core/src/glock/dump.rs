@@ -1,4 +1,4 @@
-//! What a dump shows of a glock, and gfs2's way to write it, as its tools read it from debugfs.
+//! Snapshots of a glock, and their text in the debugfs format that gfs2's tools read.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -8,39 +8,39 @@ use bitflags::bitflags;
 use dlm_core::{Owner, Tick};
 
 use super::flags::HolderFlags;
-use super::transition::{Phase, Why};
+use super::transition::{GlockPhase, Why};
 use super::{Glock, GlockName, State};
 
 bitflags! {
-    /// What a glock is busy with, as a dump shows it: gfs2's letters, in the order in which it prints
-    /// them. The numbers are ours, and travel.
+    /// A glock's flags in a dump, in the order in which gfs2 prints their letters. The bit values are our own, and are
+    /// part of the wire format.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
     pub struct GlockFlags: u32 {
-        /// `l`: a transition, or the instantiation, is under way.
+        /// `l`: a transition or the instantiation is in progress.
         const LOCKED = 1;
-        /// `D`: a demotion is wanted, and due.
+        /// `D`: a demotion is due.
         const DEMOTE = 1 << 1;
-        /// `d`: a demotion is wanted, and not due before the minimum hold time is over.
+        /// `d`: a demotion is waiting for the minimum hold time to expire.
         const PENDING_DEMOTE = 1 << 2;
         /// `p`: a demotion is in progress.
         const DEMOTING = 1 << 3;
-        /// `f`: what is dirty is being written back.
+        /// `f`: dirty data is being written back.
         const SYNCING = 1 << 4;
-        /// `i`: what is cached is being dropped.
+        /// `i`: cached data is being dropped.
         const INVALIDATING = 1 << 5;
-        /// `c`: a message is under way that a cancel would end.
+        /// `c`: the pending request can be cancelled.
         const MAY_CANCEL = 1 << 6;
-        /// `q`: somebody holds or waits.
+        /// `q`: the glock has holders or waiters.
         const QUEUED = 1 << 7;
-        /// `o`: it has an object that shows itself in the dump.
+        /// `o`: the dump includes the glock's object.
         const OBJECT = 1 << 8;
-        /// `b`: a request is under way that may wait for others.
+        /// `b`: the pending request may wait for other nodes.
         const BLOCKING = 1 << 9;
-        /// `n`: the object is to be read in before it is used.
+        /// `n`: the object must be read in before use.
         const INSTANTIATE_NEEDED = 1 << 10;
         /// `N`: the object is being read in.
         const INSTANTIATING = 1 << 11;
-        /// `C`: a cancel is under way.
+        /// `C`: a cancel is in progress.
         const CANCELLING = 1 << 12;
     }
 }
@@ -70,7 +70,7 @@ const HOLDER_LETTERS: [(HolderFlags, char); 5] = [
 ];
 
 impl GlockFlags {
-    /// gfs2's letters.
+    /// Formats the flags as gfs2's letters.
     #[must_use]
     pub fn letters(self) -> String {
         let set = GLOCK_LETTERS
@@ -80,37 +80,34 @@ impl GlockFlags {
     }
 }
 
-/// A glock at one moment.
+/// A snapshot of a glock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GlockDump {
-    /// What it protects.
     pub name: GlockName,
     /// The cached state.
     pub state: State,
-    /// What it is busy with.
     pub flags: GlockFlags,
-    /// The state that the transition under way leads to; the cached one where none is.
+    /// The target of the current transition, or the cached state if there is none.
     pub target: State,
-    /// The state that it is to be demoted to, if it is.
+    /// The target of the pending demand, if any.
     pub demanded: Option<State>,
-    /// Since when that is wanted, in microseconds.
+    /// The demand's age in microseconds.
     pub demanded_us: u64,
-    /// Holders, and the lock itself.
+    /// The number of holders, plus one if the lock exists at the lock manager.
     pub references: u32,
     /// The minimum hold time, in milliseconds.
     pub hold_ms: u32,
-    /// Holders, the granted ones first, then the queue in its order.
+    /// The granted holders, then the waiters in queue order.
     pub holders: Vec<HolderDump>,
 }
 
-/// A holder at one moment.
+/// A snapshot of a holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HolderDump {
     /// The state it has or needs.
     pub state: State,
-    /// How it asked.
     pub flags: HolderFlags,
-    /// Whether it holds; otherwise it waits.
+    /// False while the holder waits.
     pub granted: bool,
     /// Its task.
     pub owner: Owner,
@@ -119,13 +116,10 @@ pub struct HolderDump {
 }
 
 impl GlockDump {
-    /// Appends the `G:` line and an ` H:` line for each holder. `task` gives a task's name.
+    /// Appends the `G:` line and an ` H:` line for each holder. `task` looks up a task's name.
     ///
-    /// gfs2 counts the hold time in jiffies; here one is a millisecond. Journal and page counts are the
-    /// object's, not the glock's, and stand as 0. Where gfs2 has a process's number the task's stands.
-    ///
-    /// # Errors
-    /// Whatever `to` says; a `String` says nothing.
+    /// gfs2 prints the hold time in jiffies; here a jiffy is a millisecond. Journal and page counts belong to the
+    /// object, so they are printed as 0. The task id replaces gfs2's process id.
     pub fn write<'a>(
         &self,
         task: impl Fn(Owner) -> Option<&'a str>,
@@ -133,7 +127,7 @@ impl GlockDump {
     ) -> fmt::Result {
         let (state, name, target) = (self.state, self.name, self.target);
         let flags = self.flags.letters();
-        // gfs2's way to say that nothing is demanded is EX.
+        // gfs2 prints EX if no demotion is pending.
         let demanded = self.demanded.unwrap_or(State::Ex);
         let (demanded_us, references, hold) = (self.demanded_us, self.references, self.hold_ms);
         writeln!(
@@ -151,7 +145,7 @@ impl GlockDump {
 }
 
 impl HolderDump {
-    /// gfs2's letters, in the order in which it prints them.
+    /// Formats the flags as gfs2's letters, in gfs2's order.
     #[must_use]
     pub fn letters(&self) -> String {
         let has = |flag| self.flags.contains(flag);
@@ -166,13 +160,13 @@ impl HolderDump {
 }
 
 impl Glock {
-    /// What a dump shows of it now. Whether it has an object, whoever has the objects knows.
+    /// Takes a snapshot. The caller owns the objects, so it must set the `OBJECT` flag.
     #[must_use]
     pub fn dump(&self, now: Tick) -> GlockDump {
         let target = match self.phase {
-            Phase::Syncing(change) | Phase::Invalidating(change) => change.to,
-            Phase::Asking(asking) => asking.change.to,
-            Phase::Idle | Phase::Instantiating { .. } | Phase::Lost(_) => self.state,
+            GlockPhase::Syncing(change) | GlockPhase::Invalidating(change) => change.to,
+            GlockPhase::Asking(asking) => asking.change.to,
+            GlockPhase::Idle | GlockPhase::Instantiating { .. } | GlockPhase::Lost(_) => self.state,
         };
         let holders = self.holders().map(|holder| HolderDump {
             state: holder.state,
@@ -198,27 +192,30 @@ impl Glock {
     fn flags(&self, now: Tick) -> GlockFlags {
         let due = self.demand.is_some_and(|demand| demand.is_due(now));
         let asking = match self.phase {
-            Phase::Asking(asking) => Some(asking),
+            GlockPhase::Asking(asking) => Some(asking),
             _ => None,
         };
         let why = match self.phase {
-            Phase::Syncing(change) | Phase::Invalidating(change) => Some(change.why),
+            GlockPhase::Syncing(change) | GlockPhase::Invalidating(change) => Some(change.why),
             _ => asking.map(|asking| asking.change.why),
         };
         let may_wait = asking.is_some_and(|asking| asking.may_wait);
-        let busy = !matches!(self.phase, Phase::Idle | Phase::Lost(_));
+        let busy = !matches!(self.phase, GlockPhase::Idle | GlockPhase::Lost(_));
         let pending = self.demand.is_some() && !due;
         let demoting = matches!(why, Some(Why::Demote | Why::Retry));
-        let instantiating = matches!(self.phase, Phase::Instantiating { .. });
+        let instantiating = matches!(self.phase, GlockPhase::Instantiating { .. });
         [
             (GlockFlags::LOCKED, busy),
             (GlockFlags::DEMOTE, due),
             (GlockFlags::PENDING_DEMOTE, pending),
             (GlockFlags::DEMOTING, demoting),
-            (GlockFlags::SYNCING, matches!(self.phase, Phase::Syncing(_))),
+            (
+                GlockFlags::SYNCING,
+                matches!(self.phase, GlockPhase::Syncing(_)),
+            ),
             (
                 GlockFlags::INVALIDATING,
-                matches!(self.phase, Phase::Invalidating(_)),
+                matches!(self.phase, GlockPhase::Invalidating(_)),
             ),
             (GlockFlags::MAY_CANCEL, may_wait),
             (GlockFlags::QUEUED, !self.queue.holders.is_empty()),
@@ -277,7 +274,7 @@ mod tests {
         assert_eq!(holder.letters(), "tTAEcHs");
         (holder.flags, holder.granted) = (HolderFlags::empty(), false);
         assert_eq!(holder.letters(), "W");
-        // glocktop takes the first p of a holder's line for the process's number.
+        // glocktop reads the first `p` in a holder's line as the process id field.
         assert!(!HOLDER_LETTERS.iter().any(|&(_, letter)| letter == 'p'));
     }
 }

@@ -1,4 +1,4 @@
-//! What a glock is told and what it wants done: the whole interface of the machine.
+//! The inputs and outputs of the glock state machine.
 
 use core::fmt;
 
@@ -8,156 +8,128 @@ use super::flags::HolderFlags;
 use super::state::State;
 use super::value::GlockValue;
 
-/// A holder, granted or waiting. The caller numbers them and never uses a number twice.
+/// Identifies a granted or waiting holder. The caller assigns ids and never reuses one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HolderId(pub u64);
 
-/// How a holder lets go.
+/// How a holder releases the glock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Release {
-    /// It is done.
+    /// The holder has finished.
     Normal,
-    /// It gives way, since it could not get another lock out of order: a demotion that waits for the
+    /// The holder backs off because it failed to get another lock out of order. A demotion that is waiting for the
     /// minimum hold time runs at once.
     Yield,
 }
 
-/// What happens to a glock.
+/// An event for the glock to handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// An operation that holds it has all the other glocks that it needs, too.
+    /// An operation that holds this glock has acquired all of its other glocks too.
     Keep {
-        /// When the first of them may go ([`super::Glock::useful_until`]).
+        /// The earliest time at which one of them may be demoted ([`super::Glock::useful_until`]).
         until: dlm_core::Tick,
     },
-    /// A task wants to hold it. Ends in [`Output::Granted`] or [`Output::Failed`], once.
+    /// A task requests the glock. Results in one [`Output::Granted`] or [`Output::Failed`].
     Enqueue {
         /// The new holder.
         holder: HolderId,
         /// The state it needs; UN is refused.
         state: State,
-        /// How it asks.
         flags: HolderFlags,
-        /// The task; 0 is nobody in particular. A task other than 0 may be in the queue once.
+        /// The task, or 0 for none. A task other than 0 may be in the queue only once.
         owner: Owner,
     },
-    /// A holder lets go. One that still waits is taken out of the queue without an answer.
-    Dequeue {
-        /// Which.
-        holder: HolderId,
-        /// How.
-        release: Release,
-    },
-    /// A waiting holder is to give up; it is answered [`Failure::Interrupted`]. One that was granted
-    /// or answered already is left alone.
-    CancelWait {
-        /// Which.
-        holder: HolderId,
-    },
-    /// The lock manager's blocking callback: somebody else wants the lock in this mode.
+    /// Releases a holder. If it is still waiting, it is removed without an answer.
+    Dequeue { holder: HolderId, release: Release },
+    /// Fails a waiting holder with [`Failure::Interrupted`]. Has no effect if it was already granted or failed.
+    CancelWait { holder: HolderId },
+    /// The lock manager's blocking callback: this lock blocks another request.
     Callback {
-        /// The mode that the other one waits for.
+        /// The mode of the blocked request.
         wanted: Mode,
     },
-    /// The lock manager's answer to the last [`Message`] but a [`Message::Cancel`], whose own answer
-    /// means nothing here and is not passed on.
+    /// The lock manager's reply to the last [`Message`] other than [`Message::Cancel`]. The caller discards the reply
+    /// to a cancel.
     Reply {
-        /// How it ended.
         status: Status,
-        /// The mode held now; `None` where the lock does not exist.
+        /// The mode now held, or `None` if the lock does not exist.
         mode: Option<Mode>,
         /// The grant's token.
         token: Token,
-        /// The value that it has read; `None` where it read none, or nobody has set one yet.
+        /// The value that the grant read. `None` if it read none or no value has been set.
         value: Option<GlockValue>,
     },
-    /// The sync or invalidate hook that was last asked for has returned.
+    /// The running sync or invalidate hook has returned.
     HookDone,
     /// The instantiate hook has returned.
     Instantiated {
         /// Whether the object can be used.
         ok: bool,
     },
-    /// The time that was last given with [`Output::ArmTimer`] is reached. A late or needless one
-    /// does no harm.
+    /// The time of the last [`Output::ArmTimer`] has come. A late or spurious timer is harmless.
     Timer,
-    /// The node wants the cache back (memory is short): demote to UN as soon as nobody holds it.
+    /// The node is short of memory: demote to UN as soon as the glock has no holder.
     Demote,
-    /// The node is done with the object: demote to UN, then give up the lock itself. When
-    /// [`crate::Glock::is_free`] the glock can be dropped. An [`Input::Enqueue`] revokes it.
+    /// The node is done with the object: demote to UN, then unlock. The glock can be dropped once
+    /// [`crate::Glock::is_free`] returns true. An [`Input::Enqueue`] revokes the request.
     Free,
-    /// The session with the lock manager is over, and with it the lock.
+    /// The session has ended, so the lock is lost.
     SessionLost,
 }
 
-/// What the caller of the machine must do, in the order of the list.
+/// An action for the caller, which must perform the actions in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// The holder holds.
+    /// The holder now holds the glock.
     Granted {
-        /// Which.
         holder: HolderId,
-        /// The fencing token of the lock it holds under.
+        /// The fencing token of the underlying lock.
         token: Token,
     },
-    /// The holder is out of the queue.
-    Failed {
-        /// Which.
-        holder: HolderId,
-        /// Why.
-        why: Failure,
-    },
+    /// The holder was not granted and is no longer queued.
+    Failed { holder: HolderId, why: Failure },
     /// Write back everything dirty, then send [`Input::HookDone`].
     Sync,
     /// Drop what may not be cached in state `to` (UN: everything; DF: data), then send
     /// [`Input::HookDone`].
-    Invalidate {
-        /// The state to come.
-        to: State,
-    },
+    Invalidate { to: State },
     /// Read in the object, then send [`Input::Instantiated`].
     Instantiate,
     /// Send this to the lock manager.
     Dlm(Message),
     /// Send [`Input::Timer`] at `at`. Replaces an earlier one.
-    ArmTimer {
-        /// When.
-        at: dlm_core::Tick,
-    },
+    ArmTimer { at: dlm_core::Tick },
 }
 
-/// What goes to the lock manager. Where [`Glock::unstored_value`](super::Glock::unstored_value) has a
-/// value, that goes along, with `VALBLK`.
+/// A message to the lock manager. If [`Glock::unstored_value`](super::Glock::unstored_value) returns a value, the
+/// caller sends it too, with `VALBLK`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// Make the lock.
+    /// Creates the lock.
     Request {
-        /// The mode wanted.
         mode: Mode,
-        /// How.
         flags: RequestFlags,
-        /// The task on whose behalf.
+        /// The requesting task.
         owner: Owner,
     },
-    /// Change its mode.
+    /// Changes the lock's mode.
     Convert {
-        /// The mode wanted.
         mode: Mode,
-        /// How.
         flags: RequestFlags,
-        /// The task on whose behalf; 0 for a demotion.
+        /// The requesting task, or 0 for a demotion.
         owner: Owner,
     },
-    /// Give it up.
+    /// Releases the lock.
     Unlock,
-    /// Take back the request or conversion under way, if it still waits.
+    /// Cancels the pending request or conversion, if it is still waiting.
     Cancel,
 }
 
 /// Why a holder was not granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Failure {
-    /// It was a try, and somebody is in the way.
+    /// A try would have had to wait.
     TryFailed,
     /// Its wait was cancelled.
     Interrupted,
@@ -167,7 +139,7 @@ pub enum Failure {
     Io,
     /// The task is in the queue of this glock already: it would wait for itself.
     Recursion,
-    /// UN was asked for, which is not a state to hold.
+    /// The requested state was UN, which cannot be held.
     Unlocked,
     /// The glock has [`crate::limits::HOLDERS_PER_GLOCK_MAX`] holders.
     QueueLength,

@@ -1,4 +1,4 @@
-//! The queue of holders: granted ones first, then those that wait, in the order they came.
+//! The queue of holders: granted ones first, then waiters in arrival order.
 
 use alloc::collections::VecDeque;
 
@@ -11,29 +11,27 @@ use super::state::State;
 /// One holder in the queue of a glock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Holder {
-    /// Its number.
     pub id: HolderId,
     /// The state it needs.
     pub state: State,
-    /// How it asked.
     pub flags: HolderFlags,
     /// Its task.
     pub owner: Owner,
-    /// Whether it holds; otherwise it waits.
+    /// False while the holder waits.
     pub granted: bool,
-    /// Since when it holds or waits.
+    /// When the holder was granted or, if it is waiting, enqueued.
     pub since: Tick,
 }
 
 impl Holder {
-    /// Whether it fails rather than wait for others.
+    /// Returns whether the holder fails instead of waiting for others.
     #[must_use]
     pub const fn is_try(&self) -> bool {
         self.flags
             .intersects(HolderFlags::TRY.union(HolderFlags::TRY_1CB))
     }
 
-    /// Whether this cached state is good enough for it, holders apart (gfs2's `may_grant`).
+    /// Returns whether the cached state is sufficient, ignoring other holders (part of gfs2's `may_grant`).
     #[must_use]
     pub fn accepts(&self, cached: State) -> bool {
         if cached == self.state {
@@ -45,8 +43,8 @@ impl Holder {
         cached == State::Ex || self.flags.contains(HolderFlags::ANY)
     }
 
-    /// Whether it may hold beside `other`. Within a node it is as strict as between nodes: SH with SH,
-    /// DF with DF, nothing else.
+    /// Returns whether this holder is compatible with `other`. The rule is the same as between nodes: only SH with SH,
+    /// and DF with DF.
     #[must_use]
     pub fn shares_with(&self, other: &Self) -> bool {
         self.state == other.state && self.state != State::Ex
@@ -57,7 +55,6 @@ impl Holder {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Queue {
     pub(crate) holders: VecDeque<Holder>,
-    /// How many are granted.
     pub(crate) granted: usize,
 }
 
@@ -82,28 +79,27 @@ impl Queue {
         self.granted < self.holders.len()
     }
 
-    /// Whether a waiter stands in the queue that is no try.
+    /// Returns whether any waiter is not a try.
     pub(crate) fn any_patient(&self) -> bool {
         self.waiters().any(|waiter| !waiter.is_try())
     }
 
-    /// Whether `holder` may hold beside everyone who does.
+    /// Returns whether `holder` is compatible with all granted holders.
     pub(crate) fn shares_with_granted(&self, holder: &Holder) -> bool {
-        // All granted ones have one state (each was admitted by this very rule), so that the first
-        // speaks for all.
+        // This rule admitted every granted holder, so they all have the same state and checking one is enough.
         self.granted()
             .next()
             .is_none_or(|first| first.shares_with(holder))
     }
 
-    /// Whether the task stands in the queue itself. Who serves its page faults is not it.
+    /// Returns whether the task is queued, ignoring holders that serve its page faults.
     pub(crate) fn contains_owner(&self, owner: Owner) -> bool {
         let is_it =
             |holder: &Holder| holder.owner == owner && !holder.flags.contains(HolderFlags::FAULT);
         owner != Owner(0) && self.holders.iter().any(is_it)
     }
 
-    /// Grants the first waiter; says who it was, as it waited.
+    /// Grants the first waiter, and returns a copy of it from before the grant.
     pub(crate) fn grant_first(&mut self, now: Tick) -> Option<Holder> {
         let holder = self.holders.get_mut(self.granted)?;
         let before = *holder;
@@ -113,7 +109,7 @@ impl Queue {
         Some(before)
     }
 
-    /// Takes a holder out, granted or waiting.
+    /// Removes a granted or waiting holder.
     pub(crate) fn remove(&mut self, id: HolderId) -> Option<Holder> {
         let at = self.holders.iter().position(|holder| holder.id == id)?;
         let holder = self.holders.remove(at)?;
@@ -121,7 +117,7 @@ impl Queue {
         Some(holder)
     }
 
-    /// Takes out the waiters that `leaves` is true of, and hands each to `gone`.
+    /// Removes the waiters that match `leaves`, and passes each to `gone`.
     pub(crate) fn remove_waiters(
         &mut self,
         leaves: impl Fn(&Holder) -> bool,

@@ -1,17 +1,17 @@
-//! What remains to be done when the session is over (gfs2's withdrawn filesystem): no message, no
-//! write-back, and nothing stays cached.
+//! Cleanup after the session is lost, like gfs2's withdraw: the glock sends no message, writes nothing back, and drops
+//! its cache.
 
 use super::event::{Failure, Output};
 use super::state::State;
-use super::transition::Phase;
+use super::transition::GlockPhase;
 use super::{Glock, Outputs};
 
 /// The stages after the session was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Lost {
-    /// A hook that was started before has yet to return.
+    /// Waiting for a hook that started before the loss.
     HookRuns,
-    /// Somebody still holds it.
+    /// Waiting for the remaining holders.
     Held,
     /// The invalidate hook runs for the last time.
     Dropping,
@@ -20,20 +20,21 @@ pub enum Lost {
 }
 
 impl Glock {
-    /// The session is over: everyone who waits is told, and when the last holder has gone what is
-    /// cached is dropped, unwritten.
+    /// Fails all waiters. Once the last holder is gone, the cache is dropped without a write-back.
     pub(super) fn session_lost(&mut self, out: &mut Outputs) {
         let hook_runs = match self.phase {
-            Phase::Syncing(_) | Phase::Invalidating(_) | Phase::Instantiating { .. } => true,
-            Phase::Idle | Phase::Asking(_) => false,
-            Phase::Lost(_) => return,
+            GlockPhase::Syncing(_)
+            | GlockPhase::Invalidating(_)
+            | GlockPhase::Instantiating { .. } => true,
+            GlockPhase::Idle | GlockPhase::Asking(_) => false,
+            GlockPhase::Lost(_) => return,
         };
         self.fail_waiters(Failure::Lost, |_| true, out);
         self.demand = None;
         self.timer = None;
         self.linked = false;
         self.forget = false;
-        self.phase = Phase::Lost(if hook_runs {
+        self.phase = GlockPhase::Lost(if hook_runs {
             Lost::HookRuns
         } else {
             Lost::Held
@@ -41,30 +42,30 @@ impl Glock {
         self.run_lost(out);
     }
 
-    /// Goes on after a loss: waits for holders, then drops what is cached.
+    /// Drops the cache of a lost glock once no hook or holder remains.
     pub(super) fn run_lost(&mut self, out: &mut Outputs) {
-        if self.phase != Phase::Lost(Lost::Held) || self.queue.any_granted() {
+        if self.phase != GlockPhase::Lost(Lost::Held) || self.queue.any_granted() {
             return;
         }
         if self.state == State::Un {
-            self.phase = Phase::Lost(Lost::Done);
+            self.phase = GlockPhase::Lost(Lost::Done);
         } else {
-            self.phase = Phase::Lost(Lost::Dropping);
+            self.phase = GlockPhase::Lost(Lost::Dropping);
             out.push(Output::Invalidate { to: State::Un });
         }
     }
 
-    /// A hook returned after the session was lost.
+    /// Handles a hook that returns after the session was lost.
     pub(super) fn lost_hook_done(&mut self, out: &mut Outputs) {
         match self.phase {
-            Phase::Lost(Lost::HookRuns) => {
-                self.phase = Phase::Lost(Lost::Held);
+            GlockPhase::Lost(Lost::HookRuns) => {
+                self.phase = GlockPhase::Lost(Lost::Held);
                 self.run_lost(out);
             }
-            Phase::Lost(Lost::Dropping) => {
+            GlockPhase::Lost(Lost::Dropping) => {
                 self.state = State::Un;
                 self.instantiated = false;
-                self.phase = Phase::Lost(Lost::Done);
+                self.phase = GlockPhase::Lost(Lost::Done);
             }
             _ => {}
         }

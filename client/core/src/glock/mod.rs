@@ -1,25 +1,28 @@
-//! One glock: a cluster lock that the node caches and hands out to its own holders.
+//! One glock: a cluster lock that the node caches and grants to its own holders.
 //!
-//! [`Glock::step`] is told what happens ([`Input`]) and says what to do ([`Output`]). The rules are
-//! gfs2's (`fs/gfs2/glock.c`, `lock_dlm.c`) but where this list says otherwise:
+//! [`Glock::step`] takes an [`Input`] and emits [`Output`]s. The rules are gfs2's (`fs/gfs2/glock.c`, `lock_dlm.c`),
+//! with these differences:
 //!
-//! - The minimum hold time protects page faults only ([`demote`]): a demotion is delayed while a
-//!   thread that faulted has yet to use its page, and by nothing else. gfs2 delays every inode glock's
-//!   demotion if anybody is queued. The time is fixed when the callback comes; releases do not push it.
-//! - Where a fault took longer to serve than that, its thread gets the time from then on; nobody is granted
-//!   meanwhile.
-//! - A holder that gives way ([`Release::Yield`]) ends that delay.
-//! - A demotion never waits at the master: SH to DF and back is a try that falls back to UN (`plan.rs`).
-//! - A try waits for hooks and for answers that are given at once, never for another task: it fails
-//!   also while a due demotion waits for holders.
-//! - A second holder of the same task is an error, where gfs2 stops the machine.
-//! - The sync hook is called when EX is left, where gfs2 calls it always and finds nothing dirty.
-//! - A node that comes new to a lock that others keep asking for gets it, too (`newcomer.rs`).
+//! - The minimum hold time protects only page faults ([`demote`]): it delays a demotion so that a faulting thread can
+//!   use its page. gfs2 delays the demotion of every inode glock with queued holders. The deadline is fixed when the
+//!   callback arrives, and releases do not extend it.
+//! - If serving a fault takes longer than the hold time, its thread gets a new one. A due demand still blocks new
+//!   grants meanwhile.
+//! - The glocks of an operation that needs several are kept together for a time (`Input::Keep`).
+//! - A holder that yields ([`Release::Yield`]) ends these delays.
+//! - A demotion never waits at the master: between SH and DF it is a try that falls back to UN (`plan.rs`).
+//! - A try waits for hooks and immediate replies, but never for another task. So it also fails while a due demotion
+//!   waits for holders.
+//! - A second holder from the same task is an error, whereas gfs2 crashes the kernel.
+//! - The sync hook runs only on leaving EX. gfs2 always calls it, and finds nothing dirty in other states.
+//! - Other nodes' conversions cannot starve a node's first request (`newcomer.rs`).
 //!
-//! Fairness: a demand that is due comes before every local waiter, so that at most those who hold when
-//! it becomes due, and those for whom the lock manager's answer is under way, use the glock before it
-//! goes; one that is delayed becomes due at a time fixed when it came. Local holders are served in
-//! their order.
+//! Fairness: a due demand precedes every local waiter. So only the holders at the time it becomes due, and the waiters
+//! whose reply is pending, can use the glock before the demotion. A delayed demand has a fixed deadline (`Due`). Local
+//! holders are served in arrival order.
+//!
+//! This file and those of the machine's parts import each other: [`Glock`] stores each part's state, such as its demand
+//! or its transition, and each part's file holds that type together with the methods of `Glock` that change it.
 
 pub mod demote;
 pub mod dump;
@@ -52,13 +55,15 @@ pub use lost::Lost;
 use name::GlockName;
 pub use newcomer::Newcomer;
 use state::State;
-pub use transition::{Asking, Phase, Transition, Why};
+#[doc(hidden)]
+pub use transition::Phase;
+pub use transition::{Asking, GlockPhase, Transition, Why};
 use value::Carried;
 pub use value::GlockValue;
 
 type Outputs = Vec<Output>;
 
-/// The machine. See the module's text.
+/// The state machine of one glock. The module documentation lists its rules.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Glock {
     pub(crate) name: GlockName,
@@ -66,10 +71,10 @@ pub struct Glock {
     pub(crate) state: State,
     /// Whether the lock exists at the lock manager, in whatever mode.
     pub(crate) linked: bool,
-    pub(crate) phase: Phase,
+    pub(crate) phase: GlockPhase,
     pub(crate) queue: Queue,
     pub(crate) demand: Option<Demand>,
-    /// Whether the lock itself is to be given up when UN is reached.
+    /// Whether to unlock on reaching UN.
     pub(crate) forget: bool,
     /// Whether the object has been read in since UN.
     pub(crate) instantiated: bool,
@@ -81,9 +86,9 @@ pub struct Glock {
     pub(crate) changed_at: Tick,
     /// Whether a page fault was served since then.
     pub(crate) fault_served: bool,
-    /// Until when it is kept for operations that need other glocks with it, since the state last changed.
+    /// The time until which the glock is kept for operations on several glocks. A state change clears it.
     pub(crate) kept: Option<Tick>,
-    /// Until when a thread whose fault took long to serve may use its page.
+    /// The time until which a thread may use its page after a slow fault.
     pub(crate) in_use_until: Tick,
     /// The time for which the timer was last armed for a demotion.
     pub(crate) timer: Option<Tick>,
@@ -91,14 +96,14 @@ pub struct Glock {
 }
 
 impl Glock {
-    /// A glock in UN, of which the lock manager knows nothing.
+    /// Creates a glock in UN, with no lock at the lock manager.
     #[must_use]
     pub fn new(name: GlockName, hold: HoldTime) -> Self {
         Self {
             name,
             state: State::Un,
             linked: false,
-            phase: Phase::Idle,
+            phase: GlockPhase::Idle,
             queue: Queue::default(),
             demand: None,
             forget: false,
@@ -115,10 +120,10 @@ impl Glock {
         }
     }
 
-    /// Takes in one thing that happened and appends what must be done about it to `out`.
+    /// Handles one input and appends the resulting actions to `out`.
     ///
-    /// `now` never goes back. Whatever `input` is, every holder that was enqueued is answered once, by
-    /// [`Output::Granted`] or [`Output::Failed`], unless it was dequeued before that.
+    /// `now` must never decrease. For any sequence of inputs, each enqueued holder gets exactly one [`Output::Granted`]
+    /// or [`Output::Failed`], unless it is dequeued first.
     pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
         match input {
             Input::Enqueue {
@@ -164,27 +169,25 @@ impl Glock {
         }
     }
 
-    /// Does what can be done now, if nothing is under way (gfs2's `run_queue`): a due demotion first,
-    /// then the waiters, then giving up the lock.
+    /// Advances an idle glock (gfs2's `run_queue`): runs a due demotion first, then serves waiters, then unlocks.
     fn run(&mut self, now: Tick, out: &mut Outputs) {
         match self.phase {
-            Phase::Idle => {}
-            Phase::Lost(_) => return self.run_lost(out),
+            GlockPhase::Idle => {}
+            GlockPhase::Lost(_) => return self.run_lost(out),
             _ => return,
         }
         if self.run_demand(now, out) {
             return;
         }
         self.promote(now, out);
-        let unused = self.phase == Phase::Idle && self.queue.holders.is_empty();
+        let unused = self.phase == GlockPhase::Idle && self.queue.holders.is_empty();
         if self.forget && unused && self.linked {
             self.start(State::Un, Why::Demote, out);
         }
     }
 
-    /// The same glock by a clock that shows `to` instead of `now`, as if everything had just happened that
-    /// happened to it, but that the minimum hold time is over where it is. For who compares glocks of
-    /// different times, as a model checker does.
+    /// Shifts the glock's clock from `now` to `to`, so that a model checker can compare glocks from different times.
+    /// Past events move to `to`, except that an expired minimum hold time stays expired.
     pub fn rebase(&mut self, now: Tick, to: Tick) {
         let coming = |at: Tick| to.plus(at.since(now));
         let over = self.changed_at.plus(self.hold.now) <= now;
@@ -207,47 +210,44 @@ impl Glock {
         }
     }
 
-    /// What it protects.
     #[must_use]
     pub fn name(&self) -> GlockName {
         self.name
     }
 
-    /// The cached state: what the node may do under it while somebody holds it, and may keep cached
-    /// while nobody does.
+    /// Returns the cached state, which determines what holders may do and what the node may cache between holds.
     #[must_use]
     pub fn state(&self) -> State {
         self.state
     }
 
-    /// What it is busy with.
     #[must_use]
-    pub fn phase(&self) -> &Phase {
+    pub fn phase(&self) -> &GlockPhase {
         &self.phase
     }
 
-    /// Whether the session was lost under it.
+    /// Returns whether the session was lost.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        matches!(self.phase, Phase::Lost(_))
+        matches!(self.phase, GlockPhase::Lost(_))
     }
 
-    /// The demotion that is wanted, if one is.
+    /// Returns the pending demotion request, if any.
     #[must_use]
     pub fn demand(&self) -> Option<Demand> {
         self.demand
     }
 
-    /// Holders, the granted ones first, then the queue in its order.
+    /// Returns the granted holders, then the waiters in queue order.
     pub fn holders(&self) -> impl Iterator<Item = &Holder> {
         self.queue.holders.iter()
     }
 
-    /// Whether it can be dropped: nobody has it, nothing is under way, and the lock manager knows no
-    /// lock of it.
+    /// Returns whether the glock can be dropped: it has no holder, no work in progress, and no lock at the lock
+    /// manager.
     #[must_use]
     pub fn is_free(&self) -> bool {
-        matches!(self.phase, Phase::Idle | Phase::Lost(Lost::Done))
+        matches!(self.phase, GlockPhase::Idle | GlockPhase::Lost(Lost::Done))
             && !self.linked
             && self.queue.holders.is_empty()
     }

@@ -1,36 +1,36 @@
-//! A node's first lock on a resource, where others keep asking for it.
+//! Prevents starvation of a node's first request for a contended resource.
 //!
-//! A lock manager grants what waits for a conversion before what waits for a new lock (fs/dlm as well). Who has had the
-//! lock keeps one in NL and converts it, so that a node that comes new stands behind all of them, again and again: two
-//! nodes that use a file without pause, a millisecond at a time, keep a third one from ever opening it. gfs2 does that.
+//! Like fs/dlm, the lock manager grants conversions before new requests. Nodes that have had the lock keep it in NL and
+//! convert it, so they always overtake a newcomer. In gfs2, two nodes that alternate on a file every millisecond can
+//! keep a third from ever opening it.
 //!
-//! Here a new lock waits for so long. Then it is taken back, made in NL, which is granted whatever waits, and converted:
-//! it stands in the others' queue, which is served in order.
+//! Here a new request waits at most `NEWCOMER_WAITS_US_MAX`. Then the glock cancels it, requests NL, which is granted
+//! regardless of waiters, and converts. That puts it into the conversion queue, which is served in order.
 
 use dlm_core::Tick;
 
 use super::event::{Message, Output};
-use super::transition::{Asking, Phase};
+use super::transition::{Asking, GlockPhase};
 use super::{Glock, Outputs};
 use crate::limits::NEWCOMER_WAITS_US_MAX;
 
-/// How far a node is with the first lock of a glock.
+/// The progress of the request that creates a glock's lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Newcomer {
-    /// It has one, or asks for none that may wait.
+    /// The lock exists, or no blocking request is pending.
     #[default]
     No,
-    /// It waits for a new lock in the mode that it wants.
+    /// A request for the wanted mode is waiting.
     Waits {
-        /// No longer than until then.
+        /// When to cancel the request.
         until: Tick,
     },
-    /// It has waited for long, and makes the lock in NL.
+    /// The request has timed out, so the glock creates the lock in NL.
     Joins,
 }
 
 impl Glock {
-    /// Until when a new lock is waited for, while one is.
+    /// Returns the deadline of the request for a new lock, if one is waiting.
     #[must_use]
     pub const fn patience_ends(&self) -> Option<Tick> {
         match self.newcomer {
@@ -39,9 +39,9 @@ impl Glock {
         }
     }
 
-    /// Something was asked for the first waiter.
+    /// Starts the timeout if the glock has just sent a blocking request for a new lock.
     pub(super) fn begin_patience(&mut self, now: Tick, out: &mut Outputs) {
-        if let Phase::Asking(Asking { may_wait: true, .. }) = self.phase
+        if let GlockPhase::Asking(Asking { may_wait: true, .. }) = self.phase
             && !self.linked
         {
             let until = now.plus(NEWCOMER_WAITS_US_MAX);
@@ -50,15 +50,15 @@ impl Glock {
         }
     }
 
-    /// The timer is there.
+    /// Cancels the request for a new lock if it has timed out.
     pub(super) fn end_patience(&mut self, now: Tick, out: &mut Outputs) {
         let is_over = self.patience_ends().is_some_and(|until| until <= now);
-        if let Phase::Asking(asking) = self.phase
+        if let GlockPhase::Asking(asking) = self.phase
             && is_over
             && !asking.cancelled
         {
             self.newcomer = Newcomer::Joins;
-            self.phase = Phase::Asking(Asking {
+            self.phase = GlockPhase::Asking(Asking {
                 cancelled: true,
                 ..asking
             });
@@ -66,7 +66,7 @@ impl Glock {
         }
     }
 
-    /// The lock manager has answered.
+    /// Resets the newcomer state after a reply, unless the NL request is still needed.
     pub(super) fn newcomer_answered(&mut self) {
         let joins = self.newcomer == Newcomer::Joins && !self.linked && self.queue.any_waiter();
         if !joins {

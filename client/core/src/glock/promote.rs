@@ -1,4 +1,4 @@
-//! Holders come, are granted and go: the local half of the glock.
+//! The local half of a glock: enqueues, grants and dequeues holders.
 
 use dlm_core::{Owner, Tick};
 
@@ -6,12 +6,12 @@ use super::event::{Failure, HolderId, Output, Release};
 use super::flags::HolderFlags;
 use super::holder::Holder;
 use super::state::State;
-use super::transition::{Phase, Why};
+use super::transition::{GlockPhase, Why};
 use super::{Glock, Outputs};
 use crate::limits::{HOLDERS_PER_GLOCK_MAX, WAIT_LONG_US};
 
 impl Glock {
-    /// A new holder: refused, failed as a try, or put into the queue.
+    /// Queues a new holder, or fails it if `admit` refuses.
     pub(super) fn enqueue(
         &mut self,
         now: Tick,
@@ -36,14 +36,13 @@ impl Glock {
         self.run(now, out);
     }
 
-    /// Whether the holder may stand in the queue at all.
+    /// Checks whether the holder may enter the queue.
     ///
-    /// A try fails here, as in gfs2, if a holder is in its way or anybody waits who is no try. It can
-    /// still fail in the queue, at once if a demotion is due that waits for holders (see
-    /// [`Glock::run_demand`]). All that it waits for is bounded: hooks, a demotion under way, and a
-    /// message that the master does not queue.
+    /// As in gfs2, a try fails here if it conflicts with a granted holder or if any waiter is not a try. It can still
+    /// fail in the queue, and does so at once if a due demotion is waiting for holders (see [`Glock::run_demand`]). All
+    /// its waits are bounded: hooks, a demotion in progress, and a message that the master does not queue.
     fn admit(&self, now: Tick, holder: &Holder) -> Result<(), Failure> {
-        if matches!(self.phase, Phase::Lost(_)) {
+        if matches!(self.phase, GlockPhase::Lost(_)) {
             return Err(Failure::Lost);
         }
         if holder.state == State::Un {
@@ -66,9 +65,9 @@ impl Glock {
         Ok(())
     }
 
-    /// Whether `holder`, put into the queue now, would be granted without a hook or a message.
+    /// Returns whether `holder`, if enqueued now, would be granted without a hook or a message.
     fn grants_at_once(&self, now: Tick, holder: &Holder) -> bool {
-        matches!(self.phase, Phase::Idle)
+        matches!(self.phase, GlockPhase::Idle)
             && !self.queue.any_waiter()
             && !self
                 .demand
@@ -77,20 +76,20 @@ impl Glock {
             && self.may_grant(holder)
     }
 
-    /// gfs2's `may_grant`: good beside those who hold, and the cached state is good enough.
+    /// Returns whether `holder` is compatible with the granted holders and the cached state (gfs2's `may_grant`).
     pub(crate) fn may_grant(&self, holder: &Holder) -> bool {
         self.queue.shares_with_granted(holder) && holder.accepts(self.state)
     }
 
-    /// Grants waiters in their order up to the first that cannot be. The first one after UN has the
-    /// object instantiated before, and everyone waits for that.
+    /// Grants waiters in order until one is blocked. The first grant after UN instantiates the object, and all waiters
+    /// wait for that.
     pub(super) fn grant(&mut self, now: Tick, out: &mut Outputs) {
         while let Some(waiter) = self.queue.first_waiter() {
             if !self.may_grant(waiter) {
                 break;
             }
             if !self.instantiated && !waiter.flags.contains(HolderFlags::SKIP) {
-                self.phase = Phase::Instantiating { holder: waiter.id };
+                self.phase = GlockPhase::Instantiating { holder: waiter.id };
                 out.push(Output::Instantiate);
                 break;
             }
@@ -110,34 +109,34 @@ impl Glock {
         }
     }
 
-    /// Grants who can be, and asks for the state that the first of the others needs.
+    /// Grants as many waiters as possible, then requests the state that the next one needs.
     pub(super) fn promote(&mut self, now: Tick, out: &mut Outputs) {
         self.grant(now, out);
-        if !matches!(self.phase, Phase::Idle) || !self.queue.any_waiter() {
+        if !matches!(self.phase, GlockPhase::Idle) || !self.queue.any_waiter() {
             return;
         }
         if self.queue.any_granted() {
-            // The first waiter waits for a holder; the next one may not need to, if the first goes.
+            // A holder blocks the first waiter. If that waiter is a try, failing it may unblock the next.
             if self.fail_tries(out) {
                 self.grant(now, out);
             }
             return;
         }
-        // If it is no try, no try waits: those are let in only while nobody waits who is none.
+        // If the first waiter is not a try, none is: a try is admitted only if all waiters are tries.
         if let Some(first) = self.queue.first_waiter().copied() {
             self.start(first.state, Why::Promote, out);
             self.begin_patience(now, out);
         }
     }
 
-    /// Fails every try that waits; says whether there was one.
+    /// Fails all waiting tries, and returns whether there were any.
     pub(super) fn fail_tries(&mut self, out: &mut Outputs) -> bool {
         let before = out.len();
         self.fail_waiters(Failure::TryFailed, Holder::is_try, out);
         out.len() > before
     }
 
-    /// Fails the waiters that `which` is true of.
+    /// Fails the waiters that match `which`.
     pub(super) fn fail_waiters(
         &mut self,
         why: Failure,
@@ -152,7 +151,7 @@ impl Glock {
         });
     }
 
-    /// A holder lets go, or one that waits gives up without an answer.
+    /// Releases a granted holder, or removes a waiter without answering it.
     pub(super) fn dequeue(&mut self, now: Tick, id: HolderId, release: Release, out: &mut Outputs) {
         let Some(holder) = self.queue.remove(id) else {
             return;
@@ -173,7 +172,7 @@ impl Glock {
         self.run(now, out);
     }
 
-    /// A waiter is interrupted.
+    /// Interrupts a waiter.
     pub(super) fn cancel_wait(&mut self, now: Tick, id: HolderId, out: &mut Outputs) {
         if !self.queue.waiters().any(|waiter| waiter.id == id) {
             return;
@@ -186,14 +185,14 @@ impl Glock {
         self.waiter_gone(now, out);
     }
 
-    /// The object was read in, or could not be. Whoever it was read in for is granted before any
-    /// demotion, so that what was asked for is used once.
+    /// Handles the result of the instantiate hook. On success it grants the waiter before any demotion, so that the
+    /// lock is used at least once.
     pub(super) fn instantiated(&mut self, now: Tick, ok: bool, out: &mut Outputs) {
-        let Phase::Instantiating { holder } = self.phase else {
+        let GlockPhase::Instantiating { holder } = self.phase else {
             self.lost_hook_done(out);
             return;
         };
-        self.phase = Phase::Idle;
+        self.phase = GlockPhase::Idle;
         if ok {
             self.instantiated = true;
             self.grant(now, out);

@@ -1,8 +1,8 @@
-//! The short way: a task gets what is cached and lets go of it, with nobody else about.
+//! The fast path: takes and releases a cached, uncontended glock.
 //!
-//! That happens many times for each time that a lock moves, and is all that most locks cost a node. What is done here is
-//! what [`Glock::step`] does with [`Input::Enqueue`] and [`Input::Dequeue`], or nothing: `tests/quick.rs` holds the one
-//! against the other.
+//! This happens many times per transfer between nodes, and is the whole cost of most locks. Each function either has
+//! the same effect as [`Glock::step`] with [`Input::Enqueue`] or [`Input::Dequeue`], or has none. `tests/quick.rs`
+//! compares the two paths.
 //!
 //! [`Input::Enqueue`]: super::Input::Enqueue
 //! [`Input::Dequeue`]: super::Input::Dequeue
@@ -14,18 +14,18 @@ use super::event::HolderId;
 use super::flags::HolderFlags;
 use super::holder::Holder;
 use super::state::State;
-use super::transition::Phase;
+use super::transition::GlockPhase;
 use crate::limits::HOLDERS_PER_GLOCK_MAX;
 
 impl Glock {
-    /// Whether nobody waits and nobody wants it, here or elsewhere.
+    /// Returns whether the glock is idle, with no waiter and no demand.
     #[inline]
     fn is_quiet(&self) -> bool {
-        self.phase == Phase::Idle && self.demand.is_none() && !self.queue.any_waiter()
+        self.phase == GlockPhase::Idle && self.demand.is_none() && !self.queue.any_waiter()
     }
 
-    /// Grants a new holder from what is cached, and gives the token that it holds under. `None`: nothing was done, and
-    /// it has to be enqueued.
+    /// Grants a new holder from the cached state and returns the fencing token. On `None`, nothing has changed and the
+    /// caller must enqueue the holder.
     #[inline]
     pub fn hold_at_once(
         &mut self,
@@ -58,7 +58,8 @@ impl Glock {
         Some(self.token)
     }
 
-    /// Takes a holder out whose going changes nothing for anybody. False: nothing was done, and it has to be dequeued.
+    /// Removes a holder if its release triggers no other work. On false, nothing has changed and the caller must
+    /// dequeue the holder.
     #[inline]
     pub fn let_go_at_once(&mut self, id: HolderId) -> bool {
         if !self.is_quiet() || self.forget {

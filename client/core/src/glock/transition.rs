@@ -1,8 +1,8 @@
-//! One change of the cached state, from the first hook to the lock manager's answer (gfs2's `do_xmote`
-//! and `finish_xmote`).
+//! One change of the cached state, from the first hook to the lock manager's reply (gfs2's `do_xmote` and
+//! `finish_xmote`).
 //!
-//! The order is fixed: sync, invalidate, message. Nothing is given to the lock manager before what was
-//! cached under it is written back and dropped.
+//! The order is fixed: sync, invalidate, message. The glock never gives up a mode before the data cached under it is
+//! written back and dropped.
 
 use dlm_core::{Mode, Owner, RequestFlags, Status, Tick, Token};
 
@@ -13,64 +13,63 @@ use super::state::State;
 use super::value::GlockValue;
 use super::{Glock, Newcomer, Outputs};
 
-/// What a glock is busy with. One enum with its data, where gfs2 has a word of flags.
+#[doc(hidden)]
+pub use self::GlockPhase as Phase;
+
+/// A glock's current activity. It replaces gfs2's flag word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Phase {
-    /// Nothing.
+pub enum GlockPhase {
     Idle,
     /// The sync hook runs.
     Syncing(Transition),
     /// The invalidate hook runs.
     Invalidating(Transition),
-    /// A message is on its way to the lock manager, or its answer is on its way back.
+    /// The glock is waiting for the lock manager's reply.
     Asking(Asking),
     /// The instantiate hook runs.
     Instantiating {
-        /// For whom.
         holder: super::HolderId,
     },
-    /// The session is over; what remains is to drop what is cached.
+    /// The session has ended, and the glock only has to drop its cache.
     Lost(Lost),
 }
 
-/// A change of the cached state under way.
+/// A change of the cached state in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Transition {
-    /// The state to come.
     pub to: State,
-    /// What it is for.
     pub why: Why,
-    /// Whether what was dirty has been written back for it.
+    /// Whether dirty data has been written back.
     pub synced: bool,
-    /// Whether what may not be cached in `to` has been dropped for it.
+    /// Whether data that may not be cached in `to` has been dropped.
     pub invalidated: bool,
 }
 
-/// What a change of state is for.
+/// The reason for a state change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Why {
     /// The first waiter needs it.
     Promote,
-    /// Somebody else demanded it.
+    /// Another node needs the lock, or this node gives it up.
     Demote,
-    /// A conversion was refused: let go of everything first, then ask again. This is gfs2's answer to
-    /// a conversion deadlock.
+    /// A conversion was refused, so the glock drops to UN and requests again. gfs2 resolves conversion deadlocks the
+    /// same way.
     Retry,
 }
 
-/// A message under way.
+/// A message that awaits its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Asking {
     /// The change it is part of.
     pub change: Transition,
-    /// Whether the master may let it wait for others. All else is answered at once.
+    /// Whether the master may queue the request. Otherwise it replies at once.
     pub may_wait: bool,
     /// Whether a cancel was sent after it.
     pub cancelled: bool,
 }
 
 impl Glock {
-    /// Begins a change. The caller has seen that nothing is under way and nobody holds.
+    /// Starts a transition. The glock must be idle and have no granted holder.
     pub(super) fn start(&mut self, to: State, why: Why, out: &mut Outputs) {
         let change = Transition {
             to,
@@ -79,7 +78,7 @@ impl Glock {
             invalidated: false,
         };
         if plan(self.state, to).sync {
-            self.phase = Phase::Syncing(change);
+            self.phase = GlockPhase::Syncing(change);
             out.push(Output::Sync);
         } else {
             self.synced(change, out);
@@ -88,29 +87,31 @@ impl Glock {
 
     fn synced(&mut self, change: Transition, out: &mut Outputs) {
         if plan(self.state, change.to).invalidate {
-            self.phase = Phase::Invalidating(change);
+            self.phase = GlockPhase::Invalidating(change);
             out.push(Output::Invalidate { to: change.to });
         } else {
             self.ask(change, out);
         }
     }
 
-    /// The sync or invalidate hook has returned.
+    /// Continues the transition after the sync or invalidate hook returns.
     pub(super) fn hook_done(&mut self, now: Tick, out: &mut Outputs) {
         match self.phase {
-            Phase::Syncing(change) | Phase::Invalidating(change) if self.unwanted(change) => {
-                // Everyone it was for has gone; what was written back or dropped does no harm.
-                self.phase = Phase::Idle;
+            GlockPhase::Syncing(change) | GlockPhase::Invalidating(change)
+                if self.unwanted(change) =>
+            {
+                // The waiter is gone. The needless write-back or invalidation is harmless.
+                self.phase = GlockPhase::Idle;
                 self.run(now, out);
             }
-            Phase::Syncing(change) => self.synced(
+            GlockPhase::Syncing(change) => self.synced(
                 Transition {
                     synced: true,
                     ..change
                 },
                 out,
             ),
-            Phase::Invalidating(change) => {
+            GlockPhase::Invalidating(change) => {
                 self.instantiated &= change.to != State::Un;
                 self.ask(
                     Transition {
@@ -124,7 +125,7 @@ impl Glock {
         }
     }
 
-    /// Whether a change was for a waiter that is gone.
+    /// Returns whether the change is a promotion that the first waiter, if any, does not need.
     fn unwanted(&self, change: Transition) -> bool {
         let wanted = |first: &super::Holder| first.state == change.to;
         change.why == Why::Promote && !self.queue.first_waiter().is_some_and(wanted)
@@ -156,7 +157,7 @@ impl Glock {
         } else {
             Message::Convert { mode, flags, owner }
         };
-        self.phase = Phase::Asking(Asking {
+        self.phase = GlockPhase::Asking(Asking {
             change,
             may_wait,
             cancelled: false,
@@ -164,12 +165,12 @@ impl Glock {
         out.push(Output::Dlm(message));
     }
 
-    /// A waiter is gone. If the message under way was for it, nobody else's, and may be waiting at the
-    /// master, it is cancelled. The answer comes all the same: a cancelled one, or the grant.
+    /// Handles the removal of a waiter. Cancels the pending request if it is no longer needed and may be queued at the
+    /// master. The request still gets a reply: cancelled or granted.
     pub(super) fn waiter_gone(&mut self, now: Tick, out: &mut Outputs) {
-        if let Phase::Asking(asking) = self.phase {
+        if let GlockPhase::Asking(asking) = self.phase {
             if asking.may_wait && !asking.cancelled && self.unwanted(asking.change) {
-                self.phase = Phase::Asking(Asking {
+                self.phase = GlockPhase::Asking(Asking {
                     cancelled: true,
                     ..asking
                 });
@@ -180,7 +181,7 @@ impl Glock {
         }
     }
 
-    /// The lock manager's answer.
+    /// Handles the lock manager's reply.
     pub(super) fn reply(
         &mut self,
         now: Tick,
@@ -188,7 +189,7 @@ impl Glock {
         value: Option<GlockValue>,
         out: &mut Outputs,
     ) {
-        let Phase::Asking(Asking { change, .. }) = self.phase else {
+        let GlockPhase::Asking(Asking { change, .. }) = self.phase else {
             return;
         };
         if mode == Some(Mode::Cr) {
@@ -198,7 +199,7 @@ impl Glock {
             self.session_lost(out);
             return;
         };
-        self.phase = Phase::Idle;
+        self.phase = GlockPhase::Idle;
         self.value_moved(state, status == Status::Granted, value);
         self.linked = mode.is_some();
         self.newcomer_answered();
@@ -216,7 +217,7 @@ impl Glock {
             self.refused(now, change, Failure::Refused(refusal), out);
         } else if state == change.to {
             if change.why == Why::Promote {
-                // What was asked for is used before it can be demanded again.
+                // Grant first, so that the lock is used before a demand can take it away.
                 self.grant(now, out);
             }
             self.run(now, out);
@@ -226,12 +227,13 @@ impl Glock {
         }
     }
 
-    /// Of a conversion between SH and DF that was under way when its master was lost, and did not come
-    /// about, CR is left: what both have in common (fs/dlm recovers such conversions, and answers none of
-    /// them so). It keeps EX out, so what is cached is as good as before; but nobody may be granted anything
-    /// under it, and it is in others' way. It is given up before anything else.
+    /// Gives up a lock that was left in CR, before any other work.
+    ///
+    /// If the master is lost during a conversion between SH and DF, and the conversion then fails, the lock keeps CR,
+    /// the mode that both imply. (fs/dlm recovers such conversions, and never replies this way.) CR excludes EX, so the
+    /// cache is still valid, but it allows no local grant and blocks other nodes.
     fn left_between(&mut self, now: Tick, change: Transition, out: &mut Outputs) {
-        self.phase = Phase::Idle;
+        self.phase = GlockPhase::Idle;
         self.hold.shorten();
         self.fix_due_after_reply(now);
         match change.why {
@@ -239,7 +241,7 @@ impl Glock {
                 if self.queue.first_waiter().is_some_and(super::Holder::is_try) {
                     self.fail_tries(out);
                 }
-                // Also where nobody waits for it any more.
+                // Demote even if no waiter is left.
                 self.start(State::Un, Why::Demote, out);
             }
             Why::Demote if change.to != State::Un => self.start(State::Un, Why::Demote, out),
@@ -247,7 +249,7 @@ impl Glock {
         }
     }
 
-    /// The answer is not the state that was asked for.
+    /// Handles a reply that leaves the glock in another state than requested.
     fn missed(&mut self, now: Tick, change: Transition, status: Status, out: &mut Outputs) {
         let tries = self.queue.first_waiter().is_some_and(super::Holder::is_try);
         match change.why {
@@ -259,13 +261,13 @@ impl Glock {
             Why::Promote if self.state == State::Un => self.run(now, out),
             Why::Promote => self.start(State::Un, Why::Retry, out),
             Why::Demote if change.to != State::Un => self.start(State::Un, Why::Demote, out),
-            // Letting go is always granted; a lock manager that says otherwise is not to be relied on.
+            // A demotion to UN is always granted. A lock manager that denies it cannot be trusted.
             Why::Demote | Why::Retry => self.session_lost(out),
         }
     }
 
-    /// The lock manager did not accept the message. For a promotion it is the waiters' to know; a
-    /// demotion it must accept.
+    /// Handles a refusal. A refused promotion fails the waiters. A demotion must never be refused, so that counts as a
+    /// lost session.
     fn refused(&mut self, now: Tick, change: Transition, why: Failure, out: &mut Outputs) {
         if change.why == Why::Promote {
             self.fail_waiters(why, |_| true, out);
@@ -276,7 +278,7 @@ impl Glock {
     }
 }
 
-/// The state that a mode stands for; no lock at all is UN. Modes that glocks never ask for are none.
+/// Maps a mode to its state, and no lock to UN. Returns `None` for modes that glocks never request.
 const fn state_of(mode: Option<Mode>) -> Option<State> {
     match mode {
         None | Some(Mode::Nl) => Some(State::Un),

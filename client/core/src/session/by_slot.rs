@@ -1,14 +1,14 @@
-//! What there is in each slot, in the order in which it came: asked for when a slot has another master.
+//! An index of locks or operations by slot, in the order of their arrival. It is read when a slot's master changes.
 //!
-//! That is rare, and locks come and go all the time. So what goes is only counted, and a list is gone through when
-//! half of it is of that kind.
+//! That is rare, while locks come and go all the time. So a removal is only counted, and a list is compacted when half
+//! of its entries are stale.
 
 use alloc::vec::Vec;
 
 use dlm_core::SlotId;
 use dlm_core::slot::SLOTS;
 
-/// Lists up to this length are left alone while anything in them is there.
+/// Lists up to this length are not compacted until all their entries are stale.
 const LEFT_ALONE_MAX: usize = 16;
 
 /// A list for each slot.
@@ -20,7 +20,7 @@ pub(super) struct BySlot<T> {
 #[derive(Clone, Debug)]
 struct Listed<T> {
     all: Vec<T>,
-    /// So many of them are not there any more.
+    /// The number of stale entries.
     gone: usize,
 }
 
@@ -35,12 +35,11 @@ impl<T> Default for BySlot<T> {
 }
 
 impl<T: Copy> BySlot<T> {
-    /// The last one in its slot.
     pub(super) fn add(&mut self, slot: SlotId, one: T) {
         self.slots[slot.index()].all.push(one);
     }
 
-    /// One of the slot's is not there any more; `is_there` says which ones are.
+    /// Counts a removal. `is_there` identifies the live entries if the list is compacted.
     pub(super) fn went(&mut self, slot: SlotId, is_there: impl Fn(T) -> bool) {
         let listed = &mut self.slots[slot.index()];
         listed.gone += 1;
@@ -53,12 +52,12 @@ impl<T: Copy> BySlot<T> {
         }
     }
 
-    /// All that came to a slot, and some that are not there any more.
+    /// Returns a slot's entries, including stale ones.
     pub(super) fn of(&self, slot: SlotId) -> impl Iterator<Item = T> {
         self.slots[slot.index()].all.iter().copied()
     }
 
-    /// How many there are.
+    /// Returns the number of live entries.
     pub(super) fn len(&self) -> usize {
         let there = |listed: &Listed<T>| listed.all.len() - listed.gone;
         self.slots.iter().map(there).sum()

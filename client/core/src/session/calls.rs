@@ -1,4 +1,4 @@
-//! Calls to the cluster until each is answered: where the leader is, what is under way, what is tried again.
+//! Calls to the cluster: finding the leader, timeouts and retries.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -8,13 +8,16 @@ use dlm_core::cluster::{Endpoint, Timing};
 use dlm_core::{LockspaceId, SessionId, Tick};
 
 use super::call::{Call, CallAnswer, CallId};
-use super::event::{Output, Ticket};
+use super::event::{Action, Tag};
 
 /// The most servers that are remembered: the given ones, and those of the map.
 pub const ENDPOINTS_MAX: usize = 64;
 
-/// How often a call follows from server to server before it pauses: they do not agree who leads.
+/// A call pauses after this many redirects: the servers disagree about the leader.
 const REDIRECTS_MAX: u32 = 3;
+
+/// How many abandoned attempts per call can still be answered.
+const GIVEN_UP_MAX: usize = 8;
 
 /// Why a call is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,12 +26,12 @@ pub(super) enum Job {
     KeepAlive,
     Map,
     Goodbye,
-    /// For the caller.
-    Open(Ticket),
-    /// The same, when its locks are gone, and how many these were.
-    Leave(Ticket, LockspaceId, u64),
-    /// The journal of that session was replayed.
-    Replayed(Ticket, LockspaceId, SessionId),
+    /// Opens a lockspace. Here and below, the first number distinguishes and orders the caller's requests.
+    Open(u64),
+    /// Leaves a lockspace after removing this many locks.
+    Leave(u64, LockspaceId, u64),
+    /// Reports that a dead session's journal was replayed.
+    Replayed(u64, LockspaceId, SessionId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +41,8 @@ struct Pending {
     failed: u32,
     redirects: u32,
     state: State,
+    /// Earlier attempts, the newest first, and when each was sent.
+    given_up: Vec<(CallId, Tick)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +51,6 @@ enum State {
     UnderWay { call: CallId, sent: Tick },
 }
 
-/// All calls.
 #[derive(Clone, Debug)]
 pub(super) struct Calls {
     jobs: BTreeMap<Job, Pending>,
@@ -57,7 +61,7 @@ pub(super) struct Calls {
     pub(super) pause: Pause,
 }
 
-/// How long to pause before something is tried again.
+/// A randomized exponential backoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pause(u64);
 
@@ -66,7 +70,7 @@ impl Pause {
         Self(seed)
     }
 
-    /// A pause that doubles with each failure up to a limit; somewhere between half of it and all of it.
+    /// Returns a random pause between half and all of a bound that doubles with each failure, up to a limit.
     pub(super) fn after(&mut self, timing: &Timing, failed: u32) -> u64 {
         let doubled = timing.reconnect_us_min.saturating_mul(1 << failed.min(20));
         let whole = doubled.min(timing.reconnect_us_max).max(2);
@@ -90,17 +94,18 @@ impl Calls {
         }
     }
 
-    /// Begins a call, unless it is there.
+    /// Starts a call, unless the job already has one.
     pub(super) fn begin(&mut self, now: Tick, job: Job, request: Call) {
         self.jobs.entry(job).or_insert(Pending {
             request,
             failed: 0,
             redirects: 0,
             state: State::Due(now),
+            given_up: Vec::new(),
         });
     }
 
-    /// Whether such a call is under way or due.
+    /// Returns whether the job's call is in progress or due.
     pub(super) fn makes(&self, job: Job) -> bool {
         self.jobs.contains_key(&job)
     }
@@ -113,17 +118,11 @@ impl Calls {
         self.jobs.is_empty()
     }
 
-    /// Forgets everything, and returns the callers that wait.
-    pub(super) fn clear(&mut self) -> Vec<Ticket> {
-        let jobs = core::mem::take(&mut self.jobs);
-        let tickets = jobs.into_keys().filter_map(|job| match job {
-            Job::Open(ticket) | Job::Leave(ticket, ..) | Job::Replayed(ticket, ..) => Some(ticket),
-            _ => None,
-        });
-        tickets.collect()
+    pub(super) fn clear(&mut self) {
+        self.jobs.clear();
     }
 
-    /// Another server is known.
+    /// Adds a server to try.
     pub(super) fn learn(&mut self, endpoint: &Endpoint) {
         if self.endpoints.len() < ENDPOINTS_MAX && !self.endpoints.contains(endpoint) {
             self.endpoints.push(endpoint.clone());
@@ -131,8 +130,8 @@ impl Calls {
     }
 
     /// Makes the calls that are due, and gives up those that take too long.
-    pub(super) fn tick(&mut self, now: Tick, timing: &Timing, out: &mut Vec<Output>) {
-        // Most of the time there are none.
+    pub(super) fn tick<T: Tag>(&mut self, now: Tick, timing: &Timing, out: &mut Vec<Action<T>>) {
+        // Usually no call is pending.
         if self.is_empty() {
             return;
         }
@@ -160,7 +159,7 @@ impl Calls {
             let call = CallId(self.next);
             self.next += 1;
             pending.state = State::UnderWay { call, sent: now };
-            out.push(Output::Call {
+            out.push(Action::Call {
                 call,
                 endpoint: endpoint.clone(),
                 request: Box::new(pending.request.clone()),
@@ -168,8 +167,7 @@ impl Calls {
         }
     }
 
-    /// Takes an answer. Returned is what a call ended with and when it was sent, where it has ended; what
-    /// is to be tried again is tried again.
+    /// Handles an answer. If it ends the call, returns it with the job and the send time; otherwise schedules a retry.
     pub(super) fn answered(
         &mut self,
         now: Tick,
@@ -177,13 +175,16 @@ impl Calls {
         call: CallId,
         answer: CallAnswer,
     ) -> Option<(Job, Tick, CallAnswer)> {
-        let (job, sent) = self
+        let under_way = self
             .jobs
             .iter()
             .find_map(|(&job, pending)| match pending.state {
                 State::UnderWay { call: its, sent } if its == call => Some((job, sent)),
                 _ => None,
-            })?;
+            });
+        let Some((job, sent)) = under_way else {
+            return self.answered_late(call, answer);
+        };
         match answer {
             CallAnswer::Failed | CallAnswer::NotLeader(None) => self.failed(now, timing, job),
             CallAnswer::NotLeader(Some(leader)) => self.redirected(now, timing, job, leader),
@@ -191,10 +192,27 @@ impl Calls {
                 self.jobs.remove(&job);
                 return Some((job, sent, answer));
             }
-            // An answer to something else is none.
+            // An answer of the wrong kind counts as a failure.
             _ => self.failed(now, timing, job),
         }
         None
+    }
+
+    /// Accepts the answer to an abandoned attempt if it reports success.
+    fn answered_late(
+        &mut self,
+        call: CallId,
+        answer: CallAnswer,
+    ) -> Option<(Job, Tick, CallAnswer)> {
+        let (job, sent) = self.jobs.iter().find_map(|(&job, pending)| {
+            let attempt = pending.given_up.iter().find(|(its, _)| *its == call)?;
+            Some((job, attempt.1))
+        })?;
+        if !fits(job, &answer) || matches!(answer, CallAnswer::Refused(_)) {
+            return None;
+        }
+        self.jobs.remove(&job);
+        Some((job, sent, answer))
     }
 
     fn redirected(&mut self, now: Tick, timing: &Timing, job: Job, leader: Endpoint) {
@@ -210,19 +228,23 @@ impl Calls {
         }
     }
 
-    /// A call failed: another server is asked, after a pause.
+    /// Schedules a retry at the next server, after a pause.
     pub(super) fn failed(&mut self, now: Tick, timing: &Timing, job: Job) {
         self.leader = None;
         self.at = (self.at + 1) % self.endpoints.len().max(1);
         if let Some(pending) = self.jobs.get_mut(&job) {
             let pause_us = self.pause.after(timing, pending.failed);
+            if let State::UnderWay { call, sent } = pending.state {
+                pending.given_up.truncate(GIVEN_UP_MAX - 1);
+                pending.given_up.insert(0, (call, sent));
+            }
             pending.failed += 1;
             pending.redirects = 0;
             pending.state = State::Due(now.plus(pause_us));
         }
     }
 
-    /// The next moment at which there is something to do.
+    /// Returns the time of the next retry or timeout.
     pub(super) fn wake_at(&self, timing: &Timing) -> Option<Tick> {
         let times = self.jobs.values().map(|pending| match pending.state {
             State::Due(due) => due,
@@ -232,7 +254,7 @@ impl Calls {
     }
 }
 
-/// Whether an answer is one to such a call.
+/// Returns whether the answer is of the right kind for the job.
 const fn fits(job: Job, answer: &CallAnswer) -> bool {
     matches!(
         (job, answer),
@@ -246,4 +268,34 @@ const fn fits(job: Job, answer: &CallAnswer) -> bool {
                 CallAnswer::Done
             )
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_answer_ends_the_call_and_counts_from_its_own_attempt() {
+        let timing = Timing::DEFAULT;
+        let mut calls = Calls::new([Endpoint::lossy("a:1")].into(), 1);
+        let (session, nonce) = (SessionId(1), 1);
+        calls.begin(Tick(7), Job::KeepAlive, Call::KeepAlive { session, nonce });
+        let mut out = Vec::<Action<crate::session::Ticket>>::new();
+        for now in [7, 600_000, 700_000] {
+            calls.tick(Tick(now), &timing, &mut out);
+        }
+        assert_eq!(out.len(), 2);
+        let alive = CallAnswer::Alive {
+            map_index: dlm_core::LogIndex(1),
+            replays: Vec::new(),
+        };
+        let mut answer =
+            |call, answer| calls.answered(Tick(800_000), &timing, CallId(call), answer);
+        assert_eq!(answer(1, CallAnswer::Failed), None);
+        assert_eq!(
+            answer(1, alive.clone()),
+            Some((Job::KeepAlive, Tick(7), alive.clone()))
+        );
+        assert_eq!(answer(2, alive), None);
+    }
 }

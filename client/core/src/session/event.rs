@@ -1,4 +1,4 @@
-//! What a session is told and what it says.
+//! The inputs and outputs of a session.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -13,232 +13,183 @@ use dlm_core::{Token, ValueBlock};
 use super::call::{Call, CallAnswer, CallId};
 use super::link::{EverywhereKind, FromServer, Hello, OperationKind, ToServer};
 
-/// What a session begins with.
+#[doc(hidden)]
+pub use self::Outcome as Answer;
+pub use super::compat::{Input, Output, Ticket};
+
+/// The settings of a new session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// What people call it.
+    /// The name in listings and logs.
     pub name: Name,
     /// Chosen at random for this session.
     pub nonce: u128,
-    /// What the client speaks.
+    /// The protocol versions that the client supports.
     pub versions: Versions,
     /// An earlier session of this boot that the client ended itself and that writes nothing any more.
     pub attests: Option<Attest>,
-    /// Where servers are found; one or more.
+    /// At least one server.
     pub endpoints: Vec<Endpoint>,
-    /// The cluster's durations. The lease is what the cluster says on joining.
+    /// The lease in here is replaced by the one that the cluster grants on joining.
     pub timing: Timing,
-    /// What spreads the pauses before something is tried again, so that clients do not come all at once.
+    /// Randomizes retry pauses, so that clients do not all retry at once.
     pub seed: u64,
 }
 
-/// The caller's number of something that it wants; the answer comes under it. The caller does not use one
-/// again before it was answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub u64);
-
-/// A stream; never used twice in a session. It is the stream's generation, too.
+/// Identifies a stream within a session and is never reused. It also serves as the stream's generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u64);
 
-/// What a session is told.
+/// The caller's own data for a request, like fs/dlm's `astarg`. The session returns it with the answer, so the caller
+/// needs no table of operations or locks.
+pub trait Tag {
+    /// The part that stays with a granted lock and comes back with each [`LockNotice`].
+    type Listener: Clone;
+
+    /// Returns the listener for the lock that this request has created or adopted.
+    fn listener(&self) -> Option<Self::Listener>;
+}
+
+/// A request of the caller. Any of them may end with [`Outcome::Failed`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
-    /// Time has passed; due at [`Session::wake_at`](super::Session::wake_at).
+pub enum Request {
+    /// Operates on one lock. Ends with [`Outcome::Lock`].
+    Lock(OperationKind),
+    /// Removes many locks. Ends with [`Outcome::Purged`]. To leave a lockspace, the session removes its locks first and
+    /// then calls the cluster.
+    Bulk(EverywhereKind),
+    /// Opens a lockspace, which must have `options` if they are given. Ends with [`Outcome::Opened`].
+    Open {
+        name: Name,
+        options: Option<ClusterOptions>,
+    },
+    /// Reports that the journal of `dead` is replayed and the result is visible to other nodes. Ends with
+    /// [`Outcome::Replayed`].
+    Replayed {
+        lockspace: LockspaceId,
+        dead: SessionId,
+    },
+}
+
+/// An input that is not a [`Request`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Incoming {
+    /// Time has passed; due at [`SessionMachine::wake_at`](super::SessionMachine::wake_at).
     Clock,
     /// The answer to a call.
-    Answered {
-        /// Which.
-        call: CallId,
-        /// How it ended.
-        answer: CallAnswer,
-    },
-    /// A message came.
+    Answered { call: CallId, answer: CallAnswer },
     Received {
-        /// On which stream.
         stream: StreamId,
-        /// What.
         message: FromServer,
     },
     /// A stream could not be opened, or is broken.
-    Closed {
-        /// Which.
-        stream: StreamId,
-    },
-    /// An operation on one lock. Answered by [`Answer::Lock`] or [`Answer::Failed`].
-    Operate {
-        /// The caller's number.
-        ticket: Ticket,
-        /// What.
-        kind: OperationKind,
-    },
-    /// An operation on many locks. Answered by [`Answer::Purged`] or [`Answer::Failed`]. Leaving a
-    /// lockspace tells the cluster when no lock of it is left.
-    Everywhere {
-        /// The caller's number.
-        ticket: Ticket,
-        /// What.
-        kind: EverywhereKind,
-    },
-    /// A lockspace is opened. Answered by [`Answer::Opened`] or [`Answer::Failed`].
-    OpenLockspace {
-        /// The caller's number.
-        ticket: Ticket,
-        /// Its name.
-        name: Name,
-        /// What it is to be like, where that matters.
-        options: Option<ClusterOptions>,
-    },
-    /// The caller has replayed a journal that it was told of by [`Output::ReplayWanted`], and all of it is
-    /// where others read it. Answered by [`Answer::Replayed`] or [`Answer::Failed`].
-    Replayed {
-        /// The caller's number.
-        ticket: Ticket,
-        /// In which lockspace.
-        lockspace: LockspaceId,
-        /// Whose journal.
-        dead: SessionId,
-    },
-    /// The caller has given back all it had and ends the session. What is not answered fails.
+    Closed { stream: StreamId },
+    /// The caller closes the session. Unanswered requests fail.
     Goodbye,
 }
 
-/// What a session wants done, and what it has to say.
+/// An output of the session, which the caller executes in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
-    /// A call is to be made. The session gives it up by itself when it takes too long.
+pub enum Action<T: Tag> {
+    /// Make a call. The session applies its own timeout.
     Call {
-        /// Under which number its answer is told.
+        /// Identifies the answer.
         call: CallId,
-        /// Where.
         endpoint: Endpoint,
-        /// What.
         request: Box<Call>,
     },
-    /// A stream is to be opened, with this first message.
+    /// Open a stream, with `hello` as its first message.
     Open {
-        /// Its number.
         stream: StreamId,
-        /// Where.
         endpoint: Endpoint,
-        /// The first message.
         hello: Hello,
     },
-    /// A message is to be sent.
-    Send {
-        /// On which stream.
-        stream: StreamId,
-        /// What.
-        message: ToServer,
-    },
-    /// A stream is to be given up, with what of it was not sent yet.
-    Close {
-        /// Which.
-        stream: StreamId,
-    },
+    /// Send a message.
+    Send { stream: StreamId, message: ToServer },
+    /// Close a stream and discard its unsent messages.
+    Close { stream: StreamId },
     /// The session has begun.
     Joined {
-        /// Its number.
         session: SessionId,
-        /// The entry that made it.
+        /// The log entry that created the session.
         joined: LogIndex,
     },
-    /// An answer; one for each ticket.
-    Answer {
-        /// Which ticket.
-        ticket: Ticket,
-        /// The answer.
-        answer: Answer,
-    },
-    /// A lock is in somebody's way. It may be said more than once, and for a lock that was given up
-    /// meanwhile.
-    Blocking {
-        /// Which.
+    /// A request has ended. Each tag comes back exactly once.
+    Answer { tag: T, answer: Outcome },
+    /// Something happened to a lock. It has no listener before its grant is reported, or while it is an orphan.
+    Notify {
+        listener: Option<T::Listener>,
         lock: LockId,
-        /// The mode that somebody wants.
-        mode: Mode,
+        notice: LockNotice,
     },
-    /// A lock outlived its owner.
-    Orphaned {
-        /// Which.
-        lock: LockId,
-        /// Whose it was.
-        owner: Owner,
-    },
-    /// A lock whose conversion is under way holds less than before: its master was lost, and what came of
-    /// the conversion with it. Only this is surely held until the conversion is answered.
-    Weakened {
-        /// Which.
-        lock: LockId,
-        /// What it holds.
-        mode: Mode,
-    },
-    /// A session is dead and fenced, and this one is to replay its journal: its locks in that lockspace are
-    /// given away only after [`Input::Replayed`]. Said once for each, also for those that were named when
-    /// the lockspace was opened. It stands until it is reported or this session is over.
+    /// The locks of these listeners went with their task, their lockspace or the session.
+    Gone(Vec<T::Listener>),
+    /// Replay the journal of a dead, fenced session. Its locks in that lockspace are released only after
+    /// [`Request::Replayed`]. Each order is emitted once, including those listed when the lockspace was opened. It
+    /// stands until it is reported or this session ends.
     ReplayWanted(ReplayOrder),
-    /// The session is lost, and all its locks with it. Every waiter was told before. Said once; afterwards
-    /// only new tickets are answered, by [`Failure::Over`].
-    Lost {
-        /// Why.
-        why: Loss,
-    },
-    /// The session has ended as it was told to; otherwise as [`Output::Lost`].
+    /// The session and all its locks are lost. Emitted once, after all requests have failed. Later requests fail with
+    /// [`Failure::Over`].
+    Lost { why: Loss },
+    /// Like [`Action::Lost`], but the caller ended the session.
     Ended,
 }
 
-// Of what is larger every move is a call.
-const _: () = assert!(size_of::<Input>() <= 128 && size_of::<Output>() <= 128);
+/// An event of a lock that is not the answer to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockNotice {
+    /// The lock blocks a request for this mode. May be repeated, and may cross an unlock.
+    Blocking(Mode),
+    /// The lock has outlived this owner. It is the listener's last notice.
+    Orphaned(Owner),
+    /// The master was lost during a conversion. Until the answer comes, only this weaker mode is certainly held.
+    Weakened(Mode),
+}
 
-/// What is answered to a ticket.
+/// The result of a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Outcome {
     /// The end of an operation on a lock.
     Lock(Completion),
-    /// Locks went.
+    /// A bulk operation has ended.
     Purged {
-        /// How many, as the servers counted. A count that was lost with a server is not in it.
+        /// The removed locks as the servers counted them, without counts that were lost with a server.
         locks: u64,
     },
     /// The lockspace is open.
     Opened {
-        /// Its number.
         lockspace: LockspaceId,
-        /// What it is like.
         options: ClusterOptions,
         /// The dead sessions whose journals are to be replayed before any lock is taken there.
         replays: Vec<SessionId>,
     },
     /// The cluster knows that the journal is replayed, and gives the dead session's locks away.
     Replayed,
-    /// It was not done, or it is not known whether it was.
+    /// The request was not executed, or its result is unknown.
     Failed(Failure),
 }
 
 /// The end of an operation on a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Completion {
-    /// Which lock. An orphan that is adopted has its own number.
+    /// An adopted orphan keeps its original id.
     pub lock: LockId,
     /// How it ended.
     pub status: Status,
-    /// What the lock holds now. After the loss of a master a conversion that failed may leave less than
-    /// was held before it, and this says so.
+    /// The mode held afterwards. After the loss of a master, a failed conversion may leave a weaker mode than before.
     pub mode: Option<Mode>,
-    /// The token of that.
     pub token: Token,
-    /// What else there is to know.
     pub flags: StatusFlags,
-    /// The resource's value, where it was read.
+    /// The resource's value, if it was read.
     pub value: Option<ValueBlock>,
 }
 
-/// Why a ticket is answered without a result.
+/// Why a request ended without a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// The session has not begun yet.
     NotJoined,
-    /// As many operations are in progress as may be.
+    /// Too many requests of this kind are in progress.
     Operations,
     /// The session was lost, or ends.
     Over,
@@ -266,12 +217,11 @@ impl core::error::Error for Failure {}
 pub enum Loss {
     /// Its lease ran out: the cluster did not answer in time, or this machine stood still.
     Lease,
-    /// The cluster says that it is dead.
+    /// The cluster has declared it dead.
     Dead,
     /// The cluster does not let it join, or go on under its nonce.
     Join(CommandRefusal),
-    /// A server counts otherwise than the client: another process uses the session, or one of the two has
-    /// a fault.
+    /// A server's message numbers disagree with the client's: another process uses the session, or one side has a bug.
     Numbers,
 }
 

@@ -1,23 +1,24 @@
-//! What is always true of a session. Checked after every step where debug assertions are on, and by tests.
+//! The invariants of a session. Tests check them, and so does every step with debug assertions.
 //!
-//! | name | what | who relies on it |
+//! | name | invariant | purpose |
 //! |---|---|---|
-//! | `silent-when-over` | a session that is over has no lock, no operation, no stream | nobody works under a lost lock |
+//! | `silent-when-over` | an ended session has no lock, operation or stream | no task works under a lost lock |
 //! | `lease-while-live` | a session that lives has a lease | the end comes before the cluster's |
 //! | `book-indexed` | the lock book's table and lists agree | claims name every lock |
 //! | `ops-indexed` | so do those of the operations | nothing is left out when a slot moves |
-//! | `pending-known` | what is in progress on a lock is an operation of its slot on it | a claim says what was sent |
-//! | `lock-has-reason` | a lock holds a mode, or something is in progress on it | no lock is claimed that is none |
+//! | `pending-known` | pending operations exist and match their lock and slot | a claim reflects what was sent |
+//! | `lock-has-reason` | a lock holds a mode, or something is in progress on it | only real locks are claimed |
 //! | `held-has-token` | a lock that holds a mode has a token | the new master believes the claim |
 //! | `sent-or-unsent` | an operation was sent, or waits to be | every operation is answered |
-//! | `numbers-in-order` | messages that may be sent again have numbers without gaps up to the last | each is applied once |
+//! | `numbers-in-order` | unanswered messages have consecutive numbers, up to the last one sent | each is applied once |
 
 use core::fmt;
 
 use dlm_core::Token;
 
 use super::link::ToServer;
-use super::{Phase, Session};
+use super::operations::OpCounts;
+use super::{SessionMachine, SessionPhase, Tag};
 
 /// An invariant that does not hold: a bug, in this crate or in its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,52 +39,52 @@ impl fmt::Display for Violation {
 
 impl core::error::Error for Violation {}
 
-type Check = fn(&Session) -> bool;
+type Check<T> = fn(&SessionMachine<T>) -> bool;
 
-const CHECKS: [(&str, Check); 9] = [
-    ("silent-when-over", silent_when_over),
-    ("lease-while-live", lease_while_live),
-    ("book-indexed", |session| session.book.is_indexed()),
-    ("ops-indexed", ops_indexed),
-    ("pending-known", pending_known),
-    ("lock-has-reason", lock_has_reason),
-    ("held-has-token", held_has_token),
-    ("sent-or-unsent", sent_or_unsent),
-    ("numbers-in-order", numbers_in_order),
-];
-
-/// Checks them all.
-///
-/// # Errors
-/// The first that does not hold.
-pub fn check(session: &Session) -> Result<(), Violation> {
-    match CHECKS.iter().find(|(_, holds)| !holds(session)) {
+/// Checks all invariants, and returns the first violation.
+pub fn check<T: Tag>(session: &SessionMachine<T>) -> Result<(), Violation> {
+    let checks: [(&str, Check<T>); 9] = [
+        ("silent-when-over", silent_when_over),
+        ("lease-while-live", lease_while_live),
+        ("book-indexed", |session| session.book.is_indexed()),
+        ("ops-indexed", ops_indexed),
+        ("pending-known", pending_known),
+        ("lock-has-reason", lock_has_reason),
+        ("held-has-token", held_has_token),
+        ("sent-or-unsent", sent_or_unsent),
+        ("numbers-in-order", numbers_in_order),
+    ];
+    match checks.iter().find(|(_, holds)| !holds(session)) {
         Some(&(invariant, _)) => Err(Violation { invariant }),
         None => Ok(()),
     }
 }
 
-fn silent_when_over(session: &Session) -> bool {
-    session.phase != Phase::Over
+fn silent_when_over<T: Tag>(session: &SessionMachine<T>) -> bool {
+    session.phase != SessionPhase::Over
         || (session.book.len() == 0
             && session.ops.is_empty()
-            && session.everywhere.is_empty()
+            && session.bulk.is_empty()
+            && session.callers.is_empty()
             && session.streams.is_empty())
 }
 
-fn lease_while_live(session: &Session) -> bool {
-    matches!(session.phase, Phase::Live | Phase::Leaving) == session.lease.is_some()
+fn lease_while_live<T: Tag>(session: &SessionMachine<T>) -> bool {
+    matches!(session.phase, SessionPhase::Live | SessionPhase::Leaving) == session.lease.is_some()
 }
 
-fn ops_indexed(session: &Session) -> bool {
+fn ops_indexed<T: Tag>(session: &SessionMachine<T>) -> bool {
     let is_in = |(slot, op)| session.ops.get(&op).is_some_and(|entry| entry.slot == slot);
     let mut ops = session.ops.iter();
+    let mut counts = OpCounts::default();
+    session.ops.values().for_each(|op| counts.add(&op.kind, 1));
     session.ops.len() == session.by_slot.len()
+        && counts == session.op_counts
         && ops.all(|(&op, entry)| session.by_slot.of(entry.slot).any(|one| one == op))
         && session.unsent.iter().copied().all(is_in)
 }
 
-fn pending_known(session: &Session) -> bool {
+fn pending_known<T: Tag>(session: &SessionMachine<T>) -> bool {
     session.book.iter().all(|(id, lock)| {
         let pending = lock.pending;
         let mut ops = [pending.main, pending.cancel, pending.unlock]
@@ -96,22 +97,22 @@ fn pending_known(session: &Session) -> bool {
     })
 }
 
-fn lock_has_reason(session: &Session) -> bool {
+fn lock_has_reason<T: Tag>(session: &SessionMachine<T>) -> bool {
     let mut locks = session.book.iter();
     locks.all(|(_, lock)| lock.granted.is_some() || lock.pending.any())
 }
 
-fn held_has_token(session: &Session) -> bool {
+fn held_has_token<T: Tag>(session: &SessionMachine<T>) -> bool {
     let mut locks = session.book.iter();
     locks.all(|(_, lock)| lock.granted.is_none() || lock.token != Token(0))
 }
 
-fn sent_or_unsent(session: &Session) -> bool {
+fn sent_or_unsent<T: Tag>(session: &SessionMachine<T>) -> bool {
     let mut ops = session.ops.iter();
     ops.all(|(&op, entry)| entry.sent || session.unsent.contains(&(entry.slot, op)))
 }
 
-fn numbers_in_order(session: &Session) -> bool {
+fn numbers_in_order<T: Tag>(session: &SessionMachine<T>) -> bool {
     session.streams.values().all(|stream| {
         let numbers = stream.unanswered.iter().map(|message| match *message {
             ToServer::Operation { number, .. }

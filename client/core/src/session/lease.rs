@@ -1,11 +1,11 @@
 //! The lease on the client's own clock.
 //!
-//! Whoever acknowledged a keepalive lets the session live for a lease from then. The client counts from when
-//! it *sent* it, which was before, less a margin and the drift of clocks
-//! ([`Timing::session_ends`]): it stops first, whatever the network does.
+//! The leader counts the lease from when it acknowledges a keepalive. The client counts from when it *sent* that
+//! keepalive, minus a margin and the drift of clocks ([`Timing::session_ends`]). So the client stops first, whatever
+//! the network does.
 //!
-//! The first lease begins with the first `Join`, which may have been the one that was executed; one that is
-//! repeated renews nothing. Where that is long ago the session waits for a keepalive.
+//! The first lease counts from the first `Join`, because a repeated one renews nothing. If that was long ago, the
+//! session waits for a keepalive.
 
 use dlm_core::Tick;
 use dlm_core::cluster::Timing;
@@ -13,17 +13,21 @@ use dlm_core::cluster::Timing;
 /// How many keepalives fit into a lease, so that some may be lost.
 const KEEPALIVES_PER_LEASE: u64 = 5;
 
+/// The largest factor by which a long lease stretches the keepalive period. It is limited because keepalives also
+/// deliver updates if all streams are broken.
+const STRETCH_MAX: u64 = 4;
+
 /// How long the session lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
-    /// When it ends, by what was acknowledged so far.
+    /// When the lease expires unless another renewal is acknowledged.
     pub(super) ends: Tick,
     /// When the last acknowledged renewal was sent.
     pub(super) renewed: Tick,
 }
 
 impl Lease {
-    /// A lease that began with a call sent at `sent`.
+    /// Starts a lease from a call that was sent at `sent`.
     pub(super) const fn new(timing: &Timing, sent: Tick) -> Self {
         Self {
             ends: timing.session_ends(sent),
@@ -31,25 +35,28 @@ impl Lease {
         }
     }
 
-    /// A keepalive that was sent at `sent` is acknowledged. An older one changes nothing.
+    /// Renews the lease from a keepalive that was sent at `sent`, unless a later one was acknowledged.
     pub(super) fn renewed(&mut self, timing: &Timing, sent: Tick) {
         if sent > self.renewed {
             *self = Self::new(timing, sent);
         }
     }
 
-    /// Whether it has run out. At the very moment it has.
+    /// Returns whether the lease has expired, which includes the moment `ends` itself.
     pub(super) fn is_over(&self, now: Tick) -> bool {
         now >= self.ends
     }
 }
 
-/// The durations with the lease that the cluster gave.
+/// Adapts the timing to the lease that the cluster granted. A multiple of the usual lease is renewed proportionally
+/// less often, which makes thousands of idle sessions cheap.
 pub(super) fn with_lease(timing: Timing, lease_us: u64) -> Timing {
+    let stretch = (lease_us / timing.session_lease_us.max(1)).clamp(1, STRETCH_MAX);
     Timing {
         session_lease_us: lease_us,
         keepalive_us: timing
             .keepalive_us
+            .saturating_mul(stretch)
             .min(lease_us / KEEPALIVES_PER_LEASE)
             .max(1),
         ..timing
@@ -71,6 +78,14 @@ mod tests {
         lease.renewed(&timing, Tick(2000));
         assert!(!lease.is_over(Tick(2000 + held_us - 1)));
         assert!(lease.is_over(Tick(2000 + held_us)));
+    }
+
+    #[test]
+    fn a_long_lease_is_renewed_less_often() {
+        let period_s = |lease_s: u64| {
+            with_lease(Timing::DEFAULT, lease_s * 1_000_000).keepalive_us / 1_000_000
+        };
+        assert_eq!([5, 9, 10, 20, 600].map(period_s), [1, 1, 2, 4, 4]);
     }
 
     #[test]

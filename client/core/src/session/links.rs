@@ -1,4 +1,4 @@
-//! The streams of a session to all masters, and what comes on them.
+//! The session's streams to all masters, and the messages that arrive on them.
 
 use alloc::vec::Vec;
 
@@ -6,44 +6,44 @@ use dlm_core::{Epoch, ServerId, SlotId, Tick};
 
 use super::call::Call;
 use super::calls::Job;
-use super::event::{Loss, Output, StreamId};
+use super::event::{Action, Loss, StreamId, Tag};
 use super::link::{Event, FromServer, Hello, SlotMap, StreamRefusal, ToServer, Welcome};
 use super::map::Claims;
 use super::streams::{Sequence, State, Stream};
-use super::{Ops, Phase, Session};
+use super::{Ops, SessionMachine, SessionPhase};
 
-impl Session {
+impl<T: Tag> SessionMachine<T> {
     fn server_of(&self, stream: StreamId) -> Option<ServerId> {
         let mut streams = self.streams.iter();
         let found = streams.find(|(_, one)| one.id() == Some(stream));
         found.map(|(&server, _)| server)
     }
 
-    /// A message of a stream that is not the newest one to its server is not looked at.
+    /// Handles a message, unless a newer stream to that server has replaced its stream.
     pub(super) fn received(
         &mut self,
         now: Tick,
         stream: StreamId,
         message: FromServer,
-        out: &mut Vec<Output>,
+        out: &mut Vec<Action<T>>,
     ) {
         let Some(server) = self.server_of(stream) else {
             return;
         };
         match message {
-            FromServer::Welcome(welcome) => self.welcome(now, (server, stream), welcome, out),
+            FromServer::Welcome(welcome) => self.welcome(now, server, stream, welcome, out),
             FromServer::Event {
                 sequence,
                 slot,
                 event,
-            } => self.event(now, server, sequence, (slot, event), out),
+            } => self.event(now, server, sequence, slot, event, out),
             FromServer::Map(map) => {
                 if let Some(stream) = self.streams.get_mut(&server) {
                     stream.map_index = stream.map_index.max(map.index);
                 }
                 self.take_map(now, map, out);
             }
-            FromServer::KeepAliveWanted => self.ask_for_news(now),
+            FromServer::KeepAliveWanted => self.keep_alive_soon(now),
             FromServer::Refused { why } => match why {
                 StreamRefusal::SessionDead => self.lose(Loss::Dead, out),
                 StreamRefusal::SessionUnknown
@@ -59,9 +59,10 @@ impl Session {
     fn welcome(
         &mut self,
         now: Tick,
-        (server, id): (ServerId, StreamId),
+        server: ServerId,
+        id: StreamId,
         welcome: Welcome,
-        out: &mut Vec<Output>,
+        out: &mut Vec<Action<T>>,
     ) {
         let Some(stream) = self.streams.get_mut(&server) else {
             return;
@@ -77,7 +78,7 @@ impl Session {
         let same = stream.incarnation == Some(welcome.incarnation);
         let greeted = stream.welcome(id, &welcome, out);
         if !same {
-            self.everywhere_forgotten(server);
+            self.forget_bulk_sent_to(server);
         }
         match greeted {
             Ok(()) => self.take_map(now, welcome.map, out),
@@ -90,8 +91,9 @@ impl Session {
         now: Tick,
         server: ServerId,
         sequence: u64,
-        (slot, event): (Option<(SlotId, Epoch)>, Event),
-        out: &mut Vec<Output>,
+        slot: Option<(SlotId, Epoch)>,
+        event: Event,
+        out: &mut Vec<Action<T>>,
     ) {
         let Some(stream) = self.streams.get_mut(&server) else {
             return;
@@ -105,11 +107,12 @@ impl Session {
             Sequence::Repeated => return,
             Sequence::New => {}
         }
-        if shows_what_was_taken(&event, &self.ops) {
-            stream.has(|message| answers(&event, message));
+        let number = taken_number(&event, &self.ops);
+        if number.is_some() || matches!(event, Event::Purged { .. } | Event::ClaimsTaken { .. }) {
+            stream.has(number, |message| answers(&event, message));
         }
         stream.acknowledge(now, out);
-        // What a master of an earlier epoch did is not what the present one was told.
+        // The claims to the current master supersede all events of earlier epochs.
         if slot.is_some_and(|(slot, epoch)| epoch < self.map.slot(slot).floor) {
             return;
         }
@@ -118,8 +121,8 @@ impl Session {
             Event::Queued { op, serial, .. } => self.queued(op, serial),
             Event::Blocking { lock, mode } => self.blocking(lock, mode, out),
             Event::Orphaned { lock, owner } => self.orphaned(lock, owner, out),
-            Event::OrphanPurged { lock } => self.orphan_purged(lock),
-            Event::Purged { op, locks } => self.purged(server, op, locks),
+            Event::OrphanPurged { lock } => self.orphan_purged(lock, out),
+            Event::Purged { op, locks } => self.purged(server, op, locks, out),
             Event::NotMaster { slot, epoch, .. } => {
                 if epoch > self.map.slot(slot).epoch {
                     self.calls.begin(now, Job::Map, Call::Map);
@@ -129,16 +132,15 @@ impl Session {
                 if self.map.slot(slot).epoch == epoch
                     && let Some(stream) = self.streams.get_mut(&server)
                 {
-                    stream.claiming.remove(&slot);
-                    self.stirred = true;
+                    self.retry_pending |= stream.claiming.remove(&slot);
                 }
             }
         }
     }
 
-    /// A newer slot map, from wherever.
-    pub(super) fn take_map(&mut self, now: Tick, map: SlotMap, out: &mut Vec<Output>) {
-        self.stirred = true;
+    /// Merges a slot map from a call or a stream.
+    pub(super) fn take_map(&mut self, now: Tick, map: SlotMap, out: &mut Vec<Action<T>>) {
+        self.retry_pending = true;
         let moved = self.map.take(map);
         for moved in &moved {
             for stream in self.streams.values_mut() {
@@ -154,7 +156,7 @@ impl Session {
         }
     }
 
-    fn learn_masters(&mut self, now: Tick, out: &mut Vec<Output>) {
+    fn learn_masters(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
         let masters = self
             .map
             .slots()
@@ -169,7 +171,7 @@ impl Session {
             if stream.endpoint != master.endpoint {
                 stream.endpoint = master.endpoint.clone();
             }
-            // A new process: what is open goes to one that is gone.
+            // The server has restarted, so the open stream leads to a dead process.
             let stale = stream
                 .incarnation
                 .is_some_and(|known| known < master.incarnation);
@@ -189,9 +191,9 @@ impl Session {
         }
     }
 
-    fn break_stream(&mut self, now: Tick, server: ServerId, out: &mut Vec<Output>) {
+    fn break_stream(&mut self, now: Tick, server: ServerId, out: &mut Vec<Action<T>>) {
         let stream = self.streams.get(&server).and_then(Stream::id);
-        out.extend(stream.map(|stream| Output::Close { stream }));
+        out.extend(stream.map(|stream| Action::Close { stream }));
         self.stream_down(now, server);
     }
 
@@ -212,7 +214,7 @@ impl Session {
     }
 
     /// Opens the streams that are due, gives up those that take too long, acknowledges events.
-    pub(super) fn tend_streams(&mut self, now: Tick, out: &mut Vec<Output>) {
+    pub(super) fn tend_streams(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
         let mut others = false;
         for stream in self.streams.values_mut() {
             match stream.state {
@@ -220,21 +222,24 @@ impl Session {
                 State::Opening { .. } | State::Down { .. } => others = true,
             }
         }
-        // Most of the time there are none.
+        // Usually all streams are open.
         if others {
             self.tend_others(now, out);
         }
     }
 
-    fn tend_others(&mut self, now: Tick, out: &mut Vec<Output>) {
+    fn tend_others(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
         let servers: Vec<ServerId> = self.streams.keys().copied().collect();
         for server in servers {
-            match self.streams[&server].state {
-                State::Opening { since, .. } if now.since(since) >= self.timing.call_us_max => {
+            let stream = &self.streams[&server];
+            match stream.state {
+                State::Opening { since, .. }
+                    if now.since(since) >= stream.patience_us(self.timing.call_us_max) =>
+                {
                     self.break_stream(now, server, out);
                 }
-                // Who masters nothing has nothing to say. It is not forgotten: its process goes on
-                // counting where it was when it masters a slot again.
+                // A server without slots needs no stream. Its state is kept, because its process continues the same
+                // message numbers if it gets a slot again.
                 State::Down { due } if due <= now && self.masters_any(server) => {
                     self.open(now, server, out);
                 }
@@ -243,7 +248,7 @@ impl Session {
         }
     }
 
-    fn open(&mut self, now: Tick, server: ServerId, out: &mut Vec<Output>) {
+    fn open(&mut self, now: Tick, server: ServerId, out: &mut Vec<Action<T>>) {
         let id = StreamId(self.next_stream);
         self.next_stream += 1;
         let Some(stream) = self.streams.get_mut(&server) else {
@@ -253,7 +258,7 @@ impl Session {
             stream: id,
             since: now,
         };
-        out.push(Output::Open {
+        out.push(Action::Open {
             stream: id,
             endpoint: stream.endpoint.clone(),
             hello: Hello {
@@ -268,7 +273,7 @@ impl Session {
     }
 
     pub(super) fn streams_wake_at(&self) -> Option<Tick> {
-        if self.phase != Phase::Live {
+        if self.phase != SessionPhase::Live {
             return None;
         }
         let streams = self.streams.iter();
@@ -279,7 +284,7 @@ impl Session {
         times.min()
     }
 
-    /// The stream to the slot's master, where it can be sent to under the slot's epoch.
+    /// Returns the stream to the slot's master if it is open and the master knows the slot's epoch.
     pub(super) fn stream_of(&mut self, slot: SlotId) -> Option<&mut Stream> {
         let slot = self.map.slot(slot);
         let master = slot.master.as_ref()?;
@@ -290,22 +295,23 @@ impl Session {
     }
 }
 
-/// Whether an event can only be there because the server took a message. The answer to an operation that
-/// was sent more than once may come from the table, which came from another server, or be about an earlier
-/// message: the last one may still be on its way.
-fn shows_what_was_taken(event: &Event, ops: &Ops) -> bool {
+/// Returns the number of the message whose receipt this event proves.
+///
+/// Returns `None` if the operation was sent more than once. Its reply may then belong to an earlier message, or come
+/// from a table that moved from another server, while the last message is still in transit.
+fn taken_number<T>(event: &Event, ops: &Ops<T>) -> Option<u64> {
     let op = match event {
         Event::Done(done) => Some(done.op),
         Event::Queued { op, .. } => Some(*op),
         Event::NotMaster { op, .. } => *op,
-        Event::Purged { .. } | Event::ClaimsTaken { .. } => return true,
-        Event::Blocking { .. } | Event::Orphaned { .. } | Event::OrphanPurged { .. } => None,
+        _ => None,
     };
-    let entry = op.and_then(|op| ops.get(&op));
-    entry.is_some_and(|entry| entry.times == 1)
+    let entry = ops.get(&op?)?;
+    (entry.times == 1).then_some(entry.number)
 }
 
-/// Whether an event is about the message.
+/// Returns whether the event answers the message.
+#[inline]
 fn answers(event: &Event, message: &ToServer) -> bool {
     match (event, message) {
         (Event::Done(done), ToServer::Operation { op, .. }) => done.op == *op,
@@ -328,7 +334,7 @@ fn answers(event: &Event, message: &ToServer) -> bool {
 }
 
 #[cfg(test)]
-impl Session {
+impl<T: Tag> SessionMachine<T> {
     pub(super) fn streams_open(&self) -> Vec<StreamId> {
         self.streams.values().filter_map(Stream::id).collect()
     }

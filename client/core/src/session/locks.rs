@@ -1,7 +1,7 @@
-//! The lock book: of every lock what a claim needs.
+//! The lock book: for each lock, the data of its claim and the caller's listener.
 //!
-//! An entry takes 120 bytes beside its name, its value, and its place in a table and a list. The table moves only
-//! places when it grows, so that a million locks do not stop anybody.
+//! A lock takes 120 bytes, plus its listener, name, value and index entries. Entries are boxed, so growing the table
+//! moves only pointers and does not stall a session with a million locks.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -11,25 +11,23 @@ use dlm_core::{Status, StatusFlags, Token};
 
 use super::by_slot::BySlot;
 use super::link::{Done, OperationKind};
-use crate::numbered::{Numbered, fit};
+use crate::numbered::{IdMap, fit};
 use dlm_core::recovery::KnownValue;
 
 /// The most locks of a session, held or waited for: as a lock table's default for one session, so that the
 /// table of a single server takes them all.
 pub const LOCKS_MAX: usize = dlm_core::limits::LOCKS_PER_SESSION_MAX_DEFAULT;
 
-/// One lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Lock {
     pub(super) lockspace: LockspaceId,
     pub(super) name: Box<[u8]>,
-    /// The slot of that resource.
     pub(super) slot: SlotId,
     pub(super) owner: Owner,
-    /// Of the last request or conversion that was answered.
+    /// The flags of the last answered request or conversion.
     pub(super) flags: RequestFlags,
     pub(super) granted: Option<Mode>,
-    /// What it holds by the last answer; since then it may have been claimed to hold less.
+    /// The mode in the last answer. A claim may have weakened `granted` since.
     pub(super) told: Option<Mode>,
     pub(super) token: Token,
     pub(super) orphan: bool,
@@ -39,9 +37,8 @@ pub(super) struct Lock {
     pub(super) asked_values: bool,
     pub(super) value_sequence: u64,
     pub(super) value: Option<Box<KnownValue>>,
-    /// The request that made it: the order of claims.
+    /// The request that created the lock. Claims are sent in this order.
     pub(super) first: OpId,
-    /// What is in progress.
     pub(super) pending: Pending,
 }
 
@@ -59,6 +56,7 @@ impl Pending {
         self.main.is_some() || self.cancel.is_some() || self.unlock.is_some()
     }
 
+    #[inline]
     pub(super) fn ended(&mut self, op: OpId) {
         for place in [&mut self.main, &mut self.cancel, &mut self.unlock] {
             if *place == Some(op) {
@@ -69,7 +67,7 @@ impl Pending {
 }
 
 impl Lock {
-    /// A lock that holds nothing, and of which nothing is in progress, is none.
+    /// Returns whether the lock is not held and has no pending operation.
     pub(super) const fn is_gone(&self) -> bool {
         self.granted.is_none() && !self.pending.any()
     }
@@ -81,7 +79,8 @@ impl Lock {
         }
     }
 
-    /// Takes the end of an operation on it.
+    /// Applies the answer to an operation on this lock.
+    #[inline]
     pub(super) fn done(&mut self, kind: &OperationKind, done: &Done) {
         match *kind {
             OperationKind::Request { flags, owner, .. } => {
@@ -121,6 +120,7 @@ impl Lock {
         }
     }
 
+    #[inline]
     fn accepted(&mut self, flags: RequestFlags, owner: Owner, done: &Done) {
         self.flags = flags;
         self.owner = owner;
@@ -139,7 +139,7 @@ impl Lock {
         }
     }
 
-    /// A conversion from `from` was granted; what it stored is known.
+    /// Remembers the value that a granted conversion from `from` has stored.
     fn stored(&mut self, kind: &OperationKind, from: Option<Mode>, done: &Done) {
         if let Some(Stores::Value(bytes)) = converts(kind, from, done.mode) {
             self.value = Some(Box::new(KnownValue {
@@ -151,17 +151,14 @@ impl Lock {
     }
 }
 
-/// What an operation does to the resource's value.
+/// An operation's effect on the resource's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Stores {
-    /// It is this one.
     Value(dlm_core::ValueBlock),
-    /// It is not valid.
     Invalid,
 }
 
-/// What a conversion from `from` that was granted `to` does to the resource's value. Only its own flags
-/// count, and with `VALBLK` among them values can be stored.
+/// Returns the effect of a conversion from `from` to `to` on the value. Only the conversion's own flags count.
 pub(super) fn converts(
     kind: &OperationKind,
     from: Option<Mode>,
@@ -175,13 +172,13 @@ pub(super) fn converts(
     writes.then(|| stores(*flags, value.as_ref())).flatten()
 }
 
-/// What an unlock of a lock that holds `from` does to the resource's value. The flags of the last request or
-/// conversion that was accepted, `before`, count with its own; values can be stored only where one of them
-/// all came with `VALBLK` (`uses_values`), as in fs/dlm.
+/// Returns the effect of an unlock from `from` on the value. As in fs/dlm, the flags of the last accepted request or
+/// conversion (`before`) count too, and a value is stored only if the lock has ever used `VALBLK` (`uses_values`).
 pub(super) fn unlocks(
     kind: &OperationKind,
     from: Option<Mode>,
-    (before, uses_values): (RequestFlags, bool),
+    before: RequestFlags,
+    uses_values: bool,
 ) -> Option<Stores> {
     let OperationKind::Unlock { flags, value, .. } = kind else {
         return None;
@@ -200,48 +197,89 @@ fn stores(flags: RequestFlags, value: Option<&dlm_core::ValueBlock>) -> Option<S
     Some(Stores::Value(value.clone()))
 }
 
-type Locks = Numbered<LockId, Box<Lock>>;
-
-/// Whether that lock is the one that was asked for so. Its number may be another one's by now.
-fn is_there(locks: &Locks, (first, id): (OpId, LockId)) -> bool {
-    locks.get(&id).is_some_and(|lock| lock.first == first)
+#[derive(Clone, Debug)]
+pub(super) struct Entry<L> {
+    pub(super) lock: Lock,
+    /// The caller's listener, with the request that created or adopted the lock.
+    pub(super) listener: Option<(OpId, L)>,
 }
 
-/// The most places that are kept of locks that went.
+impl<L: Clone> Entry<L> {
+    pub(super) fn listener(&self) -> Option<L> {
+        self.listener.as_ref().map(|(_, listener)| listener.clone())
+    }
+
+    pub(super) fn take_listener(&mut self) -> Option<L> {
+        self.listener.take().map(|(_, listener)| listener)
+    }
+}
+
+type Locks<L> = IdMap<LockId, Box<Entry<L>>>;
+
+/// Returns whether the lock that request `first` created still exists. Its id may have been reused.
+fn is_there<L>(locks: &Locks<L>, (first, id): (OpId, LockId)) -> bool {
+    locks
+        .get(&id)
+        .is_some_and(|entry| entry.lock.first == first)
+}
+
+/// The most boxes kept for reuse.
 const SPARE_MAX: usize = 1 << 10;
 
-/// All locks.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Book {
-    locks: Locks,
+#[derive(Clone, Debug)]
+pub(super) struct Book<L> {
+    locks: Locks<L>,
     by_slot: BySlot<(OpId, LockId)>,
-    /// Places of locks that went, for those that come: the allocator takes longer than everything else here.
-    #[expect(clippy::vec_box, reason = "a box goes from the table into it and back")]
-    spare: Vec<Box<Lock>>,
+    /// Boxes of removed locks. Allocating would take longer than everything else here.
+    #[allow(clippy::vec_box, reason = "a box goes from the table into it and back")]
+    spare: Vec<Box<Entry<L>>>,
 }
 
-impl Book {
+impl<L> Default for Book<L> {
+    fn default() -> Self {
+        Self {
+            locks: Locks::default(),
+            by_slot: BySlot::default(),
+            spare: Vec::new(),
+        }
+    }
+}
+
+impl<L: Clone> Book<L> {
     pub(super) fn len(&self) -> usize {
         self.locks.len()
     }
 
     pub(super) fn get(&self, lock: LockId) -> Option<&Lock> {
-        self.locks.get(&lock).map(|lock| &**lock)
+        self.locks.get(&lock).map(|entry| &entry.lock)
     }
 
     pub(super) fn get_mut(&mut self, lock: LockId) -> Option<&mut Lock> {
-        self.locks.get_mut(&lock).map(|lock| &mut **lock)
+        self.locks.get_mut(&lock).map(|entry| &mut entry.lock)
     }
 
-    /// In no order that means anything.
+    pub(super) fn entry(&mut self, lock: LockId) -> Option<&mut Entry<L>> {
+        self.locks.get_mut(&lock).map(|entry| &mut **entry)
+    }
+
+    /// Takes the listeners that `is_gone` selects by their lock and their request.
+    pub(super) fn take_listeners(&mut self, is_gone: impl Fn(&Lock, OpId) -> bool) -> Vec<L> {
+        let taken = self.locks.values_mut().filter_map(|entry| {
+            let Entry { lock, listener } = &mut **entry;
+            listener.take_if(|(since, _)| is_gone(lock, *since))
+        });
+        taken.map(|(_, listener)| listener).collect()
+    }
+
+    /// Iterates in no particular order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (LockId, &Lock)> {
-        self.locks.iter().map(|(&id, lock)| (id, &**lock))
+        self.locks.iter().map(|(&id, entry)| (id, &entry.lock))
     }
 
-    /// The name of a lock that is inserted next.
+    /// Copies the name for the next lock, into a spare allocation if one fits.
     pub(super) fn name(&mut self, name: &[u8]) -> Box<[u8]> {
         let spare = self.spare.last_mut();
-        match spare.map(|lock| core::mem::take(&mut lock.name)) {
+        match spare.map(|entry| core::mem::take(&mut entry.lock.name)) {
             Some(mut place) if place.len() == name.len() => {
                 place.copy_from_slice(name);
                 place
@@ -254,34 +292,39 @@ impl Book {
         self.by_slot.add(lock.slot, (lock.first, id));
         let place = match self.spare.pop() {
             Some(mut place) => {
-                *place = lock;
+                place.lock = lock;
                 place
             }
-            None => Box::new(lock),
+            None => Box::new(Entry {
+                lock,
+                listener: None,
+            }),
         };
         self.locks.insert(id, place);
     }
 
-    pub(super) fn remove(&mut self, id: LockId) {
-        if let Some(mut lock) = self.locks.remove(&id) {
-            fit(&mut self.locks);
-            let locks = &self.locks;
-            self.by_slot.went(lock.slot, |of| is_there(locks, of));
-            if self.spare.len() < SPARE_MAX {
-                lock.value = None;
-                self.spare.push(lock);
-            }
+    /// Removes a lock and returns its listener.
+    pub(super) fn remove(&mut self, id: LockId) -> Option<L> {
+        let mut entry = self.locks.remove(&id)?;
+        fit(&mut self.locks);
+        let locks = &self.locks;
+        self.by_slot.went(entry.lock.slot, |of| is_there(locks, of));
+        let listener = entry.take_listener();
+        if self.spare.len() < SPARE_MAX {
+            entry.lock.value = None;
+            self.spare.push(entry);
         }
+        listener
     }
 
-    /// The locks in a slot in the order in which they were asked for.
+    /// Returns a slot's locks in the order of their requests.
     pub(super) fn in_slot(&self, slot: SlotId) -> impl Iterator<Item = LockId> {
         let its = self.by_slot.of(slot);
         let its = its.filter(|&of| is_there(&self.locks, of));
         its.map(|(_, lock)| lock)
     }
 
-    /// Whether the table and the lists say the same.
+    /// Returns whether the table and the index by slot agree.
     pub(super) fn is_indexed(&self) -> bool {
         let is_listed = |(id, lock): (LockId, &Lock)| {
             let mut its = self.by_slot.of(lock.slot);
@@ -291,5 +334,5 @@ impl Book {
     }
 }
 
-// A million entries are what the head of this file says.
+// Keeps the size at the top of this file true.
 const _: () = assert!(size_of::<Lock>() <= 120);

@@ -1,4 +1,4 @@
-//! The slot map as a client has it, and what each slot still owes to its master.
+//! The client's copy of the slot map, and the claims that it owes to each slot's master.
 
 use alloc::vec::Vec;
 
@@ -14,15 +14,14 @@ pub(super) struct Slot {
     pub(super) since: LogIndex,
     pub(super) master: Option<MasterPlace>,
     pub(super) serving: bool,
-    /// The entry as of which that is true.
+    /// The log entry as of which these fields are true.
     index: LogIndex,
     /// The claims for this epoch.
     pub(super) claims: Claims,
-    /// What of the slot happened in an earlier epoch means nothing any more: this one was answered.
+    /// Events of earlier epochs are ignored, because claims were sent for this one.
     pub(super) floor: Epoch,
 }
 
-/// How far a slot's claims are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Claims {
     /// None are owed, or all were sent.
@@ -32,17 +31,16 @@ pub(super) enum Claims {
     Owed,
 }
 
-/// All slots.
 #[derive(Clone, Debug)]
 pub(super) struct Map {
     slots: Vec<Slot>,
-    /// The newest entry as of which anything is known.
+    /// The log index of the newest map received.
     pub(super) index: LogIndex,
-    /// The session's first entry: nothing older is believed.
+    /// The log entry of the join. Older maps are ignored.
     joined: LogIndex,
 }
 
-/// What a newer map changes.
+/// A slot that has a new epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Moved {
     pub(super) slot: SlotId,
@@ -58,6 +56,7 @@ impl Map {
         }
     }
 
+    #[inline]
     pub(super) fn slot(&self, slot: SlotId) -> &Slot {
         &self.slots[slot.index()]
     }
@@ -70,7 +69,7 @@ impl Map {
         SlotId::all().zip(&self.slots)
     }
 
-    /// Takes what is newer of a map, and returns the slots that have another epoch.
+    /// Merges the newer parts of a map, and returns the slots that have a new epoch.
     pub(super) fn take(&mut self, map: SlotMap) -> Vec<Moved> {
         let mut moved = Vec::new();
         if map.index < self.joined {
@@ -85,7 +84,7 @@ impl Map {
 
     fn take_slot(&mut self, index: LogIndex, place: SlotPlace) -> Option<Moved> {
         let slot = &mut self.slots[place.slot.index()];
-        // Both grow together; a message that says otherwise is not believed.
+        // Index and epoch grow together. Ignore a message that lowers either.
         if index < slot.index || place.epoch < slot.epoch {
             return None;
         }
@@ -100,8 +99,8 @@ impl Map {
         slot.epoch = place.epoch;
         slot.since = place.since;
         let lost = place.origin == PlaceOrigin::Lost;
-        // A session that was not there when the epoch began is not asked. One that still owes claims for an
-        // earlier epoch owes them: a slot is moved with its table only when it is served.
+        // A session that joined after the epoch began owes no claims. A planned move leaves claims owed for an earlier
+        // epoch unchanged: a slot moves with its table only while it is served.
         let asked = place.since > self.joined;
         if lost {
             slot.claims = if asked { Claims::Owed } else { Claims::None };

@@ -1,41 +1,43 @@
-//! A client of a cluster, as a pure machine: half of what makes a lock safe.
+//! The client's side of a session, as a pure machine. Locks are safe only if the client follows these rules too.
 //!
-//! | file | what |
+//! | file | topic |
 //! |---|---|
-//! | `event.rs` | the interface: what it is told and what it says |
-//! | `call.rs`, `link.rs` | the messages: calls to the cluster, streams to the masters |
-//! | `lease.rs` | how long the session lives, by its own clock |
-//! | `calls.rs` | calls until they are answered |
-//! | `map.rs` | which server masters which slot |
-//! | `streams.rs`, `links.rs` | a stream to each master, whatever breaks |
-//! | `locks.rs` | the lock book |
-//! | `by_slot.rs` | what there is in each slot |
-//! | `operations.rs`, `everywhere.rs` | operations until they are answered |
-//! | `reassert.rs` | what is claimed when a master was lost |
-//! | `replays.rs` | journals of the dead that this session is to replay |
-//! | `invariants.rs` | what is always true |
+//! | `event.rs` | the interface: requests with their tags, other inputs, and actions |
+//! | `compat.rs` | the same machine with numbers as tags |
+//! | `lease.rs` | the lease, by the client's clock |
+//! | `calls.rs` | calls to the cluster, with retries |
+//! | `map.rs` | the master of each slot |
+//! | `streams.rs`, `links.rs` | one reliable stream to each master |
+//! | `locks.rs`, `by_slot.rs` | the lock book and its index by slot |
+//! | `operations.rs`, `bulk.rs` | unanswered operations on one lock and on many |
+//! | `reassert.rs` | claims after the loss of a master |
+//! | `replays.rs` | orders to replay dead sessions' journals |
+//! | `invariants.rs` | the invariants |
 //!
-//! **What it owes.** It ends before the cluster lets it die, and says so once. It believes no slot map from
-//! before it joined. It numbers what it sends, so that everything is applied once. When a slot's master was
-//! lost, it tells the new one what it holds and waits for, and then nothing of an earlier epoch counts.
+//! This file, `operations.rs`, `bulk.rs` and `replays.rs` import each other: [`SessionMachine`] stores the record that
+//! each of them defines, and their methods need the whole machine's streams, book and calls.
 //!
-//! **When something is sent to a master.** Only to the process that the slot map names, and only when that
-//! process is known to have the log entry that says so: then it cannot answer that it is not the master, but
-//! where it has stopped to be. So a [`link::Event::NotMaster`] never makes an operation be sent
-//! again; a newer epoch of the slot does, by these rules:
+//! **Duties.** The session ends before the cluster declares it dead, and reports that once. It ignores slot maps from
+//! before it joined. It numbers its messages, so that each is applied once. If a slot's master is lost, it sends the
+//! new master its held and waiting locks, and from then on ignores events of earlier epochs.
 //!
-//! - *The table moved* (planned): what was not answered is sent to the new master under the same [`OpId`]. It
-//!   came with the table, or it never was applied.
-//! - *The table was lost*: what was not answered is claimed, or sent again, by the table at
+//! **Sending to a master.** The session sends only to the process that the slot map names, and only after that process
+//! is known to have the log entry that names it. [`link::Event::NotMaster`] then always means that the slot has moved
+//! on, so it never causes a resend. A newer epoch of the slot does:
+//!
+//! - *The table moved* (planned): unanswered operations go to the new master under the same [`OpId`]. Each either moved
+//!   with the table or was never applied.
+//! - *The table was lost*: unanswered operations are claimed or resent, according to the table at
 //!   [`Claim`](dlm_core::recovery::Claim).
 //!
-//! **Blocking callbacks.** A new master sends its own. One that overtakes the answer to an operation, because
-//! the old master's stream is slower, is said again after that answer: before it, nobody may have listened.
+//! **Blocking callbacks.** A new master sends its own. One may overtake an answer on the old master's slower stream.
+//! The session repeats it after that answer, because the lock may have had no listener before.
 
+mod bulk;
 mod by_slot;
 mod calls;
+mod compat;
 pub mod event;
-mod everywhere;
 pub mod invariants;
 mod lease;
 mod links;
@@ -54,40 +56,44 @@ use alloc::vec::Vec;
 use dlm_core::cluster::{CommandRefusal, Timing};
 use dlm_core::{LockspaceId, LogIndex, OpId, ServerId, SessionId, SlotId, Tick, ValueLength};
 
+pub use bulk::EVERYWHERE_MAX;
 pub use calls::ENDPOINTS_MAX;
-pub use event::{Answer, Completion, Config, Failure, Input, Loss, Output, StreamId, Ticket};
-pub use everywhere::EVERYWHERE_MAX;
+pub use compat::{Input, Output, Session, Ticket};
+pub use event::{
+    Action, Completion, Config, Failure, Incoming, LockNotice, Loss, Outcome, Request, StreamId,
+    Tag,
+};
 pub use locks::LOCKS_MAX;
 pub use operations::OPERATIONS_MAX;
 pub use reassert::{CLAIMED_SLOTS_MAX, CLAIMS_PER_MESSAGE_MAX};
 
+#[doc(hidden)]
+pub use self::{Outcome as Answer, SessionPhase as Phase};
 pub use dlm_core::{call, link};
 
-use crate::numbered::Numbered;
+use crate::numbered::IdMap;
+use bulk::BulkOp;
 use by_slot::BySlot;
 use call::{Call, CallAnswer};
 use calls::{Calls, Job};
-use everywhere::Everywhere;
 use lease::Lease;
 use locks::Book;
 use map::Map;
-use operations::Op;
+use operations::{Op, OpCounts};
 use replays::Replays;
 use streams::Stream;
 
-/// The most calls for callers at once: opening and leaving lockspaces is rare.
+/// The most calls in progress at once. Opening and leaving lockspaces is rare.
 pub const CALLS_MAX: usize = 256;
 
-/// Where a session is in its life.
+/// The stage of a session's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
-    /// It asks to be let in.
+pub enum SessionPhase {
     Joining,
-    /// It lives.
     Live,
-    /// It says goodbye.
+    /// The goodbye is unanswered.
     Leaving,
-    /// It ended or is lost.
+    /// The session was closed or lost.
     Over,
 }
 
@@ -95,52 +101,56 @@ pub enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Space {
     value_length: ValueLength,
-    /// It is being left: nothing new is asked for there.
+    /// New locks are refused while the session leaves the lockspace.
     leaving: bool,
 }
 
-/// A session.
+/// A session whose requests carry tags of type `T`.
 #[derive(Clone, Debug)]
-pub struct Session {
+pub struct SessionMachine<T: Tag> {
     config: Config,
     timing: Timing,
-    phase: Phase,
+    phase: SessionPhase,
     id: SessionId,
-    /// When it began: its first Join was sent no earlier.
+    /// No `Join` was sent before this time.
     begun: Tick,
-    /// The entry that made it, while no keepalive of it was acknowledged and none was needed.
+    /// The log entry of the join, while the session waits for the keepalive that confirms it.
     unconfirmed: Option<LogIndex>,
     lease: Option<Lease>,
     /// When the next keepalive is due.
     keepalive_at: Tick,
     calls: Calls,
+    /// The tags of the calls that serve a request.
+    callers: BTreeMap<Job, T>,
+    next_job: u64,
     map: Map,
     streams: BTreeMap<ServerId, Stream>,
     /// The lockspaces that are open.
     spaces: BTreeMap<LockspaceId, Space>,
-    book: Book,
-    ops: Ops,
+    book: Book<T::Listener>,
+    ops: Ops<T>,
+    op_counts: OpCounts,
     by_slot: BySlot<OpId>,
-    /// Operations that their slot's master, as of its epoch, has to be sent.
+    /// Operations that must still be sent to their slot's current master.
     unsent: BTreeSet<(SlotId, OpId)>,
-    everywhere: BTreeMap<OpId, Everywhere>,
+    bulk: BTreeMap<OpId, BulkOp<T>>,
     replays: Replays,
     next_op: u64,
     next_stream: u64,
-    /// Something happened that may let what waits go on.
-    stirred: bool,
-    /// When it last looked at what time brings.
-    looked_at: Option<Tick>,
+    /// Something has changed that may unblock claims or unsent operations.
+    retry_pending: bool,
+    /// When the timers were last checked.
+    advanced_at: Option<Tick>,
 }
 
-/// Operations that are not answered, by their numbers; in no order that means anything.
-type Ops = Numbered<OpId, Op>;
+/// Unanswered operations.
+type Ops<T> = IdMap<OpId, Op<T>>;
 
-/// The most locks of a session whose invariants are checked at every step, where they are at all.
+/// With debug assertions, sessions of up to this many locks check their invariants at every step.
 const CHECKED_LOCKS_MAX: usize = 256;
 
-impl Session {
-    /// A session that is about to join.
+impl<T: Tag> SessionMachine<T> {
+    /// Creates a session that joins at its first step.
     #[must_use]
     pub fn new(now: Tick, config: Config) -> Self {
         let mut calls = Calls::new(config.endpoints.clone(), config.seed);
@@ -153,206 +163,234 @@ impl Session {
         calls.begin(now, Job::Join, join);
         Self {
             timing: config.timing,
-            phase: Phase::Joining,
+            phase: SessionPhase::Joining,
             id: SessionId(0),
             begun: now,
             unconfirmed: None,
             lease: None,
             keepalive_at: now,
             calls,
+            callers: BTreeMap::new(),
+            next_job: 0,
             map: Map::new(LogIndex(0)),
             streams: BTreeMap::new(),
             spaces: BTreeMap::new(),
             book: Book::default(),
             ops: Ops::default(),
+            op_counts: OpCounts::default(),
             by_slot: BySlot::default(),
             unsent: BTreeSet::new(),
-            everywhere: BTreeMap::new(),
+            bulk: BTreeMap::new(),
             replays: Replays::default(),
             next_op: 1,
             next_stream: 1,
-            stirred: false,
-            looked_at: None,
+            retry_pending: false,
+            advanced_at: None,
             config,
         }
     }
 
-    /// Takes one input. `now` never goes back, and goes on while the machine is suspended.
-    pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
+    /// Handles one input. `now` must never go back, and must keep counting while the computer is suspended.
+    pub fn handle(&mut self, now: Tick, input: Incoming, out: &mut Vec<Action<T>>) {
         if self.is_over(now, out) {
-            Self::refuse(input, out);
             return;
         }
         match input {
-            Input::Clock => {}
-            Input::Answered { call, answer } => {
+            Incoming::Clock => {}
+            Incoming::Answered { call, answer } => {
                 let ended = self.calls.answered(now, &self.timing, call, answer);
                 if let Some((job, sent, answer)) = ended {
                     self.call_ended(now, job, sent, answer, out);
                 }
             }
-            Input::Received { stream, message } => self.received(now, stream, message, out),
-            Input::Closed { stream } => self.closed(now, stream),
-            Input::Operate { ticket, kind } => self.operate(ticket, kind, out),
-            Input::Everywhere { ticket, kind } => self.everywhere(ticket, kind, out),
-            Input::OpenLockspace {
-                ticket,
-                name,
-                options,
-            } => {
-                if self.may_call(ticket, out) {
+            Incoming::Received { stream, message } => self.received(now, stream, message, out),
+            Incoming::Closed { stream } => self.closed(now, stream),
+            Incoming::Goodbye => self.goodbye(now, out),
+        }
+        self.finish_step(now, out);
+    }
+
+    /// Starts a request. `tag` comes back in an [`Action::Answer`]. For `now`, see [`Self::handle`].
+    pub fn submit(&mut self, now: Tick, request: Request, tag: T, out: &mut Vec<Action<T>>) {
+        let is_full = match request {
+            Request::Lock(_) => self.ops.len() >= OPERATIONS_MAX,
+            Request::Bulk(_) => self.bulk.len() >= EVERYWHERE_MAX,
+            Request::Open { .. } | Request::Replayed { .. } => self.calls.len() >= CALLS_MAX,
+        };
+        if self.is_over(now, out) || self.phase == SessionPhase::Leaving {
+            fail(tag, Failure::Over, out);
+        } else if self.phase == SessionPhase::Joining {
+            fail(tag, Failure::NotJoined, out);
+        } else if is_full {
+            fail(tag, Failure::Operations, out);
+        } else {
+            match request {
+                Request::Lock(kind) => self.operate(tag, kind, out),
+                Request::Bulk(kind) => self.bulk(tag, kind, out),
+                Request::Open { name, options } => {
                     let call = Call::OpenLockspace {
                         session: self.id,
                         nonce: self.config.nonce,
                         name,
                         options,
                     };
-                    self.calls.begin(now, Job::Open(ticket), call);
+                    self.call_for(now, tag, Job::Open(self.next_job), call);
+                }
+                Request::Replayed { lockspace, dead } => {
+                    self.report_replay(now, tag, lockspace, dead)
                 }
             }
-            Input::Replayed {
-                ticket,
-                lockspace,
-                dead,
-            } => self.report_replay(now, ticket, (lockspace, dead), out),
-            Input::Goodbye => self.goodbye(now, out),
         }
-        self.go_on(now, out);
-        // All of a large session at every step would take longer than its lease.
+        self.finish_step(now, out);
+    }
+
+    /// Ends the session without a goodbye, and returns all tags and listeners through `out`. The cluster keeps the
+    /// locks until it has declared the session dead.
+    pub fn abort(&mut self, out: &mut Vec<Action<T>>) {
+        self.end(Action::Ended, out);
+    }
+
+    fn finish_step(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
+        self.advance(now, out);
+        // Checking a large session at every step would take longer than its lease.
         if self.book.len() <= CHECKED_LOCKS_MAX {
             debug_assert_eq!(invariants::check(self), Ok(()));
         }
     }
 
-    /// When [`Input::Clock`] is due, where nothing else happens before.
+    /// Returns whether a request of any kind would be within the session's limits.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.ops.len() < OPERATIONS_MAX
+            && self.bulk.len() < EVERYWHERE_MAX
+            && self.calls.len() < CALLS_MAX
+    }
+
+    /// Returns when [`Incoming::Clock`] is due, unless another input comes first.
     #[must_use]
     pub fn wake_at(&self) -> Option<Tick> {
-        let live = matches!(self.phase, Phase::Live).then_some(self.keepalive_at);
+        let live = matches!(self.phase, SessionPhase::Live).then_some(self.keepalive_at);
         let ends = self.lease.map(|lease| lease.ends);
         let calls = self.calls.wake_at(&self.timing);
         let streams = self.streams_wake_at();
         let times = [live, ends, calls, streams].into_iter().flatten();
-        times.min().filter(|_| self.phase != Phase::Over)
+        times.min().filter(|_| self.phase != SessionPhase::Over)
     }
 
-    /// Where it is in its life.
     #[must_use]
-    pub const fn phase(&self) -> Phase {
+    pub const fn phase(&self) -> SessionPhase {
         self.phase
     }
 
-    /// Its number, where it has joined.
+    /// Returns the session's id while it has a lease.
     #[must_use]
     pub fn id(&self) -> Option<SessionId> {
         self.lease.is_some().then_some(self.id)
     }
 
-    /// The number that the next operation will be sent under.
+    /// Returns the id that the next operation will get.
     #[must_use]
     pub const fn next_op(&self) -> OpId {
         OpId(self.next_op)
     }
 
-    /// When it ends unless another keepalive is acknowledged; `None` before it joined.
+    /// Returns when the session ends unless another keepalive is acknowledged; `None` before it has joined.
     #[must_use]
     pub fn lease_ends(&self) -> Option<Tick> {
         self.lease.map(|lease| lease.ends)
     }
 
-    /// How long it may use its lease, from the sending of what renewed it to [`Self::lease_ends`]; `None`
-    /// before it joined.
+    /// Returns the time from sending the last acknowledged renewal to [`Self::lease_ends`]; `None` before joining.
     #[must_use]
     pub fn lease_held_us(&self) -> Option<u64> {
         self.lease.map(|lease| lease.ends.since(lease.renewed))
     }
 
-    /// How many locks it has or waits for, and how many operations are in progress.
+    /// Returns the number of held or requested locks, and the number of operations in progress.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
         (self.book.len(), self.ops.len())
     }
 
-    /// Whether it is over. The lease is looked at before anything else: after a stop of the machine nothing
-    /// is done with a lock that others may have by now.
-    fn is_over(&mut self, now: Tick, out: &mut Vec<Output>) -> bool {
+    /// Ends the session if its lease has expired, and returns whether it is over. Every step starts with this: after
+    /// the process was stopped, other sessions may hold the locks.
+    fn is_over(&mut self, now: Tick, out: &mut Vec<Action<T>>) -> bool {
         if self.lease.is_some_and(|lease| lease.is_over(now)) {
             match self.phase {
-                Phase::Leaving => self.end(Output::Ended, out),
+                SessionPhase::Leaving => self.end(Action::Ended, out),
                 _ => self.lose(Loss::Lease, out),
             }
         }
-        self.phase == Phase::Over
+        self.phase == SessionPhase::Over
     }
 
-    /// What is asked of a session that is over.
-    fn refuse(input: Input, out: &mut Vec<Output>) {
-        if let Input::Operate { ticket, .. }
-        | Input::Everywhere { ticket, .. }
-        | Input::OpenLockspace { ticket, .. }
-        | Input::Replayed { ticket, .. } = input
-        {
-            fail(ticket, Failure::Over, out);
-        }
+    fn lose(&mut self, why: Loss, out: &mut Vec<Action<T>>) {
+        self.end(Action::Lost { why }, out);
     }
 
-    fn lose(&mut self, why: Loss, out: &mut Vec<Output>) {
-        self.end(Output::Lost { why }, out);
-    }
-
-    /// The last words; nothing is sent any more, and every waiter is told.
-    fn end(&mut self, last: Output, out: &mut Vec<Output>) {
-        if self.phase == Phase::Over {
+    /// Ends the session: fails all requests and emits `last`. Nothing is sent afterwards.
+    fn end(&mut self, last: Action<T>, out: &mut Vec<Action<T>>) {
+        if self.phase == SessionPhase::Over {
             return;
         }
-        self.phase = Phase::Over;
+        self.phase = SessionPhase::Over;
         self.lease = None;
-        // What this step wanted to send is not sent either.
+        // This step's own messages are dropped too.
         out.retain(|output| {
             !matches!(
                 output,
-                Output::Send { .. } | Output::Call { .. } | Output::Open { .. }
+                Action::Send { .. } | Action::Call { .. } | Action::Open { .. }
             )
         });
         self.drop_waiters(out);
         out.push(last);
     }
 
-    fn drop_waiters(&mut self, out: &mut Vec<Output>) {
-        let mut ops: Vec<(OpId, Op)> = core::mem::take(&mut self.ops).into_iter().collect();
+    fn drop_waiters(&mut self, out: &mut Vec<Action<T>>) {
+        report_gone(
+            core::mem::take(&mut self.book).take_listeners(|_, _| true),
+            out,
+        );
+        let mut ops = Vec::from_iter(core::mem::take(&mut self.ops));
         ops.sort_unstable_by_key(|&(op, _)| op);
-        let everywhere = core::mem::take(&mut self.everywhere);
-        let mut tickets: Vec<Ticket> = ops.into_iter().map(|(_, op)| op.ticket).collect();
-        tickets.extend(everywhere.into_values().map(|one| one.ticket));
-        tickets.extend(self.calls.clear());
-        for ticket in tickets {
-            fail(ticket, Failure::Over, out);
+        let tags = ops.into_iter().map(|(_, op)| op.tag);
+        let tags = tags.chain(
+            core::mem::take(&mut self.bulk)
+                .into_values()
+                .map(|op| op.tag),
+        );
+        for tag in tags.chain(core::mem::take(&mut self.callers).into_values()) {
+            fail(tag, Failure::Over, out);
         }
+        self.calls.clear();
+        self.op_counts = OpCounts::default();
         self.by_slot = BySlot::default();
         self.unsent.clear();
-        self.book = Book::default();
         for (_, stream) in core::mem::take(&mut self.streams) {
-            out.extend(stream.id().map(|stream| Output::Close { stream }));
+            out.extend(stream.id().map(|stream| Action::Close { stream }));
         }
     }
 
-    fn may_call(&self, ticket: Ticket, out: &mut Vec<Output>) -> bool {
-        let failure = match self.phase {
-            Phase::Joining => Some(Failure::NotJoined),
-            Phase::Leaving | Phase::Over => Some(Failure::Over),
-            Phase::Live if self.calls.len() >= CALLS_MAX => Some(Failure::Operations),
-            Phase::Live => None,
-        };
-        let may = failure.is_none();
-        if let Some(failure) = failure {
-            fail(ticket, failure, out);
-        }
-        may
+    fn call_for(&mut self, now: Tick, tag: T, job: Job, call: Call) {
+        self.next_job += 1;
+        self.callers.insert(job, tag);
+        self.calls.begin(now, job, call);
     }
 
-    fn goodbye(&mut self, now: Tick, out: &mut Vec<Output>) {
+    fn answer_caller(&mut self, job: Job, answer: Outcome, out: &mut Vec<Action<T>>) {
+        if let Some(tag) = self.callers.remove(&job) {
+            out.push(Action::Answer { tag, answer });
+        }
+    }
+
+    fn refuse_caller(&mut self, job: Job, why: CommandRefusal, out: &mut Vec<Action<T>>) {
+        self.answer_caller(job, Outcome::Failed(Failure::Refused(why)), out);
+    }
+
+    fn goodbye(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
         match self.phase {
-            Phase::Live => {
-                self.phase = Phase::Leaving;
+            SessionPhase::Live => {
+                self.phase = SessionPhase::Leaving;
                 self.drop_waiters(out);
                 let goodbye = Call::Goodbye {
                     session: self.id,
@@ -360,14 +398,14 @@ impl Session {
                 };
                 self.calls.begin(now, Job::Goodbye, goodbye);
             }
-            // Whether the cluster let it join is not known; its lease there runs out.
-            Phase::Joining => self.end(Output::Ended, out),
-            Phase::Leaving | Phase::Over => {}
+            // If the cluster has admitted the session, its lease there will expire.
+            SessionPhase::Joining => self.end(Action::Ended, out),
+            SessionPhase::Leaving | SessionPhase::Over => {}
         }
     }
 
-    /// The cluster knows the session. One whose answer took long asks whether it still does before it begins.
-    fn joined(&mut self, now: Tick, joined: LogIndex, out: &mut Vec<Output>) {
+    /// Handles the answer to `Join`. If it was slow, a keepalive must first confirm that the session still lives.
+    fn joined(&mut self, now: Tick, joined: LogIndex, out: &mut Vec<Action<T>>) {
         self.map = Map::new(joined);
         if now.since(self.begun) < self.timing.keepalive_us {
             self.begins(now, self.begun, joined, out);
@@ -383,7 +421,7 @@ impl Session {
         job: Job,
         sent: Tick,
         answer: CallAnswer,
-        out: &mut Vec<Output>,
+        out: &mut Vec<Action<T>>,
     ) {
         match (job, answer) {
             (
@@ -399,7 +437,7 @@ impl Session {
                 self.id = session;
                 self.joined(now, joined, out);
             }
-            (Job::KeepAlive, CallAnswer::Alive { .. }) if self.phase == Phase::Joining => {
+            (Job::KeepAlive, CallAnswer::Alive { .. }) if self.phase == SessionPhase::Joining => {
                 if let Some(joined) = self.unconfirmed.take() {
                     self.begins(now, sent, joined, out);
                 }
@@ -408,15 +446,17 @@ impl Session {
                 if let Some(lease) = &mut self.lease {
                     lease.renewed(&self.timing, sent);
                 }
+                // The next keepalive may have been skipped while this one was unanswered.
+                self.keepalive_at = self.keepalive_at.min(sent.plus(self.timing.keepalive_us));
                 if map_index > self.map.index {
                     self.calls.begin(now, Job::Map, Call::Map);
                 }
                 self.take_replays(now, replays, out);
             }
             (Job::Map, CallAnswer::Map(map)) => self.take_map(now, map, out),
-            (Job::Goodbye, _) => self.end(Output::Ended, out),
+            (Job::Goodbye, _) => self.end(Action::Ended, out),
             (
-                Job::Open(ticket),
+                Job::Open(_),
                 CallAnswer::Opened {
                     lockspace,
                     options,
@@ -430,22 +470,22 @@ impl Session {
                 };
                 self.spaces.insert(lockspace, space);
                 if !replays.is_empty() {
-                    self.ask_for_news(now);
+                    self.keep_alive_soon(now);
                 }
-                let answer = Answer::Opened {
+                let answer = Outcome::Opened {
                     lockspace,
                     options,
                     replays,
                 };
-                out.push(Output::Answer { ticket, answer });
+                self.answer_caller(job, answer, out);
             }
-            (Job::Leave(ticket, lockspace, locks), CallAnswer::Done) => {
+            (Job::Leave(_, lockspace, locks), CallAnswer::Done) => {
                 self.spaces.remove(&lockspace);
-                let answer = Answer::Purged { locks };
-                out.push(Output::Answer { ticket, answer });
+                let answer = Outcome::Purged { locks };
+                self.answer_caller(job, answer, out);
             }
-            (Job::Replayed(ticket, lockspace, dead), CallAnswer::Done) => {
-                self.replay_reported(ticket, (lockspace, dead), out);
+            (Job::Replayed(_, lockspace, dead), CallAnswer::Done) => {
+                self.replay_reported(job, (lockspace, dead), out);
             }
             (job, CallAnswer::Refused(why)) => self.call_refused(now, job, why, out),
             // Nothing else ends a call.
@@ -453,26 +493,25 @@ impl Session {
         }
     }
 
-    /// It lives, by a lease that is counted from `since`.
+    /// Makes the session live, with a lease counted from `since`.
     ///
-    /// The cluster counts a session's first lease from when it executed the first `Join` that it got, and
-    /// renews nothing at those that come after. Which one that was the client cannot know, only that it was
-    /// sent after it began. So the lease is counted from there where the answer came soon, and otherwise from
-    /// a keepalive, before which the session is not used.
-    fn begins(&mut self, now: Tick, since: Tick, joined: LogIndex, out: &mut Vec<Output>) {
+    /// The cluster counts the first lease from the first `Join` that it executes; repeats do not renew it. The client
+    /// only knows that this `Join` was sent after `begun`. So it counts from `begun` if the answer was quick. Otherwise
+    /// it counts from a keepalive and does not use the session before that.
+    fn begins(&mut self, now: Tick, since: Tick, joined: LogIndex, out: &mut Vec<Action<T>>) {
         self.lease = Some(Lease::new(&self.timing, since));
-        self.phase = Phase::Live;
+        self.phase = SessionPhase::Live;
         self.keepalive_at = since.plus(self.timing.keepalive_us);
-        // An answer that took longer than the lease is none.
+        // The answer may have taken longer than the lease.
         if self.is_over(now, out) {
             return;
         }
         let session = self.id;
-        out.push(Output::Joined { session, joined });
+        out.push(Action::Joined { session, joined });
         self.calls.begin(now, Job::Map, Call::Map);
     }
 
-    fn call_refused(&mut self, now: Tick, job: Job, why: CommandRefusal, out: &mut Vec<Output>) {
+    fn call_refused(&mut self, now: Tick, job: Job, why: CommandRefusal, out: &mut Vec<Action<T>>) {
         let gone = matches!(
             why,
             CommandRefusal::NoSuchSession | CommandRefusal::SessionDead
@@ -481,26 +520,26 @@ impl Session {
             // There may be room later.
             Job::Join if why == CommandRefusal::Sessions => self.call_again(now, job),
             Job::Join => self.lose(Loss::Join(why), out),
-            // Its nonce is somebody else's, or it is.
+            // The nonce or the session belongs to another client.
             _ if why == CommandRefusal::NotYours => self.lose(Loss::Join(why), out),
             // It died before it was used.
-            _ if gone && self.phase == Phase::Joining => self.lose(Loss::Join(why), out),
+            _ if gone && self.phase == SessionPhase::Joining => self.lose(Loss::Join(why), out),
             _ if gone => self.lose(Loss::Dead, out),
-            Job::Open(ticket) => fail(ticket, Failure::Refused(why), out),
-            // Nobody else leaves it: the call was done before, and its answer was lost.
-            Job::Leave(ticket, lockspace, locks) if why == CommandRefusal::LockspaceNotOpen => {
+            Job::Open(_) => self.refuse_caller(job, why, out),
+            // Only this session can leave, so an earlier attempt succeeded and its answer was lost.
+            Job::Leave(_, lockspace, locks) if why == CommandRefusal::LockspaceNotOpen => {
                 self.spaces.remove(&lockspace);
-                let answer = Answer::Purged { locks };
-                out.push(Output::Answer { ticket, answer });
+                let answer = Outcome::Purged { locks };
+                self.answer_caller(job, answer, out);
             }
-            Job::Leave(ticket, lockspace, _) => {
+            Job::Leave(_, lockspace, _) => {
                 if let Some(space) = self.spaces.get_mut(&lockspace) {
                     space.leaving = false;
                 }
-                fail(ticket, Failure::Refused(why), out);
+                self.refuse_caller(job, why, out);
             }
-            Job::Replayed(ticket, lockspace, dead) => {
-                self.replay_refused(ticket, (lockspace, dead), why, out);
+            Job::Replayed(_, lockspace, dead) => {
+                self.replay_refused(job, (lockspace, dead), why, out);
             }
             Job::KeepAlive | Job::Map | Job::Goodbye => self.call_again(now, job),
         }
@@ -518,7 +557,7 @@ impl Session {
                 versions: self.config.versions,
                 attests: self.config.attests,
             },
-            // These are answered whatever comes.
+            // The caller gets any refusal of these.
             Job::Open(_) | Job::Leave(..) | Job::Replayed(..) => return,
         };
         self.calls.begin(now, job, request);
@@ -531,34 +570,41 @@ impl Session {
         self.calls.begin(now, Job::KeepAlive, call);
     }
 
-    /// What follows from any input, and from time.
-    fn go_on(&mut self, now: Tick, out: &mut Vec<Output>) {
-        if self.phase == Phase::Over {
+    /// Runs the timers, and sends whatever the last input has unblocked.
+    fn advance(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
+        if self.phase == SessionPhase::Over {
             return;
         }
         // Most steps are one of many at the same moment, and leave nothing to do.
-        let again = self.looked_at.replace(now) == Some(now);
-        if again && !self.stirred && self.calls.is_empty() && self.keepalive_at > now {
+        let again = self.advanced_at.replace(now) == Some(now);
+        if again && !self.retry_pending && self.calls.is_empty() && self.keepalive_at > now {
             return;
         }
-        if self.phase == Phase::Live {
+        if self.phase == SessionPhase::Live {
             if self.keepalive_at <= now {
-                // One that takes longer than the period is given up by its own limit.
+                // A keepalive that outlasts the period ends by the call's own timeout.
                 self.keep_alive(now);
                 self.keepalive_at = now.plus(self.timing.keepalive_us);
             }
             self.tend_streams(now, out);
-            if core::mem::take(&mut self.stirred) {
+            if core::mem::take(&mut self.retry_pending) {
                 self.claim_all(out);
                 self.send_unsent(out);
-                self.send_everywhere(now, out);
+                self.send_bulk(now, out);
             }
         }
         self.calls.tick(now, &self.timing, out);
     }
 }
 
-fn fail(ticket: Ticket, failure: Failure, out: &mut Vec<Output>) {
-    let answer = Answer::Failed(failure);
-    out.push(Output::Answer { ticket, answer });
+fn fail<T: Tag>(tag: T, failure: Failure, out: &mut Vec<Action<T>>) {
+    let answer = Outcome::Failed(failure);
+    out.push(Action::Answer { tag, answer });
+}
+
+fn report_gone<T: Tag>(listeners: impl IntoIterator<Item = T::Listener>, out: &mut Vec<Action<T>>) {
+    let listeners = Vec::from_iter(listeners);
+    if !listeners.is_empty() {
+        out.push(Action::Gone(listeners));
+    }
 }

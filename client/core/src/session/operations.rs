@@ -1,4 +1,4 @@
-//! Operations on single locks, from the caller's wish to the master's answer.
+//! Operations on single locks, from the caller's request to the master's answer.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -6,10 +6,10 @@ use alloc::vec::Vec;
 use dlm_core::{LockId, Mode, OpId, Owner, Refusal, RequestFlags, SlotId};
 use dlm_core::{Status, StatusFlags, Token, ValueBlock};
 
-use super::event::{Answer, Completion, Failure, Output, Ticket};
+use super::event::{Action, Completion, LockNotice, Outcome, Tag};
 use super::link::{Done, OperationKind, ToServer};
 use super::locks::{LOCKS_MAX, Lock, Pending};
-use super::{Phase, Session, fail};
+use super::{SessionMachine, report_gone};
 use crate::numbered::fit;
 
 /// The most operations in progress at once, those that wait for a lock included. A node queues once for
@@ -18,39 +18,70 @@ pub const OPERATIONS_MAX: usize = 1 << 17;
 
 /// An operation that is not answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Op {
-    pub(super) ticket: Ticket,
+pub(super) struct Op<T> {
+    pub(super) tag: T,
     pub(super) kind: OperationKind,
     pub(super) slot: SlotId,
-    /// Whether a master may have applied it, or was told of it by a claim.
+    /// Whether a master may have applied it or received it in a claim.
     pub(super) sent: bool,
-    /// How often it was sent, to whomever.
+    /// How often it was sent, to any master.
     pub(super) times: u32,
-    /// Its position, where it was told one.
+    /// The number of the message in which it was sent last.
+    pub(super) number: u64,
+    /// Its position in the resource's queue, if the master has reported one.
     pub(super) serial: Option<u64>,
     /// Whether it was under way when the slot's table moved.
     pub(super) moved: bool,
-    /// A blocking callback that came since then; said again after the answer.
+    /// A blocking callback that came after the move, to be repeated after the answer.
     pub(super) blocking: Option<Mode>,
 }
 
-impl Session {
-    pub(super) fn operate(
-        &mut self,
-        ticket: Ticket,
-        mut kind: OperationKind,
-        out: &mut Vec<Output>,
-    ) {
-        let failure = match self.phase {
-            Phase::Joining => Some(Failure::NotJoined),
-            Phase::Leaving | Phase::Over => Some(Failure::Over),
-            Phase::Live if self.ops.len() >= OPERATIONS_MAX => Some(Failure::Operations),
-            Phase::Live => None,
-        };
-        if let Some(failure) = failure {
-            return fail(ticket, failure, out);
+/// How many of the unanswered operations are cancels and unlocks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct OpCounts {
+    cancels: usize,
+    unlocks: usize,
+}
+
+impl OpCounts {
+    #[inline]
+    pub(super) const fn add(&mut self, kind: &OperationKind, by: isize) {
+        if is_cancel(kind) {
+            self.cancels = self.cancels.wrapping_add_signed(by);
+        } else if matches!(kind, OperationKind::Unlock { .. }) {
+            self.unlocks = self.unlocks.wrapping_add_signed(by);
         }
-        // With flags that do not fit it is refused by the master, as what it is.
+    }
+}
+
+#[inline]
+const fn is_cancel(kind: &OperationKind) -> bool {
+    match kind {
+        OperationKind::Cancel { .. } => true,
+        OperationKind::Unlock { flags, .. } => flags.contains(RequestFlags::CANCEL),
+        _ => false,
+    }
+}
+
+impl<T: Tag> SessionMachine<T> {
+    /// Returns the number of unanswered unlocks.
+    #[must_use]
+    pub const fn unlocks(&self) -> usize {
+        self.op_counts.unlocks
+    }
+
+    /// Returns whether a cancel of this lock is unanswered.
+    #[must_use]
+    pub fn is_cancelling(&self, lock: LockId) -> bool {
+        let has_cancel = |lock: &Lock| {
+            let unlock = lock.pending.unlock.and_then(|op| self.ops.get(&op));
+            lock.pending.cancel.is_some() || unlock.is_some_and(|op| is_cancel(&op.kind))
+        };
+        self.op_counts.cancels > 0 && self.book.get(lock).is_some_and(has_cancel)
+    }
+
+    pub(super) fn operate(&mut self, tag: T, mut kind: OperationKind, out: &mut Vec<Action<T>>) {
+        // With invalid flags it stays an unlock, so that the master refuses it.
         if let OperationKind::Unlock { lock, flags, .. } = kind
             && flags.contains(RequestFlags::CANCEL)
             && flags.fit_unlock()
@@ -69,25 +100,27 @@ impl Session {
                     flags: StatusFlags::empty(),
                     value: None,
                 };
-                let answer = Answer::Lock(completion);
-                out.push(Output::Answer { ticket, answer });
+                let answer = Outcome::Lock(completion);
+                out.push(Action::Answer { tag, answer });
                 return;
             }
         };
         self.next_op += 1;
+        self.op_counts.add(&kind, 1);
         let mut entry = Op {
-            ticket,
+            tag,
             kind,
             slot,
             sent: false,
             times: 0,
+            number: 0,
             serial: None,
             moved: false,
             blocking: None,
         };
         self.by_slot.add(slot, op);
         if self.unsent.is_empty() && !self.owes_claims(slot) {
-            self.transmit((slot, op), &mut entry, out);
+            self.transmit(op, &mut entry, out);
         }
         let waits = !entry.sent;
         self.ops.insert(op, entry);
@@ -97,8 +130,8 @@ impl Session {
         }
     }
 
-    /// Puts an operation into the lock book. What cannot be, or is in progress already, is refused here as
-    /// the master would: then what a lock's claim has to say is never in doubt, and always makes sense.
+    /// Records an operation in the lock book. Refuses impossible or conflicting operations as the master would, so that
+    /// a lock's claim is always unambiguous and valid.
     fn enter(&mut self, op: OpId, kind: &mut OperationKind) -> Result<SlotId, Refusal> {
         let is_full = self.book.len() >= LOCKS_MAX;
         let id = kind.lock();
@@ -122,18 +155,18 @@ impl Session {
             }
             let bytes = self.book.name(name.as_bytes());
             let slot = SlotId::of(*lockspace, name);
-            let lock = new_lock(op, (*lockspace, bytes), slot, *owner);
+            let lock = new_lock(op, *lockspace, bytes, slot, *owner);
             self.book.insert(id, lock);
             return Ok(slot);
         }
         let lock = known.ok_or(Refusal::NoSuchLock)?;
-        // Filled up as the master does it: what is stored is claimed as others read it.
+        // Pad the value as the master does, so that a claim has the same bytes that others have read.
         if let Some(value) = value_of(kind) {
             let length = self.spaces.get(&lock.lockspace);
             let fitted = length.and_then(|space| value.clone().fitted(space.value_length));
             *value = fitted.ok_or(Refusal::ValueLength)?;
         }
-        // As in fs/dlm, what would never do is said before what does not now.
+        // As in fs/dlm, invalid flags take precedence over `Busy`.
         let fits = match kind {
             OperationKind::Convert { flags, .. } => flags.fit_conversion(),
             OperationKind::Unlock { flags, .. } => flags.fit_unlock(),
@@ -157,7 +190,7 @@ impl Session {
         Ok(lock.slot)
     }
 
-    /// Everything unanswered in a slot has to be sent to another master.
+    /// Queues a slot's unanswered operations for its new master.
     pub(super) fn send_again(&mut self, slot: SlotId) {
         for op in self.ops_in(slot) {
             self.unsent.insert((slot, op));
@@ -172,8 +205,8 @@ impl Session {
         its.filter(|op| self.ops.contains_key(op)).collect()
     }
 
-    /// Sends what waits, where its slot's master is in reach.
-    pub(super) fn send_unsent(&mut self, out: &mut Vec<Output>) {
+    /// Sends the unsent operations of all slots whose masters are reachable.
+    pub(super) fn send_unsent(&mut self, out: &mut Vec<Action<T>>) {
         let mut next = self.unsent.first().map(|&(slot, _)| slot);
         while let Some(slot) = next {
             self.send_slot(slot, out);
@@ -182,8 +215,8 @@ impl Session {
         }
     }
 
-    /// Sends what waits in a slot, in the order in which it was asked for. Claims come before.
-    fn send_slot(&mut self, slot: SlotId, out: &mut Vec<Output>) {
+    /// Sends a slot's unsent operations in order, but not before its claims.
+    fn send_slot(&mut self, slot: SlotId, out: &mut Vec<Action<T>>) {
         if self.owes_claims(slot) || self.stream_of(slot).is_none() {
             return;
         }
@@ -192,14 +225,15 @@ impl Session {
         for of in waiting {
             self.unsent.remove(&of);
             if let Some(mut entry) = self.ops.remove(&of.1) {
-                self.transmit(of, &mut entry, out);
+                self.transmit(of.1, &mut entry, out);
                 self.ops.insert(of.1, entry);
             }
         }
     }
 
-    /// Sends an operation to its slot's master, where that is in reach.
-    fn transmit(&mut self, (slot, op): (SlotId, OpId), entry: &mut Op, out: &mut Vec<Output>) {
+    /// Sends an operation if its slot's master is reachable.
+    fn transmit(&mut self, op: OpId, entry: &mut Op<T>, out: &mut Vec<Action<T>>) {
+        let slot = entry.slot;
         let epoch = self.map.slot(slot).epoch;
         if let Some(stream) = self.stream_of(slot) {
             entry.sent = true;
@@ -213,34 +247,35 @@ impl Session {
                 kind,
             };
             stream.send(message, out);
+            entry.number = stream.number;
         }
     }
 
-    /// An answer. One that was heard already, from the master before, is not heard again.
-    pub(super) fn done(&mut self, done: Done, out: &mut Vec<Output>) {
+    /// Applies an answer and returns it with its tag. Ignores one that the previous master has already given.
+    pub(super) fn done(&mut self, done: Done, out: &mut Vec<Action<T>>) {
         let Some(op) = self.ops.remove(&done.op) else {
             return;
         };
         fit(&mut self.ops);
+        self.op_counts.add(&op.kind, -1);
         let ops = &self.ops;
         self.by_slot.went(op.slot, |op| ops.contains_key(&op));
         self.unsent.remove(&(op.slot, done.op));
         let lock = op.kind.lock();
         let mut mode = None;
-        if let Some(entry) = self.book.get_mut(lock) {
-            entry.pending.ended(done.op);
-            if done.status != Status::Adopted {
-                entry.done(&op.kind, &done);
-            }
-            mode = entry.granted;
-            if entry.is_gone() && done.status != Status::Adopted {
-                self.book.remove(lock);
-            }
-        }
         if done.status == Status::Adopted {
-            self.adopted(&op, &done);
-            self.forget_if_gone(lock);
-            mode = self.book.get(done.lock).and_then(|lock| lock.granted);
+            mode = self.adopted(&op, &done);
+        } else if let Some(entry) = self.book.entry(lock) {
+            entry.lock.pending.ended(done.op);
+            entry.lock.done(&op.kind, &done);
+            mode = entry.lock.granted;
+            if entry.lock.is_gone() {
+                self.book.remove(lock);
+            } else if mode.is_none() {
+                entry.listener = None;
+            } else if matches!(op.kind, OperationKind::Request { .. }) {
+                entry.listener = op.tag.listener().map(|listener| (done.op, listener));
+            }
         }
         let completion = Completion {
             lock: done.lock,
@@ -250,20 +285,39 @@ impl Session {
             flags: done.flags,
             value: done.value.map(|(_, value)| value),
         };
-        let answer = Answer::Lock(completion);
-        let ticket = op.ticket;
-        out.push(Output::Answer { ticket, answer });
+        let answer = Outcome::Lock(completion);
+        let tag = op.tag;
+        out.push(Action::Answer { tag, answer });
         if let (Some(mode), true) = (op.blocking, mode.is_some()) {
-            out.push(Output::Blocking { lock, mode });
+            self.notify(lock, LockNotice::Blocking(mode), out);
         }
     }
 
-    /// The orphan keeps its number; the entry under which it was looked for goes.
-    fn adopted(&mut self, op: &Op, done: &Done) {
-        if let Some(orphan) = self.book.get_mut(done.lock) {
-            orphan.orphan = false;
-            orphan.done(&op.kind, done);
+    /// Gives an orphan to its adopter and returns its mode. The orphan keeps its id; the request's own entry goes.
+    fn adopted(&mut self, op: &Op<T>, done: &Done) -> Option<Mode> {
+        let mode = self.book.entry(done.lock).and_then(|orphan| {
+            orphan.lock.orphan = false;
+            orphan.lock.done(&op.kind, done);
+            orphan.listener = op.tag.listener().map(|listener| (done.op, listener));
+            orphan.lock.granted
+        });
+        if let Some(request) = self.book.get_mut(op.kind.lock()) {
+            request.pending.ended(done.op);
         }
+        self.forget_if_gone(op.kind.lock());
+        mode
+    }
+
+    pub(super) fn notify(&mut self, lock: LockId, notice: LockNotice, out: &mut Vec<Action<T>>) {
+        let listener = self.book.entry(lock).and_then(|entry| match notice {
+            LockNotice::Orphaned(_) => entry.take_listener(),
+            LockNotice::Blocking(_) | LockNotice::Weakened(_) => entry.listener(),
+        });
+        out.push(Action::Notify {
+            listener,
+            lock,
+            notice,
+        });
     }
 
     pub(super) fn forget_if_gone(&mut self, lock: LockId) {
@@ -278,7 +332,7 @@ impl Session {
         }
     }
 
-    pub(super) fn blocking(&mut self, lock: LockId, mode: Mode, out: &mut Vec<Output>) {
+    pub(super) fn blocking(&mut self, lock: LockId, mode: Mode, out: &mut Vec<Action<T>>) {
         let Some(entry) = self.book.get(lock) else {
             return;
         };
@@ -287,22 +341,23 @@ impl Session {
         {
             op.blocking = op.blocking.max(Some(mode));
         }
-        out.push(Output::Blocking { lock, mode });
+        self.notify(lock, LockNotice::Blocking(mode), out);
     }
 
-    pub(super) fn orphaned(&mut self, lock: LockId, owner: Owner, out: &mut Vec<Output>) {
+    pub(super) fn orphaned(&mut self, lock: LockId, owner: Owner, out: &mut Vec<Action<T>>) {
         if let Some(entry) = self.book.get_mut(lock) {
             entry.orphan = true;
             entry.owner = owner;
-            out.push(Output::Orphaned { lock, owner });
+            self.notify(lock, LockNotice::Orphaned(owner), out);
         }
     }
 
-    /// Nothing is claimed of it any more. What is under way on it is answered by itself. (That it was orphaned
-    /// may be heard later, from the master before this one.)
-    pub(super) fn orphan_purged(&mut self, lock: LockId) {
-        if let Some(entry) = self.book.get_mut(lock) {
-            (entry.granted, entry.told) = (None, None);
+    /// Stops claiming a purged orphan. Its pending operations get their own answers. The previous master's `Orphaned`
+    /// event may still arrive later.
+    pub(super) fn orphan_purged(&mut self, lock: LockId, out: &mut Vec<Action<T>>) {
+        if let Some(entry) = self.book.entry(lock) {
+            (entry.lock.granted, entry.lock.told) = (None, None);
+            report_gone(entry.take_listener(), out);
             self.forget_if_gone(lock);
         }
     }
@@ -317,9 +372,11 @@ const fn value_of(kind: &mut OperationKind) -> Option<&mut ValueBlock> {
     }
 }
 
+#[inline]
 fn new_lock(
     op: OpId,
-    (lockspace, name): (dlm_core::LockspaceId, Box<[u8]>),
+    lockspace: dlm_core::LockspaceId,
+    name: Box<[u8]>,
     slot: SlotId,
     owner: Owner,
 ) -> Lock {

@@ -1,20 +1,20 @@
-//! What a session has in a slot whose master was lost, for the one that comes after it.
+//! Claims: after a slot's master is lost, the session sends its locks to the new one.
 //!
-//! The table at [`Claim`] says what becomes of each operation that was sent and not answered.
-//! From then on a lock holds no more than was claimed.
+//! The table at [`Claim`] gives the rule for each operation that was sent and not answered. Afterwards a lock holds no
+//! more than was claimed.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use dlm_core::{Epoch, LockId, Mode, OpId, Owner, RequestFlags, SlotId};
+use dlm_core::{LockId, Mode, OpId, Owner, RequestFlags, SlotId};
 
-use super::Session;
-use super::event::Output;
+use super::event::{Action, LockNotice, Tag};
 use super::link::{OperationKind, ToServer};
 use super::locks::{Lock, Stores, converts, unlocks};
 use super::map::Claims;
 use super::operations::Op;
+use super::{SessionMachine, report_gone};
 use dlm_core::recovery::{Claim, KnownValue, Stands, surely_held};
 
 /// The most claims in a message: with names and values of the largest size some 400 kilobytes.
@@ -24,24 +24,24 @@ pub const CLAIMS_PER_MESSAGE_MAX: usize = 1024;
 /// four thousand in each, and does not build them all up in memory.
 pub const CLAIMED_SLOTS_MAX: usize = 16;
 
-/// What is to be said of one lock.
-struct Said {
+/// One lock's claim and its consequences.
+struct Reassertion {
     claim: Option<Claim>,
-    /// What the lock holds from now on.
+    /// The mode that the lock holds after the claim.
     held: Option<Mode>,
     /// Operations that the claim names: the master answers them.
     named: Vec<OpId>,
-    /// Whether an operation on many locks took it away.
+    /// Whether a bulk operation has removed the lock.
     taken: bool,
 }
 
-impl Session {
+impl<T: Tag> SessionMachine<T> {
     pub(super) fn owes_claims(&self, slot: SlotId) -> bool {
         self.map.slot(slot).claims == Claims::Owed
     }
 
-    /// Sends what is owed to masters that are in reach.
-    pub(super) fn claim_all(&mut self, out: &mut Vec<Output>) {
+    /// Sends the owed claims to all reachable masters.
+    pub(super) fn claim_all(&mut self, out: &mut Vec<Action<T>>) {
         let owed: Vec<SlotId> = self
             .map
             .slots()
@@ -56,8 +56,8 @@ impl Session {
         }
     }
 
-    fn claim_slot(&mut self, slot: SlotId, out: &mut Vec<Output>) {
-        let claims = self.say(slot, out);
+    fn claim_slot(&mut self, slot: SlotId, out: &mut Vec<Action<T>>) {
+        let claims = self.claims_of(slot, out);
         let place = self.map.slot_mut(slot);
         place.claims = Claims::None;
         place.floor = place.epoch;
@@ -65,13 +65,22 @@ impl Session {
         let Some(stream) = self.stream_of(slot) else {
             return;
         };
-        stream.claiming.insert(slot);
+        // A slot without locks takes no memory, and so is not worth a round trip.
+        if !claims.is_empty() {
+            stream.claiming.insert(slot);
+        }
         let mut claims = claims.into_iter().peekable();
         loop {
             let some: Vec<Claim> = claims.by_ref().take(CLAIMS_PER_MESSAGE_MAX).collect();
             let done = claims.peek().is_none();
             stream.send(
-                |number| claims_message(number, (slot, epoch), some, done),
+                |number| ToServer::Claims {
+                    number,
+                    slot,
+                    epoch,
+                    claims: some,
+                    done,
+                },
                 out,
             );
             if done {
@@ -80,8 +89,8 @@ impl Session {
         }
     }
 
-    /// The claims for a slot. What they do not name is to be sent again.
-    pub(super) fn say(&mut self, slot: SlotId, out: &mut Vec<Output>) -> Vec<Claim> {
+    /// Builds a slot's claims, and queues the operations that they do not name for resending.
+    pub(super) fn claims_of(&mut self, slot: SlotId, out: &mut Vec<Action<T>>) -> Vec<Claim> {
         let locks: Vec<LockId> = self.book.in_slot(slot).collect();
         let mut named = BTreeSet::new();
         let mut claims = Vec::with_capacity(locks.len());
@@ -89,31 +98,31 @@ impl Session {
             let Some(lock) = self.book.get(id) else {
                 continue;
             };
-            let said = self.say_of(id, slot, lock);
-            named.extend(said.named);
+            let reassertion = self.reassert(id, slot, lock);
+            named.extend(reassertion.named);
             let Some(lock) = self.book.get_mut(id) else {
                 continue;
             };
-            if let Some(claim) = &said.claim
+            if let Some(claim) = &reassertion.claim
                 && matches!(claim.stands, Stands::Granted { .. })
             {
-                // What a conversion down stored: it is claimed again if this master is lost, too.
+                // Keep the value that a down-conversion stored, to claim it again if this master is lost too.
                 lock.value_sequence = claim.value_sequence;
                 lock.value = claim.value.clone().map(Box::new);
             }
-            claims.extend(said.claim);
-            if said.taken {
-                self.book.remove(id);
+            claims.extend(reassertion.claim);
+            if reassertion.taken {
+                report_gone(self.book.remove(id), out);
                 continue;
             }
-            let before = core::mem::replace(&mut lock.granted, said.held);
-            // What goes down was given up by its holder; what was to go up was not.
+            let before = core::mem::replace(&mut lock.granted, reassertion.held);
+            // The holder expects a weaker mode only after a down-conversion.
             let main = lock.pending.main.and_then(|op| self.ops.get(&op));
-            if before != said.held
-                && let (Some(mode), Some(before)) = (said.held, before)
+            if before != reassertion.held
+                && let (Some(mode), Some(before)) = (reassertion.held, before)
                 && !main.is_some_and(|op| goes_down(&op.kind, before))
             {
-                out.push(Output::Weakened { lock: id, mode });
+                self.notify(id, LockNotice::Weakened(mode), out);
             }
         }
         for op in self.ops_in(slot) {
@@ -132,7 +141,7 @@ impl Session {
         claims
     }
 
-    fn say_of(&self, id: LockId, slot: SlotId, lock: &Lock) -> Said {
+    fn reassert(&self, id: LockId, slot: SlotId, lock: &Lock) -> Reassertion {
         let sent = |op: Option<OpId>| {
             let op = op?;
             let entry = self.ops.get(&op)?;
@@ -142,7 +151,7 @@ impl Session {
         let owner = main.map_or(lock.owner, |(_, op)| {
             owner_of(&op.kind).unwrap_or(lock.owner)
         });
-        let mut taken = self.everywhere.iter();
+        let mut taken = self.bulk.iter();
         let taken = taken.find(|(op, one)| one.may_have_taken(**op, slot, lock, owner));
         let mut claim = plain(id, lock, main.map(|(_, op)| op), owner);
         let given_up = unlock
@@ -151,15 +160,15 @@ impl Session {
         if let Some(op) = given_up {
             let ends = main.map(|(op, _)| op);
             claim.stands = Stands::Unlocked { op, ends };
-            // A conversion down that it ends was done before it.
+            // A down-conversion before the unlock counts as done.
             let main = main.map(|(_, op)| &op.kind);
             let down = main.filter(|kind| lock.granted.is_some_and(|from| goes_down(kind, from)));
             let wanted = down.and_then(wanted_of);
             let converted = down.and_then(|kind| converts(kind, lock.granted, wanted));
             store(&mut claim, converted);
             let from = wanted.or(lock.granted);
-            let before = (claim.flags, claim.uses_values);
-            let stored = unlock.map(|(_, op)| unlocks(&op.kind, from, before));
+            let (before, uses_values) = (claim.flags, claim.uses_values);
+            let stored = unlock.map(|(_, op)| unlocks(&op.kind, from, before, uses_values));
             let invalid = matches!(from, Some(Mode::Pw | Mode::Ex)).then_some(Stores::Invalid);
             store(&mut claim, stored.unwrap_or(invalid));
             if let Some((_, op)) = unlock
@@ -167,43 +176,28 @@ impl Session {
             {
                 claim.flags |= *flags;
             }
-            return Said {
+            return Reassertion {
                 claim: Some(claim),
                 held: lock.granted,
                 named: ends.into_iter().chain([op]).collect(),
                 taken: taken.is_some() && unlock.is_none(),
             };
         }
-        said_of_main(claim, lock, main)
+        reassert_kept(claim, lock, main)
     }
 }
 
-fn claims_message(
-    number: u64,
-    (slot, epoch): (SlotId, Epoch),
-    claims: Vec<Claim>,
-    done: bool,
-) -> ToServer {
-    ToServer::Claims {
-        number,
-        slot,
-        epoch,
-        claims,
-        done,
-    }
-}
-
-/// What is said of a lock that is not given up.
-fn said_of_main(mut claim: Claim, lock: &Lock, main: Option<(OpId, &Op)>) -> Said {
+/// Builds the claim of a lock that is not being released.
+fn reassert_kept<T>(mut claim: Claim, lock: &Lock, main: Option<(OpId, &Op<T>)>) -> Reassertion {
     match (lock.granted, main) {
         (Some(mode), None) => {
             claim.stands = Stands::Granted {
                 mode,
                 unanswered: None,
             };
-            said(Some(claim), Some(mode), None)
+            reassertion(Some(claim), Some(mode), None)
         }
-        (Some(from), Some((op, entry))) => said_of_conversion(claim, lock, from, (op, entry)),
+        (Some(from), Some((op, entry))) => reassert_conversion(claim, lock, from, op, entry),
         (None, Some((op, entry))) => match entry.kind {
             OperationKind::Request { mode, flags, .. }
                 if !flags.intersects(RequestFlags::NOQUEUE | RequestFlags::ORPHAN) =>
@@ -213,15 +207,21 @@ fn said_of_main(mut claim: Claim, lock: &Lock, main: Option<(OpId, &Op)>) -> Sai
                     op,
                     serial: entry.serial,
                 };
-                said(Some(claim), None, Some(op))
+                reassertion(Some(claim), None, Some(op))
             }
-            _ => said(None, None, None),
+            _ => reassertion(None, None, None),
         },
-        (None, None) => said(None, None, None),
+        (None, None) => reassertion(None, None, None),
     }
 }
 
-fn said_of_conversion(mut claim: Claim, lock: &Lock, from: Mode, (op, entry): (OpId, &Op)) -> Said {
+fn reassert_conversion<T>(
+    mut claim: Claim,
+    lock: &Lock,
+    from: Mode,
+    op: OpId,
+    entry: &Op<T>,
+) -> Reassertion {
     let OperationKind::Convert {
         mode: wanted,
         flags,
@@ -229,7 +229,7 @@ fn said_of_conversion(mut claim: Claim, lock: &Lock, from: Mode, (op, entry): (O
         ..
     } = &entry.kind
     else {
-        return said(None, Some(from), None);
+        return reassertion(None, Some(from), None);
     };
     let wanted = *wanted;
     if from.is_down_to(wanted) {
@@ -239,7 +239,7 @@ fn said_of_conversion(mut claim: Claim, lock: &Lock, from: Mode, (op, entry): (O
         };
         let stored = converts(&entry.kind, Some(from), Some(wanted));
         store(&mut claim, stored);
-        return said(Some(claim), Some(wanted), Some(op));
+        return reassertion(Some(claim), Some(wanted), Some(op));
     }
     let held = surely_held(from, wanted, *flags);
     if flags.contains(RequestFlags::NOQUEUE) {
@@ -248,7 +248,7 @@ fn said_of_conversion(mut claim: Claim, lock: &Lock, from: Mode, (op, entry): (O
             mode: held,
             unanswered: None,
         };
-        return said(Some(claim), Some(held), None);
+        return reassertion(Some(claim), Some(held), None);
     }
     let given = value.clone();
     claim.stands = Stands::Converting {
@@ -258,11 +258,11 @@ fn said_of_conversion(mut claim: Claim, lock: &Lock, from: Mode, (op, entry): (O
         serial: entry.serial,
         given: given.filter(|_| matches!(from, Mode::Pw | Mode::Ex)),
     };
-    said(Some(claim), Some(held), Some(op))
+    reassertion(Some(claim), Some(held), Some(op))
 }
 
-fn said(claim: Option<Claim>, held: Option<Mode>, named: Option<OpId>) -> Said {
-    Said {
+fn reassertion(claim: Option<Claim>, held: Option<Mode>, named: Option<OpId>) -> Reassertion {
+    Reassertion {
         claim,
         held,
         named: named.into_iter().collect(),
@@ -270,8 +270,8 @@ fn said(claim: Option<Claim>, held: Option<Mode>, named: Option<OpId>) -> Said {
     }
 }
 
-/// A claim without where it stands.
-fn plain(id: LockId, lock: &Lock, main: Option<&Op>, owner: Owner) -> Claim {
+/// Builds a claim whose `stands` the caller must still set.
+fn plain<T>(id: LockId, lock: &Lock, main: Option<&Op<T>>, owner: Owner) -> Claim {
     let flags = main.and_then(|op| flags_of(&op.kind)).unwrap_or(lock.flags);
     Claim {
         lock: id,
@@ -294,7 +294,7 @@ fn plain(id: LockId, lock: &Lock, main: Option<&Op>, owner: Owner) -> Claim {
     }
 }
 
-/// What an unanswered operation did to the value is newer by one than what is known of it.
+/// Applies an unanswered operation's write to the claim, with the next sequence number.
 fn store(claim: &mut Claim, stored: Option<Stores>) {
     let Some(stored) = stored else {
         return;

@@ -1,12 +1,11 @@
-//! The journals of the dead that this session was named to replay.
+//! Orders to replay the journals of dead sessions.
 //!
-//! The answer to a keepalive says which they are, all of them. That a server says something of it on a
-//! stream only makes the next keepalive be sent at once: so what is lost on the way, or with a leader,
-//! costs a keepalive's period at most.
+//! Each answer to a keepalive lists all orders. A hint on a stream only triggers a keepalive at once, so a lost hint or
+//! leader costs at most one keepalive period.
 //!
-//! **What is told here stood when it was asked for.** Once a replay was reported the dead session's locks
-//! are others', and to replay its journal again would write over what these have written. So the answer to
-//! a keepalive that was sent before the report was answered is not believed, and another one is sent.
+//! **A stale order is never passed on.** After a replay is reported, other sessions get the dead one's locks, and a
+//! second replay would overwrite their writes. So the session ignores the orders of a keepalive that was sent before
+//! the report was answered, and sends another.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -14,34 +13,32 @@ use alloc::vec::Vec;
 use dlm_core::cluster::{CommandRefusal, NamedReplay, ReplayOrder};
 use dlm_core::{LockspaceId, SessionId, Tick};
 
-use super::Session;
+use super::SessionMachine;
 use super::call::Call;
 use super::calls::Job;
-use super::event::{Answer, Failure, Output, Ticket};
-use super::fail;
+use super::event::{Action, Outcome, Tag};
 
-/// What has to be replayed, as far as the session knows.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replays {
-    /// What the caller was told of and has not reported.
+    /// Orders that the caller has received and not reported.
     owed: BTreeSet<(LockspaceId, SessionId)>,
-    /// The keepalive under way was sent before something that its answer may not know of.
+    /// The answer to the keepalive in progress may be stale.
     outdated: bool,
 }
 
-impl Session {
-    /// The answer to a keepalive that is sent now says something new.
-    pub(super) fn ask_for_news(&mut self, now: Tick) {
+impl<T: Tag> SessionMachine<T> {
+    /// Makes a keepalive due at once, to fetch new orders.
+    pub(super) fn keep_alive_soon(&mut self, now: Tick) {
         self.replays.outdated = self.calls.makes(Job::KeepAlive);
         self.keepalive_at = now;
     }
 
-    /// What the cluster wants replayed, as the answer to a keepalive has it.
+    /// Passes on the new orders in a keepalive's answer.
     pub(super) fn take_replays(
         &mut self,
         now: Tick,
         orders: Vec<ReplayOrder>,
-        out: &mut Vec<Output>,
+        out: &mut Vec<Action<T>>,
     ) {
         if core::mem::take(&mut self.replays.outdated) {
             self.keepalive_at = now;
@@ -49,60 +46,54 @@ impl Session {
         }
         for order in orders {
             if self.replays.owed.insert((order.lockspace, order.dead)) {
-                out.push(Output::ReplayWanted(order));
+                out.push(Action::ReplayWanted(order));
             }
         }
     }
 
-    /// The caller has replayed a journal.
     pub(super) fn report_replay(
         &mut self,
         now: Tick,
-        ticket: Ticket,
-        (lockspace, dead): (LockspaceId, SessionId),
-        out: &mut Vec<Output>,
+        tag: T,
+        lockspace: LockspaceId,
+        dead: SessionId,
     ) {
-        if self.may_call(ticket, out) {
-            let by = self.id;
-            let call = Call::Replayed {
-                replay: NamedReplay {
-                    dead,
-                    lockspace,
-                    by,
-                },
-                nonce: self.config.nonce,
-            };
-            let job = Job::Replayed(ticket, lockspace, dead);
-            self.calls.begin(now, job, call);
-        }
+        let (by, nonce) = (self.id, self.config.nonce);
+        let replay = NamedReplay {
+            dead,
+            lockspace,
+            by,
+        };
+        let job = Job::Replayed(self.next_job, lockspace, dead);
+        self.call_for(now, tag, job, Call::Replayed { replay, nonce });
     }
 
-    /// The cluster has heard of it.
+    /// Completes a report that the cluster has accepted.
     pub(super) fn replay_reported(
         &mut self,
-        ticket: Ticket,
+        job: Job,
         replay: (LockspaceId, SessionId),
-        out: &mut Vec<Output>,
+        out: &mut Vec<Action<T>>,
     ) {
         self.replays.owed.remove(&replay);
         self.replays.outdated |= self.calls.makes(Job::KeepAlive);
-        let answer = Answer::Replayed;
-        out.push(Output::Answer { ticket, answer });
+        let answer = Outcome::Replayed;
+        self.answer_caller(job, answer, out);
     }
 
-    /// The cluster does not take the report. An order stands for as long as this session lives: one that is
-    /// not there any more was reported before, and the answer to that was lost.
+    /// Handles a refused report. An order stands while this session lives, so if the cluster no longer has it, an
+    /// earlier attempt succeeded and its answer was lost.
     pub(super) fn replay_refused(
         &mut self,
-        ticket: Ticket,
+        job: Job,
         replay: (LockspaceId, SessionId),
         why: CommandRefusal,
-        out: &mut Vec<Output>,
+        out: &mut Vec<Action<T>>,
     ) {
         if why == CommandRefusal::NoSuchReplay && self.replays.owed.contains(&replay) {
-            self.replay_reported(ticket, replay, out);
+            self.replay_reported(job, replay, out);
         } else {
-            fail(ticket, Failure::Refused(why), out);
+            self.refuse_caller(job, why, out);
         }
     }
 }

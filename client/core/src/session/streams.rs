@@ -1,4 +1,4 @@
-//! The stream to one server: opened again whenever it breaks, with nothing lost and nothing said twice.
+//! The stream to one server. It is reopened whenever it breaks, and no message is lost or applied twice.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -6,25 +6,24 @@ use alloc::vec::Vec;
 use dlm_core::cluster::Endpoint;
 use dlm_core::{Incarnation, LogIndex, SlotId, Tick};
 
-use super::event::{Output, StreamId};
+use super::event::{Action, StreamId, Tag};
 use super::link::{ToServer, Welcome};
 
-/// An event is acknowledged with others, at the latest so long after it came. The server keeps it until
-/// then.
+/// Events are acknowledged in batches, at most this long after they arrive. The server keeps them until then.
 pub(super) const ACKNOWLEDGE_US_MAX: u64 = 50_000;
 
-/// So many events are acknowledged at once.
+/// This many events are acknowledged without further delay.
 pub(super) const ACKNOWLEDGE_EVENTS_MAX: u64 = 64;
 
-/// From so many on they are acknowledged with whatever is sent: a frame of its own costs both ends as much as one that
-/// asks for something.
-const ACKNOWLEDGE_ALONG_MIN: u64 = 8;
+/// From this many events on, the acknowledgement goes with any other message. A separate frame would cost both ends as
+/// much as a request.
+const ACKNOWLEDGE_PIGGYBACK_MIN: u64 = 8;
 
-/// A server that a session talks to, or did.
+/// The session's state for one server, which outlives single streams.
 #[derive(Clone, Debug)]
 pub(super) struct Stream {
     pub(super) endpoint: Endpoint,
-    /// The process that was talked to last; everything below is about it.
+    /// The server process that last sent a welcome. The fields below refer to it.
     pub(super) incarnation: Option<Incarnation>,
     pub(super) state: State,
     pub(super) failed: u32,
@@ -32,7 +31,7 @@ pub(super) struct Stream {
     pub(super) number: u64,
     /// Messages that the server may not have.
     pub(super) unanswered: VecDeque<ToServer>,
-    /// The last event.
+    /// The sequence number of the last event.
     pub(super) after: u64,
     pub(super) acknowledged: u64,
     acknowledge_at: Option<Tick>,
@@ -42,22 +41,26 @@ pub(super) struct Stream {
     pub(super) claiming: BTreeSet<SlotId>,
 }
 
-/// How a stream stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// There is none; it is tried at that time where it is needed.
-    Down { due: Tick },
-    /// It is being opened.
-    Opening { stream: StreamId, since: Tick },
-    /// It is open.
-    Open { stream: StreamId },
+    /// Closed. If the stream is needed, it is reopened at `due`.
+    Down {
+        due: Tick,
+    },
+    Opening {
+        stream: StreamId,
+        since: Tick,
+    },
+    Open {
+        stream: StreamId,
+    },
 }
 
-/// The server counts otherwise.
+/// The server's message numbers disagree with the session's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Miscounted;
 
-/// What an event's number says.
+/// The result of checking an event's sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sequence {
     New,
@@ -89,22 +92,23 @@ impl Stream {
         }
     }
 
-    /// Whether the process is in reach, and knows of what happened at that entry of the log.
+    /// Returns whether the stream to this process is open and the process has applied log entry `since`.
+    #[inline]
     pub(super) fn reaches(&self, incarnation: Incarnation, since: LogIndex) -> bool {
         matches!(self.state, State::Open { .. })
             && self.incarnation == Some(incarnation)
             && self.map_index >= since
     }
 
-    /// Takes the server's greeting, and sends again what it has not.
-    pub(super) fn welcome(
+    /// Handles the server's welcome and resends the messages that it lacks.
+    pub(super) fn welcome<T: Tag>(
         &mut self,
         stream: StreamId,
         welcome: &Welcome,
-        out: &mut Vec<Output>,
+        out: &mut Vec<Action<T>>,
     ) -> Result<(), Miscounted> {
         if self.incarnation != Some(welcome.incarnation) {
-            // Another process has nothing of what the one before it was told.
+            // A new process knows nothing of the messages to the previous one.
             *self = Self {
                 incarnation: Some(welcome.incarnation),
                 ..Self::new(self.endpoint.clone(), Tick(0))
@@ -124,27 +128,31 @@ impl Stream {
         self.failed = 0;
         self.map_index = self.map_index.max(welcome.map.index);
         let again = self.unanswered.iter().cloned();
-        out.extend(again.map(|message| Output::Send { stream, message }));
-        // The greeting said which events had come.
+        out.extend(again.map(|message| Action::Send { stream, message }));
+        // The hello has acknowledged these events.
         self.acknowledged = self.after;
         self.acknowledge_at = None;
         Ok(())
     }
 
     /// Sends a numbered message. Only on an open stream.
-    pub(super) fn send(&mut self, message: impl FnOnce(u64) -> ToServer, out: &mut Vec<Output>) {
+    pub(super) fn send<T: Tag>(
+        &mut self,
+        message: impl FnOnce(u64) -> ToServer,
+        out: &mut Vec<Action<T>>,
+    ) {
         if let State::Open { stream } = self.state {
             self.number += 1;
             let message = message(self.number);
             self.unanswered.push_back(message.clone());
-            out.push(Output::Send { stream, message });
-            if self.after - self.acknowledged >= ACKNOWLEDGE_ALONG_MIN {
+            out.push(Action::Send { stream, message });
+            if self.after - self.acknowledged >= ACKNOWLEDGE_PIGGYBACK_MIN {
                 self.acknowledge_now(stream, out);
             }
         }
     }
 
-    /// The server has everything up to this number.
+    /// Forgets the messages up to `number`, which the server has received.
     pub(super) fn answered(&mut self, number: u64) {
         while let Some(first) = self.unanswered.front() {
             if number_of(first).is_some_and(|first| first > number) {
@@ -154,17 +162,27 @@ impl Stream {
         }
     }
 
-    /// The server answered a message: it has that one, and all before.
-    pub(super) fn has(&mut self, is_it: impl Fn(&ToServer) -> bool) {
-        if let Some(place) = self.unanswered.iter().position(is_it) {
-            // Mostly it is the first one.
+    /// Forgets a message that the server has answered, and all before it. A known number is used as an index, because
+    /// otherwise each of many late replies would scan all unanswered messages.
+    pub(super) fn has(&mut self, number: Option<u64>, is_it: impl Fn(&ToServer) -> bool) {
+        let first = self.number + 1 - self.unanswered.len() as u64;
+        let place = match number {
+            Some(number) => {
+                let place = number.checked_sub(first).map(|place| place as usize);
+                place.filter(|&place| self.unanswered.get(place).is_some_and(is_it))
+            }
+            None => self.unanswered.iter().position(is_it),
+        };
+        if let Some(place) = place {
+            // Usually `place` is 0.
             for _ in 0..=place {
                 self.unanswered.pop_front();
             }
         }
     }
 
-    /// An event of that number came.
+    /// Checks and records an event's sequence number.
+    #[inline]
     pub(super) fn event(&mut self, now: Tick, sequence: u64) -> Sequence {
         if sequence <= self.after {
             return Sequence::Repeated;
@@ -179,8 +197,8 @@ impl Stream {
         Sequence::New
     }
 
-    /// Acknowledges events, where it is time to.
-    pub(super) fn acknowledge(&mut self, now: Tick, out: &mut Vec<Output>) {
+    /// Acknowledges events if that is due.
+    pub(super) fn acknowledge<T: Tag>(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
         let State::Open { stream } = self.state else {
             return;
         };
@@ -190,25 +208,31 @@ impl Stream {
         }
     }
 
-    fn acknowledge_now(&mut self, stream: StreamId, out: &mut Vec<Output>) {
+    fn acknowledge_now<T: Tag>(&mut self, stream: StreamId, out: &mut Vec<Action<T>>) {
         self.acknowledge_at = None;
         self.acknowledged = self.after;
         let sequence = self.after;
         let message = ToServer::Acknowledge { sequence };
-        out.push(Output::Send { stream, message });
+        out.push(Action::Send { stream, message });
     }
 
-    /// The stream is gone; the next one is due then.
+    /// Marks the stream as closed until `due`.
     pub(super) fn down(&mut self, due: Tick) {
         self.state = State::Down { due };
         self.failed = self.failed.saturating_add(1);
     }
 
-    /// The next moment at which there is something to do, apart from opening it.
+    /// Returns how long opening may take: longer after failures, or thousands of sessions would keep a busy server
+    /// sending welcomes that come too late.
+    pub(super) fn patience_us(&self, call_us_max: u64) -> u64 {
+        call_us_max.saturating_mul(self.failed.clamp(1, 3).into())
+    }
+
+    /// Returns when opening times out or an acknowledgement is due.
     pub(super) fn wake_at(&self, call_us_max: u64) -> Option<Tick> {
         match self.state {
             State::Down { .. } => None,
-            State::Opening { since, .. } => Some(since.plus(call_us_max)),
+            State::Opening { since, .. } => Some(since.plus(self.patience_us(call_us_max))),
             State::Open { .. } => self.acknowledge_at,
         }
     }

@@ -1,4 +1,4 @@
-//! Why a run cannot be kept, or read back.
+//! Errors in saving or loading a run.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,74 +8,43 @@ use thiserror::Error;
 use crate::limits::DOCUMENT_BYTES_MAX;
 use crate::run::FORMAT;
 
-/// Why a run cannot be kept, or read back: which file, and what to do.
+/// An error in saving or loading a run. The message names the file and the remedy.
 #[derive(Debug, Error)]
 pub enum DirectoryError {
-    /// There are no runs to compare.
     #[error("there are no runs to compare")]
     Nothing,
-    /// It cannot be written.
     #[error("cannot write {path}: {why}; make room, or name another directory for runs")]
-    Write {
-        /// The file or directory.
-        path: PathBuf,
-        /// Why not.
-        why: io::Error,
-    },
+    Write { path: PathBuf, why: io::Error },
     /// There are too many directories of that name.
     #[error("{path} exists, and so do {path}-2 and all up to {path}-{most}; move some of them away", path = path.display())]
     Taken {
-        /// The first.
+        /// The name without a suffix.
         path: PathBuf,
-        /// The last.
+        /// The highest suffix tried.
         most: u32,
     },
-    /// It cannot be read.
     #[error(
         "cannot read {path}: {why}; give a directory that a run or a comparison was written into"
     )]
-    Read {
-        /// The file or directory.
-        path: PathBuf,
-        /// Why not.
-        why: io::Error,
-    },
-    /// Neither a run nor a comparison.
+    Read { path: PathBuf, why: io::Error },
+    /// The directory contains neither a run nor a comparison.
     #[error(
         "{path} has neither run.json nor compare.json: give a directory that a run or a comparison was written into"
     )]
-    NoRun {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// A document that no run is that large for.
+    NoRun { path: PathBuf },
+    /// The document is too large to be a run.
     #[error(
         "{path} has {bytes} bytes, and no run has more than {DOCUMENT_BYTES_MAX}: it is something else, or damaged"
     )]
-    Large {
-        /// The file.
-        path: PathBuf,
-        /// How many.
-        bytes: u64,
-    },
-    /// It is of a program to come.
+    Large { path: PathBuf, bytes: u64 },
+    /// A newer version of the program wrote the document.
     #[error(
         "{path} has format {format}, and this program reads those up to {FORMAT}: use a newer one"
     )]
-    Newer {
-        /// The file.
-        path: PathBuf,
-        /// Its format.
-        format: u64,
-    },
-    /// It is not such a document.
+    Newer { path: PathBuf, format: u64 },
+    /// The document is malformed.
     #[error(
         "{path} is not the document of a run: {why}; it is damaged, or was written by something else"
     )]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        why: String,
-    },
+    Damaged { path: PathBuf, why: String },
 }

@@ -1,4 +1,4 @@
-//! Directories of runs: written, read back, and what is wrong with others.
+//! Saves and loads run directories, including invalid ones.
 
 use std::fs;
 
@@ -7,8 +7,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::event::{Event, EventKind};
+use crate::observations::{Life, NodeSeen};
 use crate::sample::{self, SECOND};
-use crate::seen::{Life, NodeSeen};
 
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap();
@@ -203,7 +203,7 @@ fn life() -> impl Strategy<Value = Life> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever is seen has a document that reads as it was written, a report and pictures.
+    /// Any observations yield a document that round-trips, a report and plots.
     #[test]
     fn any_run_is_written_and_read(
         lives in prop::collection::vec(prop::collection::vec(life(), 0..4), 0..5),

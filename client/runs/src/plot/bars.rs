@@ -1,19 +1,18 @@
-//! Numbers side by side: a row for each node or policy, a column for each number, each with its own scale.
+//! Bar charts: a row for each node or policy, and a column with its own scale for each metric.
 
 use super::axis::Axis;
 use super::canvas::{Canvas, Drawing, Point, Text};
 use super::frame::{HEAD, MARGIN, WIDTH, fitting, head, what, what_one, widest};
 use super::style::{AXIS, INK, Look, NOTHING, PALE_INK, SMALL, TEXT, width};
+use crate::humanize::short;
 use crate::run::Run;
-use crate::words::short;
 
 const ROW: f64 = 30.;
 const BAR: f64 = 16.;
 const NAME_MAX: f64 = 150.;
-/// Between two columns.
+/// The gap between columns.
 const GAP: f64 = 26.;
 
-/// One column.
 struct Column {
     title: &'static str,
     /// Below the title.
@@ -21,10 +20,10 @@ struct Column {
     cells: Vec<Cell>,
 }
 
-/// What a row has in a column.
+/// One row's value in a column, with its label.
 enum Cell {
     Bar(f64, String),
-    /// Several of a kind, each a dot.
+    /// Several values, each drawn as a dot.
     Dots(Vec<f64>, String),
 }
 
@@ -43,7 +42,7 @@ impl Cell {
     }
 }
 
-/// The nodes of a run.
+/// Draws a row for each node of a run.
 pub(super) fn of_nodes(run: &Run) -> Drawing {
     let rows = run.nodes.iter().enumerate();
     let rows: Vec<(String, Look)> = rows
@@ -72,7 +71,7 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
     draw(title, &what_one(run), &rows, &columns)
 }
 
-/// Runs.
+/// Draws a row for each run.
 pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let rows = runs.iter().map(|run| {
         let look = Look::of_policy(run.config.policy);
@@ -146,7 +145,7 @@ fn draw(title: &str, below: &str, rows: &[(String, Look)], columns: &[Column]) -
         canvas.text((start, HEAD + 10.), Text::new(column.title, INK));
         let unit = Text::new(column.unit, PALE_INK).size(SMALL);
         canvas.text((start, HEAD + 26.), unit);
-        // What is written behind the longest bar has its room.
+        // Leave room for the label after the longest bar.
         let texts = column.cells.iter().map(Cell::text);
         let room = wide - widest(texts, TEXT) - 8.;
         let most = column.cells.iter().map(Cell::most).fold(0., f64::max);

@@ -1,19 +1,18 @@
-//! What plots are drawn on: pixels with fractions, where plotters has whole ones.
+//! A canvas with fractional pixel coordinates, which plotters lacks.
 
 use plotters::backend::DrawingBackend;
 use plotters::prelude::{Color, IntoFont, RGBAColor, RGBColor, SVGBackend, ShapeStyle};
 use plotters::style::FontStyle;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
-use super::raster;
 use super::style::{PAPER, TEXT};
 
-/// Parts of a pixel.
+/// SVG units per pixel.
 const PARTS: f64 = 16.;
-/// plotters takes a font's size to be what a line of it needs.
+/// plotters treats a font's size as its line height.
 const LINE_OF_FONT: f64 = 1.24;
 
-/// A place, in pixels from the upper left.
+/// A position in pixels from the upper left.
 pub(super) type Point = (f64, f64);
 
 /// A picture that is being drawn.
@@ -27,20 +26,13 @@ pub(super) struct Canvas {
 /// A picture that is finished.
 #[derive(Clone, Debug)]
 pub(super) struct Drawing {
-    width: f64,
-    height: f64,
-    shapes: Vec<Shape>,
+    pub(super) width: f64,
+    pub(super) height: f64,
+    pub(super) shapes: Vec<Shape>,
     pub(super) svg: String,
 }
 
-impl Drawing {
-    /// It as PNG.
-    pub(super) fn png(&self) -> Vec<u8> {
-        raster::png((self.width, self.height), &self.shapes)
-    }
-}
-
-/// What is drawn, one above the other.
+/// Later shapes cover earlier ones.
 #[derive(Clone, Debug)]
 pub(super) enum Shape {
     Area(Vec<Point>, RGBColor, f64),
@@ -48,7 +40,7 @@ pub(super) enum Shape {
     Text(Point, Text),
 }
 
-/// Which part of a text is at its place.
+/// The horizontal alignment of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Anchor {
     Start,
@@ -56,7 +48,7 @@ pub(super) enum Anchor {
     End,
 }
 
-/// How something is written.
+/// A text and its style.
 #[derive(Clone, Debug)]
 pub(super) struct Text {
     pub(super) text: String,
@@ -108,18 +100,18 @@ impl Canvas {
         }
     }
 
-    /// A filled shape, as opaque as `alpha` says.
+    /// Fills a polygon with opacity `alpha`.
     pub(super) fn area(&mut self, points: Vec<Point>, color: RGBColor, alpha: f64) {
         self.shapes.push(Shape::Area(points, color, alpha));
     }
 
-    /// A filled rectangle between two corners.
+    /// Fills the rectangle between two corners.
     pub(super) fn rect(&mut self, from: Point, to: Point, color: RGBColor, alpha: f64) {
         let corners = vec![from, (to.0, from.1), to, (from.0, to.1)];
         self.area(corners, color, alpha);
     }
 
-    /// A filled circle.
+    /// Fills a circle.
     pub(super) fn dot(&mut self, (x, y): Point, radius: f64, color: RGBColor, alpha: f64) {
         let corner = |number: u32| {
             let angle = f64::from(number) / 16. * std::f64::consts::TAU;
@@ -128,7 +120,7 @@ impl Canvas {
         self.area((0..16).map(corner).collect(), color, alpha);
     }
 
-    /// A line from each point to the next.
+    /// Draws a line through the points.
     pub(super) fn path(&mut self, points: Vec<Point>, color: RGBColor, width: f64) {
         self.shapes.push(Shape::Path(points, color, width));
     }
@@ -137,7 +129,7 @@ impl Canvas {
         self.path(vec![from, to], color, width);
     }
 
-    /// A line in dashes: their length, and what is between them.
+    /// Draws a dashed line with dashes of length `on` and gaps of length `off`.
     pub(super) fn dashes(
         &mut self,
         points: &[Point],
@@ -180,12 +172,11 @@ impl Canvas {
         }
     }
 
-    /// Text whose middle is at that height.
+    /// Draws a text, centered vertically on `at`.
     pub(super) fn text(&mut self, at: Point, text: Text) {
         self.shapes.push(Shape::Text(at, text));
     }
 
-    /// The picture.
     pub(super) fn finish(self) -> Drawing {
         Drawing {
             svg: self.svg(),
@@ -257,7 +248,7 @@ fn fill(color: RGBColor, alpha: f64) -> RGBAColor {
     color.mix(alpha)
 }
 
-/// A string takes whatever is drawn.
+/// Unwraps a result of plotters: drawing into a string cannot fail.
 fn drawn<E: std::fmt::Debug>(result: Result<(), E>) {
     result.expect("drawing into a string");
 }
@@ -270,7 +261,7 @@ fn parts(pixels: f64) -> i32 {
     (pixels * PARTS).round() as i32
 }
 
-/// Without characters that XML cannot have.
+/// Replaces the characters that XML forbids.
 fn legal(text: &str) -> String {
     let legal = |each: char| !each.is_control() && !matches!(each, '\u{fffe}' | '\u{ffff}');
     text.chars()

@@ -1,27 +1,27 @@
-//! What all pictures have in common: a title, what was run, rows over one time axis.
+//! The parts that all plots share: title, workload description, axes and labels.
 
 use super::axis::Axis;
 use super::canvas::{Canvas, Text};
 use super::style::{AXIS, GRID, INK, PALE_INK, SMALL, TITLE, width};
 use crate::config::Config;
+use crate::humanize::{counted, of_bytes};
 use crate::run::Run;
-use crate::words::{counted, of_bytes};
 
 /// The width of every picture.
 pub(super) const WIDTH: f64 = 960.;
-/// What is free at all sides.
+/// The margin on all sides.
 pub(super) const MARGIN: f64 = 18.;
-/// Where the title ends.
+/// The height of the title area.
 pub(super) const HEAD: f64 = 64.;
 
-/// The title, and in a line below it what was run.
+/// Draws the title and the subtitle.
 pub(super) fn head(canvas: &mut Canvas, title: &str, below: &str) {
     let title = Text::new(title, INK).size(TITLE).bold();
     canvas.text((MARGIN, 24.), title);
     canvas.text((MARGIN, 45.), Text::new(below, PALE_INK));
 }
 
-/// What was run, without the policy: of several runs it is that of the first.
+/// Describes the workload without its policy. A comparison passes its first run's configuration.
 pub(super) fn what(config: &Config) -> String {
     let tasks = counted(config.tasks as u64, "task");
     format!(
@@ -36,12 +36,12 @@ pub(super) fn what(config: &Config) -> String {
     )
 }
 
-/// What was run, with the policy.
+/// Describes the workload with its policy.
 pub(super) fn what_one(run: &Run) -> String {
     format!("{}, {}", run.config.policy, what(&run.config))
 }
 
-/// Marks and a title below a horizontal axis at height `y`.
+/// Draws a horizontal axis at height `y`, with ticks and a title below it.
 pub(super) fn horizontal(
     canvas: &mut Canvas,
     axis: &Axis,
@@ -61,20 +61,20 @@ pub(super) fn horizontal(
     canvas.text((middle, y + 33.), Text::new(title, PALE_INK).centered());
 }
 
-/// A line to read off numbers, with the number left of it.
+/// Draws a horizontal grid line with a label on its left.
 pub(super) fn across(canvas: &mut Canvas, (start, end): (f64, f64), y: f64, text: &str) {
     canvas.line((start, y), (end, y), GRID, 1.);
     let text = Text::new(text, PALE_INK).size(SMALL).right();
     canvas.text((start - 6., y), text);
 }
 
-/// The widest of texts.
+/// Returns the width of the widest text.
 pub(super) fn widest<'t>(texts: impl IntoIterator<Item = &'t str>, size: f64) -> f64 {
     let widths = texts.into_iter().map(|text| width(text, size));
     widths.fold(0., f64::max)
 }
 
-/// A name that does not fit is cut.
+/// Truncates `text` with an ellipsis to fit the width `most`.
 pub(super) fn fitting(text: &str, size: f64, most: f64) -> String {
     if width(text, size) <= most {
         return text.to_owned();
@@ -86,7 +86,7 @@ pub(super) fn fitting(text: &str, size: f64, most: f64) -> String {
     kept + "…"
 }
 
-/// A number for a mark: without what is behind its last digit that says something.
+/// Formats a tick label without trailing decimal zeros.
 pub(super) fn number(value: f64) -> String {
     if value >= 1e6 {
         format!("{}M", trimmed(value / 1e6))

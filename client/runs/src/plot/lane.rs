@@ -1,23 +1,21 @@
-//! Where the labels of events go: above the plot, none over another.
+//! Places event labels above the plot, without overlaps.
 
 use super::style::{SMALL, width};
 use crate::event::{Event, EventKind};
 
 /// The height of a line of labels.
 pub(super) const LINE: f64 = 15.;
-/// The most lines; what does not fit is counted.
+/// The most lines. Labels that do not fit are only counted.
 const LINES_MAX: usize = 8;
-/// Between a label and its line, and the next one.
+/// The gap between a label and its event's line, and between labels.
 const GAP: f64 = 4.;
 
-/// A label with its place.
+/// A positioned label.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Label {
-    /// Which event.
     pub(super) event: usize,
-    /// What it says.
     pub(super) text: String,
-    /// Where its event is.
+    /// The event's horizontal position.
     pub(super) x: f64,
     /// Which line, from the top.
     pub(super) line: usize,
@@ -25,7 +23,7 @@ pub(super) struct Label {
     pub(super) left: bool,
 }
 
-/// Labels in lines, and how many events have none.
+/// Lines of labels, and the number of events whose label did not fit.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Lane {
     pub(super) labels: Vec<Label>,
@@ -38,15 +36,15 @@ impl Lane {
         self.lines as f64 * LINE
     }
 
-    /// Puts the labels of events in order between two pixels: each right of its event in the first line that has
-    /// room, or left of it where the picture ends.
+    /// Places the labels in order, between the pixels `start` and `end`. Each goes into the first line with room: to
+    /// the right of its event, or to the left if it would pass `end`.
     pub(super) fn of(
         events: &[(usize, &Event)],
         at: impl Fn(u64) -> f64,
         (start, end): (f64, f64),
     ) -> Self {
         let mut lane = Self::default();
-        // What is taken of each line, as from and to.
+        // The occupied ranges of each line.
         let mut taken: Vec<Vec<(f64, f64)>> = Vec::new();
         for &(number, event) in events {
             let text = label(event);
@@ -58,7 +56,7 @@ impl Lane {
                 line.iter()
                     .all(|&(start, end)| to + GAP <= start || from >= end + GAP)
             };
-            // Below whatever the event's own line would go through on its way down.
+            // Start below any label that the event's vertical line would cross.
             let crossed =
                 |line: &Vec<(f64, f64)>| line.iter().any(|&(start, end)| start < x && x < end);
             let below = taken.iter().rposition(crossed).map_or(0, |line| line + 1);
@@ -86,7 +84,7 @@ impl Lane {
     }
 }
 
-/// An event in a few words: `cut node2`, `kill 3 servers`.
+/// Describes an event briefly: `cut node2`, `kill 3 servers`.
 pub(super) fn label(event: &Event) -> String {
     let whom = event.whom();
     let text = match (event.kind, whom.as_str()) {
@@ -99,7 +97,7 @@ pub(super) fn label(event: &Event) -> String {
     shortened(&text)
 }
 
-/// At most so many characters, the rest of which is not read in a picture.
+/// Truncates a label to a length that is readable in a plot.
 fn shortened(text: &str) -> String {
     const CHARACTERS_MAX: usize = 36;
     if text.chars().count() <= CHARACTERS_MAX {

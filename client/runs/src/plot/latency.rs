@@ -1,19 +1,18 @@
-//! Distributions of latencies: what part of all operations took no longer, on logarithmic axes, so that the slowest of
-//! a thousand are seen as well as the middle.
+//! Cumulative latency distributions. Both axes are logarithmic, so that the tail is as visible as the median.
 
 use super::axis::Axis;
 use super::canvas::{Canvas, Drawing, Point, Text};
 use super::frame::{HEAD, MARGIN, WIDTH, across, fitting, head, horizontal, what, what_one};
 use super::style::{GRID, INK, Look, PALE_INK, SMALL, TEXT};
+use crate::humanize::span;
 use crate::run::Run;
 use crate::summary::Summary;
-use crate::words::span;
 
 const HEIGHT: f64 = 500.;
-/// For the names of the curves.
+/// The legend's width.
 const LEGEND: f64 = 210.;
 const LEGEND_LINE: f64 = 34.;
-/// 99.999 of a hundred: nobody has more operations than that says something about.
+/// The axis ends at 99.999 %, because runs have too few operations for higher percentiles to be meaningful.
 const NINES_MAX: f64 = 5.;
 
 struct Curve<'r> {
@@ -23,7 +22,7 @@ struct Curve<'r> {
     summary: &'r Summary,
 }
 
-/// A curve for each node of a run, and one for all.
+/// Draws a curve for each node of a run, and one for all.
 pub(super) fn of_nodes(run: &Run) -> Drawing {
     let nodes = run.nodes.iter().enumerate().map(|(number, node)| Curve {
         name: node.name.clone(),
@@ -51,7 +50,7 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
     )
 }
 
-/// A curve for each run.
+/// Draws a curve for each run.
 pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let curves = runs.iter().map(|run| Curve {
         name: run.config.policy.to_string(),
@@ -144,12 +143,13 @@ fn total(summary: &Summary) -> u64 {
     summary.latency_us.last().map_or(0, |&(_, count)| count)
 }
 
-/// How many nines a part has: 0.9 one, 0.99 two.
+/// Converts a fraction to its number of nines: 1 for 0.9, 2 for 0.99.
 fn nines_of(part: f64) -> f64 {
     -(1. - part).max(1e-9).log10()
 }
 
-/// The slowest operation of a thousand stands at 99.9 %: there is none that takes no longer than nobody.
+/// Builds the step curve. The axis cannot show 100 %, so the curve ends at 1 - 1/n: the slowest of 1,000 operations is
+/// plotted at 99.9 %.
 fn staircase(summary: &Summary, time: &Axis, part: &Axis) -> Vec<Point> {
     let total = total(summary) as f64;
     let mut line: Vec<Point> = Vec::new();
@@ -164,7 +164,7 @@ fn staircase(summary: &Summary, time: &Axis, part: &Axis) -> Vec<Point> {
     line
 }
 
-/// `10 us`, `1 ms`, `100 s`.
+/// Formats a power of ten: `10 us`, `1 ms`, `100 s`.
 fn power(us: f64) -> String {
     if us < 1e3 {
         format!("{us:.0} us")

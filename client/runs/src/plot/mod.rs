@@ -1,5 +1,4 @@
-//! Plots, as SVG and as PNG: of one run, a row or a curve for each node; of several, one for each policy; and of
-//! whatever grows with the size of a cluster.
+//! SVG and PNG plots: one run by node, several runs by policy, and metrics against cluster size.
 
 mod axis;
 mod bars;
@@ -20,10 +19,9 @@ pub use self::curves::Curves;
 use self::canvas::Drawing;
 use crate::run::Run;
 
-/// A picture.
 #[derive(Clone, Debug)]
 pub struct Picture {
-    /// What its files are called, without `.svg` and `.png`.
+    /// The file name, without `.svg` or `.png`.
     pub name: &'static str,
     drawing: Drawing,
 }
@@ -32,19 +30,19 @@ impl Picture {
     /// The names of the files, the same for one run and for several.
     pub const NAMES: [&'static str; 3] = ["ops", "latency", "costs"];
 
-    /// It as an SVG document.
+    /// Returns the SVG document.
     #[must_use]
     pub fn svg(&self) -> &str {
         &self.drawing.svg
     }
 
-    /// It as a PNG file, with two pixels each way for one of the document's.
+    /// Renders a PNG at twice the SVG's width and height.
     #[must_use]
     pub fn png(&self) -> Vec<u8> {
-        self.drawing.png()
+        raster::png(&self.drawing)
     }
 
-    /// Its files: what each is called, and what is in it.
+    /// Returns the name and contents of the SVG and PNG files.
     #[must_use]
     pub fn files(&self) -> [(String, Vec<u8>); 2] {
         let named = |ending| format!("{}.{ending}", self.name);
@@ -55,7 +53,7 @@ impl Picture {
     }
 }
 
-/// A run's: operations over time, latencies, and what each node did.
+/// Plots a run's throughput over time, latencies and costs, by node.
 #[must_use]
 pub fn run(run: &Run) -> [Picture; 3] {
     named([
@@ -65,7 +63,7 @@ pub fn run(run: &Run) -> [Picture; 3] {
     ])
 }
 
-/// Those of runs that differ in their policy, side by side.
+/// Plots runs with different policies side by side.
 #[must_use]
 pub fn comparison(runs: &[Run]) -> [Picture; 3] {
     named([

@@ -5,11 +5,11 @@ use super::frame::{what, what_one};
 use super::rows::{Plot, Row};
 use super::style::Look;
 use crate::event::Event;
+use crate::humanize::{at, short};
 use crate::run::Run;
 use crate::trouble::Member;
-use crate::words::{at, short};
 
-/// A row for each node of a run.
+/// Draws a row for each node of a run.
 pub(super) fn of_nodes(run: &Run) -> Drawing {
     let troubles = run.troubles();
     let rows = run.nodes.iter().enumerate().map(|(number, node)| {
@@ -30,7 +30,7 @@ pub(super) fn of_nodes(run: &Run) -> Drawing {
     Plot::new(&rows, &run.events, run.elapsed_us).draw(title, &what_one(run))
 }
 
-/// A row for each run, of all its nodes together.
+/// Draws a row for each run, summed over its nodes.
 pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let rows = runs.iter().map(|run| Row {
         name: run.config.policy.to_string(),
@@ -50,7 +50,7 @@ pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let events: &[Event] = events
         .max_by_key(|events| done(events).count())
         .unwrap_or_default();
-    // What was seen differs from run to run.
+    // Label only the actions, because observations differ between runs.
     let events: Vec<Event> = done(events).cloned().collect();
     let elapsed_us = runs.iter().map(|run| run.elapsed_us).max();
     let title = "Operations per second of all nodes, by policy";

@@ -1,26 +1,25 @@
-//! The canvas as pixels, for whoever cannot show SVG. The font comes along, so that a picture is the same on every
+//! Renders a drawing as PNG, for viewers without SVG. The font is embedded, so the picture is the same on every
 //! machine.
 
 use plotters::style::RGBColor;
 use tiny_skia::{Color, FillRule, LineJoin, Paint, PathBuilder, Pixmap, Shader, Stroke, Transform};
 use ttf_parser::{Face, GlyphId, OutlineBuilder};
 
-use super::canvas::{Anchor, Point, Shape, Text};
+use super::canvas::{Anchor, Drawing, Point, Shape, Text};
 use super::style::PAPER;
 
-/// Pixels for one of the canvas: sharp on the screens of today.
+/// Image pixels per canvas pixel, for high-density screens.
 const SCALE: f32 = 2.;
 
 const REGULAR: &[u8] = include_bytes!("font/regular.ttf");
 const BOLD: &[u8] = include_bytes!("font/bold.ttf");
 
-/// The shapes on paper of that size, as PNG.
-pub(super) fn png((width, height): Point, shapes: &[Shape]) -> Vec<u8> {
+pub(super) fn png(drawing: &Drawing) -> Vec<u8> {
     let pixels = |length: f64| (length as f32 * SCALE).ceil().max(1.) as u32;
-    let pixmap = Pixmap::new(pixels(width), pixels(height));
+    let pixmap = Pixmap::new(pixels(drawing.width), pixels(drawing.height));
     let mut pixmap = pixmap.expect("a picture has some thousand pixels each way");
     pixmap.fill(color(PAPER, 1.));
-    for shape in shapes {
+    for shape in &drawing.shapes {
         match shape {
             Shape::Area(points, filled, alpha) => {
                 let (path, paint) = (lines(points, true), paint(*filled, *alpha));
@@ -59,7 +58,7 @@ fn paint(of: RGBColor, alpha: f64) -> Paint<'static> {
     }
 }
 
-/// `None` where there is nothing to draw.
+/// Builds a path through the points. Returns `None` if there is nothing to draw.
 fn lines(points: &[Point], closed: bool) -> Option<tiny_skia::Path> {
     let mut path = PathBuilder::new();
     for (number, &(x, y)) in points.iter().enumerate() {
@@ -92,7 +91,7 @@ fn write(pixmap: &mut Pixmap, (x, y): Point, text: &Text) {
         Anchor::Middle => width / 2.,
         Anchor::End => width,
     };
-    // As SVG has it: the middle of small letters is at that height.
+    // As in SVG, `y` is the middle of the lowercase letters.
     let middle = f32::from(face.x_height().unwrap_or(0)) * each / 2.;
     let mut outline = Outline {
         path: PathBuilder::new(),
@@ -109,7 +108,7 @@ fn write(pixmap: &mut Pixmap, (x, y): Point, text: &Text) {
     }
 }
 
-/// Glyphs, one after the other, as one path. A font's heights grow upwards.
+/// Joins glyphs into one path. A font's y axis points upwards.
 struct Outline {
     path: PathBuilder,
     at: (f32, f32),

@@ -6,16 +6,15 @@ use super::frame::{HEAD, MARGIN, WIDTH, across, fitting, head, horizontal, numbe
 use super::lane::{LINE, Lane};
 use super::style::{AXIS, HARM, INK, Look, NOTHING, PALE_INK, PAPER, SMALL, TEXT, of_event, width};
 use crate::event::Event;
+use crate::humanize::counted;
 use crate::trouble::Trouble;
-use crate::words::counted;
 
-/// Pixels for one step of a line, at least.
+/// The minimum width of a step, in pixels.
 const STEP: f64 = 2.;
-/// Between two rows.
+/// The gap between rows.
 const GAP: f64 = 16.;
 const NAME_MAX: f64 = 150.;
 
-/// A row of the picture.
 pub(super) struct Row<'r> {
     pub(super) name: String,
     /// Below the name.
@@ -23,15 +22,15 @@ pub(super) struct Row<'r> {
     pub(super) look: Look,
     pub(super) interval_us: u64,
     pub(super) ops: Vec<Option<u64>>,
-    /// What was done to whom the row shows.
+    /// The faults injected into this row's node.
     pub(super) troubles: Vec<&'r Trouble>,
     /// The events whose lines go through it.
     pub(super) events: Vec<&'r Event>,
-    /// What is written where it did not run.
+    /// The label for periods in which the node or run was not running.
     pub(super) nothing: String,
 }
 
-/// One step of a line: from when to when, and operations per second; none where it did not run.
+/// One step of a line: start and end in seconds, and operations per second or `None` if not running.
 type Step = (f64, f64, Option<f64>);
 
 /// Rows under one time axis.
@@ -40,7 +39,7 @@ pub(super) struct Plot<'r> {
     events: &'r [Event],
     /// In seconds.
     elapsed: f64,
-    /// Left and right of the rows.
+    /// The left and right edges of the rows.
     sides: (f64, f64),
     steps: Vec<Vec<Step>>,
     most: f64,
@@ -87,7 +86,7 @@ impl<'r> Plot<'r> {
         for (number, row) in self.rows.iter().enumerate() {
             self.back(&mut canvas, row, &self.steps[number], place(number), &time);
         }
-        // Under the data: a line hides none of it.
+        // Draw the event lines first, so that they hide no data.
         self.event_lines(&mut canvas, &time, &lane, &places);
         for (number, row) in self.rows.iter().enumerate() {
             self.front(&mut canvas, row, &self.steps[number], place(number), &time);
@@ -106,7 +105,7 @@ impl<'r> Plot<'r> {
         canvas.finish()
     }
 
-    /// What is behind a row's data: its name, lines to read off numbers, when it did not run, what was done to it.
+    /// Draws a row's background: its name, grid lines, downtime and faults.
     fn back(
         &self,
         canvas: &mut Canvas,
@@ -140,7 +139,7 @@ impl<'r> Plot<'r> {
         }
     }
 
-    /// From the labels down to the rows, and through each row that has the event.
+    /// Draws each event's line from its label down through the rows that have the event.
     fn event_lines(&self, canvas: &mut Canvas, time: &Axis, lane: &Lane, places: &[(f64, f64)]) {
         let top = places.first().map_or(HEAD, |place| place.0);
         for label in &lane.labels {
@@ -189,7 +188,7 @@ impl<'r> Plot<'r> {
     }
 }
 
-/// The widest part of a gap through which no event's line goes.
+/// Returns the widest part of a gap that no event's line crosses.
 fn free(row: &Row<'_>, (left, right): (f64, f64), time: &Axis) -> (f64, f64) {
     let lines = row
         .events
@@ -233,7 +232,7 @@ fn labels(canvas: &mut Canvas, lane: &Lane, events: &[Event], start: f64) {
     }
 }
 
-/// At most so many steps, each the mean of what lies in it.
+/// Averages a row's intervals into at most `most` steps.
 fn steps(row: &Row<'_>, elapsed: f64, most: f64) -> Vec<Step> {
     let interval = row.interval_us as f64 / 1e6;
     let all = (elapsed / interval).ceil().max(1.);
@@ -251,7 +250,7 @@ fn steps(row: &Row<'_>, elapsed: f64, most: f64) -> Vec<Step> {
     (0..count).map(step).collect()
 }
 
-/// From when to when a row did not run.
+/// Returns the periods in which a row has no data.
 fn gaps(steps: &[Step]) -> Vec<(f64, f64)> {
     let runs = steps.chunk_by(|one, next| one.2.is_some() == next.2.is_some());
     let gap = |run: &[Step]| match (run.first(), run.last()) {

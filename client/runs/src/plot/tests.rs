@@ -1,15 +1,15 @@
-//! That pictures are XML and have the marks that they ought to have; how they look has to be looked at: they are put
-//! into the directory that GLOCKWORK_PICTURES names.
+//! Checks that plots are valid XML with the expected elements. To inspect them by eye, set `GLOCKWORK_PICTURES` to an
+//! output directory.
 
 use glockwork_proto::node::Policy;
 use roxmltree::Document;
 
 use super::*;
 use crate::event::{Event, EventKind};
+use crate::observations::Observations;
 use crate::sample::{self, SECOND};
-use crate::seen::Seen;
 
-/// The texts of a picture, and how many elements of each name it has.
+/// Returns the contents of an SVG's text elements.
 fn texts(svg: &str) -> Vec<String> {
     let document = Document::parse(svg).unwrap_or_else(|error| panic!("{error}\n{svg}"));
     let texts = document
@@ -137,7 +137,6 @@ fn a_picture_in_pixels_is_the_one_in_svg() {
     }
 }
 
-/// The most there can be, and nothing at all.
 #[test]
 fn the_largest_and_the_emptiest_run_are_drawn() {
     let mut large = sample::seen(Policy::TryCycle, 16, 60);
@@ -152,7 +151,7 @@ fn the_largest_and_the_emptiest_run_are_drawn() {
         "{texts:?}"
     );
     assert!(ops.svg().len() < 1 << 20, "{} bytes", ops.svg().len());
-    let empty = Run::of(Seen {
+    let empty = Run::of(Observations {
         nodes: Vec::new(),
         elapsed_us: 0,
         ..sample::seen(Policy::Ordered, 1, 1)
@@ -167,7 +166,7 @@ fn the_largest_and_the_emptiest_run_are_drawn() {
     put("large", &run(&large));
 }
 
-/// Those that are to be looked at.
+/// Saves the pictures if `GLOCKWORK_PICTURES` is set.
 fn put(name: &str, pictures: &[Picture]) {
     if let Ok(dir) = std::env::var("GLOCKWORK_PICTURES") {
         for picture in pictures {

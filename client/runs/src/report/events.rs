@@ -1,18 +1,17 @@
-//! What happened, and what nodes did after it.
+//! The report's sections on events, recoveries and deadlocks.
 
-use super::table::Table;
-use super::{cut, push};
+use super::table::{Table, cut, push};
+use crate::humanize::{at, counted, listed, ms};
 use crate::recovery::Recovery;
 use crate::run::Run;
-use crate::words::{at, counted, listed, ms};
 
-/// The most events that are told one by one.
+/// The most events or recoveries that are listed.
 const TOLD_MAX: usize = 40;
-/// Of those whom an event is about, and of what it says, so many characters.
+/// The most characters shown of an event's targets and of its text.
 const WHOM_MAX: usize = 28;
 const TEXT_MAX: usize = 44;
 
-/// The events, and how long nodes did nothing after those that hurt; nothing where there were none.
+/// Lists the events and the nodes' pauses after each fault. Returns an empty string if there are no events.
 pub(super) fn happened(run: &Run) -> String {
     if run.events.is_empty() {
         return String::new();
@@ -50,7 +49,7 @@ fn clipped(text: &str, most: usize) -> String {
     kept + "…"
 }
 
-/// A row for each event that hurts and each node that felt it, and one for all that did not.
+/// Formats a table with a row for each fault and each node that was targeted or paused.
 fn recoveries(run: &Run) -> String {
     const HEADS: [[&str; 2]; 5] = [
         ["", "after"],
@@ -103,7 +102,7 @@ fn recoveries(run: &Run) -> String {
     )
 }
 
-/// The cycle, where there was one.
+/// Describes the deadlock's cycle, if there was one.
 pub(super) fn deadlock(run: &Run) -> String {
     let Some(found) = &run.deadlock else {
         return String::new();
@@ -118,7 +117,7 @@ pub(super) fn deadlock(run: &Run) -> String {
     text
 }
 
-/// The nodes that did something else than their operations, for sentences.
+/// Lists the nodes that match `which`, for use in a sentence.
 pub(super) fn names(run: &Run, which: impl Fn(&crate::NodeRun) -> bool) -> String {
     let nodes = run.nodes.iter().filter(|node| which(node));
     let names: Vec<String> = nodes.map(|node| node.name.clone()).collect();

@@ -1,5 +1,5 @@
-//! What a run says to people: two tables, what happened, and sentences; at most [`COLUMNS_MAX`] wide, unless names or
-//! what an error says are longer than that leaves room for.
+//! Text reports: two tables, the events and a summary. Lines are at most [`COLUMNS_MAX`] wide, unless a name or an
+//! error message is too long.
 
 mod events;
 mod sentences;
@@ -7,21 +7,16 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::fmt::Write;
-
-use table::Table;
+use table::{Table, cut, push};
 use time::OffsetDateTime;
 
 use crate::config::Config;
+use crate::humanize::{at, counted, ms, of_bytes, short};
 use crate::run::Run;
 use crate::summary::Summary;
-use crate::words::{at, counted, ms, of_bytes, short};
 
 /// How wide a report is.
 pub const COLUMNS_MAX: usize = 100;
-
-/// Names of nodes are cut to this.
-const NAME_CHARACTERS_MAX: usize = 16;
 
 const DONE: [[&str; 2]; 12] = [
     ["", ""],
@@ -51,7 +46,7 @@ const COST: [[&str; 2]; 10] = [
     ["", "turns"],
 ];
 
-/// The report of one run.
+/// Formats the report of one run.
 #[must_use]
 pub fn run(run: &Run) -> String {
     let config = &run.config;
@@ -99,7 +94,7 @@ pub fn run(run: &Run) -> String {
     text
 }
 
-/// The report of several runs: one line for each, and what is wrong with any.
+/// Formats a comparison, with a table row and the findings for each run.
 #[must_use]
 pub fn comparison(runs: &[Run]) -> String {
     let Some(first) = runs.first() else {
@@ -141,7 +136,7 @@ pub fn comparison(runs: &[Run]) -> String {
     text
 }
 
-/// The policy of each run, with a number where there are several of one.
+/// Names each run after its policy, and numbers runs that share one.
 fn names(runs: &[Run]) -> Vec<String> {
     let of = |run: &Run| run.config.policy;
     let name = |(number, run): (usize, &Run)| {
@@ -177,7 +172,7 @@ fn details(config: &Config, elapsed_us: u64) -> String {
     )
 }
 
-/// `2026-12-01 05:30:00 UTC`.
+/// Formats a time as `2026-12-01 05:30:00 UTC`.
 fn began(unix_s: u64) -> String {
     let date = i64::try_from(unix_s)
         .ok()
@@ -190,7 +185,7 @@ fn began(unix_s: u64) -> String {
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
 }
 
-/// Of all nodes: the smallest and the largest share, the longest stall, the turns.
+/// Returns the range of the nodes' shares, their longest stall, and their total witness turns.
 fn all(run: &Run) -> (String, u64, u64) {
     let shares = || run.nodes.iter().map(|node| node.share * 100.);
     let least = shares().reduce(f64::min).unwrap_or_default();
@@ -242,19 +237,7 @@ fn cost_cells(name: &str, summary: &Summary, turns: u64) -> Vec<String> {
     ]
 }
 
-/// What makes a long name differ from others is at its end as often as at its beginning.
-fn cut(name: &str) -> String {
-    let characters = name.chars().count();
-    if characters <= NAME_CHARACTERS_MAX {
-        return name.into();
-    }
-    let half = NAME_CHARACTERS_MAX / 2;
-    let head: String = name.chars().take(half).collect();
-    let tail: String = name.chars().skip(characters - half + 1).collect();
-    format!("{head}…{tail}")
-}
-
-/// A sentence in lines of the report's width; those after the first are indented.
+/// Wraps a sentence to the report's width, and indents the continuation lines.
 fn wrapped(sentence: &str) -> String {
     let mut text = String::new();
     let mut column = 0;
@@ -272,8 +255,4 @@ fn wrapped(sentence: &str) -> String {
     }
     text.push('\n');
     text
-}
-
-fn push(text: &mut String, what: std::fmt::Arguments<'_>) {
-    text.write_fmt(what).expect("writing to a string");
 }

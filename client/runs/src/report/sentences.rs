@@ -1,12 +1,12 @@
-//! What the numbers say.
+//! The sentences that summarize a report.
 
 use glockwork_proto::node::Policy;
 
 use super::events::names;
+use crate::humanize::{counted, span};
 use crate::run::Run;
-use crate::words::{counted, span};
 
-/// Of one run: what its policy did, what was lost and excused, and the verdict.
+/// Summarizes one run: the policy's results, lost statistics, excused errors, and the verdict.
 pub(super) fn of(run: &Run) -> Vec<String> {
     let mut said = vec![format!("{}: {}", run.config.policy, policy(run))];
     if run.total.ops_untold > 0 {
@@ -23,7 +23,7 @@ pub(super) fn of(run: &Run) -> Vec<String> {
     said
 }
 
-/// Of one run among several.
+/// Summarizes one run of a comparison.
 pub(super) fn compared(run: &Run) -> Vec<String> {
     let mut said = vec![policy(run)];
     said.extend(excused(run));

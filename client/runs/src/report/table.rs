@@ -2,15 +2,17 @@
 
 use std::fmt::Write;
 
-/// A table under two lines of heads.
+/// Longer node names are shortened.
+const NAME_CHARACTERS_MAX: usize = 16;
+
+/// A table with a two-line header.
 pub(super) struct Table {
-    /// Two lines of each head.
     heads: Vec<[String; 2]>,
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// The first column is of names, the others of numbers.
+    /// Creates a table with names in the first column and numbers in the others.
     pub(super) fn new(heads: &[[&str; 2]]) -> Self {
         Self {
             heads: heads.iter().map(|head| head.map(str::to_owned)).collect(),
@@ -23,7 +25,7 @@ impl Table {
         self.rows.push(cells);
     }
 
-    /// With a line below the heads, and one above the last row where that is the sum.
+    /// Renders the table with a rule below the header and, if `with_sum`, another above the last row.
     pub(super) fn render(&self, with_sum: bool) -> String {
         let widths: Vec<usize> = (0..self.heads.len())
             .map(|column| self.width(column))
@@ -67,4 +69,20 @@ fn line<'t>(text: &mut String, cells: impl Iterator<Item = &'t str>, widths: &[u
     let end = text[start..].trim_end().len();
     text.truncate(start + end);
     text.push('\n');
+}
+
+/// Shortens a long name in the middle, because names differ at their end as often as at their start.
+pub(super) fn cut(name: &str) -> String {
+    let characters = name.chars().count();
+    if characters <= NAME_CHARACTERS_MAX {
+        return name.into();
+    }
+    let half = NAME_CHARACTERS_MAX / 2;
+    let head: String = name.chars().take(half).collect();
+    let tail: String = name.chars().skip(characters - half + 1).collect();
+    format!("{head}…{tail}")
+}
+
+pub(super) fn push(text: &mut String, what: std::fmt::Arguments<'_>) {
+    text.write_fmt(what).expect("writing to a string");
 }

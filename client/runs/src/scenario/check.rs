@@ -1,20 +1,64 @@
-//! From the file to a scenario: everything that is wrong with it, at once.
+//! Reads a scenario file, and reports all its mistakes at once.
 
 use std::ops::Range;
 use std::path::Path;
 
-use glockwork_proto::fault::FAULT_DELAY_US_MAX;
+use glockwork_proto::fault_injection::FAULT_DELAY_US_MAX;
 use glockwork_proto::node::STORE_DELAY_US_MAX;
+use glockwork_proto::text_file::{self, NOT_UTF8, Unreadable};
 
-use super::file::{Expected, File, Timed, Workload};
+use super::file::{self, Expected, File, Timed, Workload};
 use super::mistakes::Mistakes;
-use super::{Action, Direction, Expect, Scenario, Target, Verb, order, units};
-use crate::limits::ACTIONS_MAX;
+use super::{Action, Direction, Expect, Scenario, ScenarioError, Target, Verb, order, units};
+use crate::config::Bounds;
+use crate::limits::{ACTIONS_MAX, SCENARIO_BYTES_MAX};
 use crate::settings::Settings;
-use crate::verdict::Bounds;
 
-/// The scenario; it is to be used only if there are no mistakes.
-pub(super) fn scenario(file: &File, mistakes: &mut Mistakes<'_>) -> Scenario {
+impl Scenario {
+    /// Reads a file.
+    ///
+    /// # Errors
+    /// [`ScenarioError`] if the file is unreadable, or with all its mistakes and their lines.
+    pub fn read(path: &Path) -> Result<Self, ScenarioError> {
+        let shown = path.display().to_string();
+        let (line, why) = match text_file::read(path, SCENARIO_BYTES_MAX) {
+            // An empty scenario would inject no fault, and the run would pass as clean.
+            Ok(text) if text.trim().is_empty() => {
+                (None, "the scenario is empty; is it the right file?".into())
+            }
+            Ok(text) => return Self::parse(&shown, &text),
+            Err(Unreadable::Io(error)) => (
+                None,
+                format!("cannot read the scenario: {error}; give the path of a TOML file"),
+            ),
+            Err(Unreadable::TooLong) => (
+                None,
+                format!("a scenario has at most {SCENARIO_BYTES_MAX} bytes; make it shorter"),
+            ),
+            Err(Unreadable::NotUtf8 { line }) => (Some(line), NOT_UTF8.into()),
+        };
+        Err(ScenarioError::one(&shown, line, why))
+    }
+
+    /// Parses a scenario. Messages name the file as `shown`.
+    ///
+    /// # Errors
+    /// [`ScenarioError`] with all mistakes and their lines.
+    pub fn parse(shown: &str, text: &str) -> Result<Self, ScenarioError> {
+        let mut mistakes = Mistakes::new(shown, text);
+        let Some(file) = file::parse(&mut mistakes) else {
+            return Err(mistakes.into_error());
+        };
+        let scenario = scenario(&file, &mut mistakes);
+        if let Some(seconds) = scenario.settings.seconds {
+            mistakes.add_all(scenario.beyond(seconds));
+        }
+        mistakes.into_result(scenario)
+    }
+}
+
+/// Builds the scenario, which is valid only if there are no mistakes.
+fn scenario(file: &File, mistakes: &mut Mistakes<'_>) -> Scenario {
     let settings = settings(&file.workload, mistakes);
     let (expect, bounds) = expected(&file.expect, mistakes);
     let mut actions = Vec::new();
@@ -46,7 +90,7 @@ fn settings(workload: &Workload, mistakes: &mut Mistakes<'_>) -> Settings {
         group: mistakes.read(workload.group.as_ref(), str::parse),
         ..Settings::default()
     };
-    // Each alone, since each has its line.
+    // Check each setting separately, so that an error gets the right line number.
     let mut one = |at: Range<usize>, setting: Settings| match setting.check() {
         Ok(()) => all = all.or(&setting),
         Err(error) => mistakes.add(&at, error.to_string()),
@@ -101,10 +145,14 @@ fn settings(workload: &Workload, mistakes: &mut Mistakes<'_>) -> Settings {
 }
 
 fn expected(expected: &Expected, mistakes: &mut Mistakes<'_>) -> (Expect, Bounds) {
-    let expect = mistakes.read(expected.verdict.as_ref(), |text| match text {
-        "clean" => Ok(Expect::Clean),
-        "deadlock" => Ok(Expect::Deadlock),
-        _ => Err("a verdict that is expected is clean or deadlock"),
+    let expect = mistakes.read(expected.verdict.as_ref(), |text| {
+        match text.to_ascii_lowercase().as_str() {
+            "clean" => Ok(Expect::Clean),
+            "deadlock" => Ok(Expect::Deadlock),
+            _ => Err(format!(
+                "a verdict that is expected is clean or deadlock, not `{text}`"
+            )),
+        }
     });
     let bounds = Bounds {
         stall_us_max: mistakes.read(expected.stall.as_ref(), units::time),
@@ -114,7 +162,7 @@ fn expected(expected: &Expected, mistakes: &mut Mistakes<'_>) -> (Expect, Bounds
     (expect.unwrap_or_default(), bounds)
 }
 
-/// One action, and the one that undoes it where it says for how long it lasts.
+/// Appends an action and, if it has a duration, the action that undoes it.
 fn action(timed: &Timed, actions: &mut Vec<Action>, mistakes: &mut Mistakes<'_>) {
     let verb = verb(timed, mistakes);
     let at_us = mistakes.read(Some(&timed.time), units::time);
@@ -159,7 +207,7 @@ fn action(timed: &Timed, actions: &mut Vec<Action>, mistakes: &mut Mistakes<'_>)
     });
 }
 
-/// Why that cannot be done to those.
+/// Returns an error message if the verb does not apply to the target.
 fn unfit(verb: Verb, target: &Target) -> Option<String> {
     if verb.is_of_nodes() && !target.is_of_nodes() {
         return Some(format!(

@@ -1,30 +1,27 @@
-//! What is wrong with a scenario.
+//! Errors in scenario files.
 
 use std::fmt;
 
-/// One thing that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mistake {
-    /// The line on which it is.
     pub line: Option<usize>,
-    /// What it is, and what to do.
+    /// The problem and its remedy.
     pub text: String,
 }
 
 impl Mistake {
-    /// On a line; 0 where there is none.
+    /// Creates a mistake at `line`, or without a line if that is 0.
     pub(crate) fn at(line: usize, text: String) -> Self {
         let line = Some(line).filter(|&line| line > 0);
         Self { line, text }
     }
 }
 
-/// All that is wrong with a scenario, a line each: `FILE:LINE: what`.
+/// All mistakes in a scenario, displayed one per line as `FILE:LINE: message`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScenarioError {
-    /// The file.
     pub file: String,
-    /// What is wrong with it, in the order of its lines; there is something.
+    /// Sorted by line, and never empty.
     pub mistakes: Vec<Mistake>,
 }
 
@@ -36,7 +33,7 @@ impl ScenarioError {
         }
     }
 
-    /// None where nothing is wrong.
+    /// Fails if there are any mistakes.
     pub(crate) fn of(file: &str, mut mistakes: Vec<Mistake>) -> Result<(), Self> {
         if mistakes.is_empty() {
             return Ok(());

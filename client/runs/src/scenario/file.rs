@@ -1,5 +1,6 @@
 //! The file, as TOML says it, before anything in it has been looked at.
 
+use glockwork_proto::text_file;
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
@@ -61,7 +62,16 @@ pub(super) fn parse(mistakes: &mut Mistakes<'_>) -> Option<File> {
         Ok(file) => Some(file),
         Err(error) => {
             let span = error.span().unwrap_or(0..0);
-            mistakes.add(&span, error.message().trim().to_owned());
+            let why = text_file::pasted(mistakes.text, span.start);
+            mistakes.add(
+                &span,
+                why.unwrap_or_else(|| {
+                    error
+                        .message()
+                        .trim()
+                        .replace("expected u64", "expected a whole number without quotes")
+                }),
+            );
             None
         }
     }

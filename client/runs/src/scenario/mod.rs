@@ -1,7 +1,7 @@
-//! Scenarios: a workload, what is to be done to the cluster while it runs, and what is expected of it; as TOML.
+//! A scenario is a TOML file with a workload, the faults to inject while it runs, and the expected outcome.
 //!
 //! ```toml
-//! [workload]                 # all of it may be left out, and a command line counts more
+//! [workload]                 # all optional; command-line flags take precedence
 //! policy = "ordered"         # block, nofault, try-cycle, ordered
 //! group = "cross"            # cross, same-file, counters, mixed
 //! seconds = 30
@@ -14,8 +14,8 @@
 //!
 //! [expect]
 //! verdict = "clean"          # or "deadlock": then a run without one is not clean
-//! stall = "2s"               # the longest that a node to which nothing is done may go without an operation
-//! recovery = "10s"           # the longest that a node may take after what was done to it is undone
+//! stall = "2s"               # the longest that a node without a fault may go without an operation
+//! recovery = "10s"           # the longest that a node may take after its fault is undone
 //!
 //! [[at]]
 //! time = "5s"
@@ -27,17 +27,17 @@
 //!
 //! | do | to | is undone by | also |
 //! |---|---|---|---|
-//! | `cut` | anybody: no link of it to a server carries anything | `heal` | `one-way`, `for` |
-//! | `slow` | anybody: what its links to servers carry arrives later | `heal` | `delay`, `one-way`, `for` |
-//! | `kill` | anybody | `restart` | `for` |
-//! | `pause` | anybody: its process is stopped | `resume` | `for` |
-//! | `stall-store`, `fail-store` | nodes: no read or write of the volume ends; each fails | `release-store` | `for` |
+//! | `cut` | any member: its links to servers are cut | `heal` | `one-way`, `for` |
+//! | `slow` | any member: its links to servers are delayed | `heal` | `delay`, `one-way`, `for` |
+//! | `kill` | any member | `restart` | `for` |
+//! | `pause` | any member: its process is stopped | `resume` | `for` |
+//! | `stall-store`, `fail-store` | nodes: every read and write of the volume hangs or fails | `release-store` | `for` |
 //! | `slow-store` | nodes: each read and write takes longer | `release-store` | `delay`, `for` |
-//! | `restart` | anybody: started again, and told to end before where it runs | | |
-//! | `restart-rolling` | `nodes`, `servers`: told to end and started again one after the other, each when all is well | | |
+//! | `restart` | any member: stopped if it runs, then started | | |
+//! | `restart-rolling` | `nodes`, `servers`: restarted one at a time, each after the previous one has recovered | | |
 //!
 //! A target is a node's name, `server` and a number, `leader`, `a-follower`, `nodes`, `servers` or `everything`.
-//! Whoever leads is found out when it is done, and is who is meant where it is undone.
+//! `leader` is resolved when the action runs. The action that undoes it applies to the same server.
 
 mod check;
 mod error;
@@ -51,115 +51,57 @@ mod units;
 mod verb;
 mod write;
 
-use std::path::Path;
-
 pub use error::{Mistake, ScenarioError};
 pub use target::Target;
 pub use verb::{Direction, Verb};
 
-use serde::{Deserialize, Serialize};
-
-use crate::limits::SCENARIO_BYTES_MAX;
+use crate::config::Bounds;
+pub use crate::config::Expect;
 use crate::settings::Settings;
-use crate::verdict::Bounds;
-
-/// What is expected of a run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Expect {
-    /// That nothing is wrong.
-    #[default]
-    Clean,
-    /// That it ends in a deadlock, and that nothing else is wrong.
-    Deadlock,
-}
 
 /// A checked scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scenario {
-    /// Its name: the file's, without its directory and ending.
+    /// The file's name without directory and extension.
     pub name: String,
-    /// What it says of the workload.
+    /// The `[workload]` section.
     pub settings: Settings,
-    /// What is expected.
     pub expect: Expect,
-    /// What the verdict is made with.
     pub bounds: Bounds,
-    /// What is to be done, in the order of time, those included that undo others.
+    /// In order of time, including the actions that undo others.
     pub actions: Vec<Action>,
-    /// The file, as it was written; empty where there is none.
+    /// The file's contents. Empty if there is no file.
     pub text: String,
-    /// Where it was read, as messages show it.
+    /// The file's path for messages.
     pub(crate) shown: String,
 }
 
-/// Something that is to be done at a time.
+/// A scheduled action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Action {
     /// When, in microseconds from the run's start.
     pub at_us: u64,
-    /// What.
     pub verb: Verb,
-    /// To whom.
     pub target: Target,
-    /// The actions that it undoes: their numbers in the list. Those who were chosen then are who is meant.
+    /// The indexes of the actions that this one undoes. It applies to the members that they chose.
     pub undoes: Vec<usize>,
-    /// The line of the file on which it is; 0 where there is none.
+    /// The line in the file, or 0 if there is none.
     pub line: usize,
 }
 
 impl Scenario {
-    /// Reads a file.
+    /// Checks that all actions fit into a run of `seconds`. Parsing has already checked the file's own length.
     ///
     /// # Errors
-    /// [`ScenarioError`]: it cannot be read, or all that is wrong with it, with lines.
-    pub fn read(path: &Path) -> Result<Self, ScenarioError> {
-        let shown = path.display().to_string();
-        let unread = |text: String| ScenarioError::one(&shown, None, text);
-        let cannot = |error: std::io::Error| {
-            unread(format!(
-                "cannot read the scenario: {error}; give the path of a TOML file"
-            ))
-        };
-        let metadata = std::fs::metadata(path).map_err(cannot)?;
-        if metadata.len() > SCENARIO_BYTES_MAX {
-            let text =
-                format!("a scenario has at most {SCENARIO_BYTES_MAX} bytes; make it shorter");
-            return Err(unread(text));
-        }
-        let text = std::fs::read_to_string(path).map_err(cannot)?;
-        Self::parse(&shown, &text)
-    }
-
-    /// Reads the text of a file that messages call `shown`.
-    ///
-    /// # Errors
-    /// [`ScenarioError`]: all that is wrong with it, with lines.
-    pub fn parse(shown: &str, text: &str) -> Result<Self, ScenarioError> {
-        let mut mistakes = mistakes::Mistakes::new(shown, text);
-        let Some(file) = file::parse(&mut mistakes) else {
-            return Err(mistakes.into_error());
-        };
-        let scenario = check::scenario(&file, &mut mistakes);
-        if let Some(seconds) = scenario.settings.seconds {
-            mistakes.add_all(scenario.beyond(seconds));
-        }
-        mistakes.into_result(scenario)
-    }
-
-    /// Whether all of it happens in a run of that length. Where the file says how long a run is, it has been looked at
-    /// for that.
-    ///
-    /// # Errors
-    /// [`ScenarioError`]: the actions that are too late.
+    /// [`ScenarioError`] with the actions that are too late.
     pub fn check_length(&self, seconds: u64) -> Result<(), ScenarioError> {
         ScenarioError::of(&self.shown, self.beyond(seconds))
     }
 
-    /// Whether all whom it names are there.
+    /// Checks that all targets exist.
     ///
     /// # Errors
-    /// [`ScenarioError`]: the actions with unknown targets, and who is there.
+    /// [`ScenarioError`] with the unknown targets and the existing members.
     pub fn check_names(&self, nodes: &[String], servers: &[u64]) -> Result<(), ScenarioError> {
         let unknown = |action: &&Action| match &action.target {
             Target::Node(name) => !nodes.contains(name),

@@ -1,4 +1,6 @@
-//! What scenarios say, and what is wrong with others.
+//! Parses valid and invalid scenarios.
+
+use std::path::Path;
 
 use proptest::prelude::*;
 
@@ -142,7 +144,7 @@ fn what_is_wrong_is_said_with_its_line() {
     }
 }
 
-/// Keys of an action at 1 s in a run of 30 s, and what is said of them.
+/// Invalid keys for an action at 1 s in a run of 30 s, with the expected error messages.
 const WRONG: [(&str, &str); 19] = [
     (
         "do = \"burn\", target = \"node1\"",
@@ -333,7 +335,7 @@ proptest! {
     }
 }
 
-/// Those that come with the project, on the cluster that does.
+/// Checks the shipped scenarios against the shipped cluster.
 #[test]
 fn the_scenarios_of_the_deployment_fit_its_cluster() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/scenarios");
@@ -363,4 +365,21 @@ fn the_scenarios_of_the_deployment_fit_its_cluster() {
         found += 1;
     }
     assert_eq!(found, 6);
+}
+
+#[test]
+fn a_file_that_was_saved_wrongly_is_refused_with_the_cause() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (bytes, cause) in [
+        (&b""[..], "is empty"),
+        (b"\n# b\xfcro", ":2: this line is not UTF-8"),
+        (
+            b"[workload]\rseconds = '4'",
+            "a whole number without quotes",
+        ),
+    ] {
+        std::fs::write(&file, bytes).unwrap();
+        let said = Scenario::read(file.path()).unwrap_err().to_string();
+        assert!(said.contains(cause), "{said}");
+    }
 }

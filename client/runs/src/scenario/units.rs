@@ -1,33 +1,17 @@
-//! Lengths of time and numbers of bytes, as people write them.
+//! Durations and sizes in scenario files.
 
-/// Microseconds in a unit, the largest first.
-const TIMES: [(&str, u64); 5] = [
-    ("h", 3_600_000_000),
-    ("m", 60_000_000),
-    ("s", 1_000_000),
-    ("ms", 1_000),
-    ("us", 1),
-];
+use glockwork_views::duration::{UNITS, parse_us};
 
 /// Reads `500ms`, `5s`, `2m` or `1h` as microseconds; the number may have a fraction.
 pub(super) fn time(text: &str) -> Result<u64, String> {
     let wrong =
         || format!("`{text}` is no time: give a number with a unit, such as 500ms, 5s or 2m");
-    let digits = text.find(|each: char| !each.is_ascii_digit() && each != '.');
-    let (number, unit) = text.split_at(digits.ok_or_else(wrong)?);
-    let number: f64 = number.parse().map_err(|_| wrong())?;
-    let (_, us) = TIMES
-        .into_iter()
-        .find(|(name, _)| *name == unit)
-        .ok_or_else(wrong)?;
-    let us = (number * us as f64).round();
-    // What is more than a hundred thousand years fits as well.
-    Ok(us as u64)
+    parse_us(text).ok_or_else(wrong)
 }
 
-/// Writes it as it is read, without a loss.
+/// Formats a duration so that [`time()`] reads it back exactly.
 pub(super) fn shown(us: u64) -> String {
-    let whole = TIMES.iter().find(|(_, unit)| us.is_multiple_of(*unit));
+    let whole = UNITS.iter().find(|(_, unit)| us.is_multiple_of(*unit));
     match whole {
         Some((unit, each)) if us > 0 => format!("{}{unit}", us / each),
         _ => "0s".into(),
@@ -50,7 +34,7 @@ pub(super) fn bytes(text: &str) -> Result<u64, String> {
         .ok_or_else(|| format!("`{text}` is no number of bytes: give one such as 32k or 1m"))
 }
 
-/// Writes it as it is read.
+/// Formats a size so that [`bytes()`] reads it back exactly.
 pub(super) fn bytes_shown(bytes: u64) -> String {
     match bytes {
         bytes if bytes > 0 && bytes.is_multiple_of(1 << 20) => format!("{}m", bytes >> 20),

@@ -1,108 +1,31 @@
-//! Whether a run was clean, and in sentences what was wrong.
+//! Judges a run.
 //!
-//! | rule | wrong is |
+//! | rule | violation |
 //! |---|---|
-//! | data | a page that held what it must not hold, while it ran or when others read it afterwards; and that nobody read it |
-//! | exclusion | a turn under a lock in which somebody else was there, or had had a later token |
-//! | I/O | an error on a node to which nothing had been done. One that is cut off gets EIO by design: that is counted and excused |
-//! | locks | a session that ended without a reason: nothing was done to its node, and most servers were there |
-//! | stalls | a node to which nothing was done, and which did nothing for longer than the bound |
-//! | recovery | a node that takes longer than the bound after what was done to it was undone |
-//! | return | a node that is not back at the end, though all that was done to it was undone |
-//! | deadlock | under a policy that promises none; and that there was none where one was expected |
+//! | data | a page had wrong contents during or after the run, or the data was not verified |
+//! | exclusion | a node that held a lock found another holder, or a later token |
+//! | I/O | an error on a node without an injected fault. A node that is cut off gets EIO by design, which is excused |
+//! | locks | a session ended although its node had no fault and a majority of servers was up |
+//! | stalls | a node without a fault completed no operation for longer than the bound |
+//! | recovery | a node took longer than the bound to resume after its fault was undone |
+//! | return | a node is missing at the end although all its faults were undone |
+//! | deadlock | a policy deadlocked that promises not to, or an expected deadlock did not occur |
 
 mod excuse;
 #[cfg(test)]
 mod tests;
 
 use glockwork_proto::node::{Errors, Policy};
-use serde::{Deserialize, Serialize};
 
+use crate::config::Expect;
 use crate::event::EventKind;
+use crate::humanize::{at, counted, span};
 use crate::node::NodeRun;
-use crate::run::Run;
-use crate::scenario::Expect;
-use crate::words::{at, counted, span};
+use crate::run::{Finding, FindingKind, Run, Verdict};
 use excuse::Excuses;
 
-/// What a verdict is made with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bounds {
-    /// How long a node to which nothing is done may go without an operation, in microseconds; `None`: as long as it
-    /// likes.
-    pub stall_us_max: Option<u64>,
-    /// How long a node may take to its next operation after what was done to it was undone, in microseconds.
-    pub recovery_us_max: Option<u64>,
-    /// How long after what was done was undone it still explains the end of a session, in microseconds.
-    pub aftermath_us: u64,
-}
-
-/// Twice the default lease: a session that ends because of a fault does so within one, and is seen to be over within
-/// another.
-const AFTERMATH_US: u64 = 10_000_000;
-
-impl Default for Bounds {
-    fn default() -> Self {
-        Self {
-            stall_us_max: None,
-            recovery_us_max: None,
-            aftermath_us: AFTERMATH_US,
-        }
-    }
-}
-
-/// What is to be said of a run.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verdict {
-    /// Whether nothing was wrong.
-    pub clean: bool,
-    /// What was wrong.
-    pub faults: Vec<Fault>,
-    /// I/O errors on nodes to which something had been done.
-    pub io_errors_excused: u64,
-    /// Sessions that ended because of what had been done.
-    pub sessions_excused: u64,
-}
-
-/// One thing that was wrong.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fault {
-    /// Which rule was broken.
-    pub kind: FaultKind,
-    /// By which node, where it was one.
-    pub node: Option<String>,
-    /// It in a sentence.
-    pub text: String,
-}
-
-/// The rules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum FaultKind {
-    /// Data was wrong.
-    DataErrors,
-    /// Nobody looked at the data afterwards.
-    NotChecked,
-    /// Two had a lock that excludes one of them.
-    Exclusion,
-    /// I/O failed for no reason.
-    IoErrors,
-    /// A session ended for no reason, and all its locks with it.
-    LocksLost,
-    /// A node did nothing for too long.
-    Stalled,
-    /// A node took too long to come back.
-    SlowRecovery,
-    /// A node did not come back.
-    NeverBack,
-    /// A deadlock where none may be.
-    Deadlock,
-    /// No deadlock where one was expected.
-    NoDeadlock,
-}
-
 impl Verdict {
-    /// Of a run, by the bounds in its configuration. The verdict that the run has is not looked at.
+    /// Judges a run by the bounds in its configuration. Ignores `run.verdict`.
     #[must_use]
     pub fn of(run: &Run) -> Self {
         let judge = Judge {
@@ -121,15 +44,15 @@ impl Verdict {
         verdict
     }
 
-    /// What the program ends with: 0 where the run was clean, otherwise 1.
+    /// Returns 0 if the run was clean, and otherwise 1.
     #[must_use]
     pub const fn exit_code(&self) -> u8 {
         if self.clean { 0 } else { 1 }
     }
 
-    fn fault(&mut self, kind: FaultKind, node: Option<&str>, text: String) {
+    fn add(&mut self, kind: FindingKind, node: Option<&str>, text: String) {
         let node = node.map(str::to_owned);
-        self.faults.push(Fault { kind, node, text });
+        self.faults.push(Finding { kind, node, text });
     }
 }
 
@@ -143,7 +66,7 @@ impl Judge<'_> {
         match &self.run.checked {
             None => {
                 let text = "Nobody read afterwards what the nodes had written.".into();
-                verdict.fault(FaultKind::NotChecked, None, text);
+                verdict.add(FindingKind::NotChecked, None, text);
             }
             Some(found) if found.count > 0 => {
                 let pages = counted(found.count, "page");
@@ -151,7 +74,7 @@ impl Judge<'_> {
                     "When others read what nodes had written, {pages} held what they must not hold{}",
                     first(found)
                 );
-                verdict.fault(FaultKind::DataErrors, None, text);
+                verdict.add(FindingKind::DataErrors, None, text);
             }
             Some(_) => {}
         }
@@ -166,7 +89,7 @@ impl Judge<'_> {
                 "{name}: {pages} held what they must not hold{}",
                 first(data)
             );
-            verdict.fault(FaultKind::DataErrors, Some(name), text);
+            verdict.add(FindingKind::DataErrors, Some(name), text);
         }
         let violations = &node.witness.violations;
         if violations.count > 0 {
@@ -175,7 +98,7 @@ impl Judge<'_> {
                 "{name}: {turns} under a lock were not exclusive{}",
                 first(violations)
             );
-            verdict.fault(FaultKind::Exclusion, Some(name), text);
+            verdict.add(FindingKind::Exclusion, Some(name), text);
         }
         if self.excuses.is_hurt(name) {
             verdict.io_errors_excused += io.count;
@@ -186,7 +109,7 @@ impl Judge<'_> {
                  to it{}",
                 first(io)
             );
-            verdict.fault(FaultKind::IoErrors, Some(name), text);
+            verdict.add(FindingKind::IoErrors, Some(name), text);
         }
         self.stall(node, verdict);
         self.end(node, verdict);
@@ -196,7 +119,7 @@ impl Judge<'_> {
         let Some(most) = self.run.config.bounds.stall_us_max else {
             return;
         };
-        // Whoever waits for somebody who waits for him did not stall.
+        // A deadlock is judged separately and does not count as a stall.
         if node.stall_us <= most || self.excuses.is_hurt(&node.name) || self.run.deadlock.is_some()
         {
             return;
@@ -208,7 +131,7 @@ impl Judge<'_> {
             at(node.stall_at_us),
             span(most)
         );
-        verdict.fault(FaultKind::Stalled, Some(&node.name), text);
+        verdict.add(FindingKind::Stalled, Some(&node.name), text);
     }
 
     fn end(&self, node: &NodeRun, verdict: &mut Verdict) {
@@ -224,7 +147,7 @@ impl Judge<'_> {
                 at(node.to_us())
             ),
         };
-        verdict.fault(FaultKind::NeverBack, Some(&node.name), text);
+        verdict.add(FindingKind::NeverBack, Some(&node.name), text);
     }
 
     fn sessions(&self, verdict: &mut Verdict) {
@@ -242,7 +165,7 @@ impl Judge<'_> {
                      were there.",
                     at(event.at_us)
                 );
-                verdict.fault(FaultKind::LocksLost, Some(name), text);
+                verdict.add(FindingKind::LocksLost, Some(name), text);
             }
         }
     }
@@ -263,7 +186,7 @@ impl Judge<'_> {
                 at(event.at_us),
                 span(most)
             );
-            verdict.fault(FaultKind::SlowRecovery, Some(&one.node), text);
+            verdict.add(FindingKind::SlowRecovery, Some(&one.node), text);
         }
     }
 
@@ -277,19 +200,19 @@ impl Judge<'_> {
                     at(found.at_us),
                     counted(found.edges.len() as u64, "wait")
                 );
-                verdict.fault(FaultKind::Deadlock, None, text);
+                verdict.add(FindingKind::Deadlock, None, text);
             }
             None if config.expect == Expect::Deadlock => {
                 let text =
                     "A deadlock was expected, and there was none; give it more seconds.".into();
-                verdict.fault(FaultKind::NoDeadlock, None, text);
+                verdict.add(FindingKind::NoDeadlock, None, text);
             }
             _ => {}
         }
     }
 }
 
-/// The first of the errors, to go on with.
+/// Ends a sentence with the first error, if there is one.
 fn first(errors: &Errors) -> String {
     match errors.first.first() {
         Some(first) => format!("; the first: {first}"),

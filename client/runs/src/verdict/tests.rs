@@ -1,12 +1,11 @@
-//! Verdicts of runs that were made up, a table for each kind.
+//! Table-driven tests of the verdicts of synthetic runs.
 
 use glockwork_proto::node::{Progress, Tally, Witnessed, WorkloadResult};
 
 use super::*;
 use crate::config::Config;
 use crate::event::Event;
-use crate::run::Deadlock;
-use crate::seen::{Life, NodeSeen, Seen};
+use crate::observations::{Deadlock, Life, NodeSeen, Observations};
 use crate::settings::Settings;
 use EventKind::{Cut, Heal, Kill, LostSession, Pause, Restart, Resume, Slow, StallStore};
 
@@ -18,8 +17,8 @@ fn errors(count: u64) -> Errors {
     errors
 }
 
-/// A run of 40 s on node1 and node2, with three servers, in which all went well.
-fn seen() -> Seen {
+/// Builds a clean run of 40 s on node1 and node2, with three servers.
+fn seen() -> Observations {
     let names = vec!["node1".to_owned(), "node2".to_owned()];
     let settings = Settings {
         seconds: Some(40),
@@ -30,15 +29,15 @@ fn seen() -> Seen {
         name,
         lives: vec![told(0, 40)],
     };
-    Seen {
+    Observations {
         elapsed_us: 40 * SECOND,
         nodes: names.into_iter().map(node).collect(),
         checked: Some(Errors::default()),
-        ..Seen::new(config)
+        ..Observations::new(config)
     }
 }
 
-/// A life of which the node said what came of it, with an operation in each interval.
+/// Builds a life with a reported result and one operation per interval.
 fn told(from_s: u64, to_s: u64) -> Life {
     let mut life = Life::new(from_s * SECOND);
     let intervals = (to_s - from_s) as usize * 10;
@@ -64,7 +63,7 @@ fn lost(from_s: u64, at_s: u64) -> Life {
     life
 }
 
-/// All are killed; the first comes back early, the second when it is said.
+/// Kills all servers, then restarts server 1 at 6 s and server 2 at `second_s`, but not before 11 s.
 fn all_servers_but_one_back(second_s: u64) -> Vec<Event> {
     let mut all = Event::of_all(5 * SECOND, Kill, "");
     all.servers = vec![1, 2, 3];
@@ -75,8 +74,8 @@ fn all_servers_but_one_back(second_s: u64) -> Vec<Event> {
     ]
 }
 
-/// Changes what node1 said.
-fn of_node1(seen: &mut Seen, change: impl FnOnce(&mut WorkloadResult)) {
+/// Changes node1's reported result.
+fn of_node1(seen: &mut Observations, change: impl FnOnce(&mut WorkloadResult)) {
     let life = &mut seen.nodes[0].lives[0];
     let mut result = life.result().unwrap().clone();
     change(&mut result);
@@ -91,7 +90,7 @@ fn server(at_s: u64, kind: EventKind, number: u64) -> Event {
     Event::of_server(at_s * SECOND, kind, number, "")
 }
 
-fn verdict(change: impl FnOnce(&mut Seen)) -> Verdict {
+fn verdict(change: impl FnOnce(&mut Observations)) -> Verdict {
     let mut seen = seen();
     change(&mut seen);
     let run = Run::of(seen);
@@ -104,23 +103,23 @@ fn verdict(change: impl FnOnce(&mut Seen)) -> Verdict {
     run.verdict
 }
 
-fn kinds(verdict: &Verdict) -> Vec<FaultKind> {
+fn kinds(verdict: &Verdict) -> Vec<FindingKind> {
     verdict.faults.iter().map(|fault| fault.kind).collect()
 }
 
 #[test]
 fn each_rule_finds_what_breaks_it() {
-    type Change = fn(&mut Seen);
-    let table: [(Change, &[FaultKind]); 8] = [
+    type Change = fn(&mut Observations);
+    let table: [(Change, &[FindingKind]); 8] = [
         (|_| {}, &[]),
-        (|seen| seen.checked = None, &[FaultKind::NotChecked]),
+        (|seen| seen.checked = None, &[FindingKind::NotChecked]),
         (
             |seen| seen.checked = Some(errors(1)),
-            &[FaultKind::DataErrors],
+            &[FindingKind::DataErrors],
         ),
         (
             |seen| of_node1(seen, |told| told.tally.data_errors = errors(7)),
-            &[FaultKind::DataErrors],
+            &[FindingKind::DataErrors],
         ),
         (
             |seen| {
@@ -131,16 +130,19 @@ fn each_rule_finds_what_breaks_it() {
                     };
                 });
             },
-            &[FaultKind::Exclusion],
+            &[FindingKind::Exclusion],
         ),
         (
             |seen| of_node1(seen, |told| told.tally.io_errors = errors(2)),
-            &[FaultKind::IoErrors],
+            &[FindingKind::IoErrors],
         ),
-        (|seen| seen.nodes[1].lives.clear(), &[FaultKind::NeverBack]),
+        (
+            |seen| seen.nodes[1].lives.clear(),
+            &[FindingKind::NeverBack],
+        ),
         (
             |seen| seen.nodes[1].lives = vec![lost(0, 20)],
-            &[FaultKind::NeverBack],
+            &[FindingKind::NeverBack],
         ),
     ];
     for (number, (change, expected)) in table.into_iter().enumerate() {
@@ -172,21 +174,21 @@ fn errors_of_a_node_that_was_touched_are_counted_and_excused() {
         of_node1(seen, |told| told.tally.io_errors = errors(9));
         seen.events = vec![node(5, Cut, "node2"), server(5, Kill, 1)];
     });
-    assert_eq!(kinds(&other), [FaultKind::IoErrors]);
+    assert_eq!(kinds(&other), [FindingKind::IoErrors]);
     let data = verdict(|seen| {
         of_node1(seen, |told| told.tally.data_errors = errors(1));
         seen.events = vec![node(5, Cut, "node1")];
     });
     assert_eq!(
         kinds(&data),
-        [FaultKind::DataErrors],
+        [FindingKind::DataErrors],
         "nothing excuses wrong data"
     );
 }
 
 #[test]
 fn a_session_may_end_for_a_reason_only() {
-    // What happened, when node2's session was over, whether that is a fault.
+    // Columns: the events, when node2 lost its session, and whether that is a finding.
     let table: [(Vec<Event>, u64, bool); 16] = [
         (vec![], 20, true),
         (vec![node(5, Cut, "node2")], 10, false),
@@ -235,7 +237,11 @@ fn a_session_may_end_for_a_reason_only() {
             seen.events.push(node(over_s, LostSession, "node2"));
             seen.nodes[1].lives = vec![lost(0, over_s), told(over_s + 1, 40)];
         });
-        let expected: &[FaultKind] = if fault { &[FaultKind::LocksLost] } else { &[] };
+        let expected: &[FindingKind] = if fault {
+            &[FindingKind::LocksLost]
+        } else {
+            &[]
+        };
         assert_eq!(kinds(&verdict), expected, "row {number}");
         assert_eq!(verdict.sessions_excused, u64::from(!fault), "row {number}");
     }
@@ -254,7 +260,7 @@ fn a_loss_that_is_seen_late_is_judged_by_when_the_node_was_last_heard_of() {
         })
     };
     assert!(seen_late(5).clean);
-    assert_eq!(kinds(&seen_late(19)), [FaultKind::LocksLost]);
+    assert_eq!(kinds(&seen_late(19)), [FindingKind::LocksLost]);
 }
 
 #[test]
@@ -304,7 +310,7 @@ fn stalls_and_recoveries_have_bounds() {
     assert!(stalled(Some(3 * SECOND), vec![]).clean);
     assert!(stalled(Some(SECOND), vec![node(1, Pause, "node1")]).clean);
     let verdict_of = stalled(Some(SECOND), vec![server(1, Kill, 1)]);
-    assert_eq!(kinds(&verdict_of), [FaultKind::Stalled]);
+    assert_eq!(kinds(&verdict_of), [FindingKind::Stalled]);
     assert_eq!(
         verdict_of.faults[0].text,
         "node1: no operation ended for 3.00 s from 1.0 s on, though nothing was done to it; the bound is 1.00 s."
@@ -317,7 +323,7 @@ fn stalls_and_recoveries_have_bounds() {
         })
     };
     assert!(late(7 * SECOND).clean);
-    assert_eq!(kinds(&late(6 * SECOND)), [FaultKind::SlowRecovery]);
+    assert_eq!(kinds(&late(6 * SECOND)), [FindingKind::SlowRecovery]);
 }
 
 #[test]
@@ -345,5 +351,5 @@ fn a_deadlock_is_a_fault_where_none_is_promised_or_one_is_expected() {
     }
     assert!(ended(Policy::Block, Expect::Deadlock, true).clean);
     let none = ended(Policy::Block, Expect::Deadlock, false);
-    assert_eq!(kinds(&none), [FaultKind::NoDeadlock]);
+    assert_eq!(kinds(&none), [FindingKind::NoDeadlock]);
 }

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use clap::Args;
-use dlm_client::Servers;
-use dlm_client::inspect::{self, Cache, Caches};
+use dlm_admin::inspect::{self, Cache, Caches};
+use dlm_locks::Servers;
 use serde::Serialize;
 
 use crate::error::CommandError;
@@ -29,7 +29,7 @@ Columns:
 Only sessions that have asked for a glock are listed; raw locks, as those of
 dlm lock, are not cached.";
 
-/// What `--json` says of each.
+/// One cache in the output of `--json`.
 #[derive(Serialize)]
 struct Listed<'a> {
     #[serde(flatten)]
@@ -101,7 +101,7 @@ fn text(all: &Caches) -> String {
     text
 }
 
-/// A part of a whole, for people: never 100 % where something is missing.
+/// Formats a fraction as a percentage. Rounds down, so that only a whole shows as 100 %.
 pub(crate) fn percent(part: Option<f64>) -> String {
     part.map_or_else(
         || "-".to_owned(),

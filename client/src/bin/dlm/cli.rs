@@ -1,23 +1,22 @@
 //! The command line.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::error::ErrorKind;
-use clap::{Args, CommandFactory, Parser, Subcommand};
-use dlm_client::{ConnectError, DEFAULT_ENDPOINT, Mode, Servers, Tls};
+use clap::{CommandFactory, Parser, Subcommand};
+use dlm_locks::{ConnectError, DEFAULT_ENDPOINT, Servers, Tls};
+use glockwork_bench::BenchArguments;
+use glockwork_workload::WorkloadArguments;
 
-use crate::bench::{self, BenchArguments};
 use crate::caches::{self, CachesArguments};
 use crate::dump::{self, DumpArguments};
-use crate::duration;
 use crate::evict::EvictArguments;
-use crate::fault::{self, FaultArguments};
+use crate::fault_injection::{self, FaultArguments};
 use crate::fence::FenceArguments;
 use crate::graph::{self, GraphArguments};
 use crate::health::HealthArguments;
 use crate::history::{self, HistoryArguments};
+use crate::lock::{self, LockArguments};
 use crate::locks::{self, LocksArguments};
 use crate::lockspaces::LockspacesArguments;
 use crate::manual::{self, CompletionsArguments, ManualArguments};
@@ -25,12 +24,9 @@ use crate::node::NodeArguments;
 use crate::purge::PurgeArguments;
 use crate::server::ServerArguments;
 use crate::sessions::SessionsArguments;
+use crate::status::StatusArguments;
 use crate::top::{self, TopArguments};
 use crate::watch::{self, WatchArguments};
-use dlm_client::workload::WorkloadArguments;
-
-/// The lockspace of commands that do not name one.
-const DEFAULT_LOCKSPACE: &str = "default";
 
 /// Runs commands under locks of a Glockwork lock server, and looks at its locks.
 #[derive(Debug, Parser)]
@@ -71,7 +67,7 @@ pub(crate) enum Command {
     /// The lock is waited for, then the command runs, and its exit status is passed on. If the lock is
     /// about to be lost, the command and whatever else is in its process group is ended: SIGTERM, and
     /// SIGKILL two seconds later, but in any case before the cluster may give the lock to others.
-    #[command(after_long_help = LOCK_HELP)]
+    #[command(after_long_help = lock::HELP)]
     Lock(LockArguments),
     /// Show who holds, who waits, and who waits for each other, down to the task.
     ///
@@ -113,7 +109,7 @@ pub(crate) enum Command {
     /// Add, remove and list the servers of the cluster.
     Server(ServerArguments),
     /// Cut the network between members of a cluster, or make it slow or lossy; for tests.
-    #[command(after_long_help = fault::HELP)]
+    #[command(after_long_help = fault_injection::HELP)]
     Fault(FaultArguments),
     /// List the filesystem nodes, and give them orders.
     Node(NodeArguments),
@@ -121,7 +117,7 @@ pub(crate) enum Command {
     #[command(after_long_help = WORKLOAD_HELP)]
     Workload(Box<WorkloadArguments>),
     /// Measure what locks cost, beside what their transport costs without them.
-    #[command(after_long_help = bench::HELP)]
+    #[command(after_long_help = glockwork_bench::HELP)]
     Bench(BenchArguments),
     /// Write the completions of a shell to standard output.
     Completions(CompletionsArguments),
@@ -142,71 +138,12 @@ Exit status:
   2     usage
   130   interrupted; faults are undone and the nodes told to end";
 
-const LOCK_HELP: &str = "\
-Environment of the command:
-  GLOCKWORK_LOCKSPACE, GLOCKWORK_LOCK, GLOCKWORK_MODE
-                    what is locked, and how
-  GLOCKWORK_TOKEN   fencing token: larger than that of every earlier grant that excludes this one
-  GLOCKWORK_VALUE   the lock's value block in hexadecimal, where one was stored
-  GLOCKWORK_VALUE_VALID
-                    beside it: 1, or 0 if whoever could write it last was lost
-
-When no server answers any more:
-  The session ends 4.5 s after it was last renewed, half a second before its lease in the cluster
-  (of 5 s, unless the servers were told otherwise). SIGTERM comes a quarter of that before the end,
-  SIGKILL at the end. An outage of two seconds goes unnoticed.
-
-Exit status:
-  the command's     when it ran to its end; 128 and the signal's number when a signal ended it
-  1                 no server, the command could not be started, or the lock was lost
-  2                 usage
-  75                the lock could not be had, with --try or --timeout";
-
-#[derive(Debug, Args)]
-pub(crate) struct LockArguments {
-    /// The lock's name: up to 64 bytes of anything.
-    #[arg(value_name = "NAME")]
-    pub(crate) name: OsString,
-
-    /// NL, CR, CW, PR, PW or EX.
-    #[arg(long, short, default_value = "EX", value_parser = mode)]
-    pub(crate) mode: Mode,
-
-    /// The lockspace; one that does not exist is made.
-    #[arg(
-        long,
-        value_name = "NAME",
-        default_value = DEFAULT_LOCKSPACE,
-        value_parser = clap::builder::NonEmptyStringValueParser::new()
-    )]
-    pub(crate) lockspace: String,
-
-    /// Do not wait for others: exit with 75 if the lock cannot be had at once.
-    #[arg(long, conflicts_with = "timeout")]
-    pub(crate) r#try: bool,
-
-    /// Wait no longer than this (500ms, 5s, 2m, 1h), then exit with 75.
-    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
-    pub(crate) timeout: Option<Duration>,
-
-    /// What to run, with its arguments.
-    #[arg(last = true, required = true, value_name = "COMMAND")]
-    pub(crate) command: Vec<OsString>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct StatusArguments {
-    /// As one JSON document.
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
 impl Cli {
-    /// The servers, and how they are spoken to.
+    /// Returns the endpoints with their TLS settings. Exits with a usage error if the TLS options conflict: clap cannot
+    /// check options before the subcommand against those after it.
     ///
     /// # Errors
-    /// [`ConnectError::Tls`]. Options that do not go together are told and end the process, as clap does: it
-    /// does not look at options of the whole program together with those of a command.
+    /// [`ConnectError::Tls`].
     pub(crate) fn servers(&self) -> Result<Servers, ConnectError> {
         let servers = self.endpoints.clone();
         let identity = match (&self.tls_cert, &self.tls_key) {
@@ -226,12 +163,6 @@ pub(crate) fn usage(why: &str) -> ! {
     Cli::command()
         .error(ErrorKind::ArgumentConflict, why)
         .exit()
-}
-
-fn mode(text: &str) -> Result<Mode, String> {
-    let named = |mode: &Mode| mode.name().eq_ignore_ascii_case(text);
-    let mode = Mode::ALL.into_iter().find(named);
-    mode.ok_or_else(|| "the modes are NL, CR, CW, PR, PW and EX".into())
 }
 
 #[cfg(test)]

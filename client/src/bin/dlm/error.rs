@@ -1,25 +1,28 @@
-//! What can go wrong, each in one line.
+//! The command's errors, each with a one-line message, and their exit statuses.
 
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use dlm_client::fencing::{AgentDoorError, AskError};
-use dlm_client::health::HealthError;
-use dlm_client::inspect::InspectError;
-use dlm_client::nodes::NodeCallError;
-use dlm_client::workload::WorkloadError;
-use dlm_client::{ConnectError, LockError, Tried};
+use dlm_admin::fencing::{AgentDoorError, AskError};
+use dlm_admin::health::HealthError;
+use dlm_admin::inspect::InspectError;
+use dlm_admin::nodes::NodeCallError;
+use dlm_locks::{ConnectError, LockError, Tried};
+use glockwork_bench::BenchError;
+use glockwork_workload::WorkloadError;
 use thiserror::Error;
 
-use crate::lock;
+/// The lock was not granted with `--try` or within `--timeout`. This is `EX_TEMPFAIL` of sysexits.h: the same command
+/// may succeed later.
+const NOT_AVAILABLE: u8 = 75;
 
-/// Why the command did not do what it was asked for.
 #[derive(Debug, Error)]
 pub(crate) enum CommandError {
     #[error(
-        "cannot reach a lock server at {tried}; start one with dlm-server, or name another with \
-         --endpoints"
+        "cannot reach a lock server at {tried}{}",
+        tried.advice("; start one with dlm-server, or name another with --endpoints")
     )]
     Unreachable { tried: Tried },
     #[error(transparent)]
@@ -71,16 +74,28 @@ pub(crate) enum CommandError {
     Terminal(io::Error),
     #[error("cannot start: {0}; raise the limit on open files")]
     Runtime(io::Error),
-    #[error("the benchmark cannot go on: {0}")]
-    Bench(io::Error),
-    #[error("{what} needs servers of the benchmark's own; give --start 3")]
-    BenchNeedsServers { what: String },
+    #[error(transparent)]
+    Bench(BenchError),
+    /// Options conflict. `main` reports it in clap's format.
+    #[error("{0}")]
+    Usage(&'static str),
     #[error(transparent)]
     Connect(ConnectError),
     #[error(transparent)]
     Lock(LockError),
-    #[error("the lock {name:?} is held by others; try again later, or wait longer")]
+    #[error("the lock \"{name}\" is held by others; try again later, or wait longer")]
     NotAvailable { name: String },
+    #[error(
+        "the lock \"{name}\" could not be had within {limit:?}: no lock server at {servers} served the \
+         request; try again later, or see with dlm status whether most of the servers are up"
+    )]
+    NotAnswered {
+        name: String,
+        servers: String,
+        limit: Duration,
+    },
+    #[error("the lock's name is empty; give a name, or set the variable that was to hold it")]
+    EmptyName,
     #[error(
         "the lock was lost, and what ran under it was ended: the session with the lock server at \
          {servers} is over: {why}"
@@ -102,18 +117,19 @@ pub(crate) enum CommandError {
         "cannot start the watchdog of the command: {0}; is /proc there, and room for a process?"
     )]
     Watchdog(io::Error),
-    #[error("the watchdog of the command was killed, so the command was ended, too; run it again")]
+    #[error(
+        "the watchdog of the command was killed or hung, so the command was ended, too; run it again"
+    )]
     WatchdogDied,
 }
 
 impl CommandError {
-    /// The process's exit status.
     pub(crate) const fn exit_code(&self) -> u8 {
         match self {
-            Self::NotAvailable { .. } => lock::NOT_AVAILABLE,
-            Self::PlainAgent { .. } | Self::BenchNeedsServers { .. } => 2,
+            Self::NotAvailable { .. } | Self::NotAnswered { .. } => NOT_AVAILABLE,
+            Self::PlainAgent { .. } | Self::Bench(BenchError::NeedsServers { .. }) => 2,
             Self::Workload(error) => error.exit_code(),
-            Self::NoTerminal => 2,
+            Self::NoTerminal | Self::EmptyName | Self::Usage(_) => 2,
             _ => 1,
         }
     }
@@ -139,6 +155,42 @@ impl From<InspectError> for CommandError {
         match error {
             InspectError::Connect(error) => error.into(),
             error => Self::Inspect(error),
+        }
+    }
+}
+
+/// Unwraps the errors that other commands have too, so that they get the same advice.
+impl From<BenchError> for CommandError {
+    fn from(error: BenchError) -> Self {
+        match error {
+            BenchError::Connect(error) => error.into(),
+            BenchError::Inspect(error) => error.into(),
+            BenchError::NotStarted { program, source } => Self::NotStarted { program, source },
+            error => Self::Bench(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_benchmarks_errors_have_the_commands_advice_and_exit_statuses() {
+        let (what, program) = ("memory".into(), "dlm-server".into());
+        let source = io::ErrorKind::NotFound.into();
+        for (error, end, status) in [
+            (BenchError::NeedsServers { what }, "give --start 3", 2),
+            (
+                BenchError::NotStarted { program, source },
+                "name a program that can be run",
+                1,
+            ),
+            (io::Error::other("why").into(), "cannot go on: why", 1),
+        ] {
+            let error = CommandError::from(error);
+            assert!(error.to_string().ends_with(end), "{error}");
+            assert_eq!(error.exit_code(), status, "{error}");
         }
     }
 }

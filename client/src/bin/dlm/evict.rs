@@ -1,8 +1,9 @@
 //! `dlm evict`.
 
 use clap::Args;
-use dlm_client::Servers;
-use dlm_client::inspect;
+use dlm_admin::inspect;
+use dlm_admin::rights::{self, Right};
+use dlm_locks::Servers;
 
 use crate::error::CommandError;
 use crate::{output, purge};
@@ -15,6 +16,7 @@ pub(crate) struct EvictArguments {
 }
 
 pub(crate) async fn run(servers: &Servers, arguments: &EvictArguments) -> Result<(), CommandError> {
+    rights::require(servers, Right::Admin, "").await?;
     let status = inspect::status(servers).await?;
     let session = purge::find(&arguments.node, &status.sessions)?;
     inspect::evict(servers, session.session).await?;

@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
-use dlm_client::graph::filter::GraphFilter;
-use dlm_client::graph::{GraphSnapshot, dot, json, svg, text};
-use dlm_client::{Servers, inspect};
+use dlm_admin::graph::filter::GraphFilter;
+use dlm_admin::graph::part::LeftOut;
+use dlm_admin::graph::{GraphSnapshot, dot, json, svg, text};
+use dlm_admin::inspect::{GraphQuery, InspectError, graph_part};
+use dlm_locks::Servers;
 use tokio::time::sleep;
 
-use crate::cli::usage;
-use crate::ending::until_told;
 use crate::error::CommandError;
+use crate::signals::until_interrupted;
 use crate::{duration, output, warning};
 
 #[derive(Debug, Args)]
@@ -48,11 +49,11 @@ pub(crate) struct GraphArguments {
     #[arg(long)]
     cycles_only: bool,
 
-    /// Only what somebody has waited for longer than this (500ms, 5s, 2m).
+    /// Only waits longer than this (500ms, 5s, 2m).
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     waits_longer_than: Option<Duration>,
 
-    /// Show it again and again, every second or as often as is said, until it is ended.
+    /// Refresh every second, or at this interval, until interrupted.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "1", value_parser = seconds)]
     watch: Option<Duration>,
 }
@@ -60,6 +61,11 @@ pub(crate) struct GraphArguments {
 pub(crate) const HELP: &str = "\
 What is wanted is shown with what it takes to understand it: of a resource all
 locks, of a deadlock all of its waits.
+
+A server with very many locks leaves out those that are in nobody's way, unless
+--lockspace or --resource select few enough. If too many wait, the graph is
+refused; these two and --cycles-only ask for less. A deadlock that also goes
+through other resources than those of --resource is not seen then.
 
 Example: a picture of what is stuck, kept up to date
   dlm graph --waits-longer-than 1s --format svg --output stuck.svg --watch";
@@ -77,7 +83,26 @@ enum Format {
     Svg,
 }
 
-/// Clears a terminal, and begins at its top.
+struct PartialGraph {
+    graph: GraphSnapshot,
+    left_out: LeftOut,
+}
+
+impl PartialGraph {
+    fn complaints(&self) -> Vec<String> {
+        let mut lines = self.graph.coverage.complaints();
+        lines.extend(self.left_out.complaint().map(str::to_owned));
+        lines
+    }
+}
+
+fn complain(complaints: &[String]) {
+    for complaint in complaints {
+        warning::say(format_args!("not all is shown: {complaint}"));
+    }
+}
+
+/// Clears the terminal and moves the cursor to the top.
 const CLEAR: &str = "\u{1b}[H\u{1b}[2J\u{1b}[3J";
 
 fn seconds(text: &str) -> Result<Duration, String> {
@@ -95,14 +120,16 @@ pub(crate) async fn run(
     let Some(every) = arguments.watch else {
         let graph = arguments.look(servers).await?;
         output::write(arguments.output.as_deref(), &arguments.render(&graph))?;
-        warning::incomplete(&graph.coverage);
+        complain(&graph.complaints());
         return Ok(ExitCode::SUCCESS);
     };
     let picture = matches!(arguments.format(), Format::Dot | Format::Svg);
     if picture && arguments.output.is_none() {
-        usage("pictures one after another are no picture; with --watch name a file with --output");
+        return Err(CommandError::Usage(
+            "pictures one after another are no picture; with --watch name a file with --output",
+        ));
     }
-    until_told(arguments.watch(servers, every)).await
+    until_interrupted(arguments.watch(servers, every)).await
 }
 
 impl GraphArguments {
@@ -110,11 +137,34 @@ impl GraphArguments {
         if self.json { Format::Json } else { self.format }
     }
 
-    async fn look(&self, servers: &Servers) -> Result<GraphSnapshot, CommandError> {
-        let graph = match &self.lockspace {
-            None => inspect::graph(servers).await?,
-            Some(lockspace) => inspect::graph_of(servers, lockspace).await?,
-        };
+    /// Fetches the graph. Tries without the pattern first, because a deadlock on a matching resource also involves
+    /// others.
+    async fn ask(&self, servers: &Servers) -> Result<(GraphSnapshot, LeftOut), InspectError> {
+        let mut query = GraphQuery::default();
+        query.lockspace.clone_from(&self.lockspace);
+        let mut wide = graph_part(servers, &query).await;
+        let is_refused = matches!(wide, Err(InspectError::Refused { .. }));
+        query.resource.clone_from(&self.resource);
+        query.summary = self.cycles_only;
+        if is_refused && (query.summary || query.resource.is_some()) {
+            return graph_part(servers, &query).await;
+        }
+        if let Ok((graph, left_out @ LeftOut::Idle)) = &mut wide {
+            if self.cycles_only {
+                *left_out = LeftOut::Nothing;
+            } else if query.resource.is_some() {
+                let narrow;
+                (narrow, *left_out) = graph_part(servers, &query).await?;
+                graph.resources.extend(narrow.resources);
+                graph.resources.sort_by(|a, b| a.object.cmp(&b.object));
+                graph.resources.dedup_by(|a, b| a.object == b.object);
+            }
+        }
+        wide
+    }
+
+    async fn look(&self, servers: &Servers) -> Result<PartialGraph, CommandError> {
+        let (graph, left_out) = self.ask(servers).await?;
         let longer = self.waits_longer_than.map(|time| time.as_micros());
         let filter = GraphFilter {
             lockspace: None,
@@ -123,35 +173,34 @@ impl GraphArguments {
             cycles_only: self.cycles_only,
             waits_longer_than_us: longer.map(|us| u64::try_from(us).unwrap_or(u64::MAX)),
         };
-        Ok(filter.apply(graph))
+        let graph = filter.apply(graph);
+        Ok(PartialGraph { graph, left_out })
     }
 
-    fn render(&self, graph: &GraphSnapshot) -> String {
+    fn render(&self, PartialGraph { graph, left_out }: &PartialGraph) -> String {
         match self.format() {
-            Format::Text => text::render(graph),
-            Format::Json => json::render(graph),
+            Format::Text => text::render_part(graph, *left_out),
+            Format::Json => json::render_part(graph, *left_out),
             Format::Dot => dot::render(graph),
             Format::Svg => svg::render(graph),
         }
     }
 
-    /// A server that is lost is waited for: what was shown last stays, and why nothing newer comes is said.
+    /// Redraws periodically. While the servers are unreachable, keeps the last graph and prints the error once.
     async fn watch(&self, servers: &Servers, every: Duration) -> Result<(), CommandError> {
         let mut complaints = Vec::new();
-        // That nobody is there at all is a failure.
+        // Only a failure of the first request ends the command.
         let mut looked: Result<_, CommandError> = Ok(self.look(servers).await?);
         loop {
             let said = match &looked {
                 Ok(graph) => {
                     self.show(graph)?;
-                    graph.coverage.complaints()
+                    graph.complaints()
                 }
                 Err(error) => vec![error.to_string()],
             };
             if said != complaints {
-                for complaint in &said {
-                    eprintln!("dlm: not all is shown: {complaint}");
-                }
+                complain(&said);
                 complaints = said;
             }
             sleep(every).await;
@@ -159,7 +208,7 @@ impl GraphArguments {
         }
     }
 
-    fn show(&self, graph: &GraphSnapshot) -> Result<(), CommandError> {
+    fn show(&self, graph: &PartialGraph) -> Result<(), CommandError> {
         let rendered = self.render(graph);
         match &self.output {
             Some(path) => output::replace(path, &rendered),

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use dlm_client::{DEFAULT_ENDPOINT, Servers, health};
+use dlm_admin::health;
+use dlm_locks::{DEFAULT_ENDPOINT, Servers};
 
 use crate::error::CommandError;
 use crate::{duration, output};
@@ -28,7 +29,7 @@ pub(crate) struct HealthArguments {
     timeout: Duration,
 }
 
-/// Says that it serves, or fails.
+/// Prints a confirmation if the target is serving, and fails otherwise.
 pub(crate) async fn run(
     servers: &Servers,
     arguments: &HealthArguments,

@@ -6,9 +6,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::SystemTime;
 
 use clap::Args;
-use dlm_client::events::{self, EventDocument, History};
-use dlm_client::graph::Object;
-use dlm_client::{ResourceName, Servers, inspect, names};
+use dlm_admin::events::{self, EventDocument, History};
+use dlm_admin::graph::Object;
+use dlm_admin::{inspect, names};
+use dlm_locks::{ResourceName, Servers};
 use serde::Serialize;
 
 use crate::error::CommandError;
@@ -37,11 +38,11 @@ came to it is not known.
 Example: what happened to a file's lock
   dlm history volume 'inode 0x102ab'";
 
-/// The resources that may be meant, at least one, and the likelier first.
+/// The resources that the argument may name, most likely first. Never empty.
 #[derive(Clone, Debug)]
 struct Candidates(Vec<ResourceName>);
 
-/// Reads them.
+/// The parser for `Candidates`.
 #[derive(Clone)]
 struct Named;
 
@@ -73,16 +74,16 @@ impl clap::builder::TypedValueParser for Named {
     }
 }
 
-/// What `--json` says.
+/// The output of `--json`.
 #[derive(Serialize)]
 struct Document<'a> {
     #[serde(flatten)]
     object: &'a Object,
-    /// The server that masters it.
+    /// The resource's master.
     server: u64,
     slot: u32,
     epoch: u32,
-    /// Events that are not known any more.
+    /// The number of older events that the server has discarded.
     dropped: u64,
     events: Vec<EventDocument<'a>>,
 }
@@ -111,7 +112,7 @@ pub(crate) async fn run(
     output::write(None, &rendered)
 }
 
-/// Of the resources that may be meant, the first to which something happened; else the first.
+/// Fetches the history of the first candidate that has events of its own, or else of the first candidate.
 async fn find(
     servers: &Servers,
     arguments: &HistoryArguments,

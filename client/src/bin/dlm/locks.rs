@@ -3,10 +3,10 @@
 use std::fmt::Write;
 
 use clap::Args;
-use dlm_client::graph::time;
-use dlm_client::inspect::{self, Lock, Resource};
-use dlm_client::pattern::fits_object;
-use dlm_client::{Mode, Servers};
+use dlm_admin::graph::time;
+use dlm_admin::inspect::{self, Lock, Resource};
+use dlm_admin::pattern::fits_object;
+use dlm_locks::{Mode, Servers};
 
 use crate::error::CommandError;
 use crate::output::{Elements, Output};
@@ -40,7 +40,7 @@ Columns:
   TOKEN     the fencing token of the last grant
   TASK      the number of the task in its session; 0 is nobody in particular
   SESSION   its name and number
-  RESOURCE  lockspace and name; bytes that are not printable ASCII as \\xNN.
+  RESOURCE  lockspace and name; bytes that are not visible UTF-8 text as \\xNN.
             Behind it: whether the lock is an orphan, and whether the resource
             has a value block, and a valid one
 
@@ -57,7 +57,13 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
     if arguments.json {
         text.push_str("{\"locks\": [");
     }
-    while let Some(mut part) = locks.next_part().await? {
+    loop {
+        if locks.is_between_pages() {
+            output.flush()?;
+        }
+        let Some(mut part) = locks.next_part().await? else {
+            break;
+        };
         if !arguments.select(&mut part) {
             continue;
         }
@@ -90,7 +96,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
 }
 
 impl LocksArguments {
-    /// Takes out what is not wanted. Whether anything is left.
+    /// Applies the filters, and returns whether anything is left to show.
     fn select(&self, part: &mut Resource) -> bool {
         if self.waiting {
             part.locks.retain(|lock| lock.requested.is_some());
@@ -142,9 +148,9 @@ fn write_line(resource: &Resource, lock: &Lock, to: &mut String) -> std::fmt::Re
 
 #[cfg(test)]
 mod tests {
-    use dlm_client::graph::Object;
-    use dlm_client::inspect::Queue;
-    use dlm_client::{RequestFlags, ResourceName, StatusFlags};
+    use dlm_admin::graph::Object;
+    use dlm_admin::inspect::Queue;
+    use dlm_locks::{RequestFlags, ResourceName, StatusFlags};
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use clap::Args;
-use dlm_client::Servers;
-use dlm_client::inspect::{self, LockspaceSession, LockspaceStatus};
+use dlm_admin::inspect::{self, LockspaceSession, LockspaceStatus};
+use dlm_locks::Servers;
 
 use crate::error::CommandError;
 use crate::{output, warning};

@@ -4,25 +4,26 @@ use std::env;
 use std::io;
 use std::process::ExitCode;
 
-use clap::Parser;
-use dlm_client::workload;
+use clap::CommandFactory;
+use dlm_admin::environment;
 
 use crate::cli::{Cli, Command};
 use crate::error::CommandError;
+use crate::watchdog::terminal;
 
 mod bench;
 mod caches;
 mod cli;
 mod dump;
 mod duration;
-mod ending;
 mod error;
 mod evict;
-mod fault;
+mod fault_injection;
 mod fence;
 mod graph;
 mod health;
 mod history;
+mod joined;
 mod lock;
 mod locks;
 mod lockspaces;
@@ -42,31 +43,54 @@ mod watchdog;
 
 fn main() -> ExitCode {
     let mut arguments = env::args_os();
-    if arguments.next().is_some_and(|name| name == watchdog::NAME) {
+    let name = arguments.next().unwrap_or_default();
+    if name == watchdog::NAME {
         return watchdog::main(arguments);
     }
-    match run(&Cli::parse()) {
+    if arguments
+        .next()
+        .is_some_and(|first| first == terminal::IN_FOREGROUND)
+    {
+        return terminal::exec_in_foreground(arguments);
+    }
+    match run(&environment::parse(), name == lock::KEEPER) {
         Ok(code) => code,
-        // Whoever read us has seen enough.
+        // The reader, such as `head`, has closed the pipe.
         Err(CommandError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             ExitCode::SUCCESS
         }
+        Err(CommandError::Usage(why)) => cli::usage(why),
         Err(error) => {
-            eprintln!("dlm: {error}");
+            warning::say(&error);
             ExitCode::from(error.exit_code())
         }
     }
 }
 
-fn run(cli: &Cli) -> Result<ExitCode, CommandError> {
-    let servers = cli.servers()?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
+fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
+    let mut builder = match cli.command {
+        // While a pager takes no output, a second thread answers the server's probes.
+        Command::Locks(_) | Command::Dump(_) => tokio::runtime::Builder::new_multi_thread(),
+        _ => tokio::runtime::Builder::new_current_thread(),
+    };
+    let runtime = builder
+        .worker_threads(1)
         .enable_all()
         .build()
         .map_err(CommandError::Runtime)?;
-    runtime.block_on(async {
+    if matches!(cli.command, Command::Lock(_) | Command::Watch(_)) {
+        // These commands run long enough to have to report an unusable renewed certificate.
+        glockwork_net::log::redirect(|line| warning::say(line));
+    }
+    let ended = runtime.block_on(async {
+        // `dlm lock` needs few files, and its command must inherit the user's limit unchanged.
+        if let Command::Lock(arguments) = &cli.command {
+            return lock::run(|| cli.servers(), arguments, is_keeper).await;
+        }
+        glockwork_net::files::raise_limit();
+        let servers = cli.servers()?;
         match &cli.command {
-            Command::Lock(arguments) => return lock::run(&servers, arguments).await,
+            Command::Lock(_) => unreachable!("it has run above"),
             Command::Graph(arguments) => return graph::run(&servers, arguments).await,
             Command::Top(arguments) => return top::run(&servers, arguments).await,
             Command::Watch(arguments) => return watch::run(&servers, arguments).await,
@@ -82,13 +106,18 @@ fn run(cli: &Cli) -> Result<ExitCode, CommandError> {
             Command::Fence(arguments) => fence::run(&servers, arguments).await?,
             Command::Health(arguments) => health::run(&servers, arguments).await?,
             Command::Server(arguments) => server::run(&servers, arguments).await?,
-            Command::Fault(arguments) => fault::run(&servers, arguments).await?,
+            Command::Fault(arguments) => fault_injection::run(&servers, arguments).await?,
             Command::Node(arguments) => node::run(&servers, arguments).await?,
-            Command::Workload(arguments) => return Ok(workload::run(&servers, arguments).await?),
+            Command::Workload(arguments) => {
+                return Ok(glockwork_workload::run(&servers, arguments).await?);
+            }
             Command::Bench(arguments) => return bench::run(&servers, arguments).await,
-            Command::Completions(arguments) => manual::completions(arguments)?,
-            Command::Manual(arguments) => manual::run(arguments)?,
+            Command::Completions(arguments) => manual::completions(Cli::command(), arguments)?,
+            Command::Manual(arguments) => manual::run(Cli::command(), arguments)?,
         }
         Ok(ExitCode::SUCCESS)
-    })
+    });
+    // Dropping the runtime would wait for a name server that does not answer.
+    runtime.shutdown_background();
+    ended
 }

@@ -1,13 +1,12 @@
-//! `dlm manual` and `dlm completions`: made from the very definitions that the command line is read by.
+//! `dlm manual` and `dlm completions`, generated from the definitions that parse the command line.
 
 use std::fmt::Write;
 
-use clap::{Args, CommandFactory};
+use clap::Args;
 use clap_complete::Shell;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
-use crate::cli::Cli;
 use crate::error::CommandError;
 use crate::output;
 
@@ -27,7 +26,7 @@ pub(crate) struct ManualArguments {
 
 type Section = (&'static str, &'static [(&'static str, &'static str)]);
 
-/// What the manual has and the definitions of options have not. `--help` shows it too.
+/// The manual's sections that do not come from options. `--help` shows them too.
 const SECTIONS: [Section; 3] = [
     (
         "Exit status",
@@ -79,11 +78,11 @@ const SECTIONS: [Section; 3] = [
     ),
 ];
 
-/// Where what is said of a term begins, and how wide a line is, in `--help`.
+/// The indent of a description and the line width in `--help`.
 const HELP_INDENT: usize = 10;
 const HELP_COLUMNS: usize = 78;
 
-/// The sections as `--help` shows them at its end.
+/// Renders the sections for the end of `--help`.
 pub(crate) fn after_help() -> String {
     let mut text = String::new();
     for (title, entries) in SECTIONS {
@@ -114,14 +113,17 @@ pub(crate) fn after_help() -> String {
     text.trim().to_owned()
 }
 
-pub(crate) fn completions(arguments: &CompletionsArguments) -> Result<(), CommandError> {
+pub(crate) fn completions(
+    mut dlm: clap::Command,
+    arguments: &CompletionsArguments,
+) -> Result<(), CommandError> {
     let mut script = Vec::new();
-    clap_complete::generate(arguments.shell, &mut Cli::command(), "dlm", &mut script);
+    clap_complete::generate(arguments.shell, &mut dlm, "dlm", &mut script);
     output::write(None, &String::from_utf8_lossy(&script))
 }
 
-pub(crate) fn run(arguments: &ManualArguments) -> Result<(), CommandError> {
-    let mut all = Cli::command().disable_help_subcommand(true);
+pub(crate) fn run(dlm: clap::Command, arguments: &ManualArguments) -> Result<(), CommandError> {
+    let mut all = dlm.disable_help_subcommand(true);
     all.build();
     let page = match &arguments.command {
         None => page(all, None),
@@ -136,7 +138,7 @@ pub(crate) fn run(arguments: &ManualArguments) -> Result<(), CommandError> {
     output::write(None, &page.expect("writing to memory"))
 }
 
-/// The command `lock`, or `fault-list`: as the pages are called.
+/// Finds a subcommand by the name of its page, such as `lock` or `fault-list`.
 fn find<'a>(all: &'a clap::Command, name: &str) -> Option<&'a clap::Command> {
     let mut commands = all.get_subcommands();
     commands.find_map(|each| match name.strip_prefix(each.get_name())? {
@@ -145,7 +147,7 @@ fn find<'a>(all: &'a clap::Command, name: &str) -> Option<&'a clap::Command> {
     })
 }
 
-/// The page of one command, or of all of them.
+/// Renders the page of a subcommand, or the main page if `name` is `None`.
 fn page(mut command: clap::Command, name: Option<&String>) -> std::io::Result<String> {
     let mut page = Vec::new();
     let usage = command.render_usage().to_string();
@@ -170,12 +172,12 @@ fn page(mut command: clap::Command, name: Option<&String>) -> std::io::Result<St
     Ok(String::from_utf8_lossy(&page).into_owned())
 }
 
-/// As `--help` has it: what stands behind `--` has to be seen here, too.
+/// Uses the usage line of `--help`, which also shows the arguments after `--`.
 fn synopsis(usage: &str) -> Roff {
     as_it_stands("SYNOPSIS", usage.strip_prefix("Usage: ").unwrap_or(usage))
 }
 
-/// A section whose lines are not filled.
+/// Renders a section with its line breaks preserved.
 fn as_it_stands(title: &str, text: &str) -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", [title]);

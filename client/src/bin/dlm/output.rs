@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use dlm_core::visible;
 use serde::Serialize;
 
 use crate::error::CommandError;
@@ -11,21 +12,14 @@ use crate::error::CommandError;
 /// Writes to the file, or to standard output where none is named. A broken pipe comes back as an error
 /// like any other; `main` is quiet about it.
 pub(crate) fn write(to: Option<&Path>, text: &str) -> Result<(), CommandError> {
-    match to {
-        Some(path) => fs::write(path, text).map_err(|source| CommandError::File {
-            path: path.into(),
-            source,
-        }),
-        None => {
-            let mut output = Output::open(None)?;
-            output.text(text)?;
-            output.finish()
-        }
-    }
+    let mut output = Output::open(to)?;
+    output.text(text)?;
+    output.finish()
 }
 
 /// As [`write()`], so that whoever reads the file sees all of the old text or all of the new.
 pub(crate) fn replace(path: &Path, text: &str) -> Result<(), CommandError> {
+    let text = &*visible(text);
     let failed = |source| CommandError::File {
         path: path.into(),
         source,
@@ -73,7 +67,7 @@ impl Output {
 
     /// More of it.
     pub(crate) fn text(&mut self, text: &str) -> Result<(), CommandError> {
-        let written = self.to.write_all(text.as_bytes());
+        let written = self.to.write_all(visible(text).as_bytes());
         written.map_err(|error| self.failed(error))
     }
 

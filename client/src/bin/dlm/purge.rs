@@ -1,8 +1,9 @@
 //! `dlm purge`.
 
 use clap::Args;
-use dlm_client::Servers;
-use dlm_client::inspect::{self, SessionStatus};
+use dlm_admin::inspect::{self, SessionStatus};
+use dlm_admin::rights::{self, Right};
+use dlm_locks::Servers;
 use serde::Serialize;
 
 use crate::error::CommandError;
@@ -27,18 +28,19 @@ pub(crate) struct PurgeArguments {
     json: bool,
 }
 
-/// What `--json` says.
+/// The output of `--json`.
 #[derive(Serialize)]
 struct Purged<'a> {
     lockspace: &'a str,
     session: u64,
     session_name: &'a str,
     owner: Option<u64>,
-    /// How many orphans went.
+    /// The number of orphans released.
     locks: u32,
 }
 
 pub(crate) async fn run(servers: &Servers, arguments: &PurgeArguments) -> Result<(), CommandError> {
+    rights::require(servers, Right::Lock, &arguments.lockspace).await?;
     let status = inspect::status(servers).await?;
     let session = find(&arguments.session, &status.sessions)?;
     let (lockspace, owner) = (&arguments.lockspace, arguments.owner);
@@ -71,7 +73,7 @@ fn text(purged: &Purged<'_>) -> String {
     }
 }
 
-/// The session that has this number, or else the one that is called so.
+/// Finds a session by number, or else by name.
 pub(crate) fn find<'a>(
     wanted: &str,
     sessions: &'a [SessionStatus],

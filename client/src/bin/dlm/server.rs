@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use dlm_client::Servers;
-use dlm_client::inspect::{self, ClusterServer, ClusterStatus};
+use dlm_admin::inspect::{self, ClusterServer, ClusterStatus};
+use dlm_locks::Servers;
 
 use crate::error::CommandError;
 use crate::output;
@@ -54,7 +54,7 @@ struct ListArguments {
     json: bool,
 }
 
-/// Checked here, so that a mistake in it is a usage error like any other.
+/// Validates a peer address during parsing, so that a mistake is a usage error.
 fn peer(text: &str) -> Result<String, String> {
     let has_port = text.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
@@ -122,7 +122,7 @@ fn list(cluster: &ClusterStatus) -> String {
     table.to_string()
 }
 
-/// How a server is.
+/// Describes a server's state for the STATE column.
 pub(crate) fn state(server: &ClusterServer, leader: Option<u64>) -> &'static str {
     match (&server.report, &server.incarnation) {
         (_, None) => "down",
@@ -135,7 +135,7 @@ pub(crate) fn state(server: &ClusterServer, leader: Option<u64>) -> &'static str
 
 #[cfg(test)]
 mod tests {
-    use dlm_client::inspect::Report;
+    use dlm_admin::inspect::Report;
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use clap::Args;
-use dlm_client::Servers;
-use dlm_client::inspect::{self, ClusterSession, SessionStatus};
+use dlm_admin::inspect::{self, ClusterSession, SessionStatus};
+use dlm_locks::Servers;
 use serde::Serialize;
 
 use crate::error::CommandError;
@@ -19,7 +19,7 @@ pub(crate) struct SessionsArguments {
     json: bool,
 }
 
-/// All that is known of a session.
+/// A session's cluster state and counters.
 #[derive(Debug, Serialize)]
 struct Session {
     #[serde(flatten)]

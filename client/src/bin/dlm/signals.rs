@@ -1,56 +1,91 @@
-//! The signals that this process gets.
+//! Receives signals, and ends long-running commands on Ctrl-C.
 
 use std::fs;
+use std::future::poll_fn;
 use std::io;
+use std::process::ExitCode;
+use std::task::Poll;
 
 use rustix::process::Signal;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::signal::unix::{self, SignalKind, signal};
 
-/// The signals of this process, from when this was made.
+use crate::error::CommandError;
+
+/// The signals that have arrived since [`Signals::listen`].
 pub(crate) struct Signals {
-    arrived: mpsc::Receiver<Signal>,
+    streams: Vec<(Signal, unix::Signal)>,
 }
 
 impl Signals {
-    /// Takes over those of them that are not ignored. One that is (SIGHUP under nohup, SIGINT in a shell's
-    /// background) stays ignored.
+    /// Installs handlers. An ignored signal (SIGHUP under nohup, SIGINT in a shell's background) stays ignored.
     ///
     /// # Errors
-    /// What the system says.
+    /// `/proc` cannot be read, or a handler cannot be installed.
     pub(crate) fn listen(to: &[Signal]) -> io::Result<Self> {
-        let (sender, arrived) = mpsc::channel(to.len().max(1));
-        let ignored = ignored(&fs::read_to_string("/proc/self/status")?);
-        for &each in to {
-            if ignored >> (each.as_raw() - 1) & 1 == 1 {
-                continue;
-            }
-            let mut stream = signal(SignalKind::from_raw(each.as_raw()))?;
-            let sender = sender.clone();
-            tokio::spawn(async move {
-                while stream.recv().await.is_some() && sender.send(each).await.is_ok() {}
-            });
+        let mut streams = Vec::new();
+        for each in not_ignored(to)? {
+            streams.push((each, signal(SignalKind::from_raw(each.as_raw()))?));
         }
-        Ok(Self { arrived })
+        Ok(Self { streams })
     }
 
-    /// Waits for one.
+    /// Waits for a signal. Pending signals are returned in the order given to [`Self::listen`].
     pub(crate) async fn next(&mut self) -> Signal {
-        match self.arrived.recv().await {
-            Some(signal) => signal,
-            None => std::future::pending().await,
-        }
+        poll_fn(|context| {
+            for (signal, stream) in &mut self.streams {
+                if stream.poll_recv(context) == Poll::Ready(Some(())) {
+                    return Poll::Ready(*signal);
+                }
+            }
+            Poll::Pending
+        })
+        .await
     }
 }
 
-/// The set of signals that a process ignores, the first in the lowest bit. Says "none" of a kernel that
-/// does not tell.
+/// Leaves out the signals that this process ignores.
+pub(crate) fn not_ignored(signals: &[Signal]) -> io::Result<Vec<Signal>> {
+    let ignored = ignored(&fs::read_to_string("/proc/self/status")?);
+    let is_heard = |each: &Signal| ignored >> (each.as_raw() - 1) & 1 == 0;
+    Ok(signals.iter().copied().filter(is_heard).collect())
+}
+
+/// Installs handlers that do nothing. In programs that this process starts, a handled signal reverts to its default
+/// action, whereas an ignored one stays ignored.
+pub(crate) fn reset_for_children(signals: &[Signal]) -> io::Result<()> {
+    // tokio never removes a handler.
+    signals
+        .iter()
+        .try_for_each(|each| signal(SignalKind::from_raw(each.as_raw())).map(drop))
+}
+
+/// Parses the mask of ignored signals, with signal 1 in the lowest bit. Returns 0 if the kernel omits it.
 fn ignored(status: &str) -> u64 {
     status
         .lines()
         .find_map(|line| line.strip_prefix("SigIgn:"))
         .and_then(|set| u64::from_str_radix(set.trim(), 16).ok())
         .unwrap_or(0)
+}
+
+/// The signals that interrupt a command, by priority.
+const ENDS: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::HUP];
+
+/// Runs a future until it completes or a signal arrives. After a signal the exit status is 128 plus its number.
+///
+/// # Errors
+/// The future's error, or that of [`Signals::listen`].
+pub(crate) async fn until_interrupted(
+    running: impl Future<Output = Result<(), CommandError>>,
+) -> Result<ExitCode, CommandError> {
+    let mut signals = Signals::listen(&ENDS).map_err(CommandError::Runtime)?;
+    tokio::select! {
+        ended = running => ended.map(|()| ExitCode::SUCCESS),
+        signal = signals.next() => {
+            let number = u8::try_from(signal.as_raw()).unwrap_or_default();
+            Ok(ExitCode::from(128 + number))
+        }
+    }
 }
 
 #[cfg(test)]

@@ -2,17 +2,24 @@
 
 use std::fmt::{Display, Write};
 
-use dlm_client::Servers;
-use dlm_client::inspect::{self, ClusterServer, ClusterStatus, InspectError, SLOTS, ServerStatus};
+use clap::Args;
+use dlm_admin::inspect::{self, ClusterServer, ClusterStatus, InspectError, SLOTS, ServerStatus};
+use dlm_locks::Servers;
 use serde::Serialize;
 
-use crate::cli::StatusArguments;
 use crate::error::CommandError;
 use crate::server::state;
 use crate::table::{Table, seconds};
 use crate::{output, warning};
 
-/// What `--json` says.
+#[derive(Debug, Args)]
+pub(crate) struct StatusArguments {
+    /// As one JSON document.
+    #[arg(long)]
+    json: bool,
+}
+
+/// The output of `--json`.
 #[derive(Serialize)]
 struct Document<'a> {
     #[serde(flatten)]
@@ -27,7 +34,7 @@ pub(crate) async fn run(
     let status = inspect::status(servers).await?;
     let cluster = match inspect::cluster(servers).await {
         Ok(cluster) => Some(cluster),
-        // A server of an earlier version, which is alone.
+        // An older, standalone server does not have this method.
         Err(InspectError::Unknown { .. }) => None,
         Err(error) => return Err(error.into()),
     };
@@ -138,7 +145,7 @@ fn servers(cluster: &ClusterStatus) -> Table {
     ]);
     for each in &cluster.servers {
         let report = each.report.as_ref();
-        // Of the leader's own process and log it counts as of the others.
+        // Prefer the leader's figure, and fall back on the server's own report.
         let lease = each
             .lease_left_us
             .or_else(|| report.and_then(|it| it.lease_left_us));
@@ -207,7 +214,7 @@ fn sessions(status: &ServerStatus) -> Table {
 
 #[cfg(test)]
 mod tests {
-    use dlm_client::inspect::{Blocked, Named, Report, SessionStatus, Slots};
+    use dlm_admin::inspect::{Blocked, Named, Report, SessionStatus, Slots};
 
     use super::*;
 

@@ -21,6 +21,8 @@ impl Table {
     /// One more row, with a cell for each head.
     pub(crate) fn row<const CELLS: usize>(&mut self, cells: [String; CELLS]) {
         debug_assert_eq!(CELLS, self.heads.len());
+        // Escaped here already, so that the columns are wide enough.
+        let cells = cells.map(|cell| dlm_core::visible(&cell).into_owned());
         self.rows.push(cells.into());
     }
 }

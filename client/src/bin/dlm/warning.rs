@@ -1,10 +1,18 @@
-//! What is said beside a result, on standard error: that it is not of the whole cluster.
+//! Warnings on standard error.
 
-use dlm_client::inspect::Coverage;
+use std::fmt::Display;
 
-/// Says what a view lacks, a line for each thing.
+use dlm_admin::inspect::Coverage;
+use dlm_admin::terminal::Stderr;
+
+/// Writes one line, prefixed with the program's name.
+pub(crate) fn say(what: impl Display) {
+    Stderr::line(format_args!("dlm: {what}"));
+}
+
+/// Prints one warning for each gap in a view's coverage.
 pub(crate) fn incomplete(coverage: &Coverage) {
     for complaint in coverage.complaints() {
-        eprintln!("dlm: not all is shown: {complaint}");
+        say(format_args!("not all is shown: {complaint}"));
     }
 }

@@ -6,15 +6,15 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
-use dlm_client::Servers;
-use dlm_client::events::{self, EventDocument, EventKind};
-use dlm_client::graph::{Cycle, Edge, text, time};
-use dlm_client::inspect::{self, Coverage, Heard, News, WatchFilter};
+use dlm_admin::events::{self, EventDocument, EventKind};
+use dlm_admin::graph::{Cycle, Edge, text, time};
+use dlm_admin::inspect::{self, Coverage, Heard, News, WatchFilter};
+use dlm_locks::Servers;
 use serde::Serialize;
 
-use crate::ending::until_told;
 use crate::error::CommandError;
 use crate::output::Output;
+use crate::signals::until_interrupted;
 
 #[derive(Debug, Args)]
 pub(crate) struct WatchArguments {
@@ -67,7 +67,7 @@ pub(crate) async fn run(
     servers: &Servers,
     arguments: &WatchArguments,
 ) -> Result<ExitCode, CommandError> {
-    until_told(follow(servers, arguments)).await
+    until_interrupted(follow(servers, arguments)).await
 }
 
 async fn follow(servers: &Servers, arguments: &WatchArguments) -> Result<(), CommandError> {
@@ -98,7 +98,7 @@ async fn follow(servers: &Servers, arguments: &WatchArguments) -> Result<(), Com
     }
 }
 
-/// For people; what is not an event begins with a star.
+/// Writes human-readable lines. Entries other than events start with `*`.
 fn write_lines(news: &News, now: SystemTime, to: &mut String) -> std::fmt::Result {
     let heard = match news {
         News::Heard(heard) => heard,
@@ -143,7 +143,7 @@ fn write_lines(news: &News, now: SystemTime, to: &mut String) -> std::fmt::Resul
     Ok(())
 }
 
-/// For programs: a line.
+/// One line of JSON output.
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
 enum Line<'a> {

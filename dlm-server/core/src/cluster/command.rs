@@ -1,8 +1,7 @@
-//! What is in the log, and what each command is answered.
+//! The commands in the Raft log, and their replies.
 //!
-//! The leader proposes them, nobody else. Each names what it was decided upon (an incarnation, an epoch, a
-//! session), so that one which comes late, from a leader that is none any more, is refused and changes
-//! nothing.
+//! Only the leader proposes commands. Each names the state that it was based on (an incarnation, an epoch, a session),
+//! so that a stale command from a deposed leader is refused and changes nothing.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -18,200 +17,154 @@ use crate::slot::SlotId;
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// A server is a member of the Raft group, in this role; or a member's role changes. Where it is
-    /// [`Role::Leaving`] the server is to be removed: that is not taken back, and refused with
-    /// [`CommandRefusal::LastServer`] where no other voter stays.
+    /// Adds a server to the Raft group, or changes a member's role. [`Role::Leaving`] starts the server's removal. That
+    /// cannot be undone, and is refused with [`CommandRefusal::LastServer`] if no other voter remains.
     ServerAdded {
-        /// Which.
         server: ServerId,
-        /// Where the other servers find it.
+        /// The address for other servers.
         peer_endpoint: Endpoint,
-        /// Its role.
         role: Role,
     },
-    /// A server is no member any more. One that still runs is lost with it.
-    ServerRemoved {
-        /// Which.
-        server: ServerId,
-    },
-    /// A server's process started: it has nothing in memory. Answered by [`Reply::Started`]; the same
-    /// nonce is the same process, and what came before it is lost, for two processes cannot have one
-    /// server's disk open.
+    /// Removes a member. If its process is still running, that counts as lost.
+    ServerRemoved { server: ServerId },
+    /// A server's process started, with no lock tables. Answered by [`Reply::Started`]. The same nonce means the same
+    /// process. Any earlier process is lost, because two processes cannot have one server's storage open.
     ServerStarted(ServerStarted),
-    /// The lease of a process has surely run out: its slots move.
-    ServerLost {
-        /// Which process.
-        incarnation: Incarnation,
-    },
-    /// A client joins. Answered by [`Reply::Joined`]; joining twice with one nonce is joining once.
+    /// A server process's lease has certainly expired, so its slots move.
+    ServerLost { incarnation: Incarnation },
+    /// A client joins. Answered by [`Reply::Joined`]. Idempotent for the same nonce.
     Join(Join),
-    /// A session has given back all it held and ends.
-    Goodbye {
-        /// Which.
-        session: SessionId,
-    },
-    /// A session is dead: its lease has surely run out, or it was evicted.
-    Expire {
-        /// Which.
-        session: SessionId,
-        /// Why.
-        why: Death,
-    },
+    /// Ends a session that has released all its locks.
+    Goodbye { session: SessionId },
+    /// Declares a session dead: its lease has certainly expired, or it was evicted.
+    Expire { session: SessionId, why: Death },
     /// How the fence of a dead session ended.
     FenceResult {
-        /// Whose.
         session: SessionId,
-        /// How.
         outcome: FenceOutcome,
     },
-    /// The journal of a dead session is replayed.
+    /// A dead session's journal has been replayed.
     Replayed(NamedReplay),
-    /// A replay failed, or takes too long: the session that was named for it is dead, and is fenced before
-    /// another is named.
+    /// A replay failed or timed out. The assigned session is declared dead, and is fenced before the replay is
+    /// reassigned.
     ReplayerFailed(NamedReplay),
-    /// A session opens a lockspace, which is made where it does not exist. Answered by
-    /// [`Reply::LockspaceOpened`]; opening twice is opening once.
+    /// Opens a lockspace for a session, creating it if necessary. Answered by [`Reply::LockspaceOpened`]. Idempotent.
     OpenLockspace {
-        /// Who.
         session: SessionId,
-        /// Its name.
         name: Name,
-        /// What it is to be like; refused where it exists and is not. `None` takes it as it is, and makes
-        /// it with the defaults.
+        /// The command is refused if the lockspace exists with other options. `None` accepts an existing lockspace's
+        /// options, and creates a new one with the defaults.
         options: Option<ClusterOptions>,
     },
-    /// A session has given back all it held in a lockspace and leaves it.
+    /// A session leaves a lockspace in which it has released all its locks.
     LeaveLockspace {
-        /// Who.
         session: SessionId,
-        /// What.
         lockspace: LockspaceId,
     },
     /// A slot's table moves to another server.
     MoveSlot {
-        /// Which.
         slot: SlotId,
-        /// The slot's epoch when that was decided.
+        /// The slot's epoch when the move was decided.
         epoch: Epoch,
-        /// Where to.
         to: ServerId,
     },
-    /// A master serves slots: all that it needed, claims or the table, it has. Pairs that are not true any
-    /// more are passed over.
+    /// A master has received the claims or tables for these slots, and serves them. Stale pairs are ignored.
     Serving {
         /// The master's process.
         by: Incarnation,
-        /// Which slots, in which epoch.
         slots: Vec<(SlotId, Epoch)>,
     },
-    /// A slot's master is in nobody's reach, or a table does not arrive: the slot is made anew from what
-    /// clients hold. Safe with a master that still runs: once a client has answered the new epoch, nothing
-    /// of the old one means anything to it.
+    /// Rebuilds a slot from the clients' claims, because its master is unreachable or its table did not arrive. This is
+    /// safe even if the old master still runs: a client that has claimed in the new epoch ignores the old one.
     RecoverSlot {
-        /// Which.
         slot: SlotId,
-        /// The slot's epoch when that was decided.
+        /// The slot's epoch when the recovery was decided.
         epoch: Epoch,
-        /// Where; `None` is where it is.
+        /// The new master; `None` keeps the current one.
         to: Option<ServerId>,
     },
-    /// A slot's tokens run out under this epoch: it goes on under the next one, with the table that its
-    /// master has.
-    SlotEpochExhausted {
-        /// Which.
-        slot: SlotId,
-        /// Which epoch.
-        epoch: Epoch,
-    },
-    /// The way out when a majority is lost for good, and with it entries that this log never had: every
-    /// server's process is lost, every session dead, every number goes far beyond what may have been used.
-    /// The operator has made sure that no other server runs and that a session's lease went by since.
+    /// A slot is running out of tokens in this epoch. Its master keeps the table and continues in the next epoch.
+    SlotEpochExhausted { slot: SlotId, epoch: Epoch },
+    /// Recovers from the permanent loss of a majority, and thus of entries that this log never had. Every server
+    /// process is lost, every session dies, and all ids and epochs jump far beyond any that may have been used. The
+    /// operator must ensure that no other server has been running for at least a session lease.
     ForceNewEpochs,
 }
 
-/// What a server says when its process starts.
+/// A server process's announcement at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerStarted {
-    /// Which server.
     pub server: ServerId,
-    /// What the process chose for itself.
+    /// Chosen by the process to identify itself.
     pub nonce: u128,
-    /// Where clients find it.
+    /// The address for clients.
     pub endpoint: Endpoint,
-    /// Where the other servers find it.
+    /// The address for other servers.
     pub peer_endpoint: Endpoint,
-    /// What it speaks. Refused where that is not what the cluster has come to speak.
+    /// The protocol versions that it supports. The command is refused if they are incompatible with the cluster's.
     pub versions: Versions,
 }
 
-/// What a client says when it joins.
+/// A client's request for a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
-    /// What the client chose for this session.
+    /// Chosen by the client for this session.
     pub nonce: u128,
-    /// What people call it.
+    /// A display name.
     pub name: Name,
-    /// What it speaks.
+    /// The protocol versions that the client supports.
     pub versions: Versions,
-    /// The client's session before this one, where it ended that itself and has written out or dropped all
-    /// that was in flight: what a fence would have to make sure of. Only for a session of the same boot. It
-    /// is ignored where that session is gone.
+    /// The client's previous session, if the client ended it and has written out or dropped all I/O in flight, which is
+    /// what a fence would ensure. Valid only for a session of the same boot. Ignored if that session is gone.
     pub attests: Option<Attest>,
 }
 
-/// A replay, and who was named for it.
+/// A journal replay and the session assigned to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NamedReplay {
-    /// Whose journal.
+    /// The journal's owner.
     pub dead: SessionId,
-    /// In which lockspace.
     pub lockspace: LockspaceId,
-    /// Who was named.
+    /// The replaying session.
     pub by: SessionId,
 }
 
-/// A client's word that its earlier session does nothing any more.
+/// A client's guarantee that its earlier session has stopped all activity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attest {
-    /// Which session.
     pub session: SessionId,
-    /// With which nonce it joined: nobody attests for another.
+    /// That session's nonce, so that a client can attest only its own sessions.
     pub nonce: u128,
 }
 
 impl Command {
-    /// The version of the protocol that the command came with. The leader proposes it only where
-    /// [`ClusterState::version`](super::ClusterState::version) is not below.
+    /// Returns the protocol version that introduced the command. The leader proposes it only if
+    /// [`ClusterState::version`](super::ClusterState::version) is at least that.
     #[must_use]
     pub const fn version(&self) -> u32 {
         1
     }
 }
 
-/// What a command is answered.
+/// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// It is done.
     Done,
-    /// A server's process is known under this number.
+    /// The server's process is registered under this incarnation.
     Started {
-        /// The number.
         incarnation: Incarnation,
     },
     /// The client has this session.
     Joined {
-        /// Which.
         session: SessionId,
-        /// The entry that made it: no slot map older than this one is for the client.
+        /// The log entry that created the session. Older slot maps do not apply to it.
         joined: LogIndex,
-        /// The version of the protocol to speak.
+        /// The negotiated protocol version.
         version: u32,
     },
     /// The session has the lockspace open.
     LockspaceOpened {
-        /// Its number.
         lockspace: LockspaceId,
-        /// What it is like.
         options: ClusterOptions,
         /// The dead sessions whose journals the session has to replay before it takes any lock there.
         replays: Vec<SessionId>,
@@ -223,61 +176,57 @@ pub enum Reply {
 /// Why a command changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandRefusal {
-    /// The entry is in the state already.
+    /// The entry was already applied.
     Applied,
-    /// No server of this number is a member.
+    /// No member has this server id.
     NoSuchServer,
-    /// No process of this number runs, or no server that may take slots.
+    /// The incarnation is not running, or no suitable server is.
     NotRunning,
-    /// As many servers are known as may be.
+    /// The limit on servers is reached.
     Servers,
-    /// There is no session of this number (any more).
+    /// The session never existed, or was purged.
     NoSuchSession,
-    /// The session is dead.
     SessionDead,
-    /// The session lives.
     SessionLives,
     /// The session is fenced already.
     Fenced,
-    /// As many sessions are known as may be.
+    /// The limit on sessions is reached.
     Sessions,
-    /// The session that is attested, or in whose name something is asked, joined with another nonce.
+    /// The nonce does not match the attested or calling session.
     NotYours,
-    /// The client speaks no version of the protocol that all servers speak.
+    /// The client supports none of the protocol versions that all servers support.
     Versions {
-        /// The oldest that all servers speak.
+        /// The oldest version that all servers support.
         min: u32,
-        /// The newest that all servers speak.
+        /// The newest version that all servers support.
         max: u32,
     },
-    /// The session owes the cluster the replay of a journal.
+    /// The session has an unfinished journal replay.
     ReplayOwed,
-    /// Nobody, or another, was named for this replay.
+    /// The replay is not assigned to this session.
     NoSuchReplay,
     /// The session has not opened the lockspace.
     LockspaceNotOpen,
-    /// As many lockspaces exist as may.
+    /// The limit on lockspaces is reached.
     Lockspaces,
-    /// The session has as many lockspaces open as it may.
+    /// The limit on open lockspaces per session is reached.
     LockspacesOfSession,
-    /// The lockspace exists and is of another kind.
+    /// The lockspace exists with these other options.
     Options(ClusterOptions),
-    /// The slot has another epoch by now.
+    /// The slot's epoch has changed.
     Epoch {
-        /// Which.
         now: Epoch,
     },
     /// The slot is recovering or moving.
     NotServing,
-    /// The slot is there.
     SlotThere,
-    /// As many slots move as may.
+    /// The limit on concurrent slot moves is reached.
     Moves,
-    /// The numbers of this kind have run out.
+    /// The ids or epochs have run out.
     Exhausted,
-    /// The member of this number has another storage.
+    /// The member with this id has different storage.
     OtherStorage,
-    /// No server with a vote would stay.
+    /// No voter would remain.
     LastServer,
     /// The server is being removed.
     Leaving,

@@ -1,5 +1,5 @@
-//! What the servers have to do about an applied command. Every server gets all of them, in order, and
-//! does its part: the leader the fences, a master what becomes of its slots, all what becomes of sessions.
+//! The effects of an applied command. Every server gets all of them in order and does its part: the leader runs fences,
+//! a master handles its slots, and all servers handle session changes.
 
 use super::fencing::{FenceNeed, Replay};
 use super::sessions::Death;
@@ -7,104 +7,83 @@ use super::slots::{Master, Origin};
 use crate::ids::{Epoch, Incarnation, LockspaceId, ServerId, SessionId};
 use crate::slot::SlotId;
 
-/// Something that is different from now on.
+/// A change in the cluster's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// A server was added or removed, or its role or its addresses changed.
     MemberChanged {
-        /// Which.
         server: ServerId,
     },
     /// A server's process started.
     IncarnationStarted {
-        /// Whose.
         server: ServerId,
-        /// Which.
         incarnation: Incarnation,
     },
-    /// A server's process is lost. One that is not dead drops every table, and announces itself again
-    /// with another nonce.
+    /// A server's process is declared lost. If it is in fact running, it drops every table and announces itself again
+    /// with a new nonce.
     IncarnationLost {
-        /// Whose.
         server: ServerId,
-        /// Which.
         incarnation: Incarnation,
     },
-    /// A slot has another master, or another epoch. Who was master stops; who is begins as the origin says.
+    /// A slot has a new master or epoch. The old master stops, and the new one starts from `origin`.
     SlotMoved {
-        /// Which.
         slot: SlotId,
-        /// Its epoch from now on.
+        /// The new epoch.
         epoch: Epoch,
-        /// Its master until now.
+        /// The old master.
         before: Option<Master>,
-        /// Its master from now on.
+        /// The new master.
         master: Option<Master>,
-        /// What the new master begins with.
+        /// The source of the new master's table.
         origin: Origin,
     },
     /// A slot's master serves it.
     SlotServes {
-        /// Which.
         slot: SlotId,
-        /// Its epoch.
         epoch: Epoch,
     },
-    /// A session joined.
     SessionJoined {
-        /// Which.
         session: SessionId,
     },
-    /// A session is dead: its messages are refused from now on, and what it holds stays held.
+    /// A session is dead: its messages are refused from now on, but its locks stay held.
     SessionDied {
-        /// Which.
         session: SessionId,
-        /// Why.
         why: Death,
     },
     /// The leader fences a dead session and proposes the result.
     FenceWanted {
-        /// Whom.
         session: SessionId,
-        /// How.
         need: FenceNeed,
     },
-    /// A fence failed: the session stays as it is until one does not.
+    /// A fence failed. The session stays as it is until a fence succeeds.
     FenceFailed {
-        /// Whose.
         session: SessionId,
-        /// How often so far.
+        /// The number of failures so far.
         failures: u32,
     },
-    /// A journal of a fenced session has to be replayed, by whom it names, or, where it names nobody, by
-    /// the next session that opens the lockspace.
+    /// A fenced session's journal must be replayed by the assigned session or, if there is none, by the next session
+    /// that opens the lockspace.
     ReplayWanted(Replay),
     /// A session opened a lockspace that it did not have open.
     LockspaceOpened {
-        /// Who.
         session: SessionId,
-        /// What.
         lockspace: LockspaceId,
     },
-    /// What a session has in a lockspace goes.
+    /// A session's locks in a lockspace must be removed.
     LockspaceLeft {
-        /// Whose.
         session: SessionId,
-        /// Where.
         lockspace: LockspaceId,
-        /// Whether the session is dead, so that values which it might have been writing are not valid.
+        /// Whether the session is dead, so that values it may have been writing become invalid.
         dirty: bool,
     },
-    /// A session is gone, and all that it has left in any lockspace goes.
+    /// A session is gone. Its remaining locks in all lockspaces must be removed.
     SessionPurged {
-        /// Which.
         session: SessionId,
-        /// Whether values that it might have been writing are not valid.
+        /// Whether values that it may have been writing become invalid.
         dirty: bool,
     },
-    /// Nobody has the lockspace open any more: it is gone, and its number does not come back.
+    /// The last session has left the lockspace, so it is deleted. Its id is never reused.
     LockspaceEnded {
-        /// Which.
         lockspace: LockspaceId,
     },
 }

@@ -1,98 +1,95 @@
-//! What becomes of a dead session, until its locks may be given away.
+//! The steps from a session's death to the release of its locks.
 //!
-//! Dead, fenced, replayed, purged: in this order, and each step is an entry of the log, so that a new
-//! leader goes on where the last one was. What is under way is asked for with
-//! [`ClusterState::fences_wanted`] and [`ClusterState::replays_wanted`].
+//! The order is dead, fenced, replayed, purged. Each step is a log entry, so that a new leader can continue its
+//! predecessor's work. [`ClusterState::fences_wanted`] and [`ClusterState::replays_wanted`] list the unfinished work.
 //!
-//! A replay is named to a session that has the lockspace open. One that dies before it is done stays named
-//! until it is fenced itself: until then it may still write. Where nobody has the lockspace open, the next
-//! session to open it is named, and told so before it takes a lock there. **An order to replay stands until the
-//! session that got it says that it is done, or is dead**: it is never taken from one that lives.
+//! A replay is assigned ("named") to a session that has the lockspace open. If that session dies first, it keeps the
+//! assignment until it is fenced itself, because until then it may still write. If no live session has the lockspace
+//! open, the next one to open it gets the assignment before it takes a lock there. **An assignment lasts until its
+//! session reports completion or dies**: it is never taken from a live session.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::iter;
 
 use super::ClusterState;
 use super::command::{CommandRefusal, NamedReplay, Reply};
 use super::effect::Effect;
-use super::sessions::{Death, Phase};
+use super::sessions::{Death, SessionPhase};
 use super::text::{Name, Reason};
 use crate::ids::{LockspaceId, LogIndex, SessionId};
 
-/// What came of a dead session's fence so far.
+/// The failed attempts to fence a dead session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fence {
-    /// How often it failed.
     pub failures: u32,
-    /// Why it failed the last time.
+    /// The reason for the last failure.
     pub failure: Option<Reason>,
 }
 
 /// How a fence ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FenceOutcome {
-    /// The session does nothing any more.
+    /// The session has stopped all activity.
     Done(Fenced),
-    /// It may. The leader tries again.
+    /// The session may still be active. The leader retries.
     Failed(Reason),
 }
 
-/// What makes sure that a dead session does nothing any more.
+/// The evidence that a dead session has stopped all activity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fenced {
     /// The configured command succeeded.
     Command,
-    /// Its lease ran out, on its own clock before the cluster's; no command is wanted or configured.
+    /// Its lease expired, on its own clock before the cluster's. No command is required or configured.
     Lease,
-    /// Somebody who looks after the cluster said so.
+    /// An operator confirmed it.
     Operator,
-    /// The client itself said so when it came back.
+    /// The client confirmed it when it rejoined.
     Attested,
 }
 
-/// The lockspaces whose journals are to be replayed, and who was named; `None`: nobody is there.
+/// The lockspaces with a journal to replay, each with the assigned session, if one is available.
 pub type Replays = BTreeMap<LockspaceId, Option<SessionId>>;
 
 /// A replay under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Replay {
-    /// Whose journal.
+    /// The journal's owner.
     pub dead: SessionId,
-    /// In which lockspace.
     pub lockspace: LockspaceId,
-    /// Who was named; `None`: nobody is there.
+    /// The assigned session; `None` if no session is available.
     pub by: Option<SessionId>,
 }
 
-/// A replay, as the session that was named for it is told.
+/// A replay, as sent to the assigned session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplayOrder {
-    /// Whose journal.
+    /// The journal's owner.
     pub dead: SessionId,
-    /// What that session was called.
+    /// The dead session's name.
     pub name: Name,
-    /// In which lockspace.
     pub lockspace: LockspaceId,
 }
 
 /// How a dead session has to be fenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FenceNeed {
-    /// It has no lockspace open: that its lease is over is enough.
+    /// It has no lockspace open, so lease expiry is enough.
     Lease,
-    /// By the fence command; where none is configured, that its lease is over is enough.
+    /// By the fence command. If none is configured, lease expiry is enough.
     Configured,
-    /// A lockspace that it has open was made with [`fenced`](super::ClusterOptions::fenced): by the fence command,
-    /// or by somebody who vouches for it, even where no command is configured.
+    /// It has a [`fenced`](super::ClusterOptions::fenced) lockspace open. That requires the fence command or a
+    /// confirmation by the operator or client, even if no command is configured.
     Command,
 }
 
 impl ClusterState {
-    /// The dead sessions that are not fenced, and how each is to be. For a leader that begins.
+    /// Lists the unfenced dead sessions and the fence that each needs, for a new leader.
     pub fn fences_wanted(&self) -> impl Iterator<Item = (SessionId, FenceNeed)> {
-        let dead = self.sessions.iter();
-        dead.filter(|(_, session)| matches!(session.phase, Phase::Dead { .. }))
-            .map(|(&id, _)| (id, self.fence_need(id)))
+        let dead = self.indexes.dead.iter();
+        dead.map(|&id| (id, self.fence_need(id)))
     }
 
     pub(super) fn fence_need(&self, session: SessionId) -> FenceNeed {
@@ -104,12 +101,15 @@ impl ClusterState {
         needs.max().unwrap_or(FenceNeed::Lease)
     }
 
-    /// The replays that are under way. For a leader that begins.
+    /// Lists the unfinished replays, for a new leader.
     pub fn replays_wanted(&self) -> impl Iterator<Item = Replay> {
+        // Skip the scan in the usual case of no replays.
+        let any = !(self.indexes.named.is_empty() && self.indexes.nameless.is_empty());
         self.sessions
             .iter()
+            .take_while(move |_| any)
             .filter_map(|(&dead, session)| match &session.phase {
-                Phase::Fenced { replays, .. } => Some((dead, replays)),
+                SessionPhase::Fenced { replays, .. } => Some((dead, replays)),
                 _ => None,
             })
             .flat_map(|(dead, replays)| {
@@ -121,7 +121,7 @@ impl ClusterState {
             })
     }
 
-    /// The same as orders, with the session that each is for. Those that wait for somebody to come are none.
+    /// Lists the assigned replays as orders, each with its recipient.
     pub fn replay_orders(&self) -> impl Iterator<Item = (SessionId, ReplayOrder)> {
         self.replays_wanted().filter_map(|replay| {
             let name = self.sessions.get(&replay.dead)?.name.clone();
@@ -134,15 +134,14 @@ impl ClusterState {
         })
     }
 
-    /// The dead sessions whose journals in a lockspace a session was named to replay.
+    /// Lists the dead sessions whose journals `by` must replay in a lockspace.
     pub fn replays_owed(
         &self,
         by: SessionId,
         lockspace: LockspaceId,
     ) -> impl Iterator<Item = SessionId> {
-        self.replays_wanted()
-            .filter(move |replay| replay.by == Some(by) && replay.lockspace == lockspace)
-            .map(|replay| replay.dead)
+        let owed = self.indexes.owed_by(by);
+        owed.filter_map(move |(dead, of)| (of == lockspace).then_some(dead))
     }
 
     pub(super) fn fence_result(
@@ -154,9 +153,9 @@ impl ClusterState {
         let known = self.sessions.get_mut(&session);
         let fence = match known.map(|known| &mut known.phase) {
             None => return Err(CommandRefusal::NoSuchSession),
-            Some(Phase::Live) => return Err(CommandRefusal::SessionLives),
-            Some(Phase::Fenced { .. }) => return Err(CommandRefusal::Fenced),
-            Some(Phase::Dead { fence, .. }) => fence,
+            Some(SessionPhase::Live) => return Err(CommandRefusal::SessionLives),
+            Some(SessionPhase::Fenced { .. }) => return Err(CommandRefusal::Fenced),
+            Some(SessionPhase::Dead { fence, .. }) => fence,
         };
         match outcome {
             FenceOutcome::Done(how) => self.fenced(session, how, effects),
@@ -172,9 +171,10 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
-    /// A dead session does nothing any more: what needs no replay is purged, and the rest is named to
-    /// somebody, with the replays that this one was named for.
+    /// Marks a dead session as fenced. Purges it from lockspaces that need no replay, assigns its journals to
+    /// survivors, and reassigns the replays that it owed.
     pub(super) fn fenced(&mut self, session: SessionId, fenced: Fenced, effects: &mut Vec<Effect>) {
+        self.indexes.dead.remove(&session);
         let open: Vec<LockspaceId> = self.lockspaces_of(session).collect();
         let replayed = |id: &LockspaceId| self.lockspaces[id].options.replayed;
         let (journals, others): (Vec<_>, Vec<_>) = open.into_iter().partition(replayed);
@@ -189,9 +189,9 @@ impl ClusterState {
                 .map(|&lockspace| (lockspace, None))
                 .collect();
             if let Some(known) = self.sessions.get_mut(&session)
-                && let Phase::Dead { at, why, .. } = known.phase
+                && let SessionPhase::Dead { at, why, .. } = known.phase
             {
-                known.phase = Phase::Fenced {
+                known.phase = SessionPhase::Fenced {
                     at,
                     why,
                     fenced,
@@ -199,16 +199,12 @@ impl ClusterState {
                 };
             }
         }
-        let mut begun = self.release_replays(session);
+        let mut begun: BTreeSet<_> = self.indexes.owed_by(session).collect();
         begun.extend(journals.into_iter().map(|lockspace| (session, lockspace)));
-        self.name_replayers(effects);
-        let nameless = self.replays_wanted().filter(|replay| {
-            replay.by.is_none() && begun.contains(&(replay.dead, replay.lockspace))
-        });
-        effects.extend(nameless.map(Effect::ReplayWanted));
+        self.name_replayers(begun, effects);
     }
 
-    /// What a fenced session had in one lockspace goes.
+    /// Removes a fenced session from one lockspace.
     fn purge_lockspace(
         &mut self,
         session: SessionId,
@@ -223,60 +219,42 @@ impl ClusterState {
         self.close_lockspace(session, lockspace, effects);
     }
 
-    /// Nobody is named any more for what this session was named for; says what that is.
-    fn release_replays(&mut self, session: SessionId) -> Vec<(SessionId, LockspaceId)> {
-        let owed = self
-            .replays_wanted()
-            .filter(|replay| replay.by == Some(session));
-        let owed: Vec<_> = owed.map(|replay| (replay.dead, replay.lockspace)).collect();
-        for (dead, lockspace) in &owed {
-            if let Some(known) = self.sessions.get_mut(dead)
-                && let Phase::Fenced { replays, .. } = &mut known.phase
-            {
-                replays.insert(*lockspace, None);
-            }
-        }
-        owed
-    }
-
-    /// Names somebody for each replay that has nobody, as far as somebody is there: of the live sessions
-    /// that have the lockspace open the one with the fewest replays, of several the oldest.
-    pub(super) fn name_replayers(&mut self, effects: &mut Vec<Effect>) {
-        let nameless = self.replays_wanted().filter(|replay| replay.by.is_none());
-        let nameless: Vec<Replay> = nameless.collect();
-        for Replay {
-            dead, lockspace, ..
-        } in nameless
-        {
-            let Some(by) = self.survivor(lockspace) else {
-                continue;
-            };
+    /// Assigns each of these journals to a survivor, if there is one. No other journal can be unassigned while a live
+    /// session has its lockspace open (`replays-in-shape`).
+    pub(super) fn name_replayers(
+        &mut self,
+        journals: BTreeSet<(SessionId, LockspaceId)>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let mut nameless = Vec::new();
+        let mut survivors = Survivors::default();
+        for (dead, lockspace) in journals {
+            let by = survivors.choose(self, lockspace);
             if let Some(known) = self.sessions.get_mut(&dead)
-                && let Phase::Fenced { replays, .. } = &mut known.phase
+                && let SessionPhase::Fenced { replays, .. } = &mut known.phase
             {
-                let by = Some(by);
-                replays.insert(lockspace, by);
-                effects.push(Effect::ReplayWanted(Replay {
-                    dead,
-                    lockspace,
-                    by,
-                }));
+                match replays.insert(lockspace, by).flatten() {
+                    Some(before) => self.indexes.named.remove(&(before, lockspace, dead)),
+                    None => self.indexes.nameless.remove(&(lockspace, dead)),
+                };
+            }
+            let wanted = Effect::ReplayWanted(Replay {
+                dead,
+                lockspace,
+                by,
+            });
+            if let Some(by) = by {
+                self.indexes.named.insert((by, lockspace, dead));
+                effects.push(wanted);
+            } else {
+                self.indexes.nameless.insert((lockspace, dead));
+                nameless.push(wanted);
             }
         }
+        effects.append(&mut nameless);
     }
 
-    fn survivor(&self, lockspace: LockspaceId) -> Option<SessionId> {
-        let mut owed: BTreeMap<SessionId, usize> = BTreeMap::new();
-        for by in self.replays_wanted().filter_map(|replay| replay.by) {
-            *owed.entry(by).or_default() += 1;
-        }
-        let members = self.lockspaces.get(&lockspace)?.sessions.iter().copied();
-        members
-            .filter(|&member| self.live(member).is_ok())
-            .min_by_key(|member| owed.get(member).copied().unwrap_or(0))
-    }
-
-    /// Whether this live session was named for this replay.
+    /// Checks that `by` is live and assigned to this replay.
     fn named(
         &self,
         NamedReplay {
@@ -303,10 +281,11 @@ impl ClusterState {
         let Some(known) = self.sessions.get_mut(&dead) else {
             return Err(CommandRefusal::NoSuchReplay);
         };
-        let Phase::Fenced { replays, .. } = &mut known.phase else {
+        let SessionPhase::Fenced { replays, .. } = &mut known.phase else {
             return Err(CommandRefusal::NoSuchReplay);
         };
         replays.remove(&lockspace);
+        self.indexes.named.remove(&(replay.by, lockspace, dead));
         if replays.is_empty() {
             self.purge(dead, true, effects);
         } else {
@@ -323,5 +302,43 @@ impl ClusterState {
     ) -> Result<Reply, CommandRefusal> {
         self.named(replay)?;
         self.expire(at, replay.by, Death::ReplayFailed, effects)
+    }
+}
+
+/// The live sessions of each lockspace, and how many replays each owes. One log entry may assign thousands of journals;
+/// with this cache it scans each lockspace only once.
+#[derive(Default)]
+struct Survivors {
+    /// Ordered by the session's replay count at insertion, which may have grown since.
+    queues: BTreeMap<LockspaceId, BinaryHeap<Reverse<(usize, SessionId)>>>,
+    chosen: BTreeMap<SessionId, usize>,
+}
+
+impl Survivors {
+    /// Chooses the lockspace's live session with the fewest replays. The oldest wins a tie.
+    fn choose(&mut self, state: &ClusterState, lockspace: LockspaceId) -> Option<SessionId> {
+        let queue = self.queues.entry(lockspace).or_insert_with(|| {
+            // All three are ordered by session, so one pass over each is enough.
+            let mut members = state.lockspaces[&lockspace].sessions.iter().peekable();
+            let mut named = state.indexes.named.iter().map(|&(by, ..)| by).peekable();
+            let sessions = state.sessions.iter();
+            let live =
+                sessions.filter(|(id, one)| members.next_if_eq(id).is_some() && one.is_live());
+            let owing = live.map(|(&id, _)| {
+                let passed = iter::from_fn(|| named.next_if(|&by| by <= id));
+                Reverse((passed.filter(|&by| by == id).count(), id))
+            });
+            owing.collect()
+        });
+        loop {
+            let mut first = queue.peek_mut()?;
+            let Reverse((owed, session)) = *first;
+            let owes = self.chosen.entry(session).or_insert(owed);
+            if *owes == owed {
+                *owes += 1;
+                return Some(session);
+            }
+            *first = Reverse((*owes, session));
+        }
     }
 }

@@ -1,20 +1,20 @@
-//! What is true of a cluster's state between two entries of the log.
+//! The invariants of the cluster's state, which hold between any two log entries.
 //!
 //! | name | statement | who relies on it |
 //! |---|---|---|
-//! | one-master-that-runs | a slot's master is a running process; only a slot with one is served; a table that is on its way comes from one | whoever is sent to it |
-//! | no-slot-without-master | where a server runs, every slot has a master, unless its epochs have run out | requests, which would wait for ever |
-//! | even-when-settled | where nothing moves, recovers or is due to move, no server has two slots more than another, and one that leaves has none | load |
-//! | few-moves | as many tables are on their way as may be | requests, which wait meanwhile |
-//! | numbers-are-fresh | sessions, lockspaces, processes and entries have numbers below the next | all that outlives them: tokens, claims, messages |
-//! | one-of-each | no two processes have one incarnation, no two sessions one nonce, no two lockspaces one name or one base, those that ended and are remembered among them | joining and opening twice; tokens, which go on with the name |
-//! | lockspaces-have-sessions | a lockspace has a session, and each is known | purges: a lockspace ends with its last |
-//! | replays-in-shape | a fenced session is in those lockspaces whose journals wait, and no other; each wants replay; who is named has it open and is not fenced; nobody is named only where no live session has it open | the one who replays, and all who wait |
-//! | versions-in-common | every server that ever started speaks the newest version that all speak | commands |
+//! | one-master-that-runs | masters and senders of tables are running; a served slot has a master | routing |
+//! | no-slot-without-master | if a server runs, every slot with epochs left has a master | requests, which would hang |
+//! | even-when-settled | with no move or recovery active or due, slot counts differ by at most one, and leaving servers have none | load balance |
+//! | few-moves | at most `MOVES_MAX` tables are in transit | requests, which wait meanwhile |
+//! | numbers-are-fresh | session, lockspace, incarnation and log ids are below the next one | tokens, claims and messages, which outlive them |
+//! | one-of-each | incarnations, session nonces, and the names and bases of open or remembered lockspaces are unique | repeated joins and opens; tokens, which follow the name |
+//! | lockspaces-have-sessions | every lockspace has sessions, and all of them exist | purges: a lockspace ends with its last session |
+//! | replays-in-shape | a fenced session is in exactly the lockspaces with its pending replays, and these use journals; a replayer has the lockspace open and is not fenced; a replay is unassigned only if no live session has it open | the replayer and all waiters |
+//! | versions-in-common | every server that ever started supports the cluster's protocol version | commands |
 //! | within-limits | no count is above its limit | the servers' memory |
 //!
-//! [`check_step`] has what is true of two states, one after the other: epochs, numbers and phases only
-//! grow, and a slot whose master changed is in a later epoch.
+//! [`check_step`] checks two successive states: epochs, ids and phases only grow, and a slot whose master changed is in
+//! a later epoch.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -25,12 +25,12 @@ use super::limits::{
     ENDED_LOCKSPACES_MAX, EPOCH_MAX, LOCKSPACES_MAX, LOCKSPACES_OF_SESSION_MAX, MOVES_MAX,
     SERVERS_MAX, SESSIONS_MAX,
 };
-use super::sessions::Phase;
+use super::sessions::SessionPhase;
 use super::slots::{Master, Origin};
 use super::{ClusterState, EndedLockspace, Replay, Session};
 use crate::ids::{GENERATION_MAX, LockspaceBase, LockspaceId, SessionId};
-use crate::invariants::Violation;
 use crate::slot::{SLOTS, SlotId};
+use crate::violation::Violation;
 
 type Checked = Result<(), Violation>;
 
@@ -38,10 +38,7 @@ fn broken(property: &'static str, detail: String) -> Checked {
     Err(Violation { property, detail })
 }
 
-/// Checks everything; the time is that of walking it all a few times.
-///
-/// # Errors
-/// The first property found broken.
+/// Checks all invariants and returns the first violation. Costs a few passes over the whole state.
 pub fn check(state: &ClusterState) -> Checked {
     within_limits(state)?;
     one_master_that_runs(state)?;
@@ -94,7 +91,7 @@ fn one_master_that_runs(state: &ClusterState) -> Checked {
             Origin::Planned { from } => slot.serving || running.contains(&from),
             Origin::Lost => true,
         };
-        // A table goes to somebody.
+        // A planned move needs a destination.
         let nowhere = slot.master.is_none() && slot.origin != Origin::Lost;
         if !master_runs || served || !from_runs || nowhere {
             return broken("one-master-that-runs", format!("slot {id}: {slot:?}"));
@@ -147,8 +144,8 @@ fn numbers_are_fresh(state: &ClusterState) -> Checked {
     let property = "numbers-are-fresh";
     for (id, session) in &state.sessions {
         let died = match session.phase {
-            Phase::Live => session.joined,
-            Phase::Dead { at, .. } | Phase::Fenced { at, .. } => at,
+            SessionPhase::Live => session.joined,
+            SessionPhase::Dead { at, .. } | SessionPhase::Fenced { at, .. } => at,
         };
         let in_order = session.joined <= died && died <= state.applied;
         if *id >= state.session_next || !in_order {
@@ -193,7 +190,7 @@ fn lockspace_numbers_are_fresh(state: &ClusterState) -> Checked {
     }
 }
 
-/// Something that there is twice.
+/// Returns the first duplicate.
 fn twice<T: Ord>(all: impl Iterator<Item = T>) -> Option<T> {
     let mut seen = BTreeSet::new();
     for each in all {
@@ -239,7 +236,7 @@ fn lockspaces_have_sessions(state: &ClusterState) -> Checked {
 fn replays_in_shape(state: &ClusterState) -> Checked {
     let property = "replays-in-shape";
     for (&id, session) in &state.sessions {
-        let Phase::Fenced { replays, .. } = &session.phase else {
+        let SessionPhase::Fenced { replays, .. } = &session.phase else {
             continue;
         };
         let open: BTreeSet<_> = state.lockspaces_of(id).collect();
@@ -263,7 +260,7 @@ fn replay_in_shape(state: &ClusterState, replay: &Replay) -> bool {
     let session = |id: &SessionId| state.sessions.get(id);
     let named = match replay.by {
         Some(by) => {
-            let fenced = |one: &Session| matches!(one.phase, Phase::Fenced { .. });
+            let fenced = |one: &Session| matches!(one.phase, SessionPhase::Fenced { .. });
             by != replay.dead
                 && lockspace.sessions.contains(&by)
                 && session(&by).is_some_and(|one| !fenced(one))
@@ -293,10 +290,7 @@ fn versions_in_common(state: &ClusterState) -> Checked {
     }
 }
 
-/// Checks what is true of a state and one that came after it.
-///
-/// # Errors
-/// What went back.
+/// Checks that no epoch, id or phase went backwards between two states.
 pub fn check_step(before: &ClusterState, after: &ClusterState) -> Checked {
     let property = "only-grows";
     let numbers = |state: &ClusterState| {
@@ -318,16 +312,16 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Checked {
         let (was, is) = (before.slot(id), after.slot(id));
         let same = was.epoch == is.epoch;
         let moved = was.master != is.master || (was.serving && !is.serving);
-        // In its last epoch a slot is left by its master.
+        // In its last epoch, a slot loses its master without getting a new epoch.
         let allowed = !moved || is.epoch == EPOCH_MAX;
         if is.epoch < was.epoch || (same && !allowed) {
             return broken(property, format!("slot {id}: {was:?}, then {is:?}"));
         }
     }
     let phase = |session: &Session| match session.phase {
-        Phase::Live => 0,
-        Phase::Dead { .. } => 1,
-        Phase::Fenced { .. } => 2,
+        SessionPhase::Live => 0,
+        SessionPhase::Dead { .. } => 1,
+        SessionPhase::Fenced { .. } => 2,
     };
     for (id, is) in &after.sessions {
         let back = match before.sessions.get(id) {

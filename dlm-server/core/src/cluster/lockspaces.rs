@@ -48,11 +48,8 @@ pub struct Lockspace {
 impl ClusterState {
     /// The lockspaces that a session has open, in order.
     pub fn lockspaces_of(&self, session: SessionId) -> impl Iterator<Item = LockspaceId> {
-        let open = move |lockspace: &Lockspace| lockspace.sessions.contains(&session);
-        self.lockspaces
-            .iter()
-            .filter(move |(_, lockspace)| open(lockspace))
-            .map(|(&id, _)| id)
+        let from = self.indexes.open.range((session, LockspaceId(0))..);
+        from.map_while(move |&(of, lockspace)| (of == session).then_some(lockspace))
     }
 
     pub(super) fn open_lockspace(
@@ -83,11 +80,14 @@ impl ClusterState {
         };
         let options = lockspace.options;
         if lockspace.sessions.insert(session) {
+            self.indexes.open.insert((session, id));
             effects.push(Effect::LockspaceOpened {
                 session,
                 lockspace: id,
             });
-            self.name_replayers(effects);
+            let nameless = self.indexes.nameless.range((id, SessionId(0))..);
+            let nameless = nameless.map_while(|&(of, dead)| (of == id).then_some((dead, id)));
+            self.name_replayers(nameless.collect(), effects);
         }
         Ok(Reply::LockspaceOpened {
             lockspace: id,
@@ -152,6 +152,7 @@ impl ClusterState {
             return;
         };
         known.sessions.remove(&session);
+        self.indexes.open.remove(&(session, lockspace));
         if known.sessions.is_empty() {
             let ended = self.lockspaces.remove(&lockspace);
             if let Some(Lockspace { name, .. }) = ended {

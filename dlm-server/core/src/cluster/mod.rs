@@ -1,17 +1,19 @@
-//! The cluster's state, which Raft keeps the same on every server: who serves, who is a client, what is
-//! mastered where, and what becomes of the dead.
+//! The cluster's state, which Raft replicates to every server: servers, sessions, slot assignments, and the recovery of
+//! dead sessions.
 //!
-//! Locks are not in it. They live with the master of their slot and are made anew from what clients hold
-//! when it is lost; what is here changes when servers and clients come and go.
+//! It contains no locks. A slot's master keeps those, and they are rebuilt from the clients' claims if it is lost. This
+//! state changes when servers and clients come and go.
 //!
-//! [`ClusterState::apply`] takes one entry of the log, answers whoever proposed it, and says what is
-//! different from now on. It has no clock: leases are counted by the leader, which proposes what came of
-//! them. Two states that took the same entries are equal, and have had the same effects.
+//! [`ClusterState::apply`] takes one log entry and produces a reply for the proposer and a list of effects. It reads no
+//! clock: the leader times the leases and proposes their expiry. The same entries always produce the same state and the
+//! same effects.
 //!
-//! How to read it: [`Command`] and [`Effect`] first, then `servers`, `slots`, `sessions`, `fencing` and
-//! `lockspaces`, each of which applies its own commands; `numbers` has what is remembered of lockspaces
-//! that ended; [`invariants`] says what is always true,
-//! [`timing`] how long everything takes.
+//! Read [`Command`] and [`Effect`] first, then `servers`, `slots`, `sessions`, `fencing` and `lockspaces`, each of
+//! which applies its own commands. `numbers` remembers ended lockspaces, [`invariants`] checks the state, and
+//! [`timing`] has all durations.
+//!
+//! Those files import each other because they are one `impl ClusterState`: each defines the part of the state
+//! that it changes, and the commands and effects name those parts.
 //!
 //! ```
 //! use dlm_core::cluster::{ClusterState, Command, Endpoint, Reply, Role, ServerStarted, Versions};
@@ -38,6 +40,7 @@
 mod command;
 mod effect;
 mod fencing;
+mod indexes;
 pub mod invariants;
 pub mod limits;
 mod lockspaces;
@@ -60,7 +63,7 @@ pub use fencing::{Fence, FenceNeed, FenceOutcome, Fenced, Replay, ReplayOrder, R
 pub use lockspaces::{ClusterOptions, Lockspace};
 pub use numbers::{EndedLockspace, LockspaceNumbers};
 pub use servers::{Life, Process, Role, Server, Versions};
-pub use sessions::{Death, Phase, Session};
+pub use sessions::{Death, Session, SessionPhase};
 pub use slots::{Master, Origin, Recovery, Slot};
 pub use text::{
     ENDPOINT_BYTES_MAX, Endpoint, NAME_BYTES_MAX, Name, REASON_BYTES_MAX, Reason, Text, TextRefusal,
@@ -68,9 +71,17 @@ pub use text::{
 pub use timing::{Timing, TimingRule};
 
 use crate::ids::{LockspaceId, LogIndex, ServerId, SessionId};
-use crate::invariants::Violation;
 use crate::slot::SLOTS;
+use crate::violation::Violation;
+use indexes::Indexes;
 use limits::{FORCED_EPOCHS, FORCED_GENERATIONS, FORCED_SESSIONS};
+
+#[doc(hidden)]
+pub use SessionPhase as Phase;
+
+/// Debug builds check the state after every entry, up to this many sessions. With thousands, the check would take so
+/// long that leases expire.
+const CHECKED_SESSIONS_MAX: usize = 64;
 
 /// The state after some entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,22 +93,20 @@ pub struct ClusterState {
     sessions: BTreeMap<SessionId, Session>,
     lockspaces: BTreeMap<LockspaceId, Lockspace>,
     slots: Vec<Slot>,
+    indexes: Indexes,
 }
 
-/// A state taken apart, as a snapshot has it.
+/// The parts of the state that a snapshot stores.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parts {
-    /// The last entry in it.
+    /// The last applied entry.
     pub applied: LogIndex,
-    /// The number of the next session; none at or above it was given out.
+    /// The next session id. All ids issued so far are lower.
     pub session_next: SessionId,
-    /// Which numbers lockspaces have had, and the names of those that ended.
+    /// The lockspace ids issued so far, and the names of ended lockspaces.
     pub numbers: LockspaceNumbers,
-    /// The servers.
     pub servers: BTreeMap<ServerId, Server>,
-    /// The sessions.
     pub sessions: BTreeMap<SessionId, Session>,
-    /// The lockspaces.
     pub lockspaces: BTreeMap<LockspaceId, Lockspace>,
     /// All slots, in order.
     pub slots: Vec<Slot>,
@@ -110,7 +119,7 @@ impl Default for ClusterState {
 }
 
 impl ClusterState {
-    /// The state before the first entry.
+    /// Creates the state before the first entry.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -121,10 +130,11 @@ impl ClusterState {
             sessions: BTreeMap::new(),
             lockspaces: BTreeMap::new(),
             slots: vec![Slot::NEW; SLOTS.into()],
+            indexes: Indexes::default(),
         }
     }
 
-    /// Takes the state apart.
+    /// Copies the state for a snapshot.
     #[must_use]
     pub fn parts(&self) -> Parts {
         let state = self.clone();
@@ -139,12 +149,12 @@ impl ClusterState {
         }
     }
 
-    /// Puts a state together.
+    /// Restores a state from a snapshot.
     ///
-    /// # Errors
-    /// The first property of [`invariants`] that it does not have: it was no state of this program.
+    /// Fails with the first violation of the [`invariants`], which means that this program did not produce the state.
     pub fn from_parts(parts: Parts) -> Result<Self, Violation> {
         let state = Self {
+            indexes: Indexes::of(&parts.sessions, &parts.lockspaces),
             applied: parts.applied,
             session_next: parts.session_next,
             numbers: parts.numbers,
@@ -157,44 +167,42 @@ impl ClusterState {
         Ok(state)
     }
 
-    /// The last entry in it: what it says of slots is as of then.
+    /// Returns the index of the last applied entry. The slot assignments are as of that entry.
     #[must_use]
     pub const fn applied(&self) -> LogIndex {
         self.applied
     }
 
-    /// The servers by number.
     #[must_use]
     pub const fn servers(&self) -> &BTreeMap<ServerId, Server> {
         &self.servers
     }
 
-    /// The sessions by number, dead ones included until they are purged.
+    /// Returns the sessions, including dead ones that are not purged yet.
     #[must_use]
     pub const fn sessions(&self) -> &BTreeMap<SessionId, Session> {
         &self.sessions
     }
 
-    /// The lockspaces by number.
     #[must_use]
     pub const fn lockspaces(&self) -> &BTreeMap<LockspaceId, Lockspace> {
         &self.lockspaces
     }
 
-    /// The number that the next session gets. None at or above it was given out.
+    /// Returns the next session id. All ids issued so far are lower.
     #[must_use]
     pub const fn session_next(&self) -> SessionId {
         self.session_next
     }
 
-    /// Which numbers lockspaces have had, and the names of those that ended.
+    /// Returns the lockspace ids issued so far, and the names of ended lockspaces.
     #[must_use]
     pub const fn lockspace_numbers(&self) -> &LockspaceNumbers {
         &self.numbers
     }
 
-    /// Applies the entry at `at`, appends what is different from now on, and says what the proposer is
-    /// answered. Entries come in order; one that was applied before changes nothing.
+    /// Applies the entry at `at`, appends its effects, and returns the reply for the proposer. Entries must come in
+    /// order; one that was already applied changes nothing.
     pub fn apply(&mut self, at: LogIndex, command: Command, effects: &mut Vec<Effect>) -> Reply {
         if at <= self.applied {
             return Reply::Refused(CommandRefusal::Applied);
@@ -208,7 +216,10 @@ impl ClusterState {
                 "refused ({why}), but not without effect"
             );
         }
-        debug_assert_eq!(invariants::check(self), Ok(()));
+        if self.sessions.len() <= CHECKED_SESSIONS_MAX {
+            debug_assert_eq!(invariants::check(self), Ok(()));
+            debug_assert_eq!(self.indexes, Indexes::of(&self.sessions, &self.lockspaces));
+        }
         reply.unwrap_or_else(Reply::Refused)
     }
 

@@ -1,4 +1,4 @@
-//! The sessions: how they join, end and die. What becomes of a dead one is in `fencing`.
+//! How sessions join, end and die. `fencing` handles them after their death.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -15,41 +15,38 @@ use crate::ids::{LockspaceId, LogIndex, SessionId};
 /// A client of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
-    /// What the client chose for it, so that joining twice is joining once.
+    /// Chosen by the client; makes joining idempotent.
     pub nonce: u128,
-    /// What people call it; several may have one name.
+    /// A display name, not necessarily unique.
     pub name: Name,
-    /// The entry that made it.
+    /// The log entry that created it.
     pub joined: LogIndex,
-    /// The version of the protocol that it speaks.
+    /// The negotiated protocol version.
     pub version: u32,
-    /// How far it is.
-    pub phase: Phase,
+    pub phase: SessionPhase,
 }
 
-/// How far a session is. It goes forward only; from the last phase it is removed.
+/// A session's life cycle. It only moves forward, and ends with the session's removal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum SessionPhase {
     /// It renews its lease.
     Live,
-    /// It is dead, and nothing is known of what it still does: it is being fenced.
+    /// It is declared dead but may still be active, so it is being fenced.
     Dead {
         /// The entry that declared it dead.
         at: LogIndex,
-        /// Why.
         why: Death,
-        /// What came of its fence so far.
+        /// The failed attempts so far.
         fence: Fence,
     },
-    /// It is fenced, and journals of it are to be replayed.
+    /// It is fenced, and its journals await replay.
     Fenced {
         /// The entry that declared it dead.
         at: LogIndex,
-        /// Why.
         why: Death,
-        /// What makes sure that it does nothing any more.
+        /// How it was fenced.
         fenced: Fenced,
-        /// Which lockspaces' journals, and who was named for each. It has no other lockspace left.
+        /// The pending replays. The session is in no other lockspace.
         replays: Replays,
     },
 }
@@ -59,19 +56,19 @@ pub enum Phase {
 pub enum Death {
     /// It did not renew its lease.
     LeaseRanOut,
-    /// Somebody who looks after the cluster evicted it.
+    /// An operator evicted it.
     Evicted,
-    /// It did not say in time what it holds in a slot that recovers.
+    /// It did not send its claims for a recovering slot in time.
     NotReasserted,
     /// It did not answer blocking callbacks in time.
     NotAnswering,
-    /// It claimed what cannot be true, or what excludes a newer grant of another.
+    /// It sent an invalid claim, or one that conflicts with a newer grant.
     Contradicted,
-    /// It did not replay a journal for which it was named.
+    /// It did not replay a journal assigned to it.
     ReplayFailed,
-    /// The client said itself that it was over.
+    /// Its client declared it ended.
     Attested,
-    /// It lived when new epochs were forced, and may have ended in entries that were lost.
+    /// It was live when new epochs were forced, and a lost log entry may have ended it.
     Forced,
 }
 
@@ -91,15 +88,14 @@ impl fmt::Display for Death {
 }
 
 impl Session {
-    /// Whether it lives.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.phase == Phase::Live
+        self.phase == SessionPhase::Live
     }
 }
 
 impl ClusterState {
-    /// A live session.
+    /// Returns the session if it is live.
     pub(super) fn live(&self, session: SessionId) -> Result<&Session, CommandRefusal> {
         match self.sessions.get(&session) {
             None => Err(CommandRefusal::NoSuchSession),
@@ -108,10 +104,10 @@ impl ClusterState {
         }
     }
 
-    /// The newest version that all running servers and the client speak.
+    /// Returns the newest protocol version that the servers and the client all support.
     fn version_with(&self, theirs: Versions) -> Result<u32, CommandRefusal> {
         let Some(ours) = self.versions() else {
-            // The leader that proposed this runs, but may not be announced yet.
+            // The leader that proposed this is running, but its `ServerStarted` may not be applied yet.
             return Err(CommandRefusal::NotRunning);
         };
         let newest = ours.max.min(theirs.max);
@@ -134,10 +130,10 @@ impl ClusterState {
             versions,
             attests,
         } = join;
-        let mut known = self.sessions.iter();
-        if let Some((&session, known)) = known.find(|(_, known)| known.nonce == nonce) {
+        if let Some(&session) = self.indexes.by_nonce.get(&nonce) {
+            let known = &self.sessions[&session];
             return match known.phase {
-                Phase::Live => Ok(Reply::Joined {
+                SessionPhase::Live => Ok(Reply::Joined {
                     session,
                     joined: known.joined,
                     version: known.version,
@@ -160,9 +156,10 @@ impl ClusterState {
                 name,
                 joined: at,
                 version,
-                phase: Phase::Live,
+                phase: SessionPhase::Live,
             },
         );
+        self.indexes.by_nonce.insert(nonce, session);
         effects.push(Effect::SessionJoined { session });
         if let Some(earlier) = attested {
             self.attest(at, earlier, effects);
@@ -174,7 +171,7 @@ impl ClusterState {
         })
     }
 
-    /// The session that is attested, where its fence is still of interest to anybody.
+    /// Returns the attested session, unless it is already fenced or purged.
     fn attestable(&self, attests: Option<Attest>) -> Result<Option<SessionId>, CommandRefusal> {
         let Some(Attest { session, nonce }) = attests else {
             return Ok(None);
@@ -183,20 +180,20 @@ impl ClusterState {
             None => Ok(None),
             Some(known) if known.nonce != nonce => Err(CommandRefusal::NotYours),
             Some(known) => Ok(match known.phase {
-                Phase::Live | Phase::Dead { .. } => Some(session),
-                Phase::Fenced { .. } => None,
+                SessionPhase::Live | SessionPhase::Dead { .. } => Some(session),
+                SessionPhase::Fenced { .. } => None,
             }),
         }
     }
 
-    /// The client's word takes the place of the fence.
+    /// Accepts the client's attestation in place of a fence.
     fn attest(&mut self, at: LogIndex, session: SessionId, effects: &mut Vec<Effect>) {
         let why = Death::Attested;
         if let Some(known) = self.sessions.get_mut(&session)
             && known.is_live()
         {
             let fence = Fence::default();
-            known.phase = Phase::Dead { at, why, fence };
+            known.phase = SessionPhase::Dead { at, why, fence };
             effects.push(Effect::SessionDied { session, why });
         }
         self.fenced(session, Fenced::Attested, effects);
@@ -214,8 +211,8 @@ impl ClusterState {
         if open.iter().any(owes) {
             return Err(CommandRefusal::ReplayOwed);
         }
-        // Who means to leave has given up its locks before. What it still has in PW or EX it may have been
-        // writing under, and nobody else can tell: as when a node leaves in fs/dlm, those values are not valid.
+        // A session that leaves cleanly releases its locks first. It may have been writing under any PW or EX lock that
+        // remains, so those values become invalid, as when a node leaves in fs/dlm.
         self.purge(session, true, effects);
         Ok(Reply::Done)
     }
@@ -230,8 +227,9 @@ impl ClusterState {
         self.live(session)?;
         if let Some(known) = self.sessions.get_mut(&session) {
             let fence = Fence::default();
-            known.phase = Phase::Dead { at, why, fence };
+            known.phase = SessionPhase::Dead { at, why, fence };
         }
+        self.indexes.dead.insert(session);
         effects.push(Effect::SessionDied { session, why });
         effects.push(Effect::FenceWanted {
             session,
@@ -240,9 +238,11 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
-    /// Removes a session and all it has open.
+    /// Removes a session from the cluster and from all its lockspaces.
     pub(super) fn purge(&mut self, session: SessionId, dirty: bool, effects: &mut Vec<Effect>) {
-        self.sessions.remove(&session);
+        if let Some(purged) = self.sessions.remove(&session) {
+            self.indexes.by_nonce.remove(&purged.nonce);
+        }
         effects.push(Effect::SessionPurged { session, dirty });
         let open: Vec<LockspaceId> = self.lockspaces_of(session).collect();
         for lockspace in open {

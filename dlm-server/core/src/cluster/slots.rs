@@ -1,16 +1,16 @@
 //! Which server masters which slot.
 //!
-//! Three rules, and nothing else moves a slot:
+//! Slots move only by these three rules:
 //!
-//! 1. A slot whose master is lost goes at once to the server with the fewest slots, of several to the one
-//!    with the lowest number. Nothing else moves then. So does a slot whose table was on its way from a
-//!    server that is lost, but it stays where it was going to.
-//! 2. A server that has two slots more than another, or is leaving, gives some of them away by planned
-//!    moves, a few at a time ([`ClusterState::moves_due`]). The leader begins each.
-//! 3. Only a slot that is served is moved with its table. One that is recovering is not: a client that has
-//!    not answered yet would take the move for a planned one, and never answer.
+//! 1. If a master is lost, each of its slots goes at once to the server with the fewest slots (the lowest id wins a
+//!    tie). No other slot moves. A slot whose table was in transit from the lost server is recovered too, at its
+//!    planned destination.
+//! 2. A server that has two more slots than another, or is leaving, gives slots away by planned moves, a few at a time
+//!    ([`ClusterState::moves_due`]). The leader starts each move.
+//! 3. Only a served slot moves with its table. If a recovering slot did, a client that has not sent its claims yet
+//!    would see a planned move and never send them.
 //!
-//! Each move bumps the epoch, and so does going to no master at all, where no server runs.
+//! Each move increments the epoch, as does losing the master when no server is running.
 
 use alloc::vec::Vec;
 
@@ -25,36 +25,28 @@ use crate::slot::SlotId;
 /// A server's process, as the master of slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Master {
-    /// Which server.
     pub server: ServerId,
-    /// Which process of it.
     pub incarnation: Incarnation,
 }
 
-/// What a slot's master begins with.
+/// The source of a new master's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Origin {
-    /// With nothing: it asks the clients what they hold.
+    /// The master rebuilds it from the clients' claims.
     Lost,
-    /// With the table of the master before it, which may be itself where only the epoch changes.
-    Planned {
-        /// Which.
-        from: Master,
-    },
+    /// The previous master sends it. That is the same process if only the epoch changes.
+    Planned { from: Master },
 }
 
-/// One slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Slot {
-    /// Who masters it, where anybody does.
     pub master: Option<Master>,
-    /// How often it has had another.
+    /// Grows with every reassignment.
     pub epoch: Epoch,
-    /// The entry that began the epoch. Sessions that joined before have to answer for what they hold.
+    /// The entry that began the epoch. In a recovery, sessions that joined earlier must send claims.
     pub since: LogIndex,
-    /// What the master began with.
     pub origin: Origin,
-    /// Whether it has all of that, and serves.
+    /// Whether the master has the complete table and serves requests.
     pub serving: bool,
 }
 
@@ -68,7 +60,7 @@ impl Slot {
         serving: false,
     };
 
-    /// Whether the slot's table is on its way from one server to another.
+    /// Returns whether the slot's table is in transit between two servers.
     #[must_use]
     pub fn is_moving(&self) -> bool {
         match self.origin {
@@ -78,33 +70,32 @@ impl Slot {
     }
 }
 
-/// Whom the master of a slot that was lost asks, and what it must not give away.
+/// The sessions that a recovering slot's master must account for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// The live sessions that have to say what they hold.
+    /// The live sessions that must send claims.
     pub awaited: Vec<SessionId>,
-    /// The dead ones that are not purged, with the lockspaces in which they may hold anything: resources
-    /// there stay closed until they are. One that answered this master before it died holds what it said
-    /// and is none of them.
+    /// The unpurged dead sessions, with the lockspaces in which they may hold locks. Resources there stay closed until
+    /// the purge. This does not apply to a session that sent this master its claims before it died: it holds the locks
+    /// that it claimed.
     pub closed: Vec<(SessionId, Vec<LockspaceId>)>,
 }
 
-/// How many slots each server that may take some has, in the order of their numbers.
+/// The slot count of each server that may take slots, ordered by server id.
 type Loads = Vec<(Master, usize)>;
 
 impl ClusterState {
-    /// One slot.
     #[must_use]
     pub fn slot(&self, slot: SlotId) -> &Slot {
         &self.slots[slot.index()]
     }
 
-    /// All slots in order.
+    /// Returns all slots in order.
     pub fn slots(&self) -> impl Iterator<Item = (SlotId, &Slot)> {
         SlotId::all().zip(&self.slots)
     }
 
-    /// Whom the master of a slot of origin [`Origin::Lost`] asks, as of now.
+    /// Returns the sessions that the master of an [`Origin::Lost`] slot must account for, as of now.
     #[must_use]
     pub fn recovery_of(&self, slot: SlotId) -> Recovery {
         let since = self.slot(slot).since;
@@ -122,8 +113,8 @@ impl ClusterState {
         recovery
     }
 
-    /// The moves that would make the assignment even and empty the servers that leave, as many as may begin
-    /// now. The leader proposes [`Command::MoveSlot`](super::Command::MoveSlot) for each.
+    /// Returns as many moves as may start now to balance the slots and drain leaving servers. The leader proposes
+    /// [`Command::MoveSlot`](super::Command::MoveSlot) for each.
     #[must_use]
     pub fn moves_due(&self) -> Vec<(SlotId, Epoch, ServerId)> {
         let room = MOVES_MAX.saturating_sub(self.moves_under_way());
@@ -141,7 +132,7 @@ impl ClusterState {
         moves
     }
 
-    /// How many tables are on their way.
+    /// Counts the tables in transit.
     #[must_use]
     pub fn moves_under_way(&self) -> usize {
         self.slots.iter().filter(|slot| slot.is_moving()).count()
@@ -151,8 +142,8 @@ impl ClusterState {
         self.slots.clone()
     }
 
-    /// Whether a server may take slots: it runs, and it is not leaving. Where all that run are leaving,
-    /// they all may: a slot that is served by one of them is better than one that nobody serves.
+    /// Returns whether a server may take slots: it is running and not leaving. If all running servers are leaving, they
+    /// all may, because the slots would otherwise go unserved.
     pub(super) fn takes_slots(&self, server: ServerId) -> bool {
         let stays = |one: &super::Server| one.role != Role::Leaving && one.process().is_some();
         let Some(asked) = self.servers.get(&server) else {
@@ -171,13 +162,13 @@ impl ClusterState {
             .collect()
     }
 
-    /// The next move towards evenness: from a server that leaves, or from one with the most slots, to the
-    /// one with the fewest. A source without a slot that is served is passed over.
+    /// Picks the next move: from a leaving server, or else the one with the most slots, to the one with the fewest.
+    /// Skips a source that has no served slot.
     fn next_move(&self, slots: &[Slot]) -> Option<(SlotId, Master)> {
         let mut loads = self.loads(slots);
         let &(to, least) = loads.iter().min_by_key(|(_, count)| *count)?;
         loads.retain(|&(_, count)| count >= least + 2);
-        // Stable, so that of equal ones the lowest number comes first.
+        // The sort is stable, so the lowest id wins a tie.
         loads.sort_by_key(|&(_, count)| core::cmp::Reverse(count));
         let leaving = self.running().filter(|one| !self.takes_slots(one.server));
         let mut sources = leaving.chain(loads.into_iter().map(|(source, _)| source));
@@ -189,8 +180,8 @@ impl ClusterState {
         Some((slot, to))
     }
 
-    /// Gives a slot another master or epoch. One whose epochs have run out goes to nobody: its requests
-    /// wait for ever, which is better than a token that comes twice.
+    /// Gives a slot a new master or epoch. A slot that has run out of epochs gets no master: its requests wait forever,
+    /// which is safer than issuing a token twice.
     fn assign(
         &mut self,
         at: LogIndex,
@@ -218,7 +209,7 @@ impl ClusterState {
         });
     }
 
-    /// Gives a slot to the server with the fewest, which asks the clients; to nobody where none runs.
+    /// Assigns a slot for recovery to the server with the fewest slots. If no server is running, it gets no master.
     fn place(&mut self, at: LogIndex, id: SlotId, loads: &mut Loads, effects: &mut Vec<Effect>) {
         let least = loads.iter_mut().min_by_key(|(_, count)| *count);
         let master = least.map(|(master, count)| {
@@ -263,7 +254,7 @@ impl ClusterState {
         }
     }
 
-    /// A slot that is in this epoch, and can have one more.
+    /// Returns the slot if it is in this epoch and has another one left.
     fn slot_in(&self, id: SlotId, epoch: Epoch) -> Result<&Slot, CommandRefusal> {
         let slot = self.slot(id);
         if slot.epoch != epoch {
@@ -275,7 +266,7 @@ impl ClusterState {
         Ok(slot)
     }
 
-    /// A server's process that may take slots.
+    /// Returns the server's process if it may take slots.
     fn taker(&self, server: ServerId) -> Result<Master, CommandRefusal> {
         let mut running = self.running();
         running
@@ -356,7 +347,7 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
-    /// Takes every slot from its master and goes so many epochs on.
+    /// Takes every slot from its master and advances its epoch by `by`.
     pub(super) fn force_epochs(&mut self, at: LogIndex, by: u32, effects: &mut Vec<Effect>) {
         for id in SlotId::all() {
             let slot = &mut self.slots[id.index()];

@@ -1,11 +1,13 @@
 //! Text that people and programs give, bounded and printable: names, addresses, reasons.
 
 use alloc::string::String;
+use alloc::sync::Arc;
 use core::fmt;
 
-/// 1 to `BYTES_MAX` bytes of UTF-8 without control characters: it is printed as it is.
+/// 1 to `BYTES_MAX` bytes of UTF-8 without control characters: it is printed as it is. Copies share the
+/// bytes, because every slot map names an address 256 times.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Text<const BYTES_MAX: usize>(String);
+pub struct Text<const BYTES_MAX: usize>(Arc<str>);
 
 /// The most bytes in the name of a session or a lockspace (fs/dlm's `DLM_LOCKSPACE_LEN`).
 pub const NAME_BYTES_MAX: usize = 64;
@@ -69,7 +71,7 @@ impl<const BYTES_MAX: usize> Text<BYTES_MAX> {
         if text.chars().any(char::is_control) {
             return Err(TextRefusal::Character);
         }
-        Ok(Self(text))
+        Ok(Self(text.into()))
     }
 
     /// Makes one of any text: control characters become `?`, what is too long is cut, nothing becomes
@@ -87,7 +89,7 @@ impl<const BYTES_MAX: usize> Text<BYTES_MAX> {
         if taken.is_empty() {
             taken.push('?');
         }
-        Self(taken)
+        Self(taken.into())
     }
 
     /// The text.
@@ -99,7 +101,7 @@ impl<const BYTES_MAX: usize> Text<BYTES_MAX> {
 
 impl<const BYTES_MAX: usize> From<Text<BYTES_MAX>> for String {
     fn from(text: Text<BYTES_MAX>) -> Self {
-        text.0
+        text.as_str().into()
     }
 }
 

@@ -1,106 +1,100 @@
-//! How long everything takes: one place for all durations, and why they fit together.
+//! All durations of the cluster, and why they fit together.
 //!
-//! **Leases.** A renewal is acknowledged only after a round with a majority that began when it had arrived.
-//! Its holder counts from when it *sent* it, and stops a margin and the drift of clocks early; the leader
-//! counts from when it *acknowledged* it, and in full. The holder so stops at least the margin before the
-//! leader goes on without it, however long the messages took. A new leader begins everybody's lease anew.
-//! Leaders compare no times with each other.
+//! **Leases.** The leader acknowledges a renewal only after a majority round that began after the renewal arrived. The
+//! holder counts from when it *sent* the renewal, and subtracts a margin and the clock drift. The leader counts the
+//! full lease from when it *acknowledged* it. So the holder stops at least the margin before the leader continues
+//! without it, however long the messages took. A new leader restarts all leases; leaders never compare clocks.
 //!
-//! **A server is lost, and no client** (the aim: all its slots are served again within a second).
-//! Of a server that was not the leader, counted from its death:
+//! **A server fails, but no client does.** The goal is to serve all its slots again within a second. For a follower,
+//! counted from its death:
 //!
 //! - its last renewal was acknowledged at most a round later: 10 ms;
 //! - then its lease runs out at the leader: 350 ms, seen at the next tick: 10 ms;
-//! - one round of the log gives the slots to others: 10 ms;
-//! - clients hear of it and answer what they hold, and the masters' tables are filled: 100 ms.
+//! - one log round reassigns the slots: 10 ms;
+//! - clients get the new map and send their claims, and the masters rebuild their tables: 100 ms.
 //!
-//! That is 480 ms. Where it was the leader, another one comes first:
+//! That is 480 ms. If the leader dies, an election comes first:
 //!
-//! - the others miss its heartbeat for their longest patience: 500 ms, seen at the next tick: 10 ms;
-//! - two rounds elect one of them (the vote that is only asked for, and the one that counts): 20 ms;
-//! - it begins all leases anew, the dead server's too: 350 ms and a tick, 10 ms;
-//! - one round of the log, and the clients: 110 ms.
+//! - the followers wait for the longest election timeout: 500 ms, seen at the next tick: 10 ms;
+//! - two rounds (pre-vote and vote) elect a new leader: 20 ms;
+//! - it restarts all leases, including the dead server's: 350 ms and a tick, 10 ms;
+//! - one log round, and the claims: 110 ms.
 //!
-//! That is 1000 ms when everything is at its worst at once, 840 ms in the middle: of two others, one
-//! loses patience after 333 ms on average. Two that ask for votes at the same moment ask again, each after
-//! 50 to 150 ms of its own; that is made rare by the spread of 250 ms, and is not in the sum.
+//! That is 1000 ms in the worst case and 840 ms on average, because the first of two followers times out after 333 ms
+//! on average. After a split vote, each candidate retries after a random 50 to 150 ms. The 250 ms spread of the
+//! timeouts makes that rare, and the sum leaves it out.
 //!
-//! Both are measured by `failover`, with other faults: docs/failover.md. So is how often a lease runs out
-//! though nobody failed, because the machine has too much to do: not once in 20 s on two cores that eight
-//! busy processes used too.
+//! `failover` measures both cases and other faults; see docs/performance.md. It also measures how often a healthy
+//! server loses its lease to overload: not once in 20 s on two cores shared with eight busy processes.
 //!
-//! A session outlives that with ease: its last acknowledged keepalive was sent at most a period and a call
-//! before the server died, and the next one is answered when there is a leader again, even if the votes
-//! were split once.
+//! A session easily survives a failover. It sent its last acknowledged keepalive at most one interval and one call
+//! timeout before the server died, and the next is answered once there is a leader, even after one split vote.
 
 use crate::ids::Tick;
 
-/// Of so many microseconds, two clocks that run at different speeds differ by at most one. Quartz is off
-/// by 1/20000 at worst, and what disciplines a clock may slew it by 1/2000.
+/// Two clocks drift apart by at most one part in this many. Quartz is off by 1/20000 at worst, and time synchronization
+/// may slew a clock by 1/2000.
 pub const DRIFT_ONE_IN: u64 = 1000;
 
-/// What a round is taken to cost: a message there and back, with a synchronous write at the other end. It
-/// is an assumption. A quiet disk writes synchronously in well under a millisecond; one that is busy with
-/// other work was seen to take ten, and the sums are then too small by as much for each round.
+/// The assumed cost of a round: a round trip with a synchronous write at the far end. That write takes well under 1 ms
+/// on an idle disk, but 10 ms was measured on a busy one. The sums are then too small by that much per round.
 pub const ROUND_US: u64 = 10_000;
 
-/// What it is taken to cost that clients hear of a slot's new master, reach it and say what they hold; an
-/// assumption too.
+/// The assumed time for clients to learn of a slot's new master, connect to it and send their claims.
 pub const REASSERT_US: u64 = 100_000;
 
-/// The aim: how long nobody serves a slot after its master was killed.
+/// The target for how long a slot goes unserved after its master is killed.
 pub const FAILOVER_US_MAX: u64 = 1_000_000;
 
 /// All durations, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// How often a server looks at its clock.
+    /// How often a server checks its clock.
     pub tick_us: u64,
-    /// How often Raft's leader makes itself heard.
+    /// The Raft leader's heartbeat interval.
     pub heartbeat_us: u64,
-    /// The shortest patience of a follower that hears nothing.
+    /// The shortest election timeout.
     pub election_us_min: u64,
-    /// The longest; each patience is drawn between the two.
+    /// The longest election timeout. Each timeout is drawn at random between the two.
     pub election_us_max: u64,
     /// How long a server serves without another renewal.
     pub server_lease_us: u64,
-    /// How often it renews.
+    /// How often a server renews its lease.
     pub server_renewal_us: u64,
-    /// How much earlier than its lease it stops. It looks at the time once a tick.
+    /// How long before its lease expires a server stops serving. It checks the time once per tick.
     pub server_margin_us: u64,
     /// How long a session lives without another keepalive.
     pub session_lease_us: u64,
-    /// How often it sends one.
+    /// How often a session sends a keepalive.
     pub keepalive_us: u64,
-    /// How much earlier than its lease it ends: time for what was begun before to come to its end. It is
-    /// the fence where no command is configured.
+    /// How long before its lease expires a session ends, so that work in flight can finish. This is the only fence if
+    /// no command is configured.
     pub session_margin_us: u64,
-    /// How long a session that renews its lease may take to say what it holds in a slot that recovers;
-    /// then it is evicted. One that was stopped for less than its lease is in time.
+    /// How long a live session may take to send its claims for a recovering slot before it is evicted. A session that
+    /// was paused for less than its lease meets this deadline.
     pub reassert_us_max: u64,
-    /// How long it may leave a blocking callback unanswered; `None`: for ever, since a holder may be at
-    /// work for as long as it likes.
+    /// How long a session may leave a blocking callback unanswered. `None` means forever, since a holder may work for
+    /// as long as it likes.
     pub callback_us_max: Option<u64>,
     /// How long a table may be on its way to another server before the slot is recovered from clients.
     pub handover_us_max: u64,
-    /// How long a replay may take before the session named for it is fenced. Its lease says whether it lives;
-    /// this is for one that lives and does not get on. The largest journals of filesystems have a gigabyte,
-    /// which a slow disk takes minutes for; and with a shorter time than they need one survivor after the
-    /// other would be fenced, each of whom leaves a journal, too.
+    /// How long a replay may take before the assigned session is fenced. The lease detects a dead session; this detects
+    /// a live one that is stuck. The largest filesystem journals are a gigabyte, which takes minutes on a slow disk.
+    /// Too short a limit would fence one survivor after another, each leaving another journal.
     pub replay_us_max: u64,
-    /// How long the fence command may take; switching a machine's power takes up to a minute.
+    /// How long the fence command may take. Power-cycling a machine takes up to a minute.
     pub fence_us_max: u64,
     /// How long after a failed fence the next one begins.
     pub fence_retry_us: u64,
     /// How long a client waits for an answer to a call before it asks another server.
     pub call_us_max: u64,
-    /// How long after a broken stream the next one is tried, at first.
+    /// The initial delay before a client reconnects a broken stream.
     pub reconnect_us_min: u64,
-    /// The same after many failures.
+    /// The reconnect delay after many failures.
     pub reconnect_us_max: u64,
 }
 
-/// A rule that durations break, in words: what to change.
+/// The text of a rule that the durations violate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimingRule(pub &'static str);
 
@@ -113,7 +107,6 @@ impl core::fmt::Display for TimingRule {
 impl core::error::Error for TimingRule {}
 
 impl Timing {
-    /// What a cluster starts with.
     pub const DEFAULT: Self = Self {
         tick_us: 10_000,
         heartbeat_us: 50_000,
@@ -136,57 +129,52 @@ impl Timing {
         reconnect_us_max: 1_000_000,
     };
 
-    /// When a server whose renewal was acknowledged has to stop, on its own clock: counted from when it
-    /// sent it.
+    /// Returns when a server must stop, on its own clock, given when it sent its last acknowledged renewal.
     #[must_use]
     pub const fn server_stops(&self, sent: Tick) -> Tick {
         sent.plus(held_us(self.server_lease_us, self.server_margin_us))
     }
 
-    /// When the leader may go on without a server, on the leader's clock: counted from when it
-    /// acknowledged the renewal, or began to lead.
+    /// Returns when the leader may continue without a server, on the leader's clock. Counts from when it acknowledged
+    /// the renewal or became leader.
     #[must_use]
     pub const fn server_expires(&self, acknowledged: Tick) -> Tick {
         acknowledged.plus(self.server_lease_us)
     }
 
-    /// When a session whose keepalive was acknowledged ends, on its own clock: counted from when it sent
-    /// it.
+    /// Returns when a session ends, on its own clock, given when it sent its last acknowledged keepalive.
     #[must_use]
     pub const fn session_ends(&self, sent: Tick) -> Tick {
         sent.plus(held_us(self.session_lease_us, self.session_margin_us))
     }
 
-    /// When the leader may declare a session dead, on the leader's clock: counted from when it
-    /// acknowledged the keepalive, or began to lead.
+    /// Returns when the leader may declare a session dead, on the leader's clock. Counts from when it acknowledged the
+    /// keepalive or became leader.
     #[must_use]
     pub const fn session_expires(&self, acknowledged: Tick) -> Tick {
         acknowledged.plus(self.session_lease_us)
     }
 
-    /// How long a slot may have no master that serves after its server, which did not lead, was killed.
+    /// Returns the longest time that a follower's slots go unserved after it is killed.
     #[must_use]
     pub const fn failover_us(&self) -> u64 {
         // The last renewal's round, the lease, the tick that sees it, the round of the log, the clients.
         ROUND_US + self.server_lease_us + self.tick_us + ROUND_US + REASSERT_US
     }
 
-    /// The same where the server led, and no votes are split.
+    /// Returns the longest time that the leader's slots go unserved after it is killed, assuming no split vote.
     #[must_use]
     pub const fn failover_of_leader_us(&self) -> u64 {
         self.election_us() + self.server_lease_us + self.tick_us + ROUND_US + REASSERT_US
     }
 
-    /// How long after a leader's death there is another at the latest, where no votes are split.
+    /// Returns the longest time from a leader's death to its successor's election, assuming no split vote.
     #[must_use]
     pub const fn election_us(&self) -> u64 {
         self.election_us_max + self.tick_us + 2 * ROUND_US
     }
 
-    /// Whether the durations fit together.
-    ///
-    /// # Errors
-    /// The first rule that is broken.
+    /// Checks that the durations fit together, and returns the first violated rule.
     pub const fn check(&self) -> Result<(), TimingRule> {
         let broken = self.broken_by_servers();
         let broken = if broken.is_some() {
@@ -204,15 +192,14 @@ impl Timing {
         if self.tick_us == 0 || self.heartbeat_us < self.tick_us {
             return Some("a heartbeat is one tick or more, and a tick more than nothing");
         }
-        // One lost heartbeat, or one late by a tick or two, must not end a leader.
+        // A heartbeat that is lost, or late by a tick or two, must not depose the leader.
         if self.election_us_min < 3 * self.heartbeat_us {
             return Some("an election waits for three heartbeats or more");
         }
         if self.election_us_max < self.election_us_min + 10 * self.tick_us {
             return Some("elections are spread over ten ticks or more, or votes are split");
         }
-        // A server looks at its clock once a tick, and may have looked just before; then what it had
-        // begun to answer has to get out.
+        // The server may notice the deadline one tick late, and then needs time to send the replies in progress.
         if self.server_margin_us < 2 * self.tick_us {
             return Some("a server's margin is two ticks or more");
         }
@@ -225,8 +212,8 @@ impl Timing {
 
     const fn broken_by_sessions(&self) -> Option<&'static str> {
         let held_us = held_us(self.session_lease_us, self.session_margin_us);
-        // Sent a period before the leader died; an election, and one more after split votes; the call that
-        // was under way then is given up, and another one goes to the new leader.
+        // Worst case: the last keepalive was sent one interval before the leader died, the election is repeated after a
+        // split vote, the call in flight times out, and another goes to the new leader.
         let silence_us =
             self.keepalive_us + self.election_us() + self.election_us_max + 2 * self.call_us_max;
         if held_us < silence_us || self.keepalive_us == 0 {
@@ -251,8 +238,8 @@ impl Default for Timing {
     }
 }
 
-/// How long a holder relies on a lease after it sent the renewal. The leader's clock may run faster by
-/// one in [`DRIFT_ONE_IN`], so that its lease is over that much earlier by the holder's.
+/// Returns how long a holder relies on a lease after it sent the renewal. The leader's clock may run faster by one part
+/// in [`DRIFT_ONE_IN`], which shortens the lease by that much on the holder's clock.
 const fn held_us(lease_us: u64, margin_us: u64) -> u64 {
     let drift_us = lease_us.div_ceil(DRIFT_ONE_IN);
     lease_us.saturating_sub(margin_us).saturating_sub(drift_us)

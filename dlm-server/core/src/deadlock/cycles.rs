@@ -151,7 +151,7 @@ impl Adjacency {
                 .iter()
                 .map(|(&task, &(queued, _))| (task, queued))
                 .collect();
-            reached.append(&mut next);
+            reached.extend(next);
         }
         None
     }

@@ -2,29 +2,28 @@
 //!
 //! *On a node that reports*, a task that waits for a glock waits for
 //!
-//! - every local holder whose mode excludes its own;
-//! - local waiters before it whose mode excludes its own (the queue is served in order);
-//! - where no local waiter before it excludes it and the node's own lock queues at the server: whatever
-//!   that lock waits for there;
-//! - where the node's lock does not queue, and somebody holds the glock who is not in the way: that
-//!   holder. What keeps the waiter is a demotion that is due; it stands before whoever came later, and
-//!   it waits for every holder.
+//! - every local holder with a conflicting mode;
+//! - earlier local waiters with a conflicting mode (the queue is served in order);
+//! - everything that blocks the node's lock, if that lock is queued at the server and no earlier local waiter
+//!   conflicts;
+//! - every local holder, if the node's lock is not queued and no local task conflicts. The waiter is then blocked by a
+//!   pending demotion, which precedes later arrivals and waits for all holders.
 //!
-//! A local waiter whose node holds its lock and has no local holder at all is about to be served, or its
-//! node is about to ask: it waits for nobody.
+//! If the node holds its lock and has no local holder, the waiter is not blocked: the node is about to grant the glock
+//! or to send a request.
 //!
-//! *At the server*, a lock that queues waits for
+//! *At the server*, a queued lock waits for
 //!
-//! - every lock that holds a mode which excludes the one it wants (a converting lock holds its old mode);
-//! - the lock before it in the order of service (conversions, then new requests, each first come first
-//!   served), and others before it whose wanted mode excludes its own.
+//! - every lock that holds a conflicting mode (a converting lock holds its old mode);
+//! - its predecessor in the grant order (conversions, then new requests, each FIFO), and other earlier locks that
+//!   request a conflicting mode.
 //!
-//! Behind another session's lock stand its tasks. If the session reports, they are all its local holders:
-//! a node gives a mode up only when nobody holds the glock any more, in whatever state (an EX lock with a
-//! holder in SH keeps readers of other nodes out). If there are none the node gives the lock up by itself, and nobody is waited for, but where
-//! the lock converts: nothing can be given up before that ends, so that its first local waiter is waited
-//! for. A session that does not report is one task for each owner that its locks name; its locks conflict
-//! with each other as any two do.
+//! An edge to another session's lock leads to that session's tasks. If the session reports, these are all its local
+//! holders, because a node gives up a mode only when the glock has no holder in any state (an EX lock with an SH holder
+//! blocks readers on other nodes). Without holders the node releases the lock by itself, so there is no edge. The
+//! exception is a converting lock: the node can release nothing until the conversion ends, so the edge leads to its
+//! first local waiter. A session without a report counts as one task per lock owner, and its locks conflict with each
+//! other like any others.
 
 use alloc::vec::Vec;
 
@@ -34,25 +33,33 @@ use crate::ids::{SessionId, Tick};
 use crate::mode::Mode;
 use crate::resource::queue::ModeSet;
 
-/// The most edges that say "stands before it in the queue", for one wait: the nearest ones. With one for
-/// every pair, a queue of a thousand would have half a million. No cycle is lost by it: whoever stands
-/// before has an edge to those before him, and the one edge that the order of service needs, to the
-/// nearest, is always there.
+/// The maximum number of edges from one waiter to those ahead of it in the queue; the nearest are kept. With an edge
+/// for every pair, a queue of 1,000 would have half a million. No cycle is lost, because each waiter keeps the edge to
+/// its nearest predecessor, which has edges to its own predecessors.
 pub const QUEUED_EDGES_PER_WAIT_MAX: usize = 8;
 
-/// All edges, ordered by waiter, resource, holder, reason.
-pub(super) fn edges(now: Tick, resources: &[ResourceView], reports: &[NodeReport]) -> Vec<Edge> {
+/// Returns the edges, ordered by waiter, resource, holder and reason, and whether `max` was enough for all.
+pub(super) fn edges(
+    now: Tick,
+    resources: &[ResourceView],
+    reports: &[NodeReport],
+    max: usize,
+) -> (Vec<Edge>, bool) {
+    let mut resources: Vec<&ResourceView> = resources.iter().collect();
+    resources.sort_by_key(|resource| resource.locks.len());
     let reported = Reported::new(reports);
     let mut edges = Vec::new();
     for resource in resources {
-        let place = Place {
+        let place = ResourceContext {
             now,
             resource,
             reported: &reported,
+            max,
         };
         place.local_edges(&mut edges);
         place.server_edges(&mut edges);
     }
+    let is_whole = edges.len() <= max;
     let order = |e: &Edge| {
         (
             e.waiter,
@@ -68,17 +75,37 @@ pub(super) fn edges(now: Tick, resources: &[ResourceView], reports: &[NodeReport
         by_waiter.then_with(|| order(a).cmp(&order(b)))
     });
     edges.dedup_by(|a, b| a.name == b.name && order(a) == order(b));
-    edges
+    (edges, is_whole)
 }
 
-/// One resource, and what is known about it.
-struct Place<'a> {
+/// The inputs for computing one resource's edges.
+struct ResourceContext<'a> {
     now: Tick,
     resource: &'a ResourceView,
     reported: &'a Reported<'a>,
+    /// Further waits are skipped once there are more edges than this.
+    max: usize,
 }
 
-impl<'a> Place<'a> {
+/// For each mode, the ascending indexes of the locks that conflict with it. This makes the cost of a wait proportional
+/// to its edges, however long the queues are.
+#[derive(Default)]
+struct InTheWay {
+    holding: [Vec<usize>; Mode::ALL.len()],
+    /// Only locks queued ahead of the current one.
+    wanting: [Vec<(usize, Blocker)>; Mode::ALL.len()],
+    /// All locks queued ahead of the current one.
+    before: Vec<(usize, Blocker)>,
+}
+
+fn excluded_by(mode: Mode) -> impl Iterator<Item = usize> {
+    let excluded = Mode::ALL
+        .into_iter()
+        .filter(move |&other| !mode.compatible(other));
+    excluded.map(|other| other as usize)
+}
+
+impl<'a> ResourceContext<'a> {
     fn edge(&self, waiter: Waiter, blocker: Blocker, reason: Reason) -> Edge {
         Edge {
             waiter: waiter.task,
@@ -96,14 +123,14 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// The local queues of this resource's glock, by node.
+    /// Returns the local queues of this resource's glock, by node.
     fn nodes(&self) -> Option<&'a ByNode<'a>> {
         self.reported
             .queues
             .get(&(self.resource.lockspace, &self.resource.name))
     }
 
-    /// The local queue on the node whose lock this is: `None` where it does not report.
+    /// Returns a session's local queue, or `None` if the session has no report.
     fn local_queue(&self, session: SessionId) -> Option<&'a LocalQueue<'a>> {
         const NOBODY: &LocalQueue<'_> = &LocalQueue {
             granted: Vec::new(),
@@ -117,10 +144,13 @@ impl<'a> Place<'a> {
         })
     }
 
-    /// What tasks wait for on their own node.
+    /// Adds the edges between tasks of the same node.
     fn local_edges(&self, edges: &mut Vec<Edge>) {
         for (&session, queue) in self.nodes().into_iter().flatten() {
             for (index, waiting) in queue.waiting.iter().enumerate() {
+                if edges.len() > self.max {
+                    return;
+                }
                 let excludes = |other: &&&HolderReport| !other.mode.compatible(waiting.mode);
                 let waiter = Waiter::local(session, waiting);
                 let before = queue.waiting[..index].iter().rev().filter(excludes);
@@ -141,7 +171,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Whether the session has a lock here and it waits for nothing.
+    /// Returns whether the session has a granted lock here that is not converting.
     fn is_settled(&self, session: SessionId) -> bool {
         let mut own = self
             .resource
@@ -151,28 +181,42 @@ impl<'a> Place<'a> {
         own.next().is_some_and(|lock| lock.queue == Queue::Granted)
     }
 
-    /// What locks that queue at the server wait for, for the tasks behind them.
+    /// Adds the edges of the tasks whose locks are queued at the server.
     fn server_edges(&self, edges: &mut Vec<Edge>) {
-        for (index, lock) in self.resource.locks.iter().enumerate() {
+        let locks = &self.resource.locks;
+        if locks.iter().all(|lock| lock.requested.is_none()) {
+            return;
+        }
+        let mut way = InTheWay::default();
+        for (index, lock) in locks.iter().enumerate() {
+            for mode in lock.granted.into_iter().flat_map(excluded_by) {
+                way.holding[mode].push(index);
+            }
+        }
+        for (index, lock) in locks.iter().enumerate() {
             let Some(wants) = lock.requested else {
                 continue;
             };
-            let waiters = self.tasks_that_wait(lock, wants);
-            if waiters.is_empty() {
-                continue;
-            }
-            let blockers = self.blockers(index, wants);
-            for &waiter in &waiters {
+            let mut blockers = None;
+            for waiter in self.tasks_that_wait(lock, wants) {
+                if edges.len() > self.max {
+                    return;
+                }
+                let blockers = blockers.get_or_insert_with(|| self.blockers(index, wants, &way));
                 edges.extend(
                     blockers
                         .iter()
                         .map(|&(blocker, reason)| self.edge(waiter, blocker, reason)),
                 );
             }
+            if let Some(blocker) = self.first_waiter_behind(lock, wants) {
+                way.before.push((index, blocker));
+                excluded_by(wants).for_each(|mode| way.wanting[mode].push((index, blocker)));
+            }
         }
     }
 
-    /// The tasks that a lock's grant would serve.
+    /// Returns the tasks that granting this lock would unblock.
     fn tasks_that_wait(&self, lock: &LockView, wants: Mode) -> Vec<Waiter> {
         let Some(queue) = self.local_queue(lock.session) else {
             let task = Task {
@@ -201,49 +245,30 @@ impl<'a> Place<'a> {
         waiters
     }
 
-    /// What the lock at `index`, which queues for `wants`, waits for.
-    fn blockers(&self, index: usize, wants: Mode) -> Vec<(Blocker, Reason)> {
-        let lock = &self.resource.locks[index];
+    /// Returns the blockers of the lock at `index`, which is queued for `wants`.
+    fn blockers(&self, index: usize, wants: Mode, way: &InTheWay) -> Vec<(Blocker, Reason)> {
+        let locks = &self.resource.locks;
+        let counts =
+            |other: usize| other != index && !self.is_same_node(&locks[index], &locks[other]);
         let mut blockers = Vec::new();
-        for (other_index, other) in self.resource.locks.iter().enumerate() {
-            if other_index == index || self.is_same_node(lock, other) {
-                continue;
-            }
-            let Some(held) = other.granted else { continue };
-            if !held.compatible(wants) {
-                self.holders_behind(other, held, &mut blockers);
+        for &other in &way.holding[wants as usize] {
+            if let Some(held) = locks[other].granted.filter(|_| counts(other)) {
+                self.holders_behind(&locks[other], held, &mut blockers);
             }
         }
-        let first = self
-            .resource
-            .locks
-            .iter()
-            .position(|lock| lock.queue != Queue::Granted);
-        let before = &self.resource.locks[first.unwrap_or(index)..index];
-        let mut queued = 0;
-        for other in before
-            .iter()
-            .rev()
-            .filter(|other| !self.is_same_node(lock, other))
-        {
-            let Some(wanted) = other.requested else {
-                continue;
-            };
-            if queued > 0 && wanted.compatible(wants) {
-                continue;
-            }
-            if let Some(blocker) = self.first_waiter_behind(other, wanted) {
-                blockers.push((blocker, Reason::Queued));
-                queued += 1;
-            }
-            if queued == QUEUED_EDGES_PER_WAIT_MAX {
-                break;
-            }
+        if let Some(nearest) = way.before.iter().rfind(|(other, _)| counts(*other)) {
+            let further = way.wanting[wants as usize].iter().rev();
+            let further = further.filter(|(other, _)| *other < nearest.0 && counts(*other));
+            let queued = [nearest]
+                .into_iter()
+                .chain(further)
+                .take(QUEUED_EDGES_PER_WAIT_MAX);
+            blockers.extend(queued.map(|&(_, blocker)| (blocker, Reason::Queued)));
         }
         blockers
     }
 
-    /// The tasks behind a lock that holds `held`, which is in the way.
+    /// Appends the tasks that keep a blocking lock in mode `held`.
     fn holders_behind(&self, lock: &LockView, held: Mode, blockers: &mut Vec<(Blocker, Reason)>) {
         let Some(queue) = self.local_queue(lock.session) else {
             blockers.push((Blocker::silent(lock, held), Reason::Holds));
@@ -273,8 +298,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// The task that is served when a lock that queues for `wanted` is granted; `None` where its node
-    /// reports nobody who waits.
+    /// Returns the first task that granting this queued lock would unblock, or `None` if its node reports no waiter.
     fn first_waiter_behind(&self, lock: &LockView, wanted: Mode) -> Option<Blocker> {
         match self.local_queue(lock.session) {
             None => Some(Blocker::silent(lock, wanted)),
@@ -288,7 +312,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Whether both locks are of one node that reports: its local queue says who waits for whom there.
+    /// Returns whether both locks belong to one reporting node. Its local queue then determines the edges.
     fn is_same_node(&self, lock: &LockView, other: &LockView) -> bool {
         lock.session == other.session && self.reported.sessions.contains(&lock.session)
     }

@@ -1,18 +1,18 @@
-//! The properties of one resource.
+//! The invariants of one resource.
 
 use alloc::format;
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::{Checked, Violation};
 use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::mode::Mode;
 use crate::resource::queue::{ModeCounts, Queues};
-use crate::resource::{Lock, LockKey, Marks, Resource, ResourceKey};
+use crate::resource::{Lock, LockFlags, LockKey, Resource, ResourceKey};
 use crate::table::LockTable;
+use crate::violation::{Checked, Violation};
 
-/// What release builds check after every step, too: its cost does not depend on how many locks there are.
+/// Runs the constant-time checks, which follow every step even in release builds.
 pub(crate) fn check_always(table: &LockTable, place: ResourceKey) -> Checked {
     let resource = &table.resources[place];
     compatible_counts(resource)?;
@@ -46,7 +46,7 @@ pub(super) fn broken(
     })
 }
 
-/// As [`compatible_grants`], of the counts.
+/// Checks the same as [`compatible_grants`], using only the counts.
 fn compatible_counts(resource: &Resource) -> Checked {
     let excluded = |&mode: &Mode| resource.held.of(mode) > 0 && !resource.admits(mode, Some(mode));
     match Mode::ALL.into_iter().find(excluded) {
@@ -80,12 +80,11 @@ fn no_lost_waiter(table: &LockTable, resource: &Resource) -> Checked {
         return Ok(());
     };
     let lock = &table.locks[key];
-    // What came to stand there with HEADQUE is granted when something else happens, not before; and so is
-    // a lock in its alternative mode, if it was demoted to get there, or if another one that chose to wait
-    // in a deadlock stands behind it: it waits for itself then. What was adopted since it queued has
-    // other flags now, and is granted by them when something happens.
+    // These locks may be grantable and still wait for the next change on the resource: one that reached the head by
+    // HEADQUE; one that was adopted while queued, and so has new flags; and one that could get its alternative mode, if
+    // it was demoted or is deadlocked with a later conversion that chose to wait.
     let came_first = lock.flags.contains(RequestFlags::HEADQUE);
-    let came_first = came_first || lock.marks.contains(Marks::ADOPTED);
+    let came_first = came_first || lock.marks.contains(LockFlags::ADOPTED);
     let demoted = lock.status.contains(StatusFlags::DEMOTED);
     let withheld = demoted || resource.converting().out_of_turn > 0;
     let offer = resource.offer_queued(lock, true);
@@ -108,7 +107,7 @@ fn blockers_called(table: &LockTable, resource: &Resource) -> Checked {
     } = resource.queues();
     let may_deadlock = |key| {
         let Lock { flags, marks, .. } = &table.locks[key];
-        let out_of_turn = marks.intersects(Marks::OUT_OF_TURN | Marks::ADOPTED);
+        let out_of_turn = marks.intersects(LockFlags::OUT_OF_TURN | LockFlags::ADOPTED);
         flags.contains(RequestFlags::CONVDEADLK) || out_of_turn
     };
     if converting.list.iter(&table.locks).any(may_deadlock) {
@@ -125,7 +124,7 @@ fn blockers_called(table: &LockTable, resource: &Resource) -> Checked {
         } = &table.locks[key];
         let Some(mode) = *granted else { continue };
         let in_the_way = !converting.wanted.admit(mode) || !waiting.wanted.admit(mode);
-        let passed = marks.contains(Marks::PASSED);
+        let passed = marks.contains(LockFlags::PASSED);
         if in_the_way && !passed && *told == Mode::Nl {
             return broken(
                 "blockers-called",
@@ -178,7 +177,7 @@ fn queues_in_shape(table: &LockTable, place: ResourceKey) -> Checked {
     let resource = &table.resources[place];
     for queue in [Queue::Granted, Queue::Converting, Queue::Waiting] {
         let list = resource.list(queue);
-        // One more than it should have is enough to see a ring.
+        // One extra element is enough to detect a cycle in the list.
         let keys: Vec<LockKey> = list.iter(&table.locks).take(list.len() + 1).collect();
         if keys.len() != list.len() {
             return broken(
@@ -207,8 +206,7 @@ fn queues_in_shape(table: &LockTable, place: ResourceKey) -> Checked {
     Ok(())
 }
 
-/// In each queue, those that fit its plain order stand in the order in which they came, and behind what
-/// came with `HEADQUE`.
+/// Checks that the ordinary locks of each queue are in arrival order, and behind those with `HEADQUE`.
 fn queues_in_order(table: &LockTable, resource: &Resource) -> Checked {
     let property = "queues-in-order";
     for queue in [Queue::Converting, Queue::Waiting] {
@@ -220,7 +218,7 @@ fn queues_in_order(table: &LockTable, resource: &Resource) -> Checked {
                 let detail = format!("behind one that came without HEADQUE: {lock:?}");
                 return broken(property, resource, detail);
             }
-            if headed || lock.marks.contains(Marks::OUT_OF_TURN) {
+            if headed || lock.marks.contains(LockFlags::OUT_OF_TURN) {
                 continue;
             }
             if lock.serial <= before {
@@ -277,11 +275,11 @@ fn resource_counts_agree(table: &LockTable, place: ResourceKey) -> Checked {
         match (lock.queue, lock.requested) {
             (Queue::Converting, Some(mode)) => {
                 converting_to.add(mode);
-                out_of_turn[0] += u32::from(lock.marks.contains(Marks::OUT_OF_TURN));
+                out_of_turn[0] += u32::from(lock.marks.contains(LockFlags::OUT_OF_TURN));
             }
             (Queue::Waiting, Some(mode)) => {
                 waiting_for.add(mode);
-                out_of_turn[1] += u32::from(lock.marks.contains(Marks::OUT_OF_TURN));
+                out_of_turn[1] += u32::from(lock.marks.contains(LockFlags::OUT_OF_TURN));
             }
             _ => {}
         }

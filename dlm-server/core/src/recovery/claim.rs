@@ -1,118 +1,104 @@
-//! What a client claims in a recovery: one lock, as far as the client was told.
+//! A claim: a client's record of one lock, sent to the new master in a recovery.
 //!
-//! A client claims its locks in the order in which it asked for them. What it sent and was not answered
-//! it claims so:
+//! A client claims its locks in request order. It claims unanswered operations as follows:
 //!
 //! | sent and not answered | the claim |
 //! |---|---|
-//! | a request, a conversion up | [`Stands::Waiting`], [`Stands::Converting`] with the mode as before |
-//! | either with `NOQUEUE` | none, or [`Stands::Granted`] in what [`surely_held`] says; it is sent again |
+//! | a request, a conversion up | [`ClaimedState::Waiting`], [`ClaimedState::Converting`] with the mode as before |
+//! | either with `NOQUEUE` | none, or [`ClaimedState::Granted`] in the [`surely_held`] mode; it is sent again |
 //! | a request with `ORPHAN` | none; it is sent again |
-//! | a conversion down | [`Stands::Granted`] in the new mode, with the operation |
-//! | an unlock | [`Stands::Unlocked`] |
-//! | a conversion from PR to CW or back | [`Stands::Converting`] that holds CR |
-//! | a conversion up with `CONVDEADLK` | [`Stands::Converting`] that holds NL |
-//! | a conversion up from PW with `ALTPR`, `ALTCW` | [`Stands::Converting`] that holds that mode |
+//! | a conversion down | [`ClaimedState::Granted`] in the new mode, with the operation |
+//! | an unlock | [`ClaimedState::Unlocked`] |
+//! | a conversion from PR to CW or back | [`ClaimedState::Converting`] that holds CR |
+//! | a conversion up with `CONVDEADLK` | [`ClaimedState::Converting`] that holds NL |
+//! | a conversion up from PW with `ALTPR`, `ALTCW` | [`ClaimedState::Converting`] that holds that mode |
 //! | a cancel | as if it had not been sent; it is sent again |
 //!
-//! An operation that was answered with its position only ([`Output::Queued`](crate::Output::Queued)) is
-//! not answered; its claim has the position. Every operation that a claim names is answered by the new
-//! master.
+//! An operation that only got its position ([`Output::Queued`](crate::Output::Queued)) counts as unanswered, and its
+//! claim carries the position. The new master answers every operation that a claim names.
 
 use crate::flags::RequestFlags;
 use crate::ids::{LockId, LockspaceId, OpId, Owner, ResourceName, Token};
 use crate::mode::Mode;
 use crate::value::ValueBlock;
 
-/// One lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// Its number in the session.
     pub lock: LockId,
     /// The lockspace of its resource.
     pub lockspace: LockspaceId,
-    /// Its resource.
     pub name: ResourceName,
     /// The task that asked last.
     pub owner: Owner,
     /// The flags of the last request or conversion, and of every unlock and cancel since.
     pub flags: RequestFlags,
-    /// Where it stands.
-    pub stands: Stands,
-    /// The mode that it has by the last answer. What it claims to hold is that or weaker.
+    pub stands: ClaimedState,
+    /// The mode in the last reply. The claimed mode is the same or weaker.
     pub granted: Option<Mode>,
-    /// The token of the grant of that mode; zero where there is none.
+    /// The token of that mode's grant; zero if there is none.
     pub token: Token,
-    /// Whether its owner is gone and nobody adopted it.
+    /// Whether its owner has ended and it was not adopted.
     pub orphan: bool,
-    /// Whether `VALBLK` was ever asked for on it.
+    /// Whether any operation on it carried `VALBLK`.
     pub uses_values: bool,
-    /// The number of the resource's value as of the last answer, or one more where an operation that
-    /// stores a value, or marks it as not valid, was not answered.
+    /// The value's sequence number in the last reply, plus one if an unanswered operation stores or invalidates it.
     pub value_sequence: u64,
     /// The value that was last read or stored through this lock.
     pub value: Option<KnownValue>,
 }
 
-/// A value as a client knows it: read, or stored, with the number that the answer named; not valid where
-/// the answer said so.
+/// A client's copy of a value that it read or stored, with the sequence number and validity from the reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownValue {
-    /// Its number.
     pub sequence: u64,
-    /// Its bytes.
     pub bytes: ValueBlock,
-    /// Whether it was said to be valid.
     pub valid: bool,
 }
 
-/// Where a claimed lock stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stands {
+pub enum ClaimedState {
     /// It is held.
     Granted {
-        /// In this mode.
         mode: Mode,
-        /// The conversion down to it, where that was not answered.
+        /// The down-conversion to this mode, if it is unanswered.
         unanswered: Option<OpId>,
     },
     /// It is held and wants another mode.
     Converting {
-        /// The mode that it surely holds.
+        /// The mode that it holds whatever the conversion's outcome.
         held: Mode,
-        /// The mode that it wants.
         wanted: Mode,
         /// The conversion.
         op: OpId,
-        /// Its position, where it was told one.
+        /// Its queue position, if the client received one.
         serial: Option<u64>,
         /// The value that came with the conversion, from PW or EX.
         given: Option<ValueBlock>,
     },
-    /// It wants to be held.
+    /// It waits for its first grant.
     Waiting {
-        /// In this mode.
         wanted: Mode,
         /// The request.
         op: OpId,
-        /// Its position, where it was told one.
+        /// Its queue position, if the client received one.
         serial: Option<u64>,
     },
-    /// It was given up.
+    /// The client sent an unlock that is unanswered.
     Unlocked {
-        /// By this operation.
+        /// The unlock.
         op: OpId,
-        /// The operation that it waited for, which ends with it.
+        /// The waiting operation that the unlock ends.
         ends: Option<OpId>,
     },
 }
 
-/// The mode that a lock surely holds whose conversion from `held` to `wanted` was sent and not answered:
-/// what `held` and every mode that it may have been granted meanwhile have in common, and nothing where
-/// it may have been demoted. `held` itself, where all that may have been granted is stronger.
+/// Returns the mode that a lock certainly holds during an unanswered conversion from `held` to `wanted`. That is the
+/// strongest mode covered by `held` and by every mode that may have been granted, so `held` itself if all of those are
+/// stronger. It is NL if the lock may have been demoted.
 ///
-/// A conversion down ([`Mode::is_down_to`]) is claimed in the new mode, and not asked about here. One with
-/// `NOQUEUE` claims to hold this mode too, and is sent again.
+/// A down-conversion ([`Mode::is_down_to`]) does not use this, and is claimed in its new mode. A conversion with
+/// `NOQUEUE` claims the returned mode too, and is resent.
 #[must_use]
 pub fn surely_held(held: Mode, wanted: Mode, flags: RequestFlags) -> Mode {
     if flags.contains(RequestFlags::CONVDEADLK) {
@@ -136,27 +122,29 @@ pub fn surely_held(held: Mode, wanted: Mode, flags: RequestFlags) -> Mode {
 }
 
 impl Claim {
-    /// The mode that it holds.
+    /// Returns the mode that the lock claims to hold.
     #[must_use]
     pub const fn held(&self) -> Option<Mode> {
         match self.stands {
-            Stands::Granted { mode, .. } => Some(mode),
-            Stands::Converting { held, .. } => Some(held),
-            Stands::Waiting { .. } | Stands::Unlocked { .. } => None,
+            ClaimedState::Granted { mode, .. } => Some(mode),
+            ClaimedState::Converting { held, .. } => Some(held),
+            ClaimedState::Waiting { .. } | ClaimedState::Unlocked { .. } => None,
         }
     }
 
-    /// Whether what it holds was granted under its token, and not something stronger.
+    /// Returns whether the claim's token was issued for the claimed mode rather than a stronger one.
     pub(super) fn is_sure(&self) -> bool {
         self.granted == self.held()
     }
 
-    /// The position that it was told, where it waits.
+    /// Returns the queue position, if the lock waits and the client received one.
     #[must_use]
     pub const fn serial(&self) -> Option<u64> {
         match self.stands {
-            Stands::Converting { serial, .. } | Stands::Waiting { serial, .. } => serial,
-            Stands::Granted { .. } | Stands::Unlocked { .. } => None,
+            ClaimedState::Converting { serial, .. } | ClaimedState::Waiting { serial, .. } => {
+                serial
+            }
+            ClaimedState::Granted { .. } | ClaimedState::Unlocked { .. } => None,
         }
     }
 }

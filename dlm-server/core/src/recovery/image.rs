@@ -1,36 +1,37 @@
-//! A table taken apart for another master, and put together there.
+//! Splits a table into pieces for another master, and reassembles it there.
 //!
-//! The old master has stopped: its table does not change while it is sent, so that a piece can be asked
-//! for again. Pieces are asked for one after the other by who receives them. Times are sent as ages, since
-//! every server has a clock of its own.
+//! The old master has stopped, so its table does not change and any piece can be requested again. The new master
+//! requests the pieces one at a time. Times are sent as ages, since every server has its own clock.
 //!
-//! What the sessions' streams have (answers that were not acknowledged, operations that were applied)
-//! belongs to whoever keeps the streams. It travels in the first piece, and is not looked at here.
+//! The sessions' stream state (unacknowledged replies, applied operations) belongs to the caller. It travels in the
+//! first piece and is opaque here.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::iter::successors;
+use core::ops::Bound::{self, Excluded, Unbounded};
 
 use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{LockId, LockspaceId, OpId, Owner, ResourceName, SessionId, Tick, Token};
+use crate::invariants::check_resource;
 use crate::mode::Mode;
 use crate::resource::queue::ModeSet;
 use crate::resource::value::Stored;
-use crate::resource::{Lock, LockKey, Marks, ResourceKey};
+use crate::resource::{Lock, LockFlags, LockKey, ResourceKey};
 use crate::table::LockTable;
 use crate::table::restore::blank;
 use crate::value::ValueBlock;
 
-/// The most entries in one piece: with names and values of the largest size some 400 kilobytes, well
-/// within a message of gRPC.
+/// The maximum number of entries in a piece: about 400 kB with the largest names and values, well within gRPC's message
+/// limit.
 pub const IMAGE_ENTRIES_MAX: usize = 1024;
 
-/// What a session's stream has for the next master.
+/// A session's stream state, for the next master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamPart {
-    /// Which session.
     pub session: SessionId,
-    /// What, in a form that only the streams know.
+    /// Opaque to this crate.
     pub bytes: Box<[u8]>,
 }
 
@@ -41,16 +42,15 @@ pub struct ImageChunk {
     pub number: u32,
     /// Whether it is the last one.
     pub last: bool,
-    /// With the first piece: what belongs to no resource.
+    /// Only in the first piece.
     pub start: Option<ImageStart>,
     /// A resource is followed by its locks: granted (the newest first), converting, waiting.
     pub entries: Vec<ImageEntry>,
 }
 
-/// What belongs to no resource.
+/// The part of an image that belongs to no resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageStart {
-    /// What the sessions' streams have.
     pub streams: Vec<StreamPart>,
     /// Dead sessions whose locks are not known, and the lockspaces that are closed for them.
     pub unknown: Vec<(SessionId, Vec<LockspaceId>)>,
@@ -59,73 +59,64 @@ pub struct ImageStart {
 /// A part of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImageEntry {
-    /// A resource.
     Resource(ImageResource),
-    /// A lock on the resource before it.
+    /// A lock on the preceding resource.
     Lock(ImageLock),
-    /// The next one of a session's locks in the order in which they came.
+    /// A session's next lock in creation order.
     Order(SessionId, LockId),
-    /// A resource that is gone, whose value was not valid, and its age in microseconds.
+    /// A freed resource whose value was invalid, and its age in microseconds.
     Remnant(LockspaceId, ResourceName, u64),
 }
 
-/// A resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageResource {
-    /// Its lockspace.
     pub lockspace: LockspaceId,
-    /// Its name.
     pub name: ResourceName,
     /// The token of the last grant.
     pub token: Token,
     /// The modes granted under it: one bit each, the weakest mode in the lowest.
     pub token_modes: u8,
-    /// Its value and the value's number.
+    /// Its value, with the sequence number.
     pub value: Option<(u64, ValueBlock)>,
-    /// Whether the value is not valid.
     pub value_invalid: bool,
 }
 
-/// A lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageLock {
-    /// Whose it is.
     pub session: SessionId,
-    /// Its number there.
     pub lock: LockId,
     /// The task that asked last.
     pub owner: Owner,
-    /// The operation that it waits with, or had last.
+    /// Its waiting operation, or else its last one.
     pub op: OpId,
-    /// For how long it has stood where it stands, in microseconds.
+    /// The time since it entered its queue, in microseconds.
     pub age_us: u64,
     /// Its position.
     pub serial: u64,
     /// The token of its last grant.
     pub token: Token,
-    /// Its flags.
     pub flags: RequestFlags,
-    /// Where it stands.
     pub queue: Queue,
     /// The mode that it holds.
     pub granted: Option<Mode>,
     /// The mode that it wants.
     pub requested: Option<Mode>,
-    /// The strongest mode of which it was told.
+    /// The strongest mode in a blocking callback since its last grant.
     pub told: Mode,
-    /// What its answer says so far.
+    /// The flags collected so far for its reply.
     pub status: StatusFlags,
-    /// What else the table remembers of it, as bits.
+    /// The bits of its `LockFlags`.
     pub marks: u8,
     /// The value that its conversion may yet store.
     pub unstored: Option<ValueBlock>,
 }
 
-/// The order in which a table that has stopped is sent.
+/// The sender's state for splitting a stopped table into pieces.
 #[derive(Clone, Debug)]
 pub(super) struct Image {
     start: ImageStart,
-    items: Vec<Item>,
+    /// The first item of each piece located so far; `None` marks the end.
+    firsts: Vec<Option<Item>>,
     remnants: Vec<(Tick, (LockspaceId, ResourceName))>,
 }
 
@@ -139,37 +130,79 @@ enum Item {
 
 impl Image {
     pub(super) fn new(table: &LockTable, start: ImageStart) -> Self {
-        let remnants = table.remnants();
-        let mut items = Vec::new();
-        for (place, _) in table.resources.iter() {
-            items.push(Item::Resource(place));
-            items.extend(table.keys_of(place).map(Item::Lock));
-        }
-        for session in table.sessions.values() {
-            items.extend(table.locks_of(session).map(Item::Order));
-        }
-        items.extend((0..remnants.len()).map(Item::Remnant));
-        Self {
+        let mut image = Self {
             start,
-            items,
-            remnants,
+            firsts: Vec::new(),
+            remnants: table.remnants(),
+        };
+        image.firsts.push(image.resource_after(table, None));
+        image
+    }
+
+    /// Returns the piece of that number, if there is one.
+    pub(super) fn chunk(
+        &mut self,
+        table: &LockTable,
+        now: Tick,
+        number: u32,
+    ) -> Option<ImageChunk> {
+        let at = number as usize;
+        while self.firsts.len() <= at + 1 {
+            let last = self.firsts.len() - 1;
+            if last > 0 && self.firsts[last].is_none() {
+                return None;
+            }
+            let next = self.items(table, last).nth(IMAGE_ENTRIES_MAX);
+            self.firsts.push(next);
+        }
+        let items = self.items(table, at).take(IMAGE_ENTRIES_MAX);
+        Some(ImageChunk {
+            number,
+            last: self.firsts[at + 1].is_none(),
+            start: (number == 0).then(|| self.start.clone()),
+            entries: items.map(|item| self.entry(table, now, item)).collect(),
+        })
+    }
+
+    /// Walks from the beginning of a piece to the end of the table.
+    fn items(&self, table: &LockTable, piece: usize) -> impl Iterator<Item = Item> {
+        successors(self.firsts[piece], move |&item| self.after(table, item))
+    }
+
+    fn after(&self, table: &LockTable, item: Item) -> Option<Item> {
+        table.locks.touch();
+        match item {
+            Item::Resource(place) => table.keys_of(place).next().map(Item::Lock),
+            Item::Lock(key) => {
+                let lock = &table.locks[key];
+                let queues = [Queue::Granted, Queue::Converting, Queue::Waiting].into_iter();
+                let mut later = queues.skip_while(|&queue| queue != lock.queue).skip(1);
+                let head = |queue| table.resources[lock.resource].list(queue).head();
+                let next = lock.next.or_else(|| later.find_map(head)).map(Item::Lock);
+                next.or_else(|| self.resource_after(table, Some(lock.resource)))
+            }
+            Item::Order(key) => {
+                let lock = &table.locks[key];
+                let next = lock.newer.map(Item::Order);
+                next.or_else(|| self.order_from(table, Excluded(lock.session)))
+            }
+            Item::Remnant(index) => self.remnant(index + 1),
         }
     }
 
-    /// The piece of that number, where there is one.
-    pub(super) fn chunk(&self, table: &LockTable, now: Tick, number: u32) -> Option<ImageChunk> {
-        let first = (number as usize).checked_mul(IMAGE_ENTRIES_MAX)?;
-        if first > 0 && first >= self.items.len() {
-            return None;
-        }
-        let end = self.items.len().min(first + IMAGE_ENTRIES_MAX);
-        let items = self.items[first..end].iter();
-        Some(ImageChunk {
-            number,
-            last: end == self.items.len(),
-            start: (number == 0).then(|| self.start.clone()),
-            entries: items.map(|&item| self.entry(table, now, item)).collect(),
-        })
+    fn resource_after(&self, table: &LockTable, place: Option<ResourceKey>) -> Option<Item> {
+        let next = table.resources.after(place).map(Item::Resource);
+        next.or_else(|| self.order_from(table, Unbounded))
+    }
+
+    fn order_from(&self, table: &LockTable, from: Bound<SessionId>) -> Option<Item> {
+        let mut sessions = table.sessions.range((from, Unbounded));
+        let oldest = sessions.find_map(|(_, session)| session.oldest);
+        oldest.map(Item::Order).or_else(|| self.remnant(0))
+    }
+
+    fn remnant(&self, index: usize) -> Option<Item> {
+        (index < self.remnants.len()).then_some(Item::Remnant(index))
     }
 
     fn entry(&self, table: &LockTable, now: Tick, item: Item) -> ImageEntry {
@@ -188,8 +221,7 @@ impl Image {
     }
 }
 
-/// A table as plain values, the way that it would be sent now. For who compares tables, as a model checker
-/// does.
+/// Returns the entries that would be sent for a table now. Useful for comparing tables, as in a model checker.
 #[must_use]
 pub fn entries(table: &LockTable, now: Tick) -> Vec<ImageEntry> {
     let start = ImageStart {
@@ -197,8 +229,8 @@ pub fn entries(table: &LockTable, now: Tick) -> Vec<ImageEntry> {
         unknown: Vec::new(),
     };
     let image = Image::new(table, start);
-    let items = image.items.iter();
-    items.map(|&item| image.entry(table, now, item)).collect()
+    let items = image.items(table, 0);
+    items.map(|item| image.entry(table, now, item)).collect()
 }
 
 fn resource_of(table: &LockTable, place: ResourceKey) -> ImageResource {
@@ -235,20 +267,22 @@ fn lock_of(table: &LockTable, now: Tick, key: LockKey) -> ImageLock {
     }
 }
 
-/// A table that is put together.
+/// The receiver's state for reassembling a table.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Arriving {
-    /// The resource whose locks come, and those that are granted: they are put in from the last one on.
-    resource: Option<(ResourceKey, Vec<ImageLock>)>,
+    /// The resource whose locks are arriving.
+    resource: Option<ResourceKey>,
+    /// The number of locks on the earlier resources.
+    queued: usize,
     serial: u64,
 }
 
-/// The image does not fit together.
+/// The image is inconsistent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Broken;
 
 impl Arriving {
-    /// Puts a part into the table.
+    /// Adds an entry to the table.
     pub(super) fn entry(
         &mut self,
         table: &mut LockTable,
@@ -257,7 +291,7 @@ impl Arriving {
     ) -> Result<(), Broken> {
         match entry {
             ImageEntry::Resource(image) => {
-                self.finish(table, now);
+                self.finish(table)?;
                 let name = (image.lockspace, &image.name);
                 let found = table.index.resource(&table.resources, name.0, name.1);
                 if found.is_some() || table.resources.len() >= table.limits.resources_max {
@@ -270,46 +304,52 @@ impl Arriving {
                 let resource = &mut table.resources[place];
                 resource.token = image.token;
                 resource.token_modes = ModeSet::from_bits(image.token_modes);
-                self.resource = Some((place, Vec::new()));
+                self.resource = Some(place);
             }
             ImageEntry::Lock(image) => {
-                let (place, granted) = self.resource.as_mut().ok_or(Broken)?;
+                let place = self.resource.ok_or(Broken)?;
                 let twice = table.find(image.session, image.lock);
-                if twice != Err(crate::Refusal::NoSuchLock) {
+                if twice != Err(crate::Refusal::NoSuchLock)
+                    || table.sessions[&image.session].locks >= table.limits.locks_per_session_max
+                    || (image.unstored.is_some() && image.queue != Queue::Converting)
+                {
                     return Err(Broken);
                 }
                 self.serial = self.serial.max(image.serial);
-                if image.queue == Queue::Granted {
-                    granted.push(image);
-                } else {
-                    put(table, now, *place, image);
-                }
+                put(table, now, place, image);
             }
             ImageEntry::Order(session, lock) => {
-                self.finish(table, now);
-                table.order_locks(session, &[lock]);
+                self.finish(table)?;
+                table.order_last(session, lock);
             }
             ImageEntry::Remnant(lockspace, name, age_us) => {
+                table.locks.touch();
                 table.restore_remnant(Tick(now.0.saturating_sub(age_us)), (lockspace, name));
             }
         }
         Ok(())
     }
 
-    /// The granted locks of the resource that is complete.
-    fn finish(&mut self, table: &mut LockTable, now: Tick) {
-        if let Some((place, granted)) = self.resource.take() {
-            for image in granted.into_iter().rev() {
-                put(table, now, place, image);
-            }
+    /// Checks the resource just completed. Checking the whole table at the end would be too long a step.
+    fn finish(&mut self, table: &LockTable) -> Result<(), Broken> {
+        let Some(place) = self.resource.take() else {
+            return Ok(());
+        };
+        let resource = &table.resources[place];
+        self.queued += resource.granted.len() + resource.queue_length();
+        if resource.is_empty()
+            || resource.queue_length() > table.limits.queue_length_max
+            || self.queued != table.locks.len()
+        {
+            return Err(Broken);
         }
+        check_resource(table, place).map_err(|_| Broken)
     }
 
-    /// Everything is there.
-    pub(super) fn end(mut self, table: &mut LockTable, now: Tick) -> Result<(), Broken> {
-        self.finish(table, now);
+    /// Completes the table after the last entry.
+    pub(super) fn end(mut self, table: &mut LockTable) -> Result<(), Broken> {
         table.counters.serial = table.epoch_base().max(self.serial);
-        crate::invariants::check(table).map_err(|_| Broken)
+        self.finish(table)
     }
 }
 
@@ -326,10 +366,10 @@ fn put(table: &mut LockTable, now: Tick, place: ResourceKey, image: ImageLock) {
         requested: image.requested,
         told: image.told,
         status: image.status,
-        marks: Marks::from_bits_truncate(image.marks),
+        marks: LockFlags::from_bits_truncate(image.marks),
         ..blank(image.session, image.lock, place)
     };
-    table.restore_lock(place, lock, image.unstored);
+    table.restore_lock(place, lock, image.unstored, false);
 }
 
 #[cfg(test)]

@@ -1,32 +1,43 @@
 //! The master of one slot.
+//!
+//! This file and `master/members.rs` import each other: they are one `impl SlotMaster`, and that file has the
+//! part that keeps the records of sessions.
+
+mod members;
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::conflicts::{Bounds, ClaimFault, Claims, EvictReason, resolve};
-use super::image::{Arriving, Image, ImageChunk, ImageStart, StreamPart};
-use super::message::{Begin, Config, SlotInput, SlotOutput, SlotRefusal, Standing};
-use super::queue::{Held, Operations, asked_by, try_failed};
-use super::rebuild::rebuild;
-use super::{Claim, claim::Stands};
+use super::Claim;
+use super::claims::Claims;
+use super::conflicts::{Bounds, ClaimError, EvictReason};
+use super::image::{Arriving, Image, ImageChunk, ImageEntry, ImageStart, StreamPart};
+use super::message::{Begin, Config, MasterOutputs, SlotInput, SlotOutput, SlotRefusal, Standing};
+use super::queue::Operations;
+use super::rebuild::{Check, rebuild};
+use crate::cluster::ClusterState;
 use crate::ids::{Epoch, LockId, LockspaceId, OpId, SessionId, Tick};
 use crate::limits::{TOKENS_LEFT_MIN, TOKENS_RESERVED};
-use crate::message::{Input, Output};
+use crate::link::OperationKind;
+use crate::operation::Operation;
+use crate::outputs::Outputs;
 use crate::slot::SlotId;
-use crate::table::LockTable;
+use crate::status::Status;
+use crate::table::sweep::Scope;
+use crate::table::{Holding, LockTable};
+use members::{Unknown, session_of};
 
-/// Where a master stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PhaseName {
     /// It waits for claims.
     Recovering,
-    /// It waits for the table of the master before.
+    /// It waits for the previous master's table.
     Arriving,
-    /// It serves.
     Serving,
     /// It sends its table to the next master.
     Leaving,
-    /// What it was sent does not fit together; it does nothing more.
+    /// The table that it received is inconsistent. It does nothing more.
     Broken,
 }
 
@@ -36,33 +47,29 @@ pub struct SlotMaster {
     config: Config,
     slot: SlotId,
     epoch: Epoch,
-    phase: Phase,
+    phase: MasterPhase,
     table: LockTable,
-    members: BTreeMap<SessionId, Known>,
-    /// Sessions whose locks are not known, dead or about to be, and where they may have some.
-    unknown: BTreeMap<SessionId, BTreeSet<LockspaceId>>,
+    members: BTreeMap<SessionId, MemberRecord>,
+    /// The cluster state in which to look up sessions missing from `members`. Dropped once the slot is served.
+    began_with: Option<Arc<ClusterState>>,
+    unknown: Unknown,
     operations: Operations,
+    opening: Option<Opening>,
     tokens_low: bool,
-    /// Room for what the table says: empty between two steps.
-    outputs: Vec<Output>,
 }
 
-/// So much room is kept.
-const OUTPUTS_KEPT_MAX: usize = 64;
-
-/// What is known of a session.
 #[derive(Clone, Debug, Default)]
-struct Known {
+struct MemberRecord {
     lockspaces: BTreeSet<LockspaceId>,
-    /// Nothing that it asks is done any more.
+    /// Its operations are ignored.
     dead: bool,
 }
 
 #[derive(Clone, Debug)]
-enum Phase {
+enum MasterPhase {
     Recovering(Recovering),
-    /// What is there so far, and the number of the next piece; events of sessions wait, as the table is
-    /// that of the log entry that moved the slot.
+    /// `next` is the number of the next piece. Session events wait, because the table is as of the log entry
+    /// that moved the slot.
     Arriving {
         arriving: Arriving,
         next: u32,
@@ -76,42 +83,56 @@ enum Phase {
 
 #[derive(Clone, Debug)]
 struct Recovering {
-    /// Who has not said all yet; and whether that was reported.
+    /// Sessions whose claims are incomplete, and whether each was reported as late.
     awaited: BTreeMap<SessionId, bool>,
     claims: Claims,
-    claimed: BTreeSet<(SessionId, LockId)>,
     since: Tick,
 }
 
+/// The stages between the last claim, or the last piece of an image, and the first new operation.
+#[derive(Clone, Debug)]
+enum Opening {
+    Check(Claims, Check),
+    Rebuild(Claims),
+    Announce,
+    /// Applies the operations that were queued meanwhile.
+    Operations,
+}
+
+impl MasterPhase {
+    fn recovering(since: Tick, awaited: impl Iterator<Item = SessionId>) -> Self {
+        Self::Recovering(Recovering {
+            awaited: awaited.map(|session| (session, false)).collect(),
+            claims: Claims::default(),
+            since,
+        })
+    }
+}
+
 impl SlotMaster {
-    /// The master of a slot whose master before was lost. All sessions that live at the log entry must
-    /// say what they have; with none the slot is served at once.
+    /// Makes the successor of a lost master. Every session that was live at the log entry must send its claims.
+    /// If there is none, the slot is served at once.
     #[must_use]
     pub fn recover(now: Tick, config: Config, begin: &Begin, out: &mut Vec<SlotOutput>) -> Self {
         let awaited = begin.members.iter();
         let awaited = awaited.filter(|member| member.standing == Standing::Live);
-        let recovering = Recovering {
-            awaited: awaited.map(|member| (member.session, false)).collect(),
-            claims: Claims::new(),
-            claimed: BTreeSet::new(),
-            since: now,
-        };
-        let mut master = Self::new(config, begin, Phase::Recovering(recovering));
+        let phase = MasterPhase::recovering(now, awaited.map(|member| member.session));
+        let mut master = Self::new(config, begin, phase);
         for member in &begin.members {
             if member.standing == Standing::Dead {
                 let lockspaces = member.lockspaces.iter().copied().collect();
                 master.unknown.insert(member.session, lockspaces);
             }
         }
-        master.complete(now, out);
+        master.open_if_empty(now, out);
         master
     }
 
-    /// The master of a slot that moves as planned: it asks for the table of the master before.
+    /// Makes the master for a planned move. It asks the previous master for its table.
     #[must_use]
     pub fn arrive(config: Config, begin: &Begin, out: &mut Vec<SlotOutput>) -> Self {
         out.push(SlotOutput::ImageWanted { chunk: 0 });
-        let phase = Phase::Arriving {
+        let phase = MasterPhase::Arriving {
             arriving: Arriving::default(),
             next: 0,
             streams: Vec::new(),
@@ -120,7 +141,7 @@ impl SlotMaster {
         Self::new(config, begin, phase)
     }
 
-    fn new(config: Config, begin: &Begin, phase: Phase) -> Self {
+    fn new(config: Config, begin: &Begin, phase: MasterPhase) -> Self {
         let mut master = Self {
             config,
             slot: begin.slot,
@@ -128,63 +149,61 @@ impl SlotMaster {
             phase,
             table: LockTable::for_epoch(config.limits, config.seed, begin.epoch),
             members: BTreeMap::new(),
-            unknown: BTreeMap::new(),
+            began_with: None,
+            unknown: Unknown::default(),
             operations: Operations::default(),
+            opening: None,
             tokens_low: false,
-            outputs: Vec::new(),
         };
         for &(lockspace, options) in &begin.lockspaces {
-            master.tell(Input::ConfigureLockspace { lockspace, options });
+            master.table.configure_lockspace(lockspace, options);
         }
         for member in &begin.members {
             let session = member.session;
-            let known = Known {
+            let known = MemberRecord {
                 lockspaces: member.lockspaces.iter().copied().collect(),
                 dead: member.standing == Standing::Dead,
             };
             master.members.insert(session, known);
-            master.tell(Input::SessionStarted { session });
+            master.table.add_session(session);
             for &lockspace in &member.lockspaces {
-                master.tell(Input::OpenLockspace { session, lockspace });
+                master.table.open_lockspace(session, lockspace);
             }
         }
         master
     }
 
-    /// Which slot.
     #[must_use]
     pub const fn slot(&self) -> SlotId {
         self.slot
     }
 
-    /// Under which epoch.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// Where it stands.
     #[must_use]
     pub const fn phase(&self) -> PhaseName {
         match self.phase {
-            Phase::Recovering(_) => PhaseName::Recovering,
-            Phase::Arriving { .. } => PhaseName::Arriving,
-            Phase::Serving => PhaseName::Serving,
-            Phase::Leaving(_) => PhaseName::Leaving,
-            Phase::Broken => PhaseName::Broken,
+            MasterPhase::Recovering(_) => PhaseName::Recovering,
+            MasterPhase::Arriving { .. } => PhaseName::Arriving,
+            MasterPhase::Serving => PhaseName::Serving,
+            MasterPhase::Leaving(_) => PhaseName::Leaving,
+            MasterPhase::Broken => PhaseName::Broken,
         }
     }
 
-    /// The slot's table: to look at. It is empty while the slot recovers.
+    /// Returns the slot's table, which is incomplete during a recovery.
     #[must_use]
     pub const fn table(&self) -> &LockTable {
         &self.table
     }
 
-    /// The sessions that have not said yet what they have.
+    /// Returns the sessions whose claims are incomplete.
     pub fn awaited(&self) -> impl Iterator<Item = SessionId> {
         let recovering = match &self.phase {
-            Phase::Recovering(recovering) => Some(recovering),
+            MasterPhase::Recovering(recovering) => Some(recovering),
             _ => None,
         };
         recovering
@@ -192,36 +211,66 @@ impl SlotMaster {
             .flat_map(|it| it.awaited.keys().copied())
     }
 
-    /// The dead sessions whose locks are not known, and the lockspaces that are closed until they are
+    /// Returns the dead sessions whose locks are not known, and the lockspaces that are closed until they are
     /// purged.
     pub fn unknown(&self) -> impl Iterator<Item = (SessionId, &BTreeSet<LockspaceId>)> {
         self.unknown.iter().map(|(&session, open)| (session, open))
     }
 
-    /// Takes one input and appends what has to be sent or done. `now` never goes back.
-    pub fn step(&mut self, now: Tick, input: SlotInput, out: &mut Vec<SlotOutput>) {
+    /// Returns whether [`SlotMaster::resume`] has something to do.
+    #[must_use]
+    #[inline]
+    pub fn is_busy(&self) -> bool {
+        self.opening.is_some() || self.table.is_busy()
+    }
+
+    /// Returns whether the master can accept a session or lockspace event now.
+    #[must_use]
+    pub const fn admits_events(&self) -> bool {
+        self.opening.is_none()
+    }
+
+    /// Returns whether the master can accept this operation now, because pending work cannot change the answer.
+    #[must_use]
+    pub fn admits(&self, operation: &Operation) -> bool {
+        !self.is_busy() || (self.opening.is_none() && self.table.admits(operation))
+    }
+
+    /// Does one bounded piece of the work that [`SlotMaster::start`] has left.
+    pub fn resume(&mut self, now: Tick, out: &mut MasterOutputs) {
+        if self.table.is_busy() {
+            self.table.resume(now, &mut out.table);
+        } else if let Some(opening) = self.opening.take() {
+            self.opening = self.open(now, opening, out);
+        }
+    }
+
+    /// Takes one input, and leaves work on many locks to [`SlotMaster::resume`]. `now` never goes back.
+    /// While the master is busy, the caller must hold back every input that it does not admit.
+    pub fn start(&mut self, now: Tick, input: SlotInput, out: &mut MasterOutputs) {
         match input {
             SlotInput::Claims {
                 session,
                 epoch,
                 claims,
                 done,
-            } => self.claims(now, (session, epoch), claims, done, out),
+            } => self.claims(session, epoch, claims, done, &mut out.slot),
             SlotInput::Operation { epoch, operation } => {
-                self.operation(now, epoch, operation, out);
+                if let Some(operation) = operation.into_operation()
+                    && !self.operate(now, epoch, &operation, out)
+                {
+                    self.queue(operation, &mut out.slot);
+                }
             }
             SlotInput::EndWait {
                 session,
                 lock,
                 serial,
             } => {
-                if matches!(self.phase, Phase::Serving) {
-                    let input = Input::EndWait {
-                        session,
-                        lock,
-                        serial,
-                    };
-                    self.serve(now, input, out);
+                if matches!(self.phase, MasterPhase::Serving) {
+                    self.table
+                        .end_wait(now, session, lock, serial, &mut out.table);
+                    self.check_tokens(&mut out.slot);
                 }
             }
             SlotInput::PurgeOrphans {
@@ -233,135 +282,123 @@ impl SlotMaster {
                     .members
                     .get(&session)
                     .is_some_and(|member| !member.dead);
-                if lives && matches!(self.phase, Phase::Serving) {
-                    let input = Input::PurgeOrphans {
-                        session,
-                        op: OpId(0),
-                        lockspace,
-                        owner,
-                    };
-                    self.serve(now, input, out);
+                if lives && matches!(self.phase, MasterPhase::Serving) {
+                    let scope = Scope::Orphans(lockspace, owner);
+                    self.table
+                        .start_sweep(session, scope, Some(OpId(0)), &mut out.table);
+                    self.check_tokens(&mut out.slot);
                 }
             }
-            SlotInput::Clock => self.clock(now, out),
-            SlotInput::Leave { streams } => self.leave(now, streams, out),
-            SlotInput::ImageWanted { chunk } => self.send_image(now, chunk, out),
-            SlotInput::Image(chunk) => self.image(now, chunk, out),
+            SlotInput::Clock => self.clock(now, &mut out.slot),
+            SlotInput::Leave { streams } => self.leave(now, streams, &mut out.slot),
+            SlotInput::ImageWanted { chunk } => self.send_image(now, chunk, &mut out.slot),
+            SlotInput::Image(chunk) => self.image(now, chunk, &mut out.slot),
             event => match &mut self.phase {
-                Phase::Arriving { events, .. } => events.push(event),
-                Phase::Leaving(_) | Phase::Broken => {}
-                Phase::Recovering(_) | Phase::Serving => {
-                    self.event(now, event, out);
-                    self.complete(now, out);
+                MasterPhase::Arriving { events, .. } => events.push(event),
+                MasterPhase::Leaving(_) | MasterPhase::Broken => {}
+                MasterPhase::Recovering(_) | MasterPhase::Serving => {
+                    self.event(event);
+                    self.complete();
                 }
             },
         }
     }
 
-    /// An event of a session or a lockspace.
-    fn event(&mut self, now: Tick, event: SlotInput, out: &mut Vec<SlotOutput>) {
+    /// Applies an event of a session or a lockspace.
+    fn event(&mut self, event: SlotInput) {
+        if let Some(session) = session_of(&event) {
+            self.recall(session);
+        }
         match event {
             SlotInput::Joined { session } => {
                 self.members.entry(session).or_default();
-                self.tell(Input::SessionStarted { session });
+                self.table.add_session(session);
             }
             SlotInput::Died { session } => self.died(session),
-            SlotInput::Purged { session, dirty } => self.purged(now, session, dirty, out),
+            SlotInput::Purged { session, dirty } => self.purged(session, dirty),
             SlotInput::LockspaceOpened {
                 session,
                 lockspace,
                 options,
-            } => {
-                if let Some(member) = self.members.get_mut(&session) {
-                    member.lockspaces.insert(lockspace);
-                }
-                self.tell(Input::ConfigureLockspace { lockspace, options });
-                self.tell(Input::OpenLockspace { session, lockspace });
-            }
+            } => self.opened(session, lockspace, options),
             SlotInput::LockspaceLeft { session, lockspace } => {
                 if let Some(member) = self.members.get_mut(&session) {
                     member.lockspaces.remove(&lockspace);
                 }
-                if let Phase::Recovering(recovering) = &mut self.phase
-                    && let Some(claims) = recovering.claims.get_mut(&session)
-                {
-                    claims.retain(|claim| claim.lockspace != lockspace);
+                if let MasterPhase::Recovering(recovering) = &mut self.phase {
+                    recovering.claims.leave(session, lockspace);
                 }
-                let mut outputs = Vec::new();
-                let op = OpId(0);
-                let leave = Input::LeaveLockspace {
-                    session,
-                    op,
-                    lockspace,
-                };
-                self.table.step(now, leave, &mut outputs);
-                // Nobody asked.
-                outputs.retain(|output| !matches!(output, Output::Purged { .. }));
-                out.extend(outputs.into_iter().map(SlotOutput::Table));
+                self.sweep(session, Scope::Lockspace(lockspace));
             }
             SlotInput::LockspaceEnded { lockspace } => {
-                self.tell(Input::LockspaceEnded { lockspace });
+                self.table.end_lockspace(lockspace);
             }
             _ => {}
         }
     }
 
-    /// What it claimed completely is known, and stays until it is purged; else nothing is.
+    /// Marks a session as dead. Complete claims stay until it is purged; with incomplete ones, its locks count
+    /// as unknown.
     fn died(&mut self, session: SessionId) {
         let Some(member) = self.members.get_mut(&session) else {
             return;
         };
         member.dead = true;
         self.operations.drop_session(session);
-        if let Phase::Recovering(recovering) = &mut self.phase
+        if let MasterPhase::Recovering(recovering) = &mut self.phase
             && recovering.awaited.remove(&session).is_some()
         {
-            recovering.claims.remove(&session);
+            recovering.claims.remove(session);
             self.unknown.insert(session, member.lockspaces.clone());
         }
     }
 
-    fn purged(&mut self, now: Tick, session: SessionId, dirty: bool, out: &mut Vec<SlotOutput>) {
+    fn purged(&mut self, session: SessionId, dirty: bool) {
         self.members.remove(&session);
         self.operations.drop_session(session);
-        self.unknown.remove(&session);
-        if let Phase::Recovering(recovering) = &mut self.phase {
+        let known_again = self.unknown.remove(session);
+        if let MasterPhase::Recovering(recovering) = &mut self.phase {
             recovering.awaited.remove(&session);
-            recovering.claims.remove(&session);
+            recovering.claims.remove(session);
         }
-        let mut outputs = Vec::new();
-        if dirty {
-            let ended = Input::SessionEnded { session };
-            self.table.step(now, ended, &mut outputs);
-        } else {
-            self.table.session_left(now, session, &mut outputs);
+        self.sweep(session, Scope::Session { dirty });
+        if matches!(self.phase, MasterPhase::Serving) {
+            for lockspace in known_again {
+                self.table.start_set_closed(lockspace, false);
+            }
         }
-        if matches!(self.phase, Phase::Serving) {
-            self.close_unknown(now, &mut outputs);
-        }
-        out.extend(outputs.into_iter().map(SlotOutput::Table));
     }
 
-    /// Closes the lockspaces in which somebody may have locks that are not known, and opens the others.
-    fn close_unknown(&mut self, now: Tick, out: &mut Vec<Output>) {
-        let wanted: BTreeSet<LockspaceId> = self.unknown.values().flatten().copied().collect();
-        let open: Vec<LockspaceId> = self.table.closed.difference(&wanted).copied().collect();
-        for lockspace in open {
-            self.table.set_closed(now, lockspace, false, out);
-        }
-        for lockspace in wanted {
-            self.table.set_closed(now, lockspace, true, out);
+    /// Starts a sweep that needs no reply.
+    fn sweep(&mut self, session: SessionId, scope: Scope) {
+        self.table
+            .start_sweep(session, scope, None, &mut Outputs::default());
+    }
+
+    /// Closes the lockspaces in which a dead session may have unknown locks.
+    fn close_unknown(&mut self) {
+        for lockspace in self.unknown.lockspaces() {
+            self.table.start_set_closed(lockspace, true);
         }
     }
 
     fn claims(
         &mut self,
-        now: Tick,
-        (session, epoch): (SessionId, Epoch),
+        session: SessionId,
+        epoch: Epoch,
         claims: Vec<Claim>,
         done: bool,
         out: &mut Vec<SlotOutput>,
     ) {
+        // A session without locks in this slot needs no record.
+        if let MasterPhase::Recovering(recovering) = &mut self.phase
+            && claims.is_empty()
+            && done
+            && epoch == self.epoch
+        {
+            recovering.awaited.remove(&session);
+            return self.complete();
+        }
         let Some(member) = self.members.get(&session).filter(|member| !member.dead) else {
             return;
         };
@@ -372,7 +409,7 @@ impl SlotMaster {
                 epoch: self.epoch,
             });
         }
-        let Phase::Recovering(recovering) = &mut self.phase else {
+        let MasterPhase::Recovering(recovering) = &mut self.phase else {
             return;
         };
         let bounds = Bounds {
@@ -382,118 +419,162 @@ impl SlotMaster {
             open: &member.lockspaces,
         };
         for claim in claims {
-            let before = recovering.claims.get(&session).map_or(0, Vec::len);
+            self.table.locks.touch();
             let length = self.table.value_length(claim.lockspace);
             let lock = claim.lock;
             let checked = if !recovering.awaited.contains_key(&session) {
-                Err(ClaimFault::NotAsked)
-            } else if recovering.claimed.insert((session, lock)) {
+                Err(ClaimError::NotAsked)
+            } else if let Some(before) = recovering.claims.before(session, lock) {
                 bounds.check(&claim, before, length)
             } else {
-                Err(ClaimFault::LockTwice)
+                Err(ClaimError::LockTwice)
             };
             if let Err(fault) = checked {
                 self.evict(session, EvictReason::Fault { lock, fault }, out);
-                return self.complete(now, out);
+                return self.complete();
             }
-            recovering.claims.entry(session).or_default().push(claim);
+            recovering.claims.add(session, claim);
         }
         if done {
             recovering.awaited.remove(&session);
         }
-        self.complete(now, out);
+        self.complete();
     }
 
-    /// The session goes with all that it claimed: from now on that is not known.
+    /// Evicts a session and discards its claims, so its locks count as unknown.
     fn evict(&mut self, session: SessionId, why: EvictReason, out: &mut Vec<SlotOutput>) {
         if let Some(member) = self.members.get_mut(&session) {
             member.dead = true;
             self.unknown.insert(session, member.lockspaces.clone());
         }
-        if let Phase::Recovering(recovering) = &mut self.phase {
+        if let MasterPhase::Recovering(recovering) = &mut self.phase {
             recovering.awaited.remove(&session);
-            recovering.claims.remove(&session);
+            recovering.claims.remove(session);
         }
         self.operations.drop_session(session);
         out.push(SlotOutput::Evict { session, why });
     }
 
-    /// Serves, where all have answered.
-    fn complete(&mut self, now: Tick, out: &mut Vec<SlotOutput>) {
-        let Phase::Recovering(recovering) = &mut self.phase else {
-            return;
-        };
-        if !recovering.awaited.is_empty() {
-            return;
-        }
-        let mut claims = core::mem::take(&mut recovering.claims);
-        for (session, why) in resolve(&mut claims, &self.config.limits) {
-            self.evict(session, why, out);
-        }
-        let mut outputs = Vec::new();
-        self.close_unknown(now, &mut outputs);
-        rebuild(&mut self.table, now, &claims, &mut outputs);
-        out.extend(outputs.into_iter().map(SlotOutput::Table));
-        self.begin_serving(now, out);
-    }
-
-    fn begin_serving(&mut self, now: Tick, out: &mut Vec<SlotOutput>) {
-        self.phase = Phase::Serving;
-        out.push(SlotOutput::Serving);
-        while let Some(operation) = self.operations.pop() {
-            self.serve(now, operation, out);
+    /// Starts to build the table if all claims have arrived.
+    fn complete(&mut self) {
+        if let MasterPhase::Recovering(recovering) = &mut self.phase
+            && recovering.awaited.is_empty()
+        {
+            let claims = core::mem::take(&mut recovering.claims);
+            self.opening = Some(Opening::Check(claims, Check::START));
         }
     }
 
-    fn operation(&mut self, now: Tick, epoch: Epoch, input: Input, out: &mut Vec<SlotOutput>) {
-        let Some((session, op)) = asked_by(&input) else {
-            return;
-        };
+    /// Serves a new slot at once if no session has to claim. Its table is empty, so there are no events.
+    fn open_if_empty(&mut self, now: Tick, out: &mut Vec<SlotOutput>) {
+        self.complete();
+        let mut outputs = MasterOutputs::default();
+        while self.is_busy() {
+            self.resume(now, &mut outputs);
+        }
+        out.append(&mut outputs.slot);
+    }
+
+    /// Does one piece of an opening, and returns the remaining work.
+    fn open(&mut self, now: Tick, opening: Opening, out: &mut MasterOutputs) -> Option<Opening> {
+        Some(match opening {
+            Opening::Check(mut claims, mut check) => match check.resume(&self.table, &claims) {
+                Ok(true) => Opening::Check(claims, check),
+                Ok(false) => {
+                    self.close_unknown();
+                    Opening::Rebuild(claims)
+                }
+                Err((session, why)) => {
+                    claims.remove(session);
+                    self.evict(session, why, &mut out.slot);
+                    Opening::Check(claims, Check::START)
+                }
+            },
+            Opening::Rebuild(mut claims) => {
+                if rebuild(&mut self.table, now, &mut claims, &mut out.table) {
+                    Opening::Rebuild(claims)
+                } else {
+                    Opening::Announce
+                }
+            }
+            Opening::Announce => {
+                self.began_with = None;
+                self.phase = MasterPhase::Serving;
+                out.slot.push(SlotOutput::Serving);
+                Opening::Operations
+            }
+            Opening::Operations => {
+                let operation = self.operations.pop()?;
+                self.table.operate(now, &operation, &mut out.table);
+                self.check_tokens(&mut out.slot);
+                Opening::Operations
+            }
+        })
+    }
+
+    /// Takes an operation that the master [admits](SlotMaster::admits).
+    ///
+    /// Returns false, and does nothing, if the operation must wait: the slot is not served yet, or the epoch
+    /// has no tokens left. Pass it again when the slot is served or has left.
+    #[must_use]
+    pub fn operate(
+        &mut self,
+        now: Tick,
+        epoch: Epoch,
+        operation: &Operation,
+        out: &mut MasterOutputs,
+    ) -> bool {
+        let Operation { session, op, .. } = *operation;
         if self.members.get(&session).is_some_and(|member| member.dead) {
-            return;
+            return true;
         }
-        let left = matches!(self.phase, Phase::Leaving(_) | Phase::Broken);
-        if epoch != self.epoch || left {
-            let op = Some(op);
-            let epoch = self.epoch;
-            return out.push(SlotOutput::NotMaster { session, op, epoch });
+        if epoch != self.epoch
+            || matches!(self.phase, MasterPhase::Leaving(_) | MasterPhase::Broken)
+        {
+            let (op, epoch) = (Some(op), self.epoch);
+            out.slot.push(SlotOutput::NotMaster { session, op, epoch });
+            return true;
         }
-        if matches!(self.phase, Phase::Serving) && self.table.tokens_left() >= TOKENS_RESERVED {
-            return self.serve(now, input, out);
+        if matches!(self.phase, MasterPhase::Serving) && self.table.tokens_left() >= TOKENS_RESERVED
+        {
+            self.table.operate(now, operation, &mut out.table);
+            self.check_tokens(&mut out.slot);
+            return true;
         }
-        if let Some(answer) = try_failed(&input, |session, lock| self.held(session, lock)) {
-            return out.push(SlotOutput::Table(answer));
-        }
+        self.fail_try(operation, &mut out.table).is_some()
+    }
+
+    /// Fails an operation that may not wait. The reply to a conversion names the lock's mode, so a
+    /// conversion of an unknown lock waits anyway.
+    fn fail_try(&self, operation: &Operation, out: &mut Outputs) -> Option<()> {
+        let Operation { session, op, .. } = *operation;
+        let kind = operation.as_try()?;
+        let holding = match *kind {
+            OperationKind::Convert { lock, .. } => Some(self.holding(session, lock)?),
+            _ => None,
+        };
+        self.table
+            .fail(session, op, kind, Status::TryFailed, holding, out);
+        Some(())
+    }
+
+    fn queue(&mut self, operation: Operation, out: &mut Vec<SlotOutput>) {
+        let Operation { session, op, .. } = operation;
         let max = self.config.waiting_per_session_max;
-        if !self.operations.push(session, input, max) {
+        if !self.operations.push(session, operation, max) {
             let why = SlotRefusal::Waiting;
             out.push(SlotOutput::Refused { session, op, why });
         }
     }
 
-    /// What a lock holds, as far as that is known.
-    fn held(&self, session: SessionId, lock: LockId) -> Option<Held> {
-        if let Phase::Recovering(recovering) = &self.phase {
-            let mut claims = recovering.claims.get(&session)?.iter();
-            let claim = claims.find(|claim| claim.lock == lock)?;
-            let at_rest = matches!(claim.stands, Stands::Granted { .. });
-            let held = claim.held().filter(|_| at_rest)?;
-            return Some((held, claim.token, claim.value_sequence));
+    fn holding(&self, session: SessionId, lock: LockId) -> Option<Holding> {
+        match &self.phase {
+            MasterPhase::Recovering(recovering) => recovering.claims.held(session, lock),
+            _ => self.table.holding(session, lock),
         }
-        let key = self.table.find(session, lock).ok()?;
-        let lock = &self.table.locks[key];
-        let value = self.table.resources[lock.resource].value_sequence();
-        Some((lock.granted?, lock.token, value))
     }
 
-    fn serve(&mut self, now: Tick, operation: Input, out: &mut Vec<SlotOutput>) {
-        let mut outputs = core::mem::take(&mut self.outputs);
-        self.table.step(now, operation, &mut outputs);
-        out.extend(outputs.drain(..).map(SlotOutput::Table));
-        // There is a master for each slot; most steps say one thing or two.
-        if outputs.capacity() <= OUTPUTS_KEPT_MAX {
-            self.outputs = outputs;
-        }
+    fn check_tokens(&mut self, out: &mut Vec<SlotOutput>) {
         if !self.tokens_low && self.table.tokens_left() < TOKENS_LEFT_MIN {
             self.tokens_low = true;
             out.push(SlotOutput::TokensLow);
@@ -501,7 +582,7 @@ impl SlotMaster {
     }
 
     fn clock(&mut self, now: Tick, out: &mut Vec<SlotOutput>) {
-        let Phase::Recovering(recovering) = &mut self.phase else {
+        let MasterPhase::Recovering(recovering) = &mut self.phase else {
             return;
         };
         if now.since(recovering.since) < self.config.reassert_us_max {
@@ -516,15 +597,13 @@ impl SlotMaster {
     }
 
     fn leave(&mut self, now: Tick, streams: Vec<StreamPart>, out: &mut Vec<SlotOutput>) {
-        if !matches!(self.phase, Phase::Serving) {
+        if !matches!(self.phase, MasterPhase::Serving) {
             return;
         }
-        // What still waits here was never begun: it is sent again to the next master.
-        while let Some(operation) = self.operations.pop() {
-            if let Some((session, op)) = asked_by(&operation) {
-                let (op, epoch) = (Some(op), self.epoch);
-                out.push(SlotOutput::NotMaster { session, op, epoch });
-            }
+        // These were never applied. The clients resend them to the next master.
+        while let Some(Operation { session, op, .. }) = self.operations.pop() {
+            let (op, epoch) = (Some(op), self.epoch);
+            out.push(SlotOutput::NotMaster { session, op, epoch });
         }
         let unknown = self.unknown.iter();
         let unknown = unknown.map(|(&session, open)| (session, open.iter().copied().collect()));
@@ -532,19 +611,26 @@ impl SlotMaster {
             streams,
             unknown: unknown.collect(),
         };
-        self.phase = Phase::Leaving(Image::new(&self.table, start));
+        self.phase = MasterPhase::Leaving(Image::new(&self.table, start));
         self.send_image(now, 0, out);
     }
 
-    fn send_image(&self, now: Tick, chunk: u32, out: &mut Vec<SlotOutput>) {
-        if let Phase::Leaving(image) = &self.phase {
+    fn send_image(&mut self, now: Tick, chunk: u32, out: &mut Vec<SlotOutput>) {
+        if let MasterPhase::Leaving(image) = &mut self.phase {
             let chunk = image.chunk(&self.table, now, chunk);
             out.extend(chunk.map(SlotOutput::Image));
         }
     }
 
     fn image(&mut self, now: Tick, chunk: ImageChunk, out: &mut Vec<SlotOutput>) {
-        let Phase::Arriving {
+        if self.phase() == PhaseName::Arriving {
+            for entry in &chunk.entries {
+                if let ImageEntry::Lock(lock) = entry {
+                    self.recall(lock.session);
+                }
+            }
+        }
+        let MasterPhase::Arriving {
             arriving,
             next,
             streams,
@@ -561,29 +647,28 @@ impl SlotMaster {
         if let Some(start) = chunk.start {
             *streams = start.streams;
             let unknown = start.unknown.into_iter();
-            self.unknown = unknown
-                .map(|(session, open)| (session, open.into_iter().collect()))
-                .collect();
-            let wanted: Vec<LockspaceId> = self.unknown.values().flatten().copied().collect();
-            for lockspace in wanted {
-                self.table.set_closed(now, lockspace, true, &mut Vec::new());
+            self.unknown
+                .extend(unknown.map(|(session, open)| (session, open.into_iter().collect())));
+            for lockspace in self.unknown.lockspaces() {
+                self.table.start_set_closed(lockspace, true);
+                self.table.finish(now, &mut Outputs::default());
             }
         }
         let mut entries = chunk.entries.into_iter();
         let put = entries.try_for_each(|entry| arriving.entry(&mut self.table, now, entry));
         if put.is_err() {
-            self.phase = Phase::Broken;
+            self.phase = MasterPhase::Broken;
             return out.push(SlotOutput::ImageBroken);
         }
         if chunk.last {
-            return self.arrived(now, out);
+            return self.arrived(out);
         }
         out.push(SlotOutput::ImageWanted { chunk: next });
     }
 
-    fn arrived(&mut self, now: Tick, out: &mut Vec<SlotOutput>) {
-        let phase = core::mem::replace(&mut self.phase, Phase::Broken);
-        let Phase::Arriving {
+    fn arrived(&mut self, out: &mut Vec<SlotOutput>) {
+        let phase = core::mem::replace(&mut self.phase, MasterPhase::Broken);
+        let MasterPhase::Arriving {
             arriving,
             streams,
             events,
@@ -592,19 +677,14 @@ impl SlotMaster {
         else {
             return;
         };
-        if arriving.end(&mut self.table, now).is_err() {
+        if arriving.end(&mut self.table).is_err() {
             return out.push(SlotOutput::ImageBroken);
         }
-        self.phase = Phase::Serving;
+        self.phase = MasterPhase::Serving;
         out.push(SlotOutput::HandedOver { streams });
         for event in events {
-            self.event(now, event, out);
+            self.event(event);
         }
-        self.begin_serving(now, out);
-    }
-
-    /// Tells the table something that has no outputs.
-    fn tell(&mut self, input: Input) {
-        self.table.step(Tick(0), input, &mut Vec::new());
+        self.opening = Some(Opening::Announce);
     }
 }

@@ -1,25 +1,26 @@
-//! One slot at its master: rebuilt from what its clients claim, served, handed over.
+//! One slot at its master: rebuilt from the clients' claims, served, and handed over.
 //!
 //! | file | what |
 //! |---|---|
-//! | `claim.rs` | what a client says that it has |
-//! | `message.rs` | what a master is told and what it says |
-//! | `master.rs` | the master: its phases, and who is known to it |
-//! | `queue.rs` | operations that came before the slot is served |
-//! | `conflicts.rs` | claims that make no sense, or that cannot all be true |
-//! | `values.rs` | what is left of a value |
-//! | `rebuild.rs` | a table made of claims |
-//! | `image.rs` | a table taken apart for another master, and put together there |
+//! | `claim.rs` | a client's claim to one lock |
+//! | `claims.rs` | the claims that a slot has taken |
+//! | `message.rs` | a master's inputs and outputs |
+//! | `master.rs` | the master: its phases, and its sessions |
+//! | `queue.rs` | early operations of callers of `SlotMaster::step` |
+//! | `conflicts.rs` | invalid and conflicting claims |
+//! | `values.rs` | recovering a value block |
+//! | `rebuild.rs` | rebuilding a table from claims |
+//! | `image.rs` | transferring a table to another master |
 //!
-//! Locks live in the memory of their slot's master only. Where that is lost the cluster names another
-//! one, under a larger epoch, and every session that was there before says what it holds and waits for
-//! in the slot. When all have answered, or were declared dead, the slot is served again. A session that
-//! died without an answer took the only record of its locks with it: until it is purged, the lockspaces
-//! that it had open are closed in this slot.
+//! Only a slot's master has its lock table, in memory. If the master is lost, the cluster assigns a new one under a
+//! higher epoch, and every existing session claims its held and waiting locks in the slot. The slot is served again
+//! once all have answered or been declared dead. If a session dies without answering, the only record of its locks is
+//! lost, so its lockspaces stay closed in this slot until it is purged.
 //!
 //! A planned move loses nothing: the old master stops and sends its table.
 
 mod claim;
+mod claims;
 mod conflicts;
 mod image;
 mod master;
@@ -28,9 +29,14 @@ mod queue;
 mod rebuild;
 mod values;
 
-pub use claim::{Claim, KnownValue, Stands, surely_held};
-pub use conflicts::{ClaimFault, EvictReason};
+pub use claim::{Claim, ClaimedState, KnownValue, surely_held};
+pub use conflicts::{ClaimError, EvictReason};
 pub use image::{IMAGE_ENTRIES_MAX, StreamPart};
 pub use image::{ImageChunk, ImageEntry, ImageLock, ImageResource, ImageStart, entries};
 pub use master::{PhaseName, SlotMaster};
-pub use message::{Begin, Config, Member, SlotInput, SlotOutput, SlotRefusal, Standing};
+pub use message::{
+    Begin, Config, MasterOutputs, Member, SlotInput, SlotOutput, SlotRefusal, Standing,
+};
+
+#[doc(hidden)]
+pub use {ClaimError as ClaimFault, ClaimedState as Stands};

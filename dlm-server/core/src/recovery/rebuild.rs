@@ -1,51 +1,113 @@
-//! A table made of claims.
+//! Rebuilds a table from claims.
 //!
-//! On each resource: what is held; then what waits and was told its position, in that order; then, as if
-//! it came now, what was not told one, by session and operation. Conversions are granted regardless of
-//! order where they are compatible, as in fs/dlm after a recovery: one that was granted last, without
-//! being heard of, still has its old place in the claims. One that would wait for itself is answered so.
+//! Each resource gets its holders first, then the waiters with a known position in that order, then the other waiters
+//! as new arrivals, by session and operation. As in fs/dlm after a recovery, compatible conversions are granted
+//! regardless of order, because one whose grant never reached the client still claims its old position. A deadlocked
+//! conversion fails with `Deadlock`.
 //!
-//! `HEADQUE` is a place before all others, and stays that.
+//! A lock with `HEADQUE` keeps its place at the front.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use core::ops::Bound::{self, Excluded, Unbounded};
 
-use super::claim::{Claim, Stands};
-use super::conflicts::{Claims, by_resource};
+use super::claim::{Claim, ClaimedState};
+use super::claims::{Claims, Name, One};
+use super::conflicts::{ClaimError, EvictReason, excluded};
 use super::values::value_of;
 use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{LockId, OpId, SessionId, Tick, Token};
-use crate::message::Output;
+use crate::link::{Done, Event};
 use crate::mode::Mode;
+use crate::outputs::Outputs;
 use crate::resource::convert::Conversion;
 use crate::resource::pending::out_of_turn;
 use crate::resource::wait::Request;
-use crate::resource::{Lock, LockKey, Marks, ResourceKey};
+use crate::resource::{Lock, LockFlags, LockKey, Resource, ResourceKey};
 use crate::status::Status;
 use crate::table::LockTable;
+use crate::table::chores::PIECE;
 use crate::table::restore::blank;
 
-type One<'a> = (SessionId, &'a Claim);
+/// The search for conflicting claims, resource by resource.
+#[derive(Clone, Debug)]
+pub(super) struct Check {
+    from: Bound<Name>,
+    resources: usize,
+}
 
-/// Puts the claims, which are free of contradictions, into an empty table that knows their sessions.
-pub(super) fn rebuild(table: &mut LockTable, now: Tick, claims: &Claims, out: &mut Vec<Output>) {
-    let all = by_resource(claims);
-    let same = |(_, a): &One<'_>, (_, b): &One<'_>| a.lockspace == b.lockspace && a.name == b.name;
-    for on_one in all.chunk_by(same) {
-        Rebuild { table, now, out }.resource(on_one);
+impl Check {
+    pub(super) const START: Self = Self {
+        from: Unbounded,
+        resources: 0,
+    };
+
+    /// Checks one piece. Returns whether there is more to do, or the session to evict.
+    pub(super) fn resume(
+        &mut self,
+        table: &LockTable,
+        claims: &Claims,
+    ) -> Result<bool, (SessionId, EvictReason)> {
+        let mut checked = 0;
+        for (name, all) in claims.resources.range((self.from.clone(), Unbounded)) {
+            all.iter().for_each(|_| table.locks.touch());
+            let standing = claims.standing(all);
+            if let Some(&(session, claim)) = standing.first() {
+                self.resources += 1;
+                if self.resources > table.limits.resources_max {
+                    let (lock, fault) = (claim.lock, ClaimError::TooMany);
+                    return Err((session, EvictReason::Fault { lock, fault }));
+                }
+            }
+            if standing.len() > 1 {
+                excluded(&standing).map_or(Ok(()), Err)?;
+            }
+            checked += all.len();
+            if checked >= PIECE {
+                self.from = Excluded(name.clone());
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
-    for (&session, claims) in claims {
-        let order: Vec<LockId> = claims.iter().map(|claim| claim.lock).collect();
-        table.order_locks(session, &order);
+}
+
+/// Moves one piece of the claims, which are free of contradictions, into a table that knows their sessions.
+/// Returns whether there is more to do.
+pub(super) fn rebuild(
+    table: &mut LockTable,
+    now: Tick,
+    claims: &mut Claims,
+    out: &mut Outputs,
+) -> bool {
+    let until = table.touched() + 4 * PIECE as u64;
+    while table.touched() < until && !table.is_busy() {
+        table.locks.touch();
+        if let Some((_, all)) = claims.resources.pop_first() {
+            let standing = claims.standing(&all);
+            if !standing.is_empty() {
+                Rebuild { table, now, out }.resource(&standing);
+            }
+        } else if let Some((original, twin)) = claims.twins.pop_front() {
+            Rebuild { table, now, out }.twin(original, (twin.session, &twin.claim));
+        } else if let Some(mut claimed) = claims.sessions.first_entry() {
+            match claimed.get_mut().pop() {
+                Some(lock) => table.order_last(*claimed.key(), lock),
+                None => drop(claimed.remove()),
+            }
+        } else {
+            return false;
+        }
     }
+    true
 }
 
 struct Rebuild<'a> {
     table: &'a mut LockTable,
     now: Tick,
-    out: &'a mut Vec<Output>,
+    out: &'a mut Outputs,
 }
 
 impl Rebuild<'_> {
@@ -68,8 +130,24 @@ impl Rebuild<'_> {
         self.table.free_if_empty(self.now, place);
     }
 
-    /// Puts everything on the resource that is held and does not wait. What waits without a position is
-    /// returned, in the order in which it has to come again.
+    /// Restores a twin beside its original, unless both were withdrawn.
+    fn twin(&mut self, original: LockId, one: One<'_>) {
+        let Ok(original) = self.table.find(one.0, original) else {
+            return;
+        };
+        let Lock {
+            resource, token, ..
+        } = self.table.locks[original];
+        let key = self.restore(resource, one, false);
+        self.table.locks[key].token = token;
+        if self.table.resources[resource].queue_length() > 0 {
+            self.table
+                .on_resource(self.now, resource, self.out, Resource::settle);
+        }
+    }
+
+    /// Restores the holders that are not in `waiting`. Returns the waiters without a position, in the order in which to
+    /// resubmit them.
     fn held<'a>(
         &mut self,
         place: ResourceKey,
@@ -89,7 +167,9 @@ impl Rebuild<'_> {
                 continue;
             }
             let key = claim.held().map(|_| self.restore(place, one, false));
-            if let Stands::Converting { op, .. } | Stands::Waiting { op, .. } = claim.stands {
+            if let ClaimedState::Converting { op, .. } | ClaimedState::Waiting { op, .. } =
+                claim.stands
+            {
                 again.push((op, key, one));
             }
         }
@@ -106,12 +186,12 @@ impl Rebuild<'_> {
             since: self.now,
             ..blank(session, claim.lock, place)
         };
-        lock.marks.set(Marks::ORPHAN, claim.orphan);
-        let values = Marks::VALUE_SEEN | Marks::VALUE_ATTACHED;
+        lock.marks.set(LockFlags::ORPHAN, claim.orphan);
+        let values = LockFlags::VALUE_SEEN | LockFlags::VALUE_ATTACHED;
         lock.marks.set(values, claim.uses_values);
         let mut unstored = None;
         match &claim.stands {
-            Stands::Converting {
+            ClaimedState::Converting {
                 held,
                 wanted,
                 op,
@@ -122,10 +202,10 @@ impl Rebuild<'_> {
                 lock.requested = Some(*wanted);
                 lock.status = status_of(claim, *held);
                 let stands_out = claim.flags.intersects(out_of_turn(lock.queue));
-                lock.marks.set(Marks::OUT_OF_TURN, stands_out);
+                lock.marks.set(LockFlags::OUT_OF_TURN, stands_out);
                 unstored = given.clone().filter(|_| *held >= Mode::Pw);
             }
-            Stands::Waiting {
+            ClaimedState::Waiting {
                 wanted,
                 op,
                 serial: Some(serial),
@@ -134,20 +214,21 @@ impl Rebuild<'_> {
                 lock.requested = Some(*wanted);
                 lock.token = Token(0);
                 let stands_out = claim.flags.intersects(out_of_turn(lock.queue));
-                lock.marks.set(Marks::OUT_OF_TURN, stands_out);
+                lock.marks.set(LockFlags::OUT_OF_TURN, stands_out);
             }
             _ => {
                 self.table.counters.serial += 1;
                 lock.serial = self.table.counters.serial;
             }
         }
-        self.table.restore_lock(place, lock, unstored)
+        let first = lock.queue == Queue::Granted;
+        self.table.restore_lock(place, lock, unstored, first)
     }
 
-    /// The resource's token. What may have been granted in a stronger mode under the token that it claims
-    /// needs a new one; conversions down are answered with it.
+    /// Restores the resource's token. A lock whose token may belong to a stronger mode needs a new one, which also goes
+    /// into the reply to an unanswered down-conversion.
     ///
-    /// Locks held in PR or CW share a token, and what is weaker joins them under it. So those come first.
+    /// PR and CW locks come first, because they share a token that weaker locks then reuse.
     fn tokens(&mut self, place: ResourceKey, claims: &[One<'_>]) {
         let mut later = Vec::new();
         let (mut top, mut shared) = (Token(0), None);
@@ -156,7 +237,7 @@ impl Rebuild<'_> {
             top = top.max(claim.token);
             let shares = matches!(held, Mode::Pr | Mode::Cw);
             let op = match claim.stands {
-                Stands::Granted { unanswered, .. } => unanswered,
+                ClaimedState::Granted { unanswered, .. } => unanswered,
                 _ => None,
             };
             if shares && claim.is_sure() {
@@ -184,21 +265,15 @@ impl Rebuild<'_> {
     fn unlocked(&mut self, place: ResourceKey, claims: &[One<'_>]) {
         let value_sequence = self.table.resources[place].value_sequence();
         for &(session, claim) in claims {
-            let Stands::Unlocked { op, ends } = claim.stands else {
+            let ClaimedState::Unlocked { op, ends } = claim.stands else {
                 continue;
             };
             for op in ends.into_iter().chain([op]) {
-                self.out.push(Output::Done {
-                    session,
-                    op,
-                    lock: claim.lock,
-                    status: Status::Unlocked,
-                    mode: None,
-                    token: Token(0),
-                    flags: StatusFlags::empty(),
-                    value: None,
+                let done = Done {
                     value_sequence,
-                });
+                    ..Done::plain(op, claim.lock, Status::Unlocked, None)
+                };
+                self.out.events.push((session, Event::Done(done)));
             }
         }
     }
@@ -207,7 +282,7 @@ impl Rebuild<'_> {
         let (session, claim) = one;
         match (&claim.stands, key) {
             (
-                Stands::Converting {
+                ClaimedState::Converting {
                     held,
                     wanted,
                     given,
@@ -222,11 +297,12 @@ impl Rebuild<'_> {
                     flags: claim.flags,
                     value: given.clone(),
                     status: status_of(claim, *held),
+                    from: None,
                 };
                 self.table
                     .convert_again(self.now, key, conversion, self.out);
             }
-            (Stands::Waiting { wanted, .. }, _) => {
+            (ClaimedState::Waiting { wanted, .. }, _) => {
                 let request = Request {
                     session,
                     op,
@@ -235,15 +311,15 @@ impl Rebuild<'_> {
                     mode: *wanted,
                     flags: claim.flags,
                 };
-                let request = (&request, claim.uses_values);
-                self.table.request_again(self.now, place, request, self.out);
+                self.table
+                    .request_again(self.now, place, &request, claim.uses_values, self.out);
             }
             _ => {}
         }
     }
 }
 
-/// What a conversion's answer has to say: it may have been demoted, and its owner reckons with that.
+/// Returns the flags for a conversion's reply: `DEMOTED` if it may have been demoted, which its owner expects.
 fn status_of(claim: &Claim, held: Mode) -> StatusFlags {
     if claim.flags.contains(RequestFlags::CONVDEADLK) && held == Mode::Nl {
         StatusFlags::DEMOTED
@@ -252,8 +328,8 @@ fn status_of(claim: &Claim, held: Mode) -> StatusFlags {
     }
 }
 
-/// What waits and was told its position, in order; conversions that would keep an earlier one from its
-/// mode, and what is more than a queue takes, come again instead.
+/// Returns the waiters with a known position, in order. Omits conversions that would block an earlier one, and waiters
+/// beyond the queue limit; the caller resubmits those.
 fn answered<'a>(claims: &[One<'a>], queue_length_max: usize) -> Vec<One<'a>> {
     let mut waiting: Vec<One<'a>> = claims
         .iter()
@@ -272,7 +348,7 @@ fn answered<'a>(claims: &[One<'a>], queue_length_max: usize) -> Vec<One<'a>> {
     let in_turn = !waiting.iter().any(is_out_of_turn);
     let mut wanted_before: Vec<Mode> = Vec::new();
     waiting.retain(|(_, claim)| {
-        let Stands::Converting { held, wanted, .. } = claim.stands else {
+        let ClaimedState::Converting { held, wanted, .. } = claim.stands else {
             return true;
         };
         let deadlocks = !wanted_before.iter().all(|&before| before.compatible(held));

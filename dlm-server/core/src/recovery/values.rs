@@ -1,25 +1,24 @@
-//! What is left of a resource's value when its master is lost.
+//! Recovers a resource's value after its master is lost.
 //!
-//! Whoever holds more than CR keeps all writers out, so that the value cannot have changed since its last
-//! answer: the number that the answer named is the last one, and whoever knows the value of that number
-//! knows the value. Where nobody holds more than CR a writer may have come and gone: what is known is
-//! kept, and not valid (fs/dlm's `recover_lvb`). A value that nobody knows is zeros, and not valid. So a
-//! value is kept or marked, and never lost in silence.
+//! A lock above CR excludes all other writers, so the value cannot have changed since that lock's last reply. The
+//! sequence number in that reply is therefore current, and so is any copy with that number. Without such a lock, a
+//! writer may have come and gone, so the newest copy is kept but marked invalid (fs/dlm's `recover_lvb`). If there is
+//! no copy, the value is zeros and invalid. So a value is never lost silently.
 //!
-//! A lock that was given up without an answer may have been the last one on the resource, whose numbers
-//! began again when it came to be again: what it claims is compared with nothing, and at best not valid.
+//! A lock with an unanswered unlock may have been the resource's last, and sequence numbers restart when a resource is
+//! recreated. So its claim has no part in deciding validity, and can at best supply an invalid value.
 
-use super::claim::{Claim, KnownValue, Stands};
+use super::claim::{Claim, ClaimedState, KnownValue};
 use crate::mode::Mode;
 use crate::resource::value::Stored;
 use crate::value::{ValueBlock, ValueLength};
 
-/// The value of a resource with these claims, where it has one, and whether it is not valid.
+/// Returns the value recovered from these claims, if any, and whether it is invalid.
 pub(super) fn value_of<'a>(
     claims: impl Iterator<Item = &'a Claim> + Clone,
     length: ValueLength,
 ) -> (Option<Stored>, bool) {
-    let is_unlocked = |claim: &&Claim| matches!(claim.stands, Stands::Unlocked { .. });
+    let is_unlocked = |claim: &&Claim| matches!(claim.stands, ClaimedState::Unlocked { .. });
     let stay = claims.clone().filter(|claim| !is_unlocked(claim));
     let strong = stay.clone().filter(keeps_writers_out);
     if let Some(last) = strong.map(|claim| claim.value_sequence).max()
@@ -37,25 +36,25 @@ pub(super) fn value_of<'a>(
             return (Some(Stored { sequence, value }), !(agreed && first.valid));
         }
     }
-    let sequence = top(claims.clone()) + 1;
+    let sequence = top(claims.clone()).saturating_add(1);
     let known = claims.filter_map(|claim| claim.value.as_ref());
     let newest = known.max_by_key(|known| known.sequence);
     let value = newest.map_or_else(|| ValueBlock::zeros(length), |known| filled(known, length));
     (Some(Stored { sequence, value }), true)
 }
 
-/// A value as it is stored. One that stored a short value may claim it as it said it.
+/// Pads a value to its stored length. A client that stored a short value may claim it unpadded.
 fn filled(known: &KnownValue, length: ValueLength) -> ValueBlock {
     let said = &known.bytes;
     said.clone().fitted(length).unwrap_or_else(|| said.clone())
 }
 
-/// Whether nobody else can have stored a value since the lock's last answer, and its own stores are in the
-/// claim: a conversion to an alternative mode may have stored one and not have said so.
+/// Returns whether no other lock can have stored a value since this lock's last reply, and the claim includes its own
+/// stores. A conversion to an alternative mode may have stored a value that the claim omits.
 fn keeps_writers_out(claim: &&Claim) -> bool {
     let tells_all = matches!(
         claim.stands,
-        Stands::Granted {
+        ClaimedState::Granted {
             unanswered: Some(_),
             ..
         }
@@ -63,7 +62,7 @@ fn keeps_writers_out(claim: &&Claim) -> bool {
     claim.held() > Some(Mode::Cr) && (claim.is_sure() || tells_all)
 }
 
-/// The largest number of a value that a claim names.
+/// Returns the highest value sequence number in the claims.
 fn top<'a>(claims: impl Iterator<Item = &'a Claim>) -> u64 {
     let named = claims.map(|claim| {
         let known = claim.value.as_ref().map_or(0, |known| known.sequence);
@@ -85,7 +84,7 @@ mod tests {
             name: ResourceName::new(b"r").expect("a name"),
             owner: Owner(0),
             flags: RequestFlags::VALBLK,
-            stands: Stands::Granted {
+            stands: ClaimedState::Granted {
                 mode,
                 unanswered: None,
             },
@@ -114,7 +113,7 @@ mod tests {
         let late = claim(Mode::Nl, 2, Some((2, b"b")));
         let filled = |text: &str| std::format!("\"{text}{}\"", "\\x00".repeat(7));
         assert_eq!(left(&[late.clone(), reader]), (filled("c"), false));
-        // The holder did not read it; somebody else did.
+        // The holder did not read the value, but another lock did.
         let holder = claim(Mode::Cw, 2, None);
         assert_eq!(left(&[holder, late]), (filled("b"), false));
         assert_eq!(left(&[claim(Mode::Ex, 0, None)]), ("".into(), false));
@@ -142,10 +141,17 @@ mod tests {
     }
 
     #[test]
+    fn the_highest_claimed_sequence_does_not_wrap() {
+        let claims = [claim(Mode::Nl, u64::MAX, None)];
+        let (stored, _) = value_of(claims.iter(), ValueLength::new(8).expect("a length"));
+        assert_eq!(stored.map(|stored| stored.sequence), Some(u64::MAX));
+    }
+
+    #[test]
     fn two_who_know_it_otherwise_make_it_not_valid() {
         let claims = [b"a", b"b"].map(|bytes| claim(Mode::Pr, 3, Some((3, bytes))));
         assert!(left(&claims).1);
-        // One stored it and did not fill it up, the other one read it.
+        // One lock stored the value unpadded, and the other read it padded.
         let stored = claim(Mode::Pr, 3, Some((3, b"a")));
         let read = claim(Mode::Pr, 3, Some((3, b"a\0\0\0\0\0\0\0")));
         assert!(!left(&[stored, read]).1);

@@ -1,32 +1,45 @@
-//! Blocking callbacks: holders are told that they are in the way.
+//! Blocking callbacks to the holders that are in a request's way.
 //!
-//! A lock remembers the mode of which it was told last since its grant, and is not told of that or a
-//! weaker one again; weaker means the lower number. PR and CW exclude each other and neither is the
-//! weaker one, so that pair has a rule of its own: a lock of one in the way of the other is told of it
-//! every time that it could be, until it was told of EX. Both rules, and when they are asked, are
-//! fs/dlm's (`modes_require_bast`, `lock_requires_bast`).
+//! A lock remembers the mode of its last callback since its grant, and gets none for that mode or a lower one
+//! again. PR and CW exclude each other and neither is weaker, so they have their own rule: a holder of one gets
+//! a callback for the other every time, until it has had one for EX. Both rules, and the moments at which they
+//! apply, are fs/dlm's (`modes_require_bast`, `lock_requires_bast`).
 //!
-//! Where one step takes many locks away and asks many times, a lock is not told twice in a row of the
-//! same mode, nor of a weaker one than one above PR. In fs/dlm those are the callbacks that were not yet
-//! delivered (`dlm_add_lkb_callback`).
+//! A sweep applies the rules many times. It skips a callback that repeats the previous one, or that is weaker
+//! than a previous one above PR. fs/dlm merges undelivered callbacks in the same way (`dlm_add_lkb_callback`).
 
 use super::pending::Blocked;
-use super::{List, LockKey, Marks, Resource, Step};
+use super::{List, LockFlags, LockKey, Resource, ResourceKey, Step};
 use crate::flags::RequestFlags;
-use crate::message::Output;
+use crate::link::Event;
 use crate::mode::Mode;
+use crate::outputs::Change;
+
+/// The most holders of a resource that get a callback in one step. The rest follow in later pieces.
+const CALLED_MAX: usize = 1024;
+
+/// Callbacks that are still due on a resource with many holders.
+#[derive(Clone, Debug)]
+pub(crate) struct Callbacks {
+    pub(crate) place: ResourceKey,
+    wanted: Mode,
+    asking: Option<LockKey>,
+    /// The mode to send, by the lock's held mode and the mode of its last callback.
+    news: [[Option<Mode>; Mode::ALL.len()]; Mode::ALL.len()],
+    /// The highest serial of the holders that are still due.
+    newest: u64,
+}
 
 impl Resource {
-    /// `asking` has queued for `wanted`: the granted locks in its way are told. A converting lock is
-    /// not; it cannot give up anything before its conversion ends.
+    /// Sends callbacks to the granted locks that block `asking`. Converting locks get none: they cannot release
+    /// anything before their conversion ends.
     pub(super) fn call_holders(&mut self, step: &mut Step<'_>, wanted: Mode, asking: LockKey) {
         self.call_granted(step, wanted, Some(asking), |held, told| {
             is_news(held, told, wanted).then_some(wanted)
         });
     }
 
-    /// A request that may not queue failed, and asked for the callbacks nevertheless: granted and
-    /// converting locks are told.
+    /// Sends callbacks to granted and converting locks, for a failed try with `NOQUEUEBAST`.
     pub(super) fn call_all(&mut self, step: &mut Step<'_>, wanted: Mode, asking: Option<LockKey>) {
         self.call_granted(step, wanted, asking, |held, told| {
             is_news(held, told, wanted).then_some(wanted)
@@ -34,8 +47,7 @@ impl Resource {
         call(&self.converting().list, step, wanted, asking);
     }
 
-    /// Something changed and what could be granted was: granted locks in the way of what still waits
-    /// are told of the strongest mode that somebody waits for.
+    /// Sends callbacks for the strongest mode that still waits, after all possible grants.
     pub(super) fn call_holders_for_queue(&mut self, step: &mut Step<'_>, blocked: Blocked) {
         let Some(wanted) = blocked.strongest else {
             return;
@@ -56,8 +68,8 @@ impl Resource {
         });
     }
 
-    /// Tells every granted lock but `asking` for which `news`, by what it holds and what it was told of,
-    /// has a mode; it knows of `wanted` then.
+    /// Sends each granted lock except `asking` the mode that `news` returns for its held mode and last callback.
+    /// Records `wanted` as its last callback.
     fn call_granted(
         &mut self,
         step: &mut Step<'_>,
@@ -65,7 +77,7 @@ impl Resource {
         asking: Option<LockKey>,
         news: impl Fn(Mode, Mode) -> Option<Mode>,
     ) {
-        let Some(crowd) = self.crowd_mut() else {
+        let Some((holder_index, first)) = self.holder_index().zip(self.granted.head()) else {
             let mut next = self.granted.head();
             while let Some(key) = next {
                 let lock = &step.locks[key];
@@ -77,19 +89,51 @@ impl Resource {
             }
             return;
         };
-        for key in crowd.select(|held, told| news(held, told).is_some()) {
-            let lock = &step.locks[key];
-            let mode = lock.granted.and_then(|held| news(held, lock.told));
-            if let (Some(mode), true) = (mode, Some(key) != asking) {
-                crowd.remove(step.locks, key);
-                step.call(key, mode, wanted);
-                crowd.insert(step.locks, key);
-            }
+        // Usually all holders have had their callback.
+        if holder_index
+            .select_some(|held, told| news(held, told).is_some(), u64::MAX, 1)
+            .is_empty()
+        {
+            return;
+        }
+        let mut due = Callbacks {
+            place: step.locks[first].resource,
+            wanted,
+            asking,
+            news: Mode::ALL.map(|held| Mode::ALL.map(|told| news(held, told))),
+            newest: u64::MAX,
+        };
+        if self.call_some(step, &mut due) {
+            step.callbacks.push_back(due);
         }
     }
 
-    /// A conversion that waits for itself because it said that it would (`NODLCKWT`) is told of the mode
-    /// that it wants itself: it stands in its own way.
+    /// Sends the next batch of due callbacks. Returns whether there may be more.
+    pub(crate) fn call_some(&mut self, step: &mut Step<'_>, due: &mut Callbacks) -> bool {
+        let Some(holder_index) = self.holder_index_mut() else {
+            return false;
+        };
+        let news = |held: Mode, told: Mode| due.news[held as usize][told as usize];
+        let keys = holder_index.select_some(
+            |held, told| news(held, told).is_some(),
+            due.newest,
+            CALLED_MAX,
+        );
+        for &key in &keys {
+            step.locks.touch();
+            let lock = &step.locks[key];
+            due.newest = lock.serial.saturating_sub(1);
+            let mode = lock.granted.and_then(|held| news(held, lock.told));
+            if let (Some(mode), true) = (mode, Some(key) != due.asking) {
+                holder_index.remove(step.locks, key);
+                step.call(key, mode, due.wanted);
+                holder_index.insert(step.locks, key);
+            }
+        }
+        keys.len() == CALLED_MAX
+    }
+
+    /// Sends a deadlocked `NODLCKWT` conversion a callback for its own wanted mode, because it blocks itself.
     pub(super) fn call_converting(&self, step: &mut Step<'_>, key: LockKey) {
         let lock = &step.locks[key];
         let (Some(held), Some(wanted)) = (lock.granted, lock.requested) else {
@@ -107,7 +151,7 @@ impl Resource {
     }
 }
 
-/// Tells every lock of `list` but `asking` that is in the way of `wanted` and does not know yet.
+/// Sends the due callbacks for `wanted` to all locks of `list` except `asking`.
 fn call(list: &List, step: &mut Step<'_>, wanted: Mode, asking: Option<LockKey>) {
     let mut next = list.head();
     while let Some(key) = next {
@@ -120,7 +164,7 @@ fn call(list: &List, step: &mut Step<'_>, wanted: Mode, asking: Option<LockKey>)
     }
 }
 
-/// Whether a lock that holds `held` and was told of `told` is to be told that somebody wants `wanted`.
+/// Returns whether a holder whose last callback was `told` needs one for `wanted`.
 fn is_news(held: Mode, told: Mode, wanted: Mode) -> bool {
     if matches!((held, wanted), (Mode::Pr, Mode::Cw) | (Mode::Cw, Mode::Pr)) {
         return told < Mode::Ex;
@@ -129,11 +173,11 @@ fn is_news(held: Mode, told: Mode, wanted: Mode) -> bool {
 }
 
 impl Step<'_> {
-    /// Tells a lock of `mode`, and notes that it knows of `strongest`.
+    /// Sends a callback for `mode`, and records `strongest` as the lock's last callback.
     fn call(&mut self, key: LockKey, mode: Mode, strongest: Mode) {
         let lock = &mut self.locks[key];
         lock.told = strongest;
-        if lock.marks.contains(Marks::ORPHAN) {
+        if lock.marks.contains(LockFlags::ORPHAN) {
             return;
         }
         if let Some(called) = &mut self.called {
@@ -143,10 +187,11 @@ impl Step<'_> {
             }
             called.insert(key, mode);
         }
-        self.out.push(Output::Blocking {
-            session: lock.session,
+        let event = Event::Blocking {
             lock: lock.id,
             mode,
-        });
+        };
+        self.out.events.push((lock.session, event));
+        self.trace(key, Change::Blocking { wanted: mode });
     }
 }

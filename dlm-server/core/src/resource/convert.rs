@@ -1,19 +1,19 @@
 //! A lock that wants another mode, and the conversion deadlock.
 //!
-//! Two locks that both hold PR and both convert to EX wait for each other: a converting lock goes on
-//! holding its old mode. As in fs/dlm (`conversion_deadlock_detect`, `do_convert`), of the one that
-//! comes second
+//! Two locks that both hold PR and both convert to EX wait for each other: a converting lock goes on holding its
+//! old mode. As in fs/dlm (`conversion_deadlock_detect`, `do_convert`), the second conversion
 //!
-//! - the conversion is refused and it keeps what it has, by default;
-//! - the mode it has is given up for NL, and it queues, with `CONVDEADLK`;
-//! - nothing is done: it queues, with `NODLCKWT`. Its owner has to give something up.
+//! - is refused by default, and the lock keeps its mode;
+//! - falls back to NL and queues, with `CONVDEADLK`;
+//! - just queues, with `NODLCKWT`. Its owner has to release something.
 
-use super::grant::Verdict;
-use super::{Lock, LockKey, Marks, Resource, Step};
-use crate::deadlock::Queue;
+use super::grant::Admission;
+use super::{Lock, LockFlags, LockKey, Resource, Step};
+use crate::deadlock::{LockView, Queue};
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{OpId, Owner};
 use crate::mode::Mode;
+use crate::outputs::{Change, HeldSince, Trace};
 use crate::status::{Refusal, Status};
 use crate::value::ValueBlock;
 
@@ -25,28 +25,17 @@ pub(crate) struct Conversion {
     pub(crate) mode: Mode,
     pub(crate) flags: RequestFlags,
     pub(crate) value: Option<ValueBlock>,
-    /// What its answer has to say beside the status, whatever else comes of it.
+    /// Flags that the reply carries in any case.
     pub(crate) status: StatusFlags,
-}
-
-/// Whether these flags go with a conversion, whatever its modes (fs/dlm's `set_lock_args`).
-pub(crate) const fn flags_fit(flags: RequestFlags) -> bool {
-    use RequestFlags as F;
-    !flags.intersects(F::CANCEL.union(F::EXPEDITE))
-        && !flags.contains(F::CONVDEADLK.union(F::NOQUEUE))
-}
-
-/// Whether these flags go with a conversion from `from` to `to`: a place in the queue is of use only to
-/// a conversion that may have to wait (fs/dlm's `__quecvt_compat_matrix`).
-pub(crate) const fn order_fits(flags: RequestFlags, from: Mode, to: Mode) -> bool {
-    !(flags.contains(RequestFlags::QUECVT) && from.is_down_to(to))
+    /// For the trace. `None` in a recovery, which does not know the time of the grant.
+    pub(crate) from: Option<HeldSince>,
 }
 
 impl Resource {
     /// Converts a granted lock, or queues the conversion, or answers that it failed.
     ///
     /// # Errors
-    /// [`Refusal::QueueLength`] where it would have to queue.
+    /// [`Refusal::QueueLength`] if it must wait and the queue is full.
     pub(crate) fn convert(
         &mut self,
         step: &mut Step<'_>,
@@ -60,42 +49,51 @@ impl Resource {
             flags,
             value,
             status,
+            from,
         } = conversion;
         let own = step.locks[key].granted;
         let mut verdict = self.judge(mode, own, flags, step.queue_length_max);
-        if verdict == Verdict::Full {
+        if verdict == Admission::Full {
             return Err(Refusal::QueueLength);
         }
         let lock = &mut step.locks[key];
-        lock.owner = owner;
+        let holder = core::mem::replace(&mut lock.owner, owner);
         lock.accept(flags);
         lock.status = status;
-        if verdict == Verdict::Demote {
+        if verdict == Admission::Demote {
             self.demote(step, key);
             self.grant_converting(step);
             verdict = self
                 .offer_on_arrival(mode, Some(Mode::Nl), flags)
-                .map_or(Verdict::Queue, Verdict::Grant);
+                .map_or(Admission::Queue, Admission::Grant);
         }
         match verdict {
-            Verdict::Grant(offer) => {
+            Admission::Grant(offer) => {
                 self.leave(step, key);
                 step.locks[key].op = op;
-                self.grant(step, key, offer, value);
+                self.grant(step, key, offer, value, from);
                 self.settle(step);
             }
-            Verdict::TryFailed => {
-                step.answer(key, op, Status::TryFailed);
-                step.say_value(None, self.value_sequence());
-                if flags.contains(RequestFlags::NOQUEUEBAST) {
+            Admission::TryFailed | Admission::Deadlock => {
+                let tried = verdict == Admission::TryFailed;
+                let status = if tried {
+                    Status::TryFailed
+                } else {
+                    Status::Deadlock
+                };
+                let view = LockView {
+                    owner: holder,
+                    requested: Some(mode),
+                    ..step.locks[key].view()
+                };
+                step.out
+                    .trace(|| Trace::Lock(view, Change::Failed { op, status }));
+                step.answer(key, op, status, self.value_sequence());
+                if tried && flags.contains(RequestFlags::NOQUEUEBAST) {
                     self.call_all(step, mode, Some(key));
                 }
             }
-            Verdict::Deadlock => {
-                step.answer(key, op, Status::Deadlock);
-                step.say_value(None, self.value_sequence());
-            }
-            Verdict::Queue | Verdict::Demote | Verdict::Full => {
+            Admission::Queue | Admission::Demote | Admission::Full => {
                 step.keep_value(key, value);
                 self.leave(step, key);
                 let lock = &mut step.locks[key];
@@ -103,25 +101,24 @@ impl Resource {
                 lock.requested = Some(mode);
                 lock.queue = Queue::Converting;
                 self.enter(step, key);
-                step.say_queued(key);
+                step.report_queued(key, from);
                 self.call_holders(step, mode, key);
             }
         }
         Ok(())
     }
 
-    /// Whether a conversion that waits is kept from its mode by `own`, which the lock that is about to
-    /// queue behind it goes on holding.
+    /// Returns whether a waiting conversion is blocked by `own`, which a lock keeps while it queues behind it.
     pub(crate) fn would_deadlock(&self, own: Mode) -> bool {
         !self.converting().wanted.admit(own)
     }
 
-    /// A lock gives up its mode for NL, wherever it stands.
+    /// Lowers a lock's granted mode to NL, in any queue.
     pub(super) fn demote(&mut self, step: &mut Step<'_>, key: LockKey) {
         let stands_granted = step.locks[key].queue == Queue::Granted;
         let mut kept = false;
-        if let (true, Some(crowd)) = (stands_granted, self.crowd_mut()) {
-            crowd.remove(step.locks, key);
+        if let (true, Some(holder_index)) = (stands_granted, self.holder_index_mut()) {
+            holder_index.remove(step.locks, key);
             kept = true;
         }
         step.locks[key].status |= StatusFlags::DEMOTED;
@@ -129,18 +126,17 @@ impl Resource {
             self.release(mode);
             self.hold(step.locks, Mode::Nl);
         }
-        if let (true, Some(crowd)) = (kept, self.crowd_mut()) {
-            crowd.insert(step.locks, key);
+        if let (true, Some(holder_index)) = (kept, self.holder_index_mut()) {
+            holder_index.insert(step.locks, key);
         }
     }
 }
 
 impl Lock {
-    /// A conversion with these flags was asked for. That the lock has a use for values is remembered even
-    /// where the conversion is refused.
+    /// Records that a conversion used `VALBLK`, even if it is then refused.
     pub(crate) fn note_value(&mut self, flags: RequestFlags) {
         if flags.contains(RequestFlags::VALBLK) {
-            self.marks |= Marks::VALUE_SEEN;
+            self.marks |= LockFlags::VALUE_SEEN;
         }
     }
 }

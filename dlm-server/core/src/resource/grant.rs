@@ -1,25 +1,26 @@
-//! The grant rule: what becomes of a lock that arrives, and a grant.
+//! The grant rule for an arriving request or conversion.
 //!
 //! As in fs/dlm (`_can_be_granted`, `can_be_granted`):
 //!
-//! | who arrives | is granted at once where it is compatible, and |
+//! | operation | is granted at once if it is compatible, and |
 //! |---|---|
-//! | a new request | nobody converts or waits; with `NOORDER` whoever does |
+//! | a new request | no lock converts or waits; always with `NOORDER` |
 //! | a new request with `EXPEDITE` (NL only) | always |
 //! | a conversion | always |
-//! | a conversion with `QUECVT` | nobody converts |
+//! | a conversion with `QUECVT` | no lock converts |
 //!
-//! *Compatible* means with every mode that another lock of the resource holds; a converting lock goes on
-//! holding its old mode. What cannot be granted as asked, but in the mode that `ALTPR` or `ALTCW` names,
-//! is granted in that one. On a resource that is closed nothing is granted but `EXPEDITE` and what a lock
-//! converts down. What then cannot be granted queues, or fails with `NOQUEUE`; what becomes of
-//! a conversion that would wait for itself is in `convert.rs`.
+//! *Compatible* means with the modes of all other locks on the resource; a converting lock keeps its old mode.
+//! If only the mode of `ALTPR` or `ALTCW` can be granted, that one is. A closed resource grants only `EXPEDITE`
+//! and down-conversions. Everything else queues, or fails with `NOQUEUE`. For conversion deadlocks see
+//! `convert.rs`.
 
 use super::queue::ModeSet;
-use super::{LockKey, Marks, Resource, Step};
+use super::{LockFlags, LockKey, Resource, Step};
 use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
+use crate::link::Done;
 use crate::mode::Mode;
+use crate::outputs::{HeldSince, Trace};
 use crate::status::Status;
 use crate::value::ValueBlock;
 
@@ -27,28 +28,26 @@ use crate::value::ValueBlock;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Offer {
     pub(super) mode: Mode,
-    /// Whether it is not the mode wanted but the alternative.
+    /// Whether this is the fallback mode of `ALTPR` or `ALTCW`.
     pub(crate) alternative: bool,
 }
 
-/// What becomes of a request or conversion on arrival.
+/// The decision on an arriving request or conversion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    /// It is granted.
+pub(super) enum Admission {
     Grant(Offer),
-    /// It queues.
     Queue,
     /// It may not queue (`NOQUEUE`).
     TryFailed,
-    /// It and a conversion that waits already would wait for each other.
+    /// It would deadlock with a queued conversion.
     Deadlock,
     /// As `Deadlock`, and it gives up its mode rather than fail (`CONVDEADLK`).
     Demote,
-    /// It would queue, and the queue is as long as it may be.
+    /// It would queue, but the queue is full.
     Full,
 }
 
-/// The mode that will do where `wanted` will not be had.
+/// Returns the fallback mode that the flags allow for `wanted`.
 pub(super) const fn alternative(flags: RequestFlags, wanted: Mode) -> Option<Mode> {
     match wanted {
         Mode::Pr if flags.contains(RequestFlags::ALTCW) => Some(Mode::Cw),
@@ -61,13 +60,13 @@ pub(super) const fn alternative(flags: RequestFlags, wanted: Mode) -> Option<Mod
 }
 
 impl Resource {
-    /// Whether `wanted` is compatible with everything held but `own`, the mode that the lock itself
+    /// Returns whether `wanted` is compatible with everything held but `own`, the mode that the lock itself
     /// holds.
     pub(crate) fn admits(&self, wanted: Mode, own: Option<Mode>) -> bool {
         self.held_without(own).admit(wanted)
     }
 
-    /// What the other locks hold, where a lock holds `own`.
+    /// Returns the modes of all locks except the one that holds `own`.
     fn held_without(&self, own: Option<Mode>) -> ModeSet {
         let mut others = self.held;
         if let Some(mode) = own {
@@ -76,7 +75,7 @@ impl Resource {
         others.modes()
     }
 
-    /// What a lock that holds `own` and wants `wanted` could be given, were it its turn.
+    /// Offers `wanted` if it is compatible, regardless of the queues.
     pub(super) fn offer(&self, wanted: Mode, own: Option<Mode>) -> Option<Offer> {
         self.admits(wanted, own).then_some(Offer {
             mode: wanted,
@@ -84,7 +83,7 @@ impl Resource {
         })
     }
 
-    /// As [`Resource::offer`], of the alternative mode.
+    /// Offers the fallback mode if it is compatible.
     pub(super) fn alternative_offer(
         &self,
         wanted: Mode,
@@ -98,7 +97,7 @@ impl Resource {
         })
     }
 
-    /// Whether a request (`own` is `None`) or a conversion from `own` need not queue behind others.
+    /// Returns whether a request (`own` is `None`) or a conversion from `own` need not queue behind others.
     fn may_pass(&self, own: Option<Mode>, flags: RequestFlags) -> bool {
         let nobody_converts = self.converting().list.is_empty();
         match own {
@@ -110,7 +109,7 @@ impl Resource {
         }
     }
 
-    /// What is granted on arrival, as it was asked for.
+    /// Offers `wanted` if it can be granted at once.
     pub(super) fn offer_on_arrival(
         &self,
         wanted: Mode,
@@ -123,7 +122,7 @@ impl Resource {
                 alternative: false,
             });
         }
-        // Whoever gives something up is in nobody's way with what is left, known or not.
+        // A down-conversion cannot conflict with any lock, not even an unknown one.
         let gives_up = own.is_some_and(|own| own.is_down_to(wanted));
         let open = gives_up || !self.closed();
         (open && self.may_pass(own, flags))
@@ -138,9 +137,9 @@ impl Resource {
         own: Option<Mode>,
         flags: RequestFlags,
         queue_length_max: usize,
-    ) -> Verdict {
+    ) -> Admission {
         if let Some(offer) = self.offer_on_arrival(wanted, own, flags) {
-            return Verdict::Grant(offer);
+            return Admission::Grant(offer);
         }
         let may_queue = !flags.contains(RequestFlags::NOQUEUE);
         let deadlock = may_queue && own.is_some_and(|own| self.would_deadlock(own));
@@ -149,30 +148,30 @@ impl Resource {
             && self.may_pass(own, flags)
             && let Some(offer) = self.alternative_offer(wanted, own, flags)
         {
-            return Verdict::Grant(offer);
+            return Admission::Grant(offer);
         }
         let demotes = flags.contains(RequestFlags::CONVDEADLK);
         if !may_queue {
-            Verdict::TryFailed
+            Admission::TryFailed
         } else if deadlock && !demotes && !flags.contains(RequestFlags::NODLCKWT) {
-            Verdict::Deadlock
+            Admission::Deadlock
         } else if self.queue_length() >= queue_length_max {
-            Verdict::Full
+            Admission::Full
         } else if deadlock && demotes {
-            Verdict::Demote
+            Admission::Demote
         } else {
-            Verdict::Queue
+            Admission::Queue
         }
     }
 
-    /// Grants what is offered to a lock that stands in no queue, and answers its operation. `given` is
-    /// the value that came with it.
+    /// Grants an offer to an unqueued lock and answers its operation. `given` is the operation's value.
     pub(super) fn grant(
         &mut self,
         step: &mut Step<'_>,
         key: LockKey,
         offer: Offer,
         given: Option<ValueBlock>,
+        from: Option<HeldSince>,
     ) {
         let own = step.locks[key].granted;
         let token = self.next_token(own, offer.mode, &mut step.counters.token);
@@ -182,14 +181,21 @@ impl Resource {
         lock.granted = Some(offer.mode);
         lock.requested = None;
         lock.told = Mode::Nl;
-        lock.marks.remove(Marks::PASSED);
+        lock.marks.remove(LockFlags::PASSED);
         lock.token = token;
         if offer.alternative {
             lock.status |= StatusFlags::ALTMODE;
         }
         let op = lock.op;
         self.enter(step, key);
-        step.answer(key, op, Status::Granted);
-        step.say_value(read, self.value_sequence());
+        let lock = &step.locks[key];
+        step.out
+            .trace(|| Trace::Lock(lock.view(), lock.grant_change(op, from)));
+        let sequence = self.value_sequence();
+        let done = Done {
+            value: read.map(|value| (sequence, value)),
+            ..lock.done(op, Status::Granted, sequence)
+        };
+        step.send(key, done);
     }
 }

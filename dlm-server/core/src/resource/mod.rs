@@ -1,29 +1,32 @@
-//! One resource: three queues of locks and what happens between them.
+//! One resource: three queues of locks, and the rules for moving between them.
 //!
 //! | file | what |
 //! |---|---|
 //! | `queue.rs` | a list of locks; the counts of locks by mode |
-//! | `name.rs` | a name in little space |
-//! | `grant.rs` | the grant rule: what becomes of a lock that arrives; a grant |
-//! | `pending.rs` | who of those that queue is granted when something was given up |
-//! | `token.rs` | under which token a grant comes |
-//! | `wait.rs` | a new lock, and its owner's end |
-//! | `convert.rs` | a lock that wants another mode; the conversion deadlock |
+//! | `name.rs` | compact resource names |
+//! | `grant.rs` | the grant rule for arriving requests |
+//! | `pending.rs` | granting queued locks after a release |
+//! | `token.rs` | a grant's fencing token |
+//! | `wait.rs` | a new lock, and adopting an orphan |
+//! | `convert.rs` | conversions and conversion deadlocks |
 //! | `release.rs` | cancelling, unlocking, purging |
-//! | `value.rs` | when the value block moves |
-//! | `blocking.rs` | who is told that it is in the way |
-//! | `crowd.rs` | the same where many locks are granted |
+//! | `value.rs` | reading and storing the value block |
+//! | `blocking.rs` | blocking callbacks |
+//! | `holder_index.rs` | finding the blocking holders among many |
 //!
-//! Every lock stands in exactly one queue: *granted* (the newest first), *converting* (granted in one
-//! mode, waiting for another) or *waiting* (both served in order, conversions before new requests). A
-//! resource exists as long as a lock stands on it.
+//! Every lock is in exactly one queue: *granted* (the newest first), *converting* (granted in one mode, waiting
+//! for another) or *waiting* (both served in order, conversions before new requests). A resource exists as long
+//! as it has a lock.
 //!
 //! The behaviour is that of Linux' fs/dlm on the master of a resource (`fs/dlm/lock.c`).
+//!
+//! These files import each other because they are one `impl Resource`, split by rule, together with the types of
+//! its fields. None of them imports the table.
 
 pub(crate) mod blocking;
 pub(crate) mod convert;
-pub(crate) mod crowd;
 pub(crate) mod grant;
+pub(crate) mod holder_index;
 pub(crate) mod name;
 pub(crate) mod pending;
 pub(crate) mod queue;
@@ -33,28 +36,29 @@ pub(crate) mod value;
 pub(crate) mod wait;
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
+use alloc::collections::{BTreeMap, VecDeque};
 use bitflags::bitflags;
 
-use crate::deadlock::Queue;
+use crate::deadlock::{LockView, Queue};
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{LockId, LockspaceId, OpId, Owner, ResourceName, SessionId, Tick, Token};
-use crate::message::Output;
+use crate::link::{Done, Event};
 use crate::mode::Mode;
+use crate::outputs::{Change, HeldSince, Outputs, Trace};
 use crate::slab::{Slab, key};
 use crate::status::Status;
 use crate::value::ValueBlock;
+use blocking::Callbacks;
 use name::Name;
 use queue::{FewCounts, List, ModeSet, Queued, Queues};
 use value::Stored;
 
 key!(
-    /// The place of a lock in the table.
+    /// A lock's index in the table.
     LockKey
 );
 key!(
-    /// The place of a resource in the table.
+    /// A resource's index in the table.
     ResourceKey
 );
 
@@ -62,54 +66,51 @@ key!(
 pub(crate) type Locks = Slab<LockKey, Lock>;
 
 bitflags! {
-    /// What else there is to remember of a lock.
+    /// A lock's internal state.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub(crate) struct Marks: u8 {
-        /// Its owner is gone, and nobody adopted it.
+    pub(crate) struct LockFlags: u8 {
+        /// Its owner has ended, and it was not adopted.
         const ORPHAN = 0x1;
         /// An operation with `VALBLK` was tried on it.
         const VALUE_SEEN = 0x2;
-        /// Such an operation came before the last one that was accepted, or was it: values can be stored
-        /// through this lock.
+        /// `VALUE_SEEN` was set when its last operation was accepted, so the lock can store values.
         const VALUE_ATTACHED = 0x4;
-        /// It was granted on arrival past others that queue, and was not told of them.
+        /// It was granted ahead of queued locks, and got no callback for them.
         const PASSED = 0x8;
-        /// It queues, and does not fit the queue's plain order.
+        /// It is queued with flags that break FIFO order.
         const OUT_OF_TURN = 0x10;
-        /// It was adopted while it converted, and has not the flags with which it came to stand there.
+        /// It was adopted while converting, so its flags differ from those that it queued with.
         const ADOPTED = 0x20;
     }
 }
 
 bitflags! {
-    /// What else there is to remember of a resource.
+    /// A resource's internal state.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub(crate) struct Signs: u8 {
-        /// The value is not valid.
+    pub(crate) struct ResourceFlags: u8 {
         const VALUE_INVALID = 0x1;
         /// Nothing is granted for now.
         const CLOSED = 0x2;
+        /// An ending session had a lock here, and the waiters have not been reconsidered yet.
+        const UNSETTLED = 0x4;
     }
 }
 
-/// One lock.
 #[derive(Clone, Debug)]
 pub(crate) struct Lock {
-    /// Whose it is.
     pub(crate) session: SessionId,
     /// Its number in that session.
     pub(crate) id: LockId,
     /// The task that asked last.
     pub(crate) owner: Owner,
-    /// The operation that waits, where `queue` is not [`Queue::Granted`].
+    /// The operation that waits, if `queue` is not [`Queue::Granted`].
     pub(crate) op: OpId,
-    /// When it got where it stands.
+    /// When it entered its queue.
     pub(crate) since: Tick,
     /// Changes whenever `since` does.
     pub(crate) serial: u64,
     /// The token of its last grant, zero before the first.
     pub(crate) token: Token,
-    /// What it is a lock on.
     pub(crate) resource: ResourceKey,
     /// The lock before it in its queue.
     pub(crate) prev: Option<LockKey>,
@@ -121,28 +122,25 @@ pub(crate) struct Lock {
     pub(crate) newer: Option<LockKey>,
     /// The flags of the last request or conversion, and of every unlock and cancel since.
     pub(crate) flags: RequestFlags,
-    /// The queue it stands in.
     pub(crate) queue: Queue,
     /// The mode it has: `None` in [`Queue::Waiting`] only.
     pub(crate) granted: Option<Mode>,
     /// The mode it waits for: `None` in [`Queue::Granted`] only.
     pub(crate) requested: Option<Mode>,
-    /// The strongest mode of which it was told since its last grant that it is in the way.
+    /// The strongest mode in a blocking callback since its last grant.
     pub(crate) told: Mode,
-    /// What the answer to its last operation says beside the status, so far.
+    /// The flags collected so far for the reply to its last operation.
     pub(crate) status: StatusFlags,
-    /// What else there is.
-    pub(crate) marks: Marks,
+    pub(crate) marks: LockFlags,
 }
 
-// Of the 200 bytes that a held lock may cost with its resource and its share of the indexes.
+// Part of the budget of 200 bytes per held lock, which includes its resource and its share of the indexes.
 const _: () = assert!(size_of::<Lock>() <= 88);
 
 impl Lock {
-    /// Answers `op` with what the lock is now.
-    pub(crate) const fn done(&self, op: OpId, status: Status) -> Output {
-        Output::Done {
-            session: self.session,
+    /// Makes the reply to `op` from the lock's current state.
+    pub(crate) const fn done(&self, op: OpId, status: Status, value_sequence: u64) -> Done {
+        Done {
             op,
             lock: self.id,
             status,
@@ -150,97 +148,122 @@ impl Lock {
             token: self.token,
             flags: self.status,
             value: None,
-            value_sequence: 0,
+            value_sequence,
+        }
+    }
+
+    pub(crate) const fn view(&self) -> LockView {
+        LockView {
+            session: self.session,
+            lock: self.id,
+            owner: self.owner,
+            queue: self.queue,
+            granted: self.granted,
+            requested: self.requested,
+            since: self.since,
+            serial: self.serial,
+            flags: self.flags,
+        }
+    }
+
+    /// Describes the grant that the lock has just received.
+    pub(crate) const fn grant_change(&self, op: OpId, from: Option<HeldSince>) -> Change {
+        Change::Granted {
+            op,
+            token: self.token,
+            from,
+            demoted: self.status.contains(StatusFlags::DEMOTED),
         }
     }
 }
 
-/// The table's counters that a resource moves.
+/// The table's counters that a resource updates.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counters {
     /// The last serial given out.
     pub(crate) serial: u64,
-    /// The last token given out. It counts for the whole table, so that a resource that was gone for a
-    /// while does not start again below the tokens of its earlier life.
+    /// The last token issued. It is table-wide, so that a freed and recreated resource never gets lower tokens.
     pub(crate) token: u64,
     /// How many locks convert or wait.
     pub(crate) waiting: usize,
 }
 
-/// What a step of the table lends to a resource.
+/// The parts of the table that a resource borrows for one step.
 pub(crate) struct Step<'a> {
     pub(crate) now: Tick,
     pub(crate) locks: &'a mut Locks,
     pub(crate) counters: &'a mut Counters,
     /// Values that queued conversions may yet store; see `value.rs`.
     pub(crate) unstored: &'a mut BTreeMap<LockKey, ValueBlock>,
-    /// Where a step takes many locks away: the callbacks sent since the lock's last answer.
+    /// During a sweep: the last callback to each lock since its last reply.
     pub(crate) called: Option<&'a mut BTreeMap<LockKey, Mode>>,
+    pub(crate) callbacks: &'a mut VecDeque<Callbacks>,
     pub(crate) queue_length_max: usize,
-    pub(crate) out: &'a mut Vec<Output>,
+    pub(crate) out: &'a mut Outputs,
 }
 
 impl Step<'_> {
-    /// Answers `op` with what the lock is now.
-    pub(crate) fn answer(&mut self, key: LockKey, op: OpId, status: Status) {
+    /// Answers `op` with the lock's current state.
+    #[inline]
+    pub(crate) fn answer(&mut self, key: LockKey, op: OpId, status: Status, value_sequence: u64) {
+        self.send(key, self.locks[key].done(op, status, value_sequence));
+    }
+
+    // A call would copy the reply once more.
+    #[inline(always)]
+    fn send(&mut self, key: LockKey, done: Done) {
+        self.out
+            .events
+            .push((self.locks[key].session, Event::Done(done)));
         if let Some(called) = &mut self.called {
             called.remove(&key);
         }
-        self.out.push(self.locks[key].done(op, status));
     }
 
-    /// Completes the answer given last with what the operation read, and the number of the value that
-    /// it leaves.
-    fn say_value(&mut self, read: Option<ValueBlock>, sequence: u64) {
-        if let Some(Output::Done {
-            value,
-            value_sequence,
+    #[inline]
+    pub(crate) fn trace(&mut self, key: LockKey, change: Change) {
+        self.out
+            .trace(|| Trace::Lock(self.locks[key].view(), change));
+    }
+
+    /// Reports that the lock's operation waits.
+    pub(crate) fn report_queued(&mut self, key: LockKey, from: Option<HeldSince>) {
+        let Lock {
+            session,
+            op,
+            id: lock,
+            serial,
             ..
-        }) = self.out.last_mut()
-        {
-            *value = read;
-            *value_sequence = sequence;
-        }
-    }
-
-    /// Says that the operation of the lock waits.
-    pub(crate) fn say_queued(&mut self, key: LockKey) {
-        let lock = &self.locks[key];
-        self.out.push(Output::Queued {
-            session: lock.session,
-            op: lock.op,
-            lock: lock.id,
-            serial: lock.serial,
-        });
+        } = self.locks[key];
+        self.out
+            .events
+            .push((session, Event::Queued { op, lock, serial }));
+        self.trace(key, Change::Queued { op, from });
     }
 }
 
-/// One resource.
 #[derive(Clone, Debug)]
 pub(crate) struct Resource {
     pub(crate) lockspace: LockspaceId,
     pub(crate) name: Name,
     pub(crate) granted: List,
-    /// What queues, where something does, and what many granted locks need.
+    /// Allocated only if locks queue, or if many are granted.
     pub(crate) queues: Option<Box<Queues>>,
-    /// Modes that are held: by granted locks, and by converting ones until they are converted. Where
-    /// there are more of a mode than can be counted here, the crowd has the rest.
+    /// The modes of granted and converting locks. The holder index counts any overflow.
     pub(crate) held: FewCounts,
     /// The token of the last grant, zero before the first.
     pub(crate) token: Token,
-    /// In which modes there were grants under `token`.
+    /// The modes granted under `token`.
     pub(crate) token_modes: ModeSet,
-    /// What else there is.
-    pub(crate) signs: Signs,
+    pub(crate) flags: ResourceFlags,
     /// The value, from the first time it is stored.
     pub(crate) value: Option<Box<Stored>>,
 }
 
-// As with [`Lock`].
+// Part of the same budget as `Lock`.
 const _: () = assert!(size_of::<Resource>() <= 80);
 
 impl Resource {
-    /// A resource without a lock.
     pub(crate) fn new(lockspace: LockspaceId, name: &ResourceName) -> Self {
         Self {
             lockspace,
@@ -250,47 +273,46 @@ impl Resource {
             held: FewCounts::default(),
             token: Token::default(),
             token_modes: ModeSet::default(),
-            signs: Signs::empty(),
+            flags: ResourceFlags::empty(),
             value: None,
         }
     }
 
-    /// Whether the value is not valid.
+    /// Makes the record that precedes the traces of its locks.
+    pub(crate) fn trace(&self) -> Trace {
+        Trace::Resource(self.lockspace, self.name.to_name())
+    }
+
     pub(crate) const fn value_invalid(&self) -> bool {
-        self.signs.contains(Signs::VALUE_INVALID)
+        self.flags.contains(ResourceFlags::VALUE_INVALID)
     }
 
-    /// Whether nothing is granted for now.
     pub(crate) const fn closed(&self) -> bool {
-        self.signs.contains(Signs::CLOSED)
+        self.flags.contains(ResourceFlags::CLOSED)
     }
 
-    /// Whether no lock stands on it, so that it can go.
+    /// Returns whether it has no lock, and so can be freed.
     pub(crate) fn is_empty(&self) -> bool {
         self.granted.is_empty() && self.queue_length() == 0
     }
 
-    /// What converts and waits.
     pub(crate) fn queues(&self) -> &Queues {
         self.queues.as_deref().unwrap_or(Queues::NONE)
     }
 
-    /// What converts.
     pub(crate) fn converting(&self) -> &Queued {
         &self.queues().converting
     }
 
-    /// What waits.
     pub(crate) fn waiting(&self) -> &Queued {
         &self.queues().waiting
     }
 
-    /// How many locks convert or wait.
+    /// Returns how many locks convert or wait.
     pub(crate) fn queue_length(&self) -> usize {
         self.converting().list.len() + self.waiting().list.len()
     }
 
-    /// The queue of that name.
     pub(crate) fn list(&self, queue: Queue) -> &List {
         match queue {
             Queue::Granted => &self.granted,
@@ -299,7 +321,7 @@ impl Resource {
         }
     }
 
-    /// The queue of that name. Granted locks do not queue.
+    /// Returns the converting or waiting queue, or `None` for [`Queue::Granted`].
     fn queued_mut(&mut self, queue: Queue) -> Option<&mut Queued> {
         if queue == Queue::Granted {
             return None;
@@ -311,9 +333,8 @@ impl Resource {
         })
     }
 
-    /// Puts a lock that stands nowhere into the queue that it names, by the modes that it names: at
-    /// the front of the granted ones, at the end of the others, or at their front with `HEADQUE`.
-    /// Everything that enters a queue is counted and stamped here.
+    /// Stamps an unqueued lock and inserts it into `lock.queue`: at the front if it is granted or has `HEADQUE`,
+    /// otherwise at the back.
     pub(crate) fn enter(&mut self, step: &mut Step<'_>, key: LockKey) {
         step.counters.serial += 1;
         let lock = &mut step.locks[key];
@@ -321,22 +342,27 @@ impl Resource {
         lock.serial = step.counters.serial;
         let (flags, queue) = (lock.flags, lock.queue);
         let out_of_turn = flags.intersects(pending::out_of_turn(queue));
-        lock.marks.set(Marks::OUT_OF_TURN, out_of_turn);
+        lock.marks.set(LockFlags::OUT_OF_TURN, out_of_turn);
         let first = queue == Queue::Granted || flags.contains(RequestFlags::HEADQUE);
         self.stand(step, key, first);
     }
 
-    /// Puts a lock that stands nowhere into the queue that it names, before all others or behind them, as
-    /// it is: its stamp and its marks say where it came from, and are in the order of the queue.
+    /// Inserts an unqueued lock at either end of `lock.queue`, and counts it. Its stamp and marks must already
+    /// fit that position.
+    #[inline]
     pub(crate) fn stand(&mut self, step: &mut Step<'_>, key: LockKey, first: bool) {
         let lock = &step.locks[key];
         let (queue, granted, requested) = (lock.queue, lock.granted, lock.requested);
-        let out_of_turn = lock.marks.contains(Marks::OUT_OF_TURN);
+        let out_of_turn = lock.marks.contains(LockFlags::OUT_OF_TURN);
         if let Some(mode) = granted {
             self.hold(step.locks, mode);
         }
         if queue == Queue::Granted {
-            self.granted.push_front(step.locks, key);
+            if first {
+                self.granted.push_front(step.locks, key);
+            } else {
+                self.granted.push_back(step.locks, key);
+            }
             return self.joined(step.locks, key);
         }
         self.note_passer(step, key, true);
@@ -352,7 +378,8 @@ impl Resource {
         }
     }
 
-    /// Takes a lock out of its queue. Everything that leaves a queue is counted here.
+    /// Removes a lock from its queue and updates the counts. Every removal goes through here.
+    #[inline]
     fn leave(&mut self, step: &mut Step<'_>, key: LockKey) {
         let lock = &step.locks[key];
         let (queue, requested) = (lock.queue, lock.requested);
@@ -366,8 +393,9 @@ impl Resource {
         }
         self.note_passer(step, key, false);
         let lock = &mut step.locks[key];
-        let out_of_turn = lock.marks.contains(Marks::OUT_OF_TURN);
-        lock.marks.remove(Marks::OUT_OF_TURN | Marks::ADOPTED);
+        let out_of_turn = lock.marks.contains(LockFlags::OUT_OF_TURN);
+        lock.marks
+            .remove(LockFlags::OUT_OF_TURN | LockFlags::ADOPTED);
         if let (Some(queued), Some(mode)) = (self.queued_mut(queue), requested) {
             queued.wanted.remove(mode);
             queued.out_of_turn -= u32::from(out_of_turn);

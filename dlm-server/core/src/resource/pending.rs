@@ -1,16 +1,13 @@
-//! Something was given up: who of those that queue is granted, in which order.
+//! Grants queued locks after a release.
 //!
-//! As in fs/dlm (`grant_pending_convert`, `grant_pending_wait`): conversions first, then new requests,
-//! each first come first served; new requests only where nobody converts any more. The head of a queue
-//! that cannot be granted stops everything behind it, except what may be granted out of its turn
-//! (`NOORDER`).
+//! As in fs/dlm (`grant_pending_convert`, `grant_pending_wait`): conversions first, then new requests once no lock
+//! converts, each in FIFO order. A blocked head of a queue blocks all locks behind it, except those with `NOORDER`.
 //!
-//! So it is enough to look at the head, and at the first of those new requests with `NOORDER` that want
-//! the same: a step costs what it costs without the others. That is not so where a queued conversion
-//! came to stand before others (`HEADQUE`), may wait in a deadlock
-//! (`NODLCKWT`) or need not wait for its turn (`NOORDER`): then the whole queue is walked, and each
-//! conversion is asked again whether it waits for itself. Without such a one it need not be asked: it
-//! was asked when it came, what came behind it was asked about it, and nothing stands before it since.
+//! So a step checks only the head, and the first new `NOORDER` request for each choice of modes, and its cost does not
+//! depend on the queue length. But if a queued conversion has jumped the queue (`HEADQUE`), may wait in a deadlock
+//! (`NODLCKWT`) or may be granted out of turn (`NOORDER`), the step walks the whole queue and rechecks each conversion
+//! for deadlock. Otherwise no recheck is needed: each conversion was checked on arrival, later ones were checked
+//! against it, and none was inserted ahead of it.
 
 use alloc::collections::BTreeMap;
 
@@ -22,15 +19,15 @@ use crate::flags::{RequestFlags, StatusFlags};
 use crate::mode::Mode;
 use crate::status::Status;
 
-/// Conversions for which the plain order does not hold.
+/// The flags that break FIFO order for conversions.
 const OUT_OF_TURN_CONVERTING: RequestFlags = RequestFlags::HEADQUE
     .union(RequestFlags::NODLCKWT)
     .union(RequestFlags::NOORDER);
 
-/// New requests for which it does not.
+/// The flags that break FIFO order for new requests.
 const OUT_OF_TURN_WAITING: RequestFlags = RequestFlags::NOORDER;
 
-/// Those of both that mean something in this queue.
+/// Returns the flags that break FIFO order in this queue.
 pub(crate) const fn out_of_turn(queue: Queue) -> RequestFlags {
     match queue {
         Queue::Granted => RequestFlags::empty(),
@@ -39,12 +36,11 @@ pub(crate) const fn out_of_turn(queue: Queue) -> RequestFlags {
     }
 }
 
-/// What those want that were looked at and not granted.
+/// The modes requested by the locks that were considered but not granted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Blocked {
-    /// The strongest mode.
     pub(super) strongest: Option<Mode>,
-    /// Whether somebody wants CW.
+    /// Whether any of them requests CW.
     pub(super) cw: bool,
 }
 
@@ -60,19 +56,19 @@ impl Blocked {
     }
 }
 
-/// What becomes of a queued conversion.
-enum Verdict {
+/// The decision on a queued conversion.
+enum QueuedOutcome {
     Grant(Offer),
-    /// It waits for itself, and gives up its mode.
+    /// It is deadlocked, and gives up its mode.
     Demote,
-    /// It waits for itself.
+    /// It is deadlocked.
     Deadlock,
     Wait,
 }
 
 impl Resource {
-    /// To be called when something was given up: grants what can be granted now, then tells the
-    /// holders that are in the way of what still waits.
+    /// Grants all locks that have become grantable, then sends blocking callbacks for the rest. Call it after a
+    /// release.
     pub(crate) fn settle(&mut self, step: &mut Step<'_>) {
         if self.queue_length() == 0 {
             return;
@@ -88,9 +84,9 @@ impl Resource {
         self.call_holders_for_queue(step, blocked);
     }
 
-    /// To be called when all locks of a resource were put on it after a recovery: their order is not known
-    /// for sure, since what was granted last was perhaps not heard of. So conversions are granted
-    /// regardless of order (fs/dlm's `RSB_RECOVER_GRANT`); one that then waits for itself is answered so.
+    /// Settles a resource after a recovery has restored all its locks. Their order is uncertain, because the last
+    /// grants may not have reached the clients. So conversions are granted regardless of order (fs/dlm's
+    /// `RSB_RECOVER_GRANT`), and any that is then deadlocked fails with `Deadlock`.
     pub(crate) fn settle_restored(&mut self, step: &mut Step<'_>) {
         while !self.closed()
             && let Some((key, offer)) = self.grantable_converting(step)
@@ -103,7 +99,7 @@ impl Resource {
         self.settle(step);
     }
 
-    /// The first conversion that can be granted as it was asked for.
+    /// Finds the first conversion that can be granted in its requested mode.
     fn grantable_converting(&self, step: &Step<'_>) -> Option<(LockKey, Offer)> {
         let mut keys = self.converting().list.iter(step.locks);
         keys.find_map(|key| {
@@ -112,7 +108,7 @@ impl Resource {
         })
     }
 
-    /// The first conversion that keeps one before it from its mode, where none is out of turn.
+    /// Finds the first conversion that blocks an earlier one. Returns `None` if any conversion is out of turn.
     fn deadlocked_converting(&self, step: &Step<'_>) -> Option<LockKey> {
         if self.converting().out_of_turn > 0 {
             return None;
@@ -156,9 +152,9 @@ impl Resource {
         blocked.add_all(self.waiting());
     }
 
-    /// The first new request that can be granted. fs/dlm walks the queue once and grants on the way; as
-    /// every grant leaves less room for those before it, looking from the front each time finds the same
-    /// ones. Of those that may pass others and want the same, the first is as good as all.
+    /// Finds the first grantable new request. fs/dlm grants during a single pass over the queue. Searching from the
+    /// front each time gives the same result, because a grant never unblocks an earlier request. Among `NOORDER`
+    /// requests for the same modes, only the first needs checking.
     fn next_waiting(&self, step: &Step<'_>) -> Option<(LockKey, Offer)> {
         let queues = self.queues.as_deref()?;
         let head = queues.waiting.list.head()?;
@@ -178,8 +174,7 @@ impl Resource {
         Some((key, offer))
     }
 
-    /// A lock enters the queue of waiting ones, or is about to leave it: it is found among those that may
-    /// pass others, if it may.
+    /// Updates the index of `NOORDER` requests when a lock enters the waiting queue or is about to leave it.
     pub(super) fn note_passer(&mut self, step: &Step<'_>, key: LockKey, enters: bool) {
         let lock = &step.locks[key];
         let flags = lock.flags;
@@ -187,7 +182,7 @@ impl Resource {
             return;
         }
         let Some(wanted) = lock.requested else { return };
-        // Serials grow, and with HEADQUE who comes later stands before all that are there.
+        // Serials grow, and a later HEADQUE lock goes ahead of all others, so its serial is negated.
         let serial = lock.serial.cast_signed();
         let at = if flags.contains(RequestFlags::HEADQUE) {
             -serial
@@ -207,7 +202,7 @@ impl Resource {
         }
     }
 
-    /// What a queued lock can be given.
+    /// Returns the mode in which a queued lock can be granted, if any.
     pub(crate) fn offer_queued(&self, lock: &Lock, its_turn: bool) -> Option<Offer> {
         let (wanted, own, flags) = (lock.requested?, lock.granted, lock.flags);
         if !its_turn && !flags.contains(RequestFlags::NOORDER) {
@@ -220,11 +215,10 @@ impl Resource {
     fn grant_queued(&mut self, step: &mut Step<'_>, key: LockKey, offer: Offer) {
         let value = step.take_value(key);
         self.leave(step, key);
-        self.grant(step, key, offer, value);
+        self.grant(step, key, offer, value, None);
     }
 
-    /// Walks the conversions until none of them can be granted. That somebody wanted CW is remembered
-    /// from the earlier walks, as in fs/dlm.
+    /// Walks the conversions until none can be granted. As in fs/dlm, the `cw` flag carries over from earlier walks.
     fn grant_converting_out_of_turn(&mut self, step: &mut Step<'_>) -> Blocked {
         let mut cw = false;
         let mut again_after_demotion = true;
@@ -244,9 +238,9 @@ impl Resource {
 
 /// One walk over the conversions.
 struct Walk {
-    /// What those before the present one want.
+    /// The modes requested by the conversions ahead of the current one.
     ahead: ModeCounts,
-    /// How many of those behind it hold this and want that.
+    /// The modes requested by the conversions behind it, indexed by held mode.
     behind: [ModeCounts; Mode::ALL.len()],
     blocked: Blocked,
     granted: bool,
@@ -280,49 +274,49 @@ impl Walk {
             };
             self.behind[held as usize].remove(wanted);
             match self.judge(resource, key, lock) {
-                Verdict::Grant(offer) => {
+                QueuedOutcome::Grant(offer) => {
                     resource.grant_queued(step, key, offer);
                     self.granted = true;
                     continue;
                 }
-                Verdict::Demote => {
+                QueuedOutcome::Demote => {
                     let again = lock.status.contains(StatusFlags::DEMOTED);
                     resource.demote(step, key);
                     self.demoted |= !again;
                 }
-                Verdict::Deadlock => resource.call_converting(step, key),
-                Verdict::Wait => self.blocked.add(wanted),
+                QueuedOutcome::Deadlock => resource.call_converting(step, key),
+                QueuedOutcome::Wait => self.blocked.add(wanted),
             }
             self.ahead.add(wanted);
         }
     }
 
-    fn judge(&self, resource: &Resource, key: LockKey, lock: &Lock) -> Verdict {
+    fn judge(&self, resource: &Resource, key: LockKey, lock: &Lock) -> QueuedOutcome {
         let (Some(held), Some(wanted)) = modes(lock) else {
-            return Verdict::Wait;
+            return QueuedOutcome::Wait;
         };
         let its_turn = resource.converting().list.starts_with(key)
             || lock.flags.contains(RequestFlags::NOORDER);
         let offer = its_turn.then(|| resource.offer(wanted, Some(held)));
         if let Some(offer) = offer.flatten() {
-            return Verdict::Grant(offer);
+            return QueuedOutcome::Grant(offer);
         }
-        // One that may not queue is not asked; it queues if it was adopted with that flag while it waited.
+        // A NOQUEUE lock skips the deadlock check. It can be queued if it was adopted with that flag while waiting.
         let may_queue = !lock.flags.contains(RequestFlags::NOQUEUE);
         if may_queue && self.waits_for_itself(held, wanted) {
             let demotes = lock.flags.contains(RequestFlags::CONVDEADLK);
             return if demotes {
-                Verdict::Demote
+                QueuedOutcome::Demote
             } else {
-                Verdict::Deadlock
+                QueuedOutcome::Deadlock
             };
         }
         resource
             .offer_queued(lock, its_turn)
-            .map_or(Verdict::Wait, Verdict::Grant)
+            .map_or(QueuedOutcome::Wait, QueuedOutcome::Grant)
     }
 
-    /// Whether a conversion keeps one before it from its mode, or it and one behind it each other.
+    /// Returns whether a conversion blocks an earlier one, or it and a later one block each other.
     fn waits_for_itself(&self, held: Mode, wanted: Mode) -> bool {
         let each_other =
             |behind: Mode| !behind.compatible(wanted) && !self.behind[behind as usize].admit(held);
@@ -365,7 +359,7 @@ mod tests {
         let opened = Input::OpenLockspace { session, lockspace };
         table.step(Tick(0), opened, &mut out);
         let held = [(Mode::Pr, F::empty()), (Mode::Cr, F::empty())];
-        // From the front, they stand as 5, 4, 2, 3; the first one waits for CR to go.
+        // The queue order is 5, 4, 2, 3. Lock 5 waits for the CR lock.
         let queued = [
             (Mode::Pw, F::NOORDER),
             (Mode::Pw, F::NOORDER),

@@ -1,17 +1,16 @@
-//! A list of locks, the count of locks by mode, a queue of locks that want something, a set of modes.
+//! Lists and queues of locks, and counts and sets of modes.
 //!
-//! Queues are linked through the locks themselves, so that a lock leaves from anywhere at the same
-//! cost. The grant rule looks at counts instead of locks: with a thousand waiters, a step costs what it
-//! costs with one.
+//! The lists are intrusive, so removing any lock takes constant time. The grant rule reads counts instead of locks, so
+//! a step costs the same with a thousand waiters as with one.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
-use super::crowd::Crowd;
+use super::holder_index::HolderIndex;
 use super::{LockKey, Locks};
 use crate::mode::Mode;
 
-/// Some locks in an order; the links are in the locks.
+/// An intrusive doubly linked list of locks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct List {
     head: Option<LockKey>,
@@ -20,7 +19,6 @@ pub(crate) struct List {
 }
 
 impl List {
-    /// A list of nothing.
     pub(crate) const fn new() -> Self {
         Self {
             head: None,
@@ -29,27 +27,24 @@ impl List {
         }
     }
 
-    /// The first lock.
     pub(crate) const fn head(&self) -> Option<LockKey> {
         self.head
     }
 
-    /// How many locks stand in it.
     pub(crate) const fn len(&self) -> usize {
         self.len as usize
     }
 
-    /// Whether none does.
     pub(crate) const fn is_empty(&self) -> bool {
         self.head.is_none()
     }
 
-    /// Whether `key` is the first.
     pub(crate) fn starts_with(&self, key: LockKey) -> bool {
         self.head == Some(key)
     }
 
-    /// Puts a lock that stands in no queue before all others.
+    /// Prepends a lock, which must not be in any queue.
+    #[inline]
     pub(crate) fn push_front(&mut self, locks: &mut Locks, key: LockKey) {
         locks[key].prev = None;
         locks[key].next = self.head;
@@ -61,7 +56,7 @@ impl List {
         self.len += 1;
     }
 
-    /// Puts a lock that stands in no queue behind all others.
+    /// Appends a lock, which must not be in any queue.
     pub(crate) fn push_back(&mut self, locks: &mut Locks, key: LockKey) {
         locks[key].prev = self.tail;
         locks[key].next = None;
@@ -73,7 +68,8 @@ impl List {
         self.len += 1;
     }
 
-    /// Takes a lock of this queue out of it.
+    /// Removes a lock, which must be in this list.
+    #[inline]
     pub(crate) fn remove(&mut self, locks: &mut Locks, key: LockKey) {
         let (prev, next) = (locks[key].prev.take(), locks[key].next.take());
         match prev {
@@ -87,9 +83,8 @@ impl List {
         self.len -= 1;
     }
 
-    /// The locks in order.
     pub(crate) fn iter<'a>(&self, locks: &'a Locks) -> impl Iterator<Item = LockKey> + use<'a> {
-        core::iter::successors(self.head, |&key| locks[key].next)
+        core::iter::successors(self.head, |&key| locks[key].next).inspect(|_| locks.touch())
     }
 }
 
@@ -98,44 +93,38 @@ impl List {
 pub(crate) struct ModeCounts([u32; Mode::ALL.len()]);
 
 impl ModeCounts {
-    /// One more of `mode`.
     pub(crate) const fn add(&mut self, mode: Mode) {
         self.0[mode as usize] += 1;
     }
 
-    /// One less of `mode`.
     pub(crate) const fn remove(&mut self, mode: Mode) {
         self.0[mode as usize] -= 1;
     }
 
-    /// Whether there is one of `mode`.
     pub(crate) const fn has(&self, mode: Mode) -> bool {
         self.0[mode as usize] > 0
     }
 
-    /// The strongest mode of which there is one.
     pub(crate) fn strongest(&self) -> Option<Mode> {
         self.modes().next_back()
     }
 
-    /// The modes of which there is one, the weakest first.
+    /// Returns the modes with a nonzero count, weakest first.
     pub(crate) fn modes(&self) -> impl DoubleEndedIterator<Item = Mode> {
         Mode::ALL.into_iter().filter(|&mode| self.has(mode))
     }
 
-    /// Whether a lock of `mode` may be granted beside all of these.
+    /// Returns whether `mode` is compatible with all counted modes.
     pub(crate) fn admit(&self, mode: Mode) -> bool {
         self.modes().all(|held| held.compatible(mode))
     }
 
-    /// Adds those of `other`.
     pub(super) fn add_all(&mut self, other: &Self) {
         for (count, more) in self.0.iter_mut().zip(other.0) {
             *count += more;
         }
     }
 
-    /// Whether there is none.
     pub(super) fn is_empty(&self) -> bool {
         self.0 == [0; Mode::ALL.len()]
     }
@@ -144,32 +133,31 @@ impl ModeCounts {
 /// The most locks of a mode that [`FewCounts`] counts.
 pub(crate) const FEW_MAX: u8 = u8::MAX;
 
-/// How many locks there are of each mode, up to [`FEW_MAX`] of each: in six bytes, where there are
-/// millions of it. What is beyond is counted elsewhere, and goes first; whether there is one of a mode,
-/// or another one, is known from this alone.
+/// Lock counts by mode, up to [`FEW_MAX`] each. It takes only six bytes, because there can be millions of resources.
+/// The holder index counts any overflow and is decremented first, so these counts alone show whether a mode has zero,
+/// one or more holders.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FewCounts([u8; Mode::ALL.len()]);
 
 impl FewCounts {
-    /// One more of `mode`, of which there are fewer than [`FEW_MAX`].
+    /// Increments the count of `mode`, which must be below [`FEW_MAX`].
     pub(crate) const fn add(&mut self, mode: Mode) {
         self.0[mode as usize] += 1;
     }
 
-    /// One less of `mode`.
     pub(crate) const fn remove(&mut self, mode: Mode) {
         self.0[mode as usize] -= 1;
     }
 
-    /// How many there are of `mode`.
+    /// Returns the count of `mode`.
     pub(crate) const fn of(self, mode: Mode) -> u8 {
         self.0[mode as usize]
     }
 
-    /// The modes of which there is one.
+    /// Returns the modes with a nonzero count.
     #[inline]
     pub(crate) fn modes(self) -> ModeSet {
-        // Most often a resource has no lock when it is asked, or one that is just leaving.
+        // Fast path: usually the resource has no lock, or only the one that is leaving.
         if self.0 == [0; Mode::ALL.len()] {
             return ModeSet(0);
         }
@@ -177,43 +165,39 @@ impl FewCounts {
         ModeSet(bits.fold(0, |set, (&count, bit)| set | u8::from(count > 0) << bit))
     }
 
-    /// The same as counts that can be larger.
+    /// Widens the counts.
     pub(crate) fn counts(self) -> ModeCounts {
         ModeCounts(self.0.map(u32::from))
     }
 }
 
-/// Locks that want a mode, the first to be served first.
+/// A converting or waiting queue, in grant order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Queued {
-    /// The locks.
     pub(crate) list: List,
-    /// The modes that they want.
+    /// The requested modes.
     pub(crate) wanted: ModeCounts,
-    /// How many of them do not fit the plain order of service, so that it is not enough to look at the
-    /// first one.
+    /// How many locks break FIFO order. If any does, checking the head is not enough.
     pub(crate) out_of_turn: u32,
 }
 
-/// The mode that a lock wants, and the one that will do.
-pub(crate) type Wish = (Mode, Option<Mode>);
+/// A lock's requested mode and its fallback mode.
+pub(crate) type WantedModes = (Mode, Option<Mode>);
 
-/// What queues on a resource, where something does, and what else only few resources have.
+/// A resource's queues, and other state that few resources need.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Queues {
     /// Locks that are held in one mode and want another.
     pub(crate) converting: Queued,
-    /// Locks that want to be held.
+    /// Locks that wait for their first grant.
     pub(crate) waiting: Queued,
-    /// Those of the waiting locks that may pass others, by what they can be granted in, and the order in
-    /// which they stand.
-    pub(crate) passers: BTreeMap<Wish, BTreeMap<i64, LockKey>>,
-    /// What else is kept of granted locks, where there are many.
-    pub(crate) crowd: Option<Box<Crowd>>,
+    /// The waiting locks with `NOORDER`, by acceptable modes and then by queue position.
+    pub(crate) passers: BTreeMap<WantedModes, BTreeMap<i64, LockKey>>,
+    /// An index of the granted locks, if there are many.
+    pub(crate) holder_index: Option<Box<HolderIndex>>,
 }
 
 impl Queued {
-    /// A queue with nothing in it.
     pub(crate) const fn new() -> Self {
         Self {
             list: List::new(),
@@ -224,36 +208,33 @@ impl Queued {
 }
 
 impl Queues {
-    /// What a resource without queues has.
+    /// The stand-in for a resource that has no queues allocated.
     pub(crate) const NONE: &'static Self = &Self {
         converting: Queued::new(),
         waiting: Queued::new(),
         passers: BTreeMap::new(),
-        crowd: None,
+        holder_index: None,
     };
 }
 
-/// Some of the modes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ModeSet(u8);
 
 impl ModeSet {
-    /// Puts `mode` in.
     pub(crate) const fn insert(&mut self, mode: Mode) {
         self.0 |= 1 << mode as u8;
     }
 
-    /// The set as bits, the weakest mode in the lowest.
+    /// Returns the set as bits, with the weakest mode in the lowest.
     pub(crate) const fn bits(self) -> u8 {
         self.0
     }
 
-    /// The set of these bits.
     pub(crate) const fn from_bits(bits: u8) -> Self {
         Self(bits)
     }
 
-    /// Whether a lock of `mode` may be granted beside locks of all these modes.
+    /// Returns whether `mode` is compatible with all modes in the set.
     pub(crate) const fn admit(self, mode: Mode) -> bool {
         self.0 & EXCLUDED[mode as usize] == 0
     }

@@ -1,36 +1,31 @@
 //! How a lock goes, or stops waiting: cancelled, unlocked, purged, or left by its owner.
 
-use super::{Lock, LockKey, Marks, Resource, Step};
+use super::{Lock, LockFlags, LockKey, Resource, Step};
 use crate::deadlock::Queue;
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{OpId, Token};
+use crate::outputs::Change;
 use crate::status::{Refusal, Status};
 use crate::value::ValueBlock;
 
-/// Whether these flags go with an unlock or a cancel (fs/dlm's `set_unlock_args`).
-pub(crate) fn flags_fit(flags: RequestFlags) -> bool {
-    use RequestFlags as F;
-    F::OF_UNLOCK.contains(flags) && !flags.contains(F::CANCEL | F::FORCEUNLOCK)
-}
-
 impl Lock {
-    /// Whether the lock can be unlocked with these flags.
+    /// Returns whether the lock can be unlocked with these flags.
     ///
     /// fs/dlm refuses a second `FORCEUNLOCK`, and takes one that came with the request or conversion for
     /// the first.
     pub(crate) fn check_unlock(&self, flags: RequestFlags) -> Result<(), Refusal> {
         let forced = flags & self.flags & RequestFlags::FORCEUNLOCK;
-        if flags_fit(flags) && forced.is_empty() {
+        if flags.fit_unlock() && forced.is_empty() {
             Ok(())
         } else {
             Err(Refusal::Flags)
         }
     }
 
-    /// Whether a cancel of the lock is accepted. fs/dlm remembers the last one until a conversion comes,
-    /// and refuses to do it again even where there is nothing to cancel.
+    /// Returns whether a cancel of the lock is accepted. fs/dlm remembers the last one until a conversion comes,
+    /// and refuses to do it again even if there is nothing to cancel.
     pub(crate) fn check_cancel(&self, flags: RequestFlags) -> Result<(), Refusal> {
-        if !flags_fit(flags) {
+        if !flags.fit_unlock() {
             Err(Refusal::Flags)
         } else if self.flags.contains(RequestFlags::CANCEL) {
             Err(Refusal::AlreadyCancelled)
@@ -41,7 +36,7 @@ impl Lock {
 }
 
 impl Resource {
-    /// Cancels what the lock waits for, on behalf of `op`. Whether the lock is gone: a waiting one is, a
+    /// Cancels what the lock waits for, on behalf of `op`. Returns whether the lock is gone: a waiting one is, a
     /// converting one keeps its mode.
     pub(crate) fn cancel(
         &mut self,
@@ -54,13 +49,12 @@ impl Resource {
         lock.flags |= flags | RequestFlags::CANCEL;
         lock.status = StatusFlags::empty();
         let gone = self.stop_waiting(step, key, Status::Cancelled);
-        step.answer(key, op, Status::CancelDone);
-        step.say_value(None, self.value_sequence());
+        step.answer(key, op, Status::CancelDone, self.value_sequence());
         self.finish_wait(step, key, gone);
         gone
     }
 
-    /// Ends what the lock waits for, whoever wants that. Whether the lock is gone.
+    /// Ends the lock's wait with `status`. Returns whether the lock is gone.
     pub(crate) fn end_wait(&mut self, step: &mut Step<'_>, key: LockKey, status: Status) -> bool {
         step.locks[key].status = StatusFlags::empty();
         let gone = self.stop_waiting(step, key, status);
@@ -68,18 +62,21 @@ impl Resource {
         gone
     }
 
-    /// The lock leaves its queue, and its operation is answered. Whether nothing is left of it.
+    /// Dequeues the lock and answers its operation. Returns whether the lock is gone.
     fn stop_waiting(&mut self, step: &mut Step<'_>, key: LockKey, status: Status) -> bool {
-        step.take_value(key);
-        self.leave_for_good(step, key);
         let lock = &step.locks[key];
         let (op, gone) = (lock.op, lock.granted.is_none());
-        step.answer(key, op, status);
-        step.say_value(None, self.value_sequence());
+        // The sweep has traced a waiter that goes with its owner.
+        if !(gone && lock.marks.contains(LockFlags::ORPHAN)) {
+            step.trace(key, Change::Failed { op, status });
+        }
+        step.take_value(key);
+        self.leave_for_good(step, key);
+        step.answer(key, op, status, self.value_sequence());
         gone
     }
 
-    /// What follows when an operation of the lock was ended.
+    /// Puts a lock that still has a mode back among the granted ones, and grants other waiters.
     fn finish_wait(&mut self, step: &mut Step<'_>, key: LockKey, gone: bool) {
         if !gone {
             self.enter(step, key);
@@ -87,26 +84,29 @@ impl Resource {
         self.settle(step);
     }
 
-    /// Unlocks a lock on behalf of `op`; the operation that it waits for ends too. The lock stands
-    /// nowhere then, and the table forgets it.
+    /// Releases a lock and ends its waiting operation, if any. The caller then frees the lock.
     pub(crate) fn unlock(
         &mut self,
         step: &mut Step<'_>,
         key: LockKey,
         op: OpId,
-        (flags, value): (RequestFlags, Option<ValueBlock>),
+        flags: RequestFlags,
+        value: Option<ValueBlock>,
     ) {
+        let lock = &step.locks[key];
+        if lock.queue != Queue::Granted {
+            step.trace(key, Change::Unlocked { op: lock.op });
+        }
+        step.trace(key, Change::Unlocked { op });
         let lock = &mut step.locks[key];
         lock.flags |= flags;
         lock.status = StatusFlags::empty();
         self.remove(step, key, value);
-        step.answer(key, op, Status::Unlocked);
-        step.say_value(None, self.value_sequence());
+        step.answer(key, op, Status::Unlocked, self.value_sequence());
         self.settle(step);
     }
 
-    /// Takes a lock away with its owner or its session: where that is `dirty`, it may have been writing
-    /// the value.
+    /// Removes a lock whose owner or session has ended. If `dirty`, it may have been writing the value.
     pub(crate) fn purge(&mut self, step: &mut Step<'_>, key: LockKey, dirty: bool) {
         let lock = &mut step.locks[key];
         lock.flags.set(RequestFlags::IVVALBLK, dirty);
@@ -114,17 +114,16 @@ impl Resource {
         self.remove(step, key, None);
     }
 
-    /// Leaves a lock without an owner: it stops to wait. Whether nothing is left of it.
-    pub(crate) fn orphan(&mut self, step: &mut Step<'_>, key: LockKey) -> bool {
+    /// Marks a lock as an orphan and cancels its wait.
+    pub(crate) fn orphan(&mut self, step: &mut Step<'_>, key: LockKey) {
         let lock = &mut step.locks[key];
-        lock.marks |= Marks::ORPHAN;
-        if lock.queue == Queue::Granted {
-            return false;
+        lock.marks |= LockFlags::ORPHAN;
+        if lock.queue != Queue::Granted {
+            self.end_wait(step, key, Status::Cancelled);
         }
-        self.end_wait(step, key, Status::Cancelled)
     }
 
-    /// Takes the lock from where it stands, and answers what it waits for.
+    /// Dequeues the lock, clears its mode and answers its waiting operation, if any.
     fn remove(&mut self, step: &mut Step<'_>, key: LockKey, value: Option<ValueBlock>) {
         let waits = step.locks[key].queue != Queue::Granted;
         self.last_value(&step.locks[key], value);
@@ -135,11 +134,11 @@ impl Resource {
         lock.token = Token::default();
         let op = lock.op;
         if waits {
-            step.answer(key, op, Status::Unlocked);
+            step.answer(key, op, Status::Unlocked, 0);
         }
     }
 
-    /// The lock leaves its queue and wants nothing more.
+    /// Dequeues the lock and clears its request.
     fn leave_for_good(&mut self, step: &mut Step<'_>, key: LockKey) {
         self.leave(step, key);
         let lock = &mut step.locks[key];

@@ -1,16 +1,16 @@
-//! When a resource's value moves: with grants by the table of [`Transfer`](crate::value::Transfer), and
-//! when a lock that could write it goes.
+//! Reads and stores a resource's value: on a grant, according to [`Transfer`](crate::value::Transfer), and on the
+//! release of a PW or EX lock.
 //!
-//! As in fs/dlm (`set_lvb_lock`, `set_lvb_unlock`). A value that is not valid stays so until one is
-//! stored; it is reported with everything but a read that finds no value, or does not ask for it.
+//! As in fs/dlm (`set_lvb_lock`, `set_lvb_unlock`). An invalid value stays invalid until the next store. A grant
+//! reports that, unless its transfer is a write, or a read that finds no value or does not ask for it.
 
-use super::{Lock, LockKey, Marks, Resource, Signs, Step};
+use super::{Lock, LockFlags, LockKey, Resource, ResourceFlags, Step};
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::mode::Mode;
 use crate::value::{Transfer, ValueBlock, ValueLength};
 use alloc::boxed::Box;
 
-/// A value and its number, which grows whenever a value is stored or marked as not valid.
+/// A value and its sequence number, which grows with every store or invalidation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stored {
     pub(crate) sequence: u64,
@@ -18,23 +18,22 @@ pub(crate) struct Stored {
 }
 
 impl Lock {
-    /// Whether its operation may read or store a value.
+    /// Returns whether the lock's operation may read or store a value.
     const fn carries_value(&self) -> bool {
-        self.flags.contains(RequestFlags::VALBLK) && self.marks.contains(Marks::VALUE_ATTACHED)
+        self.flags.contains(RequestFlags::VALBLK) && self.marks.contains(LockFlags::VALUE_ATTACHED)
     }
 
-    /// Notes that an operation with these flags was accepted, and forgets what the last one said.
+    /// Records an accepted operation's flags, and clears the status flags of the previous one.
     pub(super) fn accept(&mut self, flags: RequestFlags) {
         self.flags = flags;
         self.status = StatusFlags::empty();
-        let seen = self.marks.contains(Marks::VALUE_SEEN);
-        self.marks.set(Marks::VALUE_ATTACHED, seen);
+        let seen = self.marks.contains(LockFlags::VALUE_SEEN);
+        self.marks.set(LockFlags::VALUE_ATTACHED, seen);
     }
 }
 
 impl Resource {
-    /// Moves the value with a grant of `to`, and returns what is read. `given` is the value that came
-    /// with the operation.
+    /// Reads or stores the value for a grant of `to`, and returns any value read. `given` is the operation's value.
     pub(super) fn transfer_value(
         &mut self,
         lock: &mut Lock,
@@ -61,7 +60,7 @@ impl Resource {
         read
     }
 
-    /// A lock goes, with the value that its unlock gave.
+    /// Stores or invalidates the value when a PW or EX lock is released. `given` is the unlock's value.
     pub(super) fn last_value(&mut self, lock: &Lock, given: Option<ValueBlock>) {
         if lock.granted < Some(Mode::Pw) {
             return;
@@ -74,43 +73,41 @@ impl Resource {
     }
 
     fn store(&mut self, value: ValueBlock) {
-        let sequence = self.value_sequence() + 1;
+        let sequence = self.value_sequence().saturating_add(1);
         self.value = Some(Box::new(Stored { sequence, value }));
-        self.signs.remove(Signs::VALUE_INVALID);
+        self.flags.remove(ResourceFlags::VALUE_INVALID);
     }
 
-    /// The value is not valid from now on.
     fn invalidate(&mut self) {
-        self.signs.insert(Signs::VALUE_INVALID);
+        self.flags.insert(ResourceFlags::VALUE_INVALID);
         if let Some(stored) = &mut self.value {
-            stored.sequence += 1;
+            stored.sequence = stored.sequence.saturating_add(1);
         }
     }
 
-    /// There may have been a value, and nobody knows it: whoever reads is told that it is not valid,
-    /// and finds zeros.
+    /// Replaces a value that may have been lost with zeros, marked invalid.
     pub(crate) fn lose_value(&mut self, length: ValueLength) {
         let value = ValueBlock::zeros(length);
         self.value = Some(Box::new(Stored { sequence: 1, value }));
-        self.signs.insert(Signs::VALUE_INVALID);
+        self.flags.insert(ResourceFlags::VALUE_INVALID);
     }
 
-    /// The number of the value, zero where none was stored.
+    /// Returns the value's sequence number, or zero if none was stored.
     pub(crate) fn value_sequence(&self) -> u64 {
         self.value.as_deref().map_or(0, |stored| stored.sequence)
     }
 }
 
 impl Step<'_> {
-    /// Keeps the value of a conversion that queues, where its grant may store it: one from PW or EX
-    /// waits only for something stronger, but may be given an alternative mode that is weaker.
+    /// Keeps a queued conversion's value if its grant may store it. A conversion from PW or EX waits only for a
+    /// stronger mode, but may be granted a weaker alternative.
     pub(super) fn keep_value(&mut self, key: LockKey, given: Option<ValueBlock>) {
         if let (true, Some(value)) = (self.locks[key].granted >= Some(Mode::Pw), given) {
             self.unstored.insert(key, value);
         }
     }
 
-    /// The value that was kept for the lock, which leaves the queue.
+    /// Takes the value kept for a lock that leaves the queue.
     pub(super) fn take_value(&mut self, key: LockKey) -> Option<ValueBlock> {
         self.unstored.remove(&key)
     }

@@ -1,13 +1,14 @@
 //! A new lock, and an orphan that finds a new owner.
 
-use super::grant::Verdict;
+use super::grant::Admission;
 use super::pending;
-use super::{Lock, LockKey, Marks, Resource, ResourceKey, Step};
-use crate::deadlock::Queue;
+use super::{Lock, LockFlags, LockKey, Resource, ResourceKey, Step};
+use crate::deadlock::{LockView, Queue};
 use crate::flags::{RequestFlags, StatusFlags};
 use crate::ids::{LockId, OpId, Owner, SessionId, Tick, Token};
-use crate::message::Output;
+use crate::link::{Done, Event};
 use crate::mode::Mode;
+use crate::outputs::{Change, Outputs, Trace};
 use crate::status::{Refusal, Status};
 
 /// A request for a new lock.
@@ -21,31 +22,31 @@ pub(crate) struct Request {
     pub(crate) flags: RequestFlags,
 }
 
-/// Whether these flags go with a new lock (fs/dlm's `set_lock_args`).
-pub(crate) fn flags_fit(flags: RequestFlags, mode: Mode) -> bool {
-    use RequestFlags as F;
-    let expedites = flags.contains(F::EXPEDITE);
-    !flags.intersects(F::CANCEL | F::QUECVT | F::CONVDEADLK)
-        && !(expedites && (flags.contains(F::NOQUEUE) || mode != Mode::Nl))
-}
-
 impl Request {
-    /// Says that no lock came of it.
-    fn failed(&self, status: Status) -> Output {
-        Output::Done {
+    /// Reports that no lock was created.
+    fn fail(&self, status: Status, out: &mut Outputs) {
+        let op = self.op;
+        let done = Done::plain(op, self.lock, status, None);
+        out.events.push((self.session, Event::Done(done)));
+        out.trace(|| Trace::Lock(self.view(), Change::Failed { op, status }));
+    }
+
+    /// Describes the lock that a failed request asked for.
+    pub(crate) const fn view(&self) -> LockView {
+        LockView {
             session: self.session,
-            op: self.op,
             lock: self.lock,
-            status,
-            mode: None,
-            token: Token::default(),
-            flags: StatusFlags::empty(),
-            value: None,
-            value_sequence: 0,
+            owner: self.owner,
+            queue: Queue::Waiting,
+            granted: None,
+            requested: Some(self.mode),
+            since: Tick(0),
+            serial: 0,
+            flags: self.flags,
         }
     }
 
-    /// The lock that comes of it; it stands in no queue yet.
+    /// Makes the new, unqueued lock.
     pub(crate) fn lock(&self, place: ResourceKey) -> Lock {
         let mut lock = Lock {
             session: self.session,
@@ -66,17 +67,17 @@ impl Request {
             requested: Some(self.mode),
             told: Mode::Nl,
             status: StatusFlags::empty(),
-            marks: Marks::empty(),
+            marks: LockFlags::empty(),
         };
         let seen = self.flags.contains(RequestFlags::VALBLK);
-        lock.marks.set(Marks::VALUE_SEEN, seen);
+        lock.marks.set(LockFlags::VALUE_SEEN, seen);
         lock.accept(self.flags);
         lock
     }
 }
 
 impl Resource {
-    /// Grants or queues a new lock. `None` where no lock came of it, and the answer says why.
+    /// Grants or queues a new lock. Returns `None` if the request failed.
     ///
     /// A request that is granted on arrival changes nothing for what waits.
     pub(crate) fn request(
@@ -87,58 +88,56 @@ impl Resource {
     ) -> Option<LockKey> {
         let (mode, flags) = (request.mode, request.flags);
         match self.judge(mode, None, flags, step.queue_length_max) {
-            Verdict::Grant(offer) => {
+            Admission::Grant(offer) => {
                 let key = step.locks.insert(request.lock(place));
-                self.grant(step, key, offer, None);
+                self.grant(step, key, offer, None, None);
                 let passed = self.queue_length() > 0;
-                step.locks[key].marks.set(Marks::PASSED, passed);
+                step.locks[key].marks.set(LockFlags::PASSED, passed);
                 Some(key)
             }
-            Verdict::Queue => {
+            Admission::Queue => {
                 let key = step.locks.insert(request.lock(place));
                 self.enter(step, key);
-                step.say_queued(key);
+                step.report_queued(key, None);
                 self.call_holders(step, mode, key);
                 Some(key)
             }
-            Verdict::TryFailed => {
-                step.out.push(request.failed(Status::TryFailed));
+            Admission::TryFailed => {
+                request.fail(Status::TryFailed, step.out);
                 if flags.contains(RequestFlags::NOQUEUEBAST) {
                     self.call_all(step, mode, None);
                 }
                 None
             }
-            Verdict::Full => {
+            Admission::Full => {
                 let full = Status::Refused(Refusal::QueueLength);
-                step.out.push(request.failed(full));
+                request.fail(full, step.out);
                 None
             }
-            Verdict::Deadlock | Verdict::Demote => {
+            Admission::Deadlock | Admission::Demote => {
                 unreachable!("a new lock holds nothing that others could wait for")
             }
         }
     }
-}
 
-impl Resource {
-    /// Gives an orphan to who asked for it, flags and all; nothing about them is checked, as in fs/dlm
-    /// (`dlm_user_adopt_orphan`). The orphan may convert: somebody who knows its number may have asked.
+    /// Gives an orphan the request's owner and flags. As in fs/dlm (`dlm_user_adopt_orphan`), the flags are not
+    /// checked. The orphan may be converting, because any task that knows its id can convert it.
     pub(crate) fn adopt(&mut self, step: &mut Step<'_>, key: LockKey, request: &Request) {
         let lock = &mut step.locks[key];
-        lock.marks.remove(Marks::ORPHAN);
+        lock.marks.remove(LockFlags::ORPHAN);
         lock.owner = request.owner;
         lock.status = StatusFlags::empty();
         lock.flags = request.flags;
         lock.marks
-            .set(Marks::ADOPTED, lock.queue == Queue::Converting);
-        // It goes on standing where its old flags put it.
-        let fits = !lock.marks.contains(Marks::OUT_OF_TURN);
+            .set(LockFlags::ADOPTED, lock.queue == Queue::Converting);
+        // It keeps the position that its old flags gave it.
+        let fits = !lock.marks.contains(LockFlags::OUT_OF_TURN);
         if let (true, Some(queued)) = (fits, self.queued_mut(lock.queue)) {
             let out_of_turn = request.flags.intersects(pending::out_of_turn(lock.queue));
-            lock.marks.set(Marks::OUT_OF_TURN, out_of_turn);
+            lock.marks.set(LockFlags::OUT_OF_TURN, out_of_turn);
             queued.out_of_turn += u32::from(out_of_turn);
         }
-        step.answer(key, request.op, Status::Adopted);
-        step.say_value(None, self.value_sequence());
+        step.trace(key, step.locks[key].grant_change(request.op, None));
+        step.answer(key, request.op, Status::Adopted, self.value_sequence());
     }
 }

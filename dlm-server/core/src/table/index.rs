@@ -109,6 +109,7 @@ impl Index {
     }
 
     /// The session's lock of that number.
+    #[inline]
     pub(crate) fn lock(
         &self,
         locks: &Locks,

@@ -13,6 +13,9 @@ const KEPT_US: u64 = 10_000_000;
 /// The most marks. Beyond that the oldest goes: a value block that nobody holds a lock on is no promise.
 const REMNANTS_MAX: usize = 1 << 12;
 
+/// The most marks that one call forgets: those of a large session all expire together.
+const EXPIRED_MAX: usize = 2;
+
 type Name = (LockspaceId, ResourceName);
 
 /// The marks, each with the time when its resource went.
@@ -37,7 +40,8 @@ impl Remnants {
             return false;
         }
         self.expire(now);
-        self.gone.remove(&(lockspace, name.clone())).is_some()
+        let since = self.gone.remove(&(lockspace, name.clone()));
+        since.is_some_and(|since| now.since(since) <= KEPT_US)
     }
 
     /// All marks, the oldest first.
@@ -47,7 +51,10 @@ impl Remnants {
     }
 
     fn expire(&mut self, now: Tick) {
-        while let Some((since, name)) = self.order.front() {
+        for _ in 0..EXPIRED_MAX {
+            let Some((since, name)) = self.order.front() else {
+                return;
+            };
             if self.order.len() <= REMNANTS_MAX && now.since(*since) <= KEPT_US {
                 return;
             }
@@ -80,6 +87,16 @@ mod tests {
         );
         remnants.insert(Tick(0), (space, name(0)));
         assert!(!remnants.take(Tick(KEPT_US + 1), space, &name(0)));
+    }
+
+    #[test]
+    fn expired_marks_go_a_few_at_a_time_and_count_no_more() {
+        let (mut remnants, space) = (Remnants::default(), LockspaceId(1));
+        for number in 0..100 {
+            remnants.insert(Tick(0), (space, name(number)));
+        }
+        assert!(!remnants.take(Tick(KEPT_US + 1), space, &name(99)));
+        assert_eq!(remnants.order.len(), 100 - EXPIRED_MAX);
     }
 
     #[test]

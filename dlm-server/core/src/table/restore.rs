@@ -1,4 +1,4 @@
-//! Putting locks into a table that another one had: tokens, positions and values as they were.
+//! Restores locks from an earlier table, with their tokens, positions and values.
 //!
 //! A slot's table begins with an epoch. Its tokens and positions count from there, so that they are above
 //! those of every table that the slot had before. Which lock goes where is not decided here: it was
@@ -11,18 +11,19 @@ use crate::deadlock::Queue;
 use crate::flags::StatusFlags;
 use crate::ids::{Epoch, LockId, LockspaceId, OpId, ResourceName, SessionId, Tick, Token};
 use crate::limits::{Limits, TOKEN_COUNT_BITS};
-use crate::message::Output;
+use crate::link::Event;
 use crate::mode::Mode;
+use crate::outputs::{Change, Outputs, Trace};
 use crate::resource::convert::Conversion;
 use crate::resource::queue::ModeSet;
 use crate::resource::value::Stored;
 use crate::resource::wait::Request;
-use crate::resource::{Lock, LockKey, Marks, Resource, ResourceKey, Signs};
+use crate::resource::{Lock, LockFlags, LockKey, Resource, ResourceFlags, ResourceKey};
 use crate::status::Status;
 use crate::value::ValueBlock;
 
 impl LockTable {
-    /// An empty table of a slot in this epoch; its tokens and positions are above those of all earlier
+    /// Makes an empty table for a slot in this epoch; its tokens and positions are above those of all earlier
     /// epochs. For `seed` see [`LockTable::new`].
     #[must_use]
     pub fn for_epoch(limits: Limits, seed: u64, epoch: Epoch) -> Self {
@@ -32,59 +33,24 @@ impl LockTable {
         table
     }
 
-    /// How many tokens this table may give out before they would be those of the next epoch.
+    /// Returns how many tokens this table may give out before they would be those of the next epoch.
     #[must_use]
     pub const fn tokens_left(&self) -> u64 {
         let count_max = (1 << TOKEN_COUNT_BITS) - 1;
         count_max - (self.counters.token & count_max)
     }
 
-    /// The number before the first token and position of the table's epoch.
+    /// Returns the number before the first token and position of the table's epoch.
     pub(crate) const fn epoch_base(&self) -> u64 {
         self.counters.token >> TOKEN_COUNT_BITS << TOKEN_COUNT_BITS
     }
 
-    /// A session has left, and all that it wrote is whole: its locks go as in
-    /// [`Input::SessionEnded`](crate::Input::SessionEnded), and the values stay valid.
-    pub fn session_left(&mut self, now: Tick, session: SessionId, out: &mut Vec<Output>) {
-        self.end_session(now, session, false, out);
-    }
-
-    /// Closes or opens a lockspace. While it is closed nothing is granted there: what is asked for waits,
-    /// or fails with `NOQUEUE`. Locks can be given up. A resource that comes to be meanwhile has a value
-    /// that is not valid.
-    pub fn set_closed(
-        &mut self,
-        now: Tick,
-        lockspace: LockspaceId,
-        closed: bool,
-        out: &mut Vec<Output>,
-    ) {
-        let changed = if closed {
-            self.closed.insert(lockspace)
-        } else {
-            self.closed.remove(&lockspace)
-        };
-        if !changed {
-            return;
-        }
-        let places = self.resources.iter();
-        let there = places.filter(|(_, resource)| resource.lockspace == lockspace);
-        let mut places: Vec<ResourceKey> = there.map(|(place, _)| place).collect();
-        // Not the order of the places: two masters of the same locks do the same.
-        places.sort_unstable_by_key(|&place| self.resources[place].name.to_name());
-        for place in places {
-            self.resources[place].signs.set(Signs::CLOSED, closed);
-            self.on_resource(now, place, out, Resource::settle);
-        }
-    }
-
-    /// What is remembered of resources that are gone, the oldest first.
+    /// Returns the remembered freed resources, oldest first.
     pub(crate) fn remnants(&self) -> Vec<(Tick, (LockspaceId, ResourceName))> {
         self.remnants.all().cloned().collect()
     }
 
-    /// Remembers a resource that went `since` then.
+    /// Remembers a resource that was freed at `since`.
     pub(crate) fn restore_remnant(&mut self, since: Tick, name: (LockspaceId, ResourceName)) {
         self.remnants.insert(since, name);
     }
@@ -102,8 +68,10 @@ impl LockTable {
         };
         let mut resource = Resource::new(lockspace, name);
         let closed = self.closed.contains(&lockspace);
-        resource.signs.set(Signs::CLOSED, closed);
-        resource.signs.set(Signs::VALUE_INVALID, value_invalid);
+        resource.flags.set(ResourceFlags::CLOSED, closed);
+        resource
+            .flags
+            .set(ResourceFlags::VALUE_INVALID, value_invalid);
         let length = self.value_length(lockspace);
         let stored = value.and_then(|Stored { sequence, value }| {
             let value = value.fitted(length)?;
@@ -115,19 +83,18 @@ impl LockTable {
         place
     }
 
-    /// Puts a lock in its queue: before all others that are granted, or behind all others that queue.
+    /// Puts a lock in its queue, before all others if `first`, else behind them.
     pub(crate) fn restore_lock(
         &mut self,
         place: ResourceKey,
         lock: Lock,
         unstored: Option<ValueBlock>,
+        first: bool,
     ) -> LockKey {
         let since = lock.since;
         let key = self.locks.insert(lock);
-        let mut unsent = Vec::new();
-        self.lend(since, place, (&mut unsent, None), |resource, step| {
-            // Whatever put it before others once has done so.
-            let first = step.locks[key].queue == Queue::Granted;
+        let mut unsent = Outputs::default();
+        self.lend(since, place, &mut unsent, None, |resource, step| {
             resource.stand(step, key, first);
         });
         if let Some(value) = unstored {
@@ -137,11 +104,11 @@ impl LockTable {
         key
     }
 
-    /// Under which token the next grant may come. `shared` is the token of what is held in PR or CW, where
-    /// something is; nothing is held under a token above `top`.
+    /// Sets the token for the next grant. `shared` is the token of the PR or CW holders, if any. No holder has a
+    /// token above `top`.
     ///
-    /// What was granted earlier is not known. Locks held in PR or CW are joined under their token, which
-    /// is above that of everything that excludes them; in all other cases a new one has to be taken.
+    /// Earlier grants are unknown. A grant can share the token of PR or CW holders, which is above that of every
+    /// grant that excludes them. Any other grant needs a new token.
     pub(crate) fn restore_token(&mut self, place: ResourceKey, shared: Option<Token>, top: Token) {
         let held = self.resources[place].held;
         let mut modes = ModeSet::default();
@@ -152,7 +119,7 @@ impl LockTable {
         }
         let resource = &mut self.resources[place];
         (resource.token, resource.token_modes) = (shared.unwrap_or(top), modes);
-        // What is weaker is not held under a larger token: whoever claims so did not tell the truth.
+        // A weaker lock cannot have a larger token, so such a claim is false.
         let keys: Vec<LockKey> = self.keys_of(place).collect();
         for key in keys {
             let lock = &mut self.locks[key];
@@ -160,17 +127,16 @@ impl LockTable {
         }
     }
 
-    /// A lock takes `token`, or a new one; the conversion down by which it came to its mode is answered,
-    /// where there is one.
+    /// Gives a lock `token` or a new one, and answers its pending down-conversion, if any.
     ///
-    /// The value that it stored has the number that comes with the operation; the resource's may be
-    /// another one by now, unless the lock goes on keeping writers out.
+    /// `answer` has the sequence number of the value that the conversion stored. The resource's value may have
+    /// changed since, unless the lock still excludes writers.
     pub(crate) fn regrant(
         &mut self,
         key: LockKey,
         answer: Option<(OpId, u64)>,
         token: Option<Token>,
-        out: &mut Vec<Output>,
+        out: &mut Outputs,
     ) -> Token {
         let token = token.unwrap_or_else(|| {
             self.counters.token += 1;
@@ -183,92 +149,87 @@ impl LockTable {
         };
         let resource = &self.resources[lock.resource];
         let keeps_writers_out = lock.granted > Some(Mode::Cr);
-        let mut answer = lock.done(op, Status::Granted);
-        if let Output::Done {
-            value_sequence,
-            flags,
-            ..
-        } = &mut answer
-        {
-            *value_sequence = if keeps_writers_out {
-                resource.value_sequence()
-            } else {
-                value_known
-            };
-            flags.set(StatusFlags::VALNOTVALID, resource.value_invalid());
-        }
-        out.push(answer);
+        let sequence = if keeps_writers_out {
+            resource.value_sequence()
+        } else {
+            value_known
+        };
+        let mut done = lock.done(op, Status::Granted, sequence);
+        done.flags
+            .set(StatusFlags::VALNOTVALID, resource.value_invalid());
+        out.events.push((lock.session, Event::Done(done)));
+        out.trace(|| resource.trace());
+        out.trace(|| Trace::Lock(lock.view(), lock.grant_change(op, None)));
         token
     }
 
-    /// A conversion comes again, from the mode that its lock surely holds.
+    /// Repeats a claimed conversion, from the mode that its lock certainly holds.
     pub(crate) fn convert_again(
         &mut self,
         now: Tick,
         key: LockKey,
         conversion: Conversion,
-        out: &mut Vec<Output>,
+        out: &mut Outputs,
     ) {
         let (place, op) = (self.locks[key].resource, conversion.op);
-        let done = self.on_resource(now, place, out, |resource, step| {
-            resource.convert(step, key, conversion)
+        self.on_resource(now, place, out, |resource, step| {
+            if let Err(refusal) = resource.convert(step, key, conversion) {
+                let status = Status::Refused(refusal);
+                step.trace(key, Change::Failed { op, status });
+                step.answer(key, op, status, resource.value_sequence());
+            }
         });
-        if let Err(refusal) = done {
-            let mut done = self.locks[key].done(op, Status::Refused(refusal));
-            done.set_value_sequence(self.resources[place].value_sequence());
-            out.push(done);
-        }
     }
 
-    /// A request comes again.
+    /// Repeats a claimed request.
     pub(crate) fn request_again(
         &mut self,
         now: Tick,
         place: ResourceKey,
-        (request, uses_values): (&Request, bool),
-        out: &mut Vec<Output>,
+        request: &Request,
+        uses_values: bool,
+        out: &mut Outputs,
     ) {
         let key = self.on_resource(now, place, out, |resource, step| {
             resource.request(step, place, request)
         });
         if let Some(key) = key {
             if uses_values {
-                self.locks[key].marks |= Marks::VALUE_SEEN;
+                self.locks[key].marks |= LockFlags::VALUE_SEEN;
             }
             self.remember(key);
         }
     }
 
-    /// What was put on the resource is all that had a place: tells waiters their positions, grants, tells holders.
-    pub(crate) fn restored(&mut self, now: Tick, place: ResourceKey, out: &mut Vec<Output>) {
+    /// Finishes a restored resource: reports the waiters' positions, grants, and sends blocking callbacks.
+    pub(crate) fn restored(&mut self, now: Tick, place: ResourceKey, out: &mut Outputs) {
         self.on_resource(now, place, out, |resource, step| {
             for queue in [Queue::Converting, Queue::Waiting] {
                 let keys: Vec<LockKey> = resource.list(queue).iter(step.locks).collect();
                 for key in keys {
-                    step.say_queued(key);
+                    step.report_queued(key, None);
                 }
             }
             resource.settle_restored(step);
         });
     }
 
-    /// Brings the session's locks into this order, as far as they are there.
-    pub(crate) fn order_locks(&mut self, session: SessionId, order: &[LockId]) {
-        for &lock in order {
-            if let Some(key) = self.index.lock(&self.locks, (session, lock)) {
-                self.unlink(key);
-                self.link(key);
-            }
+    /// Makes a lock the newest of its session, if it is there.
+    pub(crate) fn order_last(&mut self, session: SessionId, lock: LockId) {
+        self.locks.touch();
+        if let Some(key) = self.index.lock(&self.locks, (session, lock)) {
+            self.unlink(key);
+            self.link(key);
         }
     }
 }
 
-/// The number before the first token and the first position of an epoch.
+/// Returns the number before the first token and the first position of an epoch.
 pub(crate) const fn base(epoch: Epoch) -> u64 {
     (epoch.0 as u64) << TOKEN_COUNT_BITS
 }
 
-/// A lock of nothing yet, to be filled in.
+/// Makes an empty lock for the caller to fill in.
 pub(crate) const fn blank(session: SessionId, id: LockId, place: ResourceKey) -> Lock {
     Lock {
         session,
@@ -289,6 +250,6 @@ pub(crate) const fn blank(session: SessionId, id: LockId, place: ResourceKey) ->
         requested: None,
         told: Mode::Nl,
         status: StatusFlags::empty(),
-        marks: Marks::empty(),
+        marks: LockFlags::empty(),
     }
 }

@@ -1,13 +1,15 @@
-//! The cluster's state under random commands: it never panics, its invariants hold after each, replicas
-//! agree, a snapshot continues where its state was, and slots go where they should.
+//! Applies random commands to the cluster state. Checks that it never panics, its invariants hold, replicas agree, a
+//! restored snapshot behaves like the original, and slots are placed correctly.
 //!
-//! A failure prints the commands that led to it, shrunk, and keeps its seed in `proptest-regressions`,
-//! which is tried first from then on. `GLOCKWORK_LONG=1` runs twenty times as much.
+//! A failure prints the shrunk commands and saves its seed in `proptest-regressions`, which later runs try first.
+//! `GLOCKWORK_LONG=1` runs twenty times as many cases.
 
 mod evenness;
 mod steps;
 
-use dlm_core::cluster::{ClusterState, Command, Effect, FenceOutcome, Phase, Reply, invariants};
+use dlm_core::cluster::{
+    ClusterState, Command, Effect, FenceOutcome, Reply, SessionPhase, invariants,
+};
 use dlm_core::{LogIndex, SlotId};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -18,8 +20,8 @@ fn cases(usual: u32) -> ProptestConfig {
     ProptestConfig::with_cases(if long { usual * 20 } else { usual })
 }
 
-/// A purge comes after a fence, and after the replay of every journal. `before` is the state in which
-/// the command was applied.
+/// Checks that a purge comes only after the fence and the replay of every journal. `before` is the state to which the
+/// command was applied.
 fn purges_are_due(
     before: &ClusterState,
     command: &Command,
@@ -31,16 +33,16 @@ fn purges_are_due(
         };
         let known = &before.sessions()[&session];
         let due = match (&known.phase, command) {
-            (Phase::Live, Command::Goodbye { .. }) => dirty,
-            (Phase::Live | Phase::Dead { .. }, Command::Join(join)) => join
+            (SessionPhase::Live, Command::Goodbye { .. }) => dirty,
+            (SessionPhase::Live | SessionPhase::Dead { .. }, Command::Join(join)) => join
                 .attests
                 .is_some_and(|attested| attested.session == session),
-            (Phase::Dead { .. }, Command::FenceResult { outcome, .. }) => {
+            (SessionPhase::Dead { .. }, Command::FenceResult { outcome, .. }) => {
                 let mut open = before.lockspaces_of(session);
                 let done = matches!(outcome, FenceOutcome::Done(_));
                 done && !open.any(|id| before.lockspaces()[&id].options.replayed)
             }
-            (Phase::Fenced { replays, .. }, Command::Replayed(replay)) => {
+            (SessionPhase::Fenced { replays, .. }, Command::Replayed(replay)) => {
                 replays.len() == 1 && replays.get(&replay.lockspace) == Some(&Some(replay.by))
             }
             _ => false,
@@ -50,7 +52,7 @@ fn purges_are_due(
     Ok(())
 }
 
-/// What is told of slots is what changed.
+/// Checks that each slot that moved has exactly one `SlotMoved` effect.
 fn moves_are_told(
     before: &ClusterState,
     after: &ClusterState,
@@ -81,7 +83,7 @@ fn run(steps: &[Step]) -> Result<(), TestCaseError> {
     let mut second = state.clone();
     for (number, step) in steps.iter().enumerate() {
         for command in commands(step, &state) {
-            // Entries of Raft's own stand between ours.
+            // Leave gaps for Raft's own entries.
             at += 1 + u64::from(number % 5 == 0);
             let before = state.clone();
             let (mut effects, mut again) = (Vec::new(), Vec::new());

@@ -1,8 +1,8 @@
-//! A client that knows what it was told and nothing else, and claims by the rules.
+//! A model client that knows only the replies it has received, and makes correct claims from them.
 
 use std::collections::BTreeMap;
 
-use dlm_core::recovery::{Claim, KnownValue, Stands, surely_held};
+use dlm_core::recovery::{Claim, ClaimedState, KnownValue, surely_held};
 use dlm_core::value::Transfer;
 use dlm_core::{Input, LockId, LockspaceId, Mode, OpId, Output, Owner, RequestFlags as F};
 use dlm_core::{ResourceName, Status, StatusFlags, Token, ValueBlock};
@@ -35,9 +35,9 @@ pub(crate) struct Pending {
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     pub(crate) locks: BTreeMap<LockId, Lock>,
-    /// What is sent reaches the master.
+    /// Whether the client's messages reach the master.
     pub(crate) sends: bool,
-    /// What the master says reaches the client.
+    /// Whether the master's messages reach the client.
     pub(crate) hears: bool,
 }
 
@@ -50,7 +50,7 @@ impl Client {
         }
     }
 
-    /// Notes what it sends.
+    /// Records a sent operation.
     pub(crate) fn sent(&mut self, input: &Input) {
         let (op, lock, flags) = match input {
             Input::Request {
@@ -91,7 +91,7 @@ impl Client {
         });
     }
 
-    /// Notes what it hears.
+    /// Records a message from the master.
     pub(crate) fn heard(&mut self, output: &Output) {
         match output {
             Output::Queued {
@@ -130,7 +130,7 @@ impl Client {
         }
     }
 
-    /// What it claims, and what it sends again.
+    /// Returns the claims to make and the operations to resend.
     pub(crate) fn claims(&mut self) -> (Vec<Claim>, Vec<Input>) {
         let (mut claims, mut again) = (Vec::new(), Vec::new());
         for (&id, lock) in &mut self.locks {
@@ -151,7 +151,7 @@ impl Client {
 }
 
 impl Lock {
-    /// Whether a conversion gives something up and takes nothing.
+    /// Returns whether the input is a down-conversion.
     fn gives_up(&self, input: &Input) -> bool {
         match (self.held, input) {
             (Some(held), Input::Convert { mode, .. }) => held.is_down_to(*mode),
@@ -159,7 +159,7 @@ impl Lock {
         }
     }
 
-    /// What a completed operation says of the value.
+    /// Updates the known value from a completed operation.
     fn learn(&mut self, done: &Input, mode: Mode, flags: StatusFlags, read: Option<&ValueBlock>) {
         let sequence = self.value_sequence;
         let valid = !flags.contains(StatusFlags::VALNOTVALID);
@@ -179,7 +179,7 @@ impl Lock {
         }
     }
 
-    /// The value that an operation stores, where it ends in this mode.
+    /// Returns the value that an operation stores if it is granted in mode `to`.
     fn stores(&self, input: &Input, to: Mode) -> Option<ValueBlock> {
         let (flags, value) = match input {
             Input::Convert { flags, value, .. } => (*flags, value.clone()?),
@@ -197,7 +197,7 @@ impl Lock {
             name: self.name.clone(),
             owner: Owner(0),
             flags: self.flags,
-            stands: Stands::Waiting {
+            stands: ClaimedState::Waiting {
                 wanted: Mode::Nl,
                 op: OpId(0),
                 serial: None,
@@ -212,7 +212,7 @@ impl Lock {
         let Some(last) = self.pending.last() else {
             let mode = self.held?;
             let unanswered = None;
-            claim.stands = Stands::Granted { mode, unanswered };
+            claim.stands = ClaimedState::Granted { mode, unanswered };
             return Some(claim);
         };
         match last.input {
@@ -220,7 +220,7 @@ impl Lock {
             Input::Request { flags, .. } if flags.contains(F::NOQUEUE) => return None,
             Input::Request { mode: wanted, .. } => {
                 let (op, serial) = (last.op, last.serial);
-                claim.stands = Stands::Waiting { wanted, op, serial };
+                claim.stands = ClaimedState::Waiting { wanted, op, serial };
             }
             _ => self.claim_conversion(&mut claim, last)?,
         }
@@ -231,7 +231,7 @@ impl Lock {
         let op = unlock.op;
         let first = self.pending.first();
         let ends = first.map(|it| it.op).filter(|&other| other != op);
-        claim.stands = Stands::Unlocked { op, ends };
+        claim.stands = ClaimedState::Unlocked { op, ends };
         let writes = self.held >= Some(Mode::Pw) && self.uses_values;
         if let Input::Unlock { flags, value, .. } = &unlock.input
             && let (true, Some(value)) = (writes && flags.contains(F::VALBLK), value)
@@ -250,7 +250,7 @@ impl Lock {
             return None;
         };
         if self.gives_up(input) {
-            claim.stands = Stands::Granted {
+            claim.stands = ClaimedState::Granted {
                 mode: *mode,
                 unanswered: Some(op),
             };
@@ -263,12 +263,12 @@ impl Lock {
         }
         let held = surely_held(self.held?, *mode, *flags);
         claim.stands = if flags.contains(F::NOQUEUE) {
-            Stands::Granted {
+            ClaimedState::Granted {
                 mode: held,
                 unanswered: None,
             }
         } else {
-            Stands::Converting {
+            ClaimedState::Converting {
                 held,
                 wanted: *mode,
                 op,
@@ -307,7 +307,7 @@ impl Unanswered for Claim {
     }
 }
 
-/// The value as long as the lockspace's are.
+/// Pads the value to the lockspace's length.
 pub(crate) fn padded(value: &ValueBlock) -> ValueBlock {
     let mut bytes = value.as_bytes().to_vec();
     bytes.resize(8, 0);

@@ -1,30 +1,29 @@
-//! Claims that make no sense or contradict each other, sessions that say nothing or die, operations that
-//! come too early, a move on which something happens.
+//! Tests of invalid or conflicting claims, silent or dying sessions, early operations, and events during a move.
 
 use super::client::LOCKSPACE;
 use super::{CONFIG, begin, names};
-use dlm_core::recovery::{Claim, ClaimFault, EvictReason, ImageChunk, PhaseName, SlotInput};
-use dlm_core::recovery::{SlotMaster, SlotOutput, SlotRefusal, Stands, StreamPart};
+use dlm_core::recovery::{Claim, ClaimError, EvictReason, ImageChunk, PhaseName, SlotInput};
+use dlm_core::recovery::{ClaimedState, SlotMaster, SlotOutput, SlotRefusal, StreamPart};
 use dlm_core::{Epoch, Input, LockId, Mode, OpId, Output, Owner, RequestFlags as F, SessionId};
 use dlm_core::{Status, Tick, Token, invariants};
 
-const EPOCH: Epoch = Epoch(5);
-const A: SessionId = SessionId(1);
-const B: SessionId = SessionId(2);
+pub(super) const EPOCH: Epoch = Epoch(5);
+pub(super) const A: SessionId = SessionId(1);
+pub(super) const B: SessionId = SessionId(2);
 
-/// A token of an earlier epoch.
-const fn token(count: u64) -> Token {
+/// Returns a token of an earlier epoch.
+pub(super) const fn token(count: u64) -> Token {
     Token((4 << 40) + count)
 }
 
-fn granted(lock: u64, mode: Mode, token: Token) -> Claim {
+pub(super) fn granted(lock: u64, mode: Mode, token: Token) -> Claim {
     Claim {
         lock: LockId(lock),
         lockspace: LOCKSPACE,
         name: names().1[0].clone(),
         owner: Owner(0),
         flags: F::empty(),
-        stands: Stands::Granted {
+        stands: ClaimedState::Granted {
             mode,
             unanswered: None,
         },
@@ -37,7 +36,7 @@ fn granted(lock: u64, mode: Mode, token: Token) -> Claim {
     }
 }
 
-fn request(session: SessionId, lock: u64, mode: Mode, flags: F) -> SlotInput {
+pub(super) fn request(session: SessionId, lock: u64, mode: Mode, flags: F) -> SlotInput {
     SlotInput::Operation {
         epoch: EPOCH,
         operation: Input::Request {
@@ -53,7 +52,7 @@ fn request(session: SessionId, lock: u64, mode: Mode, flags: F) -> SlotInput {
     }
 }
 
-const fn claims(session: SessionId, claims: Vec<Claim>) -> SlotInput {
+pub(super) const fn claims(session: SessionId, claims: Vec<Claim>) -> SlotInput {
     SlotInput::Claims {
         session,
         epoch: EPOCH,
@@ -62,8 +61,8 @@ const fn claims(session: SessionId, claims: Vec<Claim>) -> SlotInput {
     }
 }
 
-/// A master that waits for A and B.
-fn recovering() -> SlotMaster {
+/// Returns a master that waits for the claims of A and B.
+pub(super) fn recovering() -> SlotMaster {
     let (slot, _) = names();
     let mut out = Vec::new();
     let master = SlotMaster::recover(
@@ -83,7 +82,7 @@ fn step(master: &mut SlotMaster, input: SlotInput) -> Vec<SlotOutput> {
     out
 }
 
-/// Which operations were answered, and how.
+/// Returns the id and status of each answered operation.
 fn answers(out: &[SlotOutput]) -> Vec<(u64, Status)> {
     let done = out.iter().filter_map(|output| match output {
         SlotOutput::Table(Output::Done { op, status, .. }) => Some((op.0, *status)),
@@ -112,7 +111,7 @@ fn of_two_that_exclude_each_other_the_older_token_goes() {
         Some((Mode::Pr, token(9)))
     );
     assert_eq!(master.table().held(A, LockId(1)), None);
-    // What A has is not known: nothing is granted until it is purged.
+    // A's locks are unknown, so nothing is granted until it is purged.
     assert_eq!(
         answers(&step(&mut master, request(B, 2, Mode::Pr, F::empty()))),
         []
@@ -134,12 +133,12 @@ fn claims_that_make_no_sense_evict_who_makes_them() {
     let elsewhere = elsewhere.next().expect("a name");
     let following = LOCKSPACE.base().following();
     let another_base = dlm_core::LockspaceId::new(following, 1).expect("a lockspace");
-    let waiting = Stands::Waiting {
+    let waiting = ClaimedState::Waiting {
         wanted: Mode::Ex,
         op: OpId(1),
         serial: Some(u64::MAX),
     };
-    let at_rest = Stands::Waiting {
+    let at_rest = ClaimedState::Waiting {
         wanted: Mode::Ex,
         op: OpId(1),
         serial: None,
@@ -152,35 +151,35 @@ fn claims_that_make_no_sense_evict_who_makes_them() {
     let cases = [
         (
             bad(&|claim| claim.name = elsewhere.clone()),
-            ClaimFault::OtherSlot,
+            ClaimError::OtherSlot,
         ),
-        // The names of another base are in other slots; those of an earlier opening are in the same ones.
+        // With another base, names hash to other slots. With another opening of the same base, they do not.
         (
             bad(&|claim| claim.lockspace = another_base),
-            ClaimFault::OtherSlot,
+            ClaimError::OtherSlot,
         ),
         (
             bad(&|claim| claim.lockspace.0 += 1),
-            ClaimFault::LockspaceNotOpen,
+            ClaimError::LockspaceNotOpen,
         ),
-        (bad(&|claim| claim.token = Token(0)), ClaimFault::Token),
+        (bad(&|claim| claim.token = Token(0)), ClaimError::Token),
         (
             bad(&|claim| claim.token = Token(6 << 40)),
-            ClaimFault::Token,
+            ClaimError::Token,
         ),
         (
             bad(&|claim| claim.granted = Some(Mode::Pr)),
-            ClaimFault::Token,
+            ClaimError::Token,
         ),
         (
             bad(&|claim| claim.stands = waiting.clone()),
-            ClaimFault::Position,
+            ClaimError::Position,
         ),
         (
             bad(&|claim| (claim.stands, claim.flags) = (at_rest.clone(), F::NOQUEUE)),
-            ClaimFault::Flags,
+            ClaimError::Flags,
         ),
-        (vec![good.clone(), good.clone()], ClaimFault::LockTwice),
+        (vec![good.clone(), good.clone()], ClaimError::LockTwice),
     ];
     for (nonsense, fault) in cases {
         let mut master = recovering();
@@ -213,7 +212,7 @@ fn a_session_that_says_nothing_is_reported_and_one_that_dies_closes_its_lockspac
     assert_eq!(answers(&out), [], "it waits");
     let tried = step(&mut master, request(A, 3, Mode::Pr, F::NOQUEUE));
     assert_eq!(answers(&tried), [(3, Status::TryFailed)]);
-    // What gives something up waits for nobody.
+    // Down-conversions and unlocks never wait.
     let down = SlotInput::Operation {
         epoch: EPOCH,
         operation: Input::Convert {
@@ -314,7 +313,7 @@ fn another_epoch_is_not_served() {
     assert_eq!(out, [SlotOutput::NotMaster { session, op, epoch }]);
 }
 
-/// A lock that is held, one that waits, and the master of the next epoch that has asked for them.
+/// Returns a master with one held and one waiting lock, and its successor, which has requested the image.
 fn moving() -> (SlotMaster, SlotMaster) {
     let mut master = recovering();
     step(&mut master, claims(A, vec![granted(1, Mode::Ex, token(1))]));
@@ -388,7 +387,7 @@ fn a_large_table_moves_in_pieces() {
         assert!(chunk.entries.len() <= dlm_core::recovery::IMAGE_ENTRIES_MAX);
         let mut out = Vec::new();
         next.step(Tick(1), SlotInput::Image(chunk.clone()), &mut out);
-        // A piece that comes twice changes nothing.
+        // A duplicate chunk changes nothing.
         next.step(Tick(1), SlotInput::Image(chunk), &mut out);
         let [SlotOutput::ImageWanted { chunk: number }] = out[..] else {
             break;

@@ -1,11 +1,12 @@
-//! Masters of a slot are lost and replaced, or replaced as planned, while clients go on and miss answers.
+//! Replaces a slot's master, by recovery or by a planned move, while clients keep working and lose messages.
 //!
-//! After every recovery: no honest client is evicted, no lock is forgotten, what was told its position
-//! waits in that order, tokens have grown over all that was ever granted, and every value is what it was
-//! or not valid. After every move the table is what it was.
+//! After every recovery: no honest client is evicted, no lock is lost, waiters that received a queue position keep
+//! their order, new tokens exceed earlier ones, and every value is preserved or marked invalid. After every move the
+//! table is unchanged.
 
 mod client;
 mod faults;
+mod pieces;
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -13,7 +14,7 @@ use client::{Client, LOCKSPACE, padded};
 use dlm_core::deadlock::Queue;
 use dlm_core::detail::ResourceDetail;
 use dlm_core::recovery::{Begin, Claim, Config, Member, PhaseName, SlotInput, SlotMaster};
-use dlm_core::recovery::{SlotOutput, Standing, Stands};
+use dlm_core::recovery::{ClaimedState, SlotOutput, Standing};
 use dlm_core::{Epoch, Input, Limits, LockId, LockspaceOptions, Mode, OpId, Output, Owner};
 use dlm_core::{RequestFlags as F, ResourceName, SessionId, SlotId, Status, Tick, Token};
 use dlm_core::{ValueBlock, ValueLength, invariants};
@@ -27,7 +28,7 @@ const CONFIG: Config = Config {
     waiting_per_session_max: 8,
 };
 
-/// Three resources of one slot.
+/// Returns a slot and three resource names in it.
 fn names() -> (SlotId, Vec<ResourceName>) {
     let all = (0..10_000_u32).map(|n| ResourceName::new(&n.to_le_bytes()).expect("a name"));
     let slot = SlotId::new(7).expect("a slot");
@@ -40,9 +41,9 @@ enum Op {
     Request(u8, u8, Mode, F),
     Convert(u8, u8, Mode, F, Option<u8>),
     Unlock(u8, u8, Option<u8>),
-    /// The session's messages are lost from now on, or the master's to it.
+    /// Drops messages from now on: from the session if `true`, otherwise to it.
     Cut(u8, bool),
-    /// The master is lost. A session may die of it without a word.
+    /// The master is lost. Optionally, a session dies before it can claim.
     Lose(Option<u8>),
     /// The slot moves as planned.
     Move,
@@ -225,7 +226,7 @@ impl World {
             });
             !tries
         };
-        // With an operation that was not answered it is not known from which mode it goes.
+        // With a conversion unanswered, the client would not know which mode it unlocks from.
         let quiet = |lock: &client::Lock| {
             not_gone(lock) && (lock.pending.is_empty() || lock.held.is_none())
         };
@@ -257,7 +258,7 @@ impl World {
         Some((id, lock.held, lock.name.clone()))
     }
 
-    /// A client sends an operation, which may be lost.
+    /// Sends a client's operation, which may be lost.
     fn send(&mut self, input: Input) -> Checked {
         let (Input::Request { session, .. }
         | Input::Convert { session, .. }
@@ -310,7 +311,7 @@ impl World {
         Ok(())
     }
 
-    /// A grant's token is above those of all earlier grants that exclude it.
+    /// Checks that a grant's token exceeds those of all earlier incompatible grants.
     fn check_token(&mut self, output: &Output) -> Checked {
         let Output::Done {
             session,
@@ -339,7 +340,7 @@ impl World {
                 "{mode} under {token:?} after {earlier} under {smaller:?}"
             );
         }
-        // A token that nobody heard of was never used.
+        // A token that never reached its client was never used.
         if !self.clients.get(session).is_some_and(|client| client.hears) {
             return Ok(());
         }
@@ -348,7 +349,7 @@ impl World {
         Ok(())
     }
 
-    /// The master is lost, and a session with it.
+    /// Loses the master and the session `dies`, then recovers the slot and checks the result.
     fn lose(&mut self, dies: Option<SessionId>) -> Checked {
         let before = self.master.table().detail(None);
         let epoch = Epoch(self.master.epoch().0 + 1);
@@ -403,8 +404,8 @@ impl World {
         Ok(())
     }
 
-    /// No lock is forgotten, none is stronger than was claimed without an answer that says so, and
-    /// positions are kept.
+    /// Checks that the table has exactly the claimed locks, and that none is stronger than claimed unless a reply
+    /// granted it.
     fn check_rebuilt(
         &self,
         claimed: &[(SessionId, Claim)],
@@ -440,13 +441,13 @@ impl World {
         for (session, claim) in claimed {
             let found = locks.get(&(*session, claim.lock));
             match claim.stands {
-                Stands::Granted { mode, unanswered } => {
+                ClaimedState::Granted { mode, unanswered } => {
                     let held = found.and_then(|(_, lock)| lock.granted);
                     prop_assert_eq!(held, Some(mode), "{:?}", claim);
                     let answer = unanswered.map(|op| was(*session, op));
                     prop_assert!(answer.is_none_or(|it| it == Some(Status::Granted)));
                 }
-                Stands::Converting { op, held, .. } => {
+                ClaimedState::Converting { op, held, .. } => {
                     let (_, lock) = found.ok_or_else(|| TestCaseError::fail("forgotten"))?;
                     let answer = was(*session, op);
                     let waits = lock.queue == Queue::Converting;
@@ -458,13 +459,13 @@ impl World {
                     );
                     prop_assert!(!closed || answer != Some(Status::Granted), "closed");
                 }
-                Stands::Waiting { op, .. } => {
+                ClaimedState::Waiting { op, .. } => {
                     let (_, lock) = found.ok_or_else(|| TestCaseError::fail("forgotten"))?;
                     let answer = was(*session, op);
                     prop_assert_eq!(answer.is_none(), lock.granted.is_none(), "{:?}", claim);
                     prop_assert!(!closed || answer.is_none(), "closed");
                 }
-                Stands::Unlocked { op, ends } => {
+                ClaimedState::Unlocked { op, ends } => {
                     prop_assert!(found.is_none());
                     for op in ends.into_iter().chain([op]) {
                         prop_assert_eq!(was(*session, op), Some(Status::Unlocked));
@@ -478,7 +479,7 @@ impl World {
         Ok(())
     }
 
-    /// What was told its position has it still, and what waits does so in that order.
+    /// Checks that waiters keep the queue positions they had received, and wait in that order.
     fn check_positions(&self, claimed: &[(SessionId, Claim)]) -> Checked {
         let views = self.master.table().view(None);
         let mut locks = BTreeMap::new();
@@ -498,7 +499,7 @@ impl World {
         for (session, claim) in claimed {
             if let (Some(serial), Some(lock)) = (claim.serial(), locks.get(&(*session, claim.lock)))
             {
-                let arrives_again = matches!(claim.stands, Stands::Converting { .. });
+                let arrives_again = matches!(claim.stands, ClaimedState::Converting { .. });
                 let stays = lock.queue == Queue::Granted || lock.serial == serial;
                 prop_assert!(stays || arrives_again, "{:?}", claim);
             }
@@ -506,17 +507,17 @@ impl World {
         Ok(())
     }
 
-    /// A value is what it was, or what somebody sent, or not valid; and it is kept where somebody who
-    /// kept writers out knows it.
+    /// Checks that each value is unchanged, was sent by a client, or is invalid. It must stay valid if a client knows
+    /// it and holds a lock that excludes writers.
     fn check_values(&self, before: &[ResourceDetail], claimed: &[(SessionId, Claim)]) -> Checked {
         for now in self.master.table().detail(None) {
             let was = before.iter().find(|it| it.name == now.name);
             let was_value = was.and_then(|it| it.value.clone());
             let is_claimed = claimed.iter().any(|(_, claim)| {
-                claim.name == now.name && !matches!(claim.stands, Stands::Unlocked { .. })
+                claim.name == now.name && !matches!(claim.stands, ClaimedState::Unlocked { .. })
             });
             let Some(value) = now.value else {
-                // Where nobody was told that he has a lock, nobody was told that there is a value.
+                // If no client claims a lock on the resource, none can expect a value.
                 let lost = was_value.is_some() && is_claimed;
                 prop_assert!(!lost, "lost in silence: {:?}, {:?}", was, claimed);
                 continue;
@@ -539,7 +540,7 @@ impl World {
                     && known.is_some_and(|it| it.valid && it.sequence == claim.value_sequence)
                     && matches!(
                         claim.stands,
-                        Stands::Granted {
+                        ClaimedState::Granted {
                             unanswered: None,
                             ..
                         }
@@ -550,7 +551,7 @@ impl World {
                 .any(|(_, claim)| claim.flags.contains(F::IVVALBLK));
             let unlocks = claimed
                 .iter()
-                .any(|(_, claim)| matches!(claim.stands, Stands::Unlocked { .. }));
+                .any(|(_, claim)| matches!(claim.stands, ClaimedState::Unlocked { .. }));
             prop_assert!(
                 now.value_valid || marked || unlocks || knows.next().is_none(),
                 "kept"
@@ -631,7 +632,7 @@ fn run(ops: &[Op]) -> Checked {
     world.lose(None)
 }
 
-/// `GLOCKWORK_LONG=1` runs a hundred times as many.
+/// Returns whether `GLOCKWORK_LONG=1` asks for a hundred times as many cases.
 fn long() -> bool {
     std::env::var_os("GLOCKWORK_LONG").is_some_and(|value| value == "1")
 }

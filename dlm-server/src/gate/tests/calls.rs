@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dlm_core::ServerId;
 use dlm_core::cluster::Endpoint;
-use glockwork_proto::fault::{ActiveFault, Fault, Healing};
+use glockwork_proto::fault_injection::{ActiveFault, Fault, Healing};
 use glockwork_proto::wire::fault_client::FaultClient;
 use glockwork_proto::wire::fault_server::FaultServer;
 use glockwork_proto::{convert, render, wire};
@@ -17,12 +17,12 @@ use tonic::transport::{Channel, Server};
 use super::both_ways;
 use crate::access::Access;
 use crate::gate::Gates;
-use crate::rpc::{FaultService, Reach};
+use crate::rpc::{FaultService, ServiceContext};
 use crate::runtime::Channels;
 
-/// Long enough for what comes.
+/// The timeout for an expected event.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long it is listened to silence; a shorter time could only hide a fault.
+/// How long to check that nothing arrives. A shorter time could hide a bug, but not cause a false failure.
 const SILENCE: Duration = Duration::from_millis(200);
 
 struct Cluster {
@@ -31,7 +31,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Servers 1 and 2; 3, which does not allow faults; and 4, which is down.
+    /// Starts servers 1 to 3, of which 3 does not allow faults. Server 4 is down.
     async fn start() -> Self {
         let gates = [
             Gates::new(ServerId(1)),
@@ -54,10 +54,10 @@ impl Cluster {
                 tls: None,
                 gates: gates[at].clone(),
             };
-            let reach = Reach::new(me, channels, Access::Everything);
+            let context = ServiceContext::new(me, channels, Access::Everything);
             let others = numbered.filter(|(server, _)| *server != me).collect();
-            reach.others.send_replace(others);
-            let service = FaultServer::new(FaultService::new(Arc::new(reach)));
+            context.others.send_replace(others);
+            let service = FaultServer::new(FaultService::new(Arc::new(context)));
             let incoming = gates[at].incoming(listener);
             let router = Server::builder().add_service(service);
             tokio::spawn(router.serve_with_incoming(incoming));
@@ -93,7 +93,7 @@ async fn a_fault_goes_to_all_servers_and_whoever_does_not_take_it_is_named() {
     assert!(missed[0].why.contains("--allow-faults"), "{missed:?}");
     assert!(missed[1].why.contains("cannot reach it"), "{missed:?}");
     for at in [0, 1] {
-        // Over a link that is cut, too: who asks for faults says no name.
+        // This works despite the cut, because callers of the fault service are anonymous.
         assert_eq!(list(&mut cluster.operator(at).await).await.len(), 2);
     }
     let said = operator

@@ -1,10 +1,10 @@
-//! The table against a slow model; bytes through gates.
+//! Tests of the fault table against a slow model, and of traffic through gates.
 
 mod calls;
 mod model;
 mod sockets;
 
-use glockwork_proto::fault::{Fault, Injection, Member};
+use glockwork_proto::fault_injection::{Fault, Injection, Member};
 
 fn member(text: &str) -> Member {
     text.parse().unwrap()

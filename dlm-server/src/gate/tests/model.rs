@@ -1,14 +1,14 @@
-//! The table against a list of everything that ever happened, read from its beginning for each question.
+//! Compares the fault table with a model that replays all inputs for each query.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use dlm_core::Tick;
-use glockwork_proto::fault::{Fault, Healing, Injection, Member};
+use glockwork_proto::fault_injection::{Fault, Healing, Injection, Member};
 
 use super::{both_ways, member};
 use crate::gate::{FAULTS_MAX, FaultInput, FaultOutput, Faults, FaultsFull, Passage};
 
-/// Random numbers of a seed (xorshift64*).
+/// A seeded random number generator (xorshift64*).
 struct Random(u64);
 
 impl Random {
@@ -24,12 +24,12 @@ impl Random {
     }
 }
 
-/// What happened, and when.
+/// All inputs so far, with their times.
 #[derive(Default)]
 struct Model(Vec<(Tick, FaultInput)>);
 
 impl Model {
-    /// What is so at `now` of bytes of `kind` in this very direction between these very members.
+    /// Returns the fault of this kind that is active at `now`, for exactly these members and this direction.
     fn says(&self, from: &Member, to: &Member, kind: &Fault, now: Tick) -> Option<Fault> {
         let mut says = None;
         for (at, input) in &self.0 {
@@ -53,7 +53,7 @@ impl Model {
         says
     }
 
-    /// What happens to bytes from one server or session to another.
+    /// Returns how the faults affect bytes from one server or session to another.
     fn passage(&self, from: &Member, to: &Member, now: Tick) -> Passage {
         let alike = |one: &Member| match one {
             Member::Server(_) => vec![one.clone()],

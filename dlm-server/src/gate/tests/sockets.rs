@@ -1,10 +1,10 @@
-//! Two ends of a TCP connection, each behind a gate of its own, as two servers have it.
+//! Tests of a TCP connection with a gate at each end, as between two servers.
 
 use std::io;
 use std::time::Duration;
 
 use dlm_core::ServerId;
-use glockwork_proto::fault::{Fault, Healing, Injection};
+use glockwork_proto::fault_injection::{Fault, Healing, Injection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
@@ -14,10 +14,10 @@ use tonic::transport::server::Connected;
 use super::{both_ways, member, one_way};
 use crate::gate::{Gated, Gates, Incoming};
 
-/// Long enough for what comes.
+/// The timeout for an expected event.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long it is listened to silence. What is held up is held up by no clock, so that a shorter time could
-/// only hide a fault and never make one up.
+/// How long to check that nothing arrives. Blocked bytes do not depend on a timer, so a shorter time could hide a bug,
+/// but not cause a false failure.
 const SILENCE: Duration = Duration::from_millis(100);
 
 struct Pair {
@@ -39,7 +39,7 @@ impl Pair {
         }
     }
 
-    /// Server 1 dials server 2, and has said so.
+    /// Connects server 1 to server 2, and identifies it there.
     async fn connect(&mut self) -> (Gated<TcpStream>, Gated<TcpStream>) {
         let dial = self.gates[0]
             .connector(ServerId(2))
@@ -71,7 +71,7 @@ async fn comes(socket: &mut Gated<TcpStream>, expected: &[u8]) {
     assert_eq!(got, expected);
 }
 
-/// Neither a byte nor an end.
+/// Asserts that neither a byte nor end of file arrives.
 async fn silent(socket: &mut Gated<TcpStream>) {
     let read = timeout(SILENCE, socket.read_u8()).await;
     assert!(read.is_err(), "{read:?}");
@@ -170,7 +170,7 @@ async fn nobody_connects_over_a_cut_and_a_stalled_end_can_be_connected_to() {
         .connector(ServerId(2))
         .dial("127.0.0.1", pair.port);
     timeout(PATIENCE, dial).await.unwrap().unwrap();
-    // Whoever is let in while the link is stalled is not heard either.
+    // The stall also applies to a connection that is accepted during it.
     let accepted = pair.incoming.next().await.unwrap().unwrap();
     let caller = accepted.connect_info();
     let mut said = Box::pin(caller.is(member("1")));
@@ -190,7 +190,7 @@ async fn a_delay_makes_late_and_keeps_the_order() {
     for byte in 0..100u8 {
         one.write_all(&[byte]).await.unwrap();
     }
-    // What is sent when the delay is over does not overtake.
+    // Bytes sent after the healing do not overtake the delayed ones.
     pair.heal();
     one.write_all(&[100]).await.unwrap();
     let all: Vec<u8> = (0..=100).collect();
@@ -223,7 +223,7 @@ async fn towards_a_session_the_server_makes_both_directions_late() {
     session.read_exact(&mut got).await.unwrap();
     assert_eq!(got, all[..]);
     assert!(before.elapsed() >= DELAY);
-    // Its end is behind what it sent.
+    // End of file arrives after the delayed data.
     session.write_all(b"last").await.unwrap();
     drop(session);
     comes(&mut server, b"last").await;
@@ -290,7 +290,7 @@ async fn a_fault_ends_by_itself() {
     passes(&mut one, &mut two, b"late").await;
     assert!(before.elapsed() >= lasts);
     assert_eq!(pair.gates[1].list(), []);
-    // The longest there is, and another one beside it.
+    // A fault of maximum duration does not keep a short one from expiring.
     cut.for_us = Some(u64::MAX);
     pair.inject(&cut);
     let mut short = one_way(Fault::Stall, "1", "2");

@@ -1,5 +1,5 @@
-//! Reads what the other servers' watches say, a task for each. One that is lost is asked again until it is back
-//! or was removed.
+//! Reads the other servers' watch streams, with one task per server. An unreachable server is retried until it returns
+//! or is removed.
 
 use std::collections::BTreeSet;
 
@@ -17,18 +17,18 @@ use crate::error::LookError;
 use crate::limits::{REPLIES_QUEUED_MAX, WATCH_PULSE, WATCH_SILENCE_MAX};
 use crate::view;
 
-/// Something of another server.
+/// A message from the task that follows another server.
 #[derive(Debug)]
 pub(super) enum Heard {
-    /// It says.
+    /// The server sent a reply.
     Said(ServerId, wire::WatchReply),
-    /// It says nothing more for now.
+    /// The server is unreachable for now.
     Lost(ServerId, Unreachable),
-    /// It is none of the cluster's any more.
+    /// The server is no longer in the cluster.
     Removed(ServerId),
 }
 
-/// The tasks. They end with this.
+/// The tasks that follow the other servers. Dropping this aborts them.
 pub(super) struct Others<L> {
     look: L,
     request: wire::WatchRequest,
@@ -54,9 +54,9 @@ impl<L: Look> Others<L> {
         (others, queue)
     }
 
-    /// Begins to read those that are not read yet.
+    /// Spawns a task for each server that has none yet.
     pub(super) async fn follow_all(&mut self) -> Result<(), LookError> {
-        let all = self.look.look(|node, _| view::others(node)).await?;
+        let all = self.look.look(|machine, _| view::others(machine)).await?;
         for (server, _) in all {
             if self.followed.insert(server) {
                 let follower = Follower {
@@ -72,12 +72,12 @@ impl<L: Look> Others<L> {
         Ok(())
     }
 
-    /// The servers that are read, or tried.
+    /// Returns the servers that have a task, whether reachable or not.
     pub(super) const fn followed(&self) -> &BTreeSet<ServerId> {
         &self.followed
     }
 
-    /// Nobody reads it any more.
+    /// Forgets a removed server, whose task has ended.
     pub(super) fn removed(&mut self, server: ServerId) {
         self.followed.remove(&server);
     }
@@ -100,7 +100,7 @@ impl<L: Look> Follower<L> {
                 }
                 Err(why) => why,
             };
-            // Whoever watches may have gone meanwhile.
+            // The watcher may be gone by now.
             if self
                 .heard
                 .send(Heard::Lost(self.server, why))
@@ -114,7 +114,7 @@ impl<L: Look> Follower<L> {
         let _ = self.heard.send(Heard::Removed(self.server)).await;
     }
 
-    /// Where it is now. `None` where the cluster has no such server.
+    /// Looks up the server's current address. Returns `None` if it is no longer in the cluster.
     async fn find(&self) -> Option<Result<Other, Unreachable>> {
         let mut all = others(&self.look, false).await.ok()?;
         let other = all
@@ -127,7 +127,7 @@ impl<L: Look> Follower<L> {
         }
     }
 
-    /// Reads it to the end, and says why that is one.
+    /// Forwards the server's replies until its stream ends, and returns why it ended.
     async fn read(&self, other: &Other) -> String {
         let client = wire::inspect_client::InspectClient::new(other.channel.clone());
         let mut client = client.max_decoding_message_size(glockwork_proto::FRAME_BYTES_MAX);

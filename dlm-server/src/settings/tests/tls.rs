@@ -84,7 +84,7 @@ fn files_of_certificates_that_are_wrong() {
     let authority = Authority::new();
     let config = format!("--config={}", authority.write("a.toml", RULES));
     let more = [config.as_str()];
-    let good = flags(authority.issue("dlm2.example", &BOTH));
+    let good = flags(authority.issue("127.0.0.1", &BOTH));
     settings(&with_tls(&good, &more));
 
     let with = |place: usize, path: &str| {
@@ -127,7 +127,7 @@ fn files_of_certificates_that_are_wrong() {
 #[test]
 fn tls_takes_all_three_rules_and_no_plain_text() {
     let authority = Authority::new();
-    let tls = flags(authority.issue("dlm2.example", &BOTH));
+    let tls = flags(authority.issue("127.0.0.1", &BOTH));
     refused_for(&with_tls(&tls, &[]), "--tls-ca", "[[access]]");
     let config = format!("--config={}", authority.write("a.toml", RULES));
     refused_for(
@@ -143,7 +143,7 @@ fn tls_takes_all_three_rules_and_no_plain_text() {
 fn a_key_is_never_shown() {
     let authority = Authority::new();
     let config = format!("--config={}", authority.write("a.toml", RULES));
-    let tls = flags(authority.issue("dlm2.example", &BOTH));
+    let tls = flags(authority.issue("127.0.0.1", &BOTH));
     let loaded = load(&with_tls(&tls, &[&config]), &[]).unwrap();
     let shown = format!(
         "{:?} {} {}",
@@ -154,5 +154,37 @@ fn a_key_is_never_shown() {
     assert!(
         !shown.contains("BEGIN") && shown.contains("server.key"),
         "{shown}"
+    );
+}
+
+#[test]
+fn a_lone_server_has_a_certificate_that_clients_take() {
+    let authority = Authority::new();
+    let config = format!("--config={}", authority.write("a.toml", RULES));
+    let tls = flags(authority.issue("dlm2.example", &BOTH));
+    refused_for(&with_tls(&tls, &[&config]), "--tls-cert", "at 127.0.0.1");
+    settings(&with_tls(&tls, &[&config, "--advertise=dlm2.example:7170"]));
+    let tls = flags(authority.issue("127.0.0.1", &BOTH[1..]));
+    refused_for(&with_tls(&tls, &[&config]), "--tls-cert", "not for servers");
+    // It dials nobody, and its clients may trust another authority than it does.
+    let other = Authority::new();
+    let mut tls = flags(other.issue("127.0.0.1", &BOTH[..1]));
+    tls[2] = format!("--tls-ca={}", authority.ca());
+    settings(&with_tls(&tls, &[&config]));
+}
+
+#[test]
+fn all_parts_of_a_rule_are_shown() {
+    let authority = Authority::new();
+    let rules =
+        format!("{RULES}look = ['a']\norders = ['b']\nsessions = ['c']\nsessions-max = 1_000");
+    let config = format!("--config={}", authority.write("a.toml", &rules));
+    let tls = flags(authority.issue("127.0.0.1", &BOTH));
+    let first = load(&with_tls(&tls, &[&config]), &[]).unwrap();
+    assert_eq!(first.effective.json()["access"][0]["sessions-max"], 1000);
+    let shown = authority.write("b.toml", &first.effective.to_string());
+    assert_eq!(
+        settings(&["--config", &shown]).access,
+        first.settings.access
     );
 }

@@ -1,5 +1,7 @@
 //! Files that were cut, changed and removed; and the storage on disk against the one in memory.
 
+mod power;
+
 use std::fs;
 use std::path::Path;
 
@@ -294,10 +296,16 @@ fn the_disk_gives_what_the_memory_gives() {
         cleared: 0,
     };
     let dir = tempfile::tempdir().expect("a directory");
-    let make = EngineStorage::create_sized(dir.path(), IDENTITY, Founding::First, SMALL);
+    let make = EngineStorage::create_on(
+        dir.path(),
+        IDENTITY,
+        Founding::First,
+        SMALL,
+        Files::default(),
+    );
     make.expect("created");
     let mut memory = MemoryStorage::create(IDENTITY, Founding::First);
-    let reopen = || EngineStorage::open_sized(dir.path(), SMALL).expect("opened");
+    let reopen = || EngineStorage::open_on(dir.path(), SMALL, Files::default()).expect("opened");
     let (mut disk, mut stored) = reopen();
     for round in 0..500 {
         let write = batches.next(&stored);

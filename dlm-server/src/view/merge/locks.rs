@@ -18,11 +18,19 @@ struct Source {
     ended: bool,
 }
 
-/// What the order goes by: the lockspace's name and the resource's.
+/// The lockspace's name and the resource's.
 type Key = (String, Vec<u8>);
 
-fn key(resource: &wire::LockedResource) -> (&str, &[u8]) {
-    (&resource.lockspace, &resource.name)
+/// Orders as each server does: the shorter name first. Of one name the latest epoch comes first, and the others are
+/// dropped when they come.
+fn order(resource: &wire::LockedResource) -> impl Ord {
+    let name = &resource.name[..];
+    (
+        &resource.lockspace,
+        name.len(),
+        name,
+        std::cmp::Reverse(resource.epoch),
+    )
 }
 
 impl LocksMerge {
@@ -64,16 +72,9 @@ impl LocksMerge {
             }
             let heads = self.sources.iter().enumerate();
             let heads = heads.filter_map(|(at, source)| Some((at, source.read.front()?)));
-            // Of one name the latest epoch comes first, and the others are dropped when they come.
-            let order = |resource: &wire::LockedResource| {
-                let (lockspace, name) = key(resource);
-                let epoch = std::cmp::Reverse(resource.epoch);
-                (lockspace.to_owned(), name.to_vec(), epoch)
-            };
-            let (at, _) = heads.min_by_key(|(at, head)| (order(head), *at))?;
+            let (at, _) = heads.min_by_key(|&(at, head)| (order(head), at))?;
             let resource = self.sources[at].read.pop_front()?;
-            let (lockspace, name) = key(&resource);
-            let key = (lockspace.to_owned(), name.to_vec());
+            let key = (resource.lockspace.clone(), resource.name.to_vec());
             match &self.last {
                 Some((last, of)) if *last == key && *of != at => {}
                 _ => {

@@ -1,28 +1,25 @@
-//! What can go wrong with a volume, and with what is asked of it.
+//! Errors of a volume and of operations on it.
 
 use core::fmt;
 
 use super::disk::BlockKind;
 
-/// Why an operation did not happen. Nothing was changed.
+/// Why an operation failed. It changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// A block cannot be read. Whoever has the blocks knows why.
+    /// A block cannot be read. The implementation of `Blocks` has the cause.
     Io {
-        /// Which.
         block: u64,
     },
-    /// The volume is not as it has to be.
+    /// The volume is damaged.
     Corrupt(Corrupt),
-    /// The operation needs something that it has not: get it, and run the operation again.
+    /// The caller must satisfy this need and run the operation again.
     Needs(Need),
-    /// There is nothing of that name.
+    /// The name does not exist.
     NotFound,
-    /// There is something of that name already.
+    /// The name already exists.
     Exists,
-    /// It is no directory.
     NotDirectory,
-    /// It is a directory.
     IsDirectory,
     /// The directory has entries.
     NotEmpty,
@@ -30,96 +27,92 @@ pub enum Error {
     NameTooLong,
     /// The volume is full.
     NoSpace,
-    /// The user or the group whose inodes these are would have more blocks than its quota allows.
+    /// The inode's user or group would exceed its block quota.
     QuotaExceeded,
     /// The file or the value would be larger than the format allows.
     TooLarge,
-    /// The inode or the directory would have more links than there can be.
+    /// The link count would overflow.
     TooManyLinks,
-    /// What is asked makes no sense: an empty name, a directory moved into itself, a feature that this volume's
-    /// format does not have.
+    /// The request is invalid: an empty name, a directory moved into itself, or a feature that this volume's format
+    /// lacks.
     Invalid,
     /// The inode has no extended attribute of that name.
     NoAttribute,
     /// An extended attribute's name or value is longer than the volume's blocks allow: `ERANGE`.
     OutOfRange,
-    /// This volume has no such thing: an extended attribute of an unknown class. `EOPNOTSUPP`, which programs that
-    /// copy files take for an answer.
+    /// The volume does not support this class of extended attribute. Maps to `EOPNOTSUPP`, which programs that copy
+    /// files tolerate.
     NotSupported,
     /// The inode's flags forbid it (immutable, append-only).
     NotPermitted,
-    /// The filesystem needs it where it is: `.` and `..` cannot be renamed.
+    /// `.` and `..` cannot be renamed.
     Busy,
 }
 
-/// What an operation needs before it can be run again.
+/// A precondition for running an operation again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// The glock of the resource group at this place of the index, in EX.
+    /// The glock of the resource group with this index, in EX.
     Group(usize),
-    /// The glock of this inode, in EX: a name that is to change stands for it, and not, or no longer, for the one that
-    /// the caller locked.
+    /// The glock of this inode, in EX. The name to be changed refers to it instead of the inode that the caller locked.
     Inode(u64),
-    /// The inode of this block is being cut, and a crash was in the way: [`super::file::truncate`] to its size goes on
-    /// with that, and has to come to its end first.
+    /// A crash interrupted the truncation of the inode in this block. Finish it first, by calling
+    /// [`super::file::truncate`] with the inode's size.
     Truncation(u64),
-    /// So many free blocks in the resource groups whose glocks are held: take another one's.
+    /// More free blocks than the held resource groups have. Lock another group.
     Space {
-        /// How many at least.
+        /// The minimum needed.
         blocks: u32,
     },
 }
 
-/// A block that is not as it has to be.
+/// A damaged block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupt {
-    /// Which; where a pointer leads outside the volume, the block that has the pointer.
+    /// For a bad pointer, this is the block that contains the pointer.
     pub block: u64,
-    /// What is wrong with it.
     pub flaw: Flaw,
 }
 
-/// What is wrong with a block.
+/// The kind of damage in a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// It does not begin as gfs2's metadata does.
+    /// The block lacks gfs2's magic number.
     NoMetadata,
-    /// It is metadata of another kind than its place asks for.
+    /// The block is the wrong kind of metadata.
     Kind {
         /// The kind's number in the block.
         found: u32,
-        /// What it should be.
         wanted: BlockKind,
     },
-    /// A field has a value that it cannot have.
+    /// A field has an invalid value.
     Field {
         /// The field's name in `gfs2_ondisk.h`.
         name: &'static str,
-        /// Its value.
         value: u64,
     },
-    /// A pointer to a block that the volume does not have, or that cannot be one's to point to.
+    /// A pointer leads outside the volume, or to a block that is not a valid target.
     Pointer {
-        /// Where it leads.
+        /// The target's block number.
         to: u64,
     },
-    /// A checksum is not that of the bytes.
+    /// A checksum does not match.
     Checksum,
-    /// A chain of blocks comes back to where it was, or is longer than it can be.
+    /// A chain of blocks has a cycle or is too long.
     Loop,
-    /// The allocation bitmap does not say what the block's use says.
+    /// The allocation bitmap disagrees with the block's use.
     Bitmap,
 }
 
 impl Corrupt {
-    /// A field of `block` has a value that it cannot have.
+    /// Reports an invalid field in `block`.
     #[must_use]
     pub const fn field(block: u64, name: &'static str, value: u64) -> Self {
         let flaw = Flaw::Field { name, value };
         Self { block, flaw }
     }
 
-    /// `block` points to something that it cannot point to.
+    /// Reports an invalid pointer in `block`.
     #[must_use]
     pub const fn pointer(block: u64, to: u64) -> Self {
         let flaw = Flaw::Pointer { to };

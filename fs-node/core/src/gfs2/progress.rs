@@ -1,11 +1,10 @@
-//! How large work says that it goes on.
+//! The progress of work that takes several transactions.
 
 /// Whether a bounded step was the last one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Progress {
-    /// It was not: commit it, and call again.
+    /// Commit this step and call again.
     More,
-    /// It was.
     Done,
 }

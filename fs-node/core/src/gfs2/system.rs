@@ -1,4 +1,4 @@
-//! The system's own files: where a volume keeps its index, its numbers and its journals.
+//! The system files, which hold a volume's resource group index, statfs counts, quotas and journals.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,50 +9,43 @@ use super::disk::{BlockKind, Dinode, Superblock};
 use super::limits::JOURNALS_MAX;
 use super::{Blocks, Corrupt, Error, directory, file};
 
-/// The inodes of the system's files, as their blocks' numbers.
+/// The inode addresses of the system files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct System {
     /// The directory of the journals.
     pub journal_index: u64,
-    /// The directory of what each node has for itself.
+    /// The directory of the per-node files.
     pub per_node: u64,
-    /// Formal inode numbers, once.
+    /// The obsolete counter of formal inode numbers.
     pub inum: u64,
-    /// The volume's numbers: a [`super::disk::StatfsChange`].
+    /// The volume's statfs counts: a [`super::disk::StatfsChange`].
     pub statfs: u64,
     /// The resource groups: a list of [`super::disk::IndexEntry`].
     pub group_index: u64,
-    /// Everybody's quota: a list of [`super::disk::QuotaRecord`].
+    /// All quotas: a list of [`super::disk::QuotaRecord`].
     pub quota: u64,
-    /// The journals and what belongs to each; which node has which is nowhere on the volume.
+    /// The journals and their per-node files. No journal is permanently assigned to a node.
     pub journals: Vec<JournalFiles>,
 }
 
 /// A journal, and the files of the node that has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalFiles {
-    /// The journal.
     pub journal: u64,
-    /// What its node changed of the volume's numbers: a [`super::disk::StatfsChange`].
+    /// The node's unpublished statfs changes: a [`super::disk::StatfsChange`].
     pub statfs: u64,
-    /// What its node changed of quotas: [`super::disk::QuotaChange`]s, after a header in each block.
+    /// The node's unpublished quota changes: [`super::disk::QuotaChange`]s, after a header in each block.
     pub quota: u64,
 }
 
-/// The inode in block `number`. The caller holds its glock.
-///
-/// # Errors
-/// [`Error::Corrupt`], [`Error::Io`].
+/// Reads the inode in block `number`. The caller holds its glock.
 pub fn inode(blocks: &dyn Blocks, number: u64) -> Result<Dinode, Error> {
     let block = blocks.read_kind(number, GlockName::inode(number), BlockKind::Dinode)?;
     Ok(Dinode::decode(&block, number)?)
 }
 
 impl System {
-    /// Finds them.
-    ///
-    /// # Errors
-    /// [`Error::Corrupt`], where one is missing too; [`Error::Io`].
+    /// Looks up the system files. A missing one is [`Error::Corrupt`].
     pub fn find(blocks: &dyn Blocks, superblock: &Superblock) -> Result<Self, Error> {
         let master = inode(blocks, superblock.master.address)?;
         let named = |directory: &Dinode, name: &str| {
@@ -88,10 +81,7 @@ impl System {
         })
     }
 
-    /// The content of the file `rindex`, for [`super::space::Index::decode`].
-    ///
-    /// # Errors
-    /// As [`file::read_all`].
+    /// Reads the file `rindex`, for [`super::space::Index::decode`].
     pub fn group_index(blocks: &dyn Blocks, superblock: &Superblock) -> Result<Vec<u8>, Error> {
         /// A million groups: a volume of two pebibytes.
         const BYTES_MAX: usize = 96 << 20;

@@ -1,8 +1,23 @@
-//! What a lock on a block says: how its owner has the block as a whole, and what he has within it.
+//! The meaning of a lock on a block: how its owner holds the whole block, and how it holds parts of it.
 
-use super::LockKind;
+/// The type of an advisory lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum LockKind {
+    /// `F_RDLCK`, `LOCK_SH`.
+    Shared,
+    /// `F_WRLCK`, `LOCK_EX`.
+    Exclusive,
+}
 
-/// The way in which a block is locked. The numbers are those of the lock manager's modes.
+impl LockKind {
+    /// Checks whether two owners' locks of these kinds conflict on the same byte.
+    #[must_use]
+    pub const fn excludes(self, other: Self) -> bool {
+        matches!(self, Self::Exclusive) || matches!(other, Self::Exclusive)
+    }
+}
+
+/// How a block is locked. The numbers are those of the lock manager's modes.
 ///
 /// | | as a whole | within |
 /// |---|---|---|
@@ -12,7 +27,7 @@ use super::LockKind;
 /// | PW | shared | exclusive |
 /// | EX | exclusive | |
 ///
-/// PW is a state of passage: of a block that was shared as a whole and of which a part becomes exclusive.
+/// PW is transitional: it occurs while a part of a wholly shared block becomes exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Access {
@@ -38,7 +53,7 @@ impl Access {
         Self::Exclusive,
     ];
 
-    /// That of a block which is locked as a whole.
+    /// Returns the access for a block that is locked as a whole.
     #[must_use]
     pub const fn whole(kind: LockKind) -> Self {
         match kind {
@@ -47,7 +62,7 @@ impl Access {
         }
     }
 
-    /// That of a block with something in it that is locked.
+    /// Returns the access for a block of which a part is locked.
     #[must_use]
     pub const fn within(kind: LockKind) -> Self {
         match kind {
@@ -56,13 +71,13 @@ impl Access {
         }
     }
 
-    /// The number of the lock manager's mode.
+    /// Returns the number of the lock manager's mode.
     #[must_use]
     pub const fn number(self) -> u8 {
         self as u8
     }
 
-    /// The access that a mode of the lock manager stands for; NL stands for none.
+    /// Converts the number of a lock manager's mode. NL gives `None`.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL
@@ -70,7 +85,7 @@ impl Access {
             .find(|access| access.number() == number)
     }
 
-    /// How the block as a whole is locked.
+    /// Returns how the whole block is locked.
     #[must_use]
     pub const fn as_whole(self) -> Option<LockKind> {
         match self {
@@ -80,7 +95,7 @@ impl Access {
         }
     }
 
-    /// How parts of it are.
+    /// Returns how parts of the block are locked.
     const fn in_parts(self) -> Option<LockKind> {
         match self {
             Self::Shared | Self::Exclusive => None,
@@ -89,8 +104,8 @@ impl Access {
         }
     }
 
-    /// Whether two owners cannot have these on one block. Where both have parts only, it is their parts' locks that say
-    /// so.
+    /// Checks whether two owners' accesses to one block conflict. If both hold only parts, the locks on those parts
+    /// decide.
     #[must_use]
     pub const fn excludes(self, other: Self) -> bool {
         clash(self.as_whole(), other.as_whole())
@@ -98,8 +113,8 @@ impl Access {
             || clash(self.in_parts(), other.as_whole())
     }
 
-    /// The weakest that excludes whatever one of the two does: for who changes from one to the other, and has to keep
-    /// the first until he has the second.
+    /// Returns the weakest access that excludes everything that either excludes. An owner holds it while changing from
+    /// one to the other, since it must keep the first until it has the second.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         let does = |access: Self| {
@@ -109,7 +124,7 @@ impl Access {
             })
         };
         let found = Self::ALL.into_iter().find(|&access| does(access));
-        // It excludes everything.
+        // `Exclusive` excludes everything.
         found.unwrap_or(Self::Exclusive)
     }
 }

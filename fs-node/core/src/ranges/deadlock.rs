@@ -1,8 +1,8 @@
-//! Who waits for whom, and who of them gives up.
+//! Deadlock detection for range locks, and the choice of a victim.
 //!
-//! A lock on a range passes whoever queues for what it does not need, as in the kernel: so one owner waits for another
-//! only where that one *has* something, and never for his place in a queue. And an owner waits for one block at a time.
-//! Both make this simpler, and stricter, than the lock manager's own search, which cannot know either.
+//! As in the kernel, a range request overtakes waiters. So an owner waits only for *holders*, never for another
+//! waiter's place in a queue. It also waits for only one block at a time. Both facts make this search simpler and
+//! stricter than the lock manager's own, which can assume neither.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -12,33 +12,30 @@ use super::Access;
 /// An owner of locks anywhere in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner {
-    /// His session with the lock manager.
+    /// The owner's session with the lock manager.
     pub session: u64,
-    /// His number in it.
+    /// The owner's number within the session.
     pub task: u64,
 }
 
-/// One lock of the lock manager's, as somebody saw it.
+/// One lock in a listing from the lock manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// What it is on.
     pub name: Vec<u8>,
-    /// Whose it is.
     pub owner: Owner,
     /// Its number in the session.
     pub lock: u64,
     /// The token of its last grant.
     pub token: u64,
-    /// What it has.
     pub held: Option<Access>,
-    /// What it waits for.
+    /// The access that it waits for.
     pub wanted: Option<Access>,
-    /// For how long it has, in microseconds.
+    /// How long it has waited, in microseconds.
     pub waited_us: u64,
 }
 
 impl Claim {
-    /// Whether it is the same wait, or the same hold, at another moment.
+    /// Checks whether `other` is the same wait or hold, seen at another time.
     fn is_still(&self, other: &Self) -> bool {
         let of = |claim: &Self| {
             let Self {
@@ -49,16 +46,16 @@ impl Claim {
         of(self) == of(other) && self.name == other.name
     }
 
-    /// Whoever has waited for the shorter time is the younger; of two that came at once, the one with the larger number.
+    /// Returns a sort key by waiting time. In a tie, the owner with the larger number is the younger.
     const fn age(&self) -> (u64, core::cmp::Reverse<Owner>) {
         (self.waited_us, core::cmp::Reverse(self.owner))
     }
 }
 
-/// Whether `me` is to give up: he and others wait for each other, and of these he was the last to begin.
+/// Checks whether `me` is a deadlock's victim: it is part of a cycle of waits, and began to wait last.
 ///
-/// So of every circle exactly one gives up, without asking the others. `before` and `now` are two looks at all locks,
-/// each of which may have taken a while: only what stands in both counts, since a real deadlock does.
+/// So exactly one owner in each cycle gives up, without coordination. `before` and `now` are two listings of all locks,
+/// neither of them atomic. Only locks that are the same in both count, since a real deadlock persists.
 #[must_use]
 pub fn gives_up(before: &[Claim], now: &[Claim], me: Owner) -> bool {
     let mut known: BTreeMap<(Owner, u64), &Claim> = BTreeMap::new();
@@ -84,7 +81,7 @@ pub fn gives_up(before: &[Claim], now: &[Claim], me: Owner) -> bool {
     let Some(own) = waits.get(&me) else {
         return false;
     };
-    // From me, over owners that have waited for longer, back to me.
+    // Search for a path from `me` back to `me`, through owners that have waited longer.
     let mut seen = BTreeSet::new();
     let mut next = Vec::from([*own]);
     while let Some(waiting) = next.pop() {
@@ -154,10 +151,10 @@ mod tests {
         assert_eq!(givers(&seen, &seen), []);
         seen.push(claim("a", 3, None, wants(200)));
         assert_eq!(givers(&seen, &seen), [2]);
-        // Whoever waits for the circle from outside is no part of it.
+        // An owner that waits from outside the cycle is not a victim.
         seen.push(claim("a", 4, None, wants(10)));
         assert_eq!(givers(&seen, &seen), [2]);
-        // What was not there before is not believed yet.
+        // A lock counts only if it is the same in both listings.
         assert_eq!(givers(&seen[1..], &seen), []);
         let mut moved = seen.clone();
         moved[0].token += 1;

@@ -1,21 +1,20 @@
-//! Names, also such as have the hashes that a test wants.
+//! Generates names for tests, including names with chosen hashes.
 
 use fs_core::gfs2::disk::name_hash;
 
-/// What a row of names has in common.
+/// The property that a series of names shares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
-    /// Nothing.
+    /// No special property.
     Plain,
     /// One byte.
     Short,
     /// 255 bytes.
     Long,
-    /// The hash.
     SameHash,
-    /// The hash but for its last bit, so that a listing has them at one place.
+    /// The same hash except for its last bit, and thus the same position in a listing.
     SamePosition,
-    /// The bits that the largest hash table goes by.
+    /// The same hash bits that index the largest hash table.
     SameLeaf,
 }
 
@@ -28,7 +27,7 @@ pub(crate) const KINDS: [Kind; 6] = [
     Kind::SameLeaf,
 ];
 
-/// The `nth` name of a kind; there are 253 short ones, which come again.
+/// Returns the `nth` name of a kind. Short names repeat after 253.
 pub(crate) fn name(kind: Kind, nth: u32) -> Vec<u8> {
     const HASH: u32 = 0x9abc_def0;
     match kind {
@@ -44,7 +43,7 @@ pub(crate) fn name(kind: Kind, nth: u32) -> Vec<u8> {
     }
 }
 
-/// A name of this hash, another for each number.
+/// Returns a name with this hash, different for each `number`.
 fn with_hash(number: u32, hash: u32) -> Vec<u8> {
     let tries = (0..).map(|nth| {
         let start = format!("{number}-{nth}-");
@@ -55,11 +54,12 @@ fn with_hash(number: u32, hash: u32) -> Vec<u8> {
     names.next().expect("most of them are names")
 }
 
-/// The four bytes that make `start` one of this hash: each bit of them changes the same bits of it, always.
+/// Computes the four bytes to append to `start` to get `hash`. A CRC is linear: each of their bits always flips the
+/// same bits of the hash.
 fn end_for(start: &[u8], hash: u32) -> u32 {
     let of = |end: u32| name_hash(&[start, &end.to_le_bytes()].concat());
     let top = |value: u32| 31 - value.leading_zeros() as usize;
-    // For each bit, something that changes it and none above it, and the bits of the end that do this.
+    // Gaussian elimination: for each hash bit, find a change with that highest bit, and the suffix bits that cause it.
     let mut changes = [(0, 0); 32];
     for bit in 0..32 {
         let (mut change, mut end) = (of(1 << bit) ^ of(0), 1 << bit);

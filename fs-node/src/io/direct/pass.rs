@@ -1,24 +1,24 @@
-//! One pass of a direct I/O: one record, from taking the target to releasing everything.
+//! One pass of a direct I/O: drives one [`LockSet`], from locking the target to releasing all locks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use dlm_client::glocks::{GlockError, Holder, HolderRequest, Release};
-use dlm_client::{GlockName, HolderFlags, Role};
-use fs_core::fault::{Access, Action, Direction, Event, Held, Record, Stats, Trial, Why};
+use dlm_locks::glocks::{GlockError, Holder, HolderRequest, Release};
+use dlm_locks::{GlockName, HolderFlags, Role};
+use fs_core::direct_io::{Access, Action, Direction, Event, InodeLock, LockSet, Stats, Trial, Why};
 use fs_core::gfs2::disk::Dinode;
+use fs_core::limits::PAGE_BYTES;
 use fs_core::order::Key;
 
-use super::super::IoError;
-use super::super::bounce::Bounce;
-use super::super::pieces::Piece;
 use crate::cache::{CachedInode, page_of};
-use crate::node::Task;
+use crate::io::bounce::Bounce;
+use crate::io::pieces::Piece;
+use crate::io::{IoContext, IoError};
 use crate::store::RawBuf;
 use crate::volume::is_plain;
 
-/// A node has one volume, and so has every key.
+/// The volume number in every key, since a node mounts only one.
 const VOLUME: u32 = 1;
 
 /// Bytes pinned and submitted at once.
@@ -28,15 +28,15 @@ const CHUNK_PINS: usize = 256;
 
 /// How a pass ended, other than by an error.
 pub(super) enum Exit {
-    /// At its end, or where the kernel stopped: a piece of plain memory that is not there.
+    /// The pass reached its end, or the kernel stopped at unmapped plain memory.
     Done,
     /// The policy leaves the direct path.
     Left(Why),
-    /// The buffer's next page cannot be had.
+    /// The buffer's next page is unavailable.
     Stopped,
 }
 
-/// What the walk does next.
+/// The next step of the walk over the buffer.
 enum Flow {
     Go,
     Pin,
@@ -57,26 +57,26 @@ impl Pinned {
 }
 
 pub(super) struct Pass<'a> {
-    task: &'a Task,
+    task: &'a IoContext<'a>,
     direction: Direction,
     inode: &'a CachedInode,
-    /// Where in the inode the I/O's first byte belongs.
+    /// The file offset of the I/O's first byte.
     offset: usize,
     pieces: &'a [Piece],
     end: usize,
-    /// How many bytes there are to read: the file may have been cut since the I/O began.
-    there: usize,
-    record: Record,
+    /// Bytes from `offset` to the end of the file, which may have been truncated since the I/O began.
+    available: usize,
+    lock_set: LockSet,
     held: BTreeMap<Key, Holder>,
     pinned: Vec<Pinned>,
-    /// What is to be submitted, and how many bytes of the I/O that is.
+    /// The buffers for the next submission. `pending` is their total length.
     iov: Vec<RawBuf>,
     pending: usize,
     /// Bytes of the I/O that were transferred.
     done: usize,
     /// The kernel transferred less than was submitted.
     short: bool,
-    /// The target's inode, as it was when its lock was taken last.
+    /// The target's inode, reread each time its lock is taken.
     dinode: Option<Dinode>,
     bounce: Option<Bounce>,
     actions: Vec<Action>,
@@ -84,7 +84,7 @@ pub(super) struct Pass<'a> {
 
 impl<'a> Pass<'a> {
     pub(super) fn new(
-        task: &'a Task,
+        task: &'a IoContext<'a>,
         direction: Direction,
         inode: &'a CachedInode,
         offset: usize,
@@ -99,8 +99,8 @@ impl<'a> Pass<'a> {
             offset,
             pieces,
             end,
-            there: usize::MAX,
-            record: Record::new(task.policy(), direction, target),
+            available: usize::MAX,
+            lock_set: LockSet::new(task.policy, direction, target),
             held: BTreeMap::new(),
             pinned: Vec::new(),
             iov: Vec::new(),
@@ -114,18 +114,18 @@ impl<'a> Pass<'a> {
     }
 
     pub(super) const fn stats(&self) -> Stats {
-        self.record.stats()
+        self.lock_set.stats()
     }
 
     pub(super) const fn done(&self) -> usize {
         self.done
     }
 
-    pub(super) const fn there(&self) -> usize {
-        self.there
+    pub(super) const fn available(&self) -> usize {
+        self.available
     }
 
-    /// Moves the bytes from `from` on. Everything is released when it returns.
+    /// Transfers the I/O's bytes starting at `from`. Releases all locks and pins before it returns.
     pub(super) fn run(&mut self, from: usize) -> Result<Exit, IoError> {
         self.done = from;
         let bounced: Vec<(usize, &Piece)> = self.bounced_from(from);
@@ -135,7 +135,7 @@ impl<'a> Pass<'a> {
             if self.direction == Direction::Write {
                 for &(to, piece) in &bounced {
                     if bounce.copy_in(self.task, piece, to)? < piece.len {
-                        // What comes before it can still be written.
+                        // The earlier pieces can still be written.
                         self.end = piece.at;
                         bytes = to;
                         break;
@@ -149,7 +149,7 @@ impl<'a> Pass<'a> {
         } else {
             Ok(Exit::Stopped)
         };
-        // An error leaves the record where it was; this releases whatever it holds.
+        // This also releases the locks and pins that an error left behind.
         let released = self.drive(Event::End);
         debug_assert!(released.is_ok() && self.held.is_empty() && self.pinned.is_empty());
         if self.direction == Direction::Read && bytes > 0 {
@@ -158,7 +158,7 @@ impl<'a> Pass<'a> {
         exit
     }
 
-    /// The bounced pieces at or after `from`, each with its place in the bounce memory.
+    /// Lists the bounced pieces at or after `from`, each with its offset in the bounce memory.
     fn bounced_from(&self, from: usize) -> Vec<(usize, &'a Piece)> {
         let mut to = 0;
         let in_pass = |piece: &&Piece| piece.bounced && piece.at >= from && piece.at < self.end;
@@ -188,7 +188,7 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// The part with locks.
+    /// Locks the target, then walks the buffer and submits it in chunks.
     fn locked(&mut self) -> Result<Exit, IoError> {
         let start = self.done;
         if let Flow::Exit(exit) = self.drive(Event::Begin)? {
@@ -235,12 +235,12 @@ impl<'a> Pass<'a> {
         Ok(Exit::Done)
     }
 
-    /// The piece that byte `at` of the I/O lies in.
+    /// Finds the piece that contains byte `at` of the I/O.
     fn index_of(&self, at: usize) -> usize {
         self.pieces.partition_point(|piece| piece.end() <= at)
     }
 
-    /// Bytes of bounced pieces between the start of the pass and what is done.
+    /// Counts the bounced bytes that the pass has transferred since `start`.
     fn bounced_before(&self, start: usize) -> usize {
         let between = |piece: &&Piece| piece.bounced && piece.at >= start && piece.at < self.done;
         self.pieces
@@ -250,8 +250,7 @@ impl<'a> Pass<'a> {
             .sum()
     }
 
-    /// The part of `piece` that is to be done: some of it may be transferred already, or lie beyond the
-    /// end of the pass. Bounced pieces are never cut.
+    /// Trims from `piece` the bytes that are transferred, pending or beyond the pass. Bounced pieces stay whole.
     fn clip(&self, piece: &Piece) -> Piece {
         if piece.bounced {
             return piece.clone();
@@ -266,7 +265,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// One page of a shared mapping: asks the record, and pins.
+    /// Locks and pins one page of a shared mapping, as the lock set directs.
     fn page(&mut self, piece: &Piece) -> Result<Flow, IoError> {
         let vma = piece.shared().expect("a piece of a shared mapping").clone();
         let index = page_of(vma.offset_at(piece.addr));
@@ -280,9 +279,9 @@ impl<'a> Pass<'a> {
         })?;
         if matches!(flow, Flow::Pin) && !self.short {
             let inode = Arc::clone(vma.cached());
-            let filesystem = self.task.filesystem();
-            let pages = match filesystem.reach_page(self.task.owner(), &inode, index, access) {
-                // The mapped file ends here. What comes before is transferred, and the count is short.
+            let filesystem = self.task.filesystem;
+            let pages = match filesystem.reach_page(self.task.owner, &inode, index, access) {
+                // The mapped file ends here. Transfer the earlier pages and return a short count.
                 Err(IoError::NoPage { .. }) => {
                     self.chunk()?;
                     return Ok(Flow::Exit(Exit::Stopped));
@@ -291,14 +290,15 @@ impl<'a> Pass<'a> {
             };
             let last = self.pinned.last();
             let goes_on = last.is_some_and(|last| last.is_before(&inode, index));
-            let ahead = match goes_on && resident {
-                true => 0,
-                false => self.following(piece),
+            let ahead = if goes_on && resident {
+                0
+            } else {
+                self.following(piece)
             };
             let run = index..pages.min(index + 1 + ahead);
             if !goes_on {
-                // Before this run is read, so that both are read at once.
-                let read_ahead = self.task.read_ahead();
+                // Start the read-ahead first, so that it overlaps with reading this run.
+                let read_ahead = self.task.read_ahead;
                 read_ahead.follow(&inode, run.clone(), pages);
             }
             inode.pin(index, access, run.len() - 1)?;
@@ -318,7 +318,7 @@ impl<'a> Pass<'a> {
         Ok(flow)
     }
 
-    /// How many pages of the same mapping come after this one: they are read in one piece.
+    /// Counts the following pages of the buffer that continue the same mapping, so that one read fetches them all.
     fn following(&self, piece: &Piece) -> usize {
         let mut end = piece.addr + piece.len;
         let mut goes_on = |next: &&Piece| {
@@ -331,19 +331,19 @@ impl<'a> Pass<'a> {
         run.count()
     }
 
-    /// Whether the page is there. A page of the target counts only where the node has the target's
-    /// glock in EX, which covers every access, and outside the range of this very I/O.
+    /// Checks whether the page is cached. A page of the target counts only if it is outside this I/O's range and the
+    /// node has the target's glock in EX, which covers every access.
     fn is_resident(&self, mapping: Key, index: usize) -> bool {
         if mapping == self.target() {
             let exclusive = self
                 .held
                 .get(&mapping)
-                .is_some_and(|h| h.cached_state() == dlm_client::State::Ex);
-            if !exclusive || super::pages(self.offset, self.offset + self.end).contains(&index) {
+                .is_some_and(|h| h.cached_state() == dlm_locks::State::Ex);
+            if !exclusive || pages_of(self.offset, self.offset + self.end).contains(&index) {
                 return false;
             }
         }
-        let cache = &self.task.filesystem().cache;
+        let cache = &self.task.filesystem.cache;
         cache.is_resident(mapping.inode, index)
     }
 
@@ -367,13 +367,13 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Tells the record what happened and does what it says, until it has no more to ask.
+    /// Feeds `event` to the lock set and carries out its actions, until none needs an answer.
     fn drive(&mut self, event: Event) -> Result<Flow, IoError> {
         let mut next = Some(event);
         let mut flow = Flow::Go;
         while let Some(event) = next.take() {
             let mut actions = std::mem::take(&mut self.actions);
-            self.record.step(event, &mut actions);
+            self.lock_set.step(event, &mut actions);
             for action in actions.drain(..) {
                 match action {
                     Action::Lock(held) => {
@@ -385,7 +385,7 @@ impl<'a> Pass<'a> {
                     Action::UnpinAll => self.discard(),
                     Action::Revalidate => {
                         if !self.revalidate()? {
-                            // What else was to be done is left out.
+                            // Skip the remaining actions.
                             next = Some(Event::NeedsExclusive);
                             break;
                         }
@@ -415,15 +415,15 @@ impl<'a> Pass<'a> {
         Ok(flow)
     }
 
-    /// Whatever was known of the target is checked again: what it is, whether there are blocks to write to, and that no
-    /// page of the range is cached. Returns whether direct I/O can go on.
+    /// Rereads the target's inode after locking it, checks that a write has blocks, and drops the cached pages of the
+    /// range. Returns whether direct I/O can continue.
     fn revalidate(&mut self) -> Result<bool, IoError> {
-        let filesystem = self.task.filesystem();
+        let filesystem = self.task.filesystem;
         let dinode = filesystem.regular(self.inode.number())?;
         if self.direction == Direction::Read {
-            self.there = dinode.size.saturating_sub(self.offset as u64) as usize;
+            self.available = dinode.size.saturating_sub(self.offset as u64) as usize;
             let sectors = self
-                .there
+                .available
                 .next_multiple_of(filesystem.volume.store().alignment());
             self.end = self.end.min(sectors).max(self.done);
         }
@@ -437,30 +437,30 @@ impl<'a> Pass<'a> {
             }
         };
         if fits {
-            self.inode.clear(super::pages(from, to))?;
+            self.inode.clear(pages_of(from, to))?;
         }
         self.dinode = Some(dinode);
         Ok(fits)
     }
 
-    fn lock(&mut self, held: Held, flags: HolderFlags) -> Result<(), GlockError> {
+    fn lock(&mut self, held: InodeLock, flags: HolderFlags) -> Result<(), GlockError> {
         let role = if held.key == self.target() {
             Role::Operation
         } else {
             Role::Fault
         };
-        let holder = self.task.filesystem().glocks.lock(HolderRequest {
+        let holder = self.task.filesystem.glocks.lock(HolderRequest {
             name: GlockName::inode(held.key.inode),
             state: held.state,
             flags,
-            owner: self.task.owner(),
+            owner: self.task.owner,
             role,
         })?;
         self.held.insert(held.key, holder);
         Ok(())
     }
 
-    fn attempt(&mut self, held: Held, trial: Trial) -> Result<Event, IoError> {
+    fn attempt(&mut self, held: InodeLock, trial: Trial) -> Result<Event, IoError> {
         let flags = match trial {
             Trial::OneCallback => HolderFlags::TRY_1CB,
             Trial::Local => HolderFlags::NOBLOCK,
@@ -476,7 +476,7 @@ impl<'a> Pass<'a> {
         let holder = self
             .held
             .remove(&key)
-            .expect("the record releases what it took");
+            .expect("the lock set releases what it took");
         debug_assert!(
             !self.pinned.iter().any(|pinned| pinned.key == key),
             "a pin without a lock"
@@ -488,19 +488,19 @@ impl<'a> Pass<'a> {
         });
     }
 
-    /// Submits what is pending and unpins it; returns the bytes transferred.
+    /// Submits the pending buffers and unpins them. Returns the bytes transferred.
     fn submit(&mut self) -> Result<usize, IoError> {
         if self.pending == 0 {
             return Ok(0);
         }
         if self.held.len() > 1 {
             self.task
-                .filesystem()
+                .filesystem
                 .glocks
                 .keep_together(self.held.values());
         }
         let at = (self.offset + self.done) as u64;
-        let volume = &self.task.filesystem().volume;
+        let volume = &self.task.filesystem.volume;
         let dinode = self.dinode.as_ref().expect("the target was taken");
         let result = match self.direction {
             Direction::Read => volume.read_data(dinode, at, &self.iov),
@@ -517,7 +517,7 @@ impl<'a> Pass<'a> {
         Ok(bytes)
     }
 
-    /// Unpins everything and forgets what was pending.
+    /// Unpins all pages and clears the pending buffers.
     fn discard(&mut self) {
         let access = self.direction.access();
         for pinned in self.pinned.drain(..) {
@@ -533,7 +533,7 @@ impl<'a> Pass<'a> {
         self.pending = 0;
     }
 
-    /// No lock is held: faults in up to `bytes` of the buffer; returns how far it came.
+    /// Faults in up to `bytes` of the buffer, and returns how many succeeded. The caller holds no lock.
     fn prefault(&mut self, bytes: usize) -> Result<usize, IoError> {
         let access = self.direction.access();
         let until = self.end.min(self.done + bytes);
@@ -544,9 +544,10 @@ impl<'a> Pass<'a> {
             }
             if let Some(vma) = piece.shared().filter(|_| !piece.bounced) {
                 let index = page_of(vma.offset_at(piece.addr));
-                let ahead = match vma.cached().is_resident(index) {
-                    true => 0,
-                    false => self.following(piece),
+                let ahead = if vma.cached().is_resident(index) {
+                    0
+                } else {
+                    self.following(piece)
                 };
                 if let Err(error) = self.prefault_page(vma.cached(), index, access, ahead) {
                     if reached == self.done {
@@ -567,28 +568,33 @@ impl<'a> Pass<'a> {
         access: Access,
         ahead: usize,
     ) -> Result<(), IoError> {
-        let filesystem = self.task.filesystem();
+        let filesystem = self.task.filesystem;
         let _holder = filesystem.glocks.lock(HolderRequest {
             name: GlockName::inode(inode.number()),
             state: access.state(),
             flags: HolderFlags::FAULT,
-            owner: self.task.owner(),
+            owner: self.task.owner,
             role: Role::Fault,
         })?;
-        let pages = filesystem.reach_page(self.task.owner(), inode, index, access)?;
+        let pages = filesystem.reach_page(self.task.owner, inode, index, access)?;
         Ok(inode.fault_in(index, access, ahead.min(pages - index - 1))?)
     }
 }
 
-/// Writes back and drops what the cache has of the inode's bytes `from..to`, under EX.
+/// Writes back and drops the cached pages for the inode's bytes `from..to`, under EX.
 pub(super) fn clear_under_lock(
-    task: &Task,
+    task: &IoContext<'_>,
     inode: &CachedInode,
     from: usize,
     to: usize,
 ) -> Result<(), IoError> {
     let _holder = task
-        .filesystem()
-        .hold(task.owner(), inode.number(), dlm_client::State::Ex)?;
-    Ok(inode.clear(super::pages(from, to))?)
+        .filesystem
+        .hold(task.owner, inode.number(), dlm_locks::State::Ex)?;
+    Ok(inode.clear(pages_of(from, to))?)
+}
+
+/// Returns the pages that the bytes `from..to` touch.
+const fn pages_of(from: usize, to: usize) -> std::ops::Range<usize> {
+    from / PAGE_BYTES..to.div_ceil(PAGE_BYTES)
 }

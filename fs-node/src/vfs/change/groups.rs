@@ -1,15 +1,15 @@
 //! The resource groups of an operation.
 
-use dlm_client::glocks::{GlockError, Holder, HolderRequest};
-use dlm_client::{HolderFlags, Role, State};
+use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
+use dlm_locks::{HolderFlags, Role, State};
 use fs_core::gfs2::disk::{Group, GroupFlags, GroupValue, LogFlags};
 use fs_core::gfs2::{Blocks, Error};
 
 use super::Change;
-use crate::io::IoError;
+use crate::error::IoError;
 
 impl Change<'_> {
-    /// Waits for a group in the order of the groups.
+    /// Waits for a group in lock order: releases all higher groups first, and retakes them afterwards.
     pub(super) fn take(&mut self, group: usize) -> Result<(), IoError> {
         let above: Vec<usize> = self.held.split_off(&group).into_keys().collect();
         for group in std::iter::once(group).chain(above) {
@@ -31,8 +31,8 @@ impl Change<'_> {
         })
     }
 
-    /// Takes another group that has free blocks: the one of the goal, then those that this node keeps to, then any. At
-    /// first nobody is waited for.
+    /// Locks another group with free blocks: the goal's, then this node's preferred ones, then any. The first pass uses
+    /// only trylocks.
     pub(super) fn find_space(&mut self) -> Result<(), IoError> {
         let filesystem = self.filesystem;
         loop {
@@ -66,7 +66,8 @@ impl Change<'_> {
         }
     }
 
-    /// Blocks that were given back and not committed are nobody's yet. Committed, they are somebody's.
+    /// Flushes the journal, because freed blocks can be reused only once committed. Fails with `NoSpace` if nothing is
+    /// uncommitted.
     pub(super) fn last_resort(&mut self) -> Result<(), IoError> {
         let volume = &self.filesystem.volume;
         if !volume.log().has_pending() {
@@ -78,7 +79,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// How many free blocks a group has that is held: its lock says so, where somebody has said it before.
+    /// Returns a held group's free block count, from its value block if that is valid, or else from its header.
     pub(super) fn free(&self, group: usize) -> Result<u32, IoError> {
         let value = self.held[&group].value();
         let said = GroupValue::decode(&value.bytes).filter(|_| value.valid);
@@ -99,7 +100,7 @@ impl Change<'_> {
         header.map_err(|error| self.filesystem.broken(error))
     }
 
-    /// The locks of the groups say what has become of them.
+    /// Updates the value blocks of the held groups from their headers.
     pub(super) fn say(&self) -> Result<(), IoError> {
         for (&group, holder) in &self.held {
             let value = GroupValue::of(&self.header(group)?);

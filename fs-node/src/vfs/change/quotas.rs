@@ -1,15 +1,15 @@
-//! The quotas of those who get or lose blocks by an operation.
+//! The quotas that an operation affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use fs_core::gfs2::quota::QuotaId;
 
 use super::Change;
-use crate::io::IoError;
+use crate::error::IoError;
 
 impl Change<'_> {
-    /// Holds the quotas of those who get or lose blocks, and refuses what is too much for them. Returns whether the
-    /// operation can go on: they come before the groups, which were given up where one was missing.
+    /// Locks the affected quotas and checks their limits. Returns `false` if the operation must run again: quotas
+    /// precede groups in the lock order, so locking a missing quota releases the groups.
     pub(super) fn hold_quotas(&mut self, used: &BTreeMap<QuotaId, i64>) -> Result<bool, IoError> {
         let Some(quotas) = &self.filesystem.quotas else {
             return Ok(true);
@@ -29,7 +29,7 @@ impl Change<'_> {
         Ok(false)
     }
 
-    /// Whoever is near a limit says what it has, since the others may be as near.
+    /// Publishes the changes to quotas that are near a limit, since other nodes may be just as near.
     pub(super) fn say_quotas(self) -> Result<(), IoError> {
         let filesystem = self.filesystem;
         let Some(quotas) = &filesystem.quotas else {

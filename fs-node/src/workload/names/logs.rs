@@ -1,12 +1,12 @@
 //! Logs to which the tasks of all nodes append records.
 //!
-//! A log is a directory of segments, whose names are numbers. Everybody appends to the last one; who finds it full begins
-//! the next and removes the oldest. Who was so slow that the segment to which he appended is none of the last any more
-//! writes his record again: nobody reads it there.
+//! A log is a directory of numbered segments, and all tasks append to the last. A task that finds it full creates the
+//! next and removes the oldest. If a slow task's segment has been retired meanwhile, the task appends its record again,
+//! because readers ignore that segment.
 
 use std::collections::BTreeMap;
 
-use dlm_client::nodes::{Errors, Legal};
+use dlm_admin::nodes::{Errors, Legal};
 use fs_node::gfs2::Error;
 use fs_node::{IoError, Task, UserBuf};
 use rand::Rng;
@@ -14,19 +14,19 @@ use rand::Rng;
 use super::account::Account;
 use super::piece::{Chain, Piece};
 use super::volume::{directory, if_there, list, read};
+use crate::workload::expected::ExpectedContents;
 use crate::workload::files;
-use crate::workload::ledger::Ledger;
 use crate::workload::stamp::Writer;
 use crate::workload::worker::Worker;
 
-/// How long a segment gets, and a little longer.
+/// The size at which a segment is full. It may grow slightly beyond.
 const SEGMENT_BYTES: u64 = 32 << 10;
 /// Segments of a log that are kept.
 const SEGMENTS: u64 = 4;
 /// The longest record: 1 KiB.
 const RECORD_WORDS_MAX: usize = 128;
 
-/// What a task knows of all logs.
+/// A task's state for all logs.
 #[derive(Debug, Default)]
 pub(super) struct Logs {
     logs: Vec<Log>,
@@ -58,7 +58,7 @@ impl Logs {
         Ok(())
     }
 
-    /// Appends a record to some log, or reads one.
+    /// Picks a random log, and appends a record to it or reads it.
     pub(super) fn operation(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         let number = worker.rng.random_range(0..self.logs.len());
         let log = &mut self.logs[number];
@@ -104,7 +104,7 @@ impl Log {
         Ok(())
     }
 
-    /// Appends to the last segment, and says which it was.
+    /// Appends to the last segment, and returns its number.
     fn put(&mut self, task: &Task, data: &mut [u8]) -> Result<u64, IoError> {
         loop {
             let segments = segments(task, self.directory)?;
@@ -118,7 +118,7 @@ impl Log {
             };
             let written = task.append(open.inode(), &[UserBuf::of(data)])?;
             if written.bytes != data.len() {
-                // Half a record would be everybody's trouble, and says nothing of the log.
+                // A partial record would disturb all readers without indicating a fault in the log.
                 return Err(IoError::Filesystem(Error::NoSpace));
             }
             if task.attributes(open.inode())?.size >= SEGMENT_BYTES {
@@ -130,7 +130,7 @@ impl Log {
         }
     }
 
-    /// Begins a segment, unless somebody was faster, and removes those that are too many.
+    /// Creates a segment, unless another task was faster, and removes retired ones.
     fn begin(&self, task: &Task, segment: u64) -> Result<(), IoError> {
         match task.create_file(self.directory, segment.to_string()) {
             Ok(_) => {}
@@ -147,7 +147,7 @@ impl Log {
     }
 }
 
-/// The segments of a log that count, in their order.
+/// Returns a log's current segments in order.
 fn segments(task: &Task, directory: u64) -> Result<Vec<u64>, IoError> {
     let names = list(task, directory)?;
     let numbers = names.iter().filter_map(|(name, _)| name.parse().ok());
@@ -158,8 +158,7 @@ fn segments(task: &Task, directory: u64) -> Result<Vec<u64>, IoError> {
     Ok(numbers)
 }
 
-/// Reads a log, checks that every writer's records are there once, whole and in their order, and says which is the last
-/// of each.
+/// Reads a log, checks that each writer's records are unique, intact and in order, and returns each writer's last.
 fn last_records(
     task: &Task,
     directory: u64,
@@ -167,7 +166,7 @@ fn last_records(
     errors: &mut Errors,
 ) -> Result<BTreeMap<Writer, u64>, IoError> {
     let mut parts = Vec::new();
-    // The last one first: whoever has a record in a segment had those before it in that or an earlier one by then.
+    // Read the newest segment first: a record's predecessors are then already in that segment or an earlier one.
     for segment in segments(task, directory)?.into_iter().rev() {
         let Some(open) = if_there(task.open(directory, segment.to_string()))? else {
             break;
@@ -202,11 +201,11 @@ fn check(
     }
 }
 
-/// Whether the records of a writer are there that its ledger has.
+/// Checks a writer's records against its ledger.
 pub(super) fn verify(
     task: &Task,
     account: Account,
-    ledger: &Ledger,
+    ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
     let parent = directory(task, "logs")?;
@@ -217,10 +216,10 @@ pub(super) fn verify(
         let found = last_records(task, directory, log, errors)?;
         let found = found.get(&writer).copied();
         let Legal { certain, attempted } = ledger.number(account.record(log));
-        // It may have been in a segment that is gone.
+        // The record may have been in a removed segment.
         let gone = found.is_none() && ledger.number(account.segment(log)).certain < kept;
         let missing = certain > 0 && !gone && found.is_none_or(|last| last < certain);
-        // What there was before this life of the writer is older.
+        // Records from the writer's earlier incarnations have smaller numbers.
         if missing || found.is_some_and(|last| last > attempted.max(certain) && attempted > 0) {
             errors.note(|| {
                 format!(

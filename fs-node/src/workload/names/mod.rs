@@ -1,15 +1,15 @@
-//! Workloads of names: what a filesystem is used for when nobody maps anything.
+//! Namespace workloads: ordinary use of a filesystem, without mappings.
 //!
-//! | file | what |
+//! | file | job |
 //! |---|---|
 //! | [`logs`] | tasks of all nodes append records to the same logs |
 //! | [`spool`] | messages are written aside, renamed into a mailbox, taken, and unlinked |
-//! | [`tree`], [`model`] | directories and files are made, moved, listed and removed |
-//! | [`unlinked`] | files that are open and have no name |
-//! | [`piece`] | what all of them write, so that whoever reads it knows whether it is whole, and whose |
+//! | [`tree`], [`model`] | directories and files are created, moved, listed and removed |
+//! | [`unlinked`] | open, unlinked files |
+//! | [`piece`] | the common data format, which lets a reader check integrity and origin |
 //!
-//! Tasks number what they write; the ledger has these numbers, and other nodes verify by them. Whoever comes back after
-//! its node was lost begins new numbers, which are larger than all before: what was lost with it nobody has seen.
+//! Tasks number their writes and record the numbers in a ledger, which other nodes verify. After a node is lost, its
+//! tasks restart with numbers above all earlier ones. No other node has seen the writes that were lost.
 
 pub(super) mod account;
 mod logs;
@@ -20,17 +20,17 @@ mod tree;
 mod unlinked;
 mod volume;
 
-use dlm_client::nodes::Errors;
+use dlm_admin::nodes::Errors;
 use fs_node::{IoError, Task};
 use rand::Rng;
 
 use self::account::Account;
-use super::ledger::Ledger;
+use super::expected::ExpectedContents;
 use super::transfer::Ended;
 use super::worker::Worker;
 use super::{Group, Plan};
 
-/// What a task knows of the names it works with.
+/// A task's state for the namespace workloads.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     logs: logs::Logs,
@@ -39,7 +39,7 @@ pub(super) struct Names {
     unlinked: unlinked::Unlinked,
 }
 
-/// Workloads of names that a group has.
+/// Returns the namespace workloads in a group.
 fn parts(group: Group) -> &'static [Group] {
     match group {
         Group::Append => &[Group::Append],
@@ -52,7 +52,7 @@ fn parts(group: Group) -> &'static [Group] {
 }
 
 impl Worker {
-    /// Finds or makes the directories, and tidies up what an earlier life left there.
+    /// Finds or creates the directories, and cleans up after an earlier run.
     pub(super) fn prepare_names(&mut self) -> Result<(), Ended> {
         let mut names = Names::default();
         for part in parts(self.plan.group) {
@@ -68,7 +68,7 @@ impl Worker {
         Ok(())
     }
 
-    /// One operation of a workload of names.
+    /// Runs one operation of a namespace workload.
     pub(super) fn name_operation(&mut self, part: Group) -> Result<(), Ended> {
         let mut names = std::mem::take(&mut self.names);
         let done = self.accesses(|worker| {
@@ -84,7 +84,7 @@ impl Worker {
         done
     }
 
-    /// One operation of any group but the counters, whose pages are laid out in another way.
+    /// Runs one operation of any group except the counters, whose pages have a different layout.
     pub(super) fn everything(&mut self) -> Result<(), Ended> {
         match self.rng.random_range(0..8) {
             0 => self.cross(),
@@ -97,11 +97,11 @@ impl Worker {
         }
     }
 
-    /// Closes what is open, and takes the names that nobody is to find.
+    /// Closes the open files, and unlinks the one that still has a name.
     pub(super) fn end_names(&mut self) {
         let mut names = std::mem::take(&mut self.names);
         let ended = names.unlinked.end(self);
-        // It is tallied; there is nothing to go on with.
+        // Any error has been tallied, and no work remains.
         let _ = self.settle("ending", ended);
     }
 
@@ -120,14 +120,11 @@ impl Worker {
     }
 }
 
-/// Compares what a ledger says with what this node finds.
-///
-/// # Errors
-/// It cannot be read.
+/// Checks the namespace against a ledger. Mismatches go to `errors`; only a failed read returns an error.
 pub(super) fn verify(
     task: &Task,
     plan: &Plan,
-    ledger: &Ledger,
+    ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
     let account = Account::new(&plan.layout);

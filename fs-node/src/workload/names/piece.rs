@@ -1,36 +1,34 @@
-//! What is written: records, messages, files. Each says whose it is, where it belongs, which one it is and which came
-//! before, and every other word follows from these: whoever reads one knows whether it is whole.
+//! The format of records, messages and files. A header gives the writer, destination, number and predecessor. All other
+//! words derive from it, so a reader can check that a piece is intact.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use dlm_client::nodes::Errors;
+use dlm_admin::nodes::Errors;
 
 use crate::workload::stamp::Writer;
 
-/// The first word, in which the last 16 bits are the piece's length in words.
+/// The first word, whose low 16 bits hold the piece's length in words.
 const MAGIC: u64 = 0x676c_6f63_6b77 << 16;
 /// Words before the content.
 const HEAD: usize = 4;
-/// The most words: 256 KiB are written in one piece, and none is near that.
+/// The maximum length in words, far below the 256 KiB that are written atomically.
 pub(super) const WORDS_MAX: usize = 2048;
 
-/// A piece without its content, which follows from it.
+/// A piece's header, which determines its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Piece {
-    /// Who wrote it.
     pub(super) writer: Writer,
-    /// Where it belongs: the number of a log, or of a mailbox.
+    /// The number of the destination log or mailbox.
     pub(super) place: u32,
-    /// Which of its writer's it is there.
+    /// The writer's sequence number for this destination.
     pub(super) number: u64,
-    /// The one before; 0: its writer does not know, and begins anew.
+    /// The predecessor's number, or 0 if the writer does not know it and starts a new chain.
     pub(super) previous: u64,
     /// Its length in words, from 4 to [`WORDS_MAX`].
     pub(super) words: usize,
 }
 
 impl Piece {
-    /// It as bytes.
     pub(super) fn to_bytes(self) -> Vec<u8> {
         let words = (0..self.words).map(|index| self.word(index));
         words.flat_map(u64::to_ne_bytes).collect()
@@ -44,14 +42,14 @@ impl Piece {
             1 => whose,
             2 => self.number,
             3 => self.previous,
-            // An odd factor: another head or place is another word.
+            // The factor is odd, so different inputs give different words.
             _ => (self.number.rotate_left(20) ^ self.previous.rotate_left(40) ^ whose)
                 .wrapping_add((index | self.words << 16) as u64)
                 .wrapping_mul(0x9e37_79b9_7f4a_7c15),
         }
     }
 
-    /// The piece at the start of `data`, which may have more; `None`: there is no whole one.
+    /// Parses the piece at the start of `data`. Returns `None` if it is incomplete or damaged.
     pub(super) fn read(data: &[u8]) -> Option<Self> {
         let word = |index: usize| {
             let bytes = data.get(index * 8..index * 8 + 8)?;
@@ -73,13 +71,13 @@ impl Piece {
         whole.then_some(piece)
     }
 
-    /// Whether it comes next in its place after its writer's piece `last`; where that is not known any may.
+    /// Returns whether this piece may follow its writer's piece `last`. Any piece may follow `None`.
     pub(super) fn follows(&self, last: Option<u64>) -> bool {
         let anew = |last| self.previous == 0 && self.number > last;
         last.is_none_or(|last| self.previous == last || anew(last))
     }
 
-    /// Notes where it does not.
+    /// Records an error unless this piece may follow `last`.
     pub(super) fn check_follows(&self, what: &str, last: Option<u64>, errors: &mut Errors) {
         if !self.follows(last) {
             errors.note(|| {
@@ -96,7 +94,7 @@ impl Piece {
     }
 }
 
-/// The numbers of what a task puts into one place.
+/// Numbers a task's pieces for one destination.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Chain {
     next: u64,
@@ -104,7 +102,7 @@ pub(super) struct Chain {
 }
 
 impl Chain {
-    /// A new one, whose numbers are larger than those of all before: they begin with the microseconds since 1970.
+    /// Starts a chain at the microseconds since 1970, so that its numbers exceed those of all earlier chains.
     pub(super) fn new() -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         Self {
@@ -113,8 +111,8 @@ impl Chain {
         }
     }
 
-    /// The next number, and the one before. Until it is [`Self::there`] nobody knows whether it got to its place, and the
-    /// one after it begins anew.
+    /// Returns the next number and its predecessor. Unless [`Self::there`] confirms the write, its outcome is unknown,
+    /// and the following piece has no predecessor.
     pub(super) const fn next(&mut self) -> (u64, u64) {
         let link = (self.next, self.previous);
         self.next += 1;
@@ -122,12 +120,12 @@ impl Chain {
         link
     }
 
-    /// What the next one will be.
+    /// Returns the next number without using it.
     pub(super) const fn peek(&self) -> u64 {
         self.next
     }
 
-    /// The last one got to its place.
+    /// Confirms that the last piece was written.
     pub(super) const fn there(&mut self) {
         self.previous = self.next - 1;
     }

@@ -1,10 +1,10 @@
-//! Mailboxes, as `maildir` has them: a message is written in its sender's `tmp`, renamed into the mailbox's `new`, and by its only
-//! reader into `cur`; there the last one of each sender stays until the next has come, so that others can see which it
-//! was.
+//! Mailboxes as in `maildir`. The sender writes a message in its `tmp` and renames it into the mailbox's `new`. The
+//! only reader renames it into `cur`. Each sender's last message stays there until the next arrives, so that other
+//! nodes can verify it.
 
 use std::collections::BTreeMap;
 
-use dlm_client::nodes::{Errors, Legal};
+use dlm_admin::nodes::{Errors, Legal};
 use fs_node::gfs2::Error;
 use fs_node::gfs2::namespace::RenameMode;
 use fs_node::{IoError, Task, UserBuf};
@@ -13,16 +13,16 @@ use rand::Rng;
 use super::account::Account;
 use super::piece::{Chain, Piece};
 use super::volume::{self, directory, if_there, list, name_of, numbered, read};
+use crate::workload::expected::ExpectedContents;
 use crate::workload::files;
-use crate::workload::ledger::Ledger;
 use crate::workload::stamp::Writer;
 use crate::workload::worker::Worker;
 
-/// Messages of a sender that a mailbox has room for.
+/// The most unread messages per sender in a mailbox.
 const WAITING_MAX: u64 = 8;
-/// Of so many messages one is made durable before it is sent.
+/// One in this many messages is synced before it is sent.
 const SYNC_EVERY: u32 = 8;
-/// What one is called before it is sent.
+/// A message's name in `tmp`.
 const MESSAGE: &str = "message";
 /// The longest message: 8 KiB.
 const MESSAGE_WORDS_MAX: usize = 1024;
@@ -35,7 +35,7 @@ struct Mailbox {
 }
 
 impl Mailbox {
-    /// Finds or makes it.
+    /// Finds or creates the mailbox.
     fn open(task: &Task, number: usize) -> Result<Self, IoError> {
         let own = files::directory_in(task, directory(task, "spool")?, &number.to_string())?;
         Ok(Self {
@@ -45,16 +45,16 @@ impl Mailbox {
     }
 }
 
-/// What a task knows of the mailboxes.
+/// A task's state for the mailboxes.
 #[derive(Debug, Default)]
 pub(super) struct Spool {
     tmp: u64,
-    /// The task's own.
+    /// The index of the task's own mailbox.
     own: usize,
     mailboxes: Vec<Option<Mailbox>>,
-    /// What was sent to each.
+    /// The numbering of the messages sent to each mailbox.
     sent: Vec<Chain>,
-    /// The last message of each sender in the own one.
+    /// The last message taken from each sender.
     taken: BTreeMap<Writer, u64>,
 }
 
@@ -71,7 +71,7 @@ impl Spool {
             let Some((sender, number)) = volume::parse(&name) else {
                 continue;
             };
-            // The reader may have died between a message and the one before.
+            // The reader may have died between taking a message and unlinking its predecessor.
             let last = self.taken.entry(sender).or_default();
             let (older, newer) = (number.min(*last), number.max(*last));
             *last = newer;
@@ -91,7 +91,7 @@ impl Spool {
         Ok(mailbox)
     }
 
-    /// Sends a message to somebody, or takes one from the own mailbox.
+    /// Sends a message to a random mailbox, or takes one from the task's own.
     pub(super) fn operation(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         if worker.reads() {
             return self.take(worker);
@@ -101,7 +101,7 @@ impl Spool {
         let next = self.sent[to].peek();
         let oldest = numbered(worker.me, next - WAITING_MAX);
         if if_there(worker.io.look_up(mailbox.new, oldest))?.is_some() {
-            // It is full; whoever waits for its reader reads his own meanwhile.
+            // The mailbox is full, so the task reads its own instead.
             return self.take(worker);
         }
         self.send(worker, to, mailbox)
@@ -120,7 +120,7 @@ impl Spool {
         worker.ledger.begin_number(at, number);
         let task = &worker.io;
         let inode = match task.create_file(self.tmp, MESSAGE) {
-            // One that failed has left its beginning.
+            // A failed send left its file behind.
             Err(IoError::Filesystem(Error::Exists)) => {
                 task.unlink(self.tmp, MESSAGE)?;
                 task.create_file(self.tmp, MESSAGE)
@@ -183,7 +183,7 @@ fn note_stranger(mailbox: usize, name: &str, errors: &mut Errors) {
     errors.note(|| format!("mailbox {mailbox} has {name:?}, which nobody sent"));
 }
 
-/// A message that is to be in one place of a mailbox: whether it is in exactly one, and whole.
+/// Reads a message, and checks that it is intact and in exactly one of `new` and `cur`.
 fn look(
     task: &Task,
     number: usize,
@@ -214,11 +214,11 @@ fn look(
     Ok(piece)
 }
 
-/// Whether a sender's last messages are there, and what else of his there is follows upon each other.
+/// Checks that each mailbox has the sender's last message, and that the sender's messages form a chain.
 pub(super) fn verify(
     task: &Task,
     account: Account,
-    ledger: &Ledger,
+    ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
     let sender = ledger.writer();
@@ -242,7 +242,7 @@ pub(super) fn verify(
             last = Some(message);
         }
         let found = last.unwrap_or(0);
-        // Where nothing is certain there may be one of an earlier life, or none.
+        // If no send is certain, the mailbox may have a message from an earlier run, or none.
         if found < certain || found > attempted {
             errors.note(|| {
                 format!(

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dlm_client::nodes::{Errors, Legal};
+use dlm_admin::nodes::{Errors, Legal};
 use fs_node::gfs2::Error;
 use fs_node::gfs2::disk::FileType;
 use fs_node::gfs2::namespace::RenameMode;
@@ -12,32 +12,32 @@ use rand::Rng;
 use super::account::Account;
 use super::model::{Model, ROOT, Step, name_of};
 use super::volume::{self, directory, if_there, list};
+use crate::workload::expected::ExpectedContents;
 use crate::workload::files;
-use crate::workload::ledger::Ledger;
 use crate::workload::stamp::Writer;
 use crate::workload::worker::Worker;
 
-/// A tree that is deeper than it can have names is none.
+/// A tree has too few names to be this deep, so a deeper one is corrupt.
 const DEPTH_MAX: usize = 64;
 
-/// What a task knows of the trees.
+/// A task's state for the trees.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
-    /// Where all of them are.
+    /// The directory that contains all trees.
     parent: u64,
-    /// The own one; `None` once a step has failed: nobody knows what is there then.
+    /// The task's own tree. `None` after a failed step, which leaves its state unknown.
     own: Option<Own>,
 }
 
 #[derive(Debug)]
 struct Own {
     model: Model,
-    /// Of directories, by their numbers in the model.
+    /// The directories' inodes, by their numbers in the model.
     inodes: BTreeMap<u64, u64>,
 }
 
 impl Tree {
-    /// Makes an empty tree; what there was goes.
+    /// Creates an empty tree, removing any old contents.
     pub(super) fn prepare(&mut self, worker: &Worker) -> Result<(), IoError> {
         let task = &worker.io;
         self.parent = directory(task, "trees")?;
@@ -50,7 +50,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Does the next step in the own tree, or lists a directory: its own, which it knows, or another's.
+    /// Does the next step in the task's own tree, or lists a directory in its own or another task's.
     pub(super) fn operation(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         let reads = worker.reads();
         match self.own.take() {
@@ -71,7 +71,7 @@ impl Tree {
         }
     }
 
-    /// Goes down into another's tree as far as it is there.
+    /// Descends randomly into any task's tree, and checks for duplicate names.
     fn look_at_others(&self, worker: &mut Worker) -> Result<(), IoError> {
         let writers: Vec<Writer> = worker.plan.layout.writers().collect();
         let whose = writers[worker.rng.random_range(0..writers.len())];
@@ -131,7 +131,7 @@ impl Own {
         Ok(())
     }
 
-    /// Lists one of its directories: exactly what was made is there.
+    /// Lists a random directory, and compares it with the model.
     fn look(&self, worker: &mut Worker) -> Result<(), IoError> {
         let nth = worker.rng.random_range(0..self.inodes.len());
         let (&number, &inode) = self.inodes.iter().nth(nth).expect("there are so many");
@@ -184,12 +184,12 @@ fn paths(
     Ok(())
 }
 
-/// Whether a task's tree is as its steps made it.
+/// Checks a task's tree against the model of its steps.
 pub(super) fn verify(
     task: &Task,
     account: Account,
     seed: u64,
-    ledger: &Ledger,
+    ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
     let writer = ledger.writer();
@@ -199,7 +199,7 @@ pub(super) fn verify(
     let Legal { certain, attempted } = ledger.number(account.tree());
     let model = Model::after(seed, writer, certain);
     let wanted = model.paths();
-    // A step that failed was done or not.
+    // A failed step may or may not have taken effect.
     let as_attempted = || Model::after(seed, writer, attempted).paths() == found;
     if found != wanted && !(attempted > certain && as_attempted()) {
         let missing: Vec<&String> = wanted.difference(&found).take(3).collect();

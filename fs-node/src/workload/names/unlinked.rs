@@ -1,11 +1,11 @@
-//! Files that are open and have no name: each task keeps a number of them, and reads them again and again.
+//! Open, unlinked files: each task keeps several and rereads them.
 //!
-//! One of them still has its name for a while. Another node may find and open it; it loses its name all the same, and
-//! whoever has it open reads what he read before.
+//! The newest keeps its name for a while, so another node may open it. It is unlinked regardless, and every task that
+//! has it open must still read the same contents.
 
 use std::collections::VecDeque;
 
-use dlm_client::nodes::{Errors, Legal};
+use dlm_admin::nodes::{Errors, Legal};
 use fs_node::gfs2::Error;
 use fs_node::{IoError, Open, Task, UserBuf};
 use rand::Rng;
@@ -13,35 +13,35 @@ use rand::Rng;
 use super::account::Account;
 use super::piece::{Chain, Piece};
 use super::volume::{directory, if_there, list, name_of, numbered, read};
+use crate::workload::expected::ExpectedContents;
 use crate::workload::files;
-use crate::workload::ledger::Ledger;
 use crate::workload::stamp::Writer;
 use crate::workload::worker::Worker;
 
 /// Files that a task has open at most.
 const OPEN_MAX: usize = 16;
-/// The longest: 16 KiB.
+/// The longest file: 16 KiB.
 const WORDS_MAX: usize = super::piece::WORDS_MAX;
-/// Of so many reads one goes to the volume, and another one looks for a file of somebody else's.
+/// One in this many reads goes to the volume, and another opens some other task's file.
 const RARELY: u32 = 8;
 
-/// What a task has open.
+/// A task's open files.
 #[derive(Debug)]
 pub(super) struct Unlinked {
     /// The directory of all tasks' directories.
     parent: u64,
-    /// The own one.
+    /// The task's own directory.
     directory: u64,
     chain: Chain,
-    open: VecDeque<Held>,
-    /// A file of another task's.
-    other: Option<Held>,
-    /// The newest, while it has a name.
+    open: VecDeque<OpenFile>,
+    /// Another task's file.
+    other: Option<OpenFile>,
+    /// The newest file's name, until it is unlinked.
     named: Option<String>,
 }
 
 #[derive(Debug)]
-struct Held {
+struct OpenFile {
     file: Open,
     piece: Piece,
 }
@@ -70,7 +70,7 @@ impl Unlinked {
         Ok(())
     }
 
-    /// Makes a file and takes the name of the one before, or reads one.
+    /// Unlinks the previous file and creates a new one, or reads a file.
     pub(super) fn operation(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         if !worker.reads() || self.open.is_empty() {
             return self.make(worker);
@@ -90,7 +90,7 @@ impl Unlinked {
     fn make(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         self.take_name(worker)?;
         if self.open.len() >= OPEN_MAX {
-            // Its space comes back: a volume would be full soon otherwise.
+            // Closing frees the file's space. Otherwise the volume would soon fill up.
             self.open.pop_front();
         }
         let (number, previous) = self.chain.next();
@@ -113,7 +113,7 @@ impl Unlinked {
         if written.bytes != data.len() {
             return Err(IoError::Filesystem(Error::NoSpace));
         }
-        self.open.push_back(Held { file, piece });
+        self.open.push_back(OpenFile { file, piece });
         Ok(())
     }
 
@@ -126,7 +126,7 @@ impl Unlinked {
         Ok(())
     }
 
-    /// Opens what another task has not unlinked yet, instead of the one that was opened before.
+    /// Replaces `other` with a file that a random task has not unlinked yet.
     fn open_another(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         self.other = None;
         let task = &worker.io;
@@ -144,8 +144,8 @@ impl Unlinked {
         };
         let data = read(task, file.inode())?;
         match Piece::read(&data) {
-            Some(piece) => self.other = Some(Held { file, piece }),
-            // It is written in one piece, and empty before.
+            Some(piece) => self.other = Some(OpenFile { file, piece }),
+            // The file is empty until its single atomic write.
             None if data.is_empty() => {}
             None => {
                 let errors = &mut worker.tally.data_errors;
@@ -155,7 +155,7 @@ impl Unlinked {
         Ok(())
     }
 
-    /// Closes all of them, and takes the last name.
+    /// Closes all files, and unlinks the newest.
     pub(super) fn end(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         self.other = None;
         self.open.clear();
@@ -163,8 +163,8 @@ impl Unlinked {
     }
 }
 
-/// Whether an open file is what it was.
-fn check(task: &Task, held: &Held, errors: &mut Errors) -> Result<(), IoError> {
+/// Checks that an open file is unchanged.
+fn check(task: &Task, held: &OpenFile, errors: &mut Errors) -> Result<(), IoError> {
     let data = read(task, held.file.inode())?;
     let piece = held.piece;
     if Piece::read(&data) != Some(piece) || data.len() != piece.words * 8 {
@@ -176,11 +176,11 @@ fn check(task: &Task, held: &Held, errors: &mut Errors) -> Result<(), IoError> {
     Ok(())
 }
 
-/// Whether a task's names are gone.
+/// Checks that a task left only as many names as its ledger allows.
 pub(super) fn verify(
     task: &Task,
     account: Account,
-    ledger: &Ledger,
+    ledger: &ExpectedContents,
     errors: &mut Errors,
 ) -> Result<(), IoError> {
     let writer = ledger.writer();

@@ -1,4 +1,4 @@
-//! Why not all was shown.
+//! Errors of `fs-node inspect`.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,57 +7,56 @@ use fs_core::gfs2::Error;
 
 use crate::VolumeError;
 
-/// Why nothing was shown of a volume, or not all.
+/// Why the output is missing or incomplete.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
-    /// The volume.
     #[error(transparent)]
     Volume(#[from] VolumeError),
-    /// What is asked for is not there.
+    /// The lookup of the requested path failed.
     #[error("{volume}: {name}: {source}", volume = volume.display())]
     Name {
-        /// The volume.
         volume: PathBuf,
-        /// What was asked for.
         name: String,
-        /// Why.
         source: Error,
     },
-    /// A number that is no inode's.
+    /// The requested number is not an inode's.
     #[error("{volume}: {number} is no inode's number: {why}", volume = volume.display())]
     NoInode {
-        /// The volume.
         volume: PathBuf,
-        /// The number.
         number: u64,
-        /// What there is instead.
+        /// Describes the block that was found instead.
         why: String,
     },
-    /// All was shown that can be, and some of it is damaged.
+    /// Everything readable was printed, but parts of the volume are damaged.
     #[error(
         "{volume}: damaged in {count} {places}; run fsck.gfs2 on it: {first}",
         volume = volume.display(),
         places = if *count == 1 { "place" } else { "places, the first one" },
     )]
     Damaged {
-        /// The volume.
         volume: PathBuf,
-        /// In how many places.
+        /// The number of damaged places.
         count: u64,
-        /// The first of them.
         first: String,
     },
-    /// The volume was shown as it lies there, since its journals or what leads to them cannot be read.
+    /// The volume was shown as it is on disk, because its journals or the metadata that locates them are unreadable.
     #[error("shown without a replay of its journals: {0}")]
     NotReplayed(#[source] VolumeError),
-    /// What there was to say could not be written.
     #[error("the output cannot be written: {0}")]
     Output(#[from] io::Error),
 }
 
 impl From<serde_json::Error> for InspectError {
-    /// Everything that is said can be JSON, so that only the writer can fail.
+    /// Converts to `Output`: every document is serializable, so only the writer can fail.
     fn from(error: serde_json::Error) -> Self {
         Self::Output(error.into())
+    }
+}
+
+/// Describes an error without repeating that the volume is damaged.
+pub(super) fn damage_text(error: &Error) -> String {
+    match error {
+        Error::Corrupt(corrupt) => corrupt.to_string(),
+        error => error.to_string(),
     }
 }

@@ -1,4 +1,4 @@
-//! Everything that an inode says of itself.
+//! Prints an inode's fields and extended attributes.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -9,12 +9,13 @@ use fs_core::gfs2::{Error, attribute};
 use serde::Serialize;
 
 use super::text::{Shown, count, fact, hex, moment, size};
+use super::view::link_target;
 use super::{InspectError, View, Which};
 
-/// Longer values are not shown whole.
+/// Longer values are truncated.
 const VALUE_BYTES_SHOWN: usize = 64;
 
-/// What programs call a type.
+/// Returns the short name of a file type, as used in JSON.
 pub(super) const fn type_name(kind: FileType) -> &'static str {
     match kind {
         FileType::Fifo => "fifo",
@@ -31,7 +32,7 @@ pub(super) const fn type_name(kind: FileType) -> &'static str {
 struct Document {
     ino: u64,
     formal: u64,
-    /// What the bitmap says of its block.
+    /// The state of the inode's block in the bitmap.
     state: Option<&'static str>,
     r#type: &'static str,
     mode: String,
@@ -39,7 +40,7 @@ struct Document {
     gid: u32,
     nlink: u32,
     size: u64,
-    /// In the volume's blocks, as all that follows.
+    /// In filesystem blocks, like the block numbers below.
     blocks: u64,
     atime: (i64, u32),
     mtime: (i64, u32),
@@ -56,11 +57,11 @@ struct Document {
     goal_data: u64,
     /// The block of its extended attributes.
     eattr: u64,
-    /// As hexadecimal digits, by names in which whatever is no text is escaped.
+    /// Values in hexadecimal, by name. Bytes of a name that are not text are escaped.
     xattrs: BTreeMap<String, String>,
 }
 
-/// The flags' names without what all of them begin with; those that have none as a number.
+/// Returns the flags' names without their common prefix, and any unnamed bits as one number.
 fn flags(flags: DinodeFlags) -> Vec<String> {
     let names = flags.iter_names().map(|(name, _)| name.to_lowercase());
     let known = DinodeFlags::all().iter_names();
@@ -70,7 +71,7 @@ fn flags(flags: DinodeFlags) -> Vec<String> {
     names.chain(rest).collect()
 }
 
-/// A value as a text, where it is one, otherwise as digits; not all of it if it is long.
+/// Formats a value as text if possible, otherwise in hexadecimal. Truncates a long value.
 fn value_shown(value: &[u8]) -> String {
     let is_text = str::from_utf8(value).is_ok_and(|text| !text.contains(char::is_control));
     if value.len() > VALUE_BYTES_SHOWN {
@@ -83,7 +84,7 @@ fn value_shown(value: &[u8]) -> String {
     }
 }
 
-/// What a block's bits in the bitmap say.
+/// Returns a block's state in the bitmap, or `None` if it is in no resource group.
 fn state(view: &View<'_>, number: u64) -> Result<Option<&'static str>, Error> {
     let Some(at) = view.index.group_of(number) else {
         return Ok(None);
@@ -112,7 +113,7 @@ pub(super) fn show(
     let error = |source| view.error(source);
     let is_device = matches!(kind, FileType::CharacterDevice | FileType::BlockDevice);
     let target = match kind {
-        FileType::Link => Some(super::tree::target(view.blocks, &inode).map_err(error)?),
+        FileType::Link => Some(link_target(view.blocks, &inode).map_err(error)?),
         _ => None,
     };
     let moment = |time: Time| (time.seconds, time.nanoseconds);
@@ -145,7 +146,7 @@ pub(super) fn show(
     if !json {
         facts(view, &inode, &document, out)?;
     }
-    // What was said up to here needs nothing but the inode's own block.
+    // The fields above are printed first because they do not depend on the attribute blocks.
     for attribute in attribute::list(view.blocks, &inode).map_err(error)? {
         let value = attribute::value(view.blocks, &inode, &attribute).map_err(error)?;
         let name = Shown(&attribute.full_name()).to_string();
@@ -162,7 +163,7 @@ pub(super) fn show(
     Ok(())
 }
 
-/// What the inode's own block says.
+/// Prints the fields that are stored in the inode's own block.
 fn facts(
     view: &View<'_>,
     inode: &Dinode,
@@ -239,7 +240,7 @@ fn described(inode: &Dinode, document: &Document) -> String {
     }
 }
 
-/// How far the data are away.
+/// Describes the height of the metadata tree, and how much data it can address.
 fn tree(view: &View<'_>, inode: &Dinode) -> String {
     let geometry = view.superblock.geometry;
     let bytes = geometry.data_bytes(inode.is_directory()) as u64;

@@ -1,7 +1,7 @@
-//! `fs-node inspect`: what is on a volume.
+//! `fs-node inspect`: prints the contents of a volume.
 //!
-//! Nothing is written, and nobody has to have mounted it. Journals that are dirty are replayed in memory, so that
-//! what is shown is what a kernel shows once it has mounted the volume.
+//! The volume is never written and need not be mounted. Dirty journals are replayed in memory, so the output matches
+//! what a kernel would show after mounting the volume.
 
 mod error;
 mod extents;
@@ -80,10 +80,10 @@ pub enum Part {
 }
 
 impl Inspect {
-    /// Looks, and says what there is.
+    /// Inspects the volume and prints the result.
     ///
     /// # Errors
-    /// [`InspectError`]. Where something is damaged, what can be said is said before.
+    /// [`InspectError`]. If the volume is damaged, everything readable is printed first.
     pub fn run(&self, out: &mut dyn Write) -> Result<(), InspectError> {
         let mut out = BufWriter::new(out);
         let done = self.look(&mut out);
@@ -93,7 +93,7 @@ impl Inspect {
 
     fn look(&self, out: &mut dyn Write) -> Result<(), InspectError> {
         let device = Device::find(&self.image, Access::Read)?;
-        // What is said of these two is what lies there, and it is wanted most where nothing else can be read.
+        // These two are shown as they are on disk, without a replay. They are needed most if nothing else is readable.
         if let Some(Part::Superblock | Part::Journals) = self.part {
             return self.show(&View::of_device(&device, &self.image), out);
         }
@@ -107,12 +107,36 @@ impl Inspect {
         view.show(self.part.as_ref(), self.json, out)
     }
 
-    /// Shows the volume as it lies there: a journal, the index of resource groups or one of the system's files cannot
-    /// be read, and that is said at the end.
+    /// Shows the volume without a replay, then returns the reason: a journal, the resource group index or a system file
+    /// is unreadable.
     fn show_damaged(&self, error: VolumeError, out: &mut dyn Write) -> Result<(), InspectError> {
         let device = Device::open(&self.image, Access::Read)
             .or_else(|_| Device::find(&self.image, Access::Read))?;
         self.show(&View::of_device(&device, &self.image), out)?;
         Err(InspectError::NotReplayed(error))
+    }
+}
+
+impl View<'_> {
+    /// Prints one part of the volume, or a summary.
+    ///
+    /// # Errors
+    /// [`InspectError`], after printing all that is readable.
+    pub fn show(
+        &self,
+        part: Option<&Part>,
+        json: bool,
+        out: &mut dyn Write,
+    ) -> Result<(), InspectError> {
+        match part {
+            None => summary::show(self, json, out),
+            Some(Part::Superblock) => superblock::show(self, json, out),
+            Some(Part::Inode { inode }) => inode::show(self, inode, json, out),
+            Some(Part::Extents { inode }) => extents::show(self, inode, json, out),
+            Some(Part::Rgrps) => groups::show(self, json, out),
+            Some(Part::Journals) => journals::show(self, json, out),
+            Some(Part::Quotas) => quotas::show(self, json, out),
+            Some(Part::Tree { no_content }) => tree::show(self, json, !no_content, out),
+        }
     }
 }

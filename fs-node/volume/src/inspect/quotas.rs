@@ -2,13 +2,21 @@
 
 use std::io::Write;
 
+use fs_core::gfs2::quota::{Duplicate, Pending};
+
 use super::text::table;
 use super::{InspectError, View};
 use crate::quotas::{self, Document, HEADS};
 
 pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(), InspectError> {
-    let quotas = quotas::read(view.blocks, &view.system()?, view.index);
-    let (quotas, damaged) = quotas.map_err(|source| view.error(source))?;
+    let system = view.system()?;
+    let quotas = quotas::read(view.blocks, &system, view.index);
+    let (quotas, mut damaged) = quotas.map_err(|source| view.error(source))?;
+    for files in &system.journals {
+        let pending = Pending::read(view.blocks, files.quota);
+        let pending = pending.map_err(|source| view.error(source))?;
+        damaged.extend(pending.duplicates().iter().map(Duplicate::corrupt));
+    }
     let documents = Document::all(&quotas, view.superblock.geometry);
     if json {
         serde_json::to_writer_pretty(&mut *out, &documents)?;

@@ -1,38 +1,33 @@
-//! What is looked at, wherever its blocks come from.
+//! Read-only access to a volume, independent of where its blocks come from.
 
-use std::io::Write;
 use std::path::Path;
 
 use fs_core::gfs2::disk::{Dinode, Superblock};
 use fs_core::gfs2::journal::Replay;
 use fs_core::gfs2::space::Index;
-use fs_core::gfs2::{Blocks, Corrupt, Error, System, directory};
+use fs_core::gfs2::{Blocks, Corrupt, Error, System, directory, file};
 
-use super::{
-    InspectError, Part, Which, extents, groups, inode, journals, quotas, summary, superblock, tree,
-};
+use super::{InspectError, Which};
 use crate::replay::Overlay;
 use crate::{Device, VolumeError};
 
-/// A volume to look at.
+/// A volume to inspect.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// What it is called in errors.
+    /// The volume's name in error messages.
     pub name: &'a Path,
-    /// Its blocks.
     pub blocks: &'a dyn Blocks,
-    /// How many there are.
+    /// The number of blocks.
     pub length: u64,
-    /// Its superblock.
     pub superblock: &'a Superblock,
-    /// Its resource groups; empty where they are not known.
+    /// The resource groups. Empty if they are unknown.
     pub index: &'a Index,
-    /// What its journals have to say, where `blocks` show that already.
+    /// The journal replays, if `blocks` already reflects them.
     pub replays: Option<&'a [Replay]>,
 }
 
 impl<'a> View<'a> {
-    /// A volume as it lies there.
+    /// Views a volume as it is on disk.
     #[must_use]
     pub fn of_device(device: &'a Device, name: &'a Path) -> Self {
         Self {
@@ -45,7 +40,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A volume as it is once its journals are replayed.
+    /// Views a volume with its journals replayed.
     #[must_use]
     pub fn of_overlay(overlay: &'a Overlay, name: &'a Path) -> Self {
         Self {
@@ -58,35 +53,13 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Shows a part of it, or the whole.
-    ///
-    /// # Errors
-    /// [`InspectError`]; what can be shown is shown before.
-    pub fn show(
-        &self,
-        part: Option<&Part>,
-        json: bool,
-        out: &mut dyn Write,
-    ) -> Result<(), InspectError> {
-        match part {
-            None => summary::show(self, json, out),
-            Some(Part::Superblock) => superblock::show(self, json, out),
-            Some(Part::Inode { inode }) => inode::show(self, inode, json, out),
-            Some(Part::Extents { inode }) => extents::show(self, inode, json, out),
-            Some(Part::Rgrps) => groups::show(self, json, out),
-            Some(Part::Journals) => journals::show(self, json, out),
-            Some(Part::Quotas) => quotas::show(self, json, out),
-            Some(Part::Tree { no_content }) => tree::show(self, json, !no_content, out),
-        }
-    }
-
-    /// `source`, with the volume's name.
+    /// Adds the volume's name to `source`.
     pub(super) fn error(&self, source: Error) -> InspectError {
         let path = self.name.into();
         VolumeError::Format { path, source }.into()
     }
 
-    /// An error where something was found damaged.
+    /// Returns an error if any damage was found.
     pub(super) fn damage(&self, count: u64, first: Option<&String>) -> Result<(), InspectError> {
         first.map_or(Ok(()), |first| {
             Err(InspectError::Damaged {
@@ -97,12 +70,12 @@ impl<'a> View<'a> {
         })
     }
 
-    /// The system's files.
+    /// Finds the system files.
     pub(super) fn system(&self) -> Result<System, InspectError> {
         System::find(self.blocks, self.superblock).map_err(|source| self.error(source))
     }
 
-    /// The inode in block `number`. One that says that it has more blocks than there are is none.
+    /// Reads the inode in block `number`. Rejects it if its block count exceeds the volume's.
     pub(super) fn inode(&self, number: u64) -> Result<Dinode, Error> {
         if !self.blocks.contains(number) {
             return Err(Corrupt::pointer(number, number).into());
@@ -114,7 +87,7 @@ impl<'a> View<'a> {
         Ok(inode)
     }
 
-    /// The inode that somebody named.
+    /// Finds an inode by number or path.
     pub(super) fn find(&self, which: &Which) -> Result<Dinode, InspectError> {
         match which {
             &Which::Number(number) => {
@@ -149,4 +122,9 @@ impl<'a> View<'a> {
         }
         Ok(inode)
     }
+}
+
+/// Reads the target of a symbolic link.
+pub(super) fn link_target(blocks: &dyn Blocks, inode: &Dinode) -> Result<Vec<u8>, Error> {
+    file::read_all(blocks, inode, blocks.geometry().stuffed_bytes())
 }

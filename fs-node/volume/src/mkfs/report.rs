@@ -1,4 +1,4 @@
-//! What was made, for people and for programs.
+//! The result of mkfs, as text and as JSON.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -10,45 +10,41 @@ use serde::{Deserialize, Serialize};
 use super::Uuid;
 use crate::inspect::{count, fact, size};
 
-/// The volume that there is now.
+/// Describes the new or existing volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The file or device.
     pub device: PathBuf,
-    /// Whether it was made; otherwise it was there.
+    /// False if the volume already existed.
     pub made: bool,
     /// `sb_fs_format`.
     pub format: u32,
     /// Bytes in a block.
     pub block_size: usize,
-    /// The lock protocol.
     pub lock_protocol: String,
-    /// The lock table.
     pub lock_table: String,
-    /// Its identity.
     pub uuid: String,
-    /// More, of a volume that was made.
+    /// Set only if the volume was just created.
     #[serde(flatten)]
     pub new: Option<New>,
 }
 
-/// What is known of a volume that was just made.
+/// Details of a newly created volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct New {
-    /// Blocks that it has.
+    /// The volume's size in blocks.
     pub blocks: u64,
     /// Resource groups, those of the journals included.
     pub resource_groups: usize,
-    /// Journals.
     pub journals: u32,
-    /// MiB in each of them.
+    /// The size of each journal.
     pub journal_mib: u32,
-    /// What an engineer should know of the device.
+    /// Notes about the device for the administrator.
     pub notes: Vec<String>,
 }
 
 impl Report {
-    /// A volume that was there.
+    /// Describes an existing volume.
     pub(super) fn of_found(device: &Path, superblock: &Superblock) -> Self {
         Self {
             device: device.into(),
@@ -62,7 +58,7 @@ impl Report {
         }
     }
 
-    /// A volume that was made.
+    /// Describes a newly created volume.
     pub(super) fn of_made(device: &Path, layout: &Layout, notes: Vec<String>) -> Self {
         Self {
             made: true,

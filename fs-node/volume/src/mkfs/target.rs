@@ -12,6 +12,7 @@ use rustix::fs::{FallocateFlags, OFlags, SeekFrom};
 use super::content::{Content, LOOKED_AT};
 use super::topology::Topology;
 use super::{MkfsError, Size};
+use crate::{Usage, Use};
 
 /// Bytes that are written at once, at most.
 const WRITE_BYTES_MAX: usize = 1 << 20;
@@ -147,6 +148,7 @@ impl Target {
                 .create_new(true)
                 .open(&self.path)?,
         };
+        let _usage = Usage::begin(&self.path, Use::Write)?;
         let length = layout.length() << self.geometry.block_shift();
         if self.length == 0
             && let Err(error) = file.set_len(length)

@@ -1,45 +1,40 @@
-//! What was done about a volume's journals, for people and for programs.
+//! The result of replaying a volume's journals, as text and as JSON.
 
 use std::fmt;
 
 use fs_core::gfs2::journal;
 use serde::{Deserialize, Serialize};
 
-/// What was done about a volume's journals.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// Each journal, by number.
     pub journals: Vec<JournalReport>,
 }
 
-/// One journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JournalReport {
-    /// Its number.
     pub journal: usize,
-    /// What it was, or what became of it.
     pub state: JournalState,
-    /// The number of its newest header before.
+    /// The sequence number of the newest header before the replay.
     pub sequence: u64,
     /// Flushes that were replayed, up to that header.
     pub flushes: u32,
-    /// Copies of blocks in them.
+    /// Block copies found in those flushes.
     pub found: u32,
-    /// Of these, copies that were revoked later on.
+    /// How many of those copies were later revoked.
     pub revoked: u32,
-    /// Blocks that are now as they should be.
+    /// Blocks that the replay restores.
     pub blocks: usize,
 }
 
-/// What a journal was, or what became of it.
+/// A journal's state after the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JournalState {
     /// There was nothing to do.
     Clean,
-    /// It would be replayed.
+    /// The journal needs a replay, but this was a dry run.
     Dirty,
-    /// It was replayed.
     Replayed,
 }
 

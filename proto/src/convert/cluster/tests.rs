@@ -1,6 +1,8 @@
-//! Commands, states and answers come back as they were.
+//! Round-trip tests for commands, states and replies.
 
-use dlm_core::cluster::{ClusterState, Death, Endpoint, Fenced, NAME_BYTES_MAX, Reason, Role};
+use dlm_core::cluster::{
+    ClusterOptions, ClusterState, Death, Endpoint, Fenced, NAME_BYTES_MAX, Name, Reason, Role, Text,
+};
 use dlm_core::ids::GENERATION_BITS;
 use dlm_core::link::{MasterPlace, PlaceOrigin, SlotPlace};
 use dlm_core::{LockspaceOptions, ValueLength};
@@ -166,7 +168,7 @@ proptest! {
         _ = convert::snapshot(&bytes);
     }
 
-    /// What is read of damaged bytes is an error or a command that can be written again.
+    /// Corrupted bytes decode to an error, or to a command that survives a round trip.
     #[test]
     fn damage_is_an_error_or_another_command(
         one in any_command(),
@@ -190,7 +192,7 @@ proptest! {
         opened in (any::<u32>(), kind(), vec(any::<u64>(), 0..4)),
     ) {
         let (session, at, version, lease_us) = joined;
-        let joined = Answer::Done(Joined {
+        let joined = CallOutcome::Done(Joined {
             session: SessionId(session),
             joined: LogIndex(at),
             version,
@@ -199,7 +201,7 @@ proptest! {
         let wire = render::join_reply(joined.clone());
         prop_assert_eq!(join_reply(wire), Ok(joined));
         let (lockspace, options, replays) = opened;
-        let opened = Answer::Done(Opened {
+        let opened = CallOutcome::Done(Opened {
             lockspace: LockspaceId(lockspace),
             options,
             replays: replays.into_iter().map(SessionId).collect(),
@@ -238,7 +240,7 @@ fn every_refusal_and_the_leader_come_back_as_they_were() {
     let versions = CommandRefusal::Versions { min: 2, max: 5 };
     let now = Epoch(9);
     let answers = [
-        Answer::Done(Alive {
+        CallOutcome::Done(Alive {
             map_index: LogIndex(7),
             replays: vec![ReplayOrder {
                 dead: SessionId(3),
@@ -246,11 +248,11 @@ fn every_refusal_and_the_leader_come_back_as_they_were() {
                 lockspace: LockspaceId(5),
             }],
         }),
-        Answer::Leader(None),
-        Answer::Leader(Some(Endpoint::lossy("10.0.0.1:7170"))),
-        Answer::Refused(versions),
-        Answer::Refused(CommandRefusal::Epoch { now }),
-        Answer::Refused(CommandRefusal::Options(ClusterOptions::default())),
+        CallOutcome::Leader(None),
+        CallOutcome::Leader(Some(Endpoint::lossy("10.0.0.1:7170"))),
+        CallOutcome::Refused(versions),
+        CallOutcome::Refused(CommandRefusal::Epoch { now }),
+        CallOutcome::Refused(CommandRefusal::Options(ClusterOptions::default())),
     ];
     for answer in answers {
         let wire = render::keepalive_reply(answer.clone());
@@ -273,7 +275,7 @@ fn the_map_comes_back_as_it_was_and_has_all_slots() {
         serving: slot.number() > 9,
         master: (slot.number() > 7).then(|| master.clone()),
     };
-    let map = Answer::Done(SlotMap {
+    let map = CallOutcome::Done(SlotMap {
         index: LogIndex(12),
         slots: SlotId::all().map(place).collect(),
     });

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 
-use super::words::time;
+use super::labels::time;
 use super::{GraphSnapshot, Task};
 
-/// A `digraph`: tasks are boxes, an arrow points from who waits to who is in the way, and what is part
-/// of a cycle is red.
+/// Renders a `digraph`. Tasks are boxes, an arrow points from each waiter to the task that blocks it, and cycles are
+/// red.
 #[must_use]
 pub fn render(snapshot: &GraphSnapshot) -> String {
     let mut text = String::new();
@@ -63,9 +63,11 @@ fn id(task: &Task) -> String {
     format!("s{}_t{}", task.session, task.owner)
 }
 
-/// A quoted string as graphviz reads it.
+/// Quotes and escapes a string for graphviz.
 fn quoted(text: &str) -> String {
-    let escaped = text.replace('\\', "\\\\").replace('"', "\\\"");
+    let escaped = dlm_core::visible(text)
+        .replace('\\', "\\\\")
+        .replace('"', "\\\"");
     format!("\"{}\"", escaped.replace('\n', "\\n"))
 }
 

@@ -5,13 +5,28 @@ use dlm_core::deadlock::{Queue, Reason, Role};
 use serde::ser::SerializeStruct;
 use serde::{Serialize, Serializer};
 
+use super::part::LeftOut;
 use super::{GraphSnapshot, Object};
 
 /// One JSON document: the fields of [`GraphSnapshot`], modes by their two letters, times in
-/// microseconds, names with every byte that is not printable ASCII as `\xNN`.
+/// microseconds, names with every byte that is not visible UTF-8 text as `\xNN`.
 #[must_use]
 pub fn render(snapshot: &GraphSnapshot) -> String {
-    let text = serde_json::to_string_pretty(snapshot);
+    render_part(snapshot, LeftOut::Nothing)
+}
+
+/// Renders as [`render`] does, with a field `left_out` if something is.
+#[must_use]
+pub fn render_part(snapshot: &GraphSnapshot, left_out: LeftOut) -> String {
+    #[derive(Serialize)]
+    struct Part<'a> {
+        #[serde(flatten)]
+        snapshot: &'a GraphSnapshot,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        left_out: Option<&'static str>,
+    }
+    let left_out = (left_out != LeftOut::Nothing).then(|| left_out.name());
+    let text = serde_json::to_string_pretty(&Part { snapshot, left_out });
     text.expect("numbers and strings are always JSON") + "\n"
 }
 

@@ -1,7 +1,7 @@
-//! The lock graph as one sees it from outside: who holds, who waits, and who waits for each other.
+//! The lock graph as a client sees it: holders, waiters and deadlocks.
 //!
-//! [`GraphSnapshot`] is plain data, made of a server's answer. The rest renders it: [`text`] for people, [`json`] for
-//! programs, [`dot`] for graphviz, [`svg`] for a look without graphviz. Nothing here does any I/O.
+//! [`GraphSnapshot`] is plain data, built from a server's reply. The submodules render it: [`text`] for people,
+//! [`json`] for programs, [`dot`] for graphviz, and [`svg`] as a picture without graphviz. Nothing here does any I/O.
 
 use std::fmt;
 
@@ -14,53 +14,54 @@ use crate::Coverage;
 pub mod dot;
 pub mod filter;
 pub mod json;
+pub mod part;
 pub mod svg;
 pub mod text;
 
+mod labels;
 mod reply;
-mod words;
 
-pub use words::time;
+pub use labels::time;
 
-/// The locks of a server at one moment.
+/// The locks that a server reported at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct GraphSnapshot {
     /// Everything that is locked or waited for, by lockspace and name.
     pub resources: Vec<Resource>,
-    /// Who waits for whom.
+    /// The wait-for edges.
     pub edges: Vec<Edge>,
-    /// Rings of tasks that wait for each other: indexes into `edges`, in the order of the ring. Each was
-    /// seen twice, edge for edge, so it is a deadlock and not an accident of looking.
+    /// Cycles of tasks that wait for each other, as indexes into `edges` in cycle order. Each was seen twice with the
+    /// same edges, so it is a deadlock and not a sampling artifact.
     pub cycles: Vec<Vec<usize>>,
     /// Sessions that did not report their tasks in time. An edge to one of them ends at the session.
     pub silent: Vec<String>,
-    /// What is missing: a deadlock that goes through it is not seen.
+    /// Which slots and servers are missing. A deadlock that involves them is not detected.
     pub coverage: Coverage,
 }
 
 impl GraphSnapshot {
-    /// The edges of a cycle, in its order.
+    /// Returns the edges of a cycle, in order.
     pub fn cycle(&self, cycle: usize) -> impl Iterator<Item = &Edge> {
         self.cycles[cycle].iter().map(|&edge| &self.edges[edge])
     }
 
-    /// The cycles that are surely deadlocks: all sessions in them said what their tasks hold and want.
+    /// Returns the cycles that are certainly deadlocks, because all their sessions reported their tasks.
     ///
-    /// Behind a silent session's locks the task is guessed from who asked for them last. A node keeps locks that no
-    /// task has any more, so that a cycle through one that is stopped or gone may be nothing but a wait for it.
+    /// For a silent session, the task that last requested a lock is assumed to hold it. But a node caches locks that no
+    /// task holds, so a cycle through a stopped or dead node may be only a wait for that node.
     pub fn proven(&self) -> impl Iterator<Item = usize> {
         let speaks = |edge: &Edge| !self.silent.contains(&edge.waiter.session_name);
         (0..self.cycles.len()).filter(move |&cycle| self.cycle(cycle).all(speaks))
     }
 
-    /// The cycles, each by itself.
+    /// Returns each cycle with its own copy of the edges.
     pub fn rings(&self) -> impl Iterator<Item = Cycle> {
         (0..self.cycles.len()).map(|cycle| Cycle {
             edges: self.cycle(cycle).cloned().collect(),
         })
     }
 
-    /// The same with all times at nothing, to see whether two show the same.
+    /// Returns a copy with all durations set to zero, for comparing snapshots.
     #[must_use]
     pub fn without_times(&self) -> Self {
         let mut timeless = self.clone();
@@ -76,22 +77,22 @@ impl GraphSnapshot {
         timeless
     }
 
-    /// Whether the edge is part of a cycle.
+    /// Returns whether the edge is part of a cycle.
     #[must_use]
     pub fn in_cycle(&self, edge: usize) -> bool {
         self.cycles.iter().any(|cycle| cycle.contains(&edge))
     }
 }
 
-/// A deadlock by itself: each edge's holder is the waiter of the next, and the last one's that of the first.
+/// One deadlock. Each edge's holder is the next edge's waiter, and the last edge leads back to the first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Cycle {
-    /// They, in the order of the ring.
+    /// In cycle order.
     pub edges: Vec<Edge>,
 }
 
 impl Cycle {
-    /// Whether it is the same deadlock, seen at another time.
+    /// Returns whether `other` is the same deadlock, ignoring wait times.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let timeless = |cycle: &Self| {
@@ -102,7 +103,7 @@ impl Cycle {
                     ..edge
                 })
                 .collect();
-            // A ring may begin anywhere.
+            // A cycle may start at any edge.
             edges.sort_by(|a, b| (&a.waiter, &a.holder).cmp(&(&b.waiter, &b.holder)));
             edges
         };
@@ -110,27 +111,24 @@ impl Cycle {
     }
 }
 
-/// What a lock is on.
+/// Identifies a resource by lockspace and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Object {
-    /// The lockspace's name.
     pub lockspace: String,
-    /// The resource's name in it.
     pub name: ResourceName,
 }
 
 /// An object with the locks on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Resource {
-    /// Which.
     #[serde(flatten)]
     pub object: Object,
-    /// Granted ones first, then those that convert, then those that wait; each queue in its order.
+    /// The granted, then the converting, then the waiting locks, each in queue order.
     pub locks: Vec<Lock>,
 }
 
 impl Resource {
-    /// Whether somebody waits for it, be it in the server's queues or behind a lock of his own node.
+    /// Returns whether the resource has a waiter, either in the server's queues or locally on a node.
     #[must_use]
     pub fn is_contended(&self) -> bool {
         let waits = |lock: &Lock| {
@@ -145,11 +143,9 @@ impl Resource {
 pub struct Lock {
     /// The session's number.
     pub session: u64,
-    /// The session's name.
     pub session_name: String,
     /// The lock's number in the session.
     pub lock: u64,
-    /// Where it stands.
     #[serde(serialize_with = "json::queue")]
     pub queue: Queue,
     /// The mode it has.
@@ -158,13 +154,13 @@ pub struct Lock {
     /// The mode it waits for.
     #[serde(serialize_with = "json::mode_or_none")]
     pub requested: Option<Mode>,
-    /// How long it has stood there, in microseconds.
+    /// The time spent in the current queue, in microseconds.
     pub age_us: u64,
-    /// The tasks behind it, where the session reports them.
+    /// The tasks that hold or wait for it, if the session reports them.
     pub holders: Vec<Holder>,
 }
 
-/// A task behind a node's lock.
+/// A task that holds or waits for a node's lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Holder {
     /// Its name.
@@ -172,9 +168,9 @@ pub struct Holder {
     /// The mode it holds or wants.
     #[serde(serialize_with = "json::mode")]
     pub mode: Mode,
-    /// Whether it holds.
+    /// False if it is still waiting.
     pub granted: bool,
-    /// What for.
+    /// Why the task needs the lock.
     #[serde(serialize_with = "json::role")]
     pub role: Role,
     /// How many pages it has pinned.
@@ -188,7 +184,6 @@ pub struct Holder {
 pub struct Task {
     /// The session's number.
     pub session: u64,
-    /// The session's name.
     pub session_name: String,
     /// The task's number in the session; 0 is the session as a whole.
     pub owner: u64,
@@ -209,28 +204,25 @@ impl fmt::Display for Task {
 /// One task waits for another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Edge {
-    /// Who waits.
     pub waiter: Task,
-    /// For whom.
     pub holder: Task,
-    /// On what.
     #[serde(flatten)]
     pub object: Object,
     /// The mode the waiter wants.
     #[serde(serialize_with = "json::mode")]
     pub wants: Mode,
-    /// The mode the other has, or wants where it stands before in the queue.
+    /// The mode that `holder` holds, or wants if it is ahead in the queue.
     #[serde(serialize_with = "json::mode")]
     pub holds: Mode,
     /// Why it waits.
     #[serde(serialize_with = "json::reason")]
     pub reason: Reason,
-    /// What the other has it for.
+    /// Why `holder` needs the lock.
     #[serde(serialize_with = "json::role")]
     pub role: Role,
-    /// How many pages the other has pinned under it.
+    /// How many pages `holder` has pinned under the lock.
     pub pins: u32,
-    /// How long it has waited, in microseconds.
+    /// How long `waiter` has waited, in microseconds.
     pub waited_us: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The lock graph as a picture, for those who have no graphviz.
+//! Renders the lock graph as SVG, without graphviz.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,15 +10,14 @@ use layout::core::style::{LineStyleKind, StyleAttr};
 use layout::std_shapes::shapes::{Arrow, Element, LineEndKind, ShapeKind};
 use layout::topo::layout::VisualGraph;
 
-use super::words::time;
+use super::labels::time;
 use super::{Edge, GraphSnapshot, Task};
 
 mod canvas;
 
 use canvas::Canvas;
 
-/// So many waits are drawn, those of cycles first: a picture of more can neither be read nor laid out in
-/// reasonable time.
+/// The maximum number of edges drawn, cycles first. A larger picture is unreadable and too slow to lay out.
 pub const EDGES_MAX: usize = 60;
 
 const TOP_DOWN: Orientation = Orientation::TopToBottom;
@@ -30,8 +29,8 @@ const PALE_RED: u32 = 0xfd_ee_ee_ff;
 const PALE: u32 = 0xf4_f4_f4_ff;
 const NOTHING: u32 = 0xff_ff_ff_00;
 
-/// An SVG document: tasks are boxes, a line goes from who waits over what it waits for to who is in the
-/// way, and what is part of a cycle is red.
+/// Renders an SVG document. Tasks are boxes, a line runs from each waiter through the resource to the task that blocks
+/// it, and cycles are red.
 #[must_use]
 pub fn render(snapshot: &GraphSnapshot) -> String {
     let in_cycle: BTreeSet<usize> = snapshot.cycles.iter().flatten().copied().collect();
@@ -66,7 +65,7 @@ fn caption(snapshot: &GraphSnapshot, left_out: usize) -> String {
     caption
 }
 
-/// The picture while it is put together.
+/// A picture under construction.
 struct Picture<'a> {
     snapshot: &'a GraphSnapshot,
     in_cycle: &'a BTreeSet<usize>,
@@ -101,8 +100,8 @@ impl<'a> Picture<'a> {
         node
     }
 
-    /// A wait is a box without a border between the two tasks, so that the layout keeps room for its
-    /// text, and so that two waits of the same task for the same other one stay apart.
+    /// Adds a wait as a borderless box between the two tasks. This makes the layout reserve room for its label, and
+    /// keeps two waits between the same tasks apart.
     fn edge(&mut self, index: usize) {
         let edge = &self.snapshot.edges[index];
         let red = self.in_cycle.contains(&index);
@@ -146,7 +145,7 @@ mod tests {
     use super::*;
     use crate::graph::examples;
 
-    /// The layout turns some lines around: their arrows are at the start.
+    /// Counts arrowheads at both ends, because the layout reverses some lines.
     fn arrows(svg: &str) -> usize {
         svg.matches("marker-end").count() + svg.matches("marker-start").count()
     }
@@ -190,7 +189,7 @@ mod tests {
         assert!(!svg.contains("<script>") && svg.contains("&lt;script&gt;&amp;&quot;"));
     }
 
-    /// The layout comes from elsewhere and asserts much: it must take whatever graph there is.
+    /// The layout library has many assertions, and no graph may trigger one.
     #[test]
     fn any_graph_can_be_drawn() {
         let mut state = 1_u64;

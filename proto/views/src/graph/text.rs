@@ -1,58 +1,69 @@
-//! The lock graph for people.
+//! Renders the lock graph as text.
 
 use std::fmt::{self, Write};
 
 use dlm_core::deadlock::Queue;
 
-use super::words::{role, time};
+use super::labels::{role, time};
+use super::part::LeftOut;
 use super::{Cycle, GraphSnapshot, Holder, Lock, Resource};
 
-/// So many resources that nobody waits for are listed; of more only the number is told, since it is the
-/// others that one looks for.
+/// The maximum number of uncontended resources to list. Above this, only their count is printed, because readers are
+/// looking for the contended ones.
 pub const IDLE_RESOURCES_MAX: usize = 20;
 
-/// Every resource with its queues and the tasks behind them, then the deadlocks.
+/// Renders the resources with their queues and tasks, then the deadlocks.
 #[must_use]
 pub fn render(snapshot: &GraphSnapshot) -> String {
+    render_part(snapshot, LeftOut::Nothing)
+}
+
+/// Renders as [`render`] does, but makes no claims about the omitted part.
+#[must_use]
+pub fn render_part(snapshot: &GraphSnapshot, left_out: LeftOut) -> String {
     let mut text = String::new();
-    write_snapshot(&mut text, snapshot).expect("writing to a string");
+    write_snapshot(&mut text, snapshot, left_out).expect("writing to a string");
     text
 }
 
-/// The edges of one cycle, a line each.
+/// Formats the edges of one cycle, a line each.
 #[must_use]
 pub fn cycle(snapshot: &GraphSnapshot, cycle: usize) -> Vec<String> {
     snapshot.cycle(cycle).map(ToString::to_string).collect()
 }
 
-/// A deadlock by itself: how many tasks it has, then a line for each edge.
+/// Formats one deadlock: its number of tasks, then a line for each edge.
 #[must_use]
 pub fn ring(cycle: &Cycle) -> String {
     let count = cycle.edges.len();
     let tasks = if count == 1 { "task" } else { "tasks" };
     let mut text = format!("DEADLOCK of {count} {tasks}:\n");
     for edge in &cycle.edges {
-        // Writing to a string does not fail.
         let _ = writeln!(text, "  {edge}");
     }
     text
 }
 
-fn write_snapshot(text: &mut String, snapshot: &GraphSnapshot) -> fmt::Result {
+fn write_snapshot(text: &mut String, snapshot: &GraphSnapshot, left_out: LeftOut) -> fmt::Result {
+    let is_whole = left_out == LeftOut::Nothing;
     let idle = |resource: &&Resource| !resource.is_contended();
     let idle_count = snapshot.resources.iter().filter(idle).count();
     let shown = |resource: &&Resource| idle_count <= IDLE_RESOURCES_MAX || !idle(resource);
     for resource in snapshot.resources.iter().filter(shown) {
         write_resource(text, resource)?;
     }
-    if idle_count > IDLE_RESOURCES_MAX {
+    if idle_count > IDLE_RESOURCES_MAX && is_whole {
         writeln!(
             text,
             "{idle_count} resources that nobody waits for (JSON has them all)"
         )?;
     }
     if snapshot.resources.is_empty() {
-        writeln!(text, "no locks")?;
+        text.push_str(if is_whole {
+            "no locks\n"
+        } else {
+            "no waits to show\n"
+        });
     }
     if !snapshot.silent.is_empty() {
         let silent = snapshot.silent.join(", ");
@@ -63,7 +74,10 @@ fn write_snapshot(text: &mut String, snapshot: &GraphSnapshot) -> fmt::Result {
         text.push_str(&ring(&cycle));
     }
     if snapshot.cycles.is_empty() {
-        writeln!(text, "no deadlock")?;
+        text.push_str(match left_out {
+            LeftOut::Unsearched => "no deadlock among the waits that were searched\n",
+            _ => "no deadlock\n",
+        });
     }
     Ok(())
 }

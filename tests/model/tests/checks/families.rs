@@ -1,10 +1,10 @@
-//! Families of worlds: every choice of so many tasks out of a list of works.
+//! Families of worlds: every combination of a given number of tasks from a list of operations.
 
-use fs_core::fault::{Access, Direction, Policy};
+use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::setup::{Lock, Order, Setup, Work};
 use glockwork_model::world::World;
 
-/// Direct I/O on each of `files`, read and written, with a buffer of one page of each.
+/// Returns every direct read and write with a one-page buffer, for each pair of target and mapped file.
 pub(crate) fn single(files: Lock) -> Vec<Work> {
     let mut works = Vec::new();
     for direction in [Direction::Read, Direction::Write] {
@@ -17,7 +17,7 @@ pub(crate) fn single(files: Lock) -> Vec<Work> {
     works
 }
 
-/// Reads of each of three files into pages of two, in both orders.
+/// Returns the reads of each of three files into pages of two files, in both orders.
 pub(crate) fn double() -> Vec<Work> {
     let mut works = Vec::new();
     for target in 0..3 {
@@ -31,12 +31,12 @@ pub(crate) fn double() -> Vec<Work> {
     works
 }
 
-/// Everything that a task can do with two files.
+/// Returns every operation on two files.
 pub(crate) fn everything_with_two() -> Vec<Work> {
     [short_with_two(), long_with_two()].concat()
 }
 
-/// Direct I/O on two files with a buffer of two pages, or of one that is read and written.
+/// Returns the direct I/Os on two files whose buffer has two pages, or one page that is both read and written.
 pub(crate) fn long_with_two() -> Vec<Work> {
     let mut works = Vec::new();
     for direction in [Direction::Read, Direction::Write] {
@@ -53,8 +53,8 @@ pub(crate) fn long_with_two() -> Vec<Work> {
     works
 }
 
-/// What else a task can do with two files: direct I/O with a buffer of one page; loads and stores; renames of both
-/// kinds; buffered writes.
+/// Returns the other operations on two files: direct I/O with a one-page buffer, loads and stores, both kinds of
+/// rename, and buffered writes.
 pub(crate) fn short_with_two() -> Vec<Work> {
     let mut works = single(2);
     for lock in 0..2 {
@@ -81,7 +81,7 @@ fn direct(direction: Direction, target: Lock, buffer: &[(Lock, Access)]) -> Work
     }
 }
 
-/// Every choice of `count` works, whose tasks are spread over `nodes` nodes; `each` sees them all.
+/// Calls `each` with a world for every combination of `count` operations, with the tasks spread over the nodes.
 pub(crate) fn choices(
     world: (Policy, u8, Lock),
     works: &[Work],
@@ -91,7 +91,7 @@ pub(crate) fn choices(
     choices_beside(&[], world, works, count, each);
 }
 
-/// The same beside tasks that do these works in every one of the worlds.
+/// Works like `choices`, but adds tasks for `these` to every world.
 pub(crate) fn choices_beside(
     these: &[Work],
     (policy, nodes, files): (Policy, u8, Lock),
@@ -108,7 +108,7 @@ pub(crate) fn choices_beside(
             setup = setup.with(task % nodes, work.clone());
         }
         each(&first.beside(setup));
-        // Which task does which of the works is the same by another name: their numbers never fall.
+        // Permuting the tasks only renames them, so generate only non-decreasing sequences.
         let Some(last) = chosen.iter().rposition(|&work| work + 1 < works.len()) else {
             return;
         };

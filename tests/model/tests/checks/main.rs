@@ -1,11 +1,11 @@
-//! What the model check has to show. `GLOCKWORK_LONG=1` looks at many more worlds, for an hour or so.
+//! The model checker's tests. `GLOCKWORK_LONG=1` checks many more worlds, which takes about an hour.
 
 mod families;
 mod ordered;
 mod policies;
 mod sabotage;
 
-use fs_core::fault::Policy;
+use fs_core::direct_io::Policy;
 use glockwork_model::catalogue;
 use glockwork_model::check::{Findings, check};
 use glockwork_model::setup::Setup;
@@ -27,7 +27,7 @@ fn findings(setup: Setup) -> (World, Findings) {
     (world, findings)
 }
 
-/// Fails with the trace of whatever is wrong in a world.
+/// Checks a world, and fails with a trace if it finds a violation or a livelock.
 #[track_caller]
 fn assert_clean(world: &World) -> Findings {
     let findings = check(world).expect("there are not too many states");

@@ -1,6 +1,6 @@
-//! `ordered`: nobody deadlocks, every I/O ends within its bound, and no page outlives its lock.
+//! Checks `ordered`: no task deadlocks, every I/O ends within its bound, and no page outlives its lock.
 
-use fs_core::fault::{Access, Direction, Policy};
+use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::catalogue::CATALOGUE;
 use glockwork_model::setup::{Order, Plan, Setup, Work};
 use glockwork_model::world::World;
@@ -12,10 +12,13 @@ use crate::{assert_clean, findings, long, named};
 
 const ORDERED: Policy = Policy::Ordered;
 
-/// Nothing is wrong, and no state comes again, so that everybody ends however unfair the scheduler is. Only
-/// who asks for several locks at once may have to give up again and again while others are not let. Where two do, they
-/// keep out who comes new and is patient (`a_newcomer_is_kept_out_until_it_loses_its_patience`); where three do, each may
-/// have what the next one needs, as long as they all pause equally, which is why their pauses are random.
+/// Asserts that all properties hold and no state recurs, so that every task ends even under an unfair scheduler.
+///
+/// Tasks that request several locks at once weaken this guarantee:
+/// - One such task may time out repeatedly while the others are not scheduled.
+/// - Two can starve a patient newcomer (`a_newcomer_is_kept_out_until_it_loses_its_patience`).
+/// - Three can each hold a lock that the next needs, for as long as they all back off equally. That is why the backoff
+///   is random.
 #[track_caller]
 fn assert_ends(world: &World) {
     let at_once = |plan: &&Plan| match &plan.work {
@@ -27,7 +30,7 @@ fn assert_ends(world: &World) {
         1 => drop(assert_clean(world)),
         2 => {
             let mut setup = world.setup.clone();
-            // That of the first task; those who rename come last.
+            // The first task's node. The renaming tasks come last.
             setup.impatient = Some(0);
             assert_clean(&world.beside(setup));
         }
@@ -58,8 +61,8 @@ fn any_two_tasks_on_three_files_end() {
     }
 }
 
-/// Without `GLOCKWORK_LONG=1`, those that read directly, store or rename. All have short buffers: with long ones there
-/// are a hundred times as many states.
+/// Without `GLOCKWORK_LONG=1`, covers only direct reads, stores and sorted renames. All buffers are short, because long
+/// ones produce a hundred times as many states.
 #[test]
 fn any_three_tasks_on_two_files_end() {
     let mut works = short_with_two();
@@ -76,7 +79,7 @@ fn any_three_tasks_on_two_files_end() {
     }
 }
 
-/// Whether it reads directly into a page of another file.
+/// Returns whether the operation is a direct read into a page of another file.
 fn reads_crosswise(work: &Work) -> bool {
     match work {
         Work::Direct {
@@ -88,8 +91,8 @@ fn reads_crosswise(work: &Work) -> bool {
     }
 }
 
-/// One with a buffer of two pages, or of one that is read and written, beside any two with buffers of one page. Without
-/// `GLOCKWORK_LONG=1` these read crosswise.
+/// Combines one long buffer (two pages, or one that is read and written) with any two one-page buffers. Without
+/// `GLOCKWORK_LONG=1`, those two only read into pages of another file.
 #[test]
 fn a_long_buffer_beside_any_two_short_ones_ends() {
     let mut works = single(2);
@@ -103,7 +106,7 @@ fn a_long_buffer_beside_any_two_short_ones_ends() {
     }
 }
 
-/// Without `GLOCKWORK_LONG=1`, those that read into pages of other files.
+/// Without `GLOCKWORK_LONG=1`, covers only reads into pages of other files.
 #[test]
 fn any_three_tasks_on_three_files_end() {
     let mut works = single(3);
@@ -115,7 +118,7 @@ fn any_three_tasks_on_three_files_end() {
     }
 }
 
-/// A long buffer is pinned and submitted in parts, and the locks are kept all the while.
+/// A long buffer is pinned and submitted in chunks, and the locks are held throughout.
 #[test]
 fn locks_outlive_the_pins_of_a_part() {
     for name in ["fan", "weak"] {
@@ -125,7 +128,7 @@ fn locks_outlive_the_pins_of_a_part() {
     }
 }
 
-/// With pages in the caches, holes, and signals.
+/// Adds cached pages, holes, slow reads and signals.
 #[test]
 fn any_two_tasks_end_whatever_was_there_before() {
     let works = if long() {
@@ -151,7 +154,7 @@ fn any_two_tasks_end_whatever_was_there_before() {
     });
 }
 
-/// The time for which a rename waits for all of its locks may also be too short.
+/// A rename's wait for all its locks may also time out prematurely.
 #[test]
 fn a_rename_that_gives_up_too_early_does_no_harm() {
     let mut setup = named("cross", ORDERED, 2);
@@ -163,8 +166,9 @@ fn a_rename_that_gives_up_too_early_does_no_harm() {
     assert_ends(&World::new(setup));
 }
 
-/// Two operations that take the locks of both files at once, give up and ask again, keep a third node from its first lock
-/// on one of them: what is converted goes before what is new. Unless that node stands with them after a while.
+/// Two operations that repeatedly request both files' locks at once and time out can starve a third node's first lock,
+/// because conversions take priority over new requests. The starvation ends when that node joins the conversion queue
+/// after a timeout.
 #[test]
 fn a_newcomer_is_kept_out_until_it_loses_its_patience() {
     let rename = Work::Rename {

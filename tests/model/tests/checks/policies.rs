@@ -1,6 +1,6 @@
-//! The other policies: what they are compared for.
+//! Checks of the policies that `Ordered` is compared with.
 
-use fs_core::fault::{Access, Policy};
+use fs_core::direct_io::{Access, Policy};
 use glockwork_model::properties::{ENDS, THROUGH};
 use glockwork_model::setup::Lock;
 use glockwork_model::trace;
@@ -9,8 +9,8 @@ use glockwork_model::world::World;
 use crate::families::{choices, everything_with_two, single};
 use crate::{assert_clean, findings, named};
 
-/// The counterexample names who waits for whom, and the lock manager's own search sees every deadlock that
-/// there is: that it does is a property of all worlds.
+/// Checks that the counterexample shows which tasks wait for each other. A property of every world also checks that the
+/// lock manager's deadlock search finds each deadlock.
 #[test]
 fn block_deadlocks() {
     for name in ["cross", "cross-write", "ring", "fan"] {
@@ -57,8 +57,8 @@ fn with_their_bounds_the_others_end() {
     }
 }
 
-/// Two nodes that fault in what they need, lose it while they wait for their own file, and begin again. A
-/// single task does so alone, if its buffer is mapped from what it reads.
+/// Finds the livelock: two nodes fault in their pages, lose them while waiting for their target file, and restart. A
+/// single task does the same if its buffer is mapped from the file that it reads.
 #[test]
 fn nofault_without_its_bounds_need_not_end() {
     for (name, nodes) in [("own", 1), ("cross", 1), ("cross", 2), ("cross-write", 2)] {
@@ -67,14 +67,14 @@ fn nofault_without_its_bounds_need_not_end() {
         let (_, findings) = findings(setup);
         assert!(findings.endless.is_some(), "{name} on {nodes} nodes");
         let mut broken = findings.broken.iter().map(|(name, _)| *name);
-        // Alone it never gets through at all.
+        // The single task can never complete.
         assert!(broken.all(|broken| name == "own" && broken == THROUGH));
     }
 }
 
-/// Of two I/Os crosswise one has the lower lock and waits for the other one in order, so it gets through, and
-/// then the other one does. Where both want a lock below their own, each trylock can fail because of the other
-/// one's, for ever.
+/// Finds a livelock only if both I/Os want a lock below their own: each trylock can then fail forever because of the
+/// other. Of two crosswise I/Os, one holds the lower lock and waits in order, so it completes, and then so does the
+/// other.
 #[test]
 fn try_cycle_without_its_bound_need_not_end() {
     let unbounded = |name, nodes, cached: &[(u8, Lock, Access)]| {
@@ -100,8 +100,8 @@ fn try_cycle_without_its_bound_need_not_end() {
     assert!(findings.broken.is_empty(), "{:?}", findings.broken);
 }
 
-/// Without it nodes that store to one page take it from each other before anybody has stored. It counts from
-/// when the page is there, if that took long: on a slow volume nobody would get to store otherwise.
+/// Shows that without a hold time, nodes take a page from each other before any has stored to it. After a slow fault
+/// the time counts from the page's arrival, or no store would succeed on a slow volume.
 #[test]
 fn the_minimum_hold_time_is_what_lets_stores_end() {
     for nodes in [2, 3] {

@@ -1,6 +1,6 @@
-//! Each mistake is found: the check would not say that all is well if it were not.
+//! Deliberate bugs that the model checker must find.
 
-use fs_core::fault::{Access, Direction, Policy};
+use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::properties::{ENDS, PAGES, PINS};
 use glockwork_model::sabotage::Sabotage;
 use glockwork_model::setup::{Setup, Work};
@@ -8,7 +8,7 @@ use glockwork_model::world::World;
 
 use crate::{assert_clean, findings, named};
 
-/// Fails unless the world is clean as it is and breaks these properties with the mistake.
+/// Asserts that the world is clean without the sabotage, and violates the properties in `broken` with it.
 #[track_caller]
 fn assert_found(mut setup: Setup, sabotage: Sabotage, broken: &[&str]) {
     assert_clean(&World::new(setup.clone()));
@@ -38,7 +38,7 @@ fn pins_that_are_kept_while_locks_are_dropped() {
     assert_found(setup, Sabotage::PinsKept, &[ENDS, PINS]);
 }
 
-/// The same with a page that was there already, and was pinned without a hold.
+/// Finds the same deadlock with a resident page that was pinned without a hold.
 #[test]
 fn resident_pages_that_are_pinned_without_a_hold() {
     let mut setup =
@@ -49,23 +49,23 @@ fn resident_pages_that_are_pinned_without_a_hold() {
     assert_found(setup, Sabotage::PinsUnheld, &[ENDS, PINS]);
 }
 
-/// Two records that read a page and then want to write it each wait for the other one's hold, or one for its
-/// own.
+/// Finds the deadlock of lock sets that read a page and then want to write it: two wait for each other's hold, or one
+/// for its own.
 #[test]
 fn a_conversion_inside_a_record() {
     let setup = named("weak", Policy::Ordered, 2);
     assert_found(setup, Sabotage::Converts, &[ENDS]);
 }
 
-/// Each node's flush, which has to come before it gives a lock away, waits for a transaction that waits for
-/// the other node's lock.
+/// Finds this deadlock: each node must flush before it releases a lock, and the flush waits for a transaction that
+/// waits for the other node's lock.
 #[test]
 fn a_lock_that_is_waited_for_in_a_transaction() {
     let setup = named("appends", Policy::Ordered, 2);
     assert_found(setup, Sabotage::TransactionWaits, &[ENDS]);
 }
 
-/// That pages are looked at, at all.
+/// Shows that the checker examines cached pages.
 #[test]
 fn a_page_that_outlives_its_lock() {
     let (lock, access) = (0, Access::Write);

@@ -1,24 +1,23 @@
-//! The faults of the table: what is done to whom, for how long, and what has to come of it.
+//! The faults of the failover table, each with its victim, duration and expected result.
 
 use std::time::Duration;
 
 use tests::process::{Stage, now_us};
 use tokio::time::sleep;
 
-/// Who it happens to.
+/// The target of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Victim {
     /// A server that does not lead.
     Follower,
     /// The server that leads.
     Leader,
-    /// A client.
     Client,
     /// All servers.
     Servers,
 }
 
-/// What is done.
+/// The kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Act {
     /// SIGKILL, and a server is started again when the time is over.
@@ -34,37 +33,34 @@ pub(crate) enum Act {
 /// Which links are cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Link {
-    /// Of the victim to one other server that does not lead.
+    /// Between the victim and one follower.
     Follower(Ways),
-    /// Of the victim to all other servers.
+    /// Between the victim and all other servers.
     Servers,
-    /// Of the victim, a server, to one client.
+    /// Between the victim, a server, and one client.
     Client(Ways),
-    /// Of the victim, a server, to all clients.
+    /// Between the victim, a server, and all clients.
     Clients,
-    /// Of the victim, a client, to all servers.
+    /// Between the victim, a client, and all servers.
     AllServers,
 }
 
-/// In which directions.
+/// The directions in which a link is cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ways {
-    /// Both.
     Both,
-    /// Nothing arrives that the victim sends.
+    /// Messages from the victim are lost.
     From,
-    /// Nothing arrives that is sent to the victim.
+    /// Messages to the victim are lost.
     To,
 }
 
-/// Whose sessions are over afterwards.
+/// The sessions that the fault is expected to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ends {
-    /// Nobody's.
     Nobody,
-    /// The client's that it happened to.
+    /// The victim's session.
     Client,
-    /// All.
     All,
 }
 
@@ -76,7 +72,7 @@ pub(crate) struct Fault {
     pub(crate) victim: Victim,
     pub(crate) ms: u64,
     pub(crate) ends: Ends,
-    /// How long nobody may be granted a lock that the victim mastered, where there is an aim.
+    /// The target, if any, for the longest gap in grants of the locks that the victim mastered.
     pub(crate) gap_ms_max: Option<u64>,
 }
 
@@ -103,7 +99,7 @@ impl Fault {
     }
 }
 
-/// All of them. A lease of a server is 350 ms, one of a session 5 s.
+/// All rows of the table. A server's lease is 350 ms, and a session's 5 s.
 pub(crate) const FAULTS: &[Fault] = &[
     fault("kill -9, a server", Act::Kill, Victim::Follower, 3000).within(1000),
     fault("kill -9, the leader", Act::Kill, Victim::Leader, 3000).within(1000),
@@ -237,16 +233,16 @@ pub(crate) const FAULTS: &[Fault] = &[
 /// The client that a fault happens to.
 pub(crate) const CLIENT: usize = 0;
 
-/// What was done.
+/// The record of an injected fault.
 #[derive(Clone, Debug)]
 pub(crate) struct Struck {
     /// When it began.
     pub(crate) from_us: u64,
-    /// The locks that the victim mastered, or all where the victim is no server.
+    /// The locks that the victim mastered, or all locks if the victim is not a single server.
     pub(crate) locks: Vec<String>,
 }
 
-/// Does it, and undoes it.
+/// Injects a fault, waits for its duration, and undoes it.
 pub(crate) async fn strike(stage: &mut Stage, fault: &Fault) -> Struck {
     let map = stage.map().await;
     let server = match fault.victim {
@@ -298,7 +294,7 @@ pub(crate) async fn strike(stage: &mut Stage, fault: &Fault) -> Struck {
     Struck { from_us, locks }
 }
 
-/// The victims, where they are servers.
+/// Returns the victim servers: all of them if `server` is 0.
 fn servers(stage: &Stage, server: usize) -> Vec<usize> {
     match server {
         0 => stage.servers.numbers().collect(),
@@ -306,7 +302,7 @@ fn servers(stage: &Stage, server: usize) -> Vec<usize> {
     }
 }
 
-/// What `dlm fault` is to cut: `A,B`, and whether in that direction only.
+/// Returns the links for `dlm fault` to cut, each as `A,B` and whether it is one-way.
 async fn cuts(stage: &mut Stage, fault: &Fault, server: usize) -> Vec<(String, bool)> {
     let Act::Cut(link) = fault.act else {
         return Vec::new();
@@ -339,7 +335,7 @@ async fn cuts(stage: &mut Stage, fault: &Fault, server: usize) -> Vec<(String, b
     }
 }
 
-/// Cuts and heals. Each server heals by its own clock, since nobody may reach it meanwhile.
+/// Cuts the links for `lasts`. Each server heals by its own timer, because it may be unreachable meanwhile.
 async fn cut(stage: &Stage, cuts: &[(String, bool)], lasts: Duration) {
     let lasts_text = format!("{}ms", lasts.as_millis());
     for (link, one_way) in cuts {

@@ -9,6 +9,7 @@ mod faults;
 mod load;
 mod planned;
 mod recover;
+mod sessions;
 mod table;
 
 use std::process::ExitCode;
@@ -55,14 +56,16 @@ enum Inner {
     /// A client that takes locks until it is told to end. What this program starts.
     #[command(hide = true)]
     Contend(ContendOptions),
+    /// Instead: thousands of sessions join, idle, lose servers, leave and die.
+    Sessions(sessions::Options),
 }
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let runtime = match &cli.inner {
         // One thread: what it does between two waits is done in one piece.
-        Some(_) => Builder::new_current_thread().enable_all().build(),
-        None => Builder::new_multi_thread().enable_all().build(),
+        Some(Inner::Contend(_)) => Builder::new_current_thread().enable_all().build(),
+        _ => Builder::new_multi_thread().enable_all().build(),
     };
     let runtime = match runtime {
         Ok(runtime) => runtime,
@@ -89,6 +92,9 @@ async fn run(cli: Cli) -> bool {
             .await
             .inspect_err(|error| eprintln!("failover: {error}"))
             .is_ok();
+    }
+    if let Some(Inner::Sessions(options)) = cli.inner {
+        return sessions::run(options).await;
     }
     if let Some(locks) = cli.recover {
         return recover::run(locks, cli.times, cli.json).await;

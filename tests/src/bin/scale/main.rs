@@ -1,5 +1,5 @@
 //! How the cluster scales: the real servers, sessions and glocks in virtual time, with processors that do one
-//! thing at a time. Everything that a message costs was measured; `tests/src/sim/scale/cost.rs` has the numbers.
+//! thing at a time. Everything that a message costs was measured; `tests/sim/src/scale/cost.rs` has the numbers.
 //!
 //! The same seed makes the same numbers, on every machine.
 

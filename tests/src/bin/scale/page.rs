@@ -149,7 +149,6 @@ fn findings(measured: &[Measured], seed: u64) -> Facts {
         ("leader_nodes", percent(largest.rest.leader - alone)),
         ("rack_maps", grouped(rack.maps)),
         ("rack_after", (rack.served_ms - rack.placed_ms).to_string()),
-        ("join_maps", grouped(largest.rest.maps)),
         (
             "sessions_lost",
             match lost {

@@ -1,4 +1,4 @@
-//! Operations on many locks, and slots that move under them.
+//! Bulk operations, including those during which a slot moves.
 
 use super::super::link::EverywhereKind;
 use super::*;
@@ -98,7 +98,7 @@ fn what_it_may_have_taken_is_not_claimed_as_held() {
     held(&mut stage, 2, "a", RequestFlags::PERSISTENT);
     owner_ends(&mut stage, 3);
     let slot = SlotId::of(SPACE, &name("a"));
-    let claims = stage.session.say(slot, &mut Vec::new());
+    let claims = stage.session.claims_of(slot, &mut Vec::new());
     let stands: Vec<Stands> = claims.into_iter().map(|claim| claim.stands).collect();
     let (op, ends) = (OpId(3), None);
     let (mode, unanswered) = (Mode::Ex, None);
@@ -121,7 +121,7 @@ fn orphans_stay_until_they_are_purged_or_adopted() {
     assert_eq!(stage.answers(), vec![(2, Answer::Purged { locks: 0 })]);
     assert_eq!(stage.session.counts(), (1, 0));
     let slot = SlotId::of(SPACE, &name("a"));
-    assert!(stage.session.clone().say(slot, &mut Vec::new())[0].orphan);
+    assert!(stage.session.clone().claims_of(slot, &mut Vec::new())[0].orphan);
     stage.operate(3, request(7, "a", Mode::Ex, RequestFlags::ORPHAN));
     let Event::Done(mut done) = granted(3, 1, Mode::Ex, 9) else {
         unreachable!("it is one");
@@ -130,7 +130,7 @@ fn orphans_stay_until_they_are_purged_or_adopted() {
     stage.event(1, ("a", 1), Event::Done(done));
     assert_eq!(stage.statuses(), vec![(3, Status::Adopted)]);
     assert_eq!(stage.session.counts(), (1, 0));
-    assert!(!stage.session.say(slot, &mut Vec::new())[0].orphan);
+    assert!(!stage.session.claims_of(slot, &mut Vec::new())[0].orphan);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Joining, the lease, streams that break, the end.
+//! A session's life cycle: joining, the lease, broken streams and shutdown.
 
 use super::*;
 use dlm_core::Refusal;
@@ -79,7 +79,7 @@ fn after_a_stop_the_end_comes_before_anything_else() {
     assert_eq!(lost(&stage), vec![Loss::Lease]);
 }
 
-/// As a server answers what it cannot read: it does not know of which slot it is.
+/// A server replies this way to an operation that it cannot parse, because it does not know the slot.
 #[test]
 fn an_answer_without_a_slot_ends_what_is_under_way() {
     let mut stage = Stage::ready();
@@ -243,4 +243,13 @@ fn goodbye_ends_it() {
     }));
     stage.answer(call, CallAnswer::Done);
     assert_eq!(stage.out, vec![Output::Ended]);
+}
+
+#[test]
+fn a_call_that_finds_the_session_dead_returns_its_tag() {
+    let mut stage = Stage::ready();
+    stage.input(open_space(7));
+    let (call, _) = stage.call(|call| matches!(call, Call::OpenLockspace { .. }));
+    stage.answer(call, CallAnswer::Refused(CommandRefusal::SessionDead));
+    assert_eq!(stage.answers(), [(7, Outcome::Failed(Failure::Over))]);
 }

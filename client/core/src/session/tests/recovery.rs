@@ -1,11 +1,11 @@
-//! Slots that move, with their table and without.
+//! Slot moves, with and without the lock table.
 
 use super::*;
 use dlm_core::recovery::{Claim, Stands};
 
 const NONE: RequestFlags = RequestFlags::empty();
 
-/// All slots go to server 2, and its stream is open.
+/// Moves all slots to server 2 and opens its stream.
 fn moves(stage: &mut Stage, origin: PlaceOrigin) {
     stage.receive(StreamId(1), FromServer::Map(map(20, 2, origin, 2)));
     stage.welcome(2, 0, map(20, 2, origin, 2));
@@ -31,7 +31,8 @@ fn claims(stage: &Stage, resource: &str) -> Vec<Claim> {
     found
 }
 
-/// Some slots are claimed only when others were taken.
+/// Acknowledges all claims and returns the messages sent. The session claims some slots only after earlier claims are
+/// acknowledged.
 fn take_all(stage: &mut Stage) -> Vec<ToServer> {
     let mut all = stage.sent();
     let mut at = 0;
@@ -60,7 +61,8 @@ fn take_all(stage: &mut Stage) -> Vec<ToServer> {
     all
 }
 
-/// A lock held in `mode`, an operation on it under way, and the claim after its master is lost.
+/// Holds a lock in `mode`, starts an operation on it, and loses the master. Returns the claims, the resent operations
+/// and the `Weakened` outputs.
 fn claimed(mode: Mode, kind: OperationKind) -> (Vec<Claim>, Vec<u64>, Vec<Output>) {
     let mut stage = Stage::ready();
     stage.operate(1, request(1, "a", mode, NONE));
@@ -161,7 +163,7 @@ fn every_slot_is_answered_for_and_nothing_of_the_old_master_counts() {
         _ => false,
     });
     assert!(waits, "{all:?}");
-    // The old master granted it before, as it turns out now.
+    // The old master's grant arrives late.
     stage.numbered(1, 2, ("a", 1), granted(1, 1, Mode::Ex, 9));
     assert_eq!(stage.answers(), vec![]);
     stage.event(2, ("a", 2), granted(1, 1, Mode::Ex, 99));
@@ -186,7 +188,7 @@ fn what_a_conversion_down_stored_is_claimed_again_and_again() {
     take_all(&mut stage);
     for _ in 0..2 {
         let slot = SlotId::of(SPACE, &name("a"));
-        let claim = stage.session.say(slot, &mut Vec::new()).remove(0);
+        let claim = stage.session.claims_of(slot, &mut Vec::new()).remove(0);
         assert_eq!(claim.value_sequence, 1);
         let known = claim.value.expect("what it stored");
         let filled = value.clone().fitted(ValueLength::default());
@@ -194,8 +196,8 @@ fn what_a_conversion_down_stored_is_claimed_again_and_again() {
     }
 }
 
-/// What is claimed of the value of a lock that was requested in EX and converted to EX with these flags, where
-/// they are given, and unlocked with those, or converted down before that; the unlock has a value.
+/// Requests a lock in EX, optionally converts it to EX and then down, and unlocks it with a value, each with the given
+/// flags. Returns the value sequence and the value that the session claims after losing the master.
 fn value_claimed(
     asked: RequestFlags,
     converted: Option<(RequestFlags, Status)>,
@@ -235,7 +237,7 @@ fn value_claimed(
     stage.operate(op, unlock);
     moves(&mut stage, PlaceOrigin::Lost);
     let slot = SlotId::of(SPACE, &name("a"));
-    let claim = stage.session.say(slot, &mut Vec::new()).remove(0);
+    let claim = stage.session.claims_of(slot, &mut Vec::new()).remove(0);
     assert!(matches!(claim.stands, Stands::Unlocked { .. }));
     let known = claim.value.map(|known| {
         assert_eq!(known.sequence, claim.value_sequence);
@@ -249,8 +251,8 @@ fn value_claimed(
     (claim.value_sequence, known)
 }
 
-/// As the master would have done it: by the flags of the last request or conversion that was accepted, too, and
-/// only through a lock that ever was one for values.
+/// The claim follows the master's rules: the flags of the last accepted request or conversion count too, and only a
+/// lock that has used `VALBLK` stores a value.
 #[test]
 fn an_unlock_is_claimed_to_have_stored_what_it_would_have() {
     let (valblk, invalid) = (RequestFlags::VALBLK, RequestFlags::IVVALBLK);
@@ -266,7 +268,7 @@ fn an_unlock_is_claimed_to_have_stored_what_it_would_have() {
     let asked = value_claimed(valblk | invalid, plain, None, NONE);
     assert_eq!(asked, (0, None), "nothing was said to be stored");
     assert_eq!(value_claimed(valblk | invalid, plain, None, valblk), last);
-    // One that was refused changes nothing before the next.
+    // A refused conversion does not affect the next operation.
     let refused = Some((valblk, Status::Refused(dlm_core::Refusal::Flags)));
     assert_eq!(value_claimed(NONE, refused, None, valblk), (0, None));
 }
@@ -294,7 +296,7 @@ fn a_table_that_moves_is_asked_again_under_the_same_number() {
         mode: Mode::Pr,
     };
     stage.event(2, ("a", 2), blocking);
-    // The old master's answer comes late, and is good; the new one's is the second.
+    // The old master's late reply is valid, so the new master's is a duplicate.
     stage.numbered(1, 1, ("a", 1), granted(1, 1, Mode::Ex, 9));
     assert_eq!(stage.statuses(), vec![(1, Status::Granted)]);
     let (lock, mode) = (LockId(1), Mode::Pr);
@@ -307,7 +309,7 @@ fn a_table_that_moves_is_asked_again_under_the_same_number() {
     assert_eq!(stage.answers(), vec![]);
 }
 
-/// A master that recovers answers a try without looking at the lock.
+/// A recovering master answers a try without looking at the lock.
 #[test]
 fn a_try_that_fails_says_what_is_left_of_the_lock() {
     let mut stage = Stage::ready();
@@ -339,7 +341,7 @@ fn a_try_that_fails_says_what_is_left_of_the_lock() {
     );
 }
 
-/// What is claimed of a cancelled lock, so that it is refused to be cancelled twice by any master.
+/// The claim records the cancel, so that any master refuses a second one.
 #[test]
 fn a_cancel_is_remembered() {
     let mut stage = Stage::ready();
@@ -352,11 +354,11 @@ fn a_cancel_is_remembered() {
     let status = Status::NothingToCancel;
     stage.event(1, ("a", 1), Event::Done(Done { status, ..done }));
     let slot = SlotId::of(SPACE, &name("a"));
-    let claim = stage.session.say(slot, &mut Vec::new()).remove(0);
+    let claim = stage.session.claims_of(slot, &mut Vec::new()).remove(0);
     assert_eq!(claim.flags, RequestFlags::CANCEL);
 }
 
-/// An operator took it away: it is not claimed, and what was under way on it ends as the master says.
+/// An operator purges the orphan. Its pending operation ends with the master's reply.
 #[test]
 fn an_orphan_that_was_purged_is_not_claimed() {
     let mut stage = Stage::ready();
@@ -384,12 +386,12 @@ fn an_orphan_that_was_purged_is_not_claimed() {
     };
     stage.event(1, ("a", 1), Event::Done(done));
     assert_eq!(stage.statuses(), vec![(4, status)]);
-    // It is said again after a move, and the word that came before it late.
+    // After a move, the purge event is repeated and the earlier `Orphaned` event arrives late.
     let lock = LockId(1);
     stage.event(1, ("a", 1), Event::OrphanPurged { lock });
     stage.event(1, ("a", 1), Event::Orphaned { lock, owner });
     let slot = SlotId::of(SPACE, &name("a"));
-    let claims = stage.session.say(slot, &mut Vec::new());
+    let claims = stage.session.claims_of(slot, &mut Vec::new());
     let claimed: Vec<LockId> = claims.iter().map(|claim| claim.lock).collect();
     assert_eq!(claimed, [LockId(3)]);
 }

@@ -1,17 +1,17 @@
-//! All of a dump as one JSON document, written as it comes.
+//! Streams a whole dump as one JSON document.
 
 use std::collections::VecDeque;
 
-use dlm_client::Servers;
-use dlm_client::inspect::{self, LockspaceStatus};
+use dlm_admin::inspect::{self, LockspaceStatus};
+use dlm_locks::Servers;
 
 use crate::error::CommandError;
 use crate::output::{Elements, Output};
 use crate::warning;
 
-/// `{"lockspaces": [...], "resources": [...], "nodes": [...]}`, an element on each line: what
-/// `dlm lockspaces --json` has, every resource with its locks, and the glocks of every node. A node with very
-/// many of them stands there several times, each time with more of them.
+/// Writes `{"lockspaces": [...], "resources": [...], "nodes": [...]}` with one element per line: the lockspaces as in
+/// `dlm lockspaces --json`, every resource with its locks, and every node's glocks. A node with many glocks appears
+/// once per page of them.
 pub(super) async fn write(
     servers: &Servers,
     lockspace: Option<&str>,

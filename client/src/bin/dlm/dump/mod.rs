@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use dlm_client::Servers;
-use dlm_client::inspect::dump::{DlmDump, DlmFile, View};
-use dlm_client::inspect::{self, LockspaceStatus, NodeGlocks};
+use dlm_admin::inspect::dump::{DlmDump, DlmFile, View};
+use dlm_admin::inspect::{self, LockspaceStatus};
+use dlm_locks::Servers;
 
 use crate::error::CommandError;
 use crate::output::Output;
@@ -126,7 +126,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &DumpArguments) -> Result<
     if lockspaces.is_empty() {
         return Err(CommandError::NoLockspaces);
     }
-    // A file is of one lockspace. What has lines between the nodes may have several.
+    // A file covers one lockspace. Only the gfs2 format with a header line per node can cover several.
     let only = match (&lockspaces[..], format, session) {
         ([only], ..) => Some(&only.name[..]),
         (_, Format::Gfs2, None) => None,
@@ -184,26 +184,8 @@ async fn gfs2(
             text = format!("@ {name} (session {number}), {lockspace}\n");
         }
         last = Some(whose);
-        write_glocks(&page, &mut text);
+        tree::write_glocks(&page, &mut text);
         output.text(&text)?;
     }
     output.finish()
-}
-
-/// The lines of a page; that a session did not answer is said to people, and to no file.
-fn write_glocks(page: &NodeGlocks, to: &mut String) {
-    for glock in &page.glocks {
-        glock.write(to).expect("writing to a string");
-        if glock.holders_left_out > 0 {
-            let (name, count) = (glock.dump.name, glock.holders_left_out);
-            eprintln!("dlm: {count} more holders of glock {name} are left out");
-        }
-    }
-    if page.silent {
-        let (name, number, lockspace) = (&page.session_name, page.session, &page.lockspace);
-        eprintln!(
-            "dlm: {name} (session {number}) does not say what glocks it has in {lockspace}; \
-             is it stopped, or older?"
-        );
-    }
 }

@@ -7,18 +7,17 @@ use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use dlm_client::Servers;
-use dlm_client::inspect::dump::{DlmDump, DlmFile, View};
-use dlm_client::inspect::{self, LockspaceStatus, SessionStatus};
+use dlm_admin::inspect::dump::{DlmDump, DlmFile, View};
+use dlm_admin::inspect::{self, LockspaceStatus, NodeGlocks, SessionStatus};
+use dlm_locks::Servers;
 
-use super::write_glocks;
 use crate::error::CommandError;
 use crate::warning;
 
-/// What stands before the colon in a filesystem's name.
+/// The part of a filesystem's name before the colon.
 const CLUSTER: &str = "glockwork";
 
-/// How much text waits for all files together before it is written: files are many, and open for a moment only.
+/// The most text buffered for all files together. There are many files, so each is open only during a flush.
 const TEXT_BYTES_MAX: usize = 4 << 20;
 
 pub(super) async fn write(
@@ -143,12 +142,32 @@ impl Files {
     }
 }
 
-/// A name as that of a file. A session may be called `..`, or `a/b`.
+/// Turns a name into a safe file name. A session may be called `..` or `a/b`.
 fn file_name(name: &str) -> String {
     let name = name.replace('/', "_");
     match name.strip_prefix('.') {
         Some(rest) => format!("_{rest}"),
         None => name,
+    }
+}
+
+/// Appends a page of a `glocks` file. Warnings about missing parts go to standard error, not into the file.
+pub(super) fn write_glocks(page: &NodeGlocks, to: &mut String) {
+    for glock in &page.glocks {
+        glock.write(to).expect("writing to a string");
+        if glock.holders_left_out > 0 {
+            let (name, count) = (glock.dump.name, glock.holders_left_out);
+            warning::say(format_args!(
+                "{count} more holders of glock {name} are left out"
+            ));
+        }
+    }
+    if page.silent {
+        let (name, number, lockspace) = (&page.session_name, page.session, &page.lockspace);
+        warning::say(format_args!(
+            "{name} (session {number}) does not say what glocks it has in {lockspace}; \
+             is it stopped, or older?"
+        ));
     }
 }
 

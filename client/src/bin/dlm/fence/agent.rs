@@ -1,11 +1,14 @@
 //! `dlm fence agent`.
 
 use std::net::SocketAddr;
+use std::panic;
 use std::path::PathBuf;
+use std::process;
 
 use clap::{Args, ValueEnum};
-use dlm_client::Servers;
-use dlm_client::fencing::{Action, Agent, AgentConfig, AgentDoor, Engine, Others};
+use dlm_admin::fencing::{Action, Agent, AgentConfig, AgentDoor, Engine, Others};
+use dlm_locks::{Servers, Tls};
+use glockwork_net::{address, files, log};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::CommandError;
@@ -16,13 +19,15 @@ A node's containers are those with the label io.glockwork.node=NAME, NAME being 
 their processes are gone. Containers that were started after the session had joined run another session and are left
 alone, and so are those that do not run.
 
-Whoever reaches the agent can have nodes stopped, so that it listens elsewhere than on loopback only with
-certificates (--tls-ca, --tls-cert, --tls-key), or with --insecure on a network of its own.";
+With certificates (--tls-ca, --tls-cert, --tls-key) only lock servers may order a fence. The agent asks those at
+--endpoints whether a caller is one of them, and refuses if none answers. In plain text whoever reaches it can have
+nodes stopped, so beyond loopback that takes --insecure, and a network of its own. Renewed certificates are
+used for new connections without a restart; SIGHUP reloads them, too.";
 
 #[derive(Debug, Args)]
 pub(super) struct AgentArguments {
     /// The address to listen on.
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7179")]
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7179", value_parser = address::parse)]
     listen: SocketAddr,
 
     /// The container engine's socket, which speaks Docker's API.
@@ -67,6 +72,15 @@ pub(super) async fn run(servers: &Servers, arguments: &AgentArguments) -> Result
     if servers.tls().is_none() && !listen.ip().is_loopback() && !arguments.insecure {
         return Err(CommandError::PlainAgent { listen });
     }
+    log::redirect(tell);
+    files::raise_limit();
+    // After a panic in any task the agent may not work, so exit. The servers retry with the restarted agent.
+    panic::set_hook(Box::new(|panic| {
+        let panic = panic.to_string().replace('\n', " ");
+        tell(&format!("the fence agent {panic}; start it again"));
+        process::exit(1);
+    }));
+    tokio::spawn(Tls::renew_on_hangup(servers.tls()).map_err(CommandError::Runtime)?);
     let agent = Agent::new(
         Engine::new(&arguments.engine),
         AgentConfig {
@@ -79,20 +93,25 @@ pub(super) async fn run(servers: &Servers, arguments: &AgentArguments) -> Result
                 AgentOthers::Refuse => Others::Refuse,
             },
             cluster: arguments.cluster.clone(),
-            tell: |line| eprintln!("dlm: {line}"),
+            tell,
         },
     );
     let mut interrupt = signal(SignalKind::interrupt()).map_err(CommandError::Runtime)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(CommandError::Runtime)?;
-    let door = AgentDoor::bind(listen).await?;
-    eprintln!("dlm: the fence agent listens on {}", door.addr());
+    let door = AgentDoor::bind(listen).await?.guarded_by(servers);
+    let at = address::text(door.addr());
+    tell(&format!("the fence agent listens on {at}"));
     if let Err(error) = agent.engine().ping().await {
-        // It may come.
-        eprintln!("dlm: {error}");
+        // Not fatal: the engine may start later.
+        tell(&error.to_string());
     }
     tokio::select! {
         ended = door.serve(agent, servers.tls()) => Ok(ended?),
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
     }
+}
+
+fn tell(line: &str) {
+    crate::warning::say(line);
 }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use dlm_client::fencing::{self, FenceAnswer, FenceOrder, FenceOutcome};
-use dlm_client::nodes::Name;
-use dlm_client::{Servers, SessionId};
+use dlm_admin::fencing::{self, FenceAnswer, FenceOrder, FenceOutcome};
+use dlm_admin::nodes::Name;
+use dlm_locks::{Servers, SessionId};
 
 use crate::error::CommandError;
 use crate::{duration, output};
@@ -62,7 +62,7 @@ fn name(text: &str) -> Result<Name, String> {
     Name::new(text).map_err(|error| error.to_string())
 }
 
-/// As servers write it: 32 hexadecimal digits.
+/// Parses a cluster id, which servers write as 32 hexadecimal digits.
 fn cluster(text: &str) -> Result<u128, std::num::ParseIntError> {
     u128::from_str_radix(text, 16)
 }

@@ -4,8 +4,9 @@ mod agent;
 mod call;
 
 use clap::{Args, Subcommand};
-use dlm_client::Servers;
-use dlm_client::inspect;
+use dlm_admin::inspect;
+use dlm_admin::rights::{self, Right};
+use dlm_locks::Servers;
 
 use crate::error::CommandError;
 use crate::{output, purge};
@@ -47,6 +48,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &FenceArguments) -> Result
 }
 
 async fn confirm(servers: &Servers, arguments: &ConfirmArguments) -> Result<(), CommandError> {
+    rights::require(servers, Right::Admin, "").await?;
     let status = inspect::status(servers).await?;
     let session = purge::find(&arguments.node, &status.sessions)?;
     inspect::confirm_fence(servers, session.session).await?;

@@ -1,52 +1,55 @@
 //! `dlm lock`: a command that runs while a lock is held, and not a moment longer.
 
-use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
-use dlm_client::{
-    Client, ConnectOptions, Guard, LockError, Lockspace, Owner, RequestFlags, Servers,
-};
+use dlm_locks::{ConnectError, ConnectOptions, Guard, LockError, Servers};
+use rustix::process::{Pid, getpid};
 use tokio::time::timeout;
 
-use self::supervise::{Supervised, Verdict};
-use crate::cli::LockArguments;
+use self::acquire::acquire;
+pub(crate) use self::arguments::{HELP, LockArguments};
+use self::caller::Caller;
+pub(crate) use self::front::KEEPER;
+use self::supervise::{CommandOutcome, Supervised, VALUE, VALUE_VALID};
 use crate::error::CommandError;
 use crate::watchdog::link::Ending;
+use crate::watchdog::terminal;
+use crate::{joined, warning};
 
+mod acquire;
+mod arguments;
+mod caller;
+mod front;
+mod processes;
 mod supervise;
 
-/// The lock could not be had with `--try` or within `--timeout`. `EX_TEMPFAIL` of sysexits.h: the same
-/// command may succeed later.
-pub(crate) const NOT_AVAILABLE: u8 = 75;
-
-/// The variables that are there only where there is a value.
-const VALUE: &str = "GLOCKWORK_VALUE";
-const VALUE_VALID: &str = "GLOCKWORK_VALUE_VALID";
-
-/// Shells report the end by a signal as this and the signal's number.
-const SIGNALLED: i32 = 128;
-
-/// The most bytes of a session's name.
 const SESSION_NAME_BYTES_MAX: usize = 64;
 
+/// Runs the command under the lock. Only the process that holds the lock calls `servers`, which reads the TLS files: a
+/// pipe can be read only once.
 pub(crate) async fn run(
-    servers: &Servers,
+    servers: impl FnOnce() -> Result<Servers, ConnectError>,
     arguments: &LockArguments,
+    is_keeper: bool,
 ) -> Result<ExitCode, CommandError> {
-    let options = ConnectOptions {
-        servers: servers.clone(),
-        name: session_name(),
-    };
-    let client = Client::connect(options).await?;
-    let held = hold(&client, servers, arguments).await;
-    // Whatever happened: nothing of this session is to be left when this process ends.
-    client.close().await;
-    held
+    if is_keeper {
+        // The name is only for process listings.
+        let _ = rustix::thread::set_name(c"dlm-keeper");
+        terminal::allow_from_background(true);
+    } else if terminal::foreground().is_some() {
+        return front::run().await;
+    }
+    let mut caller = Caller::listen(is_keeper).map_err(CommandError::Watchdog)?;
+    let ended = hold(servers(), arguments, &mut caller).await;
+    // No signal cuts this short: `timeout` and a hang-up send theirs twice.
+    joined::leave().await;
+    caller.finish(ended.as_ref().ok().copied()).await;
+    ended.map(Ending::exit_code)
 }
 
-/// This process, as others see it in listings.
-fn session_name() -> String {
-    let pid = format!(":{}", std::process::id());
+/// Names the session for listings, after the process that the user has started.
+fn session_name(process: Pid) -> String {
+    let pid = format!(":{}", process.as_raw_pid());
     let system = rustix::system::uname();
     let mut name = String::from_utf8_lossy(system.nodename().to_bytes()).into_owned();
     name.retain(|each| !each.is_control());
@@ -57,30 +60,46 @@ fn session_name() -> String {
 }
 
 async fn hold(
-    client: &Client,
-    servers: &Servers,
+    servers: Result<Servers, ConnectError>,
     arguments: &LockArguments,
-) -> Result<ExitCode, CommandError> {
-    let lockspace = client.lockspace(&arguments.lockspace).await?;
-    let mut guard = acquire(&lockspace, arguments).await?;
+    caller: &mut Caller,
+) -> Result<Ending, CommandError> {
+    let (servers, front) = (servers?, caller.front());
+    let options = ConnectOptions {
+        servers: servers.clone(),
+        name: session_name(front.unwrap_or_else(getpid)),
+    };
+    let (client, mut guard) = tokio::select! {
+        biased;
+        signal = caller.ends() => return Ok(Ending::Killed(signal.as_raw())),
+        acquired = acquire(options, arguments, front) => acquired?,
+    };
     let lease = client.lease().map_err(LockError::SessionLost)?;
     let environment = environment(&guard, arguments);
-    let supervised = Supervised::start(&arguments.command, &environment, lease)?;
-    let verdict = supervised.run(client, &mut guard).await?;
-    match verdict {
-        Verdict::Ended(ending) => {
-            guard.unlock().await.map_err(|error| CommandError::Lost {
-                servers: servers.to_string(),
-                why: reason(&error),
-            })?;
-            Ok(exit_code(ending))
+    let supervised = Supervised::start(&arguments.command, &environment, lease, caller)?;
+    match supervised.run(&client, &mut guard).await? {
+        CommandOutcome::Ended(ending) => {
+            // Servers that return within the lease still receive the unlock, and do not fence the session.
+            let why = tokio::select! {
+                unlocked = timeout(lease.whole, guard.unlock()) => match unlocked {
+                    Ok(Ok(())) => return Ok(ending),
+                    Ok(Err(error)) => reason(&error),
+                    Err(_) => "no answer came".into(),
+                },
+                _ = caller.ends() => return Ok(ending),
+            };
+            warning::say(format_args!(
+                "warning: the command has ended, but the lock server at {servers} did not confirm the \
+                 unlock: {why}; the cluster frees the lock after the session's lease"
+            ));
+            Ok(ending)
         }
-        Verdict::Silent => Err(CommandError::Silent),
-        Verdict::NotRenewed => {
+        CommandOutcome::Silent => Err(CommandError::Silent),
+        CommandOutcome::NotRenewed => {
             let servers = servers.to_string();
             Err(CommandError::NotRenewed { servers })
         }
-        Verdict::Lost => {
+        CommandOutcome::Lost => {
             let why = match guard.unlock().await {
                 Err(error) => reason(&error),
                 Ok(()) => "it is not known why".into(),
@@ -98,31 +117,7 @@ fn reason(error: &LockError) -> String {
     }
 }
 
-async fn acquire(lockspace: &Lockspace, arguments: &LockArguments) -> Result<Guard, CommandError> {
-    let name = arguments.name.as_bytes();
-    let mode = arguments.mode;
-    let request = |flags| lockspace.request(name, mode, flags | RequestFlags::VALBLK, Owner(0));
-    let locked = if arguments.r#try {
-        request(RequestFlags::NOQUEUE).await
-    } else {
-        let locking = request(RequestFlags::empty());
-        match arguments.timeout {
-            None => locking.await,
-            // Dropped, the request is cancelled.
-            Some(limit) => timeout(limit, locking)
-                .await
-                .unwrap_or(Err(LockError::TryFailed)),
-        }
-    };
-    locked.map_err(|error| match error {
-        LockError::TryFailed => CommandError::NotAvailable {
-            name: arguments.name.to_string_lossy().into_owned(),
-        },
-        error => CommandError::Lock(error),
-    })
-}
-
-/// What the command is told of its lock.
+/// Builds the environment variables that describe the lock to the command.
 fn environment(
     guard: &Guard,
     arguments: &LockArguments,
@@ -145,22 +140,13 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn exit_code(ending: Ending) -> ExitCode {
-    let code = match ending {
-        Ending::Exited(status) => status,
-        Ending::Killed(signal) => SIGNALLED + signal,
-    };
-    // A status has eight bits, and signals end at 64.
-    ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn the_sessions_name_is_this_process() {
-        let name = session_name();
+        let name = session_name(getpid());
         assert!(
             name.ends_with(&format!(":{}", std::process::id())),
             "{name}"
@@ -175,7 +161,7 @@ mod tests {
             (Ending::Exited(255), 255),
             (Ending::Killed(9), 137),
         ] {
-            assert_eq!(exit_code(ending), ExitCode::from(code));
+            assert_eq!(ending.exit_code(), ExitCode::from(code));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The command and its watchdog, as `dlm lock` sees them.
+//! Runs the command under a watchdog, from the side of the lock's holder.
 
 use std::ffi::OsString;
 use std::io;
@@ -7,95 +7,99 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use dlm_client::{Client, Guard, Lease};
-use rustix::process::{Pid, Signal, getpgrp, kill_process_group};
-use tokio::io::AsyncReadExt;
-use tokio::net::UnixStream;
-use tokio::time::{interval, sleep};
+use dlm_locks::{Client, Guard, Lease};
+use glock_core::session::Loss;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use super::{VALUE, VALUE_VALID};
+use super::caller::Caller;
+use super::front::{self, THIS_PROGRAM};
 use crate::error::CommandError;
-use crate::signals::Signals;
-use crate::watchdog::link::{self, Ending, Limits, MESSAGE_BYTES, Message, Order, Report};
+use crate::watchdog::link::{self, Ending, Link, Order, Report};
 use crate::watchdog::{self, terminal, watch};
 
-/// What is passed on to the command, and what says something about the terminal.
-const LISTENED: [Signal; 8] = [
-    Signal::HUP,
-    Signal::INT,
-    Signal::QUIT,
-    Signal::TERM,
-    Signal::USR1,
-    Signal::USR2,
-    Signal::TSTP,
-    Signal::CONT,
-];
+/// These variables are set only if the lock has a value block.
+pub(super) const VALUE: &str = "GLOCKWORK_VALUE";
+pub(super) const VALUE_VALID: &str = "GLOCKWORK_VALUE_VALID";
 
-/// How it came out.
-pub(super) enum Verdict {
+/// How many heartbeats in a row the watchdog may leave unanswered: three seconds' worth. They are counted and not
+/// timed, so that a stop of this process is not blamed on the watchdog.
+const UNANSWERED_MAX: u32 = 20;
+
+pub(super) enum CommandOutcome {
     /// The command has ended by itself, and the lock was held all the time as far as is known.
     Ended(Ending),
     /// The lock was lost, and the command was ended.
     Lost,
-    /// This process did not run for too long, and the command was ended.
+    /// This process was stopped for too long, and the command was ended.
     Silent,
     /// The session could not be renewed for too long, and the command was ended.
     NotRenewed,
 }
 
 /// A command under a watchdog.
-pub(super) struct Supervised {
-    link: UnixStream,
+pub(super) struct Supervised<'a> {
+    link: Link,
     watchdog: Child,
-    signals: Signals,
+    caller: &'a mut Caller,
     /// The command's process group.
     group: Option<Pid>,
-    /// The command was stopped because it has not got the terminal.
-    wants_terminal: bool,
+    /// The last lease that the session had.
+    lease: Lease,
+    unanswered: u32,
+    /// The command has exited by itself; its children may still be running.
+    finished: bool,
+    /// This process has killed the command, without the watchdog's knowledge.
+    killed: bool,
     lost: bool,
     silent: bool,
     not_renewed: bool,
     program: OsString,
 }
 
-impl Supervised {
-    /// Starts the command, with this in addition to the environment of this process, where what another lock
-    /// has left of a value is not.
+impl<'a> Supervised<'a> {
+    /// Starts the command with `environment` added to this process's. Removes the value variables of an outer `dlm
+    /// lock`.
     ///
     /// # Errors
-    /// The watchdog cannot be started. A command that cannot be is an error of [`Self::run`].
+    /// The watchdog cannot be started. [`Self::run`] reports a command that cannot be started.
     pub(super) fn start(
         command: &[OsString],
         environment: &[(&str, OsString)],
         lease: Lease,
+        caller: &'a mut Caller,
     ) -> Result<Self, CommandError> {
+        let job = caller.job.as_raw_pid().to_string();
+        let is_whole_job = caller.front().is_some_and(front::is_whole_job);
+        let in_foreground = is_whole_job.then_some([THIS_PROGRAM, terminal::IN_FOREGROUND, &job]);
         let start = || -> io::Result<_> {
-            let signals = Signals::listen(&LISTENED)?;
             let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
             // Before the watchdog runs, so that it has something to receive.
-            link::send_stdin(&ours, io::stdin().as_fd(), limits(lease))?;
-            // This very program, even where its file has been replaced or removed.
-            let watchdog = Command::new("/proc/self/exe")
+            link::send_stdin(&ours, io::stdin().as_fd(), heartbeat(lease))?;
+            let watchdog = Command::new(THIS_PROGRAM)
                 .arg0(watchdog::NAME)
-                .arg(getpgrp().as_raw_pid().to_string())
+                .arg(&job)
+                .args(in_foreground.iter().flatten())
                 .args(command)
                 .env_remove(VALUE)
                 .env_remove(VALUE_VALID)
                 .envs(environment.iter().map(|(name, value)| (name, value)))
                 .stdin(Stdio::from(OwnedFd::from(theirs)))
-                // What the terminal sends to this process is not for it.
+                // The watchdog must not get the terminal's signals.
                 .process_group(0)
                 .spawn()?;
-            ours.set_nonblocking(true)?;
-            Ok((signals, UnixStream::from_std(ours)?, watchdog))
+            Ok((Link::new(ours)?, watchdog))
         };
-        let (signals, link, watchdog) = start().map_err(CommandError::Watchdog)?;
+        let (link, watchdog) = start().map_err(CommandError::Watchdog)?;
         Ok(Self {
             link,
             watchdog,
-            signals,
+            caller,
             group: None,
-            wants_terminal: false,
+            lease,
+            unanswered: 0,
+            finished: false,
+            killed: false,
             lost: false,
             silent: false,
             not_renewed: false,
@@ -111,40 +115,65 @@ impl Supervised {
         mut self,
         client: &Client,
         guard: &mut Guard,
-    ) -> Result<Verdict, CommandError> {
-        let mut heartbeat = interval(watch::HEARTBEAT_INTERVAL);
-        let mut message = Message::default();
-        let mut read = 0;
-        loop {
+    ) -> Result<CommandOutcome, CommandError> {
+        let mut heartbeats = interval(watch::HEARTBEAT_INTERVAL);
+        heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while self.unanswered <= UNANSWERED_MAX {
             tokio::select! {
-                // Reports first: a command that has ended was not touched by a loss seen later.
+                // Reports first: a loss detected after the command has ended must not count against it.
                 biased;
-                count = self.link.read(&mut message[read..]) => {
-                    read += match count {
-                        Ok(count @ 1..) => count,
-                        Ok(0) | Err(_) => return self.abandoned(client).await,
-                    };
-                    if read == MESSAGE_BYTES {
-                        read = 0;
-                        let report = Report::parse(message).map_err(CommandError::Watchdog)?;
-                        if let Some(verdict) = self.report(report)? {
-                            return Ok(verdict);
-                        }
+                message = self.link.receive() => {
+                    let Some(Ok(report)) = message.map(Report::parse) else { break };
+                    if let Some(outcome) = self.report(report)? {
+                        return Ok(outcome);
                     }
                 }
-                signal = self.signals.next() => self.signal(signal),
+                order = self.caller.next() => self.pass_on(order),
                 wanted = guard.blocked(), if !self.lost => {
-                    // Others may want it: the command has it until it ends. Nothing more to hear means
-                    // that the session is over.
+                    // Ignore blocking callbacks: the command keeps the lock until it ends. `None` means that the
+                    // session is over.
                     if wanted.is_none() {
                         self.lost();
+                        self.beat(client);
                     }
                 }
-                _ = heartbeat.tick(), if !self.lost => match client.lease() {
-                    Ok(lease) => self.order(Order::Heartbeat(limits(lease))),
-                    Err(_) => self.lost(),
-                },
+                _ = heartbeats.tick() => self.beat(client),
             }
+        }
+        self.abandoned().await
+    }
+
+    fn beat(&mut self, client: &Client) {
+        match client.lease() {
+            Ok(lease) => self.lease = lease,
+            Err(lost) => {
+                // The session may know of a pause of the machine that boot time has missed.
+                if lost.why == Loss::Lease.to_string() {
+                    self.lease.ends = Duration::ZERO;
+                }
+                self.lost();
+            }
+        }
+        self.order(heartbeat(self.lease));
+        // Count no missed heartbeats before the command runs: starting it from a slow disk can take arbitrarily long.
+        let Some(group) = self.group else { return };
+        self.unanswered += 1;
+        if self.lost && self.lease.left().is_zero() {
+            // The watchdog does this too, unless it hangs.
+            let _ = kill_process_group(group, Signal::KILL);
+            self.killed = true;
+        }
+        let is_ending = self.lost || self.silent || self.not_renewed;
+        if !is_ending && let Some(order) = self.caller.keep_in_step(group) {
+            self.order(order);
+        }
+    }
+
+    fn pass_on(&self, order: Order) {
+        self.order(order);
+        if let Order::Signal(Signal::HUP | Signal::INT | Signal::QUIT | Signal::TERM) = order {
+            // The sender sees a process that runs, and cannot know that the command is stopped.
+            self.order(Order::Signal(Signal::CONT));
         }
     }
 
@@ -153,16 +182,18 @@ impl Supervised {
         self.order(Order::Lost);
     }
 
-    /// Says it without waiting: a watchdog that reads nothing is stopped or gone, and nothing said to
-    /// it would help.
     fn order(&self, order: Order) {
-        // Its end is seen by reading.
-        let _ = self.link.try_write(&order.message());
+        self.link.send(order.message());
     }
 
-    fn report(&mut self, report: Report) -> Result<Option<Verdict>, CommandError> {
+    fn report(&mut self, report: Report) -> Result<Option<CommandOutcome>, CommandError> {
         match report {
-            Report::Running(group) => self.group = Some(group),
+            Report::Running(group) => {
+                self.group = Some(group);
+                self.caller.report(report);
+            }
+            Report::Alive => self.unanswered = 0,
+            Report::Finished => self.finished = !self.killed,
             Report::NotStarted(errno) => {
                 self.reap();
                 return Err(CommandError::NotStarted {
@@ -170,16 +201,17 @@ impl Supervised {
                     source: io::Error::from_raw_os_error(errno),
                 });
             }
-            Report::Stopped(signal) => self.stopped(signal),
+            Report::Stopped(_) => self.caller.report(report),
             Report::Silence => self.silent = true,
             Report::NotRenewed => self.not_renewed = true,
             Report::Ended(ending) => {
                 self.reap();
                 return Ok(Some(match () {
-                    () if self.lost => Verdict::Lost,
-                    () if self.silent => Verdict::Silent,
-                    () if self.not_renewed => Verdict::NotRenewed,
-                    () => Verdict::Ended(ending),
+                    () if self.finished => CommandOutcome::Ended(ending),
+                    () if self.lost => CommandOutcome::Lost,
+                    () if self.silent => CommandOutcome::Silent,
+                    () if self.not_renewed => CommandOutcome::NotRenewed,
+                    () => CommandOutcome::Ended(ending),
                 }));
             }
         }
@@ -187,63 +219,27 @@ impl Supervised {
     }
 
     fn reap(&mut self) {
-        // It has said its last word and ends; that it did not would be no reason to fail.
+        // The watchdog exits after its last report. A failure to reap it is harmless.
         let _ = self.watchdog.wait();
     }
 
-    /// The command was stopped.
-    fn stopped(&mut self, signal: i32) {
-        if [Signal::TTIN, Signal::TTOU]
-            .map(Signal::as_raw)
-            .contains(&signal)
-        {
-            self.wants_terminal = true;
-            self.lend_terminal();
-        } else if signal == Signal::TSTP.as_raw() {
-            self.refuse_to_stop();
-            self.order(Order::Signal(Signal::CONT));
-        }
-        // Whoever sends SIGSTOP means it.
-    }
-
-    /// Where this process has not got the terminal either, the command stays stopped until it has.
-    fn lend_terminal(&mut self) {
-        if self.group.is_some_and(terminal::lend) {
-            self.wants_terminal = false;
-            self.order(Order::Signal(Signal::CONT));
-        }
-    }
-
-    /// A `dlm lock` that sleeps cannot keep its lock, and a command that sleeps keeps everybody waiting.
-    fn refuse_to_stop(&self) {
-        eprintln!("dlm: a command that holds a lock is not suspended; it goes on");
-    }
-
-    /// This process got a signal.
-    fn signal(&mut self, signal: Signal) {
-        match signal {
-            Signal::TSTP => self.refuse_to_stop(),
-            Signal::CONT if self.wants_terminal => self.lend_terminal(),
-            Signal::CONT => {}
-            signal => self.order(Order::Signal(signal)),
-        }
-    }
-
-    /// The watchdog is gone, and without one the command may not run on.
-    async fn abandoned(mut self, client: &Client) -> Result<Verdict, CommandError> {
-        self.reap();
+    /// Kills the command, which must not outlive a dead or hung watchdog.
+    async fn abandoned(mut self) -> Result<CommandOutcome, CommandError> {
+        let _ = self.watchdog.kill();
         if let Some(group) = self.group {
-            // Nobody is left where these fail. A number that was let go comes back only after all
-            // others, so that it is nobody else's so soon.
+            // These fail only if the group is empty. The kernel reuses an ID only after all others, so no other group
+            // can have it yet.
             let _ = kill_process_group(group, Signal::TERM);
-            let left = client.lease().map_or(Duration::ZERO, |lease| lease.left());
-            sleep(left.min(watch::TERM_TO_KILL)).await;
+            let _ = kill_process_group(group, Signal::CONT);
+            sleep(self.lease.left().min(watch::TERM_TO_KILL)).await;
             let _ = kill_process_group(group, Signal::KILL);
+            terminal::hand_over(group, self.caller.job);
         }
+        let _ = self.watchdog.try_wait();
         Err(CommandError::WatchdogDied)
     }
 }
 
-fn limits(lease: Lease) -> Limits {
-    watch::limits(lease.ends, lease.whole)
+fn heartbeat(lease: Lease) -> Order {
+    Order::Heartbeat(watch::limits(lease.ends, lease.whole))
 }

@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use dlm_client::Servers;
-use dlm_client::nodes::{
+use dlm_admin::nodes::{
     FoundNode, NodeHandle, NodeStatus, QuotaLimits, STORE_DELAY_US_MAX, StoreFailure, StoreFault,
     find, only_volume,
 };
-use dlm_client::workload::bytes;
+use dlm_admin::rights::{self, Right};
+use dlm_locks::Servers;
+use glockwork_workload::bytes;
 use serde::Serialize;
 
 use crate::error::CommandError;
@@ -105,12 +106,12 @@ fn delay(text: &str) -> Result<Duration, String> {
     Ok(delay)
 }
 
-/// What there is of a node.
+/// One node in the output of `dlm node list`.
 #[derive(Debug, Serialize)]
 struct Listed {
     #[serde(flatten)]
     found: FoundNode,
-    /// `None`: it did not answer.
+    /// `None` if the node did not answer.
     status: Option<Status>,
 }
 
@@ -166,15 +167,31 @@ impl From<NodeStatus> for Status {
     }
 }
 
-pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<(), CommandError> {
+/// Finds the nodes of the volume, if we have the right that the command needs there.
+async fn nodes(
+    servers: &Servers,
+    arguments: &NodeArguments,
+) -> Result<Vec<FoundNode>, CommandError> {
+    let right = match arguments.command {
+        NodeCommand::List { .. } | NodeCommand::Glocks { .. } | NodeCommand::Quotas { .. } => {
+            Right::Look
+        }
+        _ => Right::Orders,
+    };
     let lockspace = match &arguments.lockspace {
         Some(lockspace) => lockspace.clone(),
         None => {
+            rights::require(servers, right, "").await?;
             let only = only_volume(servers).await?;
             only.map_err(|why| CommandError::SeveralVolumes { why })?
         }
     };
-    let found = find(servers, &lockspace).await?;
+    rights::require(servers, right, &lockspace).await?;
+    Ok(find(servers, &lockspace).await?)
+}
+
+pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<(), CommandError> {
+    let found = nodes(servers, arguments).await?;
     let said = match &arguments.command {
         NodeCommand::List { json } => {
             let nodes = listed(servers, found).await?;
@@ -250,7 +267,7 @@ fn handle(servers: &Servers, found: &[FoundNode], name: &str) -> Result<NodeHand
     Ok(NodeHandle::new(&node.name, &node.address, servers.tls())?)
 }
 
-/// All of them, asked at once.
+/// Fetches the status of all nodes concurrently.
 async fn listed(servers: &Servers, found: Vec<FoundNode>) -> Result<Vec<Listed>, CommandError> {
     let mut asking = Vec::new();
     for node in found {
@@ -262,7 +279,7 @@ async fn listed(servers: &Servers, found: Vec<FoundNode>) -> Result<Vec<Listed>,
         let status = match status.await.expect("it does not panic") {
             Ok(status) => Some(status.into()),
             Err(error) => {
-                eprintln!("dlm: {error}");
+                crate::warning::say(&error);
                 None
             }
         };

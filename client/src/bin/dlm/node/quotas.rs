@@ -1,9 +1,9 @@
-//! What users and groups may have on a volume.
+//! User and group quotas on a volume.
 
 use std::collections::BTreeMap;
 
 use clap::Args;
-use dlm_client::nodes::{Quota, QuotaOwner};
+use dlm_admin::nodes::{Quota, QuotaOwner};
 use serde::Serialize;
 
 use crate::output;
@@ -29,7 +29,7 @@ impl Owner {
     }
 }
 
-/// A quota, as JSON has it.
+/// A quota in the output of `--json`.
 #[derive(Debug, Serialize)]
 struct ListedQuota {
     of: &'static str,
@@ -55,7 +55,7 @@ impl ListedQuota {
     }
 }
 
-/// All of them, as a table or as JSON.
+/// Formats the quotas as a table or as JSON.
 pub(super) fn listed(quotas: &[Quota], json: bool) -> String {
     let quotas: Vec<ListedQuota> = quotas.iter().map(ListedQuota::new).collect();
     if json {

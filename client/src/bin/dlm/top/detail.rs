@@ -1,19 +1,21 @@
-//! One resource by itself: its queues, and where its time went.
+//! The detail view of one resource: its queues, and the time that it spent in each state.
 
-use dlm_client::Mode;
-use dlm_client::graph::{Lock, Object, time};
-use dlm_client::inspect::Queue;
+use dlm_admin::graph::{Lock, Object, time};
+use dlm_admin::inspect::Queue;
+use dlm_locks::Mode;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
-use ratatui::style::{Color, Style};
+use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Widget};
 
-use super::draw::{FAINT, TITLE};
 use super::model::Model;
 use super::spent::Shares;
 
-/// How wide the bar of a whole is.
+pub(super) const TITLE: Style = Style::new().fg(Color::Cyan).add_modifier(Modifier::BOLD);
+pub(super) const FAINT: Style = Style::new().fg(Color::DarkGray);
+
+/// The width of a bar at 100 %.
 const BAR: usize = 40;
 
 pub(super) fn draw(model: &Model, object: &Object, now_us: u64, area: Rect, to: &mut Buffer) {
@@ -34,12 +36,18 @@ pub(super) fn draw(model: &Model, object: &Object, now_us: u64, area: Rect, to: 
             lines.push(Line::styled("Its queues", TITLE));
             locks.for_each(|lock| queued(object, lock, &mut lines));
         }
-        _ => lines.push(Line::styled("Nobody has a lock on it.", FAINT)),
+        _ => {
+            let why = model.left_out.complaint();
+            lines.push(Line::styled(
+                why.unwrap_or("Nobody has a lock on it."),
+                FAINT,
+            ));
+        }
     }
     Paragraph::new(lines).render(area, to);
 }
 
-/// A bar for each mode, for nobody, and for whoever waited.
+/// Adds bars for the time held in each mode, the time free, and the time with waiters.
 fn spent(object: &Object, shares: &Shares, lines: &mut Vec<Line<'static>>) {
     let looked = time(shares.looked_us);
     let title = format!("Where its time went, in the {looked} that it was looked at");
@@ -64,7 +72,7 @@ fn spent(object: &Object, shares: &Shares, lines: &mut Vec<Line<'static>>) {
 
 fn bar(what: &str, share: f64, color: Color) -> Line<'static> {
     let full = (share * BAR as f64).round() as usize;
-    // What there is can be seen.
+    // Any share above zero gets at least one cell.
     let full = full.max(usize::from(share > 0.0)).min(BAR);
     let percent = share * 100.0;
     Line::from(vec![
@@ -75,7 +83,7 @@ fn bar(what: &str, share: f64, color: Color) -> Line<'static> {
     ])
 }
 
-/// A lock, and the tasks behind it.
+/// Adds lines for a lock and its tasks.
 fn queued(object: &Object, lock: &Lock, lines: &mut Vec<Line<'static>>) {
     let word = |mode: Option<Mode>| mode.map(|mode| object.mode(mode)).unwrap_or_default();
     let (granted, requested) = (word(lock.granted), word(lock.requested));

@@ -1,31 +1,28 @@
-//! The screen, drawn into a buffer: deadlocks on top, then what happens most, who waits longest, and what nodes
-//! cache.
+//! Draws the screen into a buffer: deadlocks on top, then the hottest resources, the longest waiters, and the nodes'
+//! caches.
 
-use dlm_client::graph::{Cycle, time};
+use dlm_admin::graph::{Cycle, time};
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Table, Widget};
 
-use super::detail;
-use super::model::Model;
+use super::detail::{self, FAINT, TITLE};
+use super::model::{List, Model, Sort};
 use super::nodes::NodeRow;
-use super::view::{List, Sort};
 use crate::caches::percent;
 
 const RED: Style = Style::new().fg(Color::Red);
 const BAD: Style = RED.add_modifier(Modifier::BOLD);
 const WARNING: Style = Style::new().fg(Color::Yellow);
-pub(super) const TITLE: Style = Style::new().fg(Color::Cyan).add_modifier(Modifier::BOLD);
-pub(super) const FAINT: Style = Style::new().fg(Color::DarkGray);
 const SELECTED: Style = Style::new().add_modifier(Modifier::REVERSED);
 const SORTED: Style = Style::new().add_modifier(Modifier::BOLD.union(Modifier::UNDERLINED));
 
-/// The most complaints that are shown; there are more lines to spend on what goes on.
+/// The most warnings shown, to leave room for the lists.
 const COMPLAINTS_MAX: usize = 3;
 
-/// All of it, at a moment.
+/// Draws the whole screen.
 pub(super) fn screen(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
     let complaints = model.complaints();
     let cycles = model.cycles();
@@ -49,6 +46,17 @@ pub(super) fn screen(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
         None => draw_lists(model, now_us, middle, to),
     }
     help_line(model).render(help, to);
+    // A zero-width character shares the cell of the character before it.
+    for cell in &mut to.content {
+        if dlm_core::visible(cell.symbol()) != cell.symbol() {
+            cell.set_char(char::REPLACEMENT_CHARACTER);
+        }
+    }
+}
+
+/// Makes a cell from a client-chosen name, escaping invisible characters.
+fn named(name: &impl ToString) -> Cell<'static> {
+    Cell::from(dlm_core::visible(&name.to_string()).into_owned())
 }
 
 fn draw_lists(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
@@ -90,12 +98,12 @@ fn draw_cycles(cycles: &[Cycle], area: Rect, to: &mut Buffer) {
     Paragraph::new(lines).render(area, to);
 }
 
-/// The rows from which on to show, so that the selected one is among as many as there is room for.
+/// Returns the scroll offset that keeps the selected row visible.
 const fn first_shown(selected: usize, room: usize) -> usize {
     (selected + 1).saturating_sub(room)
 }
 
-/// A title over a table, whose selected row is in reverse where the keys go to it.
+/// Draws a title and a table. If the table has the focus, its selected row is in reverse video.
 fn draw_table(
     (title, heads): (Line<'_>, Row<'_>),
     (rows, widths): (Vec<Row<'_>>, &[Constraint]),
@@ -152,7 +160,7 @@ fn draw_hot(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
             number(rates.waits),
             number(rates.callbacks),
             number(rates.demotions),
-            Cell::from(object.to_string()),
+            named(&object),
         ])
     });
     let selected = (model.view.list == List::Hot).then(|| model.selected_row(now_us, List::Hot));
@@ -178,10 +186,10 @@ fn draw_waiters(model: &Model, now_us: u64, area: Rect, to: &mut Buffer) {
         let behind = format!("{} ({}){more}", one.behind, one.object.mode(one.holds));
         let row = Row::new([
             Cell::from(Line::from(time(one.waited_us)).right_aligned()),
-            Cell::from(one.task.to_string()),
+            named(&one.task),
             Cell::from(one.object.mode(one.wants)),
-            Cell::from(one.object.to_string()),
-            Cell::from(behind),
+            named(&one.object),
+            named(&behind),
         ]);
         if one.in_cycle { row.style(RED) } else { row }
     });
@@ -218,7 +226,7 @@ fn draw_nodes(nodes: &[NodeRow], area: Rect, to: &mut Buffer) {
             return Row::new([format!("{} did not answer", node.name)]).style(WARNING);
         }
         Row::new([
-            Cell::from(node.name.clone()),
+            named(&node.name),
             Cell::from(Line::from(node.glocks.to_string()).right_aligned()),
             rate(node.requests),
             Cell::from(Line::from(percent(node.hits)).right_aligned()),
@@ -232,7 +240,7 @@ fn draw_nodes(nodes: &[NodeRow], area: Rect, to: &mut Buffer) {
     draw_table((title, heads), (rows.collect(), &widths), None, (area, to));
 }
 
-/// A rate: with a digit after the point where it is small, and faint where it is nothing.
+/// Formats a rate: with one decimal below 10, and faint if it is zero.
 fn number(rate: f64) -> Cell<'static> {
     let (text, style) = match rate {
         0.0 => ("0".to_owned(), FAINT),

@@ -1,11 +1,11 @@
-//! What servers say, for the tests.
+//! Sample server replies for tests.
 
-use dlm_client::events::{Event, EventKind};
-use dlm_client::graph::{Edge, GraphSnapshot, Holder, Lock, Object, Resource, Task};
-use dlm_client::inspect::{
+use dlm_admin::events::{Event, EventKind};
+use dlm_admin::graph::{Edge, GraphSnapshot, Holder, Lock, Object, Resource, Task};
+use dlm_admin::inspect::{
     Cache, Caches, Coverage, Heard, News, Queue, SLOTS, ServerStatus, SessionStatus,
 };
-use dlm_client::{GlockName, Mode, Role};
+use dlm_locks::{GlockName, Mode, Role};
 
 use super::model::{Feed, Looked};
 
@@ -25,13 +25,13 @@ pub(super) fn event(kind: EventKind, session: u64, number: u64) -> Event {
         kind,
         lockspace: "volume".into(),
         name: inode(number).name,
-        session: dlm_client::SessionId(session),
+        session: dlm_locks::SessionId(session),
         session_name: format!("node{session}"),
-        lock: dlm_client::LockId(number),
-        owner: dlm_client::Owner(0),
+        lock: dlm_locks::LockId(number),
+        owner: dlm_locks::Owner(0),
         had: None,
         mode: Some(Mode::Ex),
-        token: dlm_client::Token(1),
+        token: dlm_locks::Token(1),
         waited_us: None,
         held_us: None,
         status: None,
@@ -83,7 +83,8 @@ fn edge(waiter: u64, holder: u64, number: u64) -> Edge {
     }
 }
 
-/// Two nodes that each do direct I/O into a mapping of the other's file, and a third that waits for one of them.
+/// Builds the graph of two nodes that each do direct I/O into a mapping of the other's file, and a third that waits for
+/// one of them.
 pub(super) fn deadlock() -> GraphSnapshot {
     let holder = Holder {
         task: "task0".into(),
@@ -128,7 +129,7 @@ pub(super) fn whole() -> Coverage {
     }
 }
 
-/// What is answered when that is so.
+/// Builds a poll result that contains `graph`.
 pub(super) fn looked(graph: GraphSnapshot, requests: u64) -> Feed {
     let cache = |session: u64| Cache {
         session,
@@ -148,6 +149,7 @@ pub(super) fn looked(graph: GraphSnapshot, requests: u64) -> Feed {
     };
     Feed::Looked(Box::new(Looked {
         graph,
+        left_out: dlm_admin::graph::part::LeftOut::Nothing,
         caches: Caches {
             caches: [1, 2, 3].map(cache).into(),
             silent: Vec::new(),

@@ -1,22 +1,22 @@
-//! Asks and listens for the model: one task watches, another one asks every second.
+//! Feeds the model: one task watches events, and another polls every second.
 
 use std::time::Duration;
 
-use dlm_client::Servers;
-use dlm_client::inspect::{self, InspectError, WatchFilter};
+use dlm_admin::inspect::{self, InspectError, WatchFilter};
+use dlm_locks::Servers;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::model::{Feed, Looked};
 
-/// How long after an answer is asked again, and after a failure tried again.
+/// The pause between polls, and before a retry.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// What waits to be shown; who is slow to show it hears less often, and is told what was missed.
+/// The most queued updates. A slow display receives updates less often, with a notice of the events that it missed.
 const QUEUED_MAX: usize = 16;
 
-/// What the two tasks say. They end with it.
+/// The updates from both tasks. Dropping it stops them.
 pub(super) struct Feeds {
     feeds: mpsc::Receiver<Feed>,
     tasks: JoinSet<()>,
@@ -31,11 +31,11 @@ impl Feeds {
         Self { feeds, tasks }
     }
 
-    /// What comes next.
+    /// Waits for the next update.
     pub(super) async fn next(&mut self) -> Feed {
         tokio::select! {
             Some(feed) = self.feeds.recv() => feed,
-            // They end by themselves only where they are broken.
+            // The tasks end by themselves only because of a bug.
             Some(ended) = self.tasks.join_next() => match ended {
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 _ => std::future::pending().await,
@@ -44,7 +44,7 @@ impl Feeds {
         }
     }
 
-    /// What has come already.
+    /// Returns a queued update without waiting.
     pub(super) fn come(&mut self) -> Option<Feed> {
         self.feeds.try_recv().ok()
     }
@@ -56,7 +56,7 @@ async fn listen(servers: Servers, to: mpsc::Sender<Feed>) {
             Ok(mut watch) => loop {
                 let feed = match watch.next().await {
                     Ok(news) => Feed::News(news),
-                    // Asked again, it tries again.
+                    // The next call retries.
                     Err(error) => Feed::NotHeard(error.to_string()),
                 };
                 if to.send(feed).await.is_err() {
@@ -88,22 +88,29 @@ async fn ask(servers: Servers, to: mpsc::Sender<Feed>) {
 async fn look(servers: &Servers) -> Result<Looked, InspectError> {
     let cluster = async {
         match inspect::cluster(servers).await {
-            // A server of an earlier version, which is alone.
+            // An older, standalone server does not have this method.
             Err(InspectError::Unknown { .. }) => Ok(None),
             cluster => cluster.map(Some),
         }
     };
     let caches = async {
         match inspect::caches(servers).await {
-            // One that does not ask nodes for their counts.
+            // An older server does not collect the nodes' cache counters.
             Err(InspectError::Unknown { .. }) => Ok(inspect::Caches::default()),
             caches => caches,
         }
     };
-    let (graph, status) = (inspect::graph(servers), inspect::status(servers));
-    let (graph, caches, status, cluster) = tokio::try_join!(graph, caches, status, cluster)?;
+    let mut query = inspect::GraphQuery::default();
+    query.summary = true;
+    let (graph, status) = (
+        inspect::graph_part(servers, &query),
+        inspect::status(servers),
+    );
+    let ((graph, left_out), caches, status, cluster) =
+        tokio::try_join!(graph, caches, status, cluster)?;
     Ok(Looked {
         graph,
+        left_out,
         caches,
         status,
         cluster,

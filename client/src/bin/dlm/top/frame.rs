@@ -1,9 +1,10 @@
-//! A frame without a terminal: as plain text, or as a picture.
+//! Renders a frame without a terminal, as plain text or SVG.
 
 use std::fmt::Write;
 
 use ratatui::buffer::{Buffer, Cell};
 use ratatui::style::{Color, Modifier};
+use ratatui::text::Span;
 
 /// A character's size in a picture.
 const WIDE: usize = 8;
@@ -12,11 +13,11 @@ const HIGH: usize = 17;
 const BACKGROUND: &str = "#16181d";
 const FOREGROUND: &str = "#d5d8df";
 
-/// The lines, without the spaces at their ends, and without empty lines at the end.
+/// Renders plain text, without trailing spaces or trailing empty lines.
 pub(super) fn text(frame: &Buffer) -> String {
     let mut text = String::new();
     for line in lines(frame) {
-        let line: String = line.iter().map(Cell::symbol).collect();
+        let line = symbols(line);
         text.push_str(line.trim_end());
         text.push('\n');
     }
@@ -24,7 +25,7 @@ pub(super) fn text(frame: &Buffer) -> String {
     text + "\n"
 }
 
-/// An SVG document: text on a grid, with the colours that a terminal would show.
+/// Renders an SVG document: text on a grid, in the colours that a terminal would show.
 pub(super) fn svg(frame: &Buffer) -> String {
     let area = frame.area;
     let (columns, rows) = (usize::from(area.width), usize::from(area.height));
@@ -50,24 +51,35 @@ pub(super) fn svg(frame: &Buffer) -> String {
     svg
 }
 
+/// Joins the cells' text, without the blank cells that wide characters cover.
+fn symbols(cells: &[Cell]) -> String {
+    let (mut text, mut at) = (String::new(), 0);
+    while let Some(cell) = cells.get(at) {
+        text.push_str(cell.symbol());
+        at += Span::raw(cell.symbol()).width().max(1);
+    }
+    text
+}
+
 fn lines(frame: &Buffer) -> impl Iterator<Item = &[Cell]> {
     // No frame is less than a column wide.
     frame.content().chunks(usize::from(frame.area.width).max(1))
 }
 
-/// Foreground, background, whether it is bold, whether it is underlined.
+/// Returns a cell's style: foreground, background, bold, underlined.
 fn looks(cell: &Cell) -> (&'static str, &'static str, bool, bool) {
     let (front, back) = (color(cell.fg, FOREGROUND), color(cell.bg, BACKGROUND));
     let has = |modifier| cell.modifier.contains(modifier);
-    let (front, back) = match has(Modifier::REVERSED) {
-        true => (back, front),
-        false => (front, back),
+    let (front, back) = if has(Modifier::REVERSED) {
+        (back, front)
+    } else {
+        (front, back)
     };
     (front, back, has(Modifier::BOLD), has(Modifier::UNDERLINED))
 }
 
 fn draw((column, run): (usize, &[Cell]), row: usize, to: &mut String) {
-    let text: String = run.iter().map(Cell::symbol).collect();
+    let text = symbols(run);
     let (front, back, bold, underlined) = looks(&run[0]);
     let (x, y) = (8 + column * WIDE, 8 + row * HIGH);
     if back != BACKGROUND {
@@ -87,7 +99,7 @@ fn draw((column, run): (usize, &[Cell]), row: usize, to: &mut String) {
     } else {
         ""
     };
-    let (base, wide) = (y + 13, trimmed.chars().count() * WIDE);
+    let (base, wide) = (y + 13, Span::raw(trimmed).width() * WIDE);
     let text = trimmed
         .replace('&', "&amp;")
         .replace('<', "&lt;")

@@ -2,9 +2,9 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | `feed.rs` | asks and listens |
-//! | `model.rs`, `resources.rs`, `rates.rs`, `spent.rs`, `nodes.rs` | what is known: plain data, fed with what was heard and a clock |
-//! | `view.rs` | what of it is shown, and what the keys do |
+//! | `feed.rs` | polls the servers and follows their events |
+//! | `model.rs`, `resources.rs`, `rates.rs`, `spent.rs`, `nodes.rs` | the state, as plain data |
+//! | `keys.rs` | key handling |
 //! | `draw.rs`, `detail.rs` | the screen, drawn into a buffer |
 //! | `frame.rs` | a buffer as text and as a picture |
 
@@ -14,6 +14,7 @@ mod draw;
 mod examples;
 mod feed;
 mod frame;
+mod keys;
 mod model;
 mod nodes;
 mod rates;
@@ -21,7 +22,6 @@ mod resources;
 mod spent;
 #[cfg(test)]
 mod tests;
-mod view;
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -30,19 +30,20 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use crossterm::event::{Event, EventStream, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
-use dlm_client::{Servers, inspect};
+use dlm_admin::inspect;
+use dlm_locks::Servers;
 use ratatui::DefaultTerminal;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use tokio::time::{MissedTickBehavior, interval, timeout_at};
 use tokio_stream::StreamExt;
 
-use crate::ending::until_told;
 use crate::error::CommandError;
 use crate::output;
+use crate::signals::until_interrupted;
 use feed::Feeds;
+use keys::Key;
 use model::Model;
-use view::Key;
 
 #[derive(Debug, Args)]
 pub(crate) struct TopArguments {
@@ -85,7 +86,6 @@ enum Format {
     Svg,
 }
 
-/// Columns and rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Size {
     columns: u16,
@@ -100,10 +100,10 @@ fn size(text: &str) -> Result<Size, String> {
     Ok(Size { columns, rows })
 }
 
-/// How often the screen is drawn while nobody presses a key.
+/// The redraw interval while no key is pressed.
 const DRAWN_EVERY: Duration = Duration::from_millis(250);
 
-/// How long is looked before one frame is written, and how long at most until everybody has answered.
+/// `--once` collects data for `LOOK`, or for up to `ANSWERS_MAX` if replies are missing.
 const LOOK: Duration = Duration::from_secs(2);
 const ANSWERS_MAX: Duration = Duration::from_secs(10);
 
@@ -115,16 +115,16 @@ pub(crate) async fn run(
     if !arguments.once && !has_terminal {
         return Err(CommandError::NoTerminal);
     }
-    // That nobody is there is said before the screen is taken.
+    // Report an unreachable cluster before taking over the screen.
     inspect::status(servers).await?;
     if arguments.once {
         once(servers, arguments).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    until_told(show(servers)).await
+    until_interrupted(show(servers)).await
 }
 
-/// Microseconds since the program began to look; never zero, so that there is a moment before it.
+/// Microseconds since monitoring began. Never zero, so that an earlier time always exists.
 struct Clock(Instant);
 
 impl Clock {
@@ -138,9 +138,12 @@ async fn once(servers: &Servers, arguments: &TopArguments) -> Result<(), Command
     let mut model = Model::new(clock.now_us());
     let mut feeds = Feeds::begin(servers);
     let begun = tokio::time::Instant::now();
-    let until = |model: &Model| match model.is_complete() {
-        true => begun + LOOK,
-        false => begun + ANSWERS_MAX,
+    let until = |model: &Model| {
+        if model.is_complete() {
+            begun + LOOK
+        } else {
+            begun + ANSWERS_MAX
+        }
     };
     while let Ok(feed) = timeout_at(until(&model), feeds.next()).await {
         model.learn(clock.now_us(), feed);
@@ -156,12 +159,12 @@ async fn once(servers: &Servers, arguments: &TopArguments) -> Result<(), Command
     output::write(arguments.output.as_deref(), &rendered)
 }
 
-/// The terminal while the screen is ours. It is as before when this is dropped, and when anything panics.
+/// The terminal in full-screen mode. It is restored on drop and on any panic.
 struct Screen(DefaultTerminal);
 
 impl Screen {
     fn take() -> io::Result<Self> {
-        // Taking it in half is no taking.
+        // Undo a partial initialization.
         ratatui::try_init()
             .map(Self)
             .inspect_err(|_| ratatui::restore())

@@ -1,46 +1,92 @@
-//! What is shown: plain data, made of what servers and nodes say, by a clock that comes in as an argument.
+//! The state of `dlm top`: plain data from servers and nodes. The time is passed in as an argument.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use dlm_client::Mode;
-use dlm_client::graph::{Cycle, Edge, GraphSnapshot, Object, Resource, Task};
-use dlm_client::inspect::{Caches, ClusterStatus, Coverage, Heard, News, SLOTS, ServerStatus};
-use dlm_client::pattern::fits_object;
+use dlm_admin::graph::part::LeftOut;
+use dlm_admin::graph::{Cycle, Edge, GraphSnapshot, Object, Resource, Task};
+use dlm_admin::inspect::{Caches, ClusterStatus, Coverage, Heard, News, SLOTS, ServerStatus};
+use dlm_admin::pattern::fits_object;
+use dlm_locks::Mode;
 
 use super::nodes::{NodeRow, Nodes};
 use super::rates::Window;
 use super::resources::{Rates, Resources};
 use super::spent::Shares;
-use super::view::{Sort, View};
 
-/// The most deadlocks of the watch that are kept: more than a screen has room for.
+/// The limit on deadlocks kept from the event stream: more than fit on a screen.
 const CYCLES_MAX: usize = 64;
 
-/// What is learned from outside.
+/// An input from the servers.
 #[derive(Debug)]
 pub(super) enum Feed {
-    /// The watch says something.
+    /// An item of the event stream.
     News(News),
-    /// The watch hears nobody, and why.
+    /// The event stream failed for this reason.
     NotHeard(String),
-    /// Somebody was asked.
+    /// A poll succeeded.
     Looked(Box<Looked>),
-    /// Nobody answered, and why.
+    /// A poll failed for this reason.
     NotLooked(String),
 }
 
-/// The answers to what is asked every second.
+/// The results of the poll that runs every second.
 #[derive(Debug, Default)]
 pub(super) struct Looked {
     pub(super) graph: GraphSnapshot,
+    pub(super) left_out: LeftOut,
     pub(super) caches: Caches,
     pub(super) status: ServerStatus,
-    /// Not there where the server is older.
+    /// `None` if the server is too old to report it.
     pub(super) cluster: Option<ClusterStatus>,
 }
 
-/// All that is known, and what of it is to be shown.
+/// The sort key of the resource list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Sort {
+    #[default]
+    Grants,
+    Waits,
+    Callbacks,
+    Demotions,
+    Name,
+}
+
+/// The list that has the focus.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum List {
+    #[default]
+    Hot,
+    Waiters,
+}
+
+/// The user's choices of what to show.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct View {
+    pub(super) sort: Sort,
+    pub(super) list: List,
+    pub(super) filter: String,
+    /// While the user types a filter: the previous one, which Escape restores.
+    pub(super) before: Option<String>,
+    /// The selection is a resource and not a row number, because sorting moves the rows.
+    pub(super) hot: Option<Object>,
+    pub(super) waiter: Option<(Task, Object)>,
+    /// The resource in the detail view.
+    pub(super) detail: Option<Object>,
+    pub(super) ended: bool,
+}
+
+impl View {
+    pub(super) fn filter(&self) -> &str {
+        &self.filter
+    }
+
+    pub(super) const fn is_typing(&self) -> bool {
+        self.before.is_some()
+    }
+}
+
+/// The collected data and the user's view of it.
 #[derive(Debug)]
 pub(super) struct Model {
     begun_us: u64,
@@ -48,9 +94,10 @@ pub(super) struct Model {
     nodes: Nodes,
     events: Window,
     missed: u64,
-    /// The deadlocks that the watch told of.
+    /// The deadlocks from the event stream.
     told: Vec<Cycle>,
     graph: GraphSnapshot,
+    pub(super) left_out: LeftOut,
     has_looked: bool,
     status: ServerStatus,
     cluster: Option<ClusterStatus>,
@@ -60,14 +107,14 @@ pub(super) struct Model {
     pub(super) view: View,
 }
 
-/// Somebody who waits.
+/// A waiting task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Waiter {
     pub(super) task: Task,
     pub(super) object: Object,
     pub(super) wants: Mode,
     pub(super) waited_us: u64,
-    /// The first in the way, and how many more there are.
+    /// The first task that blocks it.
     pub(super) behind: Task,
     pub(super) holds: Mode,
     pub(super) more: usize,
@@ -84,6 +131,7 @@ impl Model {
             missed: 0,
             told: Vec::new(),
             graph: GraphSnapshot::default(),
+            left_out: LeftOut::Nothing,
             has_looked: false,
             status: ServerStatus::default(),
             cluster: None,
@@ -94,7 +142,7 @@ impl Model {
         }
     }
 
-    /// Something was learned.
+    /// Applies an input.
     pub(super) fn learn(&mut self, now_us: u64, feed: Feed) {
         match feed {
             Feed::News(News::Heard(heard)) => self.hear(now_us, heard),
@@ -128,7 +176,8 @@ impl Model {
 
     fn look(&mut self, now_us: u64, looked: Looked) {
         self.not_looked = None;
-        self.resources.see(now_us, &looked.graph);
+        self.left_out = looked.left_out;
+        self.resources.see(now_us, &looked.graph, looked.left_out);
         self.nodes.see(now_us, looked.caches);
         self.graph = looked.graph;
         self.status = looked.status;
@@ -136,12 +185,12 @@ impl Model {
         self.has_looked = true;
     }
 
-    /// Whether there is something to show of everything.
+    /// Returns whether every part of the screen has data.
     pub(super) const fn is_complete(&self) -> bool {
         self.has_looked && self.heard.is_some()
     }
 
-    /// The line at the top.
+    /// Returns the top line.
     pub(super) fn header(&self, now_us: u64) -> String {
         let count = |count: usize, what: &str| match count {
             1 => format!("1 {what}"),
@@ -173,7 +222,7 @@ impl Model {
         )
     }
 
-    /// What is not as it should be, a line each.
+    /// Returns the warnings, one per line.
     pub(super) fn complaints(&self) -> Vec<String> {
         let mut lines: Vec<String> = Vec::new();
         lines.extend(self.not_looked.clone());
@@ -184,6 +233,7 @@ impl Model {
                 lines.push(complaint);
             }
         }
+        lines.extend(self.left_out.complaint().map(str::to_owned));
         if !self.graph.silent.is_empty() {
             let silent = self.graph.silent.join(", ");
             lines.push(format!("did not report their tasks in time: {silent}"));
@@ -195,8 +245,8 @@ impl Model {
         lines
     }
 
-    /// The deadlocks: those of the last look, and those that the watch says are there. A look does not see one
-    /// whose nodes were too busy to report in time.
+    /// Returns the deadlocks from the last poll and from the event stream. A poll misses a deadlock if its nodes are
+    /// too busy to report in time.
     pub(super) fn cycles(&self) -> Vec<Cycle> {
         let mut cycles: Vec<Cycle> = self.graph.rings().collect();
         let seen = cycles.len();
@@ -208,7 +258,7 @@ impl Model {
         cycles
     }
 
-    /// Resources to which something happens, in the order that is asked for.
+    /// Returns the active resources in the chosen order.
     pub(super) fn hot(&self, now_us: u64) -> Vec<(Object, Rates)> {
         let rates = self.resources.rates(now_us);
         let busy = |rates: &Rates| *rates != Rates::default();
@@ -222,8 +272,7 @@ impl Model {
             .collect()
     }
 
-    /// Whoever waited when it was last looked, the longest first. That they wait still is not said: most waits
-    /// are over long before the next look.
+    /// Returns the waiters of the last poll, longest first. Most of these waits end long before the next poll.
     pub(super) fn waiters(&self) -> Vec<Waiter> {
         let mut waiters: BTreeMap<(&Task, &Object), Waiter> = BTreeMap::new();
         for (at, edge) in self.graph.edges.iter().enumerate() {
@@ -244,23 +293,23 @@ impl Model {
         waiters
     }
 
-    /// What nodes cache.
+    /// Returns the cache statistics of the nodes.
     pub(super) fn nodes(&self) -> Vec<NodeRow> {
         self.nodes.rows()
     }
 
-    /// A resource with its queues, as the last look had it.
+    /// Returns a resource and its queues as of the last poll.
     pub(super) fn resource(&self, object: &Object) -> Option<&Resource> {
         let mut resources = self.graph.resources.iter();
         resources.find(|resource| resource.object == *object)
     }
 
-    /// Where the time of a resource went.
+    /// Returns the share of time that a resource spent in each state.
     pub(super) fn shares(&self, object: &Object, now_us: u64) -> Option<Shares> {
         self.resources.shares(object, now_us)
     }
 
-    /// And how often something happens to it.
+    /// Returns a resource's event rates.
     pub(super) fn rates(&self, object: &Object, now_us: u64) -> Rates {
         let mut all = self.resources.rates(now_us);
         all.find(|(each, _)| *each == object)
@@ -268,7 +317,7 @@ impl Model {
             .unwrap_or_default()
     }
 
-    /// By the filter: a pattern, or any part of a name where it has neither star nor question mark.
+    /// Applies the filter: as a pattern if it has `*` or `?`, otherwise as a substring.
     fn is_wanted(&self, object: &Object) -> bool {
         let filter = self.view.filter();
         if filter.is_empty() {
@@ -294,7 +343,7 @@ fn waiter(edge: &Edge, in_cycle: bool) -> Waiter {
     }
 }
 
-/// The busiest first; where two are the same, by their names.
+/// Orders the busiest first, and ties by name.
 fn by(sort: Sort, a: &(&Object, Rates), b: &(&Object, Rates)) -> Ordering {
     let key = |rates: &Rates| match sort {
         Sort::Grants => rates.grants,

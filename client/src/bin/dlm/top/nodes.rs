@@ -1,10 +1,10 @@
-//! What nodes count of their glocks, a second.
+//! Per-second rates from the nodes' glock counters.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dlm_client::inspect::{Cache, Caches};
+use dlm_admin::inspect::{Cache, Caches};
 
-/// Looks that are kept: as far apart as the windows of other rates are long.
+/// The number of samples kept. They span the same time as the windows of the other rates.
 const LOOKS_MAX: usize = 6;
 
 /// A node's cache in the last few seconds.
@@ -12,17 +12,16 @@ const LOOKS_MAX: usize = 6;
 pub(super) struct NodeRow {
     pub(super) name: String,
     pub(super) glocks: u64,
-    /// Which part of what was asked for was there, 0 to 1: in the last few seconds, or where nothing was asked
-    /// for in these, since the node began.
+    /// The hit rate, 0 to 1, over the last few seconds, or since the node started if it had no recent requests.
     pub(super) hits: Option<f64>,
-    /// A second; none after one look.
+    /// Per second; `None` until there are two samples.
     pub(super) requests: Option<f64>,
     pub(super) demotions: Option<f64>,
     pub(super) callbacks: Option<f64>,
     pub(super) silent: bool,
 }
 
-/// The last looks.
+/// The latest samples.
 #[derive(Debug, Default)]
 pub(super) struct Nodes {
     looks: VecDeque<(u64, BTreeMap<u64, Cache>)>,
@@ -30,7 +29,7 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// One more look.
+    /// Adds a sample.
     pub(super) fn see(&mut self, now_us: u64, all: Caches) {
         let mut nodes: BTreeMap<u64, Cache> = BTreeMap::new();
         for one in all.caches {
@@ -53,7 +52,7 @@ impl Nodes {
         }
     }
 
-    /// A row for each node, by the sessions' numbers; the silent ones last.
+    /// Returns a row for each node, ordered by session id. Nodes that did not reply come last.
     pub(super) fn rows(&self) -> Vec<NodeRow> {
         let Some((now_us, newest)) = self.looks.back() else {
             return Vec::new();
@@ -76,7 +75,7 @@ fn row(now_us: u64, now: &Cache, before: Option<(u64, &Cache)>) -> NodeRow {
     let since = |of: fn(&Cache) -> u64| {
         let (at_us, before) = before?;
         let seconds = (now_us - at_us) as f64 / 1e6;
-        // A process that began anew counts from zero.
+        // A restarted process counts from zero.
         Some(of(now).saturating_sub(of(before)) as f64 / seconds)
     };
     let requests = since(|cache| cache.requests);
@@ -97,7 +96,7 @@ fn row(now_us: u64, now: &Cache, before: Option<(u64, &Cache)>) -> NodeRow {
 
 #[cfg(test)]
 mod tests {
-    use dlm_client::inspect::SilentSession;
+    use dlm_admin::inspect::SilentSession;
 
     use super::*;
 
@@ -136,7 +135,7 @@ mod tests {
             (rows[0].demotions, rows[0].callbacks),
             (Some(10.0), Some(5.0))
         );
-        // One that began anew, and one that asks for nothing.
+        // The node restarts, then makes no requests.
         nodes.see(4_000_000, caches(10, 5));
         assert_eq!(nodes.rows()[0].requests, Some(0.0));
         for second in 5..20 {

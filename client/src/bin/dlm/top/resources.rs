@@ -1,39 +1,38 @@
-//! What is known of each resource to which something happened of late, or that somebody waits for.
+//! Statistics for each resource that has waiters or recent events.
 
 use std::collections::BTreeMap;
 
-use dlm_client::events::{Event, EventKind, object};
-use dlm_client::graph::{GraphSnapshot, Object};
+use dlm_admin::events::{Event, EventKind, object};
+use dlm_admin::graph::part::LeftOut;
+use dlm_admin::graph::{GraphSnapshot, Object};
 
 use super::rates::Window;
 use super::spent::{Shares, Spent};
 
-/// The most resources that are followed. Where more come, those to which nothing happened for longest are
-/// forgotten, half of them at once.
+/// The maximum number of tracked resources. On overflow, the least recently active half is dropped.
 pub(super) const RESOURCES_MAX: usize = 4096;
 
-/// How often a second something happens.
+/// Events per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Rates {
-    /// Locks granted, and modes.
+    /// Granted requests and conversions.
     pub(super) grants: f64,
     /// Requests and conversions that had to wait.
     pub(super) waits: f64,
-    /// Holders told that somebody wants what they have.
+    /// Blocking callbacks.
     pub(super) callbacks: f64,
-    /// Modes given up for weaker ones.
+    /// Conversions to a weaker mode.
     pub(super) demotions: f64,
 }
 
-/// All of them.
 #[derive(Debug)]
 pub(super) struct Resources {
     since_us: u64,
-    all: BTreeMap<Object, Seen>,
+    all: BTreeMap<Object, ResourceActivity>,
 }
 
 #[derive(Debug)]
-struct Seen {
+struct ResourceActivity {
     grants: Window,
     waits: Window,
     callbacks: Window,
@@ -50,7 +49,7 @@ impl Resources {
         }
     }
 
-    /// Something happened then.
+    /// Records an event.
     pub(super) fn hear(&mut self, at_us: u64, event: &Event) {
         let Some(object) = object(event) else {
             return;
@@ -67,15 +66,15 @@ impl Resources {
         seen.spent.hear(at_us, event);
     }
 
-    /// How the locks stand.
-    pub(super) fn see(&mut self, now_us: u64, graph: &GraphSnapshot) {
+    /// Updates the lock states from a graph snapshot.
+    pub(super) fn see(&mut self, now_us: u64, graph: &GraphSnapshot, left_out: LeftOut) {
         let shown: BTreeMap<&Object, _> = graph
             .resources
             .iter()
             .map(|one| (&one.object, &one.locks[..]))
             .collect();
-        // What was not looked at may well be locked.
-        if graph.coverage.is_whole() {
+        // A resource that is missing from a partial graph may still be locked.
+        if graph.coverage.is_whole() && left_out == LeftOut::Nothing {
             for (object, seen) in &mut self.all {
                 let locks = shown.get(object).copied().unwrap_or_default();
                 seen.spent.see(now_us, locks);
@@ -88,11 +87,11 @@ impl Resources {
         }
     }
 
-    fn seen(&mut self, object: Object, now_us: u64) -> &mut Seen {
+    fn seen(&mut self, object: Object, now_us: u64) -> &mut ResourceActivity {
         if self.all.len() >= RESOURCES_MAX && !self.all.contains_key(&object) {
             self.forget_half();
         }
-        self.all.entry(object).or_insert_with(|| Seen {
+        self.all.entry(object).or_insert_with(|| ResourceActivity {
             grants: Window::default(),
             waits: Window::default(),
             callbacks: Window::default(),
@@ -109,7 +108,7 @@ impl Resources {
         self.all.retain(|_, seen| seen.last_us > median);
     }
 
-    /// Each with its rates.
+    /// Returns each resource with its rates.
     pub(super) fn rates(&self, now_us: u64) -> impl Iterator<Item = (&Object, Rates)> {
         self.all.iter().map(move |(object, seen)| {
             let rate = |window: &Window| window.rate(now_us, self.since_us);
@@ -123,7 +122,7 @@ impl Resources {
         })
     }
 
-    /// Where the time of one went.
+    /// Returns a resource's time breakdown.
     pub(super) fn shares(&self, object: &Object, now_us: u64) -> Option<Shares> {
         Some(self.all.get(object)?.spent.shares(now_us))
     }
@@ -144,7 +143,7 @@ mod tests {
         assert!(resources.all.len() <= RESOURCES_MAX);
         let newest = object(&event(EventKind::Granted, 1, count - 1)).expect("a resource");
         assert!(resources.all.contains_key(&newest));
-        // Those of one moment are all forgotten, and not none.
+        // Eviction also makes room if all resources have the same timestamp.
         let mut resources = Resources::new(0);
         for number in 0..count {
             resources.hear(7, &event(EventKind::Granted, 1, number));

@@ -1,18 +1,18 @@
-//! Where a resource's time goes: in which mode it is held, and whether somebody waits for it. Put together of the
-//! events that are heard, and set right by each look at the graph: a lock that was there before has no event.
+//! A resource's time breakdown: how long it is held in each mode, and how long it has waiters. Built from events and
+//! corrected by each graph snapshot, because a lock that predates monitoring has no event.
 
 use std::collections::BTreeMap;
 
-use dlm_client::Mode;
-use dlm_client::events::{Event, EventKind};
-use dlm_client::graph;
+use dlm_admin::events::{Event, EventKind};
+use dlm_admin::graph;
+use dlm_locks::Mode;
 
-/// The most locks of one resource that are followed. Those beyond are as if they were not there.
+/// The maximum number of tracked locks per resource. Further locks are ignored.
 const LOCKS_MAX: usize = 256;
 
 const MODES: usize = Mode::ALL.len();
 
-/// What is known of a resource's time, by a clock in microseconds.
+/// A resource's accumulated times, in microseconds.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Spent {
     since_us: u64,
@@ -24,7 +24,7 @@ pub(super) struct Spent {
     waits: Waits,
 }
 
-/// How a lock stands.
+/// A lock's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Standing {
     mode: Option<Mode>,
@@ -39,22 +39,21 @@ pub(super) struct Waits {
     pub(super) longest_us: u64,
 }
 
-/// Parts of the time that the resource was looked at, each 0 to 1.
+/// Fractions of the time that the resource was observed, each 0 to 1.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Shares {
-    /// How long that was.
+    /// The length of the observation.
     pub(super) looked_us: u64,
-    /// While this was the strongest mode that anybody had.
+    /// The fraction during which each mode was the strongest one held.
     pub(super) held: Vec<(Mode, f64)>,
-    /// While nobody had it in any mode that excludes another.
+    /// The fraction with no lock held above NL.
     pub(super) free: f64,
-    /// While somebody waited for it, whoever held it.
+    /// The fraction with at least one waiter.
     pub(super) waited: f64,
     pub(super) waits: Waits,
 }
 
 impl Spent {
-    /// From now on.
     pub(super) fn new(now_us: u64) -> Self {
         Self {
             since_us: now_us,
@@ -63,7 +62,7 @@ impl Spent {
         }
     }
 
-    /// Something happened to it.
+    /// Records an event.
     pub(super) fn hear(&mut self, at_us: u64, event: &Event) {
         self.advance(at_us);
         let lock = (event.session.0, event.lock.0);
@@ -94,7 +93,7 @@ impl Spent {
         }
     }
 
-    /// How its locks stand, as the graph has it.
+    /// Replaces the lock states with those of a graph snapshot.
     pub(super) fn see(&mut self, now_us: u64, locks: &[graph::Lock]) {
         self.advance(now_us);
         self.locks.clear();
@@ -113,7 +112,7 @@ impl Spent {
         }
     }
 
-    /// The time until then was spent as the locks stood.
+    /// Charges the time up to `to_us` to the current lock states.
     fn advance(&mut self, to_us: u64) {
         let us = to_us.saturating_sub(self.at_us);
         self.at_us += us;
@@ -126,7 +125,7 @@ impl Spent {
         }
     }
 
-    /// Up to now.
+    /// Returns the breakdown up to `now_us`.
     pub(super) fn shares(&self, now_us: u64) -> Shares {
         let mut spent = self.clone();
         spent.advance(now_us);
@@ -148,7 +147,7 @@ impl Spent {
     }
 }
 
-/// In the order of the modes, the weakest first.
+/// Returns the mode's index, weakest first.
 fn place(mode: Mode) -> usize {
     let place = Mode::ALL.into_iter().position(|each| each == mode);
     place.expect("all modes are there")
@@ -170,7 +169,7 @@ mod tests {
             (10 * SECOND + tenths * SECOND / 10, event)
         };
         let story = [
-            // Free for a second, EX for four of which another one waits two, PR for three by two of them.
+            // Free for 1 s, EX for 4 s (2 s of them with a waiter), then PR for 3 s.
             at(EventKind::Granted, 1, (None, Some(Mode::Ex)), 10),
             at(EventKind::Waits, 2, (None, Some(Mode::Pr)), 30),
             at(EventKind::Callback, 1, (Some(Mode::Ex), Some(Mode::Pr)), 30),
@@ -205,7 +204,7 @@ mod tests {
         assert_eq!((shares.held, shares.waited), (vec![(Mode::Ex, 1.0)], 1.0));
         spent.see(SECOND, &[]);
         assert_eq!(spent.shares(2 * SECOND).free, 0.5);
-        // Null locks are in nobody's way.
+        // NL locks count as free.
         spent.see(2 * SECOND, &[lock(1, (Some(Mode::Nl), None))]);
         assert!(spent.shares(4 * SECOND).free > 0.7);
     }

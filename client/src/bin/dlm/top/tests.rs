@@ -1,21 +1,21 @@
 //! The model and its screen, without a terminal.
 
-use dlm_client::events::EventKind;
-use dlm_client::graph::{Cycle, GraphSnapshot};
-use dlm_client::inspect::{Heard, Missed, News};
+use dlm_admin::events::EventKind;
+use dlm_admin::graph::{Cycle, GraphSnapshot};
+use dlm_admin::inspect::{Heard, Missed, News};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::buffer::Buffer;
 use ratatui::style::Color;
 
 use super::examples::{deadlock, event, heard, inode, looked, whole};
-use super::model::{Feed, Model};
-use super::view::{Key, Sort};
+use super::keys::Key;
+use super::model::{Feed, Model, Sort};
 use super::{draw, frame};
 
 const SECOND: u64 = 1_000_000;
 
-/// A model that has looked for four seconds: resource 1 is granted most often, 2 is called back most often.
+/// Builds a model with four seconds of data: resource 1 has the most grants, resource 2 the most callbacks.
 fn model(graph: GraphSnapshot) -> (Model, u64) {
     let mut model = Model::new(SECOND);
     for second in 1..=4 {
@@ -82,7 +82,7 @@ fn a_deadlock_is_red_and_on_top() {
         "{text}"
     );
 
-    // When it is gone there is nothing red.
+    // Nothing is red once the deadlock is gone.
     let mut model = model;
     let graph = GraphSnapshot {
         coverage: whole(),
@@ -131,7 +131,7 @@ fn the_busiest_come_first_by_what_is_asked_for() {
     assert_eq!(names(&model, now)[0], "inode 0x1");
     let rates = model.rates(&inode(1), now);
     assert!((15.0..25.0).contains(&rates.grants), "{rates:?}");
-    // What nothing happens to is not hot.
+    // Idle resources are not hot.
     assert_eq!(names(&model, now + 60 * SECOND), [""; 0]);
 }
 

@@ -1,11 +1,12 @@
-//! What `dlm lock` and its watchdog say to each other: messages of 17 bytes, a letter and two numbers,
-//! over a pair of sockets that nobody else has. The first one carries the command's standard input,
-//! because the watchdog's own is the socket.
+//! The protocol between `dlm lock` and its watchdog: 17-byte messages (a letter and two numbers) over a private socket
+//! pair. The first message carries the command's standard input, because the watchdog's own is the socket. On a
+//! terminal, the front and keeper processes use the same protocol.
 
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use rustix::net::{
@@ -13,34 +14,38 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
 use rustix::process::{Pid, Signal};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The length of a message.
-pub(crate) const MESSAGE_BYTES: usize = 17;
+const MESSAGE_BYTES: usize = 17;
 
-/// A message as it is sent.
+/// An encoded message.
 pub(crate) type Message = [u8; MESSAGE_BYTES];
 
-/// What `dlm lock` says.
+/// A message from `dlm lock`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// I run, and know of no loss; when the lock would be lost if nothing more were heard of the cluster.
+    /// `dlm lock` is running and believes that it holds the lock. The limits apply unless the session is renewed.
     Heartbeat(Limits),
     /// The lock is lost.
     Lost,
     /// Pass this signal on to the command.
     Signal(Signal),
+    /// The job's shell is gone. The command's terminal access must fail, because no shell would resume it after a stop.
+    Orphaned,
+    /// From the front process: whether it suspends itself because the command is stopped.
+    Suspended(bool),
 }
 
-/// Until when the command may run, by a clock that goes on while the machine sleeps.
+/// The command's deadlines, on a clock that keeps running while the machine sleeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limits {
-    /// It is told to end then.
+    /// When to send TERM.
     pub(crate) term_at: Duration,
-    /// It is killed then.
+    /// When to send KILL.
     pub(crate) kill_at: Duration,
 }
 
-/// What the watchdog says.
+/// A message from the watchdog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Report {
     /// The command runs, and this is its process group.
@@ -53,6 +58,10 @@ pub(crate) enum Report {
     Silence,
     /// The session could not be renewed for too long, and the command is being ended.
     NotRenewed,
+    /// The answer to a heartbeat.
+    Alive,
+    /// The command exited before the watchdog began to terminate it.
+    Finished,
     /// The command has ended, and nothing of its group is left.
     Ended(Ending),
 }
@@ -66,6 +75,56 @@ pub(crate) enum Ending {
     Killed(i32),
 }
 
+impl Ending {
+    /// Returns the exit status that a shell would report.
+    pub(crate) fn exit_code(self) -> ExitCode {
+        let code = match self {
+            Self::Exited(status) => status,
+            Self::Killed(signal) => 128 + signal,
+        };
+        // A status has eight bits, and signals end at 64.
+        ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
+    }
+}
+
+/// One end of the socket pair, for a process that must never block on its peer.
+pub(crate) struct Link {
+    socket: tokio::net::UnixStream,
+    message: Message,
+    read: usize,
+}
+
+impl Link {
+    pub(crate) fn new(socket: UnixStream) -> io::Result<Self> {
+        socket.set_nonblocking(true)?;
+        Ok(Self {
+            socket: tokio::net::UnixStream::from_std(socket)?,
+            message: Message::default(),
+            read: 0,
+        })
+    }
+
+    /// Sends without waiting. A peer that lets the socket fill up is stopped or gone, which the receive path detects.
+    pub(crate) fn send(&self, message: Message) {
+        let _ = rustix::net::send(&self.socket, &message, SendFlags::NOSIGNAL);
+    }
+
+    /// Waits for a message; `None` if no more will come. Nothing is lost if the future is dropped.
+    pub(crate) async fn receive(&mut self) -> Option<Message> {
+        while self.read < MESSAGE_BYTES {
+            let count = self.socket.read(&mut self.message[self.read..]).await;
+            self.read += count.ok().filter(|&count| count > 0)?;
+        }
+        self.read = 0;
+        Some(self.message)
+    }
+
+    /// Shuts down the sending side, so that the peer reads end of file.
+    pub(crate) async fn finish(&mut self) {
+        let _ = self.socket.shutdown().await;
+    }
+}
+
 impl Order {
     pub(crate) fn message(self) -> Message {
         match self {
@@ -74,20 +133,19 @@ impl Order {
             }
             Self::Lost => message(b'l', [0; 2]),
             Self::Signal(signal) => number(b's', signal.as_raw()),
+            Self::Orphaned => number(b'o', 0),
+            Self::Suspended(suspended) => number(b'z', suspended.into()),
         }
     }
 
-    /// Waits for the next one.
-    ///
-    /// # Errors
-    /// What the socket says; its end is an error, too.
+    /// Waits for the next order. End of file is an error.
     pub(crate) fn receive(mut from: &UnixStream) -> io::Result<Self> {
         let mut message = Message::default();
         from.read_exact(&mut message)?;
         Self::parse(message).ok_or_else(unknown)
     }
 
-    fn parse(message: Message) -> Option<Self> {
+    pub(crate) fn parse(message: Message) -> Option<Self> {
         let (letter, numbers) = parts(message);
         match letter {
             b'h' => {
@@ -95,6 +153,8 @@ impl Order {
                 Some(Self::Heartbeat(Limits { term_at, kill_at }))
             }
             b'l' => Some(Self::Lost),
+            b'o' => Some(Self::Orphaned),
+            b'z' => Some(Self::Suspended(numbers[0] != 0)),
             b's' => Signal::from_named_raw(signed(numbers)?).map(Self::Signal),
             _ => None,
         }
@@ -102,22 +162,24 @@ impl Order {
 }
 
 impl Report {
-    /// # Errors
-    /// What the socket says.
     pub(crate) fn send(self, mut to: &UnixStream) -> io::Result<()> {
-        to.write_all(&match self {
+        to.write_all(&self.message())
+    }
+
+    pub(crate) fn message(self) -> Message {
+        match self {
             Self::Running(group) => number(b'r', group.as_raw_pid()),
             Self::NotStarted(errno) => number(b'n', errno),
             Self::Stopped(signal) => number(b't', signal),
             Self::Silence => number(b'q', 0),
             Self::NotRenewed => number(b'u', 0),
+            Self::Alive => number(b'a', 0),
+            Self::Finished => number(b'f', 0),
             Self::Ended(Ending::Exited(status)) => number(b'e', status),
             Self::Ended(Ending::Killed(signal)) => number(b'k', signal),
-        })
+        }
     }
 
-    /// # Errors
-    /// The message is none of ours.
     pub(crate) fn parse(message: Message) -> io::Result<Self> {
         let (letter, numbers) = parts(message);
         let number = signed(numbers).ok_or_else(unknown)?;
@@ -127,6 +189,8 @@ impl Report {
             b't' => Self::Stopped(number),
             b'q' => Self::Silence,
             b'u' => Self::NotRenewed,
+            b'a' => Self::Alive,
+            b'f' => Self::Finished,
             b'e' => Self::Ended(Ending::Exited(number)),
             b'k' => Self::Ended(Ending::Killed(number)),
             _ => return Err(unknown()),
@@ -143,7 +207,7 @@ fn message(letter: u8, numbers: [u64; 2]) -> Message {
     message
 }
 
-/// A message with one number that fits into the system's.
+/// Encodes a message with one `i32`.
 fn number(letter: u8, number: i32) -> Message {
     message(letter, [i64::from(number).cast_unsigned(), 0])
 }
@@ -171,16 +235,13 @@ fn unknown() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "a message that means nothing")
 }
 
-/// Gives the watchdog the command's standard input, with the first heartbeat.
-///
-/// # Errors
-/// What the socket says.
-pub(crate) fn send_stdin(to: &UnixStream, stdin: BorrowedFd<'_>, limits: Limits) -> io::Result<()> {
+/// Sends the command's standard input, with the first order.
+pub(crate) fn send_stdin(to: &UnixStream, stdin: BorrowedFd<'_>, order: Order) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     let descriptors = [stdin];
     assert!(control.push(SendAncillaryMessage::ScmRights(&descriptors)));
-    let message = Order::Heartbeat(limits).message();
+    let message = order.message();
     sendmsg(
         to,
         &[IoSlice::new(&message)],
@@ -190,11 +251,8 @@ pub(crate) fn send_stdin(to: &UnixStream, stdin: BorrowedFd<'_>, limits: Limits)
     Ok(())
 }
 
-/// Takes the command's standard input, and the first heartbeat.
-///
-/// # Errors
-/// What the socket says, or that either was not in the message.
-pub(crate) fn receive_stdin(from: &UnixStream) -> io::Result<(OwnedFd, Limits)> {
+/// Receives the command's standard input and the first order. Fails if either is missing.
+pub(crate) fn receive_stdin(from: &UnixStream) -> io::Result<(OwnedFd, Order)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut message = Message::default();
@@ -205,7 +263,7 @@ pub(crate) fn receive_stdin(from: &UnixStream) -> io::Result<(OwnedFd, Limits)> 
         _ => None,
     });
     match (descriptors, Order::parse(message)) {
-        (Some(stdin), Some(Order::Heartbeat(limits))) => Ok((stdin, limits)),
+        (Some(stdin), Some(order)) => Ok((stdin, order)),
         _ => Err(unknown()),
     }
 }
@@ -226,7 +284,13 @@ mod tests {
     fn what_is_sent_is_what_is_received() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let heartbeat = Order::Heartbeat(LIMITS);
-        for order in [heartbeat, Order::Lost, Order::Signal(Signal::TTIN)] {
+        for order in [
+            heartbeat,
+            Order::Lost,
+            Order::Orphaned,
+            Order::Suspended(true),
+            Order::Signal(Signal::TTIN),
+        ] {
             (&ours).write_all(&order.message()).unwrap();
             assert_eq!(Order::receive(&theirs).unwrap(), order);
         }
@@ -234,6 +298,8 @@ mod tests {
             Report::Running(Pid::from_raw(77_777).unwrap()),
             Report::NotStarted(2),
             Report::Stopped(19),
+            Report::Alive,
+            Report::Finished,
             Report::Silence,
             Report::NotRenewed,
             Report::Ended(Ending::Exited(255)),
@@ -261,9 +327,9 @@ mod tests {
     fn a_descriptor_goes_over_the_link() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let (reading, mut writing) = io::pipe().unwrap();
-        send_stdin(&ours, reading.as_fd(), LIMITS).unwrap();
-        let (received, limits) = receive_stdin(&theirs).unwrap();
-        assert_eq!(limits, LIMITS);
+        send_stdin(&ours, reading.as_fd(), Order::Heartbeat(LIMITS)).unwrap();
+        let (received, order) = receive_stdin(&theirs).unwrap();
+        assert_eq!(order, Order::Heartbeat(LIMITS));
         drop(reading);
         writing.write_all(b"over").unwrap();
         drop(writing);

@@ -1,20 +1,19 @@
-//! The process that ends a command when its lock is lost, whatever becomes of `dlm lock` itself.
+//! The process that terminates a command when its lock is lost, even if `dlm lock` itself is stopped or killed.
 //!
-//! `dlm lock` starts it, and it starts the command, as the first of a process group of its own. The two
-//! talk over a socket ([`link`]): heartbeats and orders one way, the command's state the other. What
-//! follows from them is decided in [`watch`]; here are only the threads that wait, and the system calls.
+//! `dlm lock` starts the watchdog, which starts the command as the leader of a new process group. A socket ([`link`])
+//! carries heartbeats and orders to the watchdog, and the command's state back. [`watch`] makes the decisions; this
+//! file has only the blocking threads and the system calls.
 //!
-//! It is the command's parent, so that the group's number stays the group's for as long as the command
-//! has not been waited for, and `dlm lock` can be stopped or killed without anything going unnoticed.
+//! The watchdog is the command's parent. So the group id cannot be reused until the watchdog reaps the command, and the
+//! watchdog misses no event if `dlm lock` is stopped or killed.
 
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
 
@@ -29,27 +28,26 @@ pub(crate) mod link;
 pub(crate) mod terminal;
 pub(crate) mod watch;
 
-/// How this process is called: a program started under this name is a watchdog and reads no command
-/// line of its own.
+/// Started under this name, the program runs as the watchdog and skips the normal command-line parsing.
 pub(crate) const NAME: &str = "dlm-watchdog";
 
-/// How often it looks whether a group that was told to end is gone.
+/// How often the watchdog checks whether a signalled group is gone.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What the threads have seen.
-enum Seen {
+/// An event from the `read` or `wait` thread.
+enum ThreadEvent {
     Order(Order),
     Closed,
     Stopped(i32),
     Ended(Ending),
 }
 
-/// The watchdog, from the first order to the end of the command. `arguments` are the process group of
-/// `dlm lock`, which gets the terminal back, and the command.
+/// Runs the watchdog until the command ends. `arguments` are the process group of `dlm lock`, which gets the terminal
+/// back, followed by the command.
 pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    // Started by its path it would have the program's name; it is only a help for people.
+    // Cosmetic: process listings would otherwise show the executable's name.
     let _ = rustix::thread::set_name(c"dlm-watchdog");
-    let group = arguments.next().and_then(|group| pid(&group));
+    let group = arguments.next().and_then(|group| terminal::pid(&group));
     let (Some(group), Some(program)) = (group, arguments.next()) else {
         eprintln!("{NAME}: this is a part of dlm lock, and not to be started by itself");
         return ExitCode::from(2);
@@ -65,16 +63,17 @@ pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
-fn pid(text: &OsString) -> Option<Pid> {
-    let number = str::from_utf8(text.as_bytes()).ok()?.parse().ok()?;
-    Pid::from_raw(number)
-}
-
 fn guard(mut command: Command, lender: Pid) -> io::Result<()> {
     let link = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let (stdin, limits) = link::receive_stdin(&link)?;
+    let (stdin, Order::Heartbeat(limits)) = link::receive_stdin(&link)? else {
+        return Err(io::ErrorKind::InvalidData.into());
+    };
+    let orders = link.try_clone()?;
+    // The command must not inherit this setting from the keeper.
+    terminal::allow_from_background(false);
     let started = command.stdin(stdin).process_group(0).spawn();
-    // It keeps the command's standard input open for as long as it lives.
+    terminal::allow_from_background(true);
+    // `command` would keep the child's standard input open.
     drop(command);
     let child = match started {
         Ok(child) => child,
@@ -84,14 +83,15 @@ fn guard(mut command: Command, lender: Pid) -> io::Result<()> {
         }
     };
     let group = Pid::from_child(&child);
-    // A `dlm lock` that is gone reads no reports, and its end is seen by the reading thread.
+    end_on_panic(group);
+    // If `dlm lock` is gone, the reading thread detects that.
     let _ = Report::Running(group).send(&link);
 
     let (sender, seen) = mpsc::channel();
-    let orders = link.try_clone()?;
-    let reading = sender.clone();
+    // Keep `sender` alive, so that `recv_timeout` still blocks after both threads have ended.
+    let (reading, waiting) = (sender.clone(), sender.clone());
     thread::spawn(move || read(&orders, &reading));
-    thread::spawn(move || wait(group, &sender));
+    thread::spawn(move || wait(group, &waiting));
     Guard {
         link,
         group,
@@ -103,25 +103,34 @@ fn guard(mut command: Command, lender: Pid) -> io::Result<()> {
     Ok(())
 }
 
-/// A clock that runs while the machine sleeps, as leases do.
+/// Makes a panic in any thread kill the command and exit, because the watchdog needs all its threads.
+fn end_on_panic(group: Pid) {
+    let say = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let _ = process::kill_process_group(group, Signal::KILL);
+        say(panic);
+        std::process::exit(1);
+    }));
+}
+
+/// Reads a clock that keeps running while the machine sleeps, as leases do.
 fn now() -> Duration {
     let now = clock_gettime(ClockId::Boottime);
     Duration::try_from(now).expect("time since the machine started")
 }
 
-fn read(link: &UnixStream, to: &Sender<Seen>) {
+fn read(link: &UnixStream, to: &Sender<ThreadEvent>) {
     while let Ok(order) = Order::receive(link) {
-        if to.send(Seen::Order(order)).is_err() {
+        if to.send(ThreadEvent::Order(order)).is_err() {
             return;
         }
     }
-    // Whoever would read it has ended.
-    let _ = to.send(Seen::Closed);
+    // This fails only if the main loop has ended.
+    let _ = to.send(ThreadEvent::Closed);
 }
 
-/// Sees the command stop and end. It is left unwaited for when it ends: until somebody waits for it, no
-/// other process and no other group gets its number.
-fn wait(command: Pid, to: &Sender<Seen>) {
+/// Reports when the command stops or ends. Does not reap it, so that its process and group id cannot be reused yet.
+fn wait(command: Pid, to: &Sender<ThreadEvent>) {
     let either = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
     loop {
         let status = match process::waitid(WaitId::Pid(command), either) {
@@ -133,13 +142,13 @@ fn wait(command: Pid, to: &Sender<Seen>) {
             let taken = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
             // It may have been continued or killed meanwhile.
             let _ = process::waitid(WaitId::Pid(command), taken);
-            Seen::Stopped(signal)
+            ThreadEvent::Stopped(signal)
         } else if let Some(status) = status.exit_status() {
-            Seen::Ended(Ending::Exited(status))
+            ThreadEvent::Ended(Ending::Exited(status))
         } else {
-            Seen::Ended(Ending::Killed(status.terminating_signal().unwrap_or(0)))
+            ThreadEvent::Ended(Ending::Killed(status.terminating_signal().unwrap_or(0)))
         };
-        let last = matches!(seen, Seen::Ended(_));
+        let last = matches!(seen, ThreadEvent::Ended(_));
         if to.send(seen).is_err() || last {
             return;
         }
@@ -156,30 +165,36 @@ struct Guard {
 }
 
 impl Guard {
-    fn run(mut self, seen: &Receiver<Seen>) {
+    fn run(mut self, seen: &Receiver<ThreadEvent>) {
         let mut actions = Vec::new();
         while !self.watch.is_over() {
-            // The channel counts without the time that the machine slept, so wait in short pieces.
-            let longest = if self.ending.is_some() {
+            // The channel's timeout excludes system sleep, so wait in short intervals.
+            let longest = if self.is_group_gone() {
+                Duration::ZERO
+            } else if self.ending.is_some() {
                 LOOK_INTERVAL
             } else {
                 watch::HEARTBEAT_INTERVAL
             };
             let left = self.watch.deadline().saturating_sub(now());
             let input = match seen.recv_timeout(left.min(longest)) {
-                Ok(Seen::Order(order)) => Input::Order(order),
-                Ok(Seen::Closed) => Input::Closed,
-                Ok(Seen::Stopped(signal)) => {
-                    self.report(Report::Stopped(signal));
-                    continue;
+                Ok(ThreadEvent::Order(order)) => {
+                    if let Order::Heartbeat(_) = order {
+                        self.report(Report::Alive);
+                    }
+                    Input::Order(order)
                 }
-                Ok(Seen::Ended(ending)) => {
+                Ok(ThreadEvent::Closed) => Input::Closed,
+                Ok(ThreadEvent::Stopped(signal)) => {
+                    self.report(Report::Stopped(signal));
+                    Input::Clock
+                }
+                Ok(ThreadEvent::Ended(ending)) => {
                     self.ending = Some(ending);
                     Input::CommandEnded
                 }
-                Err(RecvTimeoutError::Timeout) if self.is_group_gone() => Input::GroupGone,
-                Err(RecvTimeoutError::Timeout) => Input::Clock,
-                Err(RecvTimeoutError::Disconnected) => Input::Closed,
+                Err(_) if self.is_group_gone() => Input::GroupGone,
+                Err(_) => Input::Clock,
             };
             self.watch.step(now(), input, &mut actions);
             for action in actions.drain(..) {
@@ -195,28 +210,32 @@ impl Guard {
             Action::Signal(signal) => self.signal(signal),
             Action::ReportSilence => self.report(Report::Silence),
             Action::ReportNotRenewed => self.report(Report::NotRenewed),
+            Action::ReportFinished => self.report(Report::Finished),
+            Action::LeaveSession => {
+                // The leader of a group cannot begin a session, so this process joins the keeper's group first.
+                let _ = process::setpgid(None, process::getppid()).and_then(|()| process::setsid());
+            }
             Action::WaitForCommand => {
-                terminal::take_back(self.group, self.lender);
-                // Its status is known already; this lets its number go.
+                terminal::hand_over(self.group, self.lender);
+                // The status is already known. Reaping frees the process id.
                 let _ = process::waitpid(Some(self.group), process::WaitOptions::empty());
             }
         }
     }
 
     fn signal(&self, signal: Signal) {
-        // It fails only where nobody is left to hear it.
+        // This fails only if no process is left to signal.
         let _ = process::kill_process_group(self.group, signal);
     }
 
-    /// Whether nobody of the group is left, after the command itself was waited for. While somebody is
-    /// left the number is the group's. A number that was let go comes back only after all others, so it
-    /// is nobody else's within the time that this is asked for.
+    /// Returns whether the command was reaped and its group is empty. The id stays reserved while the group has a
+    /// member. A freed id is reused only after ids wrap around, which takes longer than this polling lasts.
     fn is_group_gone(&self) -> bool {
         self.ending.is_some() && process::test_kill_process_group(self.group) == Err(Errno::SRCH)
     }
 
     fn report(&self, report: Report) {
-        // Where nobody reads it any more, nobody needs it.
+        // If `dlm lock` is gone, the report is not needed.
         let _ = report.send(&self.link);
     }
 }

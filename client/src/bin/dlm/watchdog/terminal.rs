@@ -1,40 +1,71 @@
-//! Lending the terminal to the command.
+//! Handing the terminal from one process group to another.
 //!
-//! The command's process group is not the one that the shell has put in the foreground, so that the
-//! whole of it can be killed, and Ctrl-C reaches `dlm lock`, which passes it on. A command that reads
-//! the terminal is stopped by the kernel for it (SIGTTIN, SIGTTOU), and then gets the foreground, as a
-//! shell would give it; from then on Ctrl-C reaches it directly, and it only. A pager behind a pipe
-//! keeps what it needs, because a command that does not ask for the terminal does not get it.
+//! The command has a process group of its own, so that all of it can be killed at once. That group is not the one
+//! that the shell puts in the foreground, so the job lends it the terminal; `lock/front.rs` decides when.
 
+use std::ffi::OsString;
 use std::fs::File;
-use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 
-use rustix::process::{Pid, getpgrp, setpgid};
+use nix::sys::signal::{SIGTTOU, SigSet};
+use rustix::process::{Pid, getpgrp};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
-/// Gives `borrower` the foreground if this process's group has it. Gives whether it did.
-pub(crate) fn lend(borrower: Pid) -> bool {
-    let Ok(terminal) = controlling() else {
-        return false;
-    };
-    tcgetpgrp(&terminal) == Ok(getpgrp()) && tcsetpgrp(&terminal, borrower).is_ok()
+use crate::error::CommandError;
+use crate::warning;
+
+/// The first argument that makes this program run [`exec_in_foreground`].
+pub(crate) const IN_FOREGROUND: &str = "--dlm-lock-in-foreground";
+
+/// Returns the group in the foreground, or `None` if this process has no terminal (any more).
+pub(crate) fn foreground() -> Option<Pid> {
+    tcgetpgrp(controlling()?).ok()
 }
 
-/// Gives `lender` the foreground back if `borrower` has it. The borrower's number must still be its
-/// group's; nobody of it needs to run.
-pub(crate) fn take_back(borrower: Pid, lender: Pid) {
-    let Ok(terminal) = controlling() else {
-        return;
-    };
-    // Only the foreground may change the foreground without being stopped for it, so this process joins
-    // it for a moment. The command has ended, so what is in the group now is on its way out, too.
-    if tcgetpgrp(&terminal) == Ok(borrower) && setpgid(None, Some(borrower)).is_ok() {
-        // A lender that is gone leaves the terminal to its shell, which takes it.
-        let _ = tcsetpgrp(&terminal, lender);
-        let _ = setpgid(None, None);
-    }
+/// Puts `to` in the foreground if `from` is there, and returns whether it did. A caller in the background needs
+/// [`allow_from_background`].
+pub(crate) fn hand_over(from: Pid, to: Pid) -> bool {
+    controlling().is_some_and(|terminal| {
+        tcgetpgrp(&terminal) == Ok(from) && tcsetpgrp(&terminal, to).is_ok()
+    })
 }
 
-fn controlling() -> io::Result<File> {
-    File::options().read(true).write(true).open("/dev/tty")
+/// Sets whether this thread may write to the terminal and hand it over from the background without being stopped.
+/// Threads and processes that it starts inherit the setting.
+pub(crate) fn allow_from_background(allowed: bool) {
+    let stop = SigSet::from_iter([SIGTTOU]);
+    let changed = if allowed {
+        stop.thread_block()
+    } else {
+        stop.thread_unblock()
+    };
+    changed.expect("the set is valid");
+}
+
+/// Takes the terminal from the job's group, which is the first argument, and execs the command. Any other process could
+/// hand the terminal over only after the command has started, and perhaps has already checked for it.
+pub(crate) fn exec_in_foreground(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let job = arguments.next().and_then(|group| pid(&group));
+    let (Some(job), Some(program)) = (job, arguments.next()) else {
+        warning::say(format_args!("{IN_FOREGROUND} is for dlm lock's own use"));
+        return ExitCode::from(2);
+    };
+    allow_from_background(true);
+    hand_over(job, getpgrp());
+    allow_from_background(false);
+    let source = Command::new(&program).args(arguments).exec();
+    let program = program.to_string_lossy().into_owned();
+    warning::say(CommandError::NotStarted { program, source });
+    ExitCode::FAILURE
+}
+
+fn controlling() -> Option<File> {
+    File::open("/dev/tty").ok()
+}
+
+/// Parses a process group from an argument.
+pub(super) fn pid(text: &OsString) -> Option<Pid> {
+    let number = text.to_str()?.parse().ok()?;
+    Pid::from_raw(number)
 }

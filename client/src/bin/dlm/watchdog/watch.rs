@@ -1,19 +1,18 @@
-//! When the command is to end: a machine without clock or I/O.
+//! Decides when to terminate the command: a state machine without clock or I/O.
 //!
-//! The lock is the session's, which ends by its own clock before the cluster gives its locks to others: by a
-//! margin, half a second unless it was told otherwise. Every heartbeat says when that would be if nothing
-//! more were heard of the cluster, and [`Limits`] are what follows:
+//! The lock belongs to the session, which ends by its own clock a margin (half a second by default) before the cluster
+//! gives its locks away. Every heartbeat carries [`Limits`], derived from when the session will end unless it is
+//! renewed:
 //!
-//! - **KILL comes at the session's end, at the latest**, whatever happened to the network, to the servers, to
-//!   `dlm` or to this process meanwhile. The margin after it is for the system to do it.
-//! - TERM comes a quarter of a lease before ([`limits`]). By then some keepalives, each given the time that a
-//!   call may take, were not answered (a test counts); an outage of the servers that is over sooner is not
-//!   noticed.
-//! - A `dlm` that is stopped is silent: TERM comes after [`SILENCE_MAX`].
-//! - Where `dlm` was killed, or says that the lock is lost, TERM comes at once. The cluster keeps what a dead
-//!   session held for a lease, also where it was evicted, so the session's end bounds this, too.
+//! - **KILL is sent at the session's end at the latest**, whatever has happened to the network, the servers, `dlm` or
+//!   this process. The margin gives the kernel time to carry it out.
+//! - TERM is sent a quarter of a lease earlier ([`limits`]). By then several keepalives have timed out (a test counts
+//!   them). A shorter server outage does not affect the command.
+//! - If `dlm` is stopped, its heartbeats stop, and TERM is sent after [`SILENCE_MAX`].
+//! - If `dlm` is killed or reports the lock as lost, TERM is sent at once. The cluster keeps a dead session's locks for
+//!   a lease, even after an eviction, so the session's end is the deadline here too.
 //!
-//! After TERM a command has [`TERM_TO_KILL`], and never longer than to the session's end.
+//! After TERM the command has [`TERM_TO_KILL`] to exit, but never past the session's end.
 
 use std::time::Duration;
 
@@ -21,20 +20,19 @@ use rustix::process::Signal;
 
 use super::link::{Limits, Order};
 
-/// How often `dlm lock` says that it runs.
+/// How often `dlm lock` sends a heartbeat.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 
-/// How long it may say nothing before the command is ended: several heartbeats, so that a busy machine
-/// is not taken for a stopped process.
+/// The heartbeat timeout. It spans several heartbeats, so that a busy machine is not mistaken for a stopped process.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1300);
 
-/// How long a command has between TERM and KILL to leave things in order, at the most.
+/// The most time that a command gets to clean up between TERM and KILL.
 pub(crate) const TERM_TO_KILL: Duration = Duration::from_secs(2);
 
-/// Which part of a lease is left for that when the session cannot be renewed.
+/// If the session cannot be renewed, TERM is sent with `1 / TERM_PART` of the lease left.
 const TERM_PART: u32 = 4;
 
-/// What follows from the session's lease: when it ends if it is not renewed, and how long a whole one is.
+/// Computes the deadlines from the lease's expiry time (`ends`) and full length (`whole`).
 pub(crate) fn limits(ends: Duration, whole: Duration) -> Limits {
     Limits {
         term_at: ends.saturating_sub(whole / TERM_PART),
@@ -47,81 +45,86 @@ const _: () = assert!(
     "seven heartbeats may be late or lost"
 );
 
-/// What is known of a command and of the `dlm lock` that it belongs to.
+/// The watchdog's view of a command and its `dlm lock`.
 #[derive(Debug)]
 pub(crate) struct Watch {
-    /// The last heartbeat.
+    /// The time of the last heartbeat.
     heard: Duration,
-    /// What it said.
+    /// The deadlines in the last heartbeat.
     limits: Limits,
-    phase: Phase,
+    phase: Escalation,
     /// The command itself has ended; others of its group may be left.
     command_ended: bool,
+    /// A TERM for `dlm lock` was passed on.
+    term_passed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum Escalation {
     /// The lock is held, as far as is known.
     Guarding,
     /// TERM was sent.
     Ending { kill_at: Duration },
     /// KILL was sent.
     Killed,
-    /// Nobody is left.
+    /// The process group is empty.
     Gone,
 }
 
-/// What happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Input {
-    /// `dlm lock` said something.
+    /// A message from `dlm lock`.
     Order(Order),
     /// `dlm lock` is gone.
     Closed,
     /// The command has ended.
     CommandEnded,
-    /// Nobody is left of the command's group.
+    /// The command's process group is empty.
     GroupGone,
-    /// Nothing.
+    /// Time has passed.
     Clock,
 }
 
-/// What is to be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Send it to everyone in the command's group.
+    /// Signal the command's process group.
     Signal(Signal),
-    /// Tell `dlm lock` that it was silent for too long.
+    /// Report to `dlm lock` that its heartbeats timed out.
     ReportSilence,
-    /// Tell `dlm lock` that its session was not renewed for too long.
+    /// Report to `dlm lock` that its session was not renewed in time.
     ReportNotRenewed,
-    /// Wait for the command, which has ended.
+    /// Reap the command, which has ended.
     WaitForCommand,
+    /// Report to `dlm lock` that the command ended by itself.
+    ReportFinished,
+    /// Leave the terminal's session, which makes the command's group an orphaned one.
+    LeaveSession,
 }
 
 impl Watch {
-    /// The command has just been started.
+    /// Starts to watch a command that has just been spawned.
     pub(crate) const fn new(now: Duration, limits: Limits) -> Self {
         Self {
             heard: now,
             limits,
-            phase: Phase::Guarding,
+            phase: Escalation::Guarding,
             command_ended: false,
+            term_passed: false,
         }
     }
 
-    /// When [`Input::Clock`] does something.
+    /// Returns the next time at which [`Input::Clock`] has an effect.
     pub(crate) fn deadline(&self) -> Duration {
         match self.phase {
-            Phase::Guarding => self.limits.term_at.min(self.heard + SILENCE_MAX),
-            Phase::Ending { kill_at } => kill_at,
-            Phase::Killed | Phase::Gone => Duration::MAX,
+            Escalation::Guarding => self.limits.term_at.min(self.heard + SILENCE_MAX),
+            Escalation::Ending { kill_at } => kill_at,
+            Escalation::Killed | Escalation::Gone => Duration::MAX,
         }
     }
 
-    /// Whether the command has ended, and whatever was left of its group is gone or has been killed.
+    /// Returns whether the command has ended and the rest of its group is gone or has been killed.
     pub(crate) fn is_over(&self) -> bool {
-        self.command_ended && matches!(self.phase, Phase::Killed | Phase::Gone)
+        self.command_ended && matches!(self.phase, Escalation::Killed | Escalation::Gone)
     }
 
     pub(crate) fn step(&mut self, now: Duration, input: Input, actions: &mut Vec<Action>) {
@@ -131,21 +134,31 @@ impl Watch {
                 self.limits = limits;
             }
             Input::Order(Order::Signal(signal)) => {
+                self.term_passed |= signal == Signal::TERM;
                 if !self.command_ended {
                     actions.push(Action::Signal(signal));
                 }
             }
+            Input::Order(Order::Orphaned) => {
+                actions.extend([Action::LeaveSession, Action::Signal(Signal::CONT)]);
+            }
+            Input::Order(Order::Suspended(_)) => {}
+            // The grace period is over: `dlm lock` may have been killed by the watchdog of an expired outer lock.
+            Input::Closed if self.term_passed => self.phase = Escalation::Ending { kill_at: now },
             Input::Order(Order::Lost) | Input::Closed => self.end(now, actions),
             Input::CommandEnded => {
-                // What it left behind in its group would run on without the lock.
+                if self.phase == Escalation::Guarding {
+                    actions.push(Action::ReportFinished);
+                }
+                // Other processes of its group would keep running without the lock.
                 self.command_ended = true;
                 self.end(now, actions);
                 actions.push(Action::WaitForCommand);
             }
-            Input::GroupGone => self.phase = Phase::Gone,
+            Input::GroupGone => self.phase = Escalation::Gone,
             Input::Clock => {}
         }
-        if self.phase == Phase::Guarding && now >= self.deadline() {
+        if self.phase == Escalation::Guarding && now >= self.deadline() {
             actions.push(if now >= self.heard + SILENCE_MAX {
                 Action::ReportSilence
             } else {
@@ -153,20 +166,20 @@ impl Watch {
             });
             self.end(now, actions);
         }
-        // After a sleep of the machine that may be in the same step.
-        if matches!(self.phase, Phase::Ending { kill_at } if now >= kill_at) {
+        // After system sleep, TERM and KILL may be due in the same step.
+        if matches!(self.phase, Escalation::Ending { kill_at } if now >= kill_at) {
             actions.push(Action::Signal(Signal::KILL));
-            self.phase = Phase::Killed;
+            self.phase = Escalation::Killed;
         }
     }
 
-    /// Begins to end the command, if that has not begun.
+    /// Starts to terminate the command, unless that is already under way.
     fn end(&mut self, now: Duration, actions: &mut Vec<Action>) {
-        if self.phase == Phase::Guarding {
-            // Whoever is stopped gets to handle TERM only when it goes on.
+        if self.phase == Escalation::Guarding {
+            // A stopped process handles TERM only after CONT.
             actions.extend([Signal::TERM, Signal::CONT].map(Action::Signal));
             let kill_at = self.limits.kill_at.min(now + TERM_TO_KILL);
-            self.phase = Phase::Ending { kill_at };
+            self.phase = Escalation::Ending { kill_at };
         }
     }
 }
@@ -195,12 +208,12 @@ mod tests {
         Duration::from_micros(us)
     }
 
-    /// How long a session lives that was renewed by what it sent just now.
+    /// Returns how long a session lives after it sends a successful keepalive.
     fn whole() -> Duration {
         us(Timing::DEFAULT.session_ends(dlm_core::Tick(0)).0)
     }
 
-    /// What a heartbeat says after a renewal.
+    /// Returns the deadlines after a renewal at `at`.
     fn renewed(at: Duration) -> Limits {
         limits(at + whole(), whole())
     }
@@ -213,8 +226,7 @@ mod tests {
         Watch::new(ms(0), renewed(ms(0)))
     }
 
-    /// The servers count a lease from when they got what renewed it, which was later than when it was sent,
-    /// on clocks that differ by the drift.
+    /// The servers count a lease from the keepalive's arrival, which is after it was sent, and their clocks may drift.
     #[test]
     fn it_is_killed_before_the_cluster_gives_the_lock_to_others() {
         let timing = Timing::DEFAULT;
@@ -225,7 +237,7 @@ mod tests {
         assert!(useful > ms(1000), "{useful:?}");
     }
 
-    /// Not for an answer that is lost, or an election.
+    /// A lost reply or an election must not terminate the command.
     #[test]
     fn several_keepalives_are_tried_before_it_is_told_to_end() {
         let timing = Timing::DEFAULT;
@@ -234,7 +246,7 @@ mod tests {
         assert!(four < renewed(ms(0)).term_at);
     }
 
-    /// Stopped at any moment between two keepalives.
+    /// `dlm` may be stopped at any moment between two keepalives.
     #[test]
     fn a_dlm_that_is_stopped_leaves_time_between_the_two() {
         let timing = Timing::DEFAULT;
@@ -265,7 +277,7 @@ mod tests {
         assert_eq!(watch.deadline(), term_at);
         let ended = [Action::ReportNotRenewed, TERM, CONT];
         assert_eq!(step(&mut watch, term_at, Input::Clock), ended);
-        // What has begun to end does not go on under a lock that is there again.
+        // A late renewal does not cancel the termination.
         assert_eq!(step(&mut watch, term_at, heartbeat(term_at)), []);
         assert_eq!(watch.deadline(), kill_at);
         assert_eq!(step(&mut watch, kill_at, Input::Clock), [KILL]);
@@ -332,11 +344,21 @@ mod tests {
     fn what_a_command_leaves_behind_is_ended_too() {
         let mut watch = watch();
         let ended = step(&mut watch, ms(1), Input::CommandEnded);
-        assert_eq!(ended, [TERM, CONT, Action::WaitForCommand]);
+        assert_eq!(
+            ended,
+            [Action::ReportFinished, TERM, CONT, Action::WaitForCommand]
+        );
         assert!(!watch.is_over());
         let kill_at = ms(1) + TERM_TO_KILL;
         assert_eq!(step(&mut watch, kill_at, Input::Clock), [KILL]);
         assert!(watch.is_over());
+    }
+
+    #[test]
+    fn a_dlm_that_is_killed_after_term_leaves_the_command_no_more_time() {
+        let mut watch = watch();
+        step(&mut watch, ms(1), Input::Order(Order::Signal(Signal::TERM)));
+        assert_eq!(step(&mut watch, ms(2), Input::Closed), [KILL]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Each invariant on states that break it.
+//! Tests each invariant on states that violate it.
 
 use std::vec::Vec;
 
@@ -6,8 +6,8 @@ use super::Cluster;
 use crate::cluster::*;
 use crate::ids::{BASES, Epoch, GENERATION_BITS, GENERATION_MAX, Incarnation, LockspaceBase};
 
-/// Two servers that share the slots; a live session, a dead one, and a fenced one whose journal the live
-/// one replays.
+/// Builds a valid state: two servers that share the slots, a live session, a dead one, and a fenced one whose journal
+/// the live one replays.
 fn good() -> Parts {
     let mut cluster = Cluster::new(2);
     let (live, dead, fenced) = (cluster.join(1), cluster.join(2), cluster.join(3));
@@ -40,7 +40,7 @@ const OLD: LockspaceBase = LockspaceId(2 << GENERATION_BITS).base();
 fn replays(parts: &mut Parts) -> &mut Replays {
     let phase = &mut parts.sessions.get_mut(&FENCED).unwrap().phase;
     match phase {
-        Phase::Fenced { replays, .. } => replays,
+        SessionPhase::Fenced { replays, .. } => replays,
         other => panic!("{other:?}"),
     }
 }
@@ -236,7 +236,7 @@ fn counts() {
     assert_eq!(broken_by(remembered(max + 1)), "within-limits");
 }
 
-/// What is true of two states one after the other is checked on states that are each good.
+/// Each state here is valid by itself, so only `check_step` can find the violation.
 #[test]
 fn steps_backwards() {
     let state = |parts| ClusterState::from_parts(parts).expect("a good state");
@@ -250,7 +250,7 @@ fn steps_backwards() {
     assert!(!step(|parts| parts.slots[0].epoch = Epoch(0)));
     assert!(!step(|parts| parts.slots[0].serving = false));
     assert!(!step(|parts| {
-        parts.sessions.get_mut(&DEAD).unwrap().phase = Phase::Live;
+        parts.sessions.get_mut(&DEAD).unwrap().phase = SessionPhase::Live;
     }));
     assert!(!step(|parts| {
         let one = parts.sessions[&LIVE].clone();

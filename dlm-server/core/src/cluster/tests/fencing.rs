@@ -185,3 +185,40 @@ fn a_client_that_ended_itself_attests_and_is_not_fenced() {
         Reply::Joined { .. }
     ));
 }
+
+/// Servers of different releases apply the same log, so the choice must follow the rule to the letter.
+#[test]
+fn while_hundreds_die_each_journal_goes_to_the_oldest_survivor_with_the_fewest() {
+    let mut cluster = Cluster::new(1);
+    for number in 1..=200 {
+        let session = cluster.join(number);
+        for (name, every) in [("a", 1), ("b", 2), ("c", 3)] {
+            if number % every == 0 {
+                cluster.open(session, name, true);
+            }
+        }
+    }
+    for session in (0..200).map(|turn| SessionId(turn * 77 % 200 + 1)) {
+        cluster.expire(session);
+        let state = &cluster.state;
+        let mut owed = [0; 201];
+        for by in state.replays_wanted().filter_map(|replay| replay.by) {
+            owed[by.0 as usize] += 1;
+        }
+        cluster.fence(session);
+        let state = &cluster.state;
+        for effect in &cluster.effects {
+            let Effect::ReplayWanted(replay) = effect else {
+                continue;
+            };
+            let members = state.lockspaces()[&replay.lockspace]
+                .sessions
+                .iter()
+                .copied();
+            let live = members.filter(|one| state.sessions()[one].is_live());
+            assert_eq!(replay.by, live.min_by_key(|one| owed[one.0 as usize]));
+            owed[replay.by.map_or(0, |by| by.0 as usize)] += 1;
+        }
+        assert_eq!(ClusterState::from_parts(state.parts()).as_ref(), Ok(state));
+    }
+}

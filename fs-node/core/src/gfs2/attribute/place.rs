@@ -1,17 +1,63 @@
-//! Places for attributes: found, cleared, written, given back.
+//! Finds, prepares, writes and frees the space for attribute records.
 
 use alloc::vec::Vec;
 
 use glock_core::GlockName;
 
-use super::change::Wanted;
 use super::read::{lists, read};
-use super::records::{Record, records};
+use super::records::{Record, VALUE_BYTES_MAX, length, records};
 use crate::gfs2::disk::fields::{put_u64, u64_at};
-use crate::gfs2::disk::{AttributeHeader, BlockHeader, BlockKind, Dinode, DinodeFlags};
+use crate::gfs2::disk::{
+    AttributeClass, AttributeHeader, BlockHeader, BlockKind, Dinode, DinodeFlags, Geometry,
+};
+use crate::gfs2::limits::NAME_BYTES_MAX;
 use crate::gfs2::{Blocks, Corrupt, Error, Transaction};
 
-/// The first record that is free and long enough, or has so many bytes behind it, and its block.
+/// An attribute that is to be written.
+pub(super) struct Wanted<'a> {
+    pub(super) class: AttributeClass,
+    pub(super) name: &'a [u8],
+    pub(super) value: &'a [u8],
+    /// The number of blocks for the value, or 0 if it is inline after the name.
+    pub(super) blocks: usize,
+    /// The record's length in bytes.
+    pub(super) length: usize,
+}
+
+impl<'a> Wanted<'a> {
+    /// Computes the layout. The value is inline if it fits into one block with the name. Otherwise pointers to its
+    /// blocks follow the name, and must fit as well. A 512-byte block has room for 58 beside a short name, which limits
+    /// the size of a value on such a volume.
+    pub(super) fn new(
+        geometry: Geometry,
+        class: AttributeClass,
+        name: &'a [u8],
+        value: &'a [u8],
+    ) -> Result<Self, Error> {
+        if name.is_empty() {
+            return Err(Error::Invalid);
+        }
+        let room = geometry.block_bytes() - BlockHeader::BYTES;
+        let blocks = if length(name.len(), value.len(), 0) <= room {
+            0
+        } else {
+            value.len().div_ceil(room)
+        };
+        let length = length(name.len(), value.len(), blocks);
+        if name.len() > NAME_BYTES_MAX || value.len() > VALUE_BYTES_MAX || length > room {
+            return Err(Error::OutOfRange);
+        }
+        Ok(Self {
+            class,
+            name,
+            value,
+            blocks,
+            length,
+        })
+    }
+}
+
+/// Finds the first record that is free and long enough, or has `length` spare bytes at its end. Also returns its block.
 pub(super) fn find_room(
     tx: &Transaction<'_>,
     inode: &Dinode,
@@ -19,9 +65,12 @@ pub(super) fn find_room(
 ) -> Result<Option<(u64, Record)>, Error> {
     for number in lists(tx, inode)? {
         let block = read(tx, inode, number, BlockKind::Attributes)?;
-        let has_room = |record: &Record| match record.is_free() {
-            true => record.header.length as usize >= length,
-            false => record.room() >= length,
+        let has_room = |record: &Record| {
+            if record.is_free() {
+                record.header.length as usize >= length
+            } else {
+                record.room() >= length
+            }
         };
         if let Some(record) = records(&block, number)?.into_iter().find(has_room) {
             return Ok(Some((number, record)));
@@ -30,8 +79,8 @@ pub(super) fn find_room(
     Ok(None)
 }
 
-/// Makes a place of what [`find_room`] found, and returns where it begins: a free record is taken whole, another one
-/// gives away what it does not need.
+/// Prepares the space that [`find_room`] found, and returns its offset. A free record is taken whole, and a used one is
+/// split.
 pub(super) fn clear(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
@@ -62,7 +111,7 @@ pub(super) fn clear(
     Ok(record.at + used)
 }
 
-/// Takes a block for the inode's attributes.
+/// Allocates a block for the inode's attributes.
 fn allocate(tx: &mut Transaction<'_>, inode: &mut Dinode, kind: BlockKind) -> Result<u64, Error> {
     let number = tx.allocate(inode.goal_metadata, 1)?.start;
     tx.create(number, GlockName::inode(inode.inum.address), kind);
@@ -72,7 +121,7 @@ fn allocate(tx: &mut Transaction<'_>, inode: &mut Dinode, kind: BlockKind) -> Re
     Ok(number)
 }
 
-/// One more block of records: one that is free and fills it. The second one comes with a block that points to both.
+/// Adds a block of records, filled by one free record. The second such block also adds an indirect block.
 pub(super) fn add_list(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<u64, Error> {
     let glock = GlockName::inode(inode.inum.address);
     let pointer = if inode.attributes == 0 {
@@ -148,7 +197,7 @@ pub(super) fn write(
     Ok(())
 }
 
-/// Takes out the record at byte `at`. Its place goes to the record before it, or is a free one if it was the first.
+/// Removes the record at byte `at`. Its space joins the previous record, or becomes a free record if it is the first.
 pub(super) fn take_out(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
@@ -180,7 +229,7 @@ pub(super) fn take_out(
     Ok(())
 }
 
-/// Frees the blocks of a record's value, if it has some, and forgets where they were.
+/// Frees the blocks of a record's value, if any, and clears the pointers.
 fn free_value(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
@@ -193,7 +242,7 @@ fn free_value(
     let glock = GlockName::inode(inode.inum.address);
     let block = read(tx, inode, number, BlockKind::Attributes)?;
     for (at, pointer) in record.pointers(&block) {
-        // What is freed by mistake is somebody's loss: that it is of a value is worth a look.
+        // Check the block's type first: freeing a wrong block would lose other data.
         read(tx, inode, pointer, BlockKind::AttributeData)?;
         tx.free_journaled(pointer)?;
         inode.blocks = inode.blocks.saturating_sub(1);

@@ -14,23 +14,23 @@ use super::records::{Record, records};
 /// An extended attribute, without its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attribute {
-    /// What its name begins with.
+    /// Determines the name's prefix.
     pub class: AttributeClass,
     /// The rest of its name.
     pub name: Vec<u8>,
-    /// Bytes of its value.
+    /// The value's length in bytes.
     pub length: u32,
-    pub(super) place: Place,
+    pub(super) place: RecordLocation,
 }
 
 impl Attribute {
-    /// Its whole name, as `listxattr` has it.
+    /// Returns the name with its prefix, as `listxattr` does.
     #[must_use]
     pub fn full_name(&self) -> Vec<u8> {
         [self.class.prefix().as_bytes(), &self.name].concat()
     }
 
-    /// That of a record; `None` where it is free.
+    /// Returns the attribute in a record, or `None` if the record is free.
     fn of_record(record: &Record, number: u64, block: &[u8]) -> Option<Self> {
         let start = record.value_at();
         let pointers = usize::from(record.header.pointers);
@@ -42,7 +42,7 @@ impl Attribute {
             class: AttributeClass::of_number(record.header.class)?,
             name: record.name(block).to_vec(),
             length: record.header.data_length,
-            place: Place {
+            place: RecordLocation {
                 block: number,
                 record: record.at,
                 value: start..start + size,
@@ -52,21 +52,17 @@ impl Attribute {
     }
 }
 
-/// Where an attribute's record lies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct RecordLocation {
     pub(super) block: u64,
-    /// The byte where it begins.
+    /// The record's byte offset.
     pub(super) record: usize,
-    /// What follows its name: the value, or pointers to blocks of it.
+    /// The bytes after the name: the value, or pointers to its blocks.
     value: Range<usize>,
     pointers: usize,
 }
 
-/// All attributes of an inode, as they lie on the volume.
-///
-/// # Errors
-/// [`Error::Corrupt`], [`Error::Io`].
+/// Lists an inode's attributes in on-disk order.
 pub fn list(blocks: &dyn Blocks, inode: &Dinode) -> Result<Vec<Attribute>, Error> {
     let mut found = Vec::new();
     for number in lists(blocks, inode)? {
@@ -80,10 +76,7 @@ pub fn list(blocks: &dyn Blocks, inode: &Dinode) -> Result<Vec<Attribute>, Error
     Ok(found)
 }
 
-/// The value of the attribute of this class and name.
-///
-/// # Errors
-/// [`Error::NoAttribute`]; as [`list`].
+/// Reads an attribute's value, or fails with [`Error::NoAttribute`] if there is none.
 pub fn get(
     blocks: &dyn Blocks,
     inode: &Dinode,
@@ -113,10 +106,7 @@ pub(super) fn find(
     Ok(None)
 }
 
-/// The value of an attribute that [`list`] found.
-///
-/// # Errors
-/// As [`list`].
+/// Reads the value of an attribute that [`list`] found.
 pub fn value(blocks: &dyn Blocks, inode: &Dinode, attribute: &Attribute) -> Result<Vec<u8>, Error> {
     let place = &attribute.place;
     let block = read(blocks, inode, place.block, BlockKind::Attributes)?;
@@ -134,7 +124,7 @@ pub fn value(blocks: &dyn Blocks, inode: &Dinode, attribute: &Attribute) -> Resu
     Ok(bytes)
 }
 
-/// The blocks that have the inode's attributes.
+/// Returns the blocks that hold the inode's attribute records.
 pub(super) fn lists(blocks: &dyn Blocks, inode: &Dinode) -> Result<Vec<u64>, Error> {
     if inode.attributes == 0 {
         return Ok(Vec::new());

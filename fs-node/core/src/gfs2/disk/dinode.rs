@@ -1,4 +1,4 @@
-//! An inode as it lies on the volume.
+//! The on-disk inode.
 
 use bitflags::bitflags;
 
@@ -7,10 +7,10 @@ use super::{BlockHeader, BlockKind, Geometry};
 use crate::gfs2::Corrupt;
 use crate::gfs2::limits::HASH_DEPTH_MAX;
 
-/// `gfs2_inum`: an inode's number, and where it is.
+/// `gfs2_inum`: an inode's number and address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Inum {
-    /// `no_formal_ino`: never used again, so that a file handle to a former inode of the same block is told apart.
+    /// `no_formal_ino`: never reused, so that a file handle to an earlier inode in the same block is seen to be stale.
     pub formal: u64,
     /// `no_addr`: its block, which is what users see as the inode's number.
     pub address: u64,
@@ -30,37 +30,31 @@ impl Inum {
     }
 }
 
-/// A moment, since 1970.
+/// A Unix timestamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time {
-    /// Seconds; before 1970 less than zero.
+    /// Negative before 1970.
     pub seconds: i64,
-    /// Nanoseconds after them, less than 10⁹.
+    /// Less than 10⁹.
     pub nanoseconds: u32,
 }
 
-/// What an inode is: the upper bits of its mode.
+/// An inode's type: the upper bits of its mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u16)]
 pub enum FileType {
     /// A named pipe.
     Fifo = 1,
-    /// A character device.
     CharacterDevice = 2,
-    /// A directory.
     Directory = 4,
-    /// A block device.
     BlockDevice = 6,
-    /// A regular file.
     Regular = 8,
     /// A symbolic link.
     Link = 10,
-    /// A socket.
     Socket = 12,
 }
 
 impl FileType {
-    /// All of them.
     pub const ALL: [Self; 7] = [
         Self::Fifo,
         Self::CharacterDevice,
@@ -71,14 +65,13 @@ impl FileType {
         Self::Socket,
     ];
 
-    /// The type of this number: what `d_type` is in a directory's entry, and the mode without its lower twelve
-    /// bits.
+    /// Decodes a directory entry's `d_type`, which equals the mode without its lower twelve bits.
     #[must_use]
     pub fn of_number(number: u16) -> Option<Self> {
         Self::ALL.into_iter().find(|&kind| kind as u16 == number)
     }
 
-    /// As the upper bits of a mode.
+    /// Returns the type as the upper bits of a mode.
     #[must_use]
     pub const fn mode(self) -> u32 {
         (self as u32) << 12
@@ -93,13 +86,11 @@ bitflags! {
         const JDATA = 0x1;
         /// A directory with a hash table.
         const EXHASH = 0x2;
-        /// Its extended attributes lie in several blocks, which another one points to.
+        /// Its extended attributes are reached through an indirect block.
         const EA_INDIRECT = 0x8;
-        /// A hint of gfs1.
+        /// A gfs1 hint.
         const DIRECTIO = 0x10;
-        /// Nobody may change it.
         const IMMUTABLE = 0x20;
-        /// It can only grow.
         const APPEND_ONLY = 0x40;
         /// Reading it does not change its access time.
         const NO_ATIME = 0x80;
@@ -109,9 +100,9 @@ bitflags! {
         const SYSTEM = 0x200;
         /// The top of a tree whose directories are spread over the volume.
         const TOP_DIRECTORY = 0x400;
-        /// It is being cut: whoever finds it so goes on with that.
+        /// A truncation is in progress. A node that finds this flag finishes it.
         const TRUNCATING = 0x2000_0000;
-        /// Of gfs1.
+        /// A gfs1 flag.
         const INHERIT_DIRECTIO = 0x4000_0000;
         /// Files that are made in this directory are [`Self::JDATA`].
         const INHERIT_JDATA = 0x8000_0000;
@@ -119,34 +110,31 @@ bitflags! {
     }
 }
 
-/// `gfs2_dinode`: the first 232 bytes of an inode's block. After it lie the data of a stuffed inode, or pointers.
+/// `gfs2_dinode`: the first 232 bytes of an inode's block. Pointers, or a stuffed inode's data, follow it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dinode {
-    /// Its number.
     pub inum: Inum,
     /// Type and permissions.
     pub mode: u32,
-    /// The owner.
     pub uid: u32,
-    /// The group.
     pub gid: u32,
-    /// Names that it has; a directory's also `.` and its children's `..`.
+    /// The link count. For a directory it includes `.` and its children's `..`.
     pub links: u32,
-    /// Bytes of the file; of a directory the bytes of its hash table, or of its block's part for entries.
+    /// The size in bytes. For a directory, that of its hash table or of the space for entries in its block.
     pub size: u64,
-    /// Blocks that it takes, its own included.
+    /// The number of blocks used, including the inode's own.
     pub blocks: u64,
-    /// When it was last read, more or less.
+    /// The approximate time of the last read.
     pub accessed: Time,
     /// When its content changed.
     pub modified: Time,
     /// When the inode changed.
     pub changed: Time,
-    /// A device's number.
+    /// A device's major and minor number.
     pub device: (u32, u32),
-    /// Where the next block of metadata is looked for.
+    /// Where the search for the next metadata block starts.
     pub goal_metadata: u64,
-    /// Where the next block of data is looked for.
+    /// Where the search for the next data block starts.
     pub goal_data: u64,
     /// For file handles.
     pub generation: u64,
@@ -154,27 +142,23 @@ pub struct Dinode {
     pub flags: DinodeFlags,
     /// `GFS2_FORMAT_DE` for directories, otherwise 0.
     pub payload: u32,
-    /// Levels of pointers; 0: the data lie after the inode.
+    /// The number of pointer levels, or 0 if the inode is stuffed.
     pub height: u16,
-    /// A directory's hash table has two to this power pointers.
+    /// A directory's hash table has 2^`depth` pointers.
     pub depth: u16,
     /// A directory's entries, `.` and `..` included.
     pub entries: u32,
-    /// The block of its extended attributes; 0: it has none.
+    /// The block of its extended attributes, or 0 if it has none.
     pub attributes: u64,
 }
 
-/// `GFS2_FORMAT_DE`: what a directory's inode has for its payload.
+/// `GFS2_FORMAT_DE`: the payload format of a directory's inode.
 pub const PAYLOAD_DIRECTORY: u32 = 1200;
 
 impl Dinode {
-    /// Its bytes.
-    pub const BYTES: usize = 232;
+    pub const BYTES: usize = super::geometry::DINODE_BYTES;
 
-    /// Reads the inode in block `number`, and checks what can be checked of it alone.
-    ///
-    /// # Errors
-    /// [`Corrupt`].
+    /// Decodes the inode in block `number`, and runs the checks that need no other block.
     pub fn decode(block: &[u8], number: u64) -> Result<Self, Corrupt> {
         BlockHeader::expect(block, number, BlockKind::Dinode)?;
         let time = |seconds, nanoseconds| Time {
@@ -241,7 +225,7 @@ impl Dinode {
         Ok(())
     }
 
-    /// Writes it to the beginning of a block, header included; what follows it stays.
+    /// Writes the header and the inode to the start of a block, and leaves the rest unchanged.
     pub fn encode(&self, block: &mut [u8]) {
         BlockHeader::encode(block, BlockKind::Dinode);
         self.inum.encode(block, 24);
@@ -278,19 +262,18 @@ impl Dinode {
         put_u16(block, 146, self.depth);
     }
 
-    /// What it is; `None` only for one that was never decoded.
+    /// Returns the type in the mode, which is never `None` for a decoded inode.
     #[must_use]
     pub fn file_type(&self) -> Option<FileType> {
         FileType::of_number((self.mode >> 12) as u16)
     }
 
-    /// Whether it is a directory.
     #[must_use]
     pub fn is_directory(&self) -> bool {
         self.file_type() == Some(FileType::Directory)
     }
 
-    /// Whether its data lie after it in its own block.
+    /// Returns true if the data is in the inode's own block.
     #[must_use]
     pub const fn is_stuffed(&self) -> bool {
         self.height == 0

@@ -1,4 +1,4 @@
-//! A directory's entries, and the leaves that they lie in.
+//! Directory entries and leaf blocks.
 
 use crc::{CRC_32_ISO_HDLC, Crc};
 
@@ -9,25 +9,25 @@ use crate::gfs2::limits::HASH_DEPTH_MAX;
 
 const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
 
-/// Where a name stands in a directory's hash table, and in a listing: `gfs2_disk_hash`.
+/// Hashes a name as `gfs2_disk_hash` does. The hash gives its position in the hash table and in a listing.
 #[must_use]
 pub const fn name_hash(name: &[u8]) -> u32 {
     CRC.checksum(name)
 }
 
-/// The head of a directory's entry, `gfs2_dirent`; its name follows it.
+/// `gfs2_dirent`: the header of a directory entry, followed by its name.
 ///
-/// Entries fill the space that they lie in without a gap: an entry's length reaches to the next one's beginning.
-/// One with no inode is free, and can only be the first.
+/// Entries fill their space without gaps: each one's length reaches to the start of the next. An entry without an inode
+/// is free, and only the first can be free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The inode; address 0: the entry is free.
+    /// The inode. Its address is 0 if the entry is free.
     pub inum: Inum,
     /// [`name_hash`] of its name.
     pub hash: u32,
     /// Bytes to the next entry.
     pub length: u16,
-    /// Bytes of its name.
+    /// The name's length in bytes.
     pub name_length: u16,
     /// `de_type`: a [`FileType`]'s number.
     pub kind: u16,
@@ -36,19 +36,16 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Bytes of the head.
+    /// The size of the header.
     pub const BYTES: usize = 40;
 
-    /// The least length of an entry whose name has `name` bytes.
+    /// Returns the minimum length of an entry whose name has `name` bytes.
     #[must_use]
     pub const fn length(name: usize) -> usize {
         (Self::BYTES + name).next_multiple_of(8)
     }
 
-    /// Reads the head at byte `at`.
-    ///
-    /// # Panics
-    /// If it does not fit there.
+    /// Reads the header at byte `at`. Panics if `block` is too short.
     #[must_use]
     pub fn decode(block: &[u8], at: usize) -> Self {
         Self {
@@ -61,10 +58,7 @@ impl Entry {
         }
     }
 
-    /// Writes the head at byte `at`.
-    ///
-    /// # Panics
-    /// If it does not fit there.
+    /// Writes the header at byte `at`. Panics if `block` is too short.
     pub fn encode(&self, block: &mut [u8], at: usize) {
         self.inum.encode(block, at);
         put_u32(block, at + 16, self.hash);
@@ -75,38 +69,33 @@ impl Entry {
         block[at + 28..at + Self::BYTES].fill(0);
     }
 
-    /// What the inode is, if the entry says something that there is.
+    /// Returns the inode's type, or `None` if `de_type` is unknown.
     #[must_use]
     pub fn file_type(&self) -> Option<FileType> {
         FileType::of_number(self.kind)
     }
 }
 
-/// `gfs2_leaf`: the head of a block of entries.
+/// `gfs2_leaf`: the header of a block of entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leaf {
     /// How many bits of the hash all its names share.
     pub depth: u16,
-    /// Its entries.
     pub entries: u16,
-    /// The next leaf for the same hashes; 0: there is none.
+    /// The next leaf for the same hashes, or 0.
     pub next: u64,
     /// `lf_inode`: the directory.
     pub directory: u64,
     /// `lf_dist`: leaves between it and the hash table.
     pub distance: u32,
-    /// When an entry came or went last.
+    /// When an entry was last added or removed.
     pub modified: Time,
 }
 
 impl Leaf {
-    /// Its bytes.
-    pub const BYTES: usize = 104;
+    pub const BYTES: usize = super::geometry::LEAF_BYTES;
 
-    /// Reads the leaf in block `number`.
-    ///
-    /// # Errors
-    /// [`Corrupt`].
+    /// Decodes and checks the leaf in block `number`.
     pub fn decode(block: &[u8], number: u64) -> Result<Self, Corrupt> {
         BlockHeader::expect(block, number, BlockKind::Leaf)?;
         let leaf = Self {

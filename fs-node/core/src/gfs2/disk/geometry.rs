@@ -1,8 +1,13 @@
-//! What follows from a volume's block size.
+//! Sizes derived from a volume's block size.
 
-use super::{BlockHeader, Dinode};
+use super::BlockHeader;
 
-/// The most levels of indirect blocks that an inode has.
+/// The size of `gfs2_dinode`.
+pub(super) const DINODE_BYTES: usize = 232;
+/// The size of `gfs2_leaf`.
+pub(super) const LEAF_BYTES: usize = 104;
+
+/// The maximum height of an inode's pointer tree.
 const HEIGHT_MAX: u32 = 10;
 
 /// The sizes of a volume's structures.
@@ -12,7 +17,7 @@ pub struct Geometry {
 }
 
 impl Geometry {
-    /// That of blocks of `bytes`; `None` where gfs2 has no such blocks here: 512, 1024, 2048 and 4096 it has.
+    /// Returns the geometry for a block size, or `None` unless that is 512, 1024, 2048 or 4096.
     #[must_use]
     pub const fn new(bytes: u32) -> Option<Self> {
         match bytes {
@@ -23,55 +28,54 @@ impl Geometry {
         }
     }
 
-    /// Bytes of a block.
     #[must_use]
     pub const fn block_bytes(self) -> usize {
         1 << self.shift
     }
 
-    /// The power of two that a block's bytes are.
+    /// Returns log2 of the block size.
     #[must_use]
     pub const fn block_shift(self) -> u32 {
         self.shift
     }
 
-    /// Bytes of a file that fit into its inode's own block, after the inode.
+    /// Returns how many bytes of data fit into the inode's own block.
     #[must_use]
     pub const fn stuffed_bytes(self) -> usize {
-        self.block_bytes() - Dinode::BYTES
+        self.block_bytes() - DINODE_BYTES
     }
 
-    /// Pointers in an inode's own block.
+    /// Returns the number of pointers in an inode's own block.
     #[must_use]
     pub const fn dinode_pointers(self) -> usize {
         self.stuffed_bytes() / 8
     }
 
-    /// Pointers in an indirect block.
+    /// Returns the number of pointers in an indirect block.
     #[must_use]
     pub const fn indirect_pointers(self) -> usize {
         (self.block_bytes() - BlockHeader::BYTES) / 8
     }
 
-    /// Bytes of a directory's hash table in each of its blocks, which have a header.
+    /// Returns the usable bytes in a block of a directory's hash table, after the block's header.
     #[must_use]
     pub const fn journaled_bytes(self) -> usize {
         self.block_bytes() - BlockHeader::BYTES
     }
 
-    /// Pointers in the smallest hash table of a directory: it fills half a block.
+    /// Returns the number of pointers in the smallest directory hash table, which fills half a block.
     #[must_use]
     pub const fn hash_pointers_min(self) -> usize {
         self.block_bytes() / 16
     }
 
-    /// Bytes for entries in a leaf of a directory.
+    /// Returns the bytes available for entries in a directory leaf.
     #[must_use]
     pub const fn leaf_bytes(self) -> usize {
-        self.block_bytes() - super::Leaf::BYTES
+        self.block_bytes() - LEAF_BYTES
     }
 
-    /// Bytes of data in each data block of a file, or of a directory's hash table.
+    /// Returns the usable bytes in a data block of a file or of a directory's hash table.
     #[must_use]
     pub const fn data_bytes(self, directory: bool) -> usize {
         if directory {
@@ -81,8 +85,8 @@ impl Geometry {
         }
     }
 
-    /// How many data blocks an inode of `height` reaches. Height 0 is a stuffed one and has none; heights whose
-    /// reach is beyond 64 bits say so with the largest number.
+    /// Returns how many data blocks an inode of `height` can address: none if it is stuffed (height 0). Saturates at
+    /// `u64::MAX`.
     #[must_use]
     pub const fn reach(self, height: u32) -> u64 {
         if height == 0 {
@@ -97,13 +101,13 @@ impl Geometry {
         blocks
     }
 
-    /// The least height that reaches data block `last` of an inode; `None` where no height does.
+    /// Returns the smallest height that can address data block `last`, if any.
     #[must_use]
     pub fn height_for(self, last: u64) -> Option<u32> {
         (1..=HEIGHT_MAX).find(|&height| last < self.reach(height))
     }
 
-    /// The most bytes that a symbolic link's target has: it lies in the inode's block, with a zero after it.
+    /// Returns the maximum length of a symbolic link's target, which is stored NUL-terminated in the inode's block.
     #[must_use]
     pub const fn link_bytes_max(self) -> usize {
         self.stuffed_bytes() - 1

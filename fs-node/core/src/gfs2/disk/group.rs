@@ -9,22 +9,21 @@ use crate::gfs2::{Corrupt, Flaw};
 
 const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
 
-/// What a block is used for: two bits of a bitmap, `GFS2_BLKST_*`.
+/// A block's allocation state, `GFS2_BLKST_*`: two bits of a bitmap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum BlockState {
-    /// Nothing.
     Free = 0,
-    /// Data, or metadata that is no inode.
+    /// Data, or metadata other than an inode.
     Used = 1,
-    /// An inode without a name, which somebody may still have open.
+    /// An inode without a name, which may still be open.
     Unlinked = 2,
     /// An inode.
     Dinode = 3,
 }
 
 impl BlockState {
-    /// That of the two lower bits.
+    /// Decodes the two low bits.
     #[must_use]
     pub const fn of_bits(bits: u8) -> Self {
         match bits & 3 {
@@ -36,29 +35,24 @@ impl BlockState {
     }
 }
 
-/// `gfs2_rindex`: where a resource group is. The system's file `rindex` is a list of them.
+/// `gfs2_rindex`: the location of a resource group. The system file `rindex` is a list of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IndexEntry {
     /// Its first block: its header, with the beginning of its bitmap.
     pub address: u64,
     /// Blocks of header and bitmap.
     pub length: u32,
-    /// The first block that the bitmap speaks of.
+    /// The first block that the bitmap covers.
     pub data_start: u64,
-    /// How many blocks that are.
     pub data_blocks: u32,
-    /// Bytes of the bitmap: four blocks in each.
+    /// The bitmap's size. Each byte covers four blocks.
     pub bitmap_bytes: u32,
 }
 
 impl IndexEntry {
-    /// Its bytes.
     pub const BYTES: usize = 96;
 
-    /// Reads one.
-    ///
-    /// # Panics
-    /// If there are fewer than [`Self::BYTES`].
+    /// Reads an entry. May panic if `bytes` is shorter than [`Self::BYTES`].
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
         Self {
@@ -70,7 +64,7 @@ impl IndexEntry {
         }
     }
 
-    /// What block `number` is, one of its header's and bitmap's.
+    /// Returns the type of block `number`, which must be one of the group's header and bitmap blocks.
     #[must_use]
     pub const fn kind_of(&self, number: u64) -> BlockKind {
         if number == self.address {
@@ -80,10 +74,7 @@ impl IndexEntry {
         }
     }
 
-    /// Writes one.
-    ///
-    /// # Panics
-    /// If there are fewer than [`Self::BYTES`].
+    /// Writes the entry. Panics if `bytes` is shorter than [`Self::BYTES`].
     pub fn encode(&self, bytes: &mut [u8]) {
         put_u64(bytes, 0, self.address);
         put_u32(bytes, 8, self.length);
@@ -99,15 +90,15 @@ bitflags! {
     /// `GFS2_RGF_*`.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
     pub struct GroupFlags: u32 {
-        /// A journal lies in it.
+        /// The group contains a journal.
         const JOURNAL = 0x1;
-        /// Of gfs1.
+        /// A gfs1 flag.
         const METADATA_ONLY = 0x2;
-        /// Of gfs1.
+        /// A gfs1 flag.
         const DATA_ONLY = 0x4;
-        /// Nothing is allocated in it.
+        /// The allocator skips the group.
         const NO_ALLOCATION = 0x8;
-        /// What is free in it was discarded.
+        /// The group's free blocks were discarded.
         const TRIMMED = 0x10;
         const _ = !0;
     }
@@ -120,13 +111,13 @@ pub struct Group {
     pub flags: GroupFlags,
     /// Free blocks.
     pub free: u32,
-    /// Inodes.
+    /// The number of inodes.
     pub dinodes: u32,
-    /// Blocks to the next resource group's header; 0: it is the last one, or an old `mkfs.gfs2` made it.
+    /// The distance in blocks to the next group's header. 0 in the last group, or if an old `mkfs.gfs2` wrote it.
     pub skip: u32,
     /// The generation that the next inode gets.
     pub generation: u64,
-    /// As in [`IndexEntry`]; 0 where an old `mkfs.gfs2` made it.
+    /// As in [`IndexEntry`]; 0 if an old `mkfs.gfs2` wrote it.
     pub data_start: u64,
     /// As in [`IndexEntry`].
     pub data_blocks: u32,
@@ -135,13 +126,13 @@ pub struct Group {
 }
 
 impl Group {
-    /// Its bytes. The bitmap follows.
+    /// The size of the header. The bitmap follows it.
     pub const BYTES: usize = 128;
 
     /// Reads the header in block `number`.
     ///
     /// # Errors
-    /// [`Corrupt`]: no resource group, or its checksum is wrong; one that is 0 was never written.
+    /// [`Corrupt`] if the block's type or checksum is wrong. A checksum of 0 means that none was written.
     pub fn decode(block: &[u8], number: u64) -> Result<Self, Corrupt> {
         BlockHeader::expect(block, number, BlockKind::Group)?;
         let checksum = u32_at(block, 64);
@@ -178,7 +169,7 @@ impl Group {
         put_u32(block, 64, checksum);
     }
 
-    /// Of the header with the checksum's own field 0.
+    /// Computes the header's checksum, treating the checksum field as 0.
     fn checksum(block: &[u8]) -> u32 {
         let mut digest = CRC.digest();
         digest.update(&block[..64]);
@@ -188,7 +179,7 @@ impl Group {
     }
 }
 
-/// `gfs2_rgrp_lvb`: what a resource group's lock says of it, so that a node can look for free blocks without reading
+/// `gfs2_rgrp_lvb`: the value block of a resource group's lock. It lets a node search for free blocks without reading
 /// the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupValue {
@@ -203,10 +194,9 @@ pub struct GroupValue {
 }
 
 impl GroupValue {
-    /// Its bytes.
     pub const BYTES: usize = 32;
 
-    /// That of a group as it is now.
+    /// Copies the group's current values.
     #[must_use]
     pub const fn of(group: &Group) -> Self {
         Self {
@@ -217,7 +207,7 @@ impl GroupValue {
         }
     }
 
-    /// Reads it; `None` where nobody has said anything yet.
+    /// Decodes the value block, or returns `None` if it is not set.
     #[must_use]
     pub fn decode(bytes: &[u8; Self::BYTES]) -> Option<Self> {
         (u32_at(bytes, 0) == super::MAGIC).then(|| Self {
@@ -228,7 +218,7 @@ impl GroupValue {
         })
     }
 
-    /// As it goes with the lock. How many inodes are unlinked is not counted.
+    /// Encodes the value block. The count of unlinked inodes is not maintained.
     #[must_use]
     pub fn encode(&self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];

@@ -1,4 +1,4 @@
-//! What a journal is made of: headers, and descriptors of the blocks that follow them.
+//! The journal's on-disk structures: headers, and descriptors of the blocks that follow them.
 
 use bitflags::bitflags;
 use crc::{CRC_32_ISCSI, CRC_32_ISO_HDLC, Crc, Table};
@@ -7,53 +7,50 @@ use super::fields::{put_u32, put_u64, u32_at, u64_at};
 use super::{BlockHeader, BlockKind, StatfsChange, Time};
 
 const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
-/// The larger table is the faster one: this is over whole blocks, and a journal that was just made has nothing but
-/// headers.
+/// Uses the larger, faster table, because this CRC covers whole blocks and a new journal consists entirely of headers.
 static CRC_C: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
-/// The first version's bytes: up to the hash.
+/// The size of a version 1 header, which ends with the hash.
 const BYTES_V1: usize = 48;
 
 bitflags! {
-    /// `GFS2_LOG_HEAD_*`, and who asked for the flush.
+    /// `GFS2_LOG_HEAD_*`, and the cause of the flush.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
     pub struct LogFlags: u32 {
         /// The journal is clean: nothing before this has to be replayed.
         const UNMOUNT = 0x1;
         /// An ordinary flush.
         const NORMAL = 0x2;
-        /// A flush that somebody waited for.
+        /// A flush that a caller waited for.
         const SYNC = 0x4;
-        /// The last one.
+        /// The last flush before a shutdown.
         const SHUTDOWN = 0x8;
         /// Before a freeze.
         const FREEZE = 0x10;
         /// Written after a replay.
         const RECOVERY = 0x20;
-        /// Written by a program, not by a kernel.
+        /// Written by a user-space program.
         const USERSPACE = 0x8000_0000;
         const _ = !0;
     }
 }
 
-/// `gfs2_log_header`: the end of one flush. Version 2 of it, which kernels write since 4.16; of the first version,
-/// which `gfs2-utils` wrote before, what is not there is 0.
+/// `gfs2_log_header`, which ends a flush. This is version 2, which kernels have written since 4.16. In version 1, which
+/// older `gfs2-utils` wrote, the additional fields are 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogHeader {
     /// One more than that of the header before it.
     pub sequence: u64,
-    /// The session in the cluster of the node that wrote it. It stands where every block of metadata has a number that
-    /// nobody uses any more, so that a survivor knows whose journal this was; kernels and programs write 0.
+    /// The cluster session of the node that wrote it, by which a survivor identifies the journal's owner. It is stored
+    /// in an obsolete field of the metadata header, in which kernels and tools write 0.
     pub session: u64,
-    /// How it came about.
     pub flags: LogFlags,
     /// The journal's block where replay begins.
     pub tail: u32,
-    /// The journal's block that this is.
+    /// This header's block number within the journal.
     pub position: u32,
-    /// When it was written.
     pub written: Time,
-    /// The volume's block that this is.
+    /// This header's block number on the volume.
     pub address: u64,
     /// The journal's inode.
     pub journal: u64,
@@ -61,15 +58,14 @@ pub struct LogHeader {
     pub statfs: u64,
     /// The inode of the node's own quota changes.
     pub quota: u64,
-    /// What the node's statfs changes are, with all that the journal has up to here.
+    /// The node's unpublished statfs changes, up to and including this flush.
     pub local: StatfsChange,
 }
 
 impl LogHeader {
-    /// Its bytes.
     pub const BYTES: usize = 120;
 
-    /// Reads it; `None` where the block is no whole log header: then the journal goes no further.
+    /// Reads the header. Returns `None` if the block is not an intact log header, which means that the journal ends.
     #[must_use]
     pub fn decode(block: &[u8]) -> Option<Self> {
         BlockHeader::expect(block, 0, BlockKind::LogHeader).ok()?;
@@ -119,7 +115,7 @@ impl LogHeader {
         put_u32(block, BYTES_V1, checksum);
     }
 
-    /// Of the first version's fields, the hash's own 0.
+    /// Hashes the version 1 fields, treating the hash field as 0.
     fn hash(block: &[u8]) -> u32 {
         let mut digest = CRC.digest();
         digest.update(&block[..44]);
@@ -127,41 +123,41 @@ impl LogHeader {
         digest.finalize()
     }
 
-    /// Of the block after the checksum, as the kernel's `crc32c` gives it: without the last inversion.
+    /// Computes the CRC of the bytes after the checksum field. Like the kernel's `crc32c`, it omits the final
+    /// inversion.
     fn checksum(block: &[u8]) -> u32 {
         !CRC_C.checksum(&block[BYTES_V1 + 4..])
     }
 }
 
-/// What the blocks after a descriptor are: `GFS2_LOG_DESC_*`.
+/// The type of the blocks after a descriptor: `GFS2_LOG_DESC_*`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u32)]
 pub enum DescriptorKind {
-    /// Metadata, each to go where the descriptor's list says.
+    /// Metadata blocks. The descriptor lists their addresses.
     Metadata = 300,
-    /// Numbers of blocks that are not to be replayed from what comes before.
+    /// Addresses of blocks whose earlier copies must not be replayed.
     Revoke = 301,
-    /// File data; the list has a second number for each: whether its first bytes were taken out (escaped), since
-    /// they look like metadata.
+    /// File data. The list has a second number for each block: whether its first bytes were escaped because they look
+    /// like metadata.
     Data = 302,
 }
 
 /// `gfs2_log_descriptor`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Descriptor {
-    /// What follows.
     pub kind: DescriptorKind,
     /// Blocks in the journal from this one to the next descriptor or header.
     pub length: u32,
-    /// How many there are in its list.
+    /// The number of items in its list.
     pub count: u32,
 }
 
 impl Descriptor {
-    /// Its bytes; its list follows.
+    /// The size of the descriptor. Its list follows it.
     pub const BYTES: usize = 72;
 
-    /// Reads it; `None` where the block is none.
+    /// Reads the descriptor, or returns `None` if the block is not one.
     #[must_use]
     pub fn decode(block: &[u8]) -> Option<Self> {
         BlockHeader::expect(block, 0, BlockKind::LogDescriptor).ok()?;

@@ -1,7 +1,7 @@
-//! The structures of `linux/gfs2_ondisk.h`, one family a file: what is read of a block, and what is written.
+//! Decoding and encoding of the structures in `linux/gfs2_ondisk.h`, one family per file.
 //!
-//! Decoding checks what can be checked of one block alone. Encoding writes the fields that the structure has
-//! into a block and leaves the rest as it is, so that what a newer kernel keeps there stays.
+//! Decoding runs the checks that need no other block. Encoding writes only the structure's own fields, which preserves
+//! any that a newer kernel has added.
 
 mod attribute;
 mod dinode;
@@ -10,6 +10,7 @@ pub(crate) mod fields;
 mod geometry;
 mod group;
 mod header;
+mod kind;
 mod log;
 mod superblock;
 mod system;
@@ -19,7 +20,8 @@ pub use dinode::{Dinode, DinodeFlags, FileType, Inum, PAYLOAD_DIRECTORY, Time};
 pub use entry::{Entry, Leaf, name_hash};
 pub use geometry::Geometry;
 pub use group::{BlockState, Group, GroupFlags, GroupValue, IndexEntry};
-pub use header::{BlockHeader, BlockKind, MAGIC};
+pub use header::{BlockHeader, MAGIC};
+pub use kind::BlockKind;
 pub use log::{Descriptor, DescriptorKind, LogFlags, LogHeader};
 pub use superblock::{FORMAT_MAX, FORMAT_MIN, SUPERBLOCK_OFFSET, Superblock, SuperblockError};
 pub use system::{InodeValue, QuotaChange, QuotaRecord, StatfsChange};

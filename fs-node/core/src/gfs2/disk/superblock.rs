@@ -1,17 +1,17 @@
-//! The superblock: where everything else is found.
+//! The superblock, from which all other structures are reached.
 
 use alloc::string::String;
 
 use super::fields::{array_at, put_u32, u32_at};
 use super::{BlockHeader, BlockKind, Geometry, Inum};
 
-/// Where it lies: at this byte, whatever the block size.
+/// The superblock's byte offset, for every block size.
 pub const SUPERBLOCK_OFFSET: u64 = 65536;
 
-/// The oldest format of volumes that we know: `GFS2_FORMAT_FS`.
+/// The oldest supported volume format: `GFS2_FORMAT_FS`.
 pub const FORMAT_MIN: u32 = 1801;
 
-/// The newest one. Since 1802 there are trusted extended attributes.
+/// The newest supported format. 1802 adds trusted extended attributes.
 pub const FORMAT_MAX: u32 = 1802;
 
 /// `sb_multihost_format`.
@@ -27,9 +27,9 @@ const UUID_AT: usize = TABLE_AT + NAME_BYTES + 32;
 pub struct Superblock {
     /// `sb_fs_format`.
     pub format: u32,
-    /// The block size, and what follows from it.
+    /// The block size and the sizes derived from it.
     pub geometry: Geometry,
-    /// The directory of the system's files.
+    /// The directory of the system files.
     pub master: Inum,
     /// The directory that users see as `/`.
     pub root: Inum,
@@ -37,25 +37,23 @@ pub struct Superblock {
     pub lock_protocol: String,
     /// `CLUSTER:FILESYSTEM`; at most 63 bytes.
     pub lock_table: String,
-    /// The volume's identity.
     pub uuid: [u8; 16],
 }
 
-/// A superblock that is none, or one of a volume that we do not know.
+/// The superblock is missing, invalid or unsupported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SuperblockError {
-    /// There is no superblock of gfs2.
+    /// There is no gfs2 superblock.
     None,
-    /// A format that we do not know.
+    /// The format is not supported.
     Format {
         /// The field.
         name: &'static str,
-        /// Its value.
         value: u32,
     },
-    /// A block size that gfs2 does not have here.
+    /// The block size is not supported, or disagrees with the block shift.
     BlockSize(u32),
-    /// A text that is none.
+    /// The named field is not NUL-terminated UTF-8.
     Text(&'static str),
 }
 
@@ -81,13 +79,9 @@ impl core::fmt::Display for SuperblockError {
 impl core::error::Error for SuperblockError {}
 
 impl Superblock {
-    /// Bytes that it takes in its block.
     pub const BYTES: usize = UUID_AT + 16;
 
-    /// Reads it from the first bytes at [`SUPERBLOCK_OFFSET`]; 512 are enough.
-    ///
-    /// # Errors
-    /// [`SuperblockError`].
+    /// Decodes the bytes at [`SUPERBLOCK_OFFSET`]. The first 512 are enough.
     pub fn decode(bytes: &[u8]) -> Result<Self, SuperblockError> {
         if bytes.len() < Self::BYTES
             || BlockHeader::expect(bytes, 0, BlockKind::Superblock).is_err()
@@ -123,10 +117,10 @@ impl Superblock {
         })
     }
 
-    /// Writes it into a block.
+    /// Writes the superblock into a block.
     ///
     /// # Panics
-    /// If a text is longer than 63 bytes.
+    /// If `lock_protocol` or `lock_table` is longer than 63 bytes.
     pub fn encode(&self, block: &mut [u8]) {
         BlockHeader::encode(block, BlockKind::Superblock);
         put_u32(block, 24, self.format);
@@ -140,7 +134,7 @@ impl Superblock {
         block[UUID_AT..UUID_AT + 16].copy_from_slice(&self.uuid);
     }
 
-    /// The name of the filesystem in its cluster: what comes after the colon of the lock table.
+    /// Returns the filesystem's name in its cluster: the part of the lock table after the colon.
     #[must_use]
     pub fn filesystem(&self) -> &str {
         self.lock_table

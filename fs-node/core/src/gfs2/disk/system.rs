@@ -1,4 +1,4 @@
-//! What the system's files hold.
+//! The records in the system files, and related lock value blocks.
 
 use core::ops::{Add, AddAssign, Neg};
 
@@ -6,25 +6,21 @@ use glock_core::VALUE_BYTES;
 
 use super::fields::{put_u32, put_u64, u32_at, u64_at};
 
-/// `gfs2_statfs_change`: the volume's numbers, or what a node changed of them and did not say yet.
+/// `gfs2_statfs_change`: the volume's statfs counts, or a node's unpublished changes to them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StatfsChange {
-    /// Blocks that files can have.
+    /// All allocatable blocks.
     pub total: i64,
-    /// Of these, free ones.
+    /// Free blocks.
     pub free: i64,
-    /// Inodes.
+    /// The number of inodes.
     pub dinodes: i64,
 }
 
 impl StatfsChange {
-    /// Its bytes.
     pub const BYTES: usize = 24;
 
-    /// Reads the one at byte `at`.
-    ///
-    /// # Panics
-    /// If it does not fit there.
+    /// Reads the record at byte `at`. Panics if `bytes` is too short.
     #[must_use]
     pub fn decode(bytes: &[u8], at: usize) -> Self {
         let number = |at| u64_at(bytes, at).cast_signed();
@@ -35,10 +31,7 @@ impl StatfsChange {
         }
     }
 
-    /// Writes it at byte `at`.
-    ///
-    /// # Panics
-    /// If it does not fit there.
+    /// Writes the record at byte `at`. Panics if `bytes` is too short.
     pub fn encode(&self, bytes: &mut [u8], at: usize) {
         put_u64(bytes, at, self.total.cast_unsigned());
         put_u64(bytes, at + 8, self.free.cast_unsigned());
@@ -46,7 +39,7 @@ impl StatfsChange {
     }
 }
 
-/// Wraps, as the kernel's numbers do: what was damaged once is no reason to end.
+/// Wraps on overflow, as in the kernel, so that a corrupt count causes no panic.
 impl Add for StatfsChange {
     type Output = Self;
 
@@ -77,26 +70,22 @@ impl Neg for StatfsChange {
     }
 }
 
-/// `gfs2_quota`: what a user or a group may have, and has. The system's file `quota` has them in turn: user 0,
-/// group 0, user 1, and so on.
+/// `gfs2_quota`: the limits and usage of a user or group. The system file `quota` interleaves them: user 0, group 0,
+/// user 1, and so on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QuotaRecord {
-    /// Blocks at most; 0: as many as there are.
+    /// The limit in blocks, or 0 for none.
     pub limit: u64,
-    /// From how many on there is a warning.
+    /// The warning threshold in blocks.
     pub warn: u64,
     /// Blocks in use.
     pub value: i64,
 }
 
 impl QuotaRecord {
-    /// Its bytes.
     pub const BYTES: usize = 88;
 
-    /// Reads one.
-    ///
-    /// # Panics
-    /// If there are fewer than 24 bytes; those after them are reserved.
+    /// Reads a record from the first 24 bytes, and panics if there are fewer. The rest is reserved.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
         Self {
@@ -106,10 +95,7 @@ impl QuotaRecord {
         }
     }
 
-    /// Writes one; what is reserved stays.
-    ///
-    /// # Panics
-    /// If there are fewer than 24 bytes.
+    /// Writes the record to the first 24 bytes, and panics if there are fewer. The reserved rest is unchanged.
     pub fn encode(&self, bytes: &mut [u8]) {
         put_u64(bytes, 0, self.limit);
         put_u64(bytes, 8, self.warn);
@@ -118,14 +104,13 @@ impl QuotaRecord {
 }
 
 impl QuotaRecord {
-    /// Reads what a quota's lock says of it (`gfs2_quota_lvb`), so that a node needs not read the disk; `None` where
-    /// nobody has said anything yet.
+    /// Decodes a quota lock's value block (`gfs2_quota_lvb`), which saves a disk read. Returns `None` if it is not set.
     #[must_use]
     pub fn from_value(bytes: &[u8; VALUE_BYTES]) -> Option<Self> {
         (u32_at(bytes, 0) == super::MAGIC).then(|| Self::decode(&bytes[8..]))
     }
 
-    /// As it goes with the lock.
+    /// Encodes the record as a value block.
     #[must_use]
     pub fn to_value(&self) -> [u8; VALUE_BYTES] {
         let mut bytes = [0; VALUE_BYTES];
@@ -135,16 +120,16 @@ impl QuotaRecord {
     }
 }
 
-/// What the lock of an inode's block says of inodes that were there (`gfs2_inode_lvb`): whoever means one with
-/// this formal number or an earlier one comes too late, and need not read the disk to know that.
+/// `gfs2_inode_lvb`: the value block of an inode's lock. It shows without a disk read that the inodes in this block, up
+/// to and including a formal number, are deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InodeValue {
-    /// [`super::Inum::formal`] of the last one that was freed.
+    /// [`super::Inum::formal`] of the last inode freed in this block.
     pub deleted: u64,
 }
 
 impl InodeValue {
-    /// Reads it; `None` where nobody has said anything yet.
+    /// Decodes the value block, or returns `None` if it is not set.
     #[must_use]
     pub fn decode(bytes: &[u8; VALUE_BYTES]) -> Option<Self> {
         (u32_at(bytes, 0) == super::MAGIC).then(|| Self {
@@ -152,7 +137,6 @@ impl InodeValue {
         })
     }
 
-    /// As it goes with the lock.
     #[must_use]
     pub fn encode(&self) -> [u8; VALUE_BYTES] {
         let mut bytes = [0; VALUE_BYTES];
@@ -162,25 +146,20 @@ impl InodeValue {
     }
 }
 
-/// `gfs2_quota_change`: what a node changed of somebody's use and did not say yet.
+/// `gfs2_quota_change`: a node's unpublished change to the usage of a user or group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QuotaChange {
-    /// Blocks; 0: the record is free.
+    /// In blocks. 0 marks a free record.
     pub change: i64,
     /// Whether `id` is a user, not a group.
     pub user: bool,
-    /// Whose.
     pub id: u32,
 }
 
 impl QuotaChange {
-    /// Its bytes.
     pub const BYTES: usize = 16;
 
-    /// Reads the one at byte `at`.
-    ///
-    /// # Panics
-    /// If it does not fit there.
+    /// Reads the record at byte `at`. Panics if `bytes` is too short.
     #[must_use]
     pub fn decode(bytes: &[u8], at: usize) -> Self {
         Self {
@@ -190,10 +169,7 @@ impl QuotaChange {
         }
     }
 
-    /// Writes it at byte `at`.
-    ///
-    /// # Panics
-    /// If it does not fit there.
+    /// Writes the record at byte `at`. Panics if `bytes` is too short.
     pub fn encode(&self, bytes: &mut [u8], at: usize) {
         put_u64(bytes, at, self.change.cast_unsigned());
         put_u32(bytes, at + 8, self.user.into());

@@ -1,42 +1,43 @@
-//! Blocks for data that are to be written.
+//! Allocation of a file's data blocks.
 //!
-//! The blocks of a hole are taken before those that have the pointers to them, so that a file's data lie in one piece
-//! even where the pointers to them need several blocks.
+//! Data blocks are allocated before their indirect blocks, so that the data stays contiguous even if it needs several
+//! of those.
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use glock_core::GlockName;
 
+use super::rules::{BYTES_MAX, blocks_of, check};
 use super::unstuff::move_out;
-use super::{BYTES_MAX, Extent, blocks_of, check, extents};
+use super::{Extent, extents};
 use crate::gfs2::disk::fields::{put_u64, u64_at};
 use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, DinodeFlags};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use crate::gfs2::{Blocks, Corrupt, Error, Transaction};
 
-/// What an allocation came to.
+/// The result of an allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Allocated {
-    /// The blocks that there were not before, in the file's order.
+    /// The new blocks, in file order.
     pub new: Vec<Extent>,
-    /// From the first block that was asked for to this one there is no hole any more. Where it is not the end of what
-    /// was asked for, the caller commits this and asks for the rest.
+    /// The requested range has no holes before this block. If that is short of the range's end, the caller commits and
+    /// requests the rest.
     pub end: u64,
 }
 
-/// Fills the holes among these data blocks of a file, or among the first of them: as many as one transaction takes
-/// ([`TRANSACTION_BLOCKS_MAX`]), and as there is room for in the resource groups whose glocks are held. A stuffed file
-/// is unstuffed first. The file's size stays.
+/// Fills the holes in a range of a file's data blocks. Stops early if the transaction is full
+/// ([`TRANSACTION_BLOCKS_MAX`]) or the held resource groups are. Unstuffs a stuffed file first, and does not change the
+/// file's size.
 ///
-/// What is in the new blocks is whatever was there before: the caller writes all of each, in its place, before this is
-/// committed, and zeros behind the file's end. In a file whose data go through the journal they are zeros, and the
-/// caller writes into them with [`super::write()`]. The block that gets what was stuffed has it, and is none of these.
+/// The new blocks contain stale data. Before the commit, the caller must overwrite each completely in place, with zeros
+/// past the end of the file. If the file's data is journaled, they are zeroed instead, and the caller uses
+/// [`super::write()`]. The block that receives the stuffed data is already written and is not reported as new.
 ///
 /// # Errors
-/// [`super::super::Need::Space`] where nothing could be filled, [`super::super::Need::Truncation`];
-/// [`Error::TooLarge`] beyond the largest file, [`Error::IsDirectory`], [`Error::Corrupt`], [`Error::Io`].
+/// [`super::super::Need::Space`] if nothing could be filled, [`super::super::Need::Truncation`]; [`Error::TooLarge`]
+/// beyond the maximum file size, [`Error::IsDirectory`], [`Error::Corrupt`], [`Error::Io`].
 pub fn allocate(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
@@ -50,7 +51,7 @@ pub fn allocate(
     Ok(allocated)
 }
 
-/// [`allocate`] for an inode that the caller writes back.
+/// Allocates like [`allocate`], but leaves writing the inode to the caller.
 pub(super) fn fill(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
@@ -94,10 +95,10 @@ struct Filling<'t, 'a> {
 }
 
 impl Filling<'_, '_> {
-    /// The first hole among these blocks, and the place on the volume that its data should be near.
+    /// Finds the first hole in `blocks`, and the volume address near which to allocate its data.
     fn next_hole(&self, blocks: Range<u64>) -> Result<Option<(Range<u64>, u64)>, Error> {
         let mut goal = self.inode.goal_data;
-        // The block before it shows where it should go on.
+        // Include the preceding block, whose address is the best goal.
         let from = blocks.start.saturating_sub(1);
         for extent in extents(self.tx, self.inode, from..blocks.end) {
             let extent = extent?;
@@ -111,8 +112,8 @@ impl Filling<'_, '_> {
         Ok(None)
     }
 
-    /// Fills a beginning of a hole; returns where that ends. It is nothing where the transaction has enough already, or
-    /// where there is no more room, and something was filled before.
+    /// Fills a prefix of the hole and returns its end. The prefix is empty only if earlier calls filled something, and
+    /// the transaction or the held groups are now full.
     fn fill(&mut self, hole: Range<u64>, goal: u64) -> Result<u64, Error> {
         let mut at = hole.start;
         let is_journaled = self.inode.flags.contains(DinodeFlags::JDATA);
@@ -120,7 +121,8 @@ impl Filling<'_, '_> {
         if room == 0 && !self.new.is_empty() {
             return Ok(at);
         }
-        // As many as the transaction has room for, or for the pointers to them.
+        // The transaction must have room for the blocks themselves if they are journaled, and otherwise for their
+        // pointers.
         let each = match is_journaled {
             true => 1,
             false => self.tx.geometry().indirect_pointers(),
@@ -136,7 +138,7 @@ impl Filling<'_, '_> {
                 break;
             }
             let (number, byte) = match self.slot(at, run.end - 1) {
-                // The data have taken what the pointers to them need.
+                // The data took the space needed for indirect blocks, so give one block back.
                 Err(Error::Needs(_)) if run.end - run.start > 1 => {
                     run.end -= 1;
                     self.tx.untake(run.end..run.end + 1)?;
@@ -180,8 +182,8 @@ impl Filling<'_, '_> {
         }
     }
 
-    /// Where the pointer to data block `at` has its place: the block, and the byte there. What is missing on the way
-    /// is made, near `goal`. Where that fails for want of space nothing has changed but the tree's height.
+    /// Returns the block and byte offset of the pointer to data block `at`, and creates missing indirect blocks near
+    /// `goal`. If space runs out, only the tree's height may have changed.
     fn slot(&mut self, at: u64, goal: u64) -> Result<(u64, usize), Error> {
         let geometry = self.tx.geometry();
         while at >= geometry.reach(self.inode.height.into()) {
@@ -202,7 +204,7 @@ impl Filling<'_, '_> {
             }
             let mut pointer = u64_at(&self.tx.read_kind(number, glock, kind)?, byte);
             if pointer == 0 {
-                // From here on all is missing: one block a level.
+                // All lower levels are missing too, and each needs one block.
                 if spare.is_empty() {
                     spare = self.take(goal, level)?;
                 }
@@ -223,10 +225,10 @@ impl Filling<'_, '_> {
         let glock = GlockName::inode(own);
         let block = self.tx.read_kind(own, glock, BlockKind::Dinode)?;
         let pointers = &block[Dinode::BYTES..];
-        // What leads nowhere can be of any height.
+        // An empty tree grows without a new block.
         if pointers.iter().any(|&byte| byte != 0) {
             let top = self.take(goal, 1)?[0];
-            // There is room for more pointers than in an inode's own block.
+            // The pointers fit, since an indirect block holds more than an inode's block.
             let indirect = self.tx.create(top, glock, BlockKind::Indirect);
             indirect[BlockHeader::BYTES..][..pointers.len()].copy_from_slice(pointers);
             let block = self.tx.edit(own, glock)?;
@@ -237,7 +239,7 @@ impl Filling<'_, '_> {
         Ok(())
     }
 
-    /// Takes just so many blocks for pointers, or none; the last one is to be used first.
+    /// Allocates exactly `count` indirect blocks, or none. Returns them in reverse order, for `pop`.
     fn take(&mut self, goal: u64, count: u32) -> Result<Vec<u64>, Error> {
         let mut taken: Vec<u64> = Vec::new();
         while taken.len() < count as usize {

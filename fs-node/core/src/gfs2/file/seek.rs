@@ -1,22 +1,17 @@
-//! Where a file has data, and where holes: `SEEK_DATA` and `SEEK_HOLE`.
+//! Finds data and holes in a file: `SEEK_DATA` and `SEEK_HOLE`.
 
-use super::{blocks_of, extents};
+use super::extents;
+use super::rules::blocks_of;
 use crate::gfs2::disk::Dinode;
 use crate::gfs2::{Blocks, Error};
 
-/// The first byte from `offset` on that lies in no hole; `None` where there is none before the file's end.
-///
-/// # Errors
-/// [`Error::Corrupt`], [`Error::Io`].
+/// Returns the first data byte at or after `offset`, or `None` if there is none before the end of the file.
 pub fn seek_data(blocks: &dyn Blocks, inode: &Dinode, offset: u64) -> Result<Option<u64>, Error> {
     seek(blocks, inode, offset, true)
 }
 
-/// The first byte from `offset` on that lies in a hole: behind the file's end there is one. `None` where `offset` is
-/// there already.
-///
-/// # Errors
-/// As [`seek_data`].
+/// Returns the first byte in a hole at or after `offset`. The end of the file counts as a hole. Returns `None` if
+/// `offset` is at or past the end.
 pub fn seek_hole(blocks: &dyn Blocks, inode: &Dinode, offset: u64) -> Result<Option<u64>, Error> {
     let found = seek(blocks, inode, offset, false)?;
     Ok(found.or_else(|| (offset < inode.size).then_some(inode.size)))

@@ -1,8 +1,8 @@
-//! Making files shorter and longer, and holes.
+//! Shrinking and growing files, and punching holes.
 //!
-//! What is large is cut in several transactions. The first one says how long the file is and that it is being cut
-//! ([`DinodeFlags::TRUNCATING`]), the last one that it no longer is: what a crash leaves in between is as the kernel
-//! leaves it, and either goes on with it.
+//! A large truncation takes several transactions. The first sets the new size and [`DinodeFlags::TRUNCATING`], and the
+//! last clears the flag. A crash in between leaves the same state as in the kernel, so either implementation can finish
+//! the truncation.
 
 use alloc::sync::Arc;
 use core::ops::Range;
@@ -10,39 +10,39 @@ use core::ops::Range;
 use glock_core::GlockName;
 
 use super::cut::cut;
+use super::extent;
+use super::rules::{BYTES_MAX, blocks_of, check, touch};
 use super::unstuff::move_out;
-use super::{BYTES_MAX, blocks_of, check, extent, touch};
 use crate::gfs2::disk::{Dinode, DinodeFlags};
 use crate::gfs2::{Blocks, Error, Progress, Transaction};
 
-/// What a step of a truncation came to.
+/// The result of one step of a truncation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Truncated {
-    /// Whether it was the last one.
     pub progress: Progress,
-    /// What has to be zeros on the volume before this is committed.
+    /// Bytes that the caller must zero on the volume before the commit.
     pub stale: Option<Stale>,
 }
 
-/// What is left of a file's data behind its new end, in the last block: zeros are read there when the file grows again.
-/// In files whose data go through the journal, and in stuffed ones, they are there already.
+/// Old data in a file's last block, past its new end. It must read as zeros if the file grows again. In journaled and
+/// stuffed files, the truncation zeroes it itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stale {
     /// The block on the volume.
     pub address: u64,
-    /// Which of its bytes: from the file's end to the block's.
+    /// The bytes within the block, from the end of the file on.
     pub bytes: Range<usize>,
 }
 
-/// Makes a file `size` bytes long, in one step or several: after [`Progress::More`] the caller commits, and calls it
-/// again with the same size. A longer file has a hole at its end.
+/// Sets a file's size in one or more steps. After [`Progress::More`], the caller commits and calls again with the same
+/// size. A file that grows ends in a hole.
 ///
-/// Of an inode that says that it is being cut it first finishes that.
+/// Finishes an interrupted truncation first.
 ///
 /// # Errors
-/// [`super::super::Need::Group`], of one group at a time, [`super::super::Need::Space`] where a stuffed file outgrows
-/// its block; [`Error::TooLarge`], [`Error::IsDirectory`], [`Error::Corrupt`], [`Error::Io`].
+/// [`super::super::Need::Group`] for one group at a time, [`super::super::Need::Space`] if a stuffed file outgrows its
+/// block; [`Error::TooLarge`], [`Error::IsDirectory`], [`Error::Corrupt`], [`Error::Io`].
 pub fn truncate(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
@@ -74,7 +74,7 @@ pub fn truncate(
     Ok(truncated)
 }
 
-/// Says that a file ends earlier than before.
+/// Reduces the file's size, and either zeroes or returns the rest of its last block.
 fn end_at(tx: &mut Transaction<'_>, inode: &mut Dinode, size: u64) -> Result<Option<Stale>, Error> {
     let own = inode.inum.address;
     inode.size = size;
@@ -99,21 +99,21 @@ fn end_at(tx: &mut Transaction<'_>, inode: &mut Dinode, size: u64) -> Result<Opt
         return Ok(None);
     }
     if let Some(data) = tx.changes.ordered.get_mut(&address) {
-        // They were written within this transaction, and are on their way.
+        // This transaction wrote the block, so change its pending copy.
         Arc::make_mut(data)[bytes].fill(0);
         return Ok(None);
     }
     Ok(Some(Stale { address, bytes }))
 }
 
-/// Frees what is behind the end of a file that is being cut.
+/// Frees blocks past the end of a file that is being truncated.
 fn go_on(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Progress, Error> {
     let end = blocks_of(tx.geometry(), inode.size);
     let progress = cut(tx, inode, end..u64::MAX)?;
     if progress == Progress::Done {
         inode.flags.remove(DinodeFlags::TRUNCATING);
         if inode.size == 0 {
-            // Nothing is left in its tree: it is as it was made.
+            // The tree is empty, so reset it to that of a new file.
             inode.height = 0;
             inode.goal_metadata = inode.inum.address;
             inode.goal_data = inode.inum.address;
@@ -122,7 +122,7 @@ fn go_on(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Progress, Error
     Ok(progress)
 }
 
-/// Says that a file ends later than before.
+/// Increases the file's size, and unstuffs it if necessary.
 fn grow(tx: &mut Transaction<'_>, inode: &mut Dinode, size: u64) -> Result<(), Error> {
     if inode.is_stuffed() {
         if size > tx.geometry().stuffed_bytes() as u64 {
@@ -137,13 +137,12 @@ fn grow(tx: &mut Transaction<'_>, inode: &mut Dinode, size: u64) -> Result<(), E
     Ok(())
 }
 
-/// Makes a hole of these data blocks of a file, in one step or several: after [`Progress::More`] the caller commits,
-/// and calls it again. What is to be zeros of blocks that stay the caller writes. The file's size stays, and what it
-/// has behind its end can go as well.
+/// Frees a range of a file's data blocks in one or more steps. After [`Progress::More`], the caller commits and calls
+/// again. The caller zeroes partial blocks itself. The file's size is unchanged, and the range may extend past it.
 ///
 /// # Errors
-/// [`super::super::Need::Group`], of one group at a time, [`super::super::Need::Truncation`];
-/// [`Error::IsDirectory`], [`Error::Corrupt`], [`Error::Io`].
+/// [`super::super::Need::Group`] for one group at a time, [`super::super::Need::Truncation`]; [`Error::IsDirectory`],
+/// [`Error::Corrupt`], [`Error::Io`].
 pub fn punch(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
@@ -167,9 +166,8 @@ pub fn punch(
     Ok(progress)
 }
 
-/// Frees all data of an inode that has no name any more and that nobody has open, in one step or several: after
-/// [`Progress::More`] the caller commits, and calls it again. Then the inode has only its own block and its attributes,
-/// which the caller frees.
+/// Frees all data of an inode that is unlinked and no longer open, in one or more steps. After [`Progress::More`], the
+/// caller commits and calls again. At the end the caller frees the inode's own block and its attributes.
 ///
 /// # Errors
 /// As [`truncate`].
@@ -178,7 +176,7 @@ pub fn release(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Progress,
         return Ok(Progress::Done);
     }
     let mut changed = inode.clone();
-    // What a directory leaves is a file whose size is its table's.
+    // A removed directory arrives here as a file with the size of its hash table.
     changed.size = 0;
     changed.flags.insert(DinodeFlags::TRUNCATING);
     let truncated = truncate(tx, &mut changed, 0)?;

@@ -1,14 +1,14 @@
-//! Data that move out of the inode's own block.
+//! Unstuffing: moving data out of the inode's own block.
 
 use glock_core::GlockName;
 
-use super::check;
+use super::rules::check;
 use crate::gfs2::disk::fields::put_u64;
 use crate::gfs2::disk::{BlockKind, Dinode, DinodeFlags};
 use crate::gfs2::{Blocks, Error, Transaction};
 
-/// Moves the data of a stuffed inode into a block of their own, and returns which. An empty file gets a tree without
-/// one, and an inode that is not stuffed stays as it is.
+/// Moves a stuffed inode's data to a new block, and returns its address. An empty file gets a tree without a data
+/// block, and an inode that is not stuffed is unchanged.
 ///
 /// # Errors
 /// [`super::super::Need::Space`], [`super::super::Need::Truncation`]; [`Error::IsDirectory`], [`Error::Corrupt`],
@@ -25,7 +25,7 @@ pub fn unstuff(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Option<u6
     Ok(address)
 }
 
-/// [`unstuff`] of an inode that is stuffed and that the caller writes back.
+/// Works like [`unstuff`], but requires a stuffed inode and leaves writing it to the caller.
 pub(super) fn move_out(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Option<u64>, Error> {
     let own = inode.inum.address;
     let glock = GlockName::inode(own);

@@ -1,5 +1,4 @@
-//! Writing an inode's data: of the system's own files, of files whose data go through the journal, and of volumes that
-//! nobody has mounted.
+//! Writes the data of system files, journaled files and files on unmounted volumes.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -7,19 +6,20 @@ use core::ops::Range;
 use glock_core::GlockName;
 
 use super::allocate::fill;
-use super::{BYTES_MAX, Extent, blocks_of, check, extents, touch};
+use super::rules::{BYTES_MAX, blocks_of, check, touch};
+use super::{Extent, extents};
 use crate::gfs2::disk::{Dinode, DinodeFlags};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use crate::gfs2::{Blocks, Error, Need, Transaction};
 
-/// Writes `bytes` from byte `offset` of a file on, which grows if it has to. Returns how many of them: all, or as many
-/// as one transaction takes ([`TRANSACTION_BLOCKS_MAX`]), and the caller commits and writes the rest.
+/// Writes `bytes` at `offset`, grows the file if necessary, and returns the count written. The count is short if the
+/// transaction is full ([`TRANSACTION_BLOCKS_MAX`]); the caller then commits and writes the rest.
 ///
-/// Stuffed data, and those of files that say so ([`DinodeFlags::JDATA`], as the system's own do), go through the
-/// journal. Others are in their place before that takes the rest.
+/// Data goes through the journal if the file is stuffed or has [`DinodeFlags::JDATA`], as system files do. Other data
+/// is written in place before the journal commits the metadata.
 ///
 /// # Errors
-/// [`Need::Space`], whatever could have been written before, [`Need::Truncation`]; [`Error::TooLarge`],
+/// [`Need::Space`] even if a part could have been written, [`Need::Truncation`]; [`Error::TooLarge`],
 /// [`Error::IsDirectory`], [`Error::Corrupt`], [`Error::Io`].
 pub fn write(
     tx: &mut Transaction<'_>,
@@ -51,7 +51,7 @@ pub fn write(
     Ok(written)
 }
 
-/// Writes into data blocks, which are made where there are none.
+/// Writes into data blocks, and allocates those that are missing.
 fn write_blocks(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
@@ -67,7 +67,7 @@ fn write_blocks(
     }
     let is_journaled = inode.flags.contains(DinodeFlags::JDATA);
     if !is_journaled {
-        // What was in them is not to be read.
+        // Zero the new blocks, so that their old contents are never exposed.
         for number in allocated.new.iter().flat_map(places) {
             tx.write_ordered(number, alloc::vec![0; per_block as usize]);
         }
@@ -85,7 +85,7 @@ fn write_blocks(
         let first = at * per_block;
         let skip = (offset + done as u64 - first) as usize;
         let part = (per_block as usize - skip).min(bytes.len() - done);
-        // Behind the file's end there is nothing, whatever the block has there.
+        // Bytes past the end of the file must read as zeros, whatever the block contains.
         let is_file = inode.size.saturating_sub(first).min(per_block) as usize;
         let write = |block: &mut [u8]| {
             block[is_file..].fill(0);
@@ -104,7 +104,7 @@ fn write_blocks(
     Ok(done)
 }
 
-/// Where the blocks of an extent lie, if it is none of a hole.
+/// Returns an extent's blocks on the volume: an empty range for a hole.
 fn places(extent: &Extent) -> Range<u64> {
     let first = extent.address.unwrap_or(0);
     first..extent.address.map_or(0, |first| first + extent.length())

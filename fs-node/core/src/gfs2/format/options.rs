@@ -1,4 +1,4 @@
-//! What a new volume is to be like, and what it cannot be.
+//! The options for a new volume, and their validation.
 
 use alloc::string::String;
 use core::fmt;
@@ -7,111 +7,107 @@ use core::ops::RangeInclusive;
 use crate::gfs2::disk::{FORMAT_MAX, FORMAT_MIN, Geometry, Time};
 use crate::gfs2::limits::JOURNALS_MAX;
 
-/// Sizes that a journal can have. The lower end is what a kernel needs to mount it.
+/// Valid journal sizes. The minimum is the smallest that a kernel mounts.
 pub const JOURNAL_MIB: RangeInclusive<u32> = 8..=1024;
 
-/// Sizes that resource groups are asked to have.
+/// Valid target sizes for resource groups.
 pub const GROUP_MIB: RangeInclusive<u32> = 32..=2048;
 
-/// Sizes that the file of a node's quota changes can have.
+/// Valid sizes for a node's quota change file.
 pub const QUOTA_CHANGE_MIB: RangeInclusive<u32> = 1..=64;
 
-/// Bytes of a cluster's name, and of a filesystem's in it.
+/// The maximum lengths of the two names in a lock table.
 const CLUSTER_BYTES_MAX: usize = 32;
 const FILESYSTEM_BYTES_MAX: usize = 30;
 
-/// What a new volume is to be like. [`Options::new`] has what `mkfs.gfs2` does if it is told nothing.
+/// The options for a new volume. [`Options::new`] has the defaults of `mkfs.gfs2`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The size of its blocks.
     pub geometry: Geometry,
-    /// Blocks of the device that it may have.
+    /// How many of the device's blocks the volume may use.
     pub blocks: u64,
     /// `sb_fs_format`.
     pub format: u32,
     /// `lock_nolock` or `lock_dlm`.
     pub lock_protocol: String,
-    /// `CLUSTER:FILESYSTEM`; nothing where the protocol needs none.
+    /// `CLUSTER:FILESYSTEM`. May be empty with `lock_nolock`.
     pub lock_table: String,
-    /// The volume's identity, which is another one for each.
+    /// Must be unique to the volume.
     pub uuid: [u8; 16],
-    /// Nodes that can mount it at once.
+    /// The number of journals, and thus of nodes that can mount the volume at once.
     pub journals: u32,
-    /// The size of each journal; `None`: what suits the volume.
+    /// The size of each journal, or `None` to derive it from the volume's size.
     pub journal_mib: Option<u32>,
     /// The size of each node's file of quota changes.
     pub quota_change_mib: u32,
-    /// About how large resource groups are.
+    /// The approximate size of a resource group.
     pub group_mib: u32,
-    /// What resource groups are aligned to.
+    /// The alignment of resource groups.
     pub stripe: Option<Stripe>,
-    /// Whether the data of all files go through the journal, unless they are told otherwise.
+    /// Whether files journal their data by default.
     pub journaled_data: bool,
-    /// When it is made.
+    /// The creation time.
     pub now: Time,
 }
 
-/// How a device spreads its blocks over others.
+/// The layout of a striped device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stripe {
-    /// Blocks that lie together.
+    /// The number of consecutive blocks on one member device.
     pub unit: u32,
-    /// Blocks after which it begins again; some times the unit.
+    /// The number of blocks in a full stripe: a multiple of `unit`.
     pub width: u32,
 }
 
-/// Why a volume cannot be made so.
+/// Why a volume cannot be created with the given options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormatError {
-    /// A size is none that it can be.
+    /// A size is out of range.
     Size {
-        /// Of what.
         what: &'static str,
-        /// The size.
         mib: u32,
-        /// The smallest one.
         min: u32,
-        /// The largest one.
         max: u32,
     },
     /// No journals, or more than 1024.
     Journals(u32),
     /// The journals would take more than half of the volume.
     TooSmall {
-        /// How many there are to be.
+        /// The number requested.
         journals: u32,
-        /// The size of the volume from which on they fit.
+        /// The smallest volume size at which they fit.
         mib: u64,
     },
-    /// There is no room for the system's files.
+    /// There is no room for the system files.
     Full,
-    /// A format that we do not know.
+    /// The format is not supported.
     Format(u32),
-    /// A lock protocol that we do not know.
+    /// The lock protocol is unknown.
     Protocol,
-    /// The lock table's name is none.
+    /// The lock table's name is invalid.
     LockTable(LockTableFlaw),
     /// More than a million resource groups.
     Groups,
-    /// A stripe that is none, or wider than a resource group.
+    /// The stripe is invalid, or wider than a resource group.
     Stripe,
 }
 
-/// What is wrong with a lock table's name.
+/// Why a lock table's name is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockTableFlaw {
     /// There is none, and the protocol needs one.
     Missing,
-    /// It has another character than letters, digits, `-` and `_`.
+    /// It contains a character other than letters, digits, `-`, `_` and `:`.
     Character(char),
-    /// It has not just one colon, or nothing on one side of it.
+    /// It does not consist of two non-empty parts separated by one colon.
     Parts,
     /// A part is too long.
     Length,
 }
 
 impl Options {
-    /// A volume for one node on a device of so many blocks, made at the moment `now`. Its UUID is zeros.
+    /// Returns the options for a single-node volume of `blocks` blocks, created at `now`, with an all-zero UUID.
     #[must_use]
     pub fn new(geometry: Geometry, blocks: u64, now: Time) -> Self {
         Self {
@@ -131,7 +127,7 @@ impl Options {
         }
     }
 
-    /// Checks what can be checked without laying anything out, and returns the size of each journal in MiB.
+    /// Runs the checks that need no layout, and returns the size of each journal in MiB.
     pub(super) fn check(&self) -> Result<u32, FormatError> {
         if !(FORMAT_MIN..=FORMAT_MAX).contains(&self.format) {
             return Err(FormatError::Format(self.format));
@@ -169,8 +165,8 @@ impl Options {
         }
     }
 
-    /// The size of a journal for a volume of this size: by the number of blocks for each journal, as if these always
-    /// had 4096 bytes.
+    /// Picks the default journal size from the volume's blocks per journal. The thresholds assume 4096-byte blocks,
+    /// whatever the real size.
     fn usual_journal_mib(&self) -> u32 {
         let kiblocks = (self.blocks / u64::from(self.journals)) >> 10;
         let blocks: u32 = match kiblocks {

@@ -4,34 +4,32 @@ use super::Journal;
 use crate::gfs2::Block;
 use crate::gfs2::disk::{LogFlags, LogHeader, StatfsChange, Time};
 
-/// The newest header of a journal. Its positions are the journal's.
+/// The newest header of a journal. Positions are block numbers within the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// Its number; the next one's is one more.
+    /// Increases by one with each header.
     pub sequence: u64,
     /// The session of the node that wrote it ([`LogHeader::session`]).
     pub session: u64,
-    /// Where it is.
     pub position: u32,
     /// Where a replay begins; it ends at this header.
     pub tail: u32,
-    /// How it came about.
     pub flags: LogFlags,
-    /// When it was written; headers of the format's first version do not say.
+    /// When it was written. Version 1 headers do not record this.
     pub written: Time,
-    /// What the node changed of the volume's numbers and did not say yet. Headers of the first version, and those
-    /// that a replay or a program wrote, do not say: then the node's own file is right.
+    /// The node's unpublished statfs changes. `None` for a version 1 header, or one written by a replay or a tool; then
+    /// the node's own statfs file is authoritative.
     pub local: Option<StatfsChange>,
 }
 
 impl Head {
-    /// Whether there is nothing to be replayed.
+    /// Returns true if there is nothing to replay.
     #[must_use]
     pub const fn is_clean(&self) -> bool {
         self.flags.contains(LogFlags::UNMOUNT)
     }
 
-    /// The header as it is written: the volume's block where it goes, and that block.
+    /// Encodes the header, and returns its volume address and its block.
     #[must_use]
     pub fn block(&self, journal: &Journal) -> (u64, Block) {
         let files = journal.files;

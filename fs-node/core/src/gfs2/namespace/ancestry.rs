@@ -1,13 +1,11 @@
-//! Which directories lie above another one. No directory can move into itself.
+//! Ancestry checks, which keep a directory from moving into itself.
 
-use super::{Dentry, RenameMode};
+use super::RenameMode;
+use super::dentry::Dentry;
 use crate::gfs2::limits::NAME_BYTES_MAX;
 use crate::gfs2::{Blocks, Corrupt, Error, Flaw, directory, system};
 
-/// The directory that `..` of the directory in block `number` leads to. Where that is itself, nothing is above it.
-///
-/// # Errors
-/// [`Error::NotDirectory`], [`Error::Corrupt`], [`Error::Io`].
+/// Returns the target of `..` in the directory in block `number`. A root is its own parent.
 pub fn parent_of(blocks: &dyn Blocks, number: u64) -> Result<u64, Error> {
     let inode = system::inode(blocks, number)?;
     let found = directory::look_up(blocks, &inode, b"..")?;
@@ -15,19 +13,19 @@ pub fn parent_of(blocks: &dyn Blocks, number: u64) -> Result<u64, Error> {
     Ok(found.ok_or_else(missing)?.inum.address)
 }
 
-/// Whether directory `above` is `below` or lies above it. `parent` says what is above a directory: it takes that one's
-/// glock in SH and asks [`parent_of`]. The caller holds the volume's rename glock, without which no directory moves,
-/// and none of the others yet: the way up goes against their order.
+/// Checks whether directory `above` is `below` or one of its ancestors. `parent` takes a directory's glock in SH and
+/// calls [`parent_of`]. The caller holds the volume's rename glock, which stops directories from moving. It holds no
+/// inode glocks yet, because walking up goes against the lock order.
 ///
 /// # Errors
-/// What `parent` says; [`Error::Corrupt`] where the way up leads back to where it was.
+/// Those of `parent`; [`Error::Corrupt`] if the parents form a cycle.
 pub fn is_ancestor<E: From<Error>>(
     above: u64,
     below: u64,
     mut parent: impl FnMut(u64) -> Result<u64, E>,
 ) -> Result<bool, E> {
-    // A path can be as long as it likes, so that a loop is found by meeting a directory that was marked: after
-    // one, two, four steps and so on another one is.
+    // A path has no length limit, so detect cycles with Brent's algorithm: mark a new directory after 1, 2, 4, ...
+    // steps, and fail on reaching the marked one again.
     let (mut at, mut marked) = (below, below);
     let (mut steps, mut steps_max) = (0_u64, 1_u64);
     while at != above {
@@ -49,12 +47,11 @@ pub fn is_ancestor<E: From<Error>>(
     Ok(true)
 }
 
-/// Whether [`rename`](super::rename) would have a directory lie in itself. It is asked before it wherever a directory
-/// changes its parent, with `parent` as for [`is_ancestor`]. What `rename` refuses by itself is left to it.
+/// Checks that [`rename`](super::rename) would not put a directory inside itself. Call it first whenever a directory
+/// changes its parent, with `parent` as for [`is_ancestor`]. Cases that `rename` refuses anyway pass this check.
 ///
 /// # Errors
-/// [`Error::Invalid`], [`Error::NotEmpty`] for a directory that would be replaced by something in it, and as
-/// [`is_ancestor`].
+/// [`Error::Invalid`], [`Error::NotEmpty`] if a directory would be replaced by its descendant, and as [`is_ancestor`].
 pub fn check_move<E: From<Error>>(
     from: &Dentry<'_>,
     to: &Dentry<'_>,
@@ -89,7 +86,7 @@ pub fn check_move<E: From<Error>>(
 mod tests {
     use super::*;
 
-    /// Each directory lies in the one with half its number; 1 is the root.
+    /// Returns the parent in a tree where each directory's parent has half its number, and 1 is the root.
     fn half(number: u64) -> Result<u64, Error> {
         Ok((number / 2).max(1))
     }

@@ -2,7 +2,7 @@
 
 use glock_core::GlockName;
 
-use super::{check_absent, check_arrival};
+use super::dentry::{check_absent, check_arrival};
 use crate::gfs2::disk::{
     BlockKind, Dinode, DinodeFlags, FileType, Inum, PAYLOAD_DIRECTORY, name_hash,
 };
@@ -12,7 +12,7 @@ use crate::gfs2::{Blocks, Error, Transaction, directory};
 /// `S_ISGID`.
 const SET_GID: u32 = 0o2000;
 
-/// What is made.
+/// The type and initial content of a new inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content<'a> {
     /// An empty file.
@@ -27,7 +27,6 @@ pub enum Content<'a> {
     BlockDevice(u32, u32),
     /// A named pipe.
     Fifo,
-    /// A socket.
     Socket,
 }
 
@@ -45,22 +44,21 @@ impl Content<'_> {
     }
 }
 
-/// An inode that is to be.
+/// The parameters of a new inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct New<'a> {
-    /// What it is.
     pub content: Content<'a>,
     /// The lower twelve bits of its mode, after the umask. Symbolic links have 0777, whatever is asked.
     pub permissions: u32,
-    /// Who makes it, and owns it then.
+    /// The creator, who becomes the owner.
     pub uid: u32,
-    /// The group of who makes it. In a directory that sets it, it is the directory's.
+    /// The creator's group. In a setgid directory the inode gets the directory's group instead.
     pub gid: u32,
 }
 
-/// Near which block an inode of this name will lie, if the glock of its resource group is held: a caller that has none
-/// takes that one first. It is near its directory, but that directories are spread over the volume where their parent
-/// says so ([`DinodeFlags::TOP_DIRECTORY`]).
+/// Returns the block near which the new inode is allocated, if that resource group is held. A caller that holds no
+/// group locks that one first. The goal is near the parent, but subdirectories of a [`DinodeFlags::TOP_DIRECTORY`] are
+/// spread over the volume.
 #[must_use]
 pub fn goal(index: &Index, parent: &Dinode, name: &[u8], content: &Content<'_>) -> u64 {
     let is_top = parent.flags.contains(DinodeFlags::TOP_DIRECTORY);
@@ -70,20 +68,20 @@ pub fn goal(index: &Index, parent: &Dinode, name: &[u8], content: &Content<'_>) 
     }
 }
 
-/// Makes an inode and gives it `name` in the directory of block `parent`. What else is to be there at once, such as
-/// attributes, the caller adds within the same transaction.
+/// Creates an inode named `name` in the directory in block `parent`. Anything that must appear atomically with it, such
+/// as attributes, belongs in the same transaction.
 ///
 /// # Errors
-/// [`Error::Exists`], [`Error::NotFound`] for a directory that was removed and for a link to nowhere,
-/// [`Error::NotDirectory`], [`Error::NotPermitted`], [`Error::NameTooLong`] for targets too, [`Error::TooManyLinks`],
-/// [`Error::TooLarge`], [`Error::Invalid`]; what taking blocks says.
+/// [`Error::Exists`], [`Error::NotFound`] for a removed directory or an empty link target, [`Error::NotDirectory`],
+/// [`Error::NotPermitted`], [`Error::NameTooLong`] for targets too, [`Error::TooManyLinks`], [`Error::TooLarge`],
+/// [`Error::Invalid`], and allocation errors.
 pub fn create(
     tx: &mut Transaction<'_>,
     parent: u64,
     name: &[u8],
     new: &New<'_>,
 ) -> Result<Dinode, Error> {
-    let mut parent = super::parent(tx, parent)?;
+    let mut parent = super::dentry::parent(tx, parent)?;
     check_absent(tx, &parent, name)?;
     let is_directory = new.content == Content::Directory;
     check_arrival(&parent, is_directory)?;
@@ -121,7 +119,7 @@ fn check_target(tx: &Transaction<'_>, target: &[u8]) -> Result<(), Error> {
     }
 }
 
-/// Takes a block for the inode and says what is in it.
+/// Allocates the inode's block and builds its `Dinode`.
 fn allocate(
     tx: &mut Transaction<'_>,
     parent: &Dinode,
@@ -176,7 +174,7 @@ fn allocate(
     })
 }
 
-/// The flags of a new inode. A directory's table always goes through the journal.
+/// Returns the flags of a new inode. A directory's hash table is always journaled.
 fn inherited(parent: DinodeFlags, kind: FileType) -> DinodeFlags {
     let mut flags = parent & DinodeFlags::SYSTEM;
     let journaled = parent & DinodeFlags::INHERIT_JDATA;

@@ -1,6 +1,6 @@
-//! More names for an inode, and fewer.
+//! Adding and removing an inode's names: link, unlink and rmdir.
 
-use super::{Dentry, check_absent, check_arrival, check_departure};
+use super::dentry::{Dentry, check_absent, check_arrival, check_departure};
 use crate::gfs2::disk::{Dinode, DinodeFlags, Inum};
 use crate::gfs2::{Error, Transaction, directory, system};
 
@@ -10,7 +10,7 @@ use crate::gfs2::{Error, Transaction, directory, system};
 /// [`Error::Exists`], [`Error::NotFound`] for an inode or a directory that has no name any more,
 /// [`Error::NotPermitted`] for a directory too, [`Error::TooManyLinks`], and as [`super::create`].
 pub fn link(tx: &mut Transaction<'_>, number: u64, parent: u64, name: &[u8]) -> Result<(), Error> {
-    let mut parent = super::parent(tx, parent)?;
+    let mut parent = super::dentry::parent(tx, parent)?;
     check_absent(tx, &parent, name)?;
     check_arrival(&parent, false)?;
     let mut inode = system::inode(tx, number)?;
@@ -27,8 +27,8 @@ pub fn link(tx: &mut Transaction<'_>, number: u64, parent: u64, name: &[u8]) -> 
     directory::add(tx, &mut parent, name, &inode)
 }
 
-/// Takes a name from an inode that is no directory. Where it was the last one, the inode is returned: it is marked as
-/// unlinked, and who has it open last frees it.
+/// Removes a name of a non-directory. If it was the last, marks the inode as unlinked and returns it. The last close
+/// frees it.
 ///
 /// # Errors
 /// [`Error::NotFound`], [`Error::IsDirectory`], [`Error::NotPermitted`]; [`super::super::Need`].
@@ -36,7 +36,7 @@ pub fn unlink(tx: &mut Transaction<'_>, dentry: &Dentry<'_>) -> Result<Option<In
     if dentry.is_dots() {
         return Err(Error::IsDirectory);
     }
-    let mut parent = super::parent(tx, dentry.directory)?;
+    let mut parent = super::dentry::parent(tx, dentry.directory)?;
     let inode = dentry.inode(tx, &parent)?.ok_or(Error::NotFound)?;
     check_departure(&parent, &inode)?;
     if inode.is_directory() {
@@ -46,7 +46,7 @@ pub fn unlink(tx: &mut Transaction<'_>, dentry: &Dentry<'_>) -> Result<Option<In
     drop_link(tx, inode)
 }
 
-/// Removes an empty directory. It is returned, marked as unlinked, for who has it open last.
+/// Removes an empty directory, marks it as unlinked and returns it. The last close frees it.
 ///
 /// # Errors
 /// [`Error::NotEmpty`], [`Error::NotDirectory`], [`Error::Invalid`] for `.`, and as [`unlink`].
@@ -56,7 +56,7 @@ pub fn remove_directory(tx: &mut Transaction<'_>, dentry: &Dentry<'_>) -> Result
         b".." => return Err(Error::NotEmpty),
         _ => (),
     }
-    let mut parent = super::parent(tx, dentry.directory)?;
+    let mut parent = super::dentry::parent(tx, dentry.directory)?;
     let inode = dentry.inode(tx, &parent)?.ok_or(Error::NotFound)?;
     check_departure(&parent, &inode)?;
     if !inode.is_directory() {
@@ -71,7 +71,7 @@ pub fn remove_directory(tx: &mut Transaction<'_>, dentry: &Dentry<'_>) -> Result
     Ok(inum)
 }
 
-/// Whether a directory has nothing but `.` and `..`.
+/// Checks that a directory contains only `.` and `..`.
 pub(super) fn check_empty(directory: &Dinode) -> Result<(), Error> {
     match directory.entries > 2 || directory.links > 2 {
         true => Err(Error::NotEmpty),
@@ -79,7 +79,8 @@ pub(super) fn check_empty(directory: &Dinode) -> Result<(), Error> {
     }
 }
 
-/// Counts one name less; a directory has one only. The inode, if it has none now.
+/// Decrements the link count, or zeroes it for a directory, which has only one name. Returns the inode if no name is
+/// left.
 pub(super) fn drop_link(
     tx: &mut Transaction<'_>,
     mut inode: Dinode,
@@ -88,7 +89,7 @@ pub(super) fn drop_link(
         true => 0,
         false => inode.links.checked_sub(1).ok_or(Error::NotFound)?,
     };
-    // Whoever has the directory open still sees no entries in it, as in the kernel.
+    // A task that still has the directory open sees no entries, as in the kernel.
     inode.entries = 0;
     inode.changed = tx.now();
     tx.put_inode(&inode)?;

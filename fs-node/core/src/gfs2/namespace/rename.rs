@@ -1,32 +1,31 @@
-//! Names that move.
+//! Renaming and exchanging names.
 
+use super::dentry::{Dentry, check_arrival, check_departure};
 use super::link::{check_empty, drop_link};
-use super::{Dentry, check_arrival, check_departure};
 use crate::gfs2::disk::{Dinode, Inum};
 use crate::gfs2::{Error, Transaction, directory, system};
 
-/// What becomes of something that has the new name already: the flags of `renameat2`.
+/// How to treat an inode that already has the new name: the flags of `renameat2`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenameMode {
     /// It loses that name.
     Replace,
-    /// It stays, and nothing happens: `RENAME_NOREPLACE`.
+    /// It stays, and the rename fails: `RENAME_NOREPLACE`.
     NoReplace,
     /// It gets the old name: `RENAME_EXCHANGE`.
     Exchange,
 }
 
-/// Gives what is named `from` the name `to` instead. An inode that lost its last name by that is returned, marked as
-/// unlinked, for who has it open last.
+/// Renames `from` to `to`. If a replaced inode loses its last name, marks it as unlinked and returns it. The last close
+/// frees it.
 ///
-/// A directory can go anywhere but into itself: where one gets another parent, the caller holds the volume's rename
-/// glock and has asked [`super::check_move`] before it took the others.
+/// A directory must not move into itself. So if one changes its parent, the caller holds the volume's rename glock, and
+/// calls [`super::check_move`] before it takes the other glocks.
 ///
 /// # Errors
 /// [`Error::NotFound`], [`Error::Exists`], [`Error::NotEmpty`], [`Error::IsDirectory`], [`Error::NotDirectory`],
-/// [`Error::Busy`] for `.` and `..`, [`Error::Invalid`] for a directory that would lie in itself,
-/// [`Error::NotPermitted`], [`Error::TooManyLinks`], [`Error::TooLarge`];
-/// [`super::super::Need`], and what taking blocks says.
+/// [`Error::Busy`] for `.` and `..`, [`Error::Invalid`] for a directory moved into itself, [`Error::NotPermitted`],
+/// [`Error::TooManyLinks`], [`Error::TooLarge`]; [`super::super::Need`], and allocation errors.
 pub fn rename(
     tx: &mut Transaction<'_>,
     from: &Dentry<'_>,
@@ -36,8 +35,8 @@ pub fn rename(
     if from.is_dots() || to.is_dots() {
         return Err(Error::Busy);
     }
-    let old = super::parent(tx, from.directory)?;
-    let new = super::parent(tx, to.directory)?;
+    let old = super::dentry::parent(tx, from.directory)?;
+    let new = super::dentry::parent(tx, to.directory)?;
     let inode = from.inode(tx, &old)?.ok_or(Error::NotFound)?;
     let target = to.inode(tx, &new)?;
     match (mode, &target) {
@@ -57,7 +56,7 @@ pub fn rename(
             _ => Error::NotEmpty,
         });
     }
-    // Two names of one inode are left alone, as POSIX has it.
+    // If both names refer to the same inode, POSIX requires that nothing happens.
     if target
         .as_ref()
         .is_some_and(|target| target.inum == inode.inum)
@@ -89,7 +88,7 @@ pub fn rename(
     }
 }
 
-/// Directories are read again before each change: both can be one and the same.
+/// Moves the entry. Rereads each directory before changing it, because the two may be the same.
 fn move_to(
     tx: &mut Transaction<'_>,
     from: &Dentry<'_>,
@@ -108,7 +107,7 @@ fn move_to(
             count_children(tx, &mut new, is_directory)?;
             None
         }
-        // Only a directory takes a directory's place, so that the new parent has as many as before.
+        // Only a directory can replace a directory, so the new parent's link count is unchanged.
         Some(target) => {
             directory::replace(tx, &mut new, to.name, &inode)?;
             drop_link(tx, target)?
@@ -118,7 +117,7 @@ fn move_to(
     Ok(gone)
 }
 
-/// The inode has moved from one directory to another, which can be the same.
+/// Updates a moved inode's ctime and, if it is a directory with a new parent, its `..`.
 fn arrive(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
@@ -150,7 +149,7 @@ fn exchange(
     arrive(tx, &mut other, &new, &old)
 }
 
-/// A directory has a link from each directory in it.
+/// Adjusts a directory's link count, which includes one link per subdirectory.
 fn count_children(tx: &mut Transaction<'_>, parent: &mut Dinode, more: i32) -> Result<(), Error> {
     let links = parent.links.checked_add_signed(more);
     parent.links = links.ok_or(Error::TooManyLinks)?;

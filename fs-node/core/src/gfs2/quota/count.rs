@@ -1,15 +1,14 @@
-//! What everybody has, counted: what the quotas should say.
+//! Counts the true usage of every user and group.
 
 use alloc::collections::BTreeMap;
 
 use super::QuotaId;
-use super::used::owners;
-use crate::gfs2::disk::{BlockState, Dinode};
+use crate::gfs2::disk::{BlockState, Dinode, DinodeFlags};
 use crate::gfs2::space::{Bitmap, Index};
 use crate::gfs2::{Blocks, Corrupt, Error, inode};
 
-/// Counts the blocks of all inodes, those without a name included, for their users and groups. It reads every inode of
-/// the volume, which nobody may change meanwhile; one that is damaged is nobody's, and `damaged` hears of it.
+/// Counts the blocks of all inodes, including unlinked ones, by user and group. The volume must not change meanwhile. A
+/// damaged inode is skipped and reported to `damaged`.
 ///
 /// # Errors
 /// [`Error::Corrupt`], [`Error::Io`].
@@ -39,10 +38,17 @@ pub fn count(
     Ok(counted)
 }
 
-/// Counts an inode's blocks `times` times for whom they are counted.
+/// Adds `times` the inode's blocks to its user and group.
 pub(super) fn add(counted: &mut BTreeMap<QuotaId, i64>, inode: &Dinode, times: i64) {
     for id in owners(inode) {
         let blocks = counted.entry(id).or_default();
         *blocks = blocks.saturating_add(times.saturating_mul(inode.blocks.cast_signed()));
     }
+}
+
+/// Lists the quotas that an inode is charged to: none for a system file.
+fn owners(inode: &Dinode) -> impl Iterator<Item = QuotaId> + use<> {
+    let owners = [QuotaId::user(inode.uid), QuotaId::group(inode.gid)];
+    let is_system = inode.flags.contains(DinodeFlags::SYSTEM);
+    owners.into_iter().filter(move |_| !is_system)
 }

@@ -1,4 +1,4 @@
-//! What a node changed of quotas and did not say yet: its own file of them.
+//! A node's quota change file, which holds its unpublished changes.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -7,35 +7,55 @@ use glock_core::GlockName;
 
 use super::QuotaId;
 use crate::gfs2::disk::{BlockHeader, BlockKind, QuotaChange};
+use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use crate::gfs2::{Blocks, Corrupt, Error, Transaction, file, inode};
 
-/// A node's changes of quotas, which lie in one of the system's files, each in a place of its own. Whoever has this has
-/// the glock of the file's inode, and the journal that it belongs to.
+/// A node's unpublished quota changes, each in its own slot of a system file. The owner of this value holds the file's
+/// glock and the associated journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
     file: u64,
     /// The file's blocks.
     blocks: Vec<u64>,
-    /// Places in each block.
+    /// Slots per block.
     per_block: usize,
-    changes: BTreeMap<QuotaId, Place>,
-    /// Places that were used once and are free.
+    changes: BTreeMap<QuotaId, ChangeSlot>,
+    /// The free slots below `unused`.
     free: BTreeSet<usize>,
-    /// The first place that was never used.
+    /// The first slot that was never used.
     unused: usize,
+    duplicates: Vec<Duplicate>,
+}
+
+/// A further entry for a user or a group that has one earlier in the file. As in the kernel (`gfs2_quota_init`), only
+/// the first entry counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Duplicate {
+    pub id: QuotaId,
+    /// Its position in the file, in entries.
+    pub slot: usize,
+    block: u64,
+}
+
+impl Duplicate {
+    /// Describes it as damage to the volume.
+    #[must_use]
+    pub fn corrupt(&self) -> Corrupt {
+        Corrupt::field(self.block, "qc_id", self.id.id.into())
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct ChangeSlot {
     at: usize,
     change: i64,
 }
 
 impl Pending {
+    /// How many duplicates one transaction may erase: each can lie in a block of its own.
+    pub const ERASED_MAX: usize = TRANSACTION_BLOCKS_MAX / 2;
+
     /// Reads the file whose inode is `file`.
-    ///
-    /// # Errors
-    /// [`Error::Corrupt`], [`Error::Io`].
     pub fn read(blocks: &dyn Blocks, file: u64) -> Result<Self, Error> {
         let geometry = blocks.geometry();
         let bytes = geometry.block_bytes();
@@ -55,6 +75,7 @@ impl Pending {
             changes: BTreeMap::new(),
             free: BTreeSet::new(),
             unused: 0,
+            duplicates: Vec::new(),
         };
         for (nth, &number) in pending.blocks.iter().enumerate() {
             let block = blocks.read_kind(number, GlockName::inode(file), BlockKind::QuotaChange)?;
@@ -68,13 +89,19 @@ impl Pending {
                     id: found.id,
                     is_group: !found.user,
                 };
-                let place = Place {
+                let place = ChangeSlot {
                     at,
                     change: found.change,
                 };
-                if pending.changes.insert(id, place).is_some() {
-                    return Err(Corrupt::field(number, "qc_id", found.id.into()).into());
+                if pending.changes.contains_key(&id) {
+                    pending.duplicates.push(Duplicate {
+                        id,
+                        slot: at,
+                        block: number,
+                    });
+                    continue;
                 }
+                pending.changes.insert(id, place);
                 pending.free.extend(pending.unused..at);
                 pending.unused = at + 1;
             }
@@ -82,22 +109,43 @@ impl Pending {
         Ok(pending)
     }
 
-    /// By how many blocks a quota has changed.
+    /// Lists the entries that [`Self::read`] skipped. Erase them before the first [`Self::add`]: a duplicate would count
+    /// once the entry before it is gone.
+    #[must_use]
+    pub fn duplicates(&self) -> &[Duplicate] {
+        &self.duplicates
+    }
+
+    /// Erases up to [`Self::ERASED_MAX`] of the [`Self::duplicates`] from the file.
+    pub fn erase(
+        &self,
+        transaction: &mut Transaction<'_>,
+        duplicates: &[Duplicate],
+    ) -> Result<(), Error> {
+        for duplicate in duplicates {
+            let block = transaction.edit(duplicate.block, GlockName::inode(self.file))?;
+            QuotaChange::default().encode(block, offset(duplicate.slot % self.per_block));
+        }
+        Ok(())
+    }
+
+    /// Returns the unpublished change for `id`, in blocks.
     #[must_use]
     pub fn change(&self, id: QuotaId) -> i64 {
         self.changes.get(&id).map_or(0, |place| place.change)
     }
 
-    /// Everything that has changed.
+    /// Lists all unpublished changes.
     pub fn changes(&self) -> impl Iterator<Item = (QuotaId, i64)> {
         self.changes.iter().map(|(&id, place)| (id, place.change))
     }
 
-    /// Adds to these, here and in the transaction, which is to be committed: otherwise this is no more true.
+    /// Adds changes both in memory and in the transaction. The caller must commit it, or `self` no longer matches the
+    /// file.
     ///
     /// # Errors
-    /// [`Error::NoSpace`]: the file has no places left for so many users and groups, and nothing has changed;
-    /// [`Error::Corrupt`], [`Error::Io`].
+    /// [`Error::NoSpace`] if the file has too few free slots, in which case nothing changes; [`Error::Corrupt`],
+    /// [`Error::Io`].
     pub fn add(
         &mut self,
         transaction: &mut Transaction<'_>,
@@ -111,7 +159,7 @@ impl Pending {
         for (&id, &more) in more {
             let place = match self.changes.get(&id) {
                 Some(&place) => place,
-                None => Place {
+                None => ChangeSlot {
                     at: self.take(),
                     change: 0,
                 },
@@ -132,7 +180,7 @@ impl Pending {
                 self.changes.remove(&id);
                 self.free.insert(place.at);
             } else {
-                self.changes.insert(id, Place { change, ..place });
+                self.changes.insert(id, ChangeSlot { change, ..place });
             }
         }
         Ok(())
@@ -146,7 +194,7 @@ impl Pending {
     }
 }
 
-/// Where in its block a place is.
+/// Returns a slot's byte offset in its block.
 const fn offset(within: usize) -> usize {
     BlockHeader::BYTES + within * QuotaChange::BYTES
 }

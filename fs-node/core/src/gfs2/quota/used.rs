@@ -1,4 +1,4 @@
-//! What an operation changes of quotas.
+//! An operation's effect on quota usage.
 
 use alloc::collections::BTreeMap;
 
@@ -6,22 +6,12 @@ use glock_core::GlockName;
 
 use super::QuotaId;
 use super::count::add;
-use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, DinodeFlags};
+use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode};
 use crate::gfs2::{Error, Transaction};
 
-/// For whom an inode's blocks are counted: the system's own files are nobody's.
-pub(super) fn owners(inode: &Dinode) -> impl Iterator<Item = QuotaId> + use<> {
-    let owners = [QuotaId::user(inode.uid), QuotaId::group(inode.gid)];
-    let is_system = inode.flags.contains(DinodeFlags::SYSTEM);
-    owners.into_iter().filter(move |_| !is_system)
-}
-
-/// How many blocks each user and each group has more after this operation than before it, and who fewer.
+/// Returns the transaction's change in block usage for each user and group.
 ///
-/// It is read off the inodes: what they were, and what they are. So it holds for whatever an operation does to them.
-///
-/// # Errors
-/// [`Error::Corrupt`], [`Error::Io`].
+/// It compares the inodes before and after, so it works for any operation.
 pub fn used(transaction: &Transaction<'_>) -> Result<BTreeMap<QuotaId, i64>, Error> {
     let mut used = BTreeMap::new();
     let inodes = transaction.changes.blocks.iter();
@@ -32,7 +22,7 @@ pub fn used(transaction: &Transaction<'_>) -> Result<BTreeMap<QuotaId, i64>, Err
     for (&number, changed) in inodes {
         let now = Dinode::decode(&changed.block, number)?;
         add(&mut used, &now, 1);
-        // What is in the block of a new inode is none, or one that is gone.
+        // A new inode's block previously held no inode, or a deleted one.
         if !transaction.new_inodes.contains(&number) {
             let before = transaction.source().read(number, changed.under)?;
             add(&mut used, &Dinode::decode(&before, number)?, -1);

@@ -1,37 +1,24 @@
-//! Taking blocks.
+//! Block allocation.
 
 use core::ops::Range;
 
 use crate::gfs2::disk::{BlockState, Group, GroupFlags};
 use crate::gfs2::{Blocks, Corrupt, Error, Need, Transaction};
 
-use super::Index;
-
-/// What a transaction can take blocks from.
-#[derive(Clone, Copy)]
-pub struct Space<'a> {
-    /// The volume's resource groups.
-    pub index: &'a Index,
-    /// Those whose glocks are held in EX, by their places in the index; the first that has something is taken from.
-    pub held: &'a [usize],
-    /// Whether a block was given back by something that is not committed yet, and has to stay unused.
-    pub is_pending: &'a dyn Fn(u64) -> bool,
-}
+use super::Space;
 
 /// The inode's block, and its generation, which is its formal number as well.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NewDinode {
-    /// Its block.
     pub address: u64,
-    /// Its generation.
     pub generation: u64,
 }
 
 impl Transaction<'_> {
-    /// Takes one to `count` blocks that lie one after the other, near `goal` where that can be.
+    /// Allocates 1 to `count` consecutive blocks, near `goal` if possible.
     ///
     /// # Errors
-    /// [`Need::Space`] where no group that is held has a free block; [`Error::Corrupt`].
+    /// [`Need::Space`] if no held group has a free block; [`Error::Corrupt`].
     ///
     /// # Panics
     /// If `count` is 0.
@@ -41,10 +28,7 @@ impl Transaction<'_> {
         Ok(range)
     }
 
-    /// Takes a block for an inode.
-    ///
-    /// # Errors
-    /// As [`Self::allocate`].
+    /// Allocates a block for an inode. Fails like [`Self::allocate`].
     pub fn allocate_dinode(&mut self, goal: u64) -> Result<NewDinode, Error> {
         let (range, generation) = self.take(goal, 1, BlockState::Dinode)?;
         self.new_inodes.insert(range.start);
@@ -84,7 +68,7 @@ impl Transaction<'_> {
             return Ok(None);
         }
         let Some(run) = self.find_run(at, goal, count)? else {
-            // Free blocks that are not committed as free are counted, but nobody's.
+            // The free count includes blocks that cannot be reused until their free is committed.
             return Ok(None);
         };
         let blocks = run.end - run.start;
@@ -99,7 +83,7 @@ impl Transaction<'_> {
         let mut generation = 0;
         if state == BlockState::Dinode {
             header.dinodes = header.dinodes.saturating_add(1);
-            // Zero says that there is none.
+            // Skip 0, which means no generation.
             generation = header.generation.max(1);
             header.generation = generation.wrapping_add(1);
             self.changes.statfs.dinodes += 1;
@@ -108,7 +92,7 @@ impl Transaction<'_> {
         Ok(Some((range, generation)))
     }
 
-    /// A group's header.
+    /// Reads a group's header.
     pub(super) fn group(&self, at: usize) -> Result<Group, Error> {
         let address = self.space.index.groups()[at].address;
         let block = self.read(address, self.space.index.glock(at))?;

@@ -4,14 +4,14 @@ use core::ops::Range;
 
 use crate::gfs2::disk::{BlockHeader, BlockState, Geometry, Group, IndexEntry};
 
-/// Blocks that one byte speaks of.
+/// The number of blocks that one byte covers.
 const PER_BYTE: u32 = 4;
 
-/// Where the bits of a resource group lie.
+/// The layout of a resource group's bitmap.
 #[derive(Clone, Copy, Debug)]
 pub struct Bitmap {
     group: IndexEntry,
-    /// Bytes of it in the group's first block, and in each other one.
+    /// The bitmap bytes in the group's first block. `rest` is the same for each later block.
     head: u32,
     rest: u32,
 }
@@ -19,16 +19,14 @@ pub struct Bitmap {
 /// The part of a bitmap that lies in one block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// The block.
     pub block: u64,
-    /// Its bytes that are bitmap.
+    /// The bitmap's byte range within the block.
     pub bytes: Range<usize>,
-    /// Which of the group's blocks they speak of, counted from its first one.
+    /// The blocks that it covers, counted from the group's first data block.
     pub blocks: Range<u32>,
 }
 
 impl Bitmap {
-    /// That of `group`.
     #[must_use]
     pub const fn new(group: IndexEntry, geometry: Geometry) -> Self {
         let bytes = geometry.block_bytes();
@@ -39,13 +37,13 @@ impl Bitmap {
         }
     }
 
-    /// How many blocks it lies in, at most: the group's last ones may be empty.
+    /// Returns the number of parts. The last ones may be empty.
     #[must_use]
     pub const fn parts(&self) -> u32 {
         self.group.length
     }
 
-    /// Its part in the group's block `index`.
+    /// Returns the part stored in the group's block `index`.
     #[must_use]
     pub fn part(&self, index: u32) -> Part {
         let (at, from, room) = match index {
@@ -70,7 +68,7 @@ impl Bitmap {
         }
     }
 
-    /// The part that speaks of the group's block `offset`.
+    /// Returns the part that covers the group's data block `offset`.
     #[must_use]
     pub fn part_of(&self, offset: u32) -> Part {
         let byte = offset / PER_BYTE;
@@ -82,20 +80,14 @@ impl Bitmap {
 }
 
 impl Part {
-    /// What the group's block `offset`, one of these, is used for.
-    ///
-    /// # Panics
-    /// If it is none of these.
+    /// Returns the state of the group's data block `offset`. Panics if this part does not cover it.
     #[must_use]
     pub fn state(&self, block: &[u8], offset: u32) -> BlockState {
         let (byte, shift) = self.place(offset);
         BlockState::of_bits(block[byte] >> shift)
     }
 
-    /// Says what the group's block `offset` is used for.
-    ///
-    /// # Panics
-    /// If it is none of these.
+    /// Sets the state of the group's data block `offset`. Panics if this part does not cover it.
     pub fn set(&self, block: &mut [u8], offset: u32, state: BlockState) {
         let (byte, shift) = self.place(offset);
         block[byte] = block[byte] & !(3 << shift) | (state as u8) << shift;
@@ -110,10 +102,7 @@ impl Part {
         )
     }
 
-    /// Says what these of the group's blocks are used for.
-    ///
-    /// # Panics
-    /// If one of them is none of these.
+    /// Sets the state of a range of the group's data blocks. Panics if this part does not cover them.
     pub fn fill(&self, block: &mut [u8], within: Range<u32>, state: BlockState) {
         let mut offset = within.start;
         while offset < within.end {
@@ -128,19 +117,19 @@ impl Part {
         }
     }
 
-    /// The first block of `within` in this state.
+    /// Finds the first block of `within` in this state.
     #[must_use]
     pub fn find(&self, block: &[u8], within: Range<u32>, state: BlockState) -> Option<u32> {
         self.look(block, within, |byte| !differing(byte, state) & EACH)
     }
 
-    /// The first block of `within` in another state.
+    /// Finds the first block of `within` in any other state.
     #[must_use]
     pub fn find_other(&self, block: &[u8], within: Range<u32>, state: BlockState) -> Option<u32> {
         self.look(block, within, |byte| differing(byte, state))
     }
 
-    /// The first block of `within` whose lower bit is set in what `hits` makes of its byte.
+    /// Finds the first matching block of `within`. For a bitmap byte, `hits` sets the low bit of each matching block.
     fn look(&self, block: &[u8], within: Range<u32>, hits: impl Fn(u8) -> u8) -> Option<u32> {
         let end = within.end.min(self.blocks.end);
         let start = within.start.max(self.blocks.start);
@@ -161,15 +150,15 @@ impl Part {
     }
 }
 
-/// The lower bit of each of the four blocks that a byte speaks of.
+/// The low bit of each of a byte's four blocks.
 const EACH: u8 = 0x55;
 
-/// The byte of four blocks in this state.
+/// Returns the byte for four blocks in this state.
 const fn four(state: BlockState) -> u8 {
     state as u8 * EACH
 }
 
-/// The lower bit of each block in a byte that is in another state.
+/// Returns a mask with the low bit set for each block of `byte` that is not in `state`.
 const fn differing(byte: u8, state: BlockState) -> u8 {
     let bits = byte ^ four(state);
     (bits | bits >> 1) & EACH
@@ -214,7 +203,7 @@ mod tests {
     }
 
     proptest! {
-        /// Runs are written and found as one block after the other is.
+        /// Filling and searching ranges gives the same results as going block by block.
         #[test]
         fn runs_are_as_their_blocks(
             index in 0..3_u32,

@@ -7,22 +7,22 @@ use glock_core::{GlockName, GlockType};
 
 use crate::gfs2::disk::{BlockHeader, Geometry, Group, IndexEntry};
 
-/// All resource groups of a volume, by address. What they say of themselves fits together.
+/// All resource groups of a volume, sorted by address. The entries are consistent and do not overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Index {
     groups: Vec<IndexEntry>,
 }
 
-/// An index that cannot be one.
+/// Why an index is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IndexError {
-    /// The file has no whole number of entries, or none.
+    /// The file is empty, or its length is not a multiple of the entry size.
     Length(u64),
-    /// This entry, counted from 0, has numbers that do not fit together, or is in the way of another.
+    /// This entry, counted from 0, is inconsistent or overlaps another.
     Entry(usize),
-    /// The volume ends after so many blocks, and this entry's group goes on behind them.
+    /// This entry's group extends past the end of the volume.
     Cut {
-        /// Blocks of the volume.
+        /// The volume's size.
         blocks: u64,
         /// Which entry, counted from 0.
         entry: usize,
@@ -52,10 +52,7 @@ impl fmt::Display for IndexError {
 impl core::error::Error for IndexError {}
 
 impl Index {
-    /// Reads the content of the system's file `rindex`, of a volume with so many blocks.
-    ///
-    /// # Errors
-    /// [`IndexError`].
+    /// Decodes and validates the system file `rindex` of a volume with `blocks` blocks.
     pub fn decode(bytes: &[u8], geometry: Geometry, blocks: u64) -> Result<Self, IndexError> {
         if bytes.is_empty() || !bytes.len().is_multiple_of(IndexEntry::BYTES) {
             return Err(IndexError::Length(bytes.len() as u64));
@@ -85,19 +82,19 @@ impl Index {
         }
     }
 
-    /// That of groups which somebody just laid out, by address.
+    /// Creates an index of newly laid out groups, which must be sorted by address.
     #[must_use]
     pub const fn new(groups: Vec<IndexEntry>) -> Self {
         Self { groups }
     }
 
-    /// The groups, by address.
+    /// Returns the groups, sorted by address.
     #[must_use]
     pub fn groups(&self) -> &[IndexEntry] {
         &self.groups
     }
 
-    /// The group that has block `number` in its bitmap: its place in the index.
+    /// Returns the index of the group whose bitmap covers block `number`.
     #[must_use]
     pub fn group_of(&self, number: u64) -> Option<usize> {
         let at = self
@@ -108,14 +105,14 @@ impl Index {
         (number - group.data_start < u64::from(group.data_blocks)).then_some(at)
     }
 
-    /// The first block of one group or another, as `seed` says: near it goes what is to be spread over the volume.
+    /// Returns the first data block of a group chosen by `seed`, as a goal that spreads allocations over the volume.
     #[must_use]
     pub fn spread(&self, seed: u32) -> u64 {
         let group = (seed as usize).checked_rem(self.groups.len());
         group.map_or(0, |group| self.groups[group].data_start)
     }
 
-    /// The glock of the group at place `at`.
+    /// Returns the glock of the group with index `at`.
     #[must_use]
     pub fn glock(&self, at: usize) -> GlockName {
         GlockName {
@@ -125,7 +122,7 @@ impl Index {
     }
 }
 
-/// Whether a group's numbers fit together.
+/// Checks that an entry's fields are consistent.
 fn is_possible(entry: &IndexEntry, geometry: Geometry) -> bool {
     let head = geometry.block_bytes() - Group::BYTES;
     let rest = geometry.block_bytes() - BlockHeader::BYTES;
@@ -138,4 +135,15 @@ fn is_possible(entry: &IndexEntry, geometry: Geometry) -> bool {
         && end.is_some()
         && bitmap <= room
         && u64::from(entry.data_blocks) <= bitmap * 4
+}
+
+/// The resource groups that a transaction may allocate from.
+#[derive(Clone, Copy)]
+pub struct Space<'a> {
+    /// The volume's resource groups.
+    pub index: &'a Index,
+    /// The indexes of the groups held in EX. Allocation tries the goal's group first, then the others in order.
+    pub held: &'a [usize],
+    /// Whether an uncommitted transaction freed this block, so that it must stay unused.
+    pub is_pending: &'a dyn Fn(u64) -> bool,
 }

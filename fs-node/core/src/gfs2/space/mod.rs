@@ -1,4 +1,4 @@
-//! Free space: resource groups, their bitmaps, and what a transaction takes and gives back.
+//! Free space: resource groups, their bitmaps, and allocating and freeing blocks in a transaction.
 
 mod allocate;
 mod bitmap;
@@ -8,6 +8,6 @@ mod search;
 #[cfg(test)]
 mod tests;
 
-pub use allocate::{NewDinode, Space};
+pub use allocate::NewDinode;
 pub use bitmap::{Bitmap, Part};
-pub use index::{Index, IndexError};
+pub use index::{Index, IndexError, Space};

@@ -1,4 +1,4 @@
-//! A file as JSON: what a program sees of it on the mounted volume.
+//! Serializes a file as JSON, as a program would see it on the mounted volume.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,16 +9,17 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use super::content::{self, Ranges, WHOLE_BYTES_MAX};
-use super::said;
-use super::walk::{Found, Place, Visit};
+use super::walk::{Found, ListedName, Visit};
 use crate::inspect::View;
+use crate::inspect::error::damage_text;
 use crate::inspect::inode::type_name;
 use crate::inspect::text::hex;
+use crate::inspect::view::link_target;
 
-/// Values of extended attributes up to here are shown whole, larger ones by length and checksum.
+/// Extended attribute values up to this size are shown whole, larger ones by length and checksum.
 const VALUE_BYTES_MAX: usize = 512;
 
-/// What `FS_IOC_GETFLAGS` makes of an inode's flags.
+/// Maps inode flags to the bits of `FS_IOC_GETFLAGS`.
 const FLAGS: [(DinodeFlags, u32); 7] = [
     (DinodeFlags::SYNC, 0x8),
     (DinodeFlags::IMMUTABLE, 0x10),
@@ -29,7 +30,7 @@ const FLAGS: [(DinodeFlags, u32); 7] = [
     (DinodeFlags::TOP_DIRECTORY, 0x2_0000),
 ];
 
-/// A file to be written. Its data are read while that happens.
+/// A file to serialize. Its extents are read during serialization.
 pub(super) struct Entry<'a> {
     view: &'a View<'a>,
     visit: &'a Visit<'a>,
@@ -37,7 +38,7 @@ pub(super) struct Entry<'a> {
     target: Option<Vec<u8>>,
     content: bool,
     sum: Option<String>,
-    /// The first thing that is wrong with it; complete once it is written.
+    /// The first error found in the file. Final only after serialization.
     pub(super) error: RefCell<Option<Error>>,
 }
 
@@ -87,7 +88,7 @@ impl<'a> Entry<'a> {
         let blocks = view.blocks;
         entry.attributes = entry.keep(attributes(blocks, inode)).unwrap_or_default();
         match inode.file_type() {
-            Some(FileType::Link) => entry.target = entry.keep(super::target(blocks, inode)),
+            Some(FileType::Link) => entry.target = entry.keep(link_target(blocks, inode)),
             Some(FileType::Regular) if content && inode.size <= WHOLE_BYTES_MAX => {
                 entry.sum = entry.keep(content::of_file(blocks, inode));
             }
@@ -96,7 +97,7 @@ impl<'a> Entry<'a> {
         entry
     }
 
-    /// What was read; an error is kept for later.
+    /// Returns the value that was read, or records the error if it is the first.
     fn keep<T>(&self, read: Result<T, Error>) -> Option<T> {
         match read {
             Ok(read) => Some(read),
@@ -144,8 +145,8 @@ impl<'a> Entry<'a> {
                 self.content(inode, map)
             }
             FileType::Directory => map.serialize_entry("flags", &flags(inode)),
-            // Linux takes a device's numbers over only while its inode is new in memory, and reads the inode from the
-            // volume after that: whatever they are, it shows these. `inspect inode` has the ones that are there.
+            // Linux copies the device numbers only while the in-memory inode is new, which is before it reads the inode
+            // from the volume. So it always shows 0:0. `inspect inode` prints the stored numbers.
             FileType::CharacterDevice | FileType::BlockDevice => {
                 map.serialize_entry("rdev", &(0, 0))
             }
@@ -171,10 +172,10 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// What programs see of an inode's flags.
+/// Formats an inode's flags as programs see them.
 fn flags(inode: &Dinode) -> String {
     let mut flags = inode.flags;
-    // What a directory hands on is shown as its own; that its table is journaled is nobody's business.
+    // A directory shows `INHERIT_JDATA` as `JDATA`. That its own table is journaled is an internal detail.
     if inode.is_directory() {
         flags.set(
             DinodeFlags::JDATA,
@@ -185,7 +186,7 @@ fn flags(inode: &Dinode) -> String {
     format!("{:#x}", shown.fold(0, |bits, (_, shown)| bits | shown))
 }
 
-/// Bytes under the first key if they are a text, otherwise as hexadecimal digits under the second.
+/// Writes `bytes` under the first key if they are UTF-8, otherwise in hexadecimal under the second.
 fn text<M: SerializeMap>(map: &mut M, keys: [&str; 2], bytes: &[u8]) -> Result<(), M::Error> {
     match str::from_utf8(bytes) {
         Ok(text) => map.serialize_entry(keys[0], text),
@@ -193,7 +194,7 @@ fn text<M: SerializeMap>(map: &mut M, keys: [&str; 2], bytes: &[u8]) -> Result<(
     }
 }
 
-fn place<M: SerializeMap>(map: &mut M, place: Place) -> Result<(), M::Error> {
+fn place<M: SerializeMap>(map: &mut M, place: ListedName) -> Result<(), M::Error> {
     map.serialize_entry("dpos", &place.position)?;
     map.serialize_entry("doff", &place.next)?;
     map.serialize_entry("dino", &place.inode)?;
@@ -216,7 +217,7 @@ impl Serialize for Entry<'_> {
             self.inode(inode, &mut map)?;
         }
         if let Some(error) = &*self.error.borrow() {
-            map.serialize_entry("error", &said(error))?;
+            map.serialize_entry("error", &damage_text(error))?;
         }
         map.end()
     }
@@ -232,7 +233,7 @@ impl Serialize for Path<'_> {
     }
 }
 
-/// An object whose keys stand in this order.
+/// A JSON object that keeps the order of its keys.
 struct Pairs<'a>(Vec<(String, &'a Value)>);
 
 impl Serialize for Pairs<'_> {

@@ -1,4 +1,4 @@
-//! All files of a volume, as they come: one after the other, each directory before what is in it.
+//! Streams a listing of all files on a volume, each directory before its contents.
 
 mod content;
 mod entry;
@@ -8,20 +8,15 @@ mod walk;
 
 use std::io::Write;
 
-use fs_core::gfs2::disk::Dinode;
-use fs_core::gfs2::{Blocks, Error, file};
+use fs_core::gfs2::Error;
 
+use super::error::damage_text;
 use super::{InspectError, View};
 use entry::Entry;
 use json::Array;
 use walk::Walk;
 
-/// What a symbolic link leads to.
-pub(super) fn target(blocks: &dyn Blocks, inode: &Dinode) -> Result<Vec<u8>, Error> {
-    file::read_all(blocks, inode, blocks.geometry().stuffed_bytes())
-}
-
-/// How much is damaged, and what was found first.
+/// The number of errors found, and the first one.
 #[derive(Default)]
 struct Damage {
     count: u64,
@@ -31,21 +26,13 @@ struct Damage {
 impl Damage {
     fn note(&mut self, path: &[u8], error: &Error) {
         self.count += 1;
-        let error = said(error);
+        let error = damage_text(error);
         self.first
             .get_or_insert_with(|| format!("/{}: {error}", super::text::Shown(path)));
     }
 }
 
-/// An error in a place where it is clear that the volume is damaged.
-fn said(error: &Error) -> String {
-    match error {
-        Error::Corrupt(corrupt) => corrupt.to_string(),
-        error => error.to_string(),
-    }
-}
-
-/// Shows them, each as soon as it is known; where something is damaged, the rest, and that at the end.
+/// Prints each file as soon as it is read. Continues past damage, and returns it as an error at the end.
 pub(super) fn show(
     view: &View<'_>,
     json: bool,

@@ -1,4 +1,4 @@
-//! The files as an indented list, for people.
+//! Prints the files as an indented, human-readable list.
 
 use std::io::Write;
 
@@ -6,14 +6,16 @@ use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::FileType;
 
 use super::walk::{Found, Visit};
+use crate::inspect::error::damage_text;
 use crate::inspect::text::{Shown, size};
+use crate::inspect::view::link_target;
 use crate::inspect::{InspectError, View};
 
 pub(super) fn head(out: &mut dyn Write) -> std::io::Result<()> {
     writeln!(out, "{:>10}  {:>10}  NAME", "INODE", "SIZE")
 }
 
-/// Writes a line; what is wrong with the file comes back.
+/// Writes the line for one file, and returns any damage found in it.
 pub(super) fn line(
     view: &View<'_>,
     visit: &Visit<'_>,
@@ -38,7 +40,7 @@ pub(super) fn line(
             write!(out, "{number:>10}  {size:>10}  {:indent$}{name}", "")?;
             match kind {
                 Some(FileType::Directory) => write!(out, "/")?,
-                Some(FileType::Link) => match super::target(view.blocks, inode) {
+                Some(FileType::Link) => match link_target(view.blocks, inode) {
                     Ok(target) => write!(out, " -> {}", Shown(&target))?,
                     Err(found) => error = error.or(Some(found)),
                 },
@@ -62,7 +64,7 @@ pub(super) fn line(
         Found::Nothing => write!(out, "{:>10}  {:>10}  {:indent$}{name}", "", "", "")?,
     }
     match &error {
-        Some(error) => writeln!(out, "  ! {}", super::said(error))?,
+        Some(error) => writeln!(out, "  ! {}", damage_text(error))?,
         None => writeln!(out)?,
     }
     Ok(error)

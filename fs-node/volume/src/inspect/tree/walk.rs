@@ -1,7 +1,7 @@
-//! The way through a volume's directories.
+//! A depth-first walk of a volume's directories.
 //!
-//! It comes to an end on a damaged volume too: a directory is entered only from the one that its `..` names, and from
-//! there once. So none is entered twice.
+//! The walk terminates even on a damaged volume: it enters a directory only from the parent that its `..` names, and
+//! only once from there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,41 +11,39 @@ use fs_core::gfs2::{Corrupt, Error, file};
 
 use crate::inspect::View;
 
-/// Names of a directory that are in memory at once.
+/// How many entries of a directory are read into memory at once.
 const NAMES_MAX: usize = 1024;
 
-/// A name, and what is behind it.
+/// A directory entry and the file that it refers to.
 pub(super) struct Visit<'a> {
-    /// The path from the root, without a slash before it; the root's own is empty.
+    /// The path from the root, without a leading slash. Empty for the root.
     pub(super) path: &'a [u8],
     /// How many directories there are above it.
     pub(super) depth: usize,
-    /// Where it stands in its directory; the root stands nowhere.
-    pub(super) place: Option<Place>,
+    /// The entry in the parent directory. `None` for the root, and for an unreadable part of a directory.
+    pub(super) place: Option<ListedName>,
     pub(super) found: Found<'a>,
-    /// What is wrong with it, or with the directory that it is.
+    /// Any damage found in this file or directory.
     pub(super) error: Option<Error>,
 }
 
-/// Where a name stands in its directory, and what that says of it.
+/// A directory entry's position and contents.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct ListedName {
     /// How many names come before it.
     pub(super) position: u64,
-    /// Where a listing goes on after it: `telldir`.
+    /// The offset at which a listing resumes after this entry, as from `telldir`.
     pub(super) next: u32,
-    /// The inode that the directory names.
     pub(super) inode: u64,
-    /// What it is, says the directory.
+    /// The file type recorded in the entry.
     pub(super) kind: u16,
 }
 
-/// What there is behind a name.
 pub(super) enum Found<'a> {
     Inode(Box<Dinode>),
-    /// Another name of an inode that came before, under this one.
+    /// A hard link to an inode that was already visited under this path.
     Again(&'a [u8]),
-    /// Nothing that can be read, or more of a directory that cannot.
+    /// The inode, or a part of the directory being listed, is unreadable.
     Nothing,
 }
 
@@ -53,13 +51,13 @@ pub(super) enum Found<'a> {
 struct Level {
     inode: Dinode,
     names: Names,
-    /// Bytes of its path.
+    /// The length of its path in bytes.
     path: usize,
-    /// Directories in it that were entered.
+    /// The subdirectories entered so far.
     entered: BTreeSet<u64>,
 }
 
-/// An inode with several names: the first one, and how many are still to come.
+/// An inode with several hard links: its first path, and the number of links not yet visited.
 struct Linked {
     path: Vec<u8>,
     left: u32,
@@ -70,7 +68,7 @@ pub(super) struct Walk<'a> {
     path: Vec<u8>,
     levels: Vec<Level>,
     linked: BTreeMap<u64, Linked>,
-    /// An inode whose last name has come.
+    /// An inode whose last link was just visited. The next step removes it from `linked`.
     spent: Option<u64>,
     has_begun: bool,
 }
@@ -87,7 +85,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// The next name. What it says ends before the one after it is asked for.
+    /// Returns the next entry, which is valid until the next call.
     pub(super) fn next(&mut self) -> Option<Visit<'_>> {
         if !self.has_begun {
             self.has_begun = true;
@@ -150,7 +148,7 @@ impl<'a> Walk<'a> {
         });
     }
 
-    fn visit(&mut self, listed: &Listed, place: Place) -> Visit<'_> {
+    fn visit(&mut self, listed: &Listed, place: ListedName) -> Visit<'_> {
         let depth = self.levels.len();
         if !self.path.is_empty() {
             self.path.push(b'/');
@@ -166,7 +164,7 @@ impl<'a> Walk<'a> {
                 (Found::Inode(Box::new(inode)), error)
             }
             Ok(inode) if inode.links > 1 && self.was_seen(&inode) => {
-                // It is there, or it would not have been seen.
+                // `was_seen` has just found this entry.
                 let first = self.linked.get(&inode.inum.address);
                 let first = first.map_or(&[][..], |linked| &linked.path);
                 (Found::Again(first), None)
@@ -182,7 +180,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// The inode behind a name, if it is the one that the directory means.
+    /// Reads an entry's inode, and checks that its formal number and type match the entry.
     fn read(&self, listed: &Listed) -> Result<Dinode, Error> {
         let inum = listed.found.inum;
         let inode = self.view.inode(inum.address)?;
@@ -196,7 +194,7 @@ impl<'a> Walk<'a> {
         Ok(inode)
     }
 
-    /// Whether a directory lies where it is found, and was not found before.
+    /// Checks that a directory's `..` names the current directory, and that it was not entered before.
     fn check(&mut self, inode: &Dinode) -> Result<(), Error> {
         let number = inode.inum.address;
         let level = self.levels.last_mut().expect("a name is in a directory");
@@ -212,7 +210,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Whether an inode with several names came before. Its first name is kept until the last one has come.
+    /// Returns whether a hard-linked inode was already visited. Keeps its first path until its last link is visited.
     fn was_seen(&mut self, inode: &Dinode) -> bool {
         let number = inode.inum.address;
         match self.linked.get_mut(&number) {
@@ -233,14 +231,14 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// The names of a directory, in the order in which the kernel lists them, some at a time.
+/// Reads a directory's entries in batches, in the order in which the kernel lists them.
 struct Names {
-    /// Those that are in memory, the last one first.
+    /// The buffered entries, in reverse order.
     ready: Vec<Listed>,
-    /// Where the listing goes on; `None`: it does not.
+    /// Where the listing resumes. `None` at the end.
     cookie: Option<u64>,
     position: u64,
-    /// How many are asked for at once.
+    /// The batch size.
     count: usize,
 }
 
@@ -256,15 +254,19 @@ impl Default for Names {
 }
 
 impl Names {
-    fn next(&mut self, view: &View<'_>, inode: &Dinode) -> Option<Result<(Listed, Place), Error>> {
-        // What comes after a name says where a listing goes on there: so there are two, or it is the last one.
+    fn next(
+        &mut self,
+        view: &View<'_>,
+        inode: &Dinode,
+    ) -> Option<Result<(Listed, ListedName), Error>> {
+        // An entry's resume offset comes from its successor, so buffer two entries unless this is the last.
         while self.ready.len() < 2 && self.cookie.is_some() {
             if let Err(error) = self.fetch(view, inode) {
                 return Some(Err(error));
             }
         }
         let listed = self.ready.pop()?;
-        let place = Place {
+        let place = ListedName {
             position: self.position,
             next: match self.ready.last() {
                 Some(next) => next.hash >> 1,
@@ -277,7 +279,7 @@ impl Names {
         Some(Ok((listed, place)))
     }
 
-    /// Gets more names. Where a leaf is damaged the listing goes on behind it.
+    /// Reads the next batch. If a leaf is damaged, the listing resumes after it.
     fn fetch(&mut self, view: &View<'_>, inode: &Dinode) -> Result<(), Error> {
         let Some(cookie) = self.cookie else {
             return Ok(());
@@ -288,7 +290,7 @@ impl Names {
                 self.ready.splice(0..0, batch.names.into_iter().rev());
                 Ok(())
             }
-            // What lies before the damage can be had one by one.
+            // The entries before the damage can still be read one by one.
             Err(_) if self.count > 1 => {
                 self.count = 1;
                 Ok(())
@@ -302,7 +304,7 @@ impl Names {
     }
 }
 
-/// The cookie of the names behind a leaf that cannot be read: thousands of pointers can lead to it.
+/// Returns the cookie that skips an unreadable leaf. Thousands of hash table pointers can lead to the same leaf.
 fn after(view: &View<'_>, inode: &Dinode, cookie: u64) -> Option<u64> {
     if !inode.flags.contains(DinodeFlags::EXHASH) {
         return None;
@@ -310,7 +312,7 @@ fn after(view: &View<'_>, inode: &Dinode, cookie: u64) -> Option<u64> {
     let bits = 31 - u32::from(inode.depth);
     let pointers = 1 << inode.depth;
     let first = (cookie & u64::from(u32::MAX)) >> bits;
-    // Up to the end of a block of the table; what is behind it may be readable where this is not.
+    // Stop at the end of this hash table block: the next one may be readable even if this one is not.
     let per_block = view.superblock.geometry.journaled_bytes() as u64 / 8;
     let count = (per_block - first % per_block).min(pointers - first);
     let mut table = vec![0; 8 * count as usize];

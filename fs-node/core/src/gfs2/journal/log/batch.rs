@@ -7,23 +7,22 @@ use super::Owned;
 use crate::gfs2::disk::BlockHeader;
 use crate::gfs2::{Block, Changed};
 
-/// Whether a block goes into the journal as data. One of metadata that does not begin as such does, whoever wrote it:
-/// a journal that has it among metadata cannot be replayed at all.
+/// Checks whether a block is journaled as data. That includes any metadata block without a metadata header: journaled
+/// as metadata, it would make the whole journal impossible to replay.
 pub(super) fn goes_as_data(changed: &Changed) -> bool {
     changed.is_data || BlockHeader::decode(&changed.block).is_none()
 }
 
-/// Whole operations, as one.
+/// The merged changes of complete operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Batch {
     pub(super) blocks: Owned<Changed>,
     /// How many of these are data.
     data: usize,
-    /// Data that goes to its place first.
+    /// Data that is written in place before the commit.
     pub(super) ordered: BTreeMap<u64, Block>,
-    /// What has copies in the journal that do not count any more.
+    /// Blocks whose copies in the journal must not be replayed.
     pub(super) revoked: BTreeSet<u64>,
-    /// What was given back.
     pub(super) freed: BTreeSet<u64>,
 }
 
@@ -44,12 +43,12 @@ impl Batch {
         changed.or_else(|| self.ordered.get(&number))
     }
 
-    /// How many blocks of metadata there are, and how many of data.
+    /// Counts the metadata blocks and the data blocks.
     pub(super) fn counts(&self) -> (usize, usize) {
         (self.blocks.len() - self.data, self.data)
     }
 
-    /// Takes a block's newest version. It has one again, so that it is not revoked.
+    /// Stores a block's newest version, and cancels any revoke of it in this batch.
     pub(super) fn put(&mut self, number: u64, mut changed: Changed) {
         changed.is_data = goes_as_data(&changed);
         self.revoked.remove(&number);
@@ -58,18 +57,28 @@ impl Batch {
         self.data -= usize::from(before.is_some_and(|before| before.is_data));
     }
 
-    /// A block was given back: nobody reads it any more.
+    /// Drops the contents of a freed block.
     pub(super) fn forget(&mut self, number: u64) {
         let before = self.blocks.remove(number);
         self.data -= usize::from(before.is_some_and(|before| before.is_data));
         self.ordered.remove(&number);
     }
 
-    /// The blocks that are data, or those that are not.
+    /// Returns either the data blocks or the metadata blocks.
     pub(super) fn copies(&self, is_data: bool) -> Vec<(u64, &Block)> {
         let blocks = self.blocks.iter();
         let some = blocks.filter(|(_, _, changed)| changed.is_data == is_data);
         some.map(|(number, _, changed)| (number, &changed.block))
             .collect()
     }
+}
+
+/// A flush in progress.
+#[derive(Clone, Debug)]
+pub(super) struct Flushing {
+    pub(super) batch: Batch,
+    pub(super) first: u32,
+    pub(super) tail: u32,
+    /// The oldest flush that a replay still reads once this one is durable.
+    pub(super) oldest: u64,
 }

@@ -3,42 +3,32 @@
 use alloc::vec::Vec;
 use core::mem;
 
-use super::{Batch, Committed, Flushed, Log};
+use super::{Committed, Flushed, Flushing, Log};
 use crate::gfs2::Block;
 use crate::gfs2::disk::{LogFlags, Time};
 use crate::gfs2::journal::{Head, Store, layout};
 
-/// What is to be written, in this order: data and the journal's blocks, side by side; then, when all of that is
-/// durable, the header; and when that is, [`Log::flushed`]. Data that somebody wrote to new blocks before it added the
-/// operation that took them is durable with it, since the whole device is flushed.
+/// The writes of one flush. Write the data and the journal blocks in any order. Once they are durable, write the
+/// header, and once that is durable, call [`Log::flushed`]. The whole device is flushed, which also covers data that a
+/// caller wrote to new blocks before it added the operation that allocated them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Flush {
     /// Data, each with the number of its block.
     pub ordered: Vec<(u64, Block)>,
-    /// Blocks of the journal, each with its number on the volume, which are one after the other but where the
-    /// journal's file has a gap, or begins anew.
+    /// Journal blocks with their volume addresses. These are consecutive, unless the journal's file is fragmented or
+    /// the journal wraps around.
     pub blocks: Vec<(u64, Block)>,
     /// The header, with its number on the volume.
     pub header: (u64, Block),
     sequence: u64,
 }
 
-/// A flush on its way.
-#[derive(Clone, Debug)]
-pub(super) struct Flushing {
-    pub(super) batch: Batch,
-    pub(super) first: u32,
-    pub(super) tail: u32,
-    /// The oldest flush whose copies count from then on.
-    pub(super) oldest: u64,
-}
-
 impl Flush {
-    /// Writes it.
+    /// Writes the flush in the required order.
     ///
     /// # Errors
-    /// The store's. Then nobody knows what is durable: the node stops, and its journal is replayed.
+    /// If the store fails, it is unknown which writes are durable. The node then stops, and its journal is replayed.
     pub fn write<S: Store>(&self, store: &S) -> Result<(), S::Error> {
         for (number, block) in self.ordered.iter().chain(&self.blocks) {
             store.write(*number, Block::clone(block))?;
@@ -53,7 +43,7 @@ impl Flush {
 }
 
 impl Log {
-    /// The batch becomes a flush; `None`: there is nothing in it. `flags` say who asked.
+    /// Turns the batch into a flush, or returns `None` if it is empty. `flags` record the cause.
     ///
     /// # Panics
     /// If another flush is under way.
@@ -62,8 +52,8 @@ impl Log {
         (!self.batch.is_empty()).then(|| self.begin(now, flags))
     }
 
-    /// A header alone, which lets go of flushes that are in their places; `None`: that would gain nothing. Where there
-    /// is a batch it goes along.
+    /// Starts a flush that moves the tail past written-back flushes, or returns `None` if that would free no space. It
+    /// consists of a header and the batch, if any.
     ///
     /// # Panics
     /// If another flush is under way.
@@ -75,7 +65,7 @@ impl Log {
         gains.then(|| self.begin(now, flags))
     }
 
-    /// A header alone, which says whose journal it is from now on, and that it is not clean.
+    /// Starts a flush whose header marks the journal as owned by this session and not clean.
     ///
     /// # Panics
     /// If another flush is under way.
@@ -84,16 +74,16 @@ impl Log {
         self.begin(now, flags)
     }
 
-    /// The header that ends the journal: a clean one.
+    /// Starts the final flush: a header that marks the journal as clean.
     ///
     /// # Panics
-    /// If [`Self::is_clean`] says no.
+    /// Unless [`Self::is_clean`].
     pub fn begin_end(&mut self, now: Time, flags: LogFlags) -> Flush {
         assert!(self.is_clean(), "a journal that is not clean does not end");
         self.begin(now, flags | LogFlags::UNMOUNT)
     }
 
-    /// The oldest flush with something that is not in its place: its number, and where it begins.
+    /// Returns the sequence number and start of the oldest flush that still has blocks to write back.
     fn oldest(&self) -> Option<(u64, u32)> {
         let mut flushes = self.flushes.iter();
         let oldest = flushes.find(|(_, flushed)| flushed.left > 0);
@@ -102,8 +92,8 @@ impl Log {
 
     fn begin(&mut self, now: Time, flags: LogFlags) -> Flush {
         let batch = mem::take(&mut self.batch);
-        // What is committed in an older version, or given back, does not go to its place any more. Its copy stays in
-        // the journal until this flush is durable, since the tail moves only then.
+        // A committed block needs no write-back if this batch replaces or frees it. Its copy stays in the journal until
+        // this flush is durable, since the tail moves only then.
         let changed = batch.blocks.iter().map(|(number, ..)| number);
         for number in changed.chain(batch.freed.iter().copied()) {
             self.settle(number);
@@ -154,10 +144,10 @@ impl Log {
         flush
     }
 
-    /// The flush is durable, its header too.
+    /// Records that the flush and its header are durable.
     ///
     /// # Panics
-    /// If it is not the one under way.
+    /// If it is not the flush under way.
     pub fn flushed(&mut self, flush: Flush) {
         let flushing = self.flushing.take();
         let flushing = flushing.filter(|_| flush.sequence + 1 == self.sequence);

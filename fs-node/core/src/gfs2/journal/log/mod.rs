@@ -1,23 +1,21 @@
-//! The writing side of a journal, as a machine: what a node changed, from the operation to its place.
+//! The state machine that writes a journal. It tracks a node's changes until they are written in place.
 //!
 //! ```text
 //! add ──► batch ──begin_flush──► flush ──flushed──► committed ──to_write_back──► being written ──written_back──► in place
 //! ```
 //!
-//! A whole operation goes into the *batch*. The batch becomes a *flush*, which is durable at once or not at all, and
-//! meanwhile the next batch fills: what many operations wait for is one flush. Blocks that are *committed* go to their
-//! places in any order, and the part of the journal that has nothing else is free again from the next header on: its
-//! *tail* moves.
+//! A whole operation goes into the *batch*. The batch becomes a *flush*, which is atomic. Meanwhile the next batch
+//! fills, so many operations share one flush. *Committed* blocks are written in place in any order. The next header
+//! then moves the *tail*, which frees the part of the journal that holds only written-back blocks.
 //!
-//! Each block has a version in every stage at most, and what is read is the newest ([`Log::latest`]). An older one
-//! may still be on its way to its place then; the next is written after it and never beside it.
+//! A block has at most one version in each stage, and reads see the newest ([`Log::latest`]). An older version may
+//! still be under write-back. The next is then written after it, never concurrently.
 //!
-//! A block in its place may still have copies in the journal. As long as it has, a replay would bring them back: so
-//! a glock goes to another node only when there are none of its blocks any more, or revokes of them are durable
-//! ([`Log::before_release`]). A block that was given back is nobody's until that is durable and nothing writes it
-//! any more ([`Log::is_pending`]).
+//! A written-back block may still have copies in the journal, which a replay would restore. So a glock goes to another
+//! node only when its blocks have no copies left, or their revokes are durable ([`Log::before_release`]). A freed block
+//! cannot be reused until the free is durable and no write to it is in flight ([`Log::is_pending`]).
 //!
-//! The I/O is its owner's: [`Flush::write`] shows the order that it needs.
+//! The log's owner does the I/O, in the order that [`Flush::write`] shows.
 
 mod batch;
 mod flush;
@@ -32,20 +30,18 @@ use alloc::vec::Vec;
 use super::{Head, Journal, layout};
 use crate::gfs2::disk::StatfsChange;
 use crate::gfs2::{Block, Changes};
-use batch::{Batch, goes_as_data};
-use flush::Flushing;
+use batch::{Batch, Flushing, goes_as_data};
 use owned::Owned;
 
 pub use flush::Flush;
 pub use place::{Which, WriteBack};
 pub use release::Release;
 
-/// Blocks that no operation gets: a header that moves the tail and one that ends the journal can be written always,
-/// and a replay finds room for its own.
+/// Journal blocks reserved for three headers: one that moves the tail, one that ends the journal, and that of a replay.
 const RESERVE: u32 = 3;
 
-/// Data that waits for a flush in memory, at most, since the journal's size does not limit it; a single operation may
-/// have more.
+/// Limits the ordered data that waits in memory for a flush, since the journal's size does not. A single operation may
+/// exceed it.
 const ORDERED_BYTES_MAX: usize = 32 << 20;
 
 /// A journal that a node writes.
@@ -54,22 +50,22 @@ pub struct Log {
     journal: Journal,
     /// The next header's number.
     sequence: u64,
-    /// The node's session in the cluster, which its headers say; 0: none.
+    /// The node's cluster session, recorded in its headers; 0 if it has none.
     session: u64,
     /// Where the next flush begins.
     head: u32,
-    /// From here on a replay would read: nothing is written over it before a newer header is durable.
+    /// Where a replay would start. Blocks from here on are not overwritten until a newer header is durable.
     tail: u32,
     local: StatfsChange,
     batch: Batch,
     flushing: Option<Flushing>,
-    /// What is in the journal and not in its place.
+    /// Blocks that are in the journal and not yet written in place.
     committed: Owned<Committed>,
-    /// What is being written to its place: the number of the flush that it is from.
+    /// Blocks under write-back, each with the number of its flush.
     writing: Owned<u64>,
-    /// Blocks that were given back while they were being written.
+    /// Blocks that were freed during their write-back.
     stale: BTreeSet<u64>,
-    /// Blocks that a replay would bring back: the number of the last flush that has a copy.
+    /// Blocks that a replay would restore, each with the number of the last flush that has a copy.
     copies: Owned<u64>,
     /// Flushes with copies, by their number, from the tail on.
     flushes: BTreeMap<u64, Flushed>,
@@ -87,13 +83,13 @@ struct Committed {
 struct Flushed {
     /// Where it begins.
     first: u32,
-    /// What it has copies of.
+    /// The blocks that it has copies of.
     blocks: Vec<u64>,
-    /// How many of them are committed in this version and not in their place.
+    /// How many of these copies still need a write-back.
     left: usize,
 }
 
-/// The journal has no room for an operation, which was not taken: flush, write back, trim, and try again.
+/// The journal has no room, and the operation was not added. Flush, write back, trim, and try again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full;
 
@@ -110,27 +106,24 @@ impl core::error::Error for Full {}
 pub struct Usage {
     /// The whole journal.
     pub length: u32,
-    /// What is in use: from its tail to its end.
+    /// From the tail to the head.
     pub used: u32,
-    /// What the batch would take now.
+    /// The space that the batch would take if flushed now.
     pub batch: u32,
-    /// Blocks that are committed and not in their place.
+    /// Blocks that are committed and not yet written in place.
     pub committed: usize,
-    /// Blocks that were given back and that nobody may have before the next flush: whoever finds the volume full
-    /// flushes first.
+    /// Freed blocks that cannot be reused before the next flush. A caller that finds the volume full flushes first.
     pub pending: usize,
 }
 
 impl Usage {
-    /// Whether the batch should become a flush, although nobody waits for it: from two fifths of the journal on, as in
-    /// the kernel.
+    /// Checks whether to flush even if no caller waits: at two fifths of the journal, as in the kernel.
     #[must_use]
     pub const fn is_flush_due(&self) -> bool {
         self.batch as u64 * 5 >= self.length as u64 * 2
     }
 
-    /// Whether blocks should go to their places, although nobody wants them: from four fifths of the journal on, as in
-    /// the kernel.
+    /// Checks whether to write back even without a request: at four fifths of the journal, as in the kernel.
     #[must_use]
     pub const fn is_write_back_due(&self) -> bool {
         (self.used as u64 + self.batch as u64) * 5 >= self.length as u64 * 4
@@ -138,8 +131,8 @@ impl Usage {
 }
 
 impl Log {
-    /// Goes on after a clean header. `local` is what the node's own file says that it changed of the volume's
-    /// numbers ([`super::numbers`]).
+    /// Resumes a journal after a clean header. `local` has the unpublished statfs changes from the node's own file
+    /// ([`super::numbers`]).
     ///
     /// # Panics
     /// If the header is not clean.
@@ -164,25 +157,26 @@ impl Log {
         }
     }
 
-    /// The same journal, whose headers say that this session of the cluster writes them.
+    /// Sets the cluster session that the headers record.
     #[must_use]
     pub const fn of_session(mut self, session: u64) -> Self {
         self.session = session;
         self
     }
 
-    /// Takes a whole operation into the batch, and says which flush that will be ([`Self::durable`]).
+    /// Adds a whole operation to the batch, and returns the number of the flush that will contain it (compare
+    /// [`Self::durable`]).
     ///
     /// # Errors
-    /// [`Full`]; nothing was taken.
+    /// [`Full`]; nothing was added.
     ///
     /// # Panics
-    /// If it does not fit into a journal with nothing else in it: operations are cut into smaller ones
-    /// ([`crate::gfs2::limits::TRANSACTION_BLOCKS_MAX`]). If it revokes a block that it does not give back, and that
-    /// is not in its place: a replay would lose it.
+    /// - If the operation does not fit into an empty journal. Callers split large ones
+    ///   ([`crate::gfs2::limits::TRANSACTION_BLOCKS_MAX`]).
+    /// - If it revokes a block that is neither freed nor written in place, because a replay would lose that block.
     pub fn add(&mut self, changes: Changes) -> Result<u64, Full> {
         let needed = self.length_with(&changes);
-        // With everything in its place one header is left in use.
+        // One header remains in use even after a complete write-back.
         let most = self.journal.length().saturating_sub(RESERVE + 1);
         assert!(
             !self.batch.is_empty() || needed <= most,
@@ -214,7 +208,7 @@ impl Log {
         Ok(self.sequence)
     }
 
-    /// A revoke goes with the batch, if there is anything to revoke.
+    /// Adds a revoke to the batch, if the journal has or is getting a copy of the block.
     fn revoke(&mut self, number: u64) {
         let is_flushing = self.flushing.as_ref();
         let is_flushing = is_flushing.is_some_and(|flushing| flushing.batch.has(number));
@@ -223,14 +217,14 @@ impl Log {
         }
     }
 
-    /// Whether the volume has the newest version of a block, or the journal has none.
+    /// Checks that the log has no version of the block that is newer than the volume's.
     fn is_in_place(&self, number: u64) -> bool {
         let flushing = self.flushing.as_ref();
         let is_flushing = flushing.is_some_and(|flushing| flushing.batch.has(number));
         !is_flushing && !self.batch.has(number) && self.committed.get(number).is_none()
     }
 
-    /// What the batch takes of the journal, with `changes` and everything that has to fit as well.
+    /// Returns the journal blocks that the batch would need with `changes`, including descriptors and the header.
     fn length_with(&self, changes: &Changes) -> u32 {
         let (mut metadata, mut data) = self.batch.counts();
         let new = changes.blocks.iter();
@@ -245,14 +239,14 @@ impl Log {
         u32::try_from(length).unwrap_or(u32::MAX).saturating_add(1)
     }
 
-    /// Blocks that flushes can take before the tail moves.
+    /// Returns the blocks available to flushes until the tail moves.
     fn room(&self) -> u32 {
         (self.journal.length() - self.journal.distance(self.tail, self.head))
             .saturating_sub(RESERVE)
     }
 
-    /// The newest bytes of a block, where the journal has them and the volume may not. Whoever caches blocks asks
-    /// here before the volume.
+    /// Returns a block's newest contents if the volume may not have them yet. A block cache must check here before it
+    /// reads the volume.
     #[must_use]
     pub fn latest(&self, number: u64) -> Option<Block> {
         let flushing = self.flushing.as_ref();
@@ -266,15 +260,15 @@ impl Log {
         latest.map(Block::clone)
     }
 
-    /// Whether a block was given back, and nobody may have it yet: after a crash it would belong to two, or
-    /// something old is still being written there.
+    /// Checks whether a freed block must not be reused yet, because a crash would leave it with two owners or an old
+    /// write to it is in flight.
     #[must_use]
     pub fn is_pending(&self, number: u64) -> bool {
         self.is_freed(number) || self.stale.contains(&number)
     }
 
-    /// Takes newer data of a block whose older data the log is still to write to its place ([`Changes::ordered`]).
-    /// Returns whether it did; otherwise the log has nothing of it, and the caller writes the block itself.
+    /// Queues newer data for a block that has a pending ordered write ([`Changes::ordered`]). Returns false if it has
+    /// none; the caller then writes the block itself.
     pub fn rewrite(&mut self, number: u64, data: &Block) -> bool {
         let flushing = self.flushing.as_ref();
         let is_flushing = flushing.is_some_and(|one| one.batch.ordered.contains_key(&number));
@@ -285,25 +279,25 @@ impl Log {
         has
     }
 
-    /// What this node changed of the volume's numbers and did not say yet ([`super::publish_own`]).
+    /// Returns this node's unpublished statfs changes ([`super::publish_own`]).
     #[must_use]
     pub const fn local(&self) -> StatfsChange {
         self.local
     }
 
-    /// The number of the flush that takes along everything that was added so far.
+    /// Returns the number of the flush that covers everything added so far.
     #[must_use]
     pub fn newest(&self) -> u64 {
         self.sequence - u64::from(self.batch.is_empty())
     }
 
-    /// The number of the last flush that is durable.
+    /// Returns the number of the last durable flush.
     #[must_use]
     pub fn durable(&self) -> u64 {
         self.sequence - 1 - u64::from(self.flushing.is_some())
     }
 
-    /// Whether everything is in its place and the volume's numbers are said: the journal can end.
+    /// Checks whether the journal can end: all blocks are written in place, and the statfs changes are published.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.batch.is_empty()
@@ -313,7 +307,6 @@ impl Log {
             && self.local == StatfsChange::default()
     }
 
-    /// How full it is.
     #[must_use]
     pub fn usage(&self) -> Usage {
         let length = match self.batch.is_empty() {
@@ -329,7 +322,6 @@ impl Log {
         }
     }
 
-    /// The journal.
     #[must_use]
     pub const fn journal(&self) -> &Journal {
         &self.journal

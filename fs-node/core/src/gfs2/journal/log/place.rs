@@ -1,4 +1,4 @@
-//! Committed blocks on their way to their places.
+//! Write-back: writing committed blocks in place.
 
 use alloc::vec::Vec;
 
@@ -7,32 +7,29 @@ use glock_core::GlockName;
 use super::Log;
 use crate::gfs2::Block;
 
-/// Which blocks are to go to their places.
+/// Selects the blocks to write back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Which {
     /// Those of one glock.
     One(GlockName),
-    /// All.
     All,
-    /// So many of those whose copies are in the way of the journal's tail.
+    /// Up to this many of the blocks whose copies are closest to the journal's tail.
     Oldest(usize),
 }
 
-/// A committed block to be written to its place.
+/// A committed block to write in place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct WriteBack {
-    /// Where.
     pub number: u64,
-    /// What.
     pub block: Block,
     sequence: u64,
 }
 
 impl Log {
-    /// Committed blocks to be written to their places, by number. Those that are being written are left out: ask
-    /// again when they are there. When these are there and durable, [`Self::written_back`] is to hear of it, and
-    /// otherwise [`Self::not_written_back`].
+    /// Starts a write-back and returns its blocks, sorted by address. Skips blocks that are already being written; call
+    /// again when those are done. The caller then calls [`Self::written_back`] once the blocks are durable, or
+    /// [`Self::not_written_back`] on failure.
     pub fn to_write_back(&mut self, which: Which) -> Vec<WriteBack> {
         let mut numbers = self.waiting(which);
         numbers.sort_unstable();
@@ -50,7 +47,7 @@ impl Log {
         numbers.into_iter().filter_map(write_back).collect()
     }
 
-    /// Those of them that nobody writes. What was given back stays where it is.
+    /// Lists the selected blocks that are neither being written nor freed.
     fn waiting(&self, which: Which) -> Vec<u64> {
         let can = |number: &u64| self.writing.get(*number).is_none() && !self.is_pending(*number);
         match which {
@@ -74,7 +71,7 @@ impl Log {
         }
     }
 
-    /// Blocks are in their places, and durable there.
+    /// Records that the blocks are durable in place.
     pub fn written_back(&mut self, done: Vec<WriteBack>) {
         for WriteBack {
             number, sequence, ..
@@ -89,7 +86,7 @@ impl Log {
         }
     }
 
-    /// Blocks could not be written to their places: nobody writes them any more, and they are still to be written.
+    /// Records that a write-back failed, so that its blocks can be written again.
     pub fn not_written_back(&mut self, failed: &[WriteBack]) {
         for WriteBack { number, .. } in failed {
             self.writing.remove(*number);
@@ -97,7 +94,7 @@ impl Log {
         }
     }
 
-    /// What is committed of a block does not have to go to its place any more.
+    /// Drops a block's committed version, which no longer needs a write-back.
     pub(super) fn settle(&mut self, number: u64) {
         if let Some(committed) = self.committed.remove(number) {
             let flushed = self.flushes.get_mut(&committed.sequence);

@@ -1,0 +1,24 @@
+//! Fences nodes that run in containers. An agent beside the container engine ensures that a dead session's node
+//! cannot write. The servers' fence command calls that agent.
+//!
+//! [`Agent`] stops containers through the [`Engine`], so no other program needs access to the engine. [`AgentService`]
+//! serves the agent over gRPC, and [`ask`] is its client.
+
+mod agent;
+mod ask;
+mod engine;
+mod instant;
+mod service;
+
+pub use agent::{Action, Agent, AgentConfig, FenceError, Others};
+pub use ask::{AskError, ask};
+pub use engine::{Container, Engine, EngineError};
+pub use glockwork_proto::fence::{FenceAnswer, FenceOrder, FenceOutcome};
+pub use service::{AgentService, AgentServiceError};
+#[doc(hidden)]
+pub use service::{AgentService as AgentDoor, AgentServiceError as AgentDoorError};
+
+/// The container label that holds the node's session name.
+pub const NODE_LABEL: &str = "io.glockwork.node";
+/// The container label that holds the cluster's name, for engines that run several clusters.
+pub const CLUSTER_LABEL: &str = "io.glockwork.cluster";

@@ -1,0 +1,237 @@
+//! Streams a listing of all locks.
+
+use std::collections::VecDeque;
+
+use dlm_core::deadlock::Queue;
+use dlm_core::{Mode, RequestFlags, StatusFlags};
+use dlm_locks::Servers;
+use glockwork_proto::{convert, listing, wire};
+use serde::{Serialize, Serializer};
+use tonic::Streaming;
+
+use super::{Coverage, InspectError, answer, connect, next, unreadable};
+use crate::graph::{Object, json};
+
+/// A resource with all or some of its locks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Resource {
+    /// The lockspace, the resource name, and the glock that the name encodes, if any.
+    #[serde(flatten)]
+    pub object: Object,
+    /// The value block, if one was stored. Hexadecimal in JSON.
+    #[serde(serialize_with = "hexadecimal")]
+    pub value: Option<Vec<u8>>,
+    /// Whether the value block is valid: its last writer neither died nor invalidated it.
+    pub value_valid: bool,
+    /// The granted locks (newest first), then the converting and the waiting locks in queue order.
+    pub locks: Vec<Lock>,
+    /// The id of the resource's master.
+    pub server: u64,
+    /// The epoch of the resource's slot.
+    pub epoch: u32,
+}
+
+/// A lock in a listing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Lock {
+    /// The owning session's id.
+    pub session: u64,
+    /// The owning session's name.
+    pub session_name: String,
+    /// The lock's id within its session.
+    pub lock: u64,
+    /// The task that made the last request, or 0 if unspecified.
+    pub owner: u64,
+    /// `granted`, `converting` or `waiting`.
+    #[serde(serialize_with = "json::queue")]
+    pub queue: Queue,
+    /// The granted mode. `None` before the first grant.
+    #[serde(serialize_with = "json::mode_or_none")]
+    pub granted: Option<Mode>,
+    /// The mode that the lock waits for, if any.
+    #[serde(serialize_with = "json::mode_or_none")]
+    pub requested: Option<Mode>,
+    /// The flags of the last request or conversion, and of every unlock and cancel since. `DLM_LKF_*` bits in JSON.
+    #[serde(serialize_with = "request_flags")]
+    pub flags: RequestFlags,
+    /// The status flags of the last completion. `DLM_SBF_*` bits in JSON.
+    #[serde(serialize_with = "status_flags")]
+    pub status_flags: StatusFlags,
+    /// The fencing token of its last grant, 0 before the first.
+    pub token: u64,
+    /// The strongest mode in a blocking callback since the last grant.
+    #[serde(serialize_with = "json::mode_or_none")]
+    pub told: Option<Mode>,
+    /// The time spent in the current queue, in microseconds.
+    pub age_us: u64,
+    /// Whether the lock's task is gone and no other task has adopted it.
+    pub orphan: bool,
+}
+
+/// A borrowed view that serializes a [`Lock`] and its [`Resource`]'s name and value as one flat JSON object.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct ListedLock<'a> {
+    /// The resource.
+    #[serde(flatten)]
+    pub object: &'a Object,
+    /// The lock.
+    #[serde(flatten)]
+    pub lock: &'a Lock,
+    /// The resource's value block.
+    #[serde(serialize_with = "borrowed_hexadecimal")]
+    pub value: Option<&'a [u8]>,
+    /// Whether the value block is valid.
+    pub value_valid: bool,
+}
+
+impl Resource {
+    /// Iterates over the locks, each paired with this resource.
+    pub fn listed(&self) -> impl Iterator<Item = ListedLock<'_>> {
+        self.locks.iter().map(|lock| ListedLock {
+            object: &self.object,
+            lock,
+            value: self.value.as_deref(),
+            value_valid: self.value_valid,
+        })
+    }
+}
+
+/// A stream of resources with their locks. It buffers one page at a time.
+#[derive(Debug)]
+pub struct Locks {
+    endpoint: String,
+    pages: Streaming<wire::LocksPage>,
+    read: VecDeque<Resource>,
+    uptime_us: u64,
+    coverage: Coverage,
+}
+
+/// Lists all locks, or those of one lockspace, sorted by lockspace and resource name.
+///
+/// # Errors
+/// [`InspectError`].
+pub async fn locks(servers: &Servers, lockspace: Option<&str>) -> Result<Locks, InspectError> {
+    let (endpoint, mut client) = connect(servers).await?;
+    let lockspace = lockspace.unwrap_or_default().to_owned();
+    let pages = client.locks(wire::LocksRequest {
+        lockspace,
+        local: false,
+    });
+    Ok(Locks {
+        pages: answer(&endpoint, pages).await?,
+        endpoint,
+        read: VecDeque::new(),
+        uptime_us: 0,
+        coverage: Coverage::default(),
+    })
+}
+
+impl Locks {
+    /// Returns the server's uptime at the time of the listing, in microseconds. It is 0 until the first page arrives.
+    #[must_use]
+    pub fn uptime_us(&self) -> u64 {
+        self.uptime_us
+    }
+
+    /// Returns which parts of the cluster the listing lacks. It is valid once the listing has ended.
+    #[must_use]
+    pub fn coverage(&self) -> &Coverage {
+        &self.coverage
+    }
+
+    /// Returns whether the next call has to wait for the server. That is a good time to flush output.
+    #[must_use]
+    pub fn is_between_pages(&self) -> bool {
+        self.read.is_empty()
+    }
+
+    /// Returns the next resource, or the next part of one with very many locks. Returns `None` at the end.
+    ///
+    /// # Errors
+    /// [`InspectError`].
+    pub async fn next_part(&mut self) -> Result<Option<Resource>, InspectError> {
+        while self.read.is_empty() {
+            let Some(mut page) = next(&self.endpoint, &mut self.pages).await? else {
+                return Ok(None);
+            };
+            self.uptime_us = page.uptime_us;
+            // Only the last page carries the coverage.
+            let coverage = Coverage::read(page.coverage.take());
+            self.coverage = coverage.map_err(|why| unreadable(&self.endpoint, why))?;
+            let page = convert::locks_page(page);
+            let page = page.map_err(|why| unreadable(&self.endpoint, why))?;
+            self.read.extend(page.into_iter().map(Resource::from));
+        }
+        Ok(self.read.pop_front())
+    }
+
+    /// Returns the next resource with all its locks, or `None` at the end.
+    ///
+    /// # Errors
+    /// [`InspectError`].
+    pub async fn next_whole(&mut self) -> Result<Option<Resource>, InspectError> {
+        let Some(mut whole) = self.next_part().await? else {
+            return Ok(None);
+        };
+        while let Some(part) = self.next_part().await? {
+            if part.object != whole.object {
+                self.read.push_front(part);
+                break;
+            }
+            whole.locks.extend(part.locks);
+        }
+        Ok(Some(whole))
+    }
+}
+
+impl From<listing::LockedResource> for Resource {
+    fn from(listed: listing::LockedResource) -> Self {
+        let (lockspace, name) = (listed.lockspace, listed.name);
+        Self {
+            object: Object { lockspace, name },
+            value: listed.value.map(|value| value.as_bytes().to_vec()),
+            value_valid: listed.value_valid,
+            locks: listed.locks.into_iter().map(Lock::from).collect(),
+            server: listed.server.0,
+            epoch: listed.epoch.0,
+        }
+    }
+}
+
+impl From<listing::LockedLock> for Lock {
+    fn from(listed: listing::LockedLock) -> Self {
+        Self {
+            session: listed.session.0,
+            session_name: listed.session_name,
+            lock: listed.lock.0,
+            owner: listed.owner.0,
+            queue: listed.queue,
+            granted: listed.granted,
+            requested: listed.requested,
+            flags: listed.flags,
+            status_flags: listed.status,
+            token: listed.token.0,
+            told: listed.told,
+            age_us: listed.age_us,
+            orphan: listed.orphan,
+        }
+    }
+}
+
+fn hexadecimal<S: Serializer>(value: &Option<Vec<u8>>, to: S) -> Result<S::Ok, S::Error> {
+    borrowed_hexadecimal(&value.as_deref(), to)
+}
+
+fn borrowed_hexadecimal<S: Serializer>(value: &Option<&[u8]>, to: S) -> Result<S::Ok, S::Error> {
+    let digits =
+        |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
+    value.map(digits).serialize(to)
+}
+
+fn request_flags<S: Serializer>(flags: &RequestFlags, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_u32(flags.bits())
+}
+
+fn status_flags<S: Serializer>(flags: &StatusFlags, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_u8(flags.bits())
+}

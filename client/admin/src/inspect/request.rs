@@ -1,0 +1,176 @@
+//! Connects to a server, waits for its replies and classifies failures.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use dlm_locks::error::{ConnectError, Tried, innermost, rpc_failure};
+use dlm_locks::{Servers, internal};
+use glockwork_proto::WireError;
+use glockwork_proto::limits::GRAPH_REPLY_BYTES_MAX;
+use glockwork_proto::wire::inspect_client::InspectClient;
+use thiserror::Error;
+use tokio::time::timeout;
+use tonic::transport::Channel;
+use tonic::{Code, Status, Streaming};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
+
+/// The time limit for a reply. A graph takes at most a second, even if nodes do not report.
+pub const ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// How long a server has to respond to the probe before the next server is tried.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+
+/// Why a request to the cluster failed.
+#[derive(Clone, Debug, Error)]
+pub enum InspectError {
+    /// No server could be reached.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// The request timed out.
+    #[error(
+        "the lock server at {endpoint} did not answer within {} s; is it overloaded?",
+        ANSWER_WAIT_MAX.as_secs()
+    )]
+    Late {
+        /// The server's address.
+        endpoint: String,
+    },
+    /// The peer does not support the request. It is another program or an older server.
+    #[error("what listens at {endpoint} is no lock server of this version ({why}); upgrade it")]
+    Unknown {
+        /// The server's address.
+        endpoint: String,
+        /// The server's error message.
+        why: String,
+    },
+    /// The server refused the request.
+    #[error("the lock server at {endpoint} says: {why}")]
+    Refused {
+        /// The server's address.
+        endpoint: String,
+        /// The server's error message.
+        why: String,
+    },
+    /// The request names something that does not exist.
+    #[error("the lock server at {endpoint} says: {why}")]
+    NotFound {
+        /// The server's address.
+        endpoint: String,
+        /// The server's error message.
+        why: String,
+    },
+    /// The reply is malformed.
+    #[error("the answer of the lock server at {endpoint} means nothing: {why}; is it newer?")]
+    Answer {
+        /// The server's address.
+        endpoint: String,
+        /// The decoding error.
+        why: WireError,
+    },
+}
+
+pub(super) async fn connect(
+    servers: &Servers,
+) -> Result<(String, InspectClient<Channel>), InspectError> {
+    let (endpoint, channel) = channel(servers).await?;
+    let client = InspectClient::new(channel);
+    let client = client.max_decoding_message_size(GRAPH_REPLY_BYTES_MAX);
+    Ok((endpoint, client))
+}
+
+/// Connects to the first server that responds, and returns its address too. A server that accepts the connection but
+/// stays silent (it is stopped or dying) is used only if no other responds.
+pub(crate) async fn channel(servers: &Servers) -> Result<(String, Channel), InspectError> {
+    let mut tried = Vec::new();
+    let mut late = None;
+    for endpoint in servers.endpoints() {
+        let transport = internal::transport(endpoint, servers.tls())?;
+        let endpoint = String::from(endpoint.clone());
+        let channel = match transport.connect().await {
+            Ok(channel) => channel,
+            Err(error) => {
+                tried.push((endpoint, innermost(&error)));
+                continue;
+            }
+        };
+        match timeout(ANSWERS_WITHIN, answers(channel.clone())).await {
+            Ok(Ok(())) => return Ok((endpoint, channel)),
+            Ok(Err(why)) => tried.push((endpoint, why)),
+            Err(_) => late = late.or(Some((endpoint, channel))),
+        }
+    }
+    late.ok_or_else(|| {
+        let tried = Tried(tried);
+        ConnectError::Unreachable { tried }.into()
+    })
+}
+
+/// Checks that a server responds on a connection. An error status from the server counts as a response.
+async fn answers(channel: Channel) -> Result<(), String> {
+    let question = HealthCheckRequest::default();
+    let said = HealthClient::new(channel).check(question).await;
+    match said {
+        Err(status) if status.source().is_some() => Err(rpc_failure(&status)),
+        _ => Ok(()),
+    }
+}
+
+/// Waits for the next message of a stream. Returns `None` at its end.
+pub(super) async fn next<T>(
+    endpoint: &str,
+    stream: &mut Streaming<T>,
+) -> Result<Option<T>, InspectError> {
+    let endpoint = endpoint.to_owned();
+    match timeout(ANSWER_WAIT_MAX, stream.message()).await {
+        Ok(Ok(message)) => Ok(message),
+        Ok(Err(status)) => Err(refused(endpoint, &status)),
+        Err(_) => Err(InspectError::Late { endpoint }),
+    }
+}
+
+pub(crate) fn unreadable(endpoint: &str, why: WireError) -> InspectError {
+    let endpoint = endpoint.into();
+    InspectError::Answer { endpoint, why }
+}
+
+pub(crate) async fn answer<T>(
+    endpoint: &str,
+    asking: impl Future<Output = Result<tonic::Response<T>, Status>>,
+) -> Result<T, InspectError> {
+    let endpoint = endpoint.to_owned();
+    match timeout(ANSWER_WAIT_MAX, asking).await {
+        Ok(Ok(reply)) => Ok(reply.into_inner()),
+        // A status with a source comes from the transport, not from the server.
+        Ok(Err(status)) if status.source().is_some() => {
+            let tried = Tried(vec![(endpoint, rpc_failure(&status))]);
+            Err(ConnectError::Unreachable { tried }.into())
+        }
+        Ok(Err(status)) => Err(refused(endpoint, &status)),
+        Err(_) => Err(InspectError::Late { endpoint }),
+    }
+}
+
+pub(super) fn refused(endpoint: String, status: &Status) -> InspectError {
+    let why = status.message().to_owned();
+    match status.code() {
+        Code::NotFound if !why.is_empty() => InspectError::NotFound { endpoint, why },
+        Code::ResourceExhausted
+        | Code::Unavailable
+        | Code::FailedPrecondition
+        | Code::InvalidArgument
+        | Code::PermissionDenied
+            if !why.is_empty() =>
+        {
+            InspectError::Refused { endpoint, why }
+        }
+        code => InspectError::Unknown {
+            endpoint,
+            why: if why.is_empty() {
+                code.to_string()
+            } else {
+                why
+            },
+        },
+    }
+}

@@ -1,0 +1,30 @@
+//! Finds filesystem nodes, queries them and runs workloads on them.
+//!
+//! [`find`] lists the nodes of a volume, and [`NodeHandle`] is the client for one of them. A node implements
+//! [`Orders`] and serves it through [`NodeService`], so it needs no gRPC code of its own.
+
+mod error;
+mod find;
+mod handle;
+mod service;
+
+pub use error::{NodeServiceError, OrderError};
+pub use find::{FoundNode, find, only_volume};
+pub use glockwork_proto::Name;
+pub use glockwork_proto::node::{
+    Errors, Group, INTERVAL_US, LEDGER_PAGES_MAX, Latencies, Legal, NODE_AT, NODE_NAMED,
+    NodeCounters, NodeStatus, PART_PAGES_MAX, Policy, Progress, QUOTAS_MAX, Quota, QuotaLimits,
+    QuotaOwner, QuotaPage, Report, STORE_DELAY_US_MAX, StoreFailure, StoreFault, Tally,
+    WORKLOAD_FILES_MAX, WORKLOAD_NODES_MAX, WORKLOAD_PAGES_MAX, WORKLOAD_TASKS_MAX, Witnessed,
+    Workload, WorkloadLedger, WorkloadPhase, WorkloadResult, nodes_lockspace,
+};
+pub use handle::{NodeCallError, NodeHandle, Reports};
+pub use service::{NodeService, Orders};
+#[doc(hidden)]
+pub use {error::NodeServiceError as DoorError, service::NodeService as Door};
+
+#[doc(hidden)]
+pub use self::{WorkloadLedger as Ledger, WorkloadPhase as Phase};
+
+/// The message size limit of a node's service. The largest message is a result with the ledgers of all tasks.
+const NODE_MESSAGE_BYTES_MAX: usize = 64 << 20;

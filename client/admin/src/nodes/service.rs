@@ -1,0 +1,358 @@
+//! A node's gRPC service, which passes each request to an implementation of [`Orders`].
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dlm_locks::{Servers, Tls};
+use glockwork_proto::wire::node_server::{Node, NodeServer};
+use glockwork_proto::{NODE_DESCRIPTORS, WireError, convert, render, wire};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use super::error::{NodeServiceError, OrderError};
+use super::{
+    Errors, NODE_MESSAGE_BYTES_MAX, NodeStatus, Progress, QuotaLimits, QuotaOwner, QuotaPage,
+    Report, StoreFailure, Workload, WorkloadLedger, WorkloadResult,
+};
+use crate::rights::{Right, Warden};
+use crate::service::{ServiceSocket, reflection, standard_routes};
+
+/// How often a watcher receives a progress report.
+const REPORT_EVERY: Duration = Duration::from_millis(100);
+/// The most intervals in one report: two minutes of them.
+const INTERVALS_MAX: usize = 1200;
+/// The most characters in one piece of a dump.
+const PIECE_CHARS_MAX: usize = 64 << 10;
+/// The limit on dump pieces or reports queued for one reader.
+const WAITING_MAX: usize = 4;
+
+/// The operations that a node offers. Methods may block: each call runs on its own thread. They return an `OrderError`
+/// if the node refuses or fails.
+pub trait Orders: Send + Sync + 'static {
+    /// Returns the node's status.
+    fn status(&self) -> NodeStatus;
+
+    /// Writes the node's part of the workload's files, and returns the errors found in them.
+    fn prepare(&self, workload: Workload) -> Result<Errors, OrderError>;
+
+    /// Starts the prepared tasks. `length_us` overrides the duration that they were prepared with.
+    fn start(&self, run: u64, length_us: Option<u64>) -> Result<(), OrderError>;
+
+    /// Returns the tasks' progress in at most `intervals_max` intervals, starting at interval `from`.
+    fn progress(&self, run: u64, from: u64, intervals_max: usize) -> Result<Progress, OrderError>;
+
+    /// Returns the run's result, or `None` if its tasks have not ended.
+    fn result(&self, run: u64) -> Result<Option<WorkloadResult>, OrderError>;
+
+    /// Stops the tasks. With `interrupt`, also stops those that wait for locks.
+    fn stop(&self, run: u64, interrupt: bool) -> Result<(), OrderError>;
+
+    /// Checks the files against the writes that other nodes' tasks recorded, and returns the mismatches.
+    fn verify(&self, run: u64, ledgers: Vec<WorkloadLedger>) -> Result<Errors, OrderError>;
+
+    /// Dumps the node's glocks in the format of gfs2's debugfs file.
+    fn glocks(&self) -> String;
+
+    /// Returns a page of at most [`super::QUOTAS_MAX`] quotas. `from` is 0 or the previous page's cursor.
+    fn quotas(&self, from: u64) -> Result<QuotaPage, OrderError>;
+
+    /// Sets a user's or group's limits on the volume.
+    fn set_quota(&self, owner: QuotaOwner, limits: QuotaLimits) -> Result<(), OrderError>;
+
+    /// Withdraws from the volume, after which the process should exit.
+    fn withdraw(&self, why: &str);
+
+    /// Makes the storage fail, or work again.
+    fn fail_store(&self, failure: StoreFailure) -> Result<(), OrderError>;
+}
+
+/// A node's gRPC service, bound to a socket.
+#[derive(Debug)]
+pub struct NodeService(ServiceSocket);
+
+impl NodeService {
+    /// Binds the socket. Connections wait until [`Self::serve`] runs.
+    ///
+    /// # Errors
+    /// [`NodeServiceError::Listen`].
+    pub async fn bind(addr: SocketAddr) -> Result<Self, NodeServiceError> {
+        let failed = |source| NodeServiceError::Listen { addr, source };
+        ServiceSocket::bind(addr).await.map(Self).map_err(failed)
+    }
+
+    /// Checks TLS callers against these lock servers' access rules for the volume of `lockspace`. **Without this, any
+    /// certificate from the authority may give orders.**
+    #[must_use]
+    pub fn guarded_by(mut self, servers: &Servers, lockspace: &str) -> Self {
+        self.0.warden = Some(Warden::new(servers, lockspace));
+        self
+    }
+
+    /// Returns the bound address.
+    #[must_use]
+    pub const fn addr(&self) -> SocketAddr {
+        self.0.addr
+    }
+
+    /// Takes orders until the future is dropped.
+    ///
+    /// # Errors
+    /// [`NodeServiceError::Tls`], [`NodeServiceError::Broken`].
+    pub async fn serve(
+        self,
+        orders: Arc<dyn Orders>,
+        tls: Option<&Tls>,
+    ) -> Result<(), NodeServiceError> {
+        self.boxed(orders, tls).await
+    }
+
+    /// Keeps the gRPC server's code in this crate. Every crate that awaits an `async fn` compiles it again.
+    fn boxed(
+        self,
+        orders: Arc<dyn Orders>,
+        tls: Option<&Tls>,
+    ) -> Pin<Box<dyn Future<Output = Result<(), NodeServiceError>> + Send + '_>> {
+        Box::pin(self.take_orders(orders, tls))
+    }
+
+    async fn take_orders(
+        self,
+        orders: Arc<dyn Orders>,
+        tls: Option<&Tls>,
+    ) -> Result<(), NodeServiceError> {
+        let (routes, health) = standard_routes(NODE_DESCRIPTORS);
+        health.set_serving::<NodeServer<OrderHandler>>().await;
+        let v1alpha = reflection(NODE_DESCRIPTORS).build_v1alpha();
+        let v1alpha = v1alpha.expect("the build generates valid descriptors");
+        let warden = self.0.warden(tls);
+        let node = NodeServer::new(OrderHandler { orders, warden })
+            .max_decoding_message_size(NODE_MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(NODE_MESSAGE_BYTES_MAX);
+        let routes = routes.add_service(node).add_service(v1alpha);
+        self.0
+            .serve(routes, tls, NodeServiceError::Tls, NodeServiceError::Broken)
+            .await
+    }
+}
+
+#[derive(Clone)]
+struct OrderHandler {
+    orders: Arc<dyn Orders>,
+    warden: Option<Arc<Warden>>,
+}
+
+impl OrderHandler {
+    async fn check<T: Sync>(&self, request: &Request<T>, right: Right) -> Result<(), Status> {
+        match &self.warden {
+            Some(warden) => warden.check(request, right).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Runs an order on a blocking thread.
+    async fn ask<T: Send + 'static>(
+        &self,
+        what: impl FnOnce(&dyn Orders) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let orders = Arc::clone(&self.orders);
+        let asked = tokio::task::spawn_blocking(move || what(&*orders));
+        asked
+            .await
+            .map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+fn malformed(error: &WireError) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+#[tonic::async_trait]
+impl Node for OrderHandler {
+    type GlocksStream = ReceiverStream<Result<wire::TextPiece, Status>>;
+    type WatchWorkloadStream = ReceiverStream<Result<wire::WorkloadReport, Status>>;
+
+    async fn status(
+        &self,
+        request: Request<wire::NodeStatusRequest>,
+    ) -> Result<Response<wire::NodeStatusReply>, Status> {
+        self.check(&request, Right::Look).await?;
+        let status = self.ask(|orders| orders.status()).await?;
+        Ok(Response::new(render::node_status(status)))
+    }
+
+    async fn glocks(
+        &self,
+        request: Request<wire::NodeGlocksRequest>,
+    ) -> Result<Response<Self::GlocksStream>, Status> {
+        self.check(&request, Right::Look).await?;
+        let dump = self.ask(|orders| orders.glocks()).await?;
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        tokio::spawn(async move {
+            let mut rest = dump.as_str();
+            while !rest.is_empty() {
+                let end = rest.char_indices().nth(PIECE_CHARS_MAX);
+                let (piece, left) = rest.split_at(end.map_or(rest.len(), |(at, _)| at));
+                rest = left;
+                let text = piece.to_owned();
+                if sender.send(Ok(wire::TextPiece { text })).await.is_err() {
+                    return;
+                }
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+
+    async fn withdraw(
+        &self,
+        request: Request<wire::WithdrawRequest>,
+    ) -> Result<Response<wire::WithdrawReply>, Status> {
+        self.check(&request, Right::Orders).await?;
+        let why = request.into_inner().why;
+        self.ask(move |orders| orders.withdraw(&why)).await?;
+        Ok(Response::new(wire::WithdrawReply {}))
+    }
+
+    async fn fail_store(
+        &self,
+        request: Request<wire::FailStoreRequest>,
+    ) -> Result<Response<wire::FailStoreReply>, Status> {
+        self.check(&request, Right::Orders).await?;
+        let failure = convert::store_failure(request.into_inner());
+        let failure = failure.map_err(|error| malformed(&error))?;
+        self.ask(move |orders| orders.fail_store(failure)).await??;
+        Ok(Response::new(wire::FailStoreReply {}))
+    }
+
+    async fn quotas(
+        &self,
+        request: Request<wire::QuotasRequest>,
+    ) -> Result<Response<wire::QuotasReply>, Status> {
+        self.check(&request, Right::Look).await?;
+        let from = request.into_inner().from;
+        let page = self.ask(move |orders| orders.quotas(from)).await??;
+        Ok(Response::new(render::quotas(page)))
+    }
+
+    async fn set_quota(
+        &self,
+        request: Request<wire::SetQuotaRequest>,
+    ) -> Result<Response<wire::SetQuotaReply>, Status> {
+        self.check(&request, Right::Orders).await?;
+        let (owner, limits) = convert::quota_limits(request.get_ref());
+        let set = self.ask(move |orders| orders.set_quota(owner, limits));
+        set.await??;
+        Ok(Response::new(wire::SetQuotaReply {}))
+    }
+
+    async fn prepare_workload(
+        &self,
+        request: Request<wire::Workload>,
+    ) -> Result<Response<wire::PrepareWorkloadReply>, Status> {
+        self.check(&request, Right::Orders).await?;
+        let workload = convert::workload(&request.into_inner());
+        let workload = workload.map_err(|error| malformed(&error))?;
+        let found = self.ask(move |orders| orders.prepare(workload)).await??;
+        let found = Some(render::workload_errors(found));
+        Ok(Response::new(wire::PrepareWorkloadReply { found }))
+    }
+
+    async fn start_workload(
+        &self,
+        request: Request<wire::StartWorkloadRequest>,
+    ) -> Result<Response<wire::StartWorkloadReply>, Status> {
+        self.check(&request, Right::Orders).await?;
+        let wire::StartWorkloadRequest { run, length_us } = request.into_inner();
+        self.ask(move |orders| orders.start(run, length_us))
+            .await??;
+        Ok(Response::new(wire::StartWorkloadReply {}))
+    }
+
+    async fn watch_workload(
+        &self,
+        request: Request<wire::WatchWorkloadRequest>,
+    ) -> Result<Response<Self::WatchWorkloadStream>, Status> {
+        self.check(&request, Right::Look).await?;
+        let wire::WatchWorkloadRequest { run, from } = request.into_inner();
+        // Fail the call itself, rather than the stream, if the run is unknown.
+        self.ask(move |orders| orders.progress(run, from, 0))
+            .await??;
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        let handler = self.clone();
+        tokio::spawn(async move {
+            let mut from = from;
+            loop {
+                let (next, report) = match handler.report(run, from).await {
+                    Ok(next_and_report) => next_and_report,
+                    Err(status) => {
+                        // Sending fails only if the reader has gone.
+                        let _ = sender.send(Err(status)).await;
+                        return;
+                    }
+                };
+                let (whole, ended) = match &report {
+                    Report::Progress(progress) => (progress.ops.len() == INTERVALS_MAX, false),
+                    Report::Ended(_) => (false, true),
+                };
+                let sent = sender.send(Ok(render::workload_report(report))).await;
+                if sent.is_err() || ended {
+                    return;
+                }
+                from = next;
+                if !whole {
+                    sleep(REPORT_EVERY).await;
+                }
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+
+    async fn stop_workload(
+        &self,
+        request: Request<wire::StopWorkloadRequest>,
+    ) -> Result<Response<wire::StopWorkloadReply>, Status> {
+        self.check(&request, Right::Orders).await?;
+        let wire::StopWorkloadRequest { run, interrupt } = request.into_inner();
+        self.ask(move |orders| orders.stop(run, interrupt))
+            .await??;
+        Ok(Response::new(wire::StopWorkloadReply {}))
+    }
+
+    async fn verify_workload(
+        &self,
+        request: Request<wire::VerifyWorkloadRequest>,
+    ) -> Result<Response<wire::VerifyWorkloadReply>, Status> {
+        self.check(&request, Right::Orders).await?;
+        let wire::VerifyWorkloadRequest { run, ledgers } = request.into_inner();
+        let ledgers = convert::ledgers(ledgers).map_err(|error| malformed(&error))?;
+        let found = self
+            .ask(move |orders| orders.verify(run, ledgers))
+            .await??;
+        let found = Some(render::workload_errors(found));
+        Ok(Response::new(wire::VerifyWorkloadReply { found }))
+    }
+}
+
+impl OrderHandler {
+    /// Returns the next report's first interval, and the report from interval `from` on. The result comes only after
+    /// all intervals have been reported.
+    async fn report(&self, run: u64, from: u64) -> Result<(u64, Report), Status> {
+        let asked = self.ask(move |orders| {
+            // Read the result first, so that the intervals cover everything that it sums up.
+            let result = orders.result(run)?;
+            let progress = orders.progress(run, from, INTERVALS_MAX)?;
+            Ok::<_, OrderError>((result, progress))
+        });
+        let (result, progress) = asked.await??;
+        match result {
+            Some(result) if progress.ops.is_empty() => Ok((from, Report::Ended(Box::new(result)))),
+            _ => {
+                let next = progress.first + progress.ops.len() as u64;
+                Ok((next, Report::Progress(progress)))
+            }
+        }
+    }
+}

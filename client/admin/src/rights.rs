@@ -1,0 +1,237 @@
+//! Checks a certificate's rights with the lock servers, whose settings files hold the only copy of the rules.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dlm_core::cluster::Endpoint;
+use glockwork_net::ConnectInfo;
+use glockwork_net::address::certified_host;
+use glockwork_proto::wire::rights_client::RightsClient;
+use glockwork_proto::wire::{CheckRightReply, CheckRightRequest};
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::server::TcpConnectInfo;
+use tonic::{Code, Request, Status};
+
+pub use glockwork_proto::wire::check_right_request::Right;
+
+use crate::inspect::{self, InspectError};
+use dlm_locks::error::{Tried, rpc_failure};
+use dlm_locks::{Servers, internal};
+
+/// The time limit for the servers' reply. It is shorter than the time limit of a node's caller.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+
+/// How long a reply is cached, and so how long a right outlives its rule.
+const REMEMBERED_FOR: Duration = Duration::from_secs(5);
+
+/// The cache is cleared when it reaches this many replies.
+const REMEMBERED_MAX: usize = 256;
+
+/// How often a node or an agent refreshes its list of servers.
+const REFRESH_EVERY: Duration = Duration::from_secs(60);
+
+/// Fails if the servers deny our own certificate a right. An empty `lockspace` stands for any. A command with several
+/// steps calls this first, so that its error names the right that the last step needs. This enforces nothing: if no
+/// server replies, it succeeds and leaves the error to the steps.
+///
+/// # Errors
+/// [`InspectError::Refused`].
+pub async fn require(servers: &Servers, right: Right, lockspace: &str) -> Result<(), InspectError> {
+    if servers.tls().is_none() {
+        return Ok(());
+    }
+    match ask(servers, &[], question(right, lockspace, &[])).await {
+        Ok((
+            endpoint,
+            CheckRightReply {
+                granted: false,
+                denial: why,
+                ..
+            },
+        )) => Err(InspectError::Refused { endpoint, why }),
+        _ => Ok(()),
+    }
+}
+
+fn question(right: Right, lockspace: &str, certificate: &[u8]) -> CheckRightRequest {
+    CheckRightRequest {
+        right: right.into(),
+        lockspace: lockspace.into(),
+        certificate: certificate.to_vec().into(),
+    }
+}
+
+/// Asks all servers at once, since a fence is needed when machines are down. Returns the first answer, or all failures.
+async fn ask(
+    servers: &Servers,
+    more: &[Endpoint],
+    request: CheckRightRequest,
+) -> Result<(String, CheckRightReply), Vec<(String, Status)>> {
+    let given = servers.endpoints();
+    let mut asking = JoinSet::new();
+    for endpoint in given
+        .iter()
+        .chain(more.iter().filter(|one| !given.contains(one)))
+    {
+        let Ok(transport) = internal::transport(endpoint, servers.tls()) else {
+            continue;
+        };
+        let mut client = RightsClient::new(transport.connect_lazy());
+        let (endpoint, request) = (endpoint.to_string(), request.clone());
+        asking.spawn(async move { (endpoint, timeout(ANSWER_MAX, client.check(request)).await) });
+    }
+    let mut failures = Vec::new();
+    while let Some(Ok((endpoint, answer))) = asking.join_next().await {
+        match answer.unwrap_or_else(|_| Err(Status::unavailable("it did not answer in time"))) {
+            Ok(reply) => return Ok((endpoint, reply.into_inner())),
+            Err(status) => failures.push((endpoint, status)),
+        }
+    }
+    Err(failures)
+}
+
+/// Checks the callers of a node or a fence agent. If it cannot learn a caller's rights, it refuses.
+#[derive(Debug)]
+pub(crate) struct Warden {
+    servers: Servers,
+    lockspace: String,
+    memory: Mutex<Memory>,
+}
+
+#[derive(Debug, Default)]
+struct Memory {
+    answers: HashMap<CheckRightRequest, (Instant, CheckRightReply)>,
+    /// The servers named in the last reply. The configured list may be incomplete.
+    servers: Vec<Endpoint>,
+}
+
+impl Warden {
+    pub(crate) fn new(servers: &Servers, lockspace: &str) -> Arc<Self> {
+        Arc::new(Self {
+            servers: servers.clone(),
+            lockspace: lockspace.into(),
+            memory: Mutex::default(),
+        })
+    }
+
+    /// Refreshes the list of servers, and warns if none replies before an order depends on it. Never returns.
+    pub(crate) async fn keep_in_touch(warden: Option<&Self>) {
+        let Some(warden) = warden else {
+            return std::future::pending().await;
+        };
+        let mut has_warned = false;
+        loop {
+            let failures = warden.answer(question(Right::Look, "", &[])).await.err();
+            if let Some(failures) = failures.as_ref().filter(|_| !has_warned) {
+                glockwork_net::log::warn(&unanswered(failures));
+            }
+            has_warned = failures.is_some();
+            sleep(if has_warned {
+                REMEMBERED_FOR
+            } else {
+                REFRESH_EVERY
+            })
+            .await;
+        }
+    }
+
+    pub(crate) async fn check<T: Sync>(
+        &self,
+        request: &Request<T>,
+        right: Right,
+    ) -> Result<(), Status> {
+        let connection = request.extensions().get::<ConnectInfo<TcpConnectInfo>>();
+        let certificate = connection.and_then(|connection| connection.certificate.as_deref());
+        // A server in plain text would grant everything.
+        let (Some(certificate), Some(_)) = (certificate, self.servers.tls()) else {
+            return Err(Status::permission_denied(
+                "rights cannot be checked; use TLS to the lock servers, too",
+            ));
+        };
+        match self
+            .answer(question(right, &self.lockspace, certificate))
+            .await
+        {
+            Ok(reply) if reply.granted => Ok(()),
+            Ok(reply) => Err(Status::permission_denied(reply.denial)),
+            Err(failures)
+                if are_older(&failures) && self.without_rules(right, certificate).await =>
+            {
+                Ok(())
+            }
+            Err(failures) => Err(Status::failed_precondition(unanswered(&failures))),
+        }
+    }
+
+    /// Decides if the servers are too old to have the rights service. Such servers let every certificate look. A
+    /// caller certified for a server's host may also fence, since it could impersonate that server anyway.
+    async fn without_rules(&self, right: Right, certificate: &CertificateDer<'_>) -> bool {
+        let is_at = |endpoint: &Endpoint| {
+            let host = ServerName::try_from(certified_host(endpoint.as_str())).ok()?;
+            verify_server_name(&ParsedCertificate::try_from(certificate).ok()?, &host).ok()
+        };
+        let mut endpoints = self.servers.endpoints().iter();
+        let allowed = right == Right::Look
+            || right == Right::Fence && endpoints.any(|one| is_at(one).is_some());
+        // Any other gRPC program lacks the rights service too, so check that this is a lock server.
+        allowed && inspect::cluster(&self.servers).await.is_ok()
+    }
+
+    async fn answer(
+        &self,
+        question: CheckRightRequest,
+    ) -> Result<CheckRightReply, Vec<(String, Status)>> {
+        if let Some((at, reply)) = self.memory().answers.get(&question)
+            && at.elapsed() < REMEMBERED_FOR
+        {
+            return Ok(reply.clone());
+        }
+        let more = self.memory().servers.clone();
+        let (from, reply) = ask(&self.servers, &more, question.clone()).await?;
+        let mut memory = self.memory();
+        memory.servers = reply
+            .endpoints
+            .iter()
+            .chain([&from])
+            .map(|one| Endpoint::lossy(one))
+            .collect();
+        if memory.answers.len() >= REMEMBERED_MAX {
+            memory.answers.clear();
+        }
+        memory
+            .answers
+            .insert(question, (Instant::now(), reply.clone()));
+        Ok(reply)
+    }
+
+    fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn are_older(failures: &[(String, Status)]) -> bool {
+    failures
+        .iter()
+        .any(|(_, status)| status.code() == Code::Unimplemented)
+}
+
+fn unanswered(failures: &[(String, Status)]) -> String {
+    let tried = Tried(
+        failures
+            .iter()
+            .map(|(at, status)| (at.clone(), rpc_failure(status)))
+            .collect(),
+    );
+    // The advice comes first, since a server keeps only the start of its fence command's output.
+    let advice = if are_older(failures) {
+        "upgrade the lock servers"
+    } else {
+        "give the agent or node --endpoints (GLOCKWORK_ENDPOINTS) that it reaches"
+    };
+    format!("no lock server tells who may give orders; {advice}; asked {tried}")
+}

@@ -1,0 +1,147 @@
+//! The client interface that the echoes and the other lock services share, and the loops that drive it.
+
+use std::future::ready;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+
+use dlm_locks::Mode;
+use tokio::task::JoinSet;
+
+use crate::scenario::Scenario;
+use crate::tally::Tally;
+
+/// The name of the contended lock. It differs from every client's number.
+const COMMON: u32 = u32::MAX - 1;
+
+/// A client with its own connection. Locks are named by numbers.
+pub(crate) trait LockClient: Send + 'static {
+    /// Identifies a held lock to the service.
+    type Handle: Send;
+
+    /// Creates the lock, if the service requires that before locking.
+    fn prepare(&mut self, _name: u32) -> impl Future<Output = io::Result<()>> + Send {
+        ready(Ok(()))
+    }
+
+    /// Acquires the lock in EX or PR.
+    fn lock(
+        &mut self,
+        name: u32,
+        mode: Mode,
+    ) -> impl Future<Output = io::Result<Self::Handle>> + Send;
+
+    /// Releases the lock and waits for the confirmation.
+    fn unlock(&mut self, held: Self::Handle) -> impl Future<Output = io::Result<()>> + Send;
+
+    /// Releases the lock and acquires it again, in one round trip if the service allows it. Waiting clients get the
+    /// lock in between.
+    fn relock(
+        &mut self,
+        held: Self::Handle,
+        name: u32,
+        mode: Mode,
+    ) -> impl Future<Output = io::Result<Self::Handle>> + Send {
+        async move {
+            self.unlock(held).await?;
+            self.lock(name, mode).await
+        }
+    }
+}
+
+/// A client that can hold many locks and have many requests in flight.
+pub(crate) trait ManyLocks: LockClient {
+    /// Keeps 500 requests in flight. Each lock is released on its grant and requested again at once. Leaves nothing
+    /// held or in flight.
+    fn pipelined(&mut self, until: Instant) -> impl Future<Output = io::Result<Tally>> + Send;
+
+    /// Acquires `locks` locks and keeps them.
+    fn hold(&mut self, locks: u32) -> impl Future<Output = io::Result<()>> + Send;
+}
+
+/// Runs the scenario on as many clients as it needs. Leaves nothing held or in flight.
+pub(crate) async fn run<C: LockClient>(
+    clients: &mut Vec<C>,
+    scenario: Scenario,
+    lasts: Duration,
+) -> io::Result<Tally> {
+    let until = Instant::now() + lasts;
+    let last = Arc::new(AtomicU32::new(COMMON));
+    let working = scenario.clients(clients.len());
+    let work = |number, client| pairs(client, scenario, number, last.clone(), until);
+    at_once(clients, working, work).await
+}
+
+/// Runs `work` concurrently on the first `working` clients, and sums their tallies.
+pub(crate) async fn at_once<C, Work>(
+    clients: &mut Vec<C>,
+    working: usize,
+    work: impl Fn(u32, C) -> Work,
+) -> io::Result<Tally>
+where
+    C: Send + 'static,
+    Work: Future<Output = io::Result<(C, Tally)>> + Send + 'static,
+{
+    let mut tasks = JoinSet::new();
+    for (number, client) in (0..).zip(clients.drain(..working)) {
+        tasks.spawn(work(number, client));
+    }
+    let mut all = Tally::default();
+    while let Some(done) = tasks.join_next().await {
+        let (client, tally) = done.expect("a client does not panic")?;
+        clients.push(client);
+        all.add(tally);
+    }
+    Ok(all)
+}
+
+/// Locks and unlocks in a loop. A handoff counts only if the previous holder was another client.
+async fn pairs<C: LockClient>(
+    mut client: C,
+    scenario: Scenario,
+    number: u32,
+    last: Arc<AtomicU32>,
+    until: Instant,
+) -> io::Result<(C, Tally)> {
+    let is_handoff = scenario == Scenario::Handoff;
+    let is_shared = scenario == Scenario::Shared;
+    let name = if is_handoff || is_shared {
+        COMMON
+    } else {
+        number
+    };
+    let mut modes = (number..).map(|turn| {
+        if is_shared && turn % 10 != 0 {
+            Mode::Pr
+        } else {
+            Mode::Ex
+        }
+    });
+    let mut mode = || modes.next().expect("there is no last one");
+    client.prepare(name).await?;
+    let mut tally = Tally::default();
+    let mut held = None;
+    loop {
+        let began = Instant::now();
+        let lock = match held.take() {
+            Some(lock) => client.relock(lock, name, mode()).await?,
+            None => client.lock(name, mode()).await?,
+        };
+        if scenario.waits() {
+            client.unlock(lock).await?;
+        } else {
+            held = Some(lock);
+        }
+        if !is_handoff || last.swap(number, Ordering::Relaxed) != number {
+            tally.took(began);
+        }
+        if Instant::now() >= until {
+            break;
+        }
+    }
+    if let Some(lock) = held {
+        client.unlock(lock).await?;
+    }
+    Ok((client, tally))
+}

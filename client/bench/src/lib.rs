@@ -1,0 +1,30 @@
+//! The lock benchmark behind `dlm bench`. It compares Glockwork with plain echoes over the same transport, and with
+//! other lock services.
+//!
+//! A machine's speed varies with its load and temperature. So [`measure`] runs all services and echoes in turns, and
+//! only figures of the same run are comparable.
+
+mod affinity;
+mod arguments;
+mod clients;
+mod cluster;
+mod echo;
+mod error;
+mod grpc;
+mod host;
+mod load;
+mod peers;
+mod pipelined;
+mod report;
+mod scenario;
+mod tally;
+mod tcp;
+mod threads;
+mod turns;
+
+pub use arguments::{BenchArguments, HELP};
+pub use echo::serve as serve_echo;
+pub use error::BenchError;
+pub use report::{Document, Failover, Memory, Row, Service};
+pub use scenario::Scenario;
+pub use turns::measure;

@@ -1,0 +1,265 @@
+//! A ZooKeeper session that follows the lock recipes.
+
+use std::io;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::sync::Arc;
+
+use dlm_locks::Mode;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+
+use super::jute::{Reader, Writer};
+use crate::peers::failover::FailoverClient;
+use crate::peers::in_order::InOrder;
+
+/// The session timeout: eleven days.
+pub(super) const SESSION_MS: i32 = 1_000_000_000;
+
+/// Kinds of requests.
+const CREATE: i32 = 1;
+const DELETE: i32 = 2;
+const GET_DATA: i32 = 4;
+const GET_CHILDREN: i32 = 8;
+/// Kinds of nodes.
+const PERSISTENT: i32 = 0;
+const EPHEMERAL_SEQUENTIAL: i32 = 3;
+/// The request number that marks a watch notification.
+const EVENT: i32 = -1;
+/// Errors.
+const NO_NODE: i32 = -101;
+const NODE_EXISTS: i32 = -110;
+/// The name prefixes of readers' and writers' nodes.
+const READS: &str = "r";
+const WRITES: &str = "w";
+
+/// One session.
+pub(in crate::peers) struct Client {
+    servers: Arc<[SocketAddr]>,
+    /// The index of the connected server.
+    at: usize,
+    socket: BufReader<TcpStream>,
+    session: i64,
+    password: Vec<u8>,
+    /// The number of the last request.
+    number: i32,
+    /// The watched predecessor node was deleted.
+    woken: bool,
+    questions: Vec<u8>,
+    answer: Vec<u8>,
+}
+
+async fn connect(address: SocketAddr) -> io::Result<BufReader<TcpStream>> {
+    let socket = TcpStream::connect(address).await?;
+    socket.set_nodelay(true)?;
+    Ok(BufReader::new(socket))
+}
+
+fn failed(error: i32) -> io::Error {
+    io::Error::other(format!("it answers with error {error}"))
+}
+
+/// Returns the path of a lock's queue.
+fn directory(name: u32) -> String {
+    format!("/lock{name}")
+}
+
+/// Splits a node's name into its prefix and its sequence number.
+fn parted(name: &str) -> io::Result<(&str, &str)> {
+    Ok(name.split_at_checked(1).ok_or(io::ErrorKind::InvalidData)?)
+}
+
+impl Client {
+    pub(super) async fn open(servers: Arc<[SocketAddr]>, at: usize) -> io::Result<Self> {
+        let mut client = Self {
+            socket: connect(servers[at]).await?,
+            servers,
+            at,
+            session: 0,
+            password: vec![0; 16],
+            number: 0,
+            woken: false,
+            questions: Vec::new(),
+            answer: Vec::new(),
+        };
+        client.greet().await?;
+        Ok(client)
+    }
+
+    /// Starts a session, or resumes the current one.
+    async fn greet(&mut self) -> io::Result<()> {
+        // Protocol version, last transaction seen, timeout, session, password, read-only flag.
+        let hello = Writer::default().int(0).long(0).int(SESSION_MS);
+        let hello = hello.long(self.session).bytes(&self.password).flag(false);
+        self.questions.clear();
+        hello.end(&mut self.questions);
+        self.send().await?;
+        self.read().await?;
+        let mut answer = Reader(&self.answer);
+        let (_version, lasts, session) = (answer.int()?, answer.int()?, answer.long()?);
+        if lasts <= 0 {
+            return Err(io::Error::other("the session has ended"));
+        }
+        (self.session, self.password) = (session, answer.bytes()?.to_owned());
+        Ok(())
+    }
+
+    fn ask(&mut self, kind: i32, rest: impl FnOnce(Writer) -> Writer) {
+        self.number += 1;
+        rest(Writer::default().int(self.number).int(kind)).end(&mut self.questions);
+    }
+
+    fn ask_create(&mut self, path: &str, kind: i32) {
+        const ALL_RIGHTS: i32 = 31;
+        self.ask(CREATE, |create| {
+            let create = create.bytes(path.as_bytes()).bytes(b"");
+            let create = create
+                .int(1)
+                .int(ALL_RIGHTS)
+                .bytes(b"world")
+                .bytes(b"anyone");
+            create.int(kind)
+        });
+    }
+
+    fn ask_delete(&mut self, path: &str) {
+        const ANY_VERSION: i32 = -1;
+        self.ask(DELETE, |delete| {
+            delete.bytes(path.as_bytes()).int(ANY_VERSION)
+        });
+    }
+
+    fn ask_children(&mut self, name: u32) {
+        let path = directory(name);
+        self.ask(GET_CHILDREN, |get| get.bytes(path.as_bytes()).flag(false));
+    }
+
+    async fn read(&mut self) -> io::Result<()> {
+        let length = self.socket.read_u32().await? as usize;
+        self.answer.resize(length, 0);
+        self.socket.read_exact(&mut self.answer).await.map(drop)
+    }
+
+    /// Reads the next reply. Returns its error code (0 for success) and its body.
+    async fn answer(&mut self) -> io::Result<(i32, Reader<'_>)> {
+        loop {
+            self.read().await?;
+            if Reader(&self.answer).int()? != EVENT {
+                break;
+            }
+            self.woken = true;
+        }
+        let mut answer = Reader(&self.answer);
+        let (_number, _transaction, error) = (answer.int()?, answer.long()?, answer.int()?);
+        Ok((error, answer))
+    }
+
+    async fn done(&mut self) -> io::Result<Reader<'_>> {
+        match self.answer().await? {
+            (0, answer) => Ok(answer),
+            (error, _) => Err(failed(error)),
+        }
+    }
+
+    /// Reads the listing of the queue, and returns the nearest earlier node that conflicts with `node`.
+    async fn before(&mut self, node: &str) -> io::Result<Option<String>> {
+        let (kind, place) = parted(node.rsplit('/').next().unwrap_or_default())?;
+        let mut children = self.done().await?;
+        let mut before = None;
+        for _ in 0..children.int()? {
+            let child = children.text()?;
+            let (other, ahead) = parted(child)?;
+            if ahead < place && (kind == WRITES || other == WRITES) {
+                before = before.max(Some((ahead, child)));
+            }
+        }
+        Ok(before.map(|(_, child)| child.to_owned()))
+    }
+}
+
+impl InOrder for Client {
+    /// The path of this client's node in the queue.
+    type Handle = String;
+
+    /// Creates the queues' directories if they are missing.
+    async fn make(&mut self, names: Range<u32>) -> io::Result<()> {
+        for name in names.clone() {
+            self.ask_create(&directory(name), PERSISTENT);
+        }
+        self.send().await?;
+        for _ in names {
+            let (error, _) = self.answer().await?;
+            if error != 0 && error != NODE_EXISTS {
+                return Err(failed(error));
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues two requests: one creates this client's node, the other lists the queue.
+    fn ask_lock(&mut self, name: u32, mode: Mode) {
+        let kind = if mode == Mode::Pr { READS } else { WRITES };
+        let path = format!("{}/{kind}", directory(name));
+        self.ask_create(&path, EPHEMERAL_SEQUENTIAL);
+        self.ask_children(name);
+    }
+
+    fn ask_unlock(&mut self, node: String) {
+        self.ask_delete(&node);
+    }
+
+    async fn send(&mut self) -> io::Result<()> {
+        self.socket.write_all(&self.questions).await?;
+        self.questions.clear();
+        Ok(())
+    }
+
+    async fn locked(&mut self, name: u32, _mode: Mode) -> io::Result<String> {
+        let node = self.done().await?.text()?.to_owned();
+        while let Some(before) = self.before(&node).await? {
+            self.woken = false;
+            let path = format!("{}/{before}", directory(name));
+            self.ask(GET_DATA, |get| get.bytes(path.as_bytes()).flag(true));
+            self.send().await?;
+            let (error, _) = self.answer().await?;
+            if error != NO_NODE {
+                while !self.woken {
+                    self.read().await?;
+                    self.woken = Reader(&self.answer).int()? == EVENT;
+                }
+            }
+            self.ask_children(name);
+            self.send().await?;
+        }
+        Ok(node)
+    }
+
+    async fn unlocked(&mut self) -> io::Result<()> {
+        self.done().await.map(drop)
+    }
+
+    fn has_more(&self) -> bool {
+        !self.socket.buffer().is_empty()
+    }
+}
+
+impl FailoverClient for Client {
+    /// Resumes the session, and deletes any node that it created before the connection broke.
+    async fn reconnect(&mut self, name: u32) -> io::Result<()> {
+        self.at = (self.at + 1) % self.servers.len();
+        self.socket = connect(self.servers[self.at]).await?;
+        self.greet().await?;
+        self.ask_children(name);
+        self.send().await?;
+        let mut children = self.done().await?;
+        let nodes: io::Result<Vec<String>> = (0..children.int()?)
+            .map(|_| Ok(format!("{}/{}", directory(name), children.text()?)))
+            .collect();
+        for node in nodes? {
+            self.ask_delete(&node);
+            self.send().await?;
+            self.answer().await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,112 @@
+//! ZooKeeper's lock recipes. A client creates an ephemeral sequential node. It holds the lock if no number is lower,
+//! and otherwise watches its predecessor. Readers wait only for writers.
+//!
+//! Every create and delete reaches the disks of a majority before the reply. So a lock survives any server, and ends
+//! with its holder's session. Waiters are served in order. Settings are the defaults, except that sessions outlast the
+//! benchmark, so clients need not renew them. Clients connect to the leader, which saves a hop.
+
+mod client;
+mod heap;
+mod jute;
+
+use std::fs;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+
+pub(super) use self::client::Client;
+use self::client::SESSION_MS;
+pub(super) use self::heap::live_heap;
+use super::daemons::Daemons;
+use super::in_order::InOrder;
+use crate::host::{free_addresses, on_path};
+
+const PROGRAM: &str = "/usr/share/java/zookeeper.jar";
+const MAIN: &str = "org.apache.zookeeper.server.quorum.QuorumPeerMain";
+/// The interval of [`remind`], and so the longest that a request can be stuck.
+const REMINDED_EVERY: Duration = Duration::from_millis(200);
+
+/// Finds the server's jar, if Java is installed too.
+pub(super) fn program() -> Option<PathBuf> {
+    let program = PathBuf::from(PROGRAM);
+    (program.is_file() && on_path("java").is_some()).then_some(program)
+}
+
+/// Starts the servers and connects the clients to the leader. Returns the leader's status text, its index, and the
+/// clients.
+pub(super) async fn start(
+    daemons: &mut Daemons,
+    program: &Path,
+    servers: usize,
+    clients: usize,
+) -> io::Result<(String, usize, Vec<Client>)> {
+    let addresses = free_addresses(3 * servers)?;
+    let (for_clients, for_peers) = addresses.split_at(servers);
+    let mut members = String::new();
+    if servers > 1 {
+        for (number, ports) in (1..).zip(for_peers.chunks(2)) {
+            let (follow, elect) = (ports[0].port(), ports[1].port());
+            members += &format!("server.{number}=127.0.0.1:{follow}:{elect}\n");
+        }
+    }
+    for (number, address) in (1..).zip(for_clients) {
+        let data = daemons.files().join(format!("data{number}"));
+        fs::create_dir(&data)?;
+        fs::write(data.join("myid"), format!("{number}"))?;
+        let settings = daemons.files().join(format!("settings{number}"));
+        let (data, port) = (data.display(), address.port());
+        let text = format!(
+            "tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={data}\nclientPort={port}\n\
+             clientPortAddress=127.0.0.1\nmaxClientCnxns=0\nmaxSessionTimeout={SESSION_MS}\n\
+             admin.enableServer=false\n{members}"
+        );
+        fs::write(&settings, text)?;
+        let mut server = Command::new("java");
+        // Performance data would leave a file outside the temporary directory.
+        let java = server.args(["-XX:-UsePerfData", heap::HISTOGRAM_FLAG]);
+        let java = java.arg("-cp").arg(program);
+        java.arg(MAIN).arg(settings);
+        daemons.start(&mut server)?;
+    }
+    let (leader, said) = daemons.ready(async || leader(for_clients).await).await?;
+    let servers: Arc<[SocketAddr]> = for_clients.into();
+    let mut all = Vec::with_capacity(clients);
+    for _ in 0..clients {
+        all.push(Client::open(servers.clone(), leader).await?);
+    }
+    if servers.len() > 1 {
+        remind(Client::open(servers, leader).await?);
+    }
+    Ok((said, leader, all))
+}
+
+/// Sends periodic requests from an extra client while the leader lives. Before 3.8.1 the leader can stall a single busy
+/// client's request until another client sends one (ZOOKEEPER-4537).
+fn remind(mut client: Client) {
+    tokio::spawn(async move {
+        while client.make(0..1).await.is_ok() {
+            sleep(REMINDED_EVERY).await;
+        }
+    });
+}
+
+/// Returns the index and status text of the leader or the standalone server.
+async fn leader(addresses: &[SocketAddr]) -> io::Result<(usize, String)> {
+    for (number, address) in addresses.iter().enumerate() {
+        let mut socket = TcpStream::connect(address).await?;
+        socket.write_all(b"srvr").await?;
+        let mut said = String::new();
+        socket.read_to_string(&mut said).await?;
+        if said.contains("Mode: leader") || said.contains("Mode: standalone") {
+            return Ok((number, said));
+        }
+    }
+    Err(io::Error::other("its servers do not agree on a leader"))
+}

@@ -1,0 +1,87 @@
+//! The scenarios and their requirements.
+
+use clap::ValueEnum;
+
+/// The number of clients in the `handoff` scenario.
+const HANDOFF: usize = 8;
+/// The number of requests in flight in the `pipelined` scenario.
+pub(crate) const IN_FLIGHT: u32 = 500;
+
+/// A pattern of lock requests to measure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Scenario {
+    /// One client locks and unlocks, and waits for both; with --start, all on one processor
+    Seq,
+    /// All clients, each with a lock of its own, as programs do it: the unlock is sent and not waited for
+    Conc,
+    /// The same, and each unlock is waited for
+    Waited,
+    /// One client with 500 requests in flight; with --start, on a processor of its own
+    Pipelined,
+    /// One thread takes a cached lock repeatedly, which needs no message
+    Cached,
+    /// The same on as many threads as there are processors, 4 at most, each with a lock of its own
+    Threads,
+    /// Eight clients compete for one lock; counts how often it changes hands
+    Handoff,
+    /// All clients compete for one lock; nine in ten requests are for reading
+    Shared,
+    /// All clients, each converting its lock from PR to EX and back
+    Convert,
+    /// Bytes of all servers for 100,000 held locks; with --start
+    Memory,
+    /// The longest wait for a lock after the leader is killed; with --start 3 or more
+    Failover,
+}
+
+impl Scenario {
+    /// Returns whether the scenario runs once instead of in turns, because it changes the servers for good.
+    pub(crate) const fn is_once(self) -> bool {
+        matches!(self, Self::Memory | Self::Failover)
+    }
+
+    #[must_use]
+    pub fn name(self) -> String {
+        let value = self.to_possible_value().expect("none is skipped");
+        value.get_name().to_owned()
+    }
+
+    /// Returns whether the scenario can run if the benchmark starts `started` servers.
+    pub(crate) const fn can_run(self, started: Option<u64>) -> bool {
+        match (self, started) {
+            (Self::Memory, None) => false,
+            (Self::Failover, Some(servers)) => servers >= 3,
+            (Self::Failover, None) => false,
+            _ => true,
+        }
+    }
+
+    /// Returns how many of `all` clients the scenario uses.
+    pub(crate) fn clients(self, all: usize) -> usize {
+        match self {
+            Self::Seq | Self::Pipelined | Self::Cached | Self::Threads => 1,
+            Self::Handoff => HANDOFF.min(all),
+            _ => all,
+        }
+    }
+
+    /// Returns the scenario that the echoes run for comparison, always with two round trips per pair. Returns `None` if
+    /// round trips do not determine the result.
+    pub(crate) const fn floor(self) -> Option<Self> {
+        match self {
+            Self::Seq => Some(Self::Seq),
+            Self::Conc | Self::Waited | Self::Convert => Some(Self::Waited),
+            _ => None,
+        }
+    }
+
+    /// Returns whether a client waits for each unlock before its next request.
+    pub(crate) const fn waits(self) -> bool {
+        matches!(self, Self::Seq | Self::Waited)
+    }
+
+    /// Returns whether other lock services can run the scenario. None of them converts or caches locks.
+    pub(crate) const fn is_common(self) -> bool {
+        !matches!(self, Self::Cached | Self::Threads | Self::Convert)
+    }
+}

@@ -1,0 +1,53 @@
+//! The `cached` and `threads` scenarios. Each thread has its own lock, so the rate should grow with their number.
+
+use std::thread;
+use std::time::Instant;
+
+use dlm_locks::{Access, CachedLock, LockError, Lockspace};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::tally::Tally;
+
+const THREADS_MAX: usize = 4;
+/// Acquisitions between two readings of the clock.
+const AT_ONCE: u64 = 1000;
+
+/// Returns the number of threads for the `threads` scenario.
+pub(crate) fn count() -> usize {
+    thread::available_parallelism().map_or(1, |all| all.get().min(THREADS_MAX))
+}
+
+/// Spawns threads that each take a cached lock in a loop. The calling thread stays free to renew the session.
+pub(crate) async fn cached(
+    space: Lockspace,
+    threads: usize,
+    until: Instant,
+) -> Result<Tally, LockError> {
+    let runtime = Handle::current();
+    let mut working = Vec::with_capacity(threads);
+    for number in 0..threads {
+        let lock = space.cached(format!("cached {number}"))?;
+        let (tell, done) = oneshot::channel();
+        let runtime = runtime.clone();
+        // Detached, so that an interrupted benchmark does not wait for the thread.
+        thread::spawn(move || tell.send(runtime.block_on(again(lock, until))));
+        working.push(done);
+    }
+    let mut all = Tally::default();
+    for done in working {
+        all.done += done.await.expect("a thread does not panic")?;
+    }
+    Ok(all)
+}
+
+async fn again(lock: CachedLock, until: Instant) -> Result<u64, LockError> {
+    let mut done = 0;
+    while Instant::now() < until {
+        for _ in 0..AT_ONCE {
+            drop(lock.lock(Access::Exclusive).await?);
+        }
+        done += AT_ONCE;
+    }
+    Ok(done)
+}

@@ -1,0 +1,277 @@
+//! Runs the benchmark: the echoes, Glockwork and the other services take turns at each scenario.
+
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+use dlm_locks::{ConnectOptions, Lockspace, Servers};
+
+use crate::affinity::Pinned;
+use crate::arguments::BenchArguments;
+use crate::cluster::Cluster;
+use crate::echo::{Echo, Transport};
+use crate::error::BenchError;
+use crate::host::Usage;
+use crate::load::{self, Load};
+use crate::peers::{self, Installed, Kind, Peer};
+use crate::report::{Document, EchoBaseline, Measured, Report, Service};
+use crate::scenario::Scenario;
+use crate::tally::Tally;
+
+/// The number of locks in the `memory` scenario.
+const LOCKS: u32 = 100_000;
+/// When the `failover` scenario kills the leader, and how long it runs in total.
+const KILLED_AFTER: Duration = Duration::from_secs(1);
+const LASTS: Duration = Duration::from_secs(6);
+
+/// Runs the scenarios that `arguments` select, and prints progress to standard error. Dropping the future kills all
+/// processes that it has started.
+///
+/// `open` joins the cluster and opens the named lockspace. The caller provides it so that it can close the sessions
+/// even after it has dropped this future.
+///
+/// # Errors
+/// A [`BenchError`], or the error of `open`.
+pub async fn measure<E: From<BenchError>>(
+    servers: &Servers,
+    arguments: &BenchArguments,
+    open: impl AsyncFn(ConnectOptions, &str) -> Result<Lockspace, E>,
+) -> Result<Document, E> {
+    let started = arguments.start;
+    let wanted: Vec<Scenario> = if arguments.scenarios.is_empty() {
+        let all = Scenario::value_variants().iter().copied();
+        all.filter(|scenario| scenario.can_run(started)).collect()
+    } else {
+        arguments.scenarios.clone()
+    };
+    if let Some(one) = wanted.iter().find(|one| !one.can_run(started)) {
+        return Err(BenchError::NeedsServers { what: one.name() }.into());
+    }
+    let mut bench = Bench::new(servers, arguments, open).await?;
+    if wanted.contains(&Scenario::Memory) {
+        bench.memory().await?;
+    }
+    let turns = wanted.iter().filter(|scenario| !scenario.is_once());
+    let (common, own): (Vec<Scenario>, Vec<Scenario>) =
+        turns.partition(|scenario| scenario.is_common());
+    if !common.is_empty() {
+        bench.start_peers().await;
+    }
+    for scenarios in [common, own] {
+        for round in 1..=arguments.rounds {
+            for &scenario in &scenarios {
+                let (name, rounds) = (scenario.name(), arguments.rounds);
+                eprintln!("{name}, turn {round} of {rounds}");
+                bench.turn(scenario).await?;
+            }
+        }
+        // Even idle services take processor time from the one being measured.
+        bench.peers.clear();
+    }
+    if wanted.contains(&Scenario::Failover) {
+        bench.failover().await?;
+    }
+    Ok(bench.report.finish())
+}
+
+/// The services under test and their results so far.
+struct Bench {
+    /// The servers of `--start`.
+    cluster: Option<Cluster>,
+    service: Service,
+    echo: Echo,
+    load: Load,
+    /// Other services that can be started.
+    others: Vec<Installed>,
+    /// Other services that are running.
+    peers: Vec<Peer>,
+    clients: usize,
+    lasts: Duration,
+    report: Report,
+}
+
+impl Bench {
+    async fn new<E: From<BenchError>>(
+        servers: &Servers,
+        arguments: &BenchArguments,
+        open: impl AsyncFn(ConnectOptions, &str) -> Result<Lockspace, E>,
+    ) -> Result<Self, E> {
+        let cluster = match arguments.start {
+            Some(count) => Some(Cluster::start(count as usize).await?),
+            None => None,
+        };
+        let servers = cluster.as_ref().map_or(servers, Cluster::servers);
+        let clients = arguments.clients as usize;
+        let load = Load::connect(servers, clients, open).await?;
+        let echo = Echo::start(clients).await.map_err(BenchError::Io)?;
+        let others = match arguments.peers.as_deref() {
+            None => Vec::new(),
+            Some([]) => peers::installed(Kind::value_variants()),
+            Some(named) => peers::installed(named),
+        };
+        Ok(Self {
+            service: Service {
+                name: "glockwork",
+                version: None,
+                servers: arguments.start.map(|count| count as usize),
+            },
+            cluster,
+            echo,
+            load,
+            others,
+            peers: Vec::new(),
+            clients,
+            lasts: Duration::from_secs(arguments.seconds),
+            report: Report::new(arguments.start, clients),
+        })
+    }
+
+    async fn start_peers(&mut self) {
+        for one in self.others.clone() {
+            let started = peers::start(&mut self.others, &one, self.clients, self.lasts).await;
+            self.peers.extend(started);
+        }
+    }
+
+    /// Runs one turn of a scenario on every service that supports it.
+    async fn turn(&mut self, scenario: Scenario) -> Result<(), BenchError> {
+        let echo = match scenario.floor() {
+            Some(floor) => {
+                self.floor(Transport::Tcp, floor).await?;
+                Some(self.floor(Transport::Grpc, floor).await?)
+            }
+            None => None,
+        };
+        let servers = self.cluster.as_ref().map(Cluster::processes);
+        let pinned = self.pin(scenario, servers.as_deref())?;
+        let work = self.load.run(scenario, self.lasts);
+        let turn = measured(servers.as_deref(), echo, work).await?;
+        drop(pinned);
+        self.report.add(scenario, &self.service, turn);
+        for mut peer in std::mem::take(&mut self.peers) {
+            if peer.has(scenario) {
+                let servers = peer.processes();
+                let pinned = self.pin(scenario, Some(&servers))?;
+                let work = peer.run(scenario, self.lasts);
+                let turn = measured(Some(&servers), echo, work).await;
+                drop(pinned);
+                match turn {
+                    Ok(turn) => self.report.add(scenario, &peer.service, turn),
+                    Err(error) => {
+                        eprintln!("{} is left out from here on: {error}", peer.service);
+                        continue;
+                    }
+                }
+            }
+            self.peers.push(peer);
+        }
+        Ok(())
+    }
+
+    /// Runs an echo for half the length of a turn.
+    async fn floor(
+        &mut self,
+        transport: Transport,
+        scenario: Scenario,
+    ) -> Result<EchoBaseline, BenchError> {
+        let answers = self.echo.processes();
+        let pinned = self.pin(scenario, Some(&answers))?;
+        let work = self.echo.run(transport, scenario, self.lasts / 2);
+        let turn = measured(Some(&answers), None, work).await?;
+        drop(pinned);
+        let beside = EchoBaseline {
+            per_second: turn.per_second(),
+            median_us: turn.tally.median(),
+        };
+        let service = Service {
+            name: transport.name(),
+            version: None,
+            servers: None,
+        };
+        self.report.add(scenario, &service, turn);
+        Ok(beside)
+    }
+
+    /// Pins this process and the servers to one processor to measure latency, or to different ones to measure one
+    /// client's throughput. Without `--start` Glockwork's servers cannot be pinned, so for fairness no service is.
+    fn pin(
+        &self,
+        scenario: Scenario,
+        servers: Option<&[u32]>,
+    ) -> Result<Option<Pinned>, BenchError> {
+        let Some(servers) = servers.filter(|_| self.cluster.is_some()) else {
+            return Ok(None);
+        };
+        let pinned = match scenario {
+            Scenario::Seq => Pinned::together(servers.to_vec()),
+            Scenario::Pipelined => Pinned::apart(servers.to_vec()),
+            _ => return Ok(None),
+        };
+        pinned.map(Some).map_err(BenchError::Io)
+    }
+
+    /// Measures the servers' memory for held locks. Starts each other service afresh, one at a time.
+    async fn memory(&mut self) -> Result<(), BenchError> {
+        eprintln!("memory");
+        let servers = self.cluster.as_ref().map(Cluster::processes);
+        let before = Usage::now(servers.as_deref());
+        let held = self.load.hold(LOCKS as usize).await?;
+        let now = Usage::now(servers.as_deref());
+        load::release(held).await?;
+        let bytes = now.memory.saturating_sub(before.memory);
+        self.report.add_memory(&self.service, bytes);
+        for one in self.others.clone() {
+            let started = peers::start(&mut self.others, &one, 1, Duration::ZERO).await;
+            let Some(mut peer) = started else { continue };
+            eprintln!("memory, {}", peer.service);
+            match peer.hold(LOCKS).await {
+                Ok(bytes) => self.report.add_memory(&peer.service, bytes),
+                Err(error) => eprintln!("{} is left out of it: {error}", peer.service),
+            }
+        }
+        Ok(())
+    }
+
+    /// Kills the leader of each replicated service under load.
+    async fn failover(&mut self) -> Result<(), BenchError> {
+        eprintln!("failover");
+        let cluster = self.cluster.as_mut().expect("it needs servers of its own");
+        let killed = async {
+            tokio::time::sleep(KILLED_AFTER).await;
+            cluster.kill_leader().await
+        };
+        let work = self.load.run(Scenario::Failover, LASTS);
+        let (tally, killed) = tokio::join!(work, killed);
+        killed?;
+        self.report.add_failover(&self.service, tally?.longest());
+        for one in self.others.clone() {
+            if one.servers == 1 {
+                continue;
+            }
+            let started = peers::start(&mut self.others, &one, self.clients, self.lasts).await;
+            let Some(mut peer) = started else { continue };
+            eprintln!("failover, {}", peer.service);
+            match peer.fail_over(KILLED_AFTER, LASTS).await {
+                Ok(tally) => self.report.add_failover(&peer.service, tally.longest()),
+                Err(error) => eprintln!("{} is left out of it: {error}", peer.service),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Runs `work` and measures its duration and resource usage.
+async fn measured<E>(
+    servers: Option<&[u32]>,
+    echo: Option<EchoBaseline>,
+    work: impl Future<Output = Result<Tally, E>>,
+) -> Result<Measured, E> {
+    let before = Usage::now(servers);
+    let began = Instant::now();
+    let tally = work.await?;
+    Ok(Measured {
+        tally,
+        took: began.elapsed(),
+        used: Usage::now(servers).since(&before),
+        echo,
+    })
+}

@@ -1,0 +1,201 @@
+//! Bulk operations, which remove many locks. Each goes to every master until all slots have applied it.
+//!
+//! A server applies it to the slots that it masters at that moment. The session counts a slot as done if the server was
+//! known to master it before the send, and its epoch is unchanged at the answer. If a slot has moved meanwhile, the
+//! session sends the operation to its new master.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use dlm_core::cluster::CommandRefusal;
+use dlm_core::{Epoch, LockId, OpId, Owner, RequestFlags, ServerId, SlotId, Tick};
+
+use super::call::Call;
+use super::calls::Job;
+use super::event::{Action, Failure, Outcome, Tag};
+use super::link::{EverywhereKind, ToServer};
+use super::locks::Lock;
+use super::{SessionMachine, fail, report_gone};
+
+/// The most bulk operations at once. Each ends a task or a lockspace.
+pub const EVERYWHERE_MAX: usize = 4096;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct BulkOp<T> {
+    pub(super) tag: T,
+    pub(super) kind: EverywhereKind,
+    /// Slots that are not known to have applied it.
+    pub(super) missing: BTreeSet<SlotId>,
+    /// The servers that owe an answer, with the slots and epochs that it will cover.
+    under_way: BTreeMap<ServerId, Vec<(SlotId, Epoch)>>,
+    /// Slots that may have applied it.
+    sent: BTreeSet<SlotId>,
+    locks: u64,
+}
+
+impl<T> BulkOp<T> {
+    /// Returns whether a master may already have removed this lock for the operation.
+    pub(super) fn may_have_taken(&self, op: OpId, slot: SlotId, lock: &Lock, owner: Owner) -> bool {
+        self.sent.contains(&slot) && takes(self.kind, op, lock, owner)
+    }
+}
+
+/// Returns whether bulk operation `op` removes this lock. It never removes one that was requested after it.
+fn takes(kind: EverywhereKind, op: OpId, lock: &Lock, owner: Owner) -> bool {
+    let matches = match kind {
+        EverywhereKind::OwnerEnded { owner: ended } => {
+            owner == ended && !lock.orphan && !lock.flags.contains(RequestFlags::PERSISTENT)
+        }
+        EverywhereKind::PurgeOrphans {
+            lockspace,
+            owner: of,
+        } => lock.orphan && lock.lockspace == lockspace && of.is_none_or(|of| of == lock.owner),
+        EverywhereKind::LeaveLockspace { lockspace } => lock.lockspace == lockspace,
+    };
+    matches && lock.first < op
+}
+
+impl<T: Tag> SessionMachine<T> {
+    pub(super) fn bulk(&mut self, tag: T, kind: EverywhereKind, out: &mut Vec<Action<T>>) {
+        if let EverywhereKind::LeaveLockspace { lockspace } = kind {
+            match self.spaces.get_mut(&lockspace) {
+                Some(space) if !space.leaving => space.leaving = true,
+                _ => {
+                    let why = CommandRefusal::LockspaceNotOpen;
+                    return fail(tag, Failure::Refused(why), out);
+                }
+            }
+        }
+        let op = OpId(self.next_op);
+        self.next_op += 1;
+        // Slots without locks have nothing to remove.
+        let missing: BTreeSet<SlotId> = SlotId::all()
+            .filter(|&slot| self.book.in_slot(slot).next().is_some())
+            .collect();
+        let one = BulkOp {
+            tag,
+            kind,
+            missing,
+            under_way: BTreeMap::new(),
+            sent: BTreeSet::new(),
+            locks: 0,
+        };
+        self.bulk.insert(op, one);
+        self.retry_pending = true;
+    }
+
+    /// Sends each bulk operation to the masters of its missing slots, and ends those that have none left.
+    pub(super) fn send_bulk(&mut self, now: Tick, out: &mut Vec<Action<T>>) {
+        let ops: Vec<OpId> = self.bulk.keys().copied().collect();
+        for op in ops {
+            self.send_one(op, out);
+            let ended = |one: &BulkOp<T>| one.missing.is_empty();
+            if self.bulk.get(&op).is_some_and(ended)
+                && let Some(one) = self.bulk.remove(&op)
+            {
+                self.bulk_ended(now, op, one, out);
+            }
+        }
+    }
+
+    fn send_one(&mut self, op: OpId, out: &mut Vec<Action<T>>) {
+        let Some(one) = self.bulk.get(&op) else {
+            return;
+        };
+        let (kind, missing) = (one.kind, one.missing.clone());
+        let mut servers: BTreeMap<ServerId, Vec<(SlotId, Epoch)>> = BTreeMap::new();
+        for slot in missing {
+            let place = self.map.slot(slot);
+            let (epoch, master) = (place.epoch, place.master.as_ref());
+            let Some(server) = master.map(|master| master.server) else {
+                continue;
+            };
+            // Earlier operations must be sent first.
+            let waits = self.owes_claims(slot) || self.has_unsent(slot);
+            if !waits && self.stream_of(slot).is_some() {
+                servers.entry(server).or_default().push((slot, epoch));
+            }
+        }
+        for (server, slots) in servers {
+            let Some(one) = self.bulk.get_mut(&op) else {
+                return;
+            };
+            if one.under_way.contains_key(&server) {
+                continue;
+            }
+            one.sent.extend(slots.iter().map(|&(slot, _)| slot));
+            one.under_way.insert(server, slots);
+            if let Some(stream) = self.streams.get_mut(&server) {
+                stream.send(|number| ToServer::Everywhere { number, op, kind }, out);
+            }
+        }
+    }
+
+    fn has_unsent(&self, slot: SlotId) -> bool {
+        let range = (slot, OpId(0))..=(slot, OpId(u64::MAX));
+        self.unsent.range(range).next().is_some()
+    }
+
+    /// Handles a restarted server, which knows nothing of the messages to its previous process.
+    pub(super) fn forget_bulk_sent_to(&mut self, server: ServerId) {
+        for one in self.bulk.values_mut() {
+            one.under_way.remove(&server);
+        }
+    }
+
+    pub(super) fn purged(
+        &mut self,
+        server: ServerId,
+        op: OpId,
+        locks: u32,
+        out: &mut Vec<Action<T>>,
+    ) {
+        let Some(one) = self.bulk.get_mut(&op) else {
+            return;
+        };
+        let Some(slots) = one.under_way.remove(&server) else {
+            return;
+        };
+        one.locks += u64::from(locks);
+        let kind = one.kind;
+        self.retry_pending = true;
+        for (slot, epoch) in slots {
+            if self.map.slot(slot).epoch != epoch {
+                continue;
+            }
+            one.missing.remove(&slot);
+            let gone = self.book.in_slot(slot).filter(|&id| {
+                let taken = |lock: &Lock| !lock.pending.any() && takes(kind, op, lock, lock.owner);
+                self.book.get(id).is_some_and(taken)
+            });
+            let gone: Vec<LockId> = gone.collect();
+            report_gone(gone.into_iter().filter_map(|id| self.book.remove(id)), out);
+        }
+    }
+
+    fn bulk_ended(&mut self, now: Tick, op: OpId, one: BulkOp<T>, out: &mut Vec<Action<T>>) {
+        // The book still has locks with a pending operation, and persistent ones whose `Orphaned` event is late.
+        let gone = match one.kind {
+            EverywhereKind::OwnerEnded { owner } => self
+                .book
+                .take_listeners(|lock, since| lock.owner == owner && since < op),
+            EverywhereKind::LeaveLockspace { lockspace } => self
+                .book
+                .take_listeners(|lock, _| lock.lockspace == lockspace),
+            EverywhereKind::PurgeOrphans { .. } => Vec::new(),
+        };
+        report_gone(gone, out);
+        let (tag, locks) = (one.tag, one.locks);
+        if let EverywhereKind::LeaveLockspace { lockspace } = one.kind {
+            let call = Call::LeaveLockspace {
+                session: self.id,
+                nonce: self.config.nonce,
+                lockspace,
+            };
+            self.call_for(now, tag, Job::Leave(op.0, lockspace, locks), call);
+        } else {
+            let answer = Outcome::Purged { locks };
+            out.push(Action::Answer { tag, answer });
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Connections to the servers, and the calls and keepalives that use them.
+//!
+//! A session has one connection per server. It connects on first use and again after a failure.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use dlm_core::Tick;
+use dlm_core::cluster::Endpoint;
+use glock_core::session::call::{Call, CallAnswer};
+use glockwork_proto::cluster::Answer;
+use glockwork_proto::wire::call_asked::Kind;
+use glockwork_proto::wire::cluster_client::ClusterClient;
+use glockwork_proto::wire::lease_client::LeaseClient;
+use glockwork_proto::wire::{KeepAliveReply, KeepAliveRequest};
+use glockwork_proto::{WireError, convert, render};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status, Streaming};
+
+use crate::endpoints;
+use crate::error::{ConnectError, denial, rpc_failure};
+use crate::limits::{CHANNELS_MAX, SESSION_SILENCE_MAX};
+use crate::tls::Tls;
+
+/// A connection that has worked is replaced if all its calls time out for this long. TCP probes do not detect a proxy
+/// that has stopped forwarding.
+const LATE_US_MAX: u64 = 1_000_000;
+
+#[derive(Clone, Copy)]
+enum Health {
+    Untried,
+    Answers,
+    LateSince(Tick),
+}
+
+pub(crate) struct Connection {
+    pub(crate) channel: Channel,
+    keepalives: Keepalives,
+}
+
+pub(crate) struct Channels {
+    tls: Option<Tls>,
+    kept: HashMap<Endpoint, (Arc<Connection>, Health)>,
+}
+
+impl Channels {
+    pub(crate) fn new(tls: Option<Tls>) -> Self {
+        Self {
+            tls,
+            kept: HashMap::new(),
+        }
+    }
+
+    /// Returns the connection to a server. An unreachable server shows only when the connection is used.
+    ///
+    /// # Errors
+    /// [`ConnectError::Endpoint`] if a server has named an invalid address.
+    pub(crate) fn to(&mut self, endpoint: &Endpoint) -> Result<Arc<Connection>, ConnectError> {
+        if let Some((connection, _)) = self.kept.get(endpoint) {
+            return Ok(Arc::clone(connection));
+        }
+        let dialer = endpoints::transport(endpoint, self.tls.as_ref())?;
+        let connection = Arc::new(Connection {
+            channel: dialer.probed_by_tcp(SESSION_SILENCE_MAX).connect_lazy(),
+            keepalives: Keepalives::default(),
+        });
+        if self.kept.len() >= CHANNELS_MAX {
+            // Streams and calls in progress keep their connections alive.
+            self.kept.clear();
+        }
+        self.kept
+            .insert(endpoint.clone(), (Arc::clone(&connection), Health::Untried));
+        Ok(connection)
+    }
+
+    /// Records a call's result, and drops a connection that has stopped answering.
+    pub(crate) fn called<T>(
+        &mut self,
+        now: Tick,
+        endpoint: &Endpoint,
+        answer: &Result<T, CallFailure>,
+    ) {
+        let Some((_, health)) = self.kept.get_mut(endpoint) else {
+            return;
+        };
+        match (answer, *health) {
+            (Ok(_), _) => *health = Health::Answers,
+            (Err(CallFailure::Late), Health::Answers) => *health = Health::LateSince(now),
+            (Err(CallFailure::Late), Health::LateSince(since)) => {
+                if now.since(since) >= LATE_US_MAX {
+                    self.kept.remove(endpoint);
+                }
+            }
+            (Err(_), _) => *health = Health::Untried,
+        }
+    }
+}
+
+/// Why a call has no answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum CallFailure {
+    /// No answer came in time.
+    Late,
+    /// The transport failed, or the answer was invalid.
+    Failed(String),
+    /// The certificate lacks a right. All servers have the same rules, so no other one is asked.
+    Denied(String),
+}
+
+impl From<Status> for CallFailure {
+    fn from(status: Status) -> Self {
+        denial(&status).map_or_else(|| Self::Failed(rpc_failure(&status)), Self::Denied)
+    }
+}
+
+/// Makes one call to the cluster.
+///
+/// The caller applies the timeout.
+pub(crate) async fn call(to: &Connection, call: Call) -> Result<CallAnswer, CallFailure> {
+    let mut client = ClusterClient::new(to.channel.clone());
+    match render::call(call) {
+        Kind::Join(request) => answered(client.join(request).await, convert::join_reply),
+        Kind::KeepAlive(request) => answered(
+            to.keepalives.send(&to.channel, request).await,
+            convert::keepalive_reply,
+        ),
+        Kind::Goodbye(request) => answered(client.goodbye(request).await, convert::plain_reply),
+        Kind::OpenLockspace(request) => {
+            let reply = client.open_lockspace(request).await;
+            answered(reply, convert::open_lockspace_reply)
+        }
+        Kind::LeaveLockspace(request) => {
+            answered(client.leave_lockspace(request).await, convert::plain_reply)
+        }
+        Kind::Replayed(request) => answered(client.replayed(request).await, convert::plain_reply),
+        Kind::Map(request) => answered(client.map(request).await, convert::map_reply),
+        Kind::Evict(_) | Kind::ConfirmFence(_) | Kind::AddServer(_) | Kind::RemoveServer(_) => Err(
+            CallFailure::Failed("the call is none of a session's".to_owned()),
+        ),
+    }
+}
+
+fn answered<W, T>(
+    reply: Result<Response<W>, Status>,
+    read: impl FnOnce(W) -> Result<Answer<T>, WireError>,
+) -> Result<CallAnswer, CallFailure>
+where
+    CallAnswer: From<Answer<T>>,
+{
+    let answer =
+        read(reply?.into_inner()).map_err(|error| CallFailure::Failed(error.to_string()))?;
+    Ok(answer.into())
+}
+
+type KeepaliveStream = (mpsc::Sender<KeepAliveRequest>, Streaming<KeepAliveReply>);
+
+/// Sends keepalives over a stream that stays open. A server without that service gets one call for each.
+#[derive(Default)]
+struct Keepalives {
+    /// A stream on which every request was answered. A keepalive takes it out and puts it back only with its answer,
+    /// so **no keepalive gets the answer to an earlier one**, which would make the lease too long.
+    idle: Mutex<Option<Box<KeepaliveStream>>>,
+    by_calls: AtomicBool,
+}
+
+impl Keepalives {
+    async fn send(
+        &self,
+        channel: &Channel,
+        request: KeepAliveRequest,
+    ) -> Result<Response<KeepAliveReply>, Status> {
+        let idle = self.idle().take();
+        if let Some(stream) = idle
+            && stream.0.try_send(request.clone()).is_ok()
+            && let Ok(reply) = self.reply(stream).await
+        {
+            return Ok(reply);
+        }
+        // Boxed, because it is large and rarely needed.
+        Box::pin(self.send_anew(channel.clone(), request)).await
+    }
+
+    async fn send_anew(
+        &self,
+        channel: Channel,
+        request: KeepAliveRequest,
+    ) -> Result<Response<KeepAliveReply>, Status> {
+        if !self.by_calls.load(Ordering::Relaxed) {
+            let (requests, queue) = mpsc::channel(1);
+            requests
+                .try_send(request.clone())
+                .expect("a new channel has room for one");
+            let mut client = LeaseClient::new(channel.clone());
+            match client.keep_alive(ReceiverStream::new(queue)).await {
+                Ok(replies) => return self.reply(Box::new((requests, replies.into_inner()))).await,
+                Err(status) if status.code() == Code::Unimplemented => {}
+                Err(status) => return Err(status),
+            }
+        }
+        let reply = ClusterClient::new(channel).keep_alive(request).await;
+        // Retry the stream after a failure, because the server may come back upgraded.
+        self.by_calls.store(reply.is_ok(), Ordering::Relaxed);
+        reply
+    }
+
+    async fn reply(
+        &self,
+        mut stream: Box<KeepaliveStream>,
+    ) -> Result<Response<KeepAliveReply>, Status> {
+        let reply = stream.1.message().await?;
+        let reply = reply.ok_or_else(|| Status::unavailable("the lock server is stopping"))?;
+        *self.idle() = Some(stream);
+        Ok(Response::new(reply))
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Option<Box<KeepaliveStream>>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn one_that_has_stopped_answering_is_replaced_once() {
+        let (mut channels, endpoint) = (Channels::new(None), Endpoint::lossy("127.0.0.1:1"));
+        let mut last = channels.to(&endpoint).unwrap();
+        channels.called(Tick(0), &endpoint, &Ok(()));
+        for late in 0..9 {
+            channels.called::<()>(
+                Tick(late * LATE_US_MAX / 2),
+                &endpoint,
+                &Err(CallFailure::Late),
+            );
+            let next = channels.to(&endpoint).unwrap();
+            assert_eq!(Arc::ptr_eq(&last, &next), late != 2);
+            last = next;
+        }
+    }
+
+    #[tokio::test]
+    async fn they_are_kept_and_never_more_than_so_many() {
+        let mut channels = Channels::new(None);
+        for port in 1..=3 * CHANNELS_MAX {
+            let endpoint = Endpoint::lossy(&format!("127.0.0.1:{port}"));
+            assert!(channels.to(&endpoint).is_ok());
+            assert!(channels.to(&endpoint).is_ok());
+            assert!(channels.kept.len() <= CHANNELS_MAX);
+        }
+        let error = channels.to(&Endpoint::lossy("nowhere")).err().unwrap();
+        assert!(error.to_string().contains("nowhere"), "{error}");
+    }
+}

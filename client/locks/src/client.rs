@@ -1,0 +1,225 @@
+//! The client: joining a cluster, naming tasks, and closing the session.
+
+use std::sync::Arc;
+
+use dlm_core::cluster::{Name, Timing, Versions};
+use dlm_core::link::EverywhereKind;
+use dlm_core::{Owner, SessionId};
+use glock_core::session::{Config, SessionMachine};
+use glockwork_proto::VersionRange;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
+
+use crate::channels::Channels;
+use crate::clock::{self, Alarm};
+use crate::command::Command;
+use crate::driver::{Driver, DriverParts};
+use crate::endpoints::Servers;
+use crate::error::{ConnectError, LockError, SessionLost};
+use crate::joining::{Joining, draw};
+use crate::limits::{CLOSE_MAX, CONNECT_MAX, JOIN_TURN_MAX, JOINS_AT_ONCE_MAX, TASK_NAMES_MAX};
+use crate::session::{Counters, Lease, Session};
+
+/// The arguments of [`Client::connect`].
+#[derive(Clone, Debug)]
+pub struct ConnectOptions {
+    /// The cluster's servers, or some of them.
+    pub servers: Servers,
+    /// The client's name in listings and logs, usually the node's name: 1 to 64 bytes.
+    pub name: String,
+}
+
+/// A session with a cluster of lock servers. Clones share the session.
+///
+/// The session ends with [`Client::close`], when the last clone and everything created from it is dropped, or when its
+/// lease expires. It survives servers that fail or restart. By its own clock it ends before the cluster gives its locks
+/// away. It never rejoins by itself: connect again.
+#[derive(Clone)]
+pub struct Client {
+    pub(crate) session: Arc<Session>,
+    servers: Arc<Servers>,
+    id: SessionId,
+}
+
+impl Client {
+    /// Joins the cluster. The session's driver runs on the tokio runtime that this is called in, and
+    /// stops with it: call [`Client::close`] before the runtime ends, or the cluster takes the session for dead.
+    /// If this future is dropped, a session that the cluster has let in meanwhile is closed.
+    ///
+    /// # Errors
+    /// [`ConnectError`].
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime, or in one without I/O and time.
+    pub async fn connect(options: ConnectOptions) -> Result<Self, ConnectError> {
+        let name = Name::new(options.name).map_err(ConnectError::Name)?;
+        let servers = options.servers;
+        let system = |error: std::io::Error| ConnectError::System {
+            why: error.to_string(),
+        };
+        static JOINS: Semaphore = Semaphore::const_new(JOINS_AT_ONCE_MAX);
+        let turn = JOINS.acquire().await;
+        let drawn = draw().map_err(system)?;
+        let alarm = Alarm::new().map_err(system)?;
+
+        let timing = Timing::DEFAULT;
+        let ours = VersionRange::OURS;
+        let config = Config {
+            name,
+            nonce: drawn.nonce,
+            versions: Versions {
+                min: ours.min,
+                max: ours.max,
+            },
+            attests: None,
+            endpoints: servers.endpoints().to_vec(),
+            timing,
+            seed: drawn.seed,
+        };
+        let now = clock::now();
+        let (session, mailbox) = Session::new(servers.to_string());
+        let (caller, mut joined) = oneshot::channel();
+        let channels = Channels::new(servers.tls().cloned());
+        let connect_us = u64::try_from(CONNECT_MAX.as_micros()).unwrap_or(u64::MAX);
+        let driver = Driver::new(DriverParts {
+            shared: Arc::clone(&session.shared),
+            machine: SessionMachine::new(now, config),
+            timing,
+            alarm,
+            channels,
+            mailbox,
+            joining: Joining::new(servers.clone(), now.plus(connect_us), caller),
+        });
+        tokio::spawn(driver.run());
+        // The driver always sends a result, unless its runtime stops.
+        let why = "its runtime has stopped".to_owned();
+        let stopped = ConnectError::System { why };
+        let soon = timeout(JOIN_TURN_MAX, &mut joined).await;
+        drop(turn);
+        let joined = match soon {
+            Ok(joined) => joined,
+            Err(_) => joined.await,
+        };
+        let id = joined.map_err(|_| stopped)??;
+        tokio::spawn(Arc::clone(&session.shared).watch_driver());
+        Ok(Self {
+            session: Arc::new(session),
+            servers: Arc::new(servers),
+            id,
+        })
+    }
+
+    /// Returns why a server last denied this session a lockspace, with the certificate and the right that it lacks.
+    #[must_use]
+    pub fn denial(&self) -> Option<ConnectError> {
+        let why = self.session.shared.denial.borrow().clone()?;
+        Some(ConnectError::Tls { why })
+    }
+
+    /// Ends the session without a goodbye and releases nothing. Use it if the data under the locks cannot be left
+    /// consistent. When the lease expires, the cluster fences the session, has its journals replayed, and only then
+    /// releases its locks. Every holder gets `why` in its error.
+    pub fn abandon(&self, why: &str) {
+        let why = why.to_owned();
+        self.session.send(Command::Abort { why });
+    }
+
+    /// Creates a task with a name for the lock graph.
+    #[must_use]
+    pub fn task(&self, name: &str) -> Task {
+        let owner = self.session.new_owner();
+        let mut tasks = self.session.shared.tasks();
+        if tasks.len() < TASK_NAMES_MAX {
+            tasks.insert(owner, glockwork_proto::Name::lossy(name));
+        }
+        drop(tasks);
+        let client = self.clone();
+        Task { client, owner }
+    }
+
+    /// Returns the session's id in the cluster.
+    #[must_use]
+    pub fn id(&self) -> SessionId {
+        self.id
+    }
+
+    /// Returns the servers that were passed to [`Client::connect`].
+    #[must_use]
+    pub fn servers(&self) -> &Servers {
+        &self.servers
+    }
+
+    /// Returns how long the session lives if it is not renewed. Use it to finish work before others get the locks.
+    ///
+    /// # Errors
+    /// [`SessionLost`] if the session has ended.
+    pub fn lease(&self) -> Result<Lease, SessionLost> {
+        self.session.shared.lease()
+    }
+
+    /// Waits for the session to end and returns the reason.
+    pub async fn ended(&self) -> SessionLost {
+        self.session.ended().await;
+        self.session.shared.lost_error()
+    }
+
+    /// Returns the session's message counts.
+    #[must_use]
+    pub fn counters(&self) -> Counters {
+        self.session.shared.counters.read()
+    }
+
+    /// Ends the session for all clones. Sends queued commands and waits for unlocks, then has the cluster release the
+    /// remaining locks. Waiting requests fail with [`LockError::SessionLost`].
+    pub async fn close(self) {
+        self.session.send(Command::Close);
+        let mut sent = self.counters().operations_sent;
+        while timeout(CLOSE_MAX, self.session.ended()).await.is_err() {
+            // The goodbye may stand behind a million unlocks, and a program that exits without it is fenced.
+            let before = std::mem::replace(&mut sent, self.counters().operations_sent);
+            if sent - before < crate::limits::STEPS_AT_ONCE_MAX as u64 {
+                tracing::debug!(target: "dlm_client::connect", "the cluster did not hear of the end in time");
+                break;
+            }
+        }
+    }
+}
+
+/// A task of a session: a process or thread that locks are held for.
+///
+/// Pass [`Task::owner`] to [`crate::Lockspace::request`], and the lock graph shows the task's name. A glock table has
+/// its own tasks ([`crate::glocks::Glocks::task`]) and keeps their locks when they end.
+///
+/// Dropping a task only forgets its name. Its locks stay until they are unlocked.
+pub struct Task {
+    client: Client,
+    owner: Owner,
+}
+
+impl Task {
+    /// Returns the task's id in the session.
+    #[must_use]
+    pub const fn owner(&self) -> Owner {
+        self.owner
+    }
+
+    /// Ends the task. Releases, one by one, the locks that it was the last to request or convert, and ends its waits.
+    /// Locks with [`crate::RequestFlags::PERSISTENT`] become orphans for [`crate::Lockspace::adopt`]. A lock in PW or
+    /// EX leaves a value that is not valid.
+    ///
+    /// Returns the number of released locks. Their guards, and those of the orphans, become lost.
+    ///
+    /// # Errors
+    /// [`LockError::QueueFull`], [`LockError::InFlight`] or [`LockError::SessionLost`].
+    pub async fn end(self) -> Result<u32, LockError> {
+        let owner = self.owner;
+        let session = &self.client.session;
+        session.purge(EverywhereKind::OwnerEnded { owner }).await
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.client.session.shared.tasks().remove(&self.owner);
+    }
+}

@@ -1,0 +1,129 @@
+//! The session's clock. It keeps running while the process is stopped, while the machine is suspended and, if that can
+//! be measured, while a hypervisor pauses it. All of that counts against the lease.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use dlm_core::Tick;
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::net::unix::pipe;
+
+/// How long an alarm sleeps at most if the clock can jump past the time that it is set for.
+const SLEEP_US_MAX: u64 = 200_000;
+
+/// Returns the time, in microseconds since the machine was started.
+pub(crate) fn now() -> Tick {
+    Tick(glockwork_clock::holder_us())
+}
+
+/// Converts a time of this clock to boot time, which kernel timers and other processes use.
+pub(crate) fn boot_time(at: Tick) -> Duration {
+    Duration::from_micros(at.0.saturating_sub(glockwork_clock::holder_paused_us()))
+}
+
+/// A timer on the session's clock. Tokio's timers stop during suspend, so they would report an expired lease late.
+#[derive(Debug)]
+pub(crate) struct Alarm {
+    /// A timerfd, which can be polled and read like a pipe.
+    timer: pipe::Receiver,
+    set: Option<Tick>,
+}
+
+impl Alarm {
+    /// Fails if the process has too many open files.
+    pub(crate) fn new() -> io::Result<Self> {
+        let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
+        let timer = timerfd_create(TimerfdClockId::Boottime, flags)?;
+        let timer = pipe::Receiver::from_owned_fd_unchecked(timer)?;
+        Ok(Self { timer, set: None })
+    }
+
+    /// Makes the alarm ring no later than `at`, at once if that has passed. An earlier setting stays, because resetting
+    /// the timer costs more than a needless wakeup.
+    ///
+    /// # Errors
+    /// If the kernel refuses the setting, which a valid timer never causes.
+    pub(crate) fn ring_by(&mut self, at: Tick) -> io::Result<()> {
+        if self.set.is_some_and(|set| set <= at) {
+            return Ok(());
+        }
+        let at = if glockwork_clock::can_jump() && at > now().plus(SLEEP_US_MAX) {
+            // Align the wakeups, so that all sessions on a machine share one.
+            at.min(Tick((now().0 + 1).next_multiple_of(SLEEP_US_MAX)))
+        } else {
+            at
+        };
+        let flags = TimerfdTimerFlags::ABSTIME;
+        timerfd_settime(&self.timer, flags, &once(at))?;
+        self.set = Some(at);
+        Ok(())
+    }
+
+    /// Waits for the alarm to ring.
+    ///
+    /// # Errors
+    /// As [`Self::ring_by`].
+    pub(crate) fn poll_rings(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut count = [0; size_of::<u64>()];
+        let mut count = ReadBuf::new(&mut count);
+        let read = ready!(Pin::new(&mut self.timer).poll_read(context, &mut count));
+        self.set = None;
+        Poll::Ready(read)
+    }
+}
+
+fn once(at: Tick) -> Itimerspec {
+    // Zero would disarm the timer.
+    let at = boot_time(at).max(Duration::from_micros(1));
+    Itimerspec {
+        it_interval: Timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        },
+        it_value: Timespec {
+            tv_sec: i64::try_from(at.as_secs()).unwrap_or(i64::MAX),
+            tv_nsec: at.subsec_nanos().into(),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use super::*;
+
+    async fn rings(alarm: &mut Alarm) {
+        poll_fn(|context| alarm.poll_rings(context)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn it_rings_when_the_time_has_come_and_not_before() {
+        let mut alarm = Alarm::new().unwrap();
+        let begun = now();
+        for after_us in [0, 20_000] {
+            alarm.ring_by(begun.plus(after_us)).unwrap();
+            rings(&mut alarm).await;
+            assert!(now().since(begun) >= after_us);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_earliest_time_counts_until_it_has_rung() {
+        let mut alarm = Alarm::new().unwrap();
+        alarm.ring_by(Tick(u64::MAX)).unwrap();
+        alarm.ring_by(now()).unwrap();
+        alarm.ring_by(Tick(u64::MAX)).unwrap();
+        rings(&mut alarm).await;
+        let begun = now();
+        alarm.ring_by(Tick(u64::MAX)).unwrap();
+        let never = tokio::time::timeout(Duration::from_millis(20), rings(&mut alarm));
+        assert!(never.await.is_err() || now().0 / SLEEP_US_MAX > begun.0 / SLEEP_US_MAX);
+    }
+}

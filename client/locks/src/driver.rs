@@ -1,0 +1,491 @@
+//! The driver: the one loop around the session machine. It waits, steps the machine, and executes its actions.
+//!
+//! Every input carries the current time, and the machine checks its lease first. So a process that was stopped for
+//! longer than its lease sees the session's end before any event that arrived meanwhile. The driver reads the clock
+//! once a turn, after it has taken the turn's inputs, so none of them is newer than that reading.
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dlm_core::cluster::{CommandRefusal, Endpoint, Timing};
+use dlm_core::link::{Event, FromServer, Hello, RequestId};
+use dlm_core::{LockId, OpId, Tick};
+use glock_core::numbered::IdMap;
+use glock_core::session::call::{Call, CallAnswer, CallId};
+use glock_core::session::{
+    Action, Incoming, LockNotice, Loss, OPERATIONS_MAX, Outcome, Request, SessionMachine,
+    SessionPhase, StreamId,
+};
+use glockwork_proto::spare;
+use tokio::time::timeout;
+
+use crate::channels::{self, CallFailure, Channels};
+use crate::clock::{self, Alarm};
+use crate::command::{Command, Listener, ReplyTo};
+use crate::joining::Joining;
+use crate::limits::{LATE_ANSWER_MAX, STEPS_AT_ONCE_MAX, UNLOCKS_MAX};
+use crate::mailbox::{Batch, CallResult, Mailbox, StreamEvent, TaskSender};
+use crate::session::{AtomicCounters, Shared};
+use crate::stream::Stream;
+
+#[cfg(test)]
+mod tests;
+mod turns;
+
+/// The most unanswered unlocks. A server ends the stream of a session that is 65,536 answers behind, and a program
+/// can drop a million guards at once.
+const UNLOCKS_UNDER_WAY_MAX: usize = 1 << 15;
+
+/// Stands for a denied lockspace inside the machine. No server refuses an opening this way, and the session goes on.
+pub(crate) const OPENING_DENIED: CommandRefusal = CommandRefusal::LockspaceNotOpen;
+
+pub(crate) struct Driver {
+    shared: Arc<Shared>,
+    machine: SessionMachine<ReplyTo>,
+    call_max: Duration,
+    alarm: Alarm,
+    channels: Channels,
+    streams: IdMap<StreamId, Stream>,
+    mailbox: Mailbox,
+    sender: TaskSender,
+    taken: Batch,
+    /// The unread rest of a frame.
+    reading: Option<(StreamId, VecDeque<FromServer>)>,
+    /// Whether the last turn ended before it had run all commands that it could.
+    more: bool,
+    /// Commands that wait for a cancel of their lock. The cancelled operation is answered before the cancel, so its
+    /// caller may send the next one while the machine would still refuse it as busy.
+    behind_cancel: IdMap<LockId, VecDeque<Command>>,
+    /// Commands that go before new ones: those whose cancel has ended, and unlocks for dropped guards.
+    follow_ups: VecDeque<Command>,
+    /// The clock's reading for this turn.
+    now: Tick,
+    /// Turns and machine steps since the driver last yielded.
+    steps: usize,
+    /// Whether the driver's task waits, or was woken and has not run yet.
+    sleeps: bool,
+    /// The machine's next timer.
+    due: Option<Tick>,
+    /// The lease's end as last published in `shared`.
+    lease_ends: Option<Tick>,
+    /// Present until the session has joined.
+    joining: Option<Joining>,
+    /// If set, the session closes when all unlocks are answered, or at this time.
+    close_by: Option<Tick>,
+    end_announced: bool,
+    actions: Vec<Action<ReplyTo>>,
+}
+
+pub(crate) struct DriverParts {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) machine: SessionMachine<ReplyTo>,
+    pub(crate) timing: Timing,
+    pub(crate) alarm: Alarm,
+    pub(crate) channels: Channels,
+    pub(crate) mailbox: Mailbox,
+    pub(crate) joining: Joining,
+}
+
+impl Driver {
+    pub(crate) fn new(parts: DriverParts) -> Self {
+        Self {
+            shared: parts.shared,
+            machine: parts.machine,
+            call_max: Duration::from_micros(parts.timing.call_us_max),
+            alarm: parts.alarm,
+            channels: parts.channels,
+            streams: IdMap::default(),
+            sender: parts.mailbox.sender(),
+            mailbox: parts.mailbox,
+            taken: Batch::default(),
+            reading: None,
+            more: false,
+            behind_cancel: IdMap::default(),
+            follow_ups: VecDeque::new(),
+            now: clock::now(),
+            steps: 0,
+            sleeps: false,
+            due: None,
+            lease_ends: None,
+            joining: Some(parts.joining),
+            close_by: None,
+            end_announced: false,
+            actions: Vec::new(),
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        self.machine.phase() == SessionPhase::Over
+    }
+
+    fn step(&mut self, input: Incoming) {
+        self.machine.handle(self.now, input, &mut self.actions);
+        self.finish_step();
+    }
+
+    /// Publishes the lease, then executes the machine's actions unless the session is lost.
+    fn finish_step(&mut self) {
+        self.steps += 1;
+        let ends = self.machine.lease_ends();
+        if self.lease_ends != ends {
+            self.lease_ends = ends;
+            self.shared
+                .publish_lease(ends, self.machine.lease_held_us());
+        }
+        // The reason must be published before any waiter wakes.
+        let loss = self.actions.iter().find_map(|action| match action {
+            Action::Lost { why } => Some(why.clone()),
+            _ => None,
+        });
+        if let Some(why) = loss {
+            self.lost(why);
+        } else if !self.end_announced
+            && let Some(lost) = self.shared.lost_at(self.now)
+        {
+            // Another task has seen the lease expire, and may have acted on that.
+            self.fail(lost.why.clone());
+        }
+        // Actions stay in the driver until their turn, so that a failure or a panic still finds their waiters.
+        self.actions.reverse();
+        while let Some(action) = self.actions.pop() {
+            if let Err(why) = self.act(action) {
+                self.fail(why);
+            }
+        }
+    }
+
+    /// Executes one action. Returns an error if the session must end.
+    fn act(&mut self, action: Action<ReplyTo>) -> Result<(), String> {
+        match action {
+            Action::Call {
+                call,
+                endpoint,
+                request,
+            } => self.call(call, endpoint, *request),
+            Action::Open {
+                stream,
+                endpoint,
+                hello,
+            } => self.open(stream, &endpoint, hello),
+            Action::Send { stream, message } => {
+                if let Some(op) = message.op() {
+                    AtomicCounters::add(&self.shared.counters.operations_sent, 1);
+                    let request = self.request_id(op).map(tracing::field::display);
+                    tracing::trace!(target: "dlm_client::driver", request, ?message, "sent");
+                }
+                if let Some(stream) = self.streams.get_mut(&stream) {
+                    stream.send(message);
+                }
+            }
+            Action::Close { stream } => drop(self.streams.remove(&stream)),
+            Action::Joined { session, .. } => {
+                if let Some(joining) = self.joining.take() {
+                    joining.joined(session);
+                }
+            }
+            Action::Answer { tag, answer } => self.answer(tag, answer)?,
+            Action::Notify {
+                listener,
+                lock,
+                notice,
+            } => {
+                if let LockNotice::Blocking(_) = notice {
+                    AtomicCounters::add(&self.shared.counters.callbacks_received, 1);
+                    if listener.is_none() {
+                        tracing::debug!(target: "dlm_client::routes", ?lock, "a callback for a lock that is gone");
+                    }
+                }
+                if let Some(listener) = listener {
+                    listener.notify(lock, notice)?;
+                }
+            }
+            Action::Gone(listeners) => {
+                listeners.iter().for_each(Listener::lost);
+                // A goodbye gives up cached glocks on purpose.
+                if !self.end_announced {
+                    listeners.iter().try_for_each(Listener::gone)?;
+                }
+            }
+            Action::ReplayWanted(order) => self.shared.replays.put(order),
+            // The end is announced before any action runs.
+            Action::Lost { .. } | Action::Ended => {}
+        }
+        Ok(())
+    }
+
+    fn answer(&mut self, reply_to: ReplyTo, outcome: Outcome) -> Result<(), String> {
+        self.shared.answered(1);
+        if !self.behind_cancel.is_empty()
+            && let Outcome::Lock(done) = &outcome
+            && !self.machine.is_cancelling(done.lock)
+            && let Some(commands) = self.behind_cancel.remove(&done.lock)
+        {
+            self.follow_ups.extend(commands);
+        }
+        reply_to.deliver(outcome, |unlock| {
+            self.shared.submitted(1);
+            self.follow_ups.push_back(unlock);
+        })
+    }
+
+    /// Returns the operation's name in the servers' logs.
+    fn request_id(&self, op: OpId) -> Option<RequestId> {
+        let session = self.machine.id()?;
+        Some(RequestId { session, op })
+    }
+
+    // `open` and `call` build large futures on the stack. Inlining them would enlarge the hot path's stack frame.
+    #[inline(never)]
+    fn open(&mut self, stream: StreamId, endpoint: &Endpoint, hello: Hello) {
+        let channel = self.channels.to(endpoint).map(|to| to.channel.clone());
+        let (shared, sender) = (Arc::clone(&self.shared), self.sender.clone());
+        let opened = Stream::open(stream, channel, hello, shared, sender);
+        self.streams.insert(stream, opened);
+    }
+
+    #[inline(never)]
+    fn call(&mut self, call: CallId, endpoint: Endpoint, request: Call) {
+        let channel = self.channels.to(&endpoint);
+        let (sender, call_max) = (self.sender.clone(), self.call_max);
+        let opens = matches!(request, Call::OpenLockspace { .. });
+        tokio::spawn(async move {
+            let report = |answer| {
+                let endpoint = endpoint.clone();
+                sender.answered(CallResult {
+                    call,
+                    opens,
+                    endpoint,
+                    answer,
+                });
+            };
+            let to = match channel {
+                Ok(to) => to,
+                Err(error) => return report(Err(CallFailure::Failed(error.to_string()))),
+            };
+            let mut making = pin!(channels::call(&to, request));
+            if let Ok(answer) = timeout(call_max, &mut making).await {
+                return report(answer);
+            }
+            report(Err(CallFailure::Late));
+            if let Ok(Ok(answer)) = timeout(LATE_ANSWER_MAX, making).await {
+                report(Ok(answer));
+            }
+        });
+    }
+
+    fn answered(&mut self, answered: CallResult) {
+        let CallResult {
+            call,
+            opens,
+            endpoint,
+            answer,
+        } = answered;
+        self.channels.called(self.now, &endpoint, &answer);
+        if let Some(joining) = &mut self.joining {
+            joining.tried(&endpoint, &answer);
+        }
+        if let Err(why) = &answer {
+            tracing::debug!(target: "dlm_client::driver", %endpoint, ?why, "a call failed");
+        }
+        let answer = match answer {
+            Ok(answer) => answer,
+            Err(CallFailure::Denied(why)) if opens => {
+                self.shared.denial.send_replace(Some(why));
+                CallAnswer::Refused(OPENING_DENIED)
+            }
+            Err(CallFailure::Denied(why)) => return self.denied(why),
+            Err(_) => CallAnswer::Failed,
+        };
+        self.step(Incoming::Answered { call, answer });
+    }
+
+    /// Ends a session that its certificate has no right to.
+    fn denied(&mut self, why: String) {
+        if let Some(joining) = self.joining.take() {
+            joining.denied(why.clone());
+        }
+        self.fail(why);
+    }
+
+    fn on_stream_event(&mut self, event: StreamEvent) {
+        match event {
+            StreamEvent::Frame { stream, messages } => {
+                self.reading = Some((stream, messages.into()));
+            }
+            StreamEvent::Denied(why) => self.denied(why),
+            StreamEvent::Closed { stream } => {
+                self.streams.remove(&stream);
+                self.step(Incoming::Closed { stream });
+            }
+        }
+    }
+
+    /// Passes the next piece of the current frame to the machine.
+    fn read(&mut self) {
+        for _ in 0..STEPS_AT_ONCE_MAX {
+            let Some((stream, messages)) = &mut self.reading else {
+                return;
+            };
+            let (stream, Some(message)) = (*stream, messages.pop_front()) else {
+                spare::give(std::mem::take(messages).into());
+                self.reading = None;
+                return;
+            };
+            if let FromServer::Event { event, .. } = &message
+                && let Some(op) = event.op()
+            {
+                let request = self.request_id(op).map(tracing::field::display);
+                tracing::trace!(target: "dlm_client::driver", request, ?event, "answered");
+                if matches!(event, Event::Done(_)) {
+                    self.shared.traces.ends(op);
+                }
+            }
+            self.step(Incoming::Received { stream, message });
+        }
+    }
+
+    /// Runs commands until the machine is full or the turn's steps are used up.
+    fn run_commands(&mut self) {
+        let until = self.steps + STEPS_AT_ONCE_MAX;
+        let mut taken = 0;
+        self.more = false;
+        while !self.is_over() && !self.end_announced && self.machine.counts().1 < OPERATIONS_MAX {
+            let takes_commands = self.close_by.is_none()
+                && self.machine.has_room()
+                && self.machine.unlocks() < UNLOCKS_UNDER_WAY_MAX;
+            let next = match self.follow_ups.pop_front() {
+                None if takes_commands => {
+                    taken += usize::from(!self.taken.commands.is_empty());
+                    self.taken.commands.pop_front()
+                }
+                next => next,
+            };
+            let Some(command) = next else {
+                break;
+            };
+            match command {
+                Command::Submit { request, reply_to } => self.submit(request, reply_to),
+                Command::Close => self.close(),
+                Command::Abort { why } => self.fail(why),
+            }
+            if self.steps >= until {
+                self.more = true;
+                break;
+            }
+        }
+        self.shared.taken(taken);
+    }
+
+    fn submit(&mut self, request: Request, reply_to: ReplyTo) {
+        let op = self.machine.next_op();
+        if let Request::Lock(kind) = &request {
+            let lock = kind.lock();
+            if self.machine.is_cancelling(lock) || self.behind_cancel.contains_key(&lock) {
+                let commands = self.behind_cancel.entry(lock).or_default();
+                return commands.push_back(Command::Submit { request, reply_to });
+            }
+            self.shared.traces.begins(lock, op);
+        }
+        self.machine
+            .submit(self.now, request, reply_to, &mut self.actions);
+        self.finish_step();
+        if self.machine.next_op() == op {
+            // The machine sent no operation.
+            self.shared.traces.ends(op);
+        }
+    }
+
+    fn close(&mut self) {
+        if self.close_by.is_none() {
+            let max_us = u64::try_from(UNLOCKS_MAX.as_micros()).unwrap_or(u64::MAX);
+            self.close_by = Some(clock::now().plus(max_us));
+        }
+    }
+
+    /// Gives up joining, or sends the goodbye, if it is time.
+    fn check_deadlines(&mut self) {
+        if self.joining.is_none() && self.close_by.is_none() {
+            return;
+        }
+        let now = clock::now();
+        let gives_up = |joining: &Joining| joining.is_hopeless() || joining.until <= now;
+        if self.joining.as_ref().is_some_and(gives_up) {
+            if let Some(joining) = self.joining.take() {
+                joining.given_up();
+            }
+            self.fail("the cluster did not let it in".to_owned());
+        }
+        // A session that has failed must not send a goodbye.
+        if self.is_over() || self.end_announced {
+            return;
+        }
+        // The cluster may have admitted the session already, and a goodbye needs the id in its answer.
+        let is_settled = self.joining.is_none() && self.machine.unlocks() == 0;
+        if self.close_by.is_some_and(|at| at <= now || is_settled) {
+            // Holders must know before the cluster gives their locks away.
+            self.announce_end("it was closed by this client".to_owned());
+            self.fail_commands();
+            self.now = clock::now();
+            self.step(Incoming::Goodbye);
+        }
+    }
+
+    fn lost(&mut self, why: Loss) {
+        if let Some(joining) = self.joining.take() {
+            match &why {
+                Loss::Join(refusal) => joining.refused(refusal.clone()),
+                _ => joining.given_up(),
+            }
+        }
+        self.fail(why.to_string());
+    }
+
+    /// Ends the session at once, without a goodbye. Answers that are not delivered yet fail too.
+    fn fail(&mut self, why: String) {
+        self.announce_end(why);
+        self.fail_commands();
+        self.machine.abort(&mut self.actions);
+        for action in self.actions.drain(..) {
+            match action {
+                Action::Answer { tag, .. } => tag.lost(),
+                Action::Notify { listener, .. } => listener.iter().for_each(Listener::lost),
+                Action::Gone(listeners) => listeners.iter().for_each(Listener::lost),
+                _ => {}
+            }
+        }
+    }
+
+    /// Fails the commands that the driver has taken and not submitted.
+    fn fail_commands(&mut self) {
+        let commands = self.behind_cancel.drain().flat_map(|(_, queue)| queue);
+        let commands = commands.chain(self.follow_ups.drain(..));
+        commands
+            .chain(self.taken.commands.drain(..))
+            .for_each(Command::lost);
+    }
+
+    /// Publishes the session's end. Only the first call counts.
+    fn announce_end(&mut self, why: String) {
+        if std::mem::replace(&mut self.end_announced, true) {
+            return;
+        }
+        tracing::debug!(target: "dlm_client::driver", servers = self.shared.servers, why, "session over");
+        self.close_by = None;
+        self.shared.lose(why);
+    }
+}
+
+/// Wakes all waiters, also after a panic or when the runtime stops.
+impl Drop for Driver {
+    fn drop(&mut self) {
+        // The cause of a panic may strike again here, and that must not abort the user's program.
+        let why = || "its driver has stopped".to_owned();
+        _ = catch_unwind(AssertUnwindSafe(|| self.announce_end(why())));
+        _ = catch_unwind(AssertUnwindSafe(|| self.fail(why())));
+        self.mailbox.close().into_iter().for_each(Command::lost);
+        self.shared.end();
+    }
+}

@@ -1,0 +1,199 @@
+//! Tests of the driver under load.
+
+mod delivery;
+
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
+
+use dlm_core::cluster::{Name, Versions};
+use dlm_core::link::Event;
+use dlm_core::{LockId, LogIndex, Mode, SessionId};
+use glock_core::session::Config;
+use tokio::sync::oneshot;
+use tokio::task::yield_now;
+
+use super::*;
+use crate::endpoints::Servers;
+use crate::limits::HAPPENED_MAX;
+use crate::session::Session;
+
+/// Returns a driver whose session has joined, the id of its unanswered keepalive, and its handle.
+fn driver() -> (Driver, CallId, Session) {
+    let servers = Servers::parse("127.0.0.1:1").unwrap();
+    let timing = Timing::DEFAULT;
+    let config = Config {
+        name: Name::new("node").unwrap(),
+        nonce: 7,
+        versions: Versions { min: 1, max: 1 },
+        attests: None,
+        endpoints: servers.endpoints().to_vec(),
+        timing,
+        seed: 1,
+    };
+    let joined_at = Tick(clock::now().0 - timing.keepalive_us);
+    let mut machine = SessionMachine::new(joined_at, config);
+    let mut outputs = Vec::new();
+    machine.handle(joined_at, Incoming::Clock, &mut outputs);
+    let answer = CallAnswer::Joined {
+        session: SessionId(5),
+        joined: LogIndex(10),
+        version: 1,
+        lease_us: timing.session_lease_us,
+    };
+    let call = asked(&outputs, |call| matches!(call, Call::Join { .. }));
+    machine.handle(joined_at, Incoming::Answered { call, answer }, &mut outputs);
+    machine.handle(clock::now(), Incoming::Clock, &mut outputs);
+    let call = asked(&outputs, |call| matches!(call, Call::KeepAlive { .. }));
+    let (session, mailbox) = Session::new(servers.to_string());
+    let driver = Driver::new(DriverParts {
+        shared: Arc::clone(&session.shared),
+        machine,
+        timing,
+        alarm: Alarm::new().unwrap(),
+        channels: Channels::new(None),
+        mailbox,
+        joining: Joining::new(servers, Tick(u64::MAX), oneshot::channel().0),
+    });
+    (driver, call, session)
+}
+
+/// Runs one turn, yielding first if the driver wants to.
+async fn turn(driver: &mut Driver) {
+    while !poll_fn(|context| driver.poll_turn(context)).await {
+        yield_now().await;
+    }
+}
+
+fn asked(outputs: &[Action<ReplyTo>], is_it: impl Fn(&Call) -> bool) -> CallId {
+    let mut calls = outputs.iter().filter_map(|output| match output {
+        Action::Call { call, request, .. } if is_it(request) => Some(*call),
+        _ => None,
+    });
+    calls.next().expect("a call")
+}
+
+/// Builds a frame of a closed stream. The driver reads it, and the machine ignores it.
+fn frame(messages: usize) -> StreamEvent {
+    let message = FromServer::Event {
+        sequence: 1,
+        slot: None,
+        event: Event::Blocking {
+            lock: LockId(1),
+            mode: Mode::Ex,
+        },
+    };
+    StreamEvent::Frame {
+        stream: StreamId(99),
+        messages: vec![message; messages],
+    }
+}
+
+#[tokio::test]
+async fn an_answer_to_a_call_goes_past_all_frames() {
+    let (mut driver, call, _session) = driver();
+    let sender = driver.sender.clone();
+    for _ in 0..HAPPENED_MAX {
+        assert!(sender.stream_event(frame(STEPS_AT_ONCE_MAX)).await);
+    }
+    let before = driver.machine.lease_ends().unwrap();
+    let answered = CallResult {
+        opens: false,
+        call,
+        endpoint: Endpoint::lossy("127.0.0.1:1"),
+        answer: Ok(CallAnswer::Alive {
+            map_index: LogIndex(10),
+            replays: Vec::new(),
+        }),
+    };
+    sender.answered(answered);
+    turn(&mut driver).await;
+    assert!(driver.machine.lease_ends().unwrap() > before);
+    assert!(sender.room() <= 1, "a turn takes one frame");
+}
+
+#[tokio::test]
+async fn a_long_frame_is_read_in_pieces_and_others_have_their_turns() {
+    let (mut driver, _, _session) = driver();
+    let turns = Arc::new(AtomicUsize::new(0));
+    let others = Arc::clone(&turns);
+    tokio::spawn(async move {
+        loop {
+            others.fetch_add(1, Ordering::Relaxed);
+            yield_now().await;
+        }
+    });
+    let pieces = 8;
+    let long = frame(pieces * STEPS_AT_ONCE_MAX);
+    assert!(driver.sender.clone().stream_event(long).await);
+    while driver.reading.is_none() {
+        turn(&mut driver).await;
+    }
+    while driver.reading.is_some() {
+        turn(&mut driver).await;
+    }
+    let turns = turns.load(Ordering::Relaxed);
+    assert!(turns >= pieces - 1, "{turns}");
+}
+
+/// A program that requests thousands of locks at once must not lose its lease over them.
+#[tokio::test]
+async fn a_long_queue_of_commands_is_asked_in_pieces() {
+    let (mut driver, _, session) = driver();
+    let count = 4 * STEPS_AT_ONCE_MAX;
+    for lock in 1..=count as u64 {
+        session.send(Command::Submit {
+            request: Request::Lock(unlock(lock)),
+            reply_to: ReplyTo::Ignore,
+        });
+    }
+    while driver.taken.commands.is_empty() {
+        turn(&mut driver).await;
+    }
+    assert!(driver.more && driver.taken.commands.len() >= count - 2 * STEPS_AT_ONCE_MAX);
+    while driver.more {
+        turn(&mut driver).await;
+    }
+    assert!(driver.taken.commands.is_empty());
+}
+
+const fn unlock(lock: u64) -> dlm_core::link::OperationKind {
+    dlm_core::link::OperationKind::Unlock {
+        lock: LockId(lock),
+        flags: dlm_core::RequestFlags::empty(),
+        value: None,
+        quiet: false,
+    }
+}
+
+#[tokio::test]
+async fn what_happens_while_it_sleeps_is_heard_at_once_unless_something_waits() {
+    let (driver, _, session) = driver();
+    let sender = driver.sender.clone();
+    let mut running = pin!(driver.run());
+    let asleep = poll_fn(|context| Poll::Ready(running.as_mut().poll(context)));
+    assert!(asleep.await.is_pending());
+    let frame = || StreamEvent::Frame {
+        stream: StreamId(1),
+        messages: Vec::new(),
+    };
+    assert!(sender.stream_event(frame()).await);
+    assert_eq!(sender.room(), HAPPENED_MAX, "nothing was queued");
+    session.send(Command::cancel(LockId(1)));
+    assert!(sender.stream_event(frame()).await);
+    assert_eq!(sender.room(), HAPPENED_MAX - 1, "the command goes first");
+}
+
+#[tokio::test]
+async fn a_stream_or_call_that_panics_ends_the_session() {
+    let (driver, _, session) = driver();
+    let sender = driver.sender.clone();
+    tokio::spawn(async move {
+        let _telling = sender;
+        panic!("as the test wants it");
+    })
+    .await
+    .unwrap_err();
+    driver.run().await;
+    assert!(session.shared.lost_error().why.contains("panicked"));
+}

@@ -1,0 +1,261 @@
+//! The delivery of answers and callbacks. The tests play the master by feeding the driver its messages.
+
+use dlm_core::cluster::ClusterOptions;
+use dlm_core::link::{
+    Done, EverywhereKind, MasterPlace, OperationKind, PlaceOrigin, SlotMap, SlotPlace, Welcome,
+};
+use dlm_core::{
+    Epoch, Incarnation, LockspaceId, Owner, RequestFlags, ResourceName, ServerId, SlotId, Status,
+    StatusFlags, Token,
+};
+
+use super::*;
+use crate::asts::Ticket;
+use crate::limits::ASTS_QUEUED_MAX;
+use crate::raw::{Busy, RawLock};
+
+const SPACE: LockspaceId = LockspaceId(1);
+const OWNER: Owner = Owner(5);
+const LOCK: LockId = LockId(1);
+const TASK_ENDS: Request = Request::Bulk(EverywhereKind::OwnerEnded { owner: OWNER });
+
+/// A driver with an open lockspace and a stream to the master of all slots. Its clock stands still.
+struct Stage {
+    driver: Driver,
+    session: Session,
+    sequence: u64,
+}
+
+impl Stage {
+    fn new() -> Self {
+        let (mut driver, _, session) = driver();
+        let (index, incarnation) = (LogIndex(10), Incarnation(1));
+        let master = MasterPlace {
+            server: ServerId(1),
+            incarnation,
+            endpoint: Endpoint::lossy("127.0.0.1:1"),
+        };
+        let place = |slot| SlotPlace {
+            slot,
+            epoch: Epoch(1),
+            since: index,
+            origin: PlaceOrigin::Lost,
+            serving: true,
+            master: Some(master.clone()),
+        };
+        let slots = SlotId::all().map(place).collect();
+        let map = SlotMap { index, slots };
+        // The call for the map is the one after the join.
+        let (call, answer) = (CallId(2), CallAnswer::Map(map.clone()));
+        driver.step(Incoming::Answered { call, answer });
+        let message = FromServer::Welcome(Welcome {
+            version: 1,
+            incarnation,
+            last_number: 0,
+            map,
+        });
+        let stream = StreamId(1);
+        driver.step(Incoming::Received { stream, message });
+        let (name, options, mut out) = (Name::new("x").unwrap(), None, Vec::new());
+        let (now, machine) = (driver.now, &mut driver.machine);
+        let open = Request::Open { name, options };
+        machine.submit(now, open, ReplyTo::Ignore, &mut out);
+        let call = asked(&out, |call| matches!(call, Call::OpenLockspace { .. }));
+        let answer = CallAnswer::Opened {
+            lockspace: SPACE,
+            options: ClusterOptions::default(),
+            replays: Vec::new(),
+        };
+        machine.handle(now, Incoming::Answered { call, answer }, &mut out);
+        driver.joining = None;
+        Self {
+            driver,
+            session,
+            sequence: 0,
+        }
+    }
+
+    fn submit(&mut self, request: Request, reply_to: ReplyTo) -> OpId {
+        let op = self.driver.machine.next_op();
+        self.session.shared.submitted(1);
+        self.driver.submit(request, reply_to);
+        op
+    }
+
+    fn operate(&mut self, kind: OperationKind) -> OpId {
+        self.submit(Request::Lock(kind), ReplyTo::Ignore)
+    }
+
+    fn event(&mut self, event: Event) {
+        self.sequence += 1;
+        let message = FromServer::Event {
+            sequence: self.sequence,
+            slot: None,
+            event,
+        };
+        let stream = StreamId(1);
+        self.driver.step(Incoming::Received { stream, message });
+        self.driver.run_commands();
+    }
+
+    fn done(&mut self, op: OpId, lock: LockId, status: Status) {
+        self.event(Event::Done(Done {
+            op,
+            lock,
+            status,
+            mode: Some(Mode::Ex),
+            token: Token(1),
+            flags: StatusFlags::empty(),
+            value: None,
+            value_sequence: 0,
+        }));
+    }
+
+    fn request(&mut self, lock: LockId, flags: RequestFlags) -> (OpId, Arc<RawLock>) {
+        let raw = Arc::new(RawLock::new(lock));
+        drop(raw.ask(Busy::Waits));
+        let reply_to = ReplyTo::Lock(Listener::Raw(Arc::clone(&raw)));
+        (self.submit(request(lock, flags), reply_to), raw)
+    }
+
+    fn hold(&mut self, lock: LockId, flags: RequestFlags) -> Arc<RawLock> {
+        let (op, raw) = self.request(lock, flags);
+        self.done(op, lock, Status::Granted);
+        assert_eq!((raw.mode(), Arc::strong_count(&raw)), (Some(Mode::Ex), 2));
+        raw
+    }
+}
+
+fn request(lock: LockId, flags: RequestFlags) -> Request {
+    Request::Lock(OperationKind::Request {
+        lockspace: SPACE,
+        lock,
+        name: ResourceName::new(b"x").unwrap(),
+        mode: Mode::Ex,
+        flags,
+        owner: OWNER,
+    })
+}
+
+fn convert() -> OperationKind {
+    OperationKind::Convert {
+        lock: LOCK,
+        mode: Mode::Pr,
+        flags: RequestFlags::empty(),
+        owner: OWNER,
+        value: None,
+    }
+}
+
+fn is_forgotten(raw: &Arc<RawLock>) -> bool {
+    raw.is_lost() && Arc::strong_count(raw) == 1
+}
+
+#[tokio::test]
+async fn events_that_nobody_reads_end_the_session() {
+    let mut stage = Stage::new();
+    let listener = Listener::Asts(Arc::default(), Ticket(1));
+    let reply_to = ReplyTo::Lock(listener.clone());
+    let op = stage.submit(request(LOCK, RequestFlags::empty()), reply_to);
+    stage.done(op, LOCK, Status::Granted);
+    let (lock, mode) = (LOCK, Mode::Pr);
+    for _ in 1..ASTS_QUEUED_MAX {
+        listener
+            .clone()
+            .notify(lock, LockNotice::Blocking(mode))
+            .unwrap();
+    }
+    stage.event(Event::Blocking { lock, mode });
+    assert!(stage.session.shared.lost_error().why.contains("not read"));
+}
+
+#[tokio::test]
+async fn nothing_is_remembered_of_what_is_gone() {
+    let leave = Request::Bulk(EverywhereKind::LeaveLockspace { lockspace: SPACE });
+    for end in [TASK_ENDS, leave] {
+        let mut stage = Stage::new();
+        let raw = stage.hold(LOCK, RequestFlags::empty());
+        let op = stage.submit(end, ReplyTo::Ignore);
+        stage.event(Event::Purged { op, locks: 1 });
+        assert!(is_forgotten(&raw));
+        // An answer to an unknown operation changes nothing.
+        stage.done(OpId(99), LOCK, Status::Granted);
+        assert_eq!(stage.driver.machine.counts(), (0, 0));
+    }
+}
+
+#[tokio::test]
+async fn what_was_asked_for_after_a_task_ended_does_not_go_with_it() {
+    let mut stage = Stage::new();
+    let before = stage.hold(LOCK, RequestFlags::empty());
+    let op = stage.submit(TASK_ENDS, ReplyTo::Ignore);
+    // A pending operation keeps the lock in the machine's book, but its guard must still lose it.
+    stage.operate(convert());
+    let after = stage.hold(LockId(2), RequestFlags::empty());
+    stage.event(Event::Purged { op, locks: 1 });
+    assert!(is_forgotten(&before) && !after.is_lost());
+}
+
+#[tokio::test]
+async fn what_is_asked_of_a_lock_waits_for_its_cancel() {
+    let mut stage = Stage::new();
+    stage.hold(LOCK, RequestFlags::empty());
+    let converts = stage.operate(convert());
+    let cancels = stage.operate(OperationKind::Cancel { lock: LOCK });
+    let next = stage.operate(convert());
+    stage.done(converts, LOCK, Status::Cancelled);
+    assert_eq!(stage.driver.machine.next_op(), next);
+    stage.done(cancels, LOCK, Status::CancelDone);
+    assert_eq!(stage.driver.machine.next_op(), OpId(next.0 + 1));
+    assert!(stage.driver.behind_cancel.is_empty() && stage.driver.follow_ups.is_empty());
+}
+
+#[tokio::test]
+async fn a_grant_that_crosses_the_drop_of_its_guard_is_unlocked_after_the_cancel() {
+    let mut stage = Stage::new();
+    let (op, raw) = stage.request(LOCK, RequestFlags::empty());
+    let cancels = stage.operate(raw.abandon().unwrap());
+    stage.done(op, LOCK, Status::Granted);
+    assert_eq!(stage.driver.machine.unlocks(), 0);
+    stage.done(cancels, LOCK, Status::NothingToCancel);
+    assert_eq!(stage.driver.machine.unlocks(), 1);
+    stage.done(OpId(cancels.0 + 1), LOCK, Status::Unlocked);
+    assert_eq!(Arc::strong_count(&raw), 1);
+}
+
+#[tokio::test]
+async fn an_adopted_orphan_has_a_new_listener() {
+    let mut stage = Stage::new();
+    let (lock, owner) = (LOCK, OWNER);
+    let first = stage.hold(lock, RequestFlags::PERSISTENT);
+    stage.event(Event::Orphaned { lock, owner });
+    let (op, second) = stage.request(LockId(2), RequestFlags::ORPHAN);
+    stage.done(op, lock, Status::Adopted);
+    assert!(is_forgotten(&first) && !second.is_lost());
+    stage.event(Event::Orphaned { lock, owner });
+    assert!(is_forgotten(&second));
+}
+
+#[tokio::test]
+async fn every_end_of_the_session_reaches_holders_and_waiters() {
+    let ends: [fn(&mut Driver); 3] = [
+        |driver| driver.fail(String::new()),
+        |driver| {
+            driver.now = driver.machine.lease_ends().unwrap();
+            driver.step(Incoming::Clock);
+        },
+        |driver| {
+            driver.close();
+            driver.check_deadlines();
+        },
+    ];
+    for end in ends {
+        let mut stage = Stage::new();
+        let held = stage.hold(LOCK, RequestFlags::empty());
+        let (_, waiting) = stage.request(LockId(2), RequestFlags::empty());
+        stage.operate(OperationKind::Cancel { lock: LockId(2) });
+        let (_, behind_cancel) = stage.request(LockId(2), RequestFlags::empty());
+        end(&mut stage.driver);
+        assert!([held, waiting, behind_cancel].iter().all(is_forgotten));
+    }
+}

@@ -1,0 +1,141 @@
+//! The driver's turns: when it runs, and in which order it handles its inputs.
+//!
+//! Load must not cost the lease or starve the process. So each turn starts with all results of calls, which include
+//! keepalives, and a long frame or command queue is handled in pieces.
+//!
+//! While the driver sleeps, the task that has read a frame runs the turn itself. That saves one wakeup per answer.
+
+use std::task::{Context, Poll, ready};
+
+use glock_core::session::Incoming;
+use glockwork_proto::loop_cell::Inline;
+
+use super::Driver;
+use crate::clock;
+use crate::limits::STEPS_AT_ONCE_MAX;
+use crate::mailbox::{StreamEvent, Turns, Wants};
+
+impl Turns for Driver {
+    fn poll_turns(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        while !self.is_over() {
+            if !ready!(self.poll_turn(context)) {
+                return Poll::Ready(false);
+            }
+        }
+        Poll::Ready(true)
+    }
+
+    fn run_inline(&mut self, event: StreamEvent) -> Inline<StreamEvent> {
+        if !self.sleeps {
+            return Inline::Queue(event);
+        }
+        self.taken.event = Some(event);
+        self.handle_batch();
+        self.sleeps = !self.more && self.reading.is_none();
+        if self.sleeps {
+            self.flush_streams();
+            self.set_alarm();
+        }
+        self.sleeps &= !self.is_over();
+        if self.sleeps {
+            Inline::Done
+        } else {
+            Inline::Wake
+        }
+    }
+}
+
+impl Driver {
+    pub(crate) async fn run(mut self) {
+        self.now = clock::now();
+        self.step(Incoming::Clock);
+        let sender = self.sender.clone();
+        sender.drive(Box::new(self)).await;
+    }
+
+    /// Waits for an input or a timer, then runs one turn. Returns false if the driver must yield first.
+    pub(super) fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        if !self.sleeps {
+            self.flush_streams();
+            self.steps += 1;
+            if self.steps >= STEPS_AT_ONCE_MAX {
+                self.steps = 0;
+                return Poll::Ready(false);
+            }
+            self.set_alarm();
+        }
+        self.sleeps = self.poll_mailbox(context).is_pending();
+        if self.sleeps {
+            return Poll::Pending;
+        }
+        self.handle_batch();
+        Poll::Ready(true)
+    }
+
+    fn flush_streams(&mut self) {
+        for stream in self.streams.values_mut() {
+            stream.flush();
+        }
+    }
+
+    fn handle_batch(&mut self) {
+        self.now = clock::now();
+        for answered in std::mem::take(&mut self.taken.answers) {
+            self.answered(answered);
+        }
+        if self.due.is_some_and(|due| due <= self.now) {
+            self.step(Incoming::Clock);
+        }
+        if let Some(event) = self.taken.event.take() {
+            self.on_stream_event(event);
+        }
+        if std::mem::take(&mut self.taken.handles_dropped) {
+            self.close();
+        }
+        self.read();
+        self.run_commands();
+        self.check_deadlines();
+    }
+
+    fn takes_commands(&self) -> bool {
+        self.taken.commands.is_empty() && self.close_by.is_none() && !self.end_announced
+    }
+
+    /// Sets the alarm to the earliest deadline of the machine and the driver.
+    fn set_alarm(&mut self) {
+        self.due = self.machine.wake_at();
+        let times = [
+            self.due,
+            self.close_by,
+            self.joining.as_ref().map(|joining| joining.until),
+        ];
+        if let Some(at) = times.into_iter().flatten().min()
+            && let Err(error) = self.alarm.ring_by(at)
+        {
+            self.fail(format!("its clock failed: {error}"));
+        }
+    }
+
+    /// Takes this turn's inputs. If there is no work, waits for an input or the alarm.
+    fn poll_mailbox(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let wants = Wants {
+            event: self.reading.is_none(),
+            commands: self.takes_commands(),
+        };
+        if self.more || self.reading.is_some() || self.is_over() {
+            self.mailbox.take(wants, &mut self.taken);
+            return Poll::Ready(());
+        }
+        if self
+            .mailbox
+            .poll_take(context, wants, &mut self.taken)
+            .is_ready()
+        {
+            return Poll::Ready(());
+        }
+        if let Err(error) = ready!(self.alarm.poll_rings(context)) {
+            self.fail(format!("its clock failed: {error}"));
+        }
+        Poll::Ready(())
+    }
+}

@@ -1,0 +1,235 @@
+//! Errors. Each message is one line with what happened and what to do.
+
+use std::error::Error as StdError;
+use std::fmt;
+
+use dlm_core::cluster::{CommandRefusal, TextRefusal};
+use dlm_core::{Mode, Refusal};
+use glock_core::session::ENDPOINTS_MAX;
+use thiserror::Error;
+use tonic::{Code, Status};
+
+use crate::limits::{CONNECT_MAX, OPERATIONS_IN_FLIGHT_MAX, OPERATIONS_QUEUED_MAX};
+
+/// How a server's denial begins.
+const DENIAL: &str = "the certificate of ";
+
+/// Why connecting failed.
+#[derive(Clone, Debug, Error)]
+pub enum ConnectError {
+    /// An endpoint is not a valid address.
+    #[error("\"{endpoint}\" is no endpoint ({why}); give one as 127.0.0.1:7170")]
+    Endpoint {
+        /// The endpoint as it was given.
+        endpoint: String,
+        /// Why it is invalid.
+        why: String,
+    },
+    /// There are too many endpoints.
+    #[error(
+        "{count} endpoints are too many; {ENDPOINTS_MAX} or fewer do, whoever answers knows the others"
+    )]
+    Endpoints {
+        /// How many were given.
+        count: usize,
+    },
+    /// The client's name is invalid.
+    #[error("the client's name does not do: {0}")]
+    Name(#[source] TextRefusal),
+    /// The certificates are unusable, or the servers' rules deny them a right.
+    #[error(
+        "{}{why}{}",
+        if why.starts_with(DENIAL) { "" } else { "TLS is not possible: " },
+        advice(why, "; give files in PEM that can be read")
+    )]
+    Tls {
+        /// The defect, or the server's denial.
+        why: String,
+    },
+    /// The operating system refused a resource that a session needs.
+    #[error("the system does not give what a session needs: {why}; raise the limit on open files")]
+    System {
+        /// The system's error message.
+        why: String,
+    },
+    /// No server can be reached.
+    #[error(
+        "cannot reach a lock server at {tried}{}",
+        tried.advice("; start one with dlm-server, or name another endpoint")
+    )]
+    Unreachable {
+        /// The servers tried, with their transport errors.
+        tried: Tried,
+    },
+    /// A server can be reached, but none admitted the client in time.
+    #[error(
+        "no lock server let us in within {} s: {tried}; are most of the servers down, or overloaded?",
+        CONNECT_MAX.as_secs()
+    )]
+    Silent {
+        /// The servers tried, with their last results.
+        tried: Tried,
+    },
+    /// The cluster refused the session.
+    #[error("the lock server at {servers} refused the session: {why}")]
+    Refused {
+        /// The endpoints that were given.
+        servers: String,
+        /// The cluster's reason.
+        why: CommandRefusal,
+    },
+}
+
+/// The endpoints that were tried, each with its result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tried(pub Vec<(String, String)>);
+
+impl Tried {
+    /// Returns `general`, or nothing if one of the reasons already says what to do.
+    #[must_use]
+    pub fn advice<'a>(&self, general: &'a str) -> &'a str {
+        let reasons = self.0.iter();
+        reasons.fold(general, |general, (_, why)| advice(why, general))
+    }
+}
+
+/// Returns `general`, or nothing if `why` has advice of its own, which in our messages follows a semicolon.
+#[doc(hidden)]
+pub fn advice<'a>(why: &str, general: &'a str) -> &'a str {
+    if why.contains("; ") { "" } else { general }
+}
+
+impl fmt::Display for Tried {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A single result continues the sentence.
+        if let [(endpoint, why)] = &self.0[..] {
+            return write!(f, "{endpoint}: {why}");
+        }
+        for (at, (endpoint, why)) in self.0.iter().enumerate() {
+            let comma = if at == 0 { "" } else { ", " };
+            write!(f, "{comma}{endpoint} ({why})")?;
+        }
+        Ok(())
+    }
+}
+
+/// The session with the servers is over, and every lock with it.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error(
+    "the session with the lock server at {servers} is over: {why}; its locks are gone, connect again"
+)]
+pub struct SessionLost {
+    /// The endpoints that the client was given.
+    pub servers: String,
+    /// Why the session ended.
+    pub why: String,
+}
+
+/// Why a lock operation failed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum LockError {
+    /// A try would have had to wait.
+    #[error("somebody else holds the lock in the way; try again later, or wait for it")]
+    TryFailed,
+    /// The request was ended to break a deadlock. A new lock is not held; a conversion keeps its old mode.
+    #[error(
+        "others wait for what this session holds, and it for them, so this wait was ended; let go of \
+         what is held, and ask again"
+    )]
+    Deadlock,
+    /// The lock was released because its lockspace was left or its task has ended.
+    #[error(
+        "the lock is gone: its lockspace was left, or its task has ended; open the lockspace again and \
+         lock again"
+    )]
+    Gone,
+    /// The operation would not store the value. Only one from PW or EX to the same or a weaker mode does.
+    #[error(
+        "a lock in mode {from} does not store a value on its way to {to}; hold PW or EX, and convert to a \
+         mode that is not stronger"
+    )]
+    StoresNothing {
+        /// The mode that is held.
+        from: Mode,
+        /// The requested mode.
+        to: Mode,
+    },
+    /// The lockspace cannot be left while it has a glock table that was not released.
+    #[error("the lockspace has glocks that were not released; release all of them first")]
+    GlocksInUse,
+    /// The server refused the operation.
+    #[error("the lock server refused it: {0}")]
+    Refused(Refusal),
+    /// The lockspace's name is invalid.
+    #[error("the lockspace's name does not do: {0}")]
+    LockspaceName(TextRefusal),
+    /// The cluster refused to open or leave the lockspace. [`CommandRefusal::NotYours`] means that the certificate
+    /// lacks the right; [`Client::denial`](crate::Client::denial) has the server's message.
+    #[error("{}", not_opened(.0))]
+    LockspaceRefused(CommandRefusal),
+    /// The cluster refused the report of a replayed journal.
+    #[error("the replay is not taken: {0}; leave that journal alone")]
+    ReplayRefused(CommandRefusal),
+    /// [`OPERATIONS_QUEUED_MAX`] operations are waiting to be sent.
+    #[error(
+        "{OPERATIONS_QUEUED_MAX} operations queue for the session already; this process has no time for them, try again later"
+    )]
+    QueueFull,
+    /// [`OPERATIONS_IN_FLIGHT_MAX`] operations are unanswered, including those that wait for locks.
+    #[error(
+        "{OPERATIONS_IN_FLIGHT_MAX} operations of this session wait for their answers already; let some \
+         of them end, or drop them"
+    )]
+    InFlight,
+    /// A limit of this client is reached.
+    #[error("there are {max} {what} already; release some, or try again later")]
+    Limit {
+        /// The name of the limited things.
+        what: &'static str,
+        /// The limit.
+        max: usize,
+    },
+    /// The session is over.
+    #[error(transparent)]
+    SessionLost(#[from] SessionLost),
+}
+
+fn not_opened(why: &CommandRefusal) -> String {
+    if *why != CommandRefusal::NotYours {
+        return format!("the lockspace is not opened or left: {why}");
+    }
+    "the certificate may not open this lockspace; it needs a rule [[access]] in the servers' files with the lockspace \
+     in `lockspaces` and, to be fenced there, the session's name in `sessions`".into()
+}
+
+/// Returns the server's message if it has denied a right. tonic also uses that code for a firewall and for HTTP 403.
+pub(crate) fn denial(status: &Status) -> Option<String> {
+    let is_denial = status.code() == Code::PermissionDenied && status.message().starts_with(DENIAL);
+    is_denial.then(|| status.message().into())
+}
+
+/// Returns an error's root cause, which usually comes from the operating system.
+#[doc(hidden)]
+pub fn innermost(error: &dyn StdError) -> String {
+    let mut error = error;
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.to_string()
+}
+
+/// Returns why a call or a stream failed.
+#[doc(hidden)]
+pub fn rpc_failure(status: &Status) -> String {
+    match StdError::source(status) {
+        Some(source) => innermost(source),
+        None if status.message().is_empty() => status.code().to_string(),
+        None => status.message().to_owned(),
+    }
+}
+
+impl From<Refusal> for LockError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}

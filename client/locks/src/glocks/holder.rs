@@ -1,0 +1,123 @@
+//! The guard of a granted glock.
+
+use std::fmt;
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, OnceLock};
+
+use dlm_core::Token;
+use dlm_core::deadlock::Role;
+use glock_core::{GlockName, GlockValue, HolderId, Release, State, VALUE_BYTES};
+
+use super::error::GlockError;
+use super::shard::HolderLabel;
+use super::table::GlockTable;
+
+/// Each clone of `Glocks` has its own outer `Arc`, which its holders clone. So tasks on different processors do not
+/// contend for one reference count.
+pub(super) type TableRef = Arc<Arc<GlockTable>>;
+
+/// A hold on a glock. Dropping it is [`Release::Normal`].
+pub struct Holder {
+    pub(super) inner: TableRef,
+    /// Created on first use.
+    pub(super) label: OnceLock<Arc<HolderLabel>>,
+    /// The role in the request.
+    pub(super) role: Role,
+    pub(super) name: GlockName,
+    pub(super) id: HolderId,
+    pub(super) state: State,
+    pub(super) token: Token,
+    /// How a drop releases it. `None` if the drop must not dequeue it.
+    pub(super) release: Option<Release>,
+}
+
+impl Holder {
+    /// Returns the held glock's name.
+    #[must_use]
+    pub fn name(&self) -> GlockName {
+        self.name
+    }
+
+    /// Returns the requested state, which the task may rely on.
+    #[must_use]
+    pub fn state(&self) -> State {
+        self.state
+    }
+
+    /// Returns the node's cached state, which may be stronger. It does not change while the glock has a holder.
+    #[must_use]
+    pub fn cached_state(&self) -> State {
+        self.inner.cached(self.name)
+    }
+
+    /// Returns the fencing token of the node's lock.
+    #[must_use]
+    pub fn token(&self) -> Token {
+        self.token
+    }
+
+    /// Returns the value that any node set last. Only glocks of inodes, resource groups and quotas have one; for others
+    /// it is never valid.
+    #[must_use]
+    pub fn value(&self) -> GlockValue {
+        self.inner.value(self.name)
+    }
+
+    /// Sets the value for later holders. The server gets it when this node gives up EX, by a demotion or by
+    /// [`super::Glocks::release_all`]. If the node is lost before that, the next holder finds a value that is not
+    /// valid.
+    ///
+    /// # Errors
+    /// [`GlockError::NoValue`] for a type without a value, or a holder that is not in EX;
+    /// [`GlockError::SessionLost`].
+    pub fn set_value(&self, bytes: [u8; VALUE_BYTES]) -> Result<(), GlockError> {
+        self.inner.session.shared.alive()?;
+        let name = self.name;
+        let is_set = self.state == State::Ex && self.inner.set_value(name, bytes);
+        is_set.then_some(()).ok_or(GlockError::NoValue { name })
+    }
+
+    /// Returns whether the session is lost. If so, the lock protects nothing any more.
+    #[must_use]
+    pub fn lost(&self) -> bool {
+        self.inner.session.shared.lost().is_some()
+    }
+
+    /// Changes the role that the lock graph shows.
+    pub fn set_role(&self, role: Role) {
+        self.label().set_role(role);
+    }
+
+    /// Returns the counter of pinned pages, which the task updates for the lock graph.
+    #[must_use]
+    pub fn pins(&self) -> &AtomicU32 {
+        &self.label().pins
+    }
+
+    fn label(&self) -> &HolderLabel {
+        self.label.get_or_init(|| {
+            let label = Arc::new(HolderLabel::new(self.role));
+            self.inner.label(self.name, self.id, Arc::clone(&label));
+            label
+        })
+    }
+
+    /// Releases the hold in the given way.
+    pub fn release(mut self, how: Release) {
+        self.release = Some(how);
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        if let Some(release) = self.release {
+            self.inner.dequeue(self.name, self.id, release);
+        }
+    }
+}
+
+impl fmt::Debug for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Holder({} {})", self.name, self.state)
+    }
+}

@@ -1,0 +1,337 @@
+//! Glocks: cluster locks that this node caches and hands out to its own tasks.
+//!
+//! [`Glocks`] is a table of the pure machines of [`glock_core`] for one lockspace. Each event (a request, a release, a
+//! message from the server, a finished hook, a timer) is one step of a machine under a mutex (`table.rs`). Nothing
+//! waits while it holds that mutex.
+//!
+//! # Example
+//! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let server = dlm_server::embedded::Server::start(([127, 0, 0, 1], 0).into()).await?;
+//! # let servers = dlm_locks::Servers::parse(&server.addr().to_string())?;
+//! # let name = "example".to_owned();
+//! # let client = dlm_locks::Client::connect(dlm_locks::ConnectOptions { servers, name }).await?;
+//! # let lockspace = client.lockspace("volume").await?;
+//! use std::sync::Arc;
+//!
+//! use dlm_locks::glocks::{GlockConfig, Glocks, HolderRequest, Objects};
+//! use dlm_locks::{GlockName, HolderFlags, Role, State};
+//!
+//! struct Cache;
+//! impl Objects for Cache {
+//!     fn sync(&self, name: GlockName) {
+//!         println!("write back {name}");
+//!     }
+//!     fn invalidate(&self, name: GlockName, to: State) {
+//!         println!("drop what {to} does not allow of {name}");
+//!     }
+//! }
+//!
+//! let glocks = Glocks::new(&lockspace, Arc::new(Cache), GlockConfig::default());
+//! let request = HolderRequest {
+//!     name: GlockName::inode(0x102ab),
+//!     state: State::Ex,
+//!     flags: HolderFlags::empty(),
+//!     owner: glocks.task("writer"),
+//!     role: Role::Operation,
+//! };
+//! let holder = glocks.lock_async(request).await?;
+//! // … change the object …
+//! drop(holder); // the lock stays cached until another node wants it
+//! assert_eq!(glocks.cached(GlockName::inode(0x102ab)), State::Ex);
+//! # tokio::task::spawn_blocking(move || glocks.release_all()).await?;
+//! # Ok(())
+//! # }
+//! ```
+
+mod config;
+mod error;
+mod holder;
+mod report;
+mod shard;
+mod sweep;
+mod table;
+mod timer;
+mod waiting;
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
+
+use dlm_core::{LockspaceId, Owner, Token, ValueLength};
+use glock_core::{HolderId, Input};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::coop::consume_budget;
+use tracing::{Instrument, Span, debug_span};
+
+pub use config::{GlockConfig, Objects};
+pub use dlm_core::deadlock::Role;
+pub use error::GlockError;
+pub use glock_core::glock::HoldTime;
+pub use glock_core::{GlockName, GlockType, GlockValue, HolderFlags, Release, State, VALUE_BYTES};
+pub use holder::Holder;
+use holder::TableRef;
+pub(crate) use report::{Dump, answer_query};
+use shard::GrantResult;
+pub use shard::{GlockCounters, HolderRequest};
+pub(crate) use table::GlockTable;
+use table::{Enqueued, SHARDS};
+
+use crate::limits::TASK_NAMES_MAX;
+use crate::session::Session;
+
+/// A table of glocks over one lockspace. Clones are the same table.
+///
+/// Call [`Glocks::release_all`] before dropping the last clone. Otherwise cached glocks stay locked until the session
+/// ends, and their hooks never run.
+pub struct Glocks {
+    inner: TableRef,
+}
+
+impl Clone for Glocks {
+    fn clone(&self) -> Self {
+        Self::of(Arc::<GlockTable>::clone(&self.inner))
+    }
+}
+
+impl Glocks {
+    pub(crate) fn over(
+        session: Arc<Session>,
+        lockspace: LockspaceId,
+        value_length: ValueLength,
+        objects: Arc<dyn Objects>,
+        config: GlockConfig,
+    ) -> Self {
+        let runtime = Handle::current();
+        let (timers, times) = mpsc::unbounded_channel();
+        let inner = Arc::new(GlockTable {
+            session,
+            lockspace,
+            values: value_length.bytes() >= VALUE_BYTES,
+            objects,
+            config,
+            shards: std::array::from_fn(|_| Mutex::default()),
+            runtime: runtime.clone(),
+            timers,
+            tasks: Mutex::default(),
+            interrupted: AtomicBool::new(false),
+            closed: AtomicBool::new(false),
+            kept_per_shard: AtomicUsize::new(usize::MAX),
+            emptied: (Mutex::new(()), Condvar::new()),
+        });
+        runtime.spawn(timer::run(timer::TimerGuard(Arc::downgrade(&inner)), times));
+        inner
+            .session
+            .shared
+            .register(Arc::<GlockTable>::clone(&inner));
+        Self::of(inner)
+    }
+
+    fn of(inner: Arc<GlockTable>) -> Self {
+        let inner = Arc::new(inner);
+        Self { inner }
+    }
+
+    /// Creates a task with a name for reports.
+    #[must_use]
+    pub fn task(&self, name: &str) -> Owner {
+        let owner = self.inner.session.new_owner();
+        let mut tasks = self.inner.tasks();
+        if tasks.len() < TASK_NAMES_MAX {
+            tasks.insert(owner, name.to_owned());
+        }
+        owner
+    }
+
+    /// Forgets a task's name. Its remaining holders are reported under its number.
+    pub fn end_task(&self, owner: Owner) {
+        self.inner.tasks().remove(&owner);
+    }
+
+    /// Waits for a glock. Blocks the calling thread, which must not be a runtime thread.
+    ///
+    /// # Errors
+    /// [`GlockError`].
+    ///
+    /// # Panics
+    /// On a thread of the runtime, if it would have to wait.
+    pub fn lock(&self, request: HolderRequest) -> Result<Holder, GlockError> {
+        let _span = span(&request).entered();
+        let (holder, enqueued) = self.enqueue(request);
+        let answer = match enqueued {
+            Enqueued::Answered(answer) => Ok(answer),
+            Enqueued::Waits(answer) => answer.blocking_recv(),
+        };
+        self.granted(holder, answer)
+    }
+
+    /// Waits for a glock. Dropping the future dequeues the holder and cancels a request that was sent for it.
+    ///
+    /// # Errors
+    /// [`GlockError`].
+    pub async fn lock_async(&self, request: HolderRequest) -> Result<Holder, GlockError> {
+        let span = span(&request);
+        let (holder, enqueued) = span.in_scope(|| self.enqueue(request));
+        let answer = match enqueued {
+            Enqueued::Answered(answer) => {
+                // A task that only takes cached locks never waits. It would starve other tasks, including the driver
+                // that renews the lease.
+                consume_budget().await;
+                Ok(answer)
+            }
+            Enqueued::Waits(answer) => answer.instrument(span).await,
+        };
+        self.granted(holder, answer)
+    }
+
+    /// Queues a holder. Dropping the holder dequeues it.
+    fn enqueue(&self, request: HolderRequest) -> (Holder, Enqueued) {
+        let (id, enqueued) = self.inner.enqueue(request);
+        let holder = Holder {
+            inner: Arc::clone(&self.inner),
+            label: OnceLock::new(),
+            role: request.role,
+            name: request.name,
+            id,
+            state: request.state,
+            token: Token(0),
+            release: Some(Release::Normal),
+        };
+        (holder, enqueued)
+    }
+
+    fn granted(
+        &self,
+        mut holder: Holder,
+        answer: Result<GrantResult, oneshot::error::RecvError>,
+    ) -> Result<Holder, GlockError> {
+        // While the table lives, the sender is never dropped without an answer.
+        let answer = answer.unwrap_or_else(|_| Err(self.inner.session.shared.lost_error().into()));
+        match answer {
+            Ok(token) => {
+                holder.token = token;
+                Ok(holder)
+            }
+            Err(error) => {
+                // The machine has already dequeued it.
+                holder.release = None;
+                Err(error)
+            }
+        }
+    }
+
+    /// While on, ends all current and new waits with [`GlockError::Interrupted`] and cancels their requests. Holders
+    /// that need not wait are still granted.
+    ///
+    /// Waits with [`HolderFlags::FAULT`] continue, because a load or store cannot return an error. The fault handler
+    /// holds nothing, so its wait ends once the tasks ahead of it are interrupted.
+    pub fn interrupt_all(&self, on: bool) {
+        // Set the flag first: a new waiter then either sees it or is found by the sweep.
+        self.inner.interrupted.store(on, Ordering::SeqCst);
+        if on {
+            self.inner.cancel_waits(false);
+        }
+    }
+
+    /// Ends the current waits for one glock with [`GlockError::Interrupted`], except those with [`HolderFlags::FAULT`].
+    /// Use it if they have become pointless, for example in [`Objects::wanted`].
+    pub fn interrupt(&self, name: GlockName) {
+        self.inner.cancel_waits_for(name);
+    }
+
+    /// Returns a glock's cached state, or UN if it is not cached.
+    #[must_use]
+    pub fn cached(&self, name: GlockName) -> State {
+        self.inner.cached(name)
+    }
+
+    /// Returns the counts since the table was created.
+    #[must_use]
+    pub fn counters(&self) -> GlockCounters {
+        self.inner.counters().0
+    }
+
+    /// Keeps the glocks of one operation together: for the minimum hold time, or until the first must be demoted. Call
+    /// it when the operation holds them all. Nodes then pass the whole set to each other, and each completes several
+    /// operations before losing it.
+    pub fn keep_together<'a>(&self, holders: impl Iterator<Item = &'a Holder> + Clone) {
+        let ends = holders
+            .clone()
+            .filter_map(|one| self.inner.useful_until(one.name));
+        if let Some(until) = ends.min() {
+            holders.for_each(|one| self.inner.step(one.name, Input::Keep { until }));
+        }
+    }
+
+    /// Demotes a glock to UN, with its hooks, as soon as it has no holder.
+    pub fn demote(&self, name: GlockName) {
+        self.inner.step(name, Input::Demote);
+    }
+
+    /// Demotes a glock like [`Glocks::demote`], then unlocks it. A new request in the meantime revokes that.
+    pub fn free(&self, name: GlockName) {
+        self.inner.step(name, Input::Free);
+    }
+
+    /// Makes new glocks push out the least recently used ones once the table has about `count`. These go as by
+    /// [`Glocks::free`]; a glock with a holder stays. Without this call the table grows until
+    /// [`GlockConfig::glocks_max`] refuses more.
+    pub fn shrink_above(&self, count: usize) {
+        let share = count.div_ceil(SHARDS);
+        self.inner.kept_per_shard.store(share, Ordering::Relaxed);
+    }
+
+    /// Like [`Glocks::lock_async`], for a caller that keeps the table alive. A cached hold costs a fifth less.
+    pub(crate) async fn hold(&self, request: HolderRequest) -> Result<BareHold, GlockError> {
+        // Yield before taking the hold: if the future were dropped afterwards, nothing would release it.
+        consume_budget().await;
+        let at_once = span(&request).in_scope(|| self.inner.hold_at_once(&request));
+        if let Some((id, token)) = at_once {
+            return Ok(BareHold { id, token });
+        }
+        let mut holder = self.lock_async(request).await?;
+        holder.release = None;
+        Ok(BareHold {
+            id: holder.id,
+            token: holder.token,
+        })
+    }
+
+    pub(crate) fn let_go(&self, name: GlockName, held: &BareHold) {
+        self.inner.dequeue(name, held.id, Release::Normal);
+    }
+
+    /// Returns whether the session is lost.
+    pub(crate) fn are_lost(&self) -> bool {
+        self.inner.session.shared.lost().is_some()
+    }
+
+    /// Returns whether the table has this glock in any state.
+    pub(crate) fn has(&self, name: GlockName) -> bool {
+        self.inner.shard(name).glocks.contains_key(&name)
+    }
+
+    /// Closes the table: waits for all holders, demotes every glock to UN with its hooks, and unlocks it. Blocks the
+    /// calling thread, which must not be a runtime thread.
+    ///
+    /// Current waits are interrupted, and later requests fail with [`GlockError::Closed`].
+    pub fn release_all(&self) {
+        self.inner.closed.store(true, Ordering::SeqCst);
+        self.inner.cancel_waits(true);
+        self.inner.step_all(Input::Free);
+        self.inner.wait_until_empty();
+    }
+}
+
+/// Creates the span of a request, cached or not.
+fn span(request: &HolderRequest) -> Span {
+    let (name, state) = (request.name, request.state);
+    debug_span!(target: "dlm_client::glocks", "glock", %name, %state)
+}
+
+/// A hold without a reference to its table. Its owner must call [`Glocks::let_go`].
+pub(crate) struct BareHold {
+    id: HolderId,
+    pub(crate) token: Token,
+}

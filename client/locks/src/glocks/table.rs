@@ -1,0 +1,553 @@
+//! The table of glock machines: steps them under a shard's mutex and executes their outputs.
+//!
+//! Messages are queued for the driver under that mutex, so they leave in the order of the steps. Tasks are woken and
+//! hooks are started after it is released.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use dlm_core::link::OperationKind;
+use dlm_core::{
+    LockId, LockspaceId, Mode, Owner, RequestFlags, StatusFlags, Tick, Token, ValueBlock,
+};
+use glock_core::session::{Completion, Request};
+use glock_core::{
+    Glock, GlockName, GlockValue, HolderFlags, HolderId, Input, Message, Output, Release, State,
+    VALUE_BYTES, invariants,
+};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+
+use super::config::{GlockConfig, Objects};
+use super::error::{GlockError, from_failure};
+use super::shard::{
+    Entry, GlockCounters, GrantResult, HolderLabel, HolderRequest, HolderSlot, Shard,
+};
+use crate::command::{Command, GlockListener, Listener, ReplyTo};
+use crate::session::{Session, Shared};
+use crate::{clock, traces};
+
+/// More shards than a node has processors.
+pub(super) const SHARDS: usize = 64;
+
+/// The work that a step leaves for after the shard is unlocked.
+#[derive(Default)]
+pub(super) struct Effects {
+    answers: Vec<(oneshot::Sender<GrantResult>, GrantResult)>,
+    hooks: Vec<(GlockName, Hook)>,
+    /// The result for the holder that this step enqueues.
+    own: Option<GrantResult>,
+    freed: Vec<GlockName>,
+    emptied: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Hook {
+    Sync,
+    Invalidate(State),
+    Instantiate,
+}
+
+pub(super) enum Enqueued {
+    Answered(GrantResult),
+    Waits(oneshot::Receiver<GrantResult>),
+}
+
+pub(crate) struct GlockTable {
+    pub(super) session: Arc<Session>,
+    pub(super) lockspace: LockspaceId,
+    /// Whether the lockspace's values are long enough for those of glocks.
+    pub(super) values: bool,
+    pub(super) objects: Arc<dyn Objects>,
+    pub(super) config: GlockConfig,
+    pub(super) shards: [Mutex<Shard>; SHARDS],
+    pub(super) runtime: Handle,
+    pub(super) timers: mpsc::UnboundedSender<(Instant, GlockName)>,
+    pub(super) tasks: Mutex<BTreeMap<Owner, String>>,
+    pub(super) interrupted: AtomicBool,
+    pub(super) closed: AtomicBool,
+    /// Each shard's share of [`super::Glocks::shrink_above`].
+    pub(super) kept_per_shard: AtomicUsize,
+    /// Signalled when a shard becomes empty.
+    pub(super) emptied: (Mutex<()>, Condvar),
+}
+
+impl GlockListener for GlockTable {
+    fn done(self: Arc<Self>, name: GlockName, done: Completion) {
+        self.step(
+            name,
+            Input::Reply {
+                status: done.status,
+                mode: done.mode,
+                token: done.token,
+                value: done.value.and_then(|block| glock_value(&block, done.flags)),
+            },
+        );
+    }
+
+    fn blocking(self: Arc<Self>, name: GlockName, wanted: Mode) {
+        let mut effects = Effects::default();
+        let mut shard = self.shard(name);
+        shard.counters.callbacks += 1;
+        let entry = shard.glocks.get(&name);
+        let is_in_the_way = entry.is_some_and(|e| !e.glock.state().mode().compatible(wanted));
+        let input = Input::Callback { wanted };
+        self.step_locked(&mut shard, name, input, None, &mut effects);
+        drop(shard);
+        if is_in_the_way {
+            self.call_wanted(name, State::demote_for(wanted));
+        }
+        self.finish(effects);
+    }
+
+    fn session_lost(self: Arc<Self>) {
+        self.step_all(Input::SessionLost);
+    }
+}
+
+impl GlockTable {
+    /// Returns the tables of a session.
+    pub(crate) fn all(shared: &Shared) -> Vec<Arc<Self>> {
+        let table = |listener: Arc<dyn GlockListener>| {
+            let any: Arc<dyn Any + Send + Sync> = listener;
+            any.downcast().ok()
+        };
+        shared.glocks().into_iter().filter_map(table).collect()
+    }
+
+    /// Returns the summed counters and the number of glocks.
+    pub(super) fn counters(&self) -> (GlockCounters, usize) {
+        let (mut sum, mut glocks) = (GlockCounters::default(), 0);
+        for shard in self.shards() {
+            sum += shard.counters;
+            glocks += shard.glocks.len();
+        }
+        (sum, glocks)
+    }
+
+    pub(super) fn interrupted(&self) -> bool {
+        self.interrupted.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn closed(&self) -> bool {
+        self.closed.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether the table belongs to this lockspace and is not released.
+    pub(crate) fn uses(&self, lockspace: LockspaceId) -> bool {
+        let empty = || self.shards().all(|shard| shard.glocks.is_empty());
+        self.lockspace == lockspace && !(self.closed() && empty())
+    }
+
+    pub(super) fn cached(&self, name: GlockName) -> State {
+        let shard = self.shard(name);
+        shard
+            .glocks
+            .get(&name)
+            .map_or(State::Un, |entry| entry.glock.state())
+    }
+
+    pub(super) fn tasks(&self) -> MutexGuard<'_, BTreeMap<Owner, String>> {
+        // Inserting and removing leave it whole.
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn shards(&self) -> impl Iterator<Item = MutexGuard<'_, Shard>> {
+        self.shards
+            .iter()
+            .map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn shard(&self, name: GlockName) -> MutexGuard<'_, Shard> {
+        // Numbers of one filesystem are dense or strided; the multiplication spreads them.
+        let spread = (name.number ^ ((name.kind as u64) << 56)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let at = (spread >> 32) as usize % SHARDS;
+        // A panic under this mutex is a bug in the machine, and there is no better state to fall back to.
+        self.shards[at]
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn useful_until(&self, name: GlockName) -> Option<Tick> {
+        let shard = self.shard(name);
+        let entry = shard.glocks.get(&name);
+        entry.map(|entry| entry.glock.useful_until(clock::now()))
+    }
+
+    /// Steps one glock. Does nothing if it is not in the table.
+    pub(super) fn step(self: &Arc<Self>, name: GlockName, input: Input) {
+        self.step_with(name, input, None);
+    }
+
+    pub(super) fn step_with(self: &Arc<Self>, name: GlockName, input: Input, io: Option<&str>) {
+        let mut effects = Effects::default();
+        self.step_locked(&mut self.shard(name), name, input, io, &mut effects);
+        self.finish(effects);
+    }
+
+    /// Grants a holder if the cached state is sufficient and the glock is uncontended.
+    pub(super) fn hold_at_once(&self, request: &HolderRequest) -> Option<(HolderId, Token)> {
+        let mut shard = self.shard(request.name);
+        let now = clock::now();
+        self.admit(&shard, request.name, now).ok()?;
+        let id = shard.new_holder(&self.session);
+        Some((id, shard.hold_at_once(now, id, request)?))
+    }
+
+    /// Adds a holder, which is granted or refused at once, or waits.
+    pub(super) fn enqueue(self: &Arc<Self>, request: HolderRequest) -> (HolderId, Enqueued) {
+        let HolderRequest {
+            name,
+            state,
+            flags,
+            owner,
+            role,
+        } = request;
+        let mut shard = self.shard(name);
+        let now = clock::now();
+        let id = shard.new_holder(&self.session);
+        if let Err(error) = self.admit(&shard, name, now) {
+            return (id, Enqueued::Answered(Err(error)));
+        }
+        if let Some(token) = shard.hold_at_once(now, id, &request) {
+            return (id, Enqueued::Answered(Ok(token)));
+        }
+        let mut effects = Effects::default();
+        shard.counters.requests += 1;
+        let entry = shard.glocks.entry(name).or_insert_with(|| Entry {
+            glock: Glock::new(name, self.config.hold_of(name)),
+            lock: LockId(0),
+            slots: Vec::with_capacity(1),
+            last_holder: id,
+        });
+        entry.last_holder = id;
+        entry.slots.push(HolderSlot {
+            trace: traces::current(),
+            ..HolderSlot::new(id, role)
+        });
+        let sent = shard.counters.messages;
+        let input = Input::Enqueue {
+            holder: id,
+            state,
+            flags,
+            owner,
+        };
+        self.step_at(now, &mut shard, name, input, None, &mut effects);
+        let interruptible = !flags.contains(HolderFlags::FAULT);
+        if effects.own.is_none() && interruptible && self.interrupted() {
+            let input = Input::CancelWait { holder: id };
+            self.step_locked(&mut shard, name, input, None, &mut effects);
+        }
+        let enqueued = match effects.own.take() {
+            Some(answer) => {
+                let cached = answer.is_ok() && shard.counters.messages == sent;
+                shard.counters.cached += u64::from(cached);
+                Enqueued::Answered(answer)
+            }
+            None => {
+                shard.counters.waits += 1;
+                Enqueued::Waits(shard.wait_for(name, id))
+            }
+        };
+        self.shrink(&mut shard, &mut effects);
+        drop(shard);
+        self.finish(effects);
+        (id, enqueued)
+    }
+
+    /// Releases a holder or withdraws a waiter.
+    pub(super) fn dequeue(self: &Arc<Self>, name: GlockName, holder: HolderId, release: Release) {
+        let mut shard = self.shard(name);
+        if release == Release::Normal && shard.let_go_at_once(name, holder) {
+            return;
+        }
+        let mut effects = Effects::default();
+        let input = Input::Dequeue { holder, release };
+        self.step_locked(&mut shard, name, input, None, &mut effects);
+        drop(shard);
+        self.finish(effects);
+    }
+
+    /// Makes reports read the holder's role and pins from `label`.
+    pub(super) fn label(&self, name: GlockName, id: HolderId, label: Arc<HolderLabel>) {
+        let mut shard = self.shard(name);
+        let slots = shard.glocks.get_mut(&name).map(|entry| &mut entry.slots);
+        if let Some(slot) = slots.and_then(|slots| slots.iter_mut().find(|slot| slot.id == id)) {
+            slot.label = Some(label);
+        }
+    }
+
+    fn admit(&self, shard: &Shard, name: GlockName, now: Tick) -> Result<(), GlockError> {
+        if self.closed() {
+            return Err(GlockError::Closed);
+        }
+        self.session.room_at(now)?;
+        // Each shard enforces its share. Names spread evenly, so the total is close to the limit.
+        let max = self.config.glocks_max;
+        if shard.glocks.len() >= max.div_ceil(SHARDS) && !shard.glocks.contains_key(&name) {
+            return Err(GlockError::Limit {
+                what: "glocks cached",
+                max,
+            });
+        }
+        Ok(())
+    }
+
+    /// Steps a glock whose shard is already locked.
+    pub(super) fn step_locked(
+        self: &Arc<Self>,
+        shard: &mut Shard,
+        name: GlockName,
+        input: Input,
+        io: Option<&str>,
+        effects: &mut Effects,
+    ) {
+        self.step_at(clock::now(), shard, name, input, io, effects);
+    }
+
+    /// Like [`Self::step_locked`]. `now` must have been read after locking, so that a machine's time never goes back.
+    fn step_at(
+        self: &Arc<Self>,
+        now: Tick,
+        shard: &mut Shard,
+        name: GlockName,
+        input: Input,
+        io: Option<&str>,
+        effects: &mut Effects,
+    ) {
+        let Shard {
+            glocks,
+            counters,
+            outputs,
+            ..
+        } = shard;
+        let Some(entry) = glocks.get_mut(&name) else {
+            return;
+        };
+        if let Input::Dequeue { holder, .. } = input {
+            entry.take_slot(holder);
+        }
+        entry.glock.step(now, input, outputs);
+        let mut at = 0;
+        while let Some(&output) = outputs.get(at) {
+            at += 1;
+            match output {
+                Output::Granted { holder, token } => {
+                    counters.granted += 1;
+                    effects.answer(entry.waiting(holder), Ok(token));
+                }
+                Output::Failed { holder, why } => {
+                    counters.failed(why);
+                    let slot = entry.take_slot(holder);
+                    let owner = input_owner(input);
+                    let lost = || self.session.shared.lost_error();
+                    let error = from_failure(why, name, owner, lost, io);
+                    effects.answer(slot.and_then(|slot| slot.waiting), Err(error));
+                }
+                Output::Sync => effects.hooks.push((name, Hook::Sync)),
+                Output::Invalidate { to } => effects.hooks.push((name, Hook::Invalidate(to))),
+                Output::Instantiate if self.config.instantiate => {
+                    effects.hooks.push((name, Hook::Instantiate));
+                }
+                Output::Instantiate => {
+                    entry
+                        .glock
+                        .step(now, Input::Instantiated { ok: true }, outputs);
+                }
+                Output::Dlm(message) => {
+                    counters.sent(entry.glock.phase());
+                    self.send(entry, message);
+                }
+                Output::ArmTimer { at } => self.arm(at, name),
+            }
+        }
+        outputs.clear();
+        self.check(entry);
+        if entry.glock.is_free() {
+            glocks.remove(&name);
+            effects.freed.push(name);
+            effects.emptied |= glocks.is_empty();
+        }
+    }
+
+    /// Aborts the session if the machine got an impossible answer. A glock cannot be dropped alone, because the server
+    /// would keep its lock.
+    fn check(&self, entry: &Entry) {
+        if cfg!(debug_assertions)
+            && let Err(violation) = invariants::check(&entry.glock)
+        {
+            panic!("{violation}: {:?}", entry.glock);
+        }
+        if entry.glock.is_lost() && self.session.shared.lost().is_none() {
+            let why = format!(
+                "the server's answer for glock {} cannot be",
+                entry.glock.name()
+            );
+            self.session.send(Command::Abort { why });
+        }
+    }
+
+    fn send(self: &Arc<Self>, entry: &mut Entry, message: Message) {
+        let name = entry.glock.name();
+        let value = self.stored(&entry.glock);
+        let kind = match message {
+            Message::Request { mode, flags, owner } => {
+                entry.lock = self.session.new_lock();
+                OperationKind::Request {
+                    lockspace: self.lockspace,
+                    lock: entry.lock,
+                    name: self.objects.resource(name),
+                    mode,
+                    flags: self.value_flags(flags),
+                    owner,
+                }
+            }
+            Message::Convert { mode, flags, owner } => OperationKind::Convert {
+                lock: entry.lock,
+                mode,
+                flags: self.value_flags(flags),
+                owner,
+                value,
+            },
+            Message::Unlock => OperationKind::Unlock {
+                lock: entry.lock,
+                flags: match value {
+                    Some(_) => RequestFlags::VALBLK,
+                    None => RequestFlags::empty(),
+                },
+                value,
+                quiet: false,
+            },
+            Message::Cancel => return self.session.send(Command::cancel(entry.lock)),
+        };
+        let reply_to = ReplyTo::Lock(Listener::Glock(Arc::<Self>::downgrade(self), name));
+        let request = Request::Lock(kind);
+        let trace = traces::current().or_else(|| entry.trace());
+        self.session
+            .send_for(Command::Submit { request, reply_to }, trace);
+    }
+
+    /// Executes a step's effects. No shard may be locked.
+    pub(super) fn finish(self: &Arc<Self>, effects: Effects) {
+        for (waiting, answer) in effects.answers {
+            // If the task has stopped waiting, dropping its holder dequeues it.
+            let _ = waiting.send(answer);
+        }
+        for (name, hook) in effects.hooks {
+            self.call(name, hook);
+        }
+        for name in effects.freed {
+            self.objects.freed(name);
+        }
+        if effects.emptied {
+            self.emptied();
+        }
+    }
+
+    /// Starts a hook on a thread that may block. Its result is the glock's next input.
+    fn call(self: &Arc<Self>, name: GlockName, hook: Hook) {
+        let inner = Arc::clone(self);
+        self.runtime
+            .spawn_blocking(move || inner.run_hook(name, hook));
+    }
+
+    fn run_hook(self: Arc<Self>, name: GlockName, hook: Hook) {
+        let objects = &*self.objects;
+        let run = || match hook {
+            Hook::Sync => {
+                objects.sync(name);
+                (Input::HookDone, None)
+            }
+            Hook::Invalidate(to) => {
+                objects.invalidate(name, to);
+                (Input::HookDone, None)
+            }
+            Hook::Instantiate => {
+                let done = objects.instantiate(name);
+                (Input::Instantiated { ok: done.is_ok() }, done.err())
+            }
+        };
+        let run_and_step = || {
+            let (input, error) = run();
+            self.step_with(name, input, error.as_deref());
+        };
+        // Unwind safety does not matter, because a panic ends the session.
+        if catch_unwind(AssertUnwindSafe(run_and_step)).is_err() {
+            self.broken(name);
+        }
+    }
+
+    fn call_wanted(self: &Arc<Self>, name: GlockName, to: State) {
+        let call = || self.objects.wanted(name, to);
+        if catch_unwind(AssertUnwindSafe(call)).is_err() {
+            self.broken(name);
+        }
+    }
+
+    /// Aborts the session after a hook has panicked. Data may still be dirty, so no lock may be released.
+    fn broken(self: &Arc<Self>, name: GlockName) {
+        let why = format!("a hook of glock {name} panicked");
+        tracing::error!(target: "dlm_client::glocks::hooks", %name, "{why}; the session ends");
+        self.session.send(Command::Abort { why });
+        self.step(name, Input::SessionLost);
+        self.step(name, Input::HookDone);
+    }
+
+    /// Returns the value to send with the glock's next message.
+    fn stored(&self, glock: &Glock) -> Option<ValueBlock> {
+        let bytes = glock.unstored_value()?;
+        Some(ValueBlock::new(bytes).expect("32 bytes are a value"))
+    }
+
+    /// Removes `VALBLK` if the lockspace's values are too short for glocks.
+    pub(super) const fn value_flags(&self, flags: RequestFlags) -> RequestFlags {
+        if self.values {
+            flags
+        } else {
+            flags.difference(RequestFlags::VALBLK)
+        }
+    }
+
+    pub(super) fn value(&self, name: GlockName) -> GlockValue {
+        let shard = self.shard(name);
+        let entry = shard.glocks.get(&name).filter(|_| self.values);
+        entry.map_or(GlockValue::NONE, |entry| entry.glock.value())
+    }
+
+    /// Returns whether the value was set.
+    pub(super) fn set_value(&self, name: GlockName, bytes: [u8; VALUE_BYTES]) -> bool {
+        let mut shard = self.shard(name);
+        let entry = shard.glocks.get_mut(&name).filter(|_| self.values);
+        entry.is_some_and(|entry| entry.glock.set_value(bytes))
+    }
+}
+
+impl Effects {
+    /// Records the result for a waiting task, or for the holder being enqueued.
+    fn answer(&mut self, waiting: Option<oneshot::Sender<GrantResult>>, answer: GrantResult) {
+        match waiting {
+            Some(waiting) => self.answers.push((waiting, answer)),
+            None => self.own = Some(answer),
+        }
+    }
+}
+
+/// Returns the task of a new holder. Only errors for those name a task.
+fn input_owner(input: Input) -> Owner {
+    match input {
+        Input::Enqueue { owner, .. } => owner,
+        _ => Owner(0),
+    }
+}
+
+/// Returns `None` if the block is too short for a glock's value.
+fn glock_value(block: &ValueBlock, flags: StatusFlags) -> Option<GlockValue> {
+    Some(GlockValue {
+        bytes: *block.as_bytes().first_chunk()?,
+        valid: !flags.contains(StatusFlags::VALNOTVALID),
+    })
+}

@@ -1,0 +1,67 @@
+//! The timers of a table: one task and one heap.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use dlm_core::Tick;
+use glock_core::{GlockName, Input};
+use tokio::sync::mpsc;
+use tokio::time::sleep_until;
+
+use super::GlockTable;
+use crate::clock;
+use crate::command::Command;
+
+impl GlockTable {
+    /// Arms a timer for a glock. Earlier timers still fire, which is harmless.
+    pub(super) fn arm(&self, at: Tick, name: GlockName) {
+        let at = Instant::now() + Duration::from_micros(at.since(clock::now()));
+        // This fails only if the runtime has stopped, and the session with it.
+        let _ = self.timers.send((at, name));
+    }
+}
+
+/// Aborts the session if the timer task ends before its table, by a panic or with its runtime. Otherwise delayed
+/// demotions would never happen.
+pub(super) struct TimerGuard(pub(super) Weak<GlockTable>);
+
+impl Drop for TimerGuard {
+    fn drop(&mut self) {
+        if let Some(inner) = self.0.upgrade()
+            && !inner.closed.load(Ordering::Acquire)
+        {
+            let why = "the timer of its glocks has stopped".to_owned();
+            inner.session.send(Command::Abort { why });
+        }
+    }
+}
+
+/// Steps each glock when its timer expires, until the table is dropped.
+pub(super) async fn run(
+    table: TimerGuard,
+    mut armed: mpsc::UnboundedReceiver<(Instant, GlockName)>,
+) {
+    let mut times = BinaryHeap::new();
+    loop {
+        let first = times.peek().map(|&Reverse((at, _))| at);
+        tokio::select! {
+            timer = armed.recv() => match timer {
+                Some(timer) => times.push(Reverse(timer)),
+                None => return,
+            },
+            () = sleep_until(first.unwrap_or_else(Instant::now).into()), if first.is_some() => {
+                let Some(inner) = table.0.upgrade() else { return };
+                let now = Instant::now();
+                while let Some(&Reverse((at, name))) = times.peek()
+                    && at <= now
+                {
+                    times.pop();
+                    inner.step(name, Input::Timer);
+                }
+            }
+        }
+    }
+}

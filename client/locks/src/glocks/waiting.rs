@@ -1,0 +1,130 @@
+//! Blocking waits for glocks, with a timeout.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use super::table::Enqueued;
+use super::{GlockError, Glocks, Holder, HolderRequest, span};
+
+/// Wakes the thread that waits.
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Polls a future on this thread until it is ready or the deadline passes. It parks the thread and needs no runtime.
+fn run_until<F: Future + Unpin>(mut future: F, until: Option<Instant>) -> Option<F::Output> {
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let mut context = Context::from_waker(&waker);
+    loop {
+        if let Poll::Ready(output) = Pin::new(&mut future).poll(&mut context) {
+            return Some(output);
+        }
+        let Some(until) = until else {
+            thread::park();
+            continue;
+        };
+        let left = until.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return None;
+        }
+        thread::park_timeout(left);
+    }
+}
+
+impl Glocks {
+    /// Waits for a glock for at most `within`, then dequeues the holder and cancels a request that was sent for it.
+    /// Blocks the calling thread, which must not be a runtime thread.
+    ///
+    /// # Errors
+    /// [`GlockError::TimedOut`], and as [`Glocks::lock`].
+    pub fn lock_within(
+        &self,
+        request: HolderRequest,
+        within: Duration,
+    ) -> Result<Holder, GlockError> {
+        // A deadline that overflows means no deadline.
+        let until = Instant::now().checked_add(within);
+        let _span = span(&request).entered();
+        let (holder, enqueued) = self.enqueue_until(request, until);
+        self.wait(holder, enqueued, until)
+    }
+
+    /// Requests several glocks at once and waits for all of them for at most `within`. After a timeout or any failure
+    /// the caller holds none, and no request stays queued.
+    ///
+    /// Use it for glocks without a known order: a deadlock then lasts at most `within`. gfs2's rename does the same,
+    /// and retries after a growing, partly random pause. Each glock may appear only once. Blocks the calling thread,
+    /// which must not be a runtime thread.
+    ///
+    /// # Errors
+    /// [`GlockError::TimedOut`], and as [`Glocks::lock`] for any of them.
+    pub fn lock_together(
+        &self,
+        requests: &[HolderRequest],
+        within: Duration,
+    ) -> Result<Vec<Holder>, GlockError> {
+        let until = Instant::now().checked_add(within);
+        let asked: Vec<_> = requests
+            .iter()
+            .map(|&request| span(&request).in_scope(|| self.enqueue_until(request, until)))
+            .collect();
+        // After a failure the remaining holders are dropped, which dequeues them.
+        let waits = |(holder, enqueued)| self.wait(holder, enqueued, until);
+        asked.into_iter().map(waits).collect()
+    }
+
+    /// Puts a holder into the queue, and notes for the lock graph whether its wait has an end.
+    fn enqueue_until(&self, request: HolderRequest, until: Option<Instant>) -> (Holder, Enqueued) {
+        let (holder, enqueued) = self.enqueue(request);
+        if matches!(enqueued, Enqueued::Waits(_))
+            && let Some(entry) = self.inner.shard(holder.name).glocks.get_mut(&holder.name)
+            && let Some(slot) = entry.slots.iter_mut().find(|slot| slot.id == holder.id)
+        {
+            slot.is_timed = until.is_some();
+        }
+        (holder, enqueued)
+    }
+
+    fn wait(
+        &self,
+        holder: Holder,
+        enqueued: Enqueued,
+        until: Option<Instant>,
+    ) -> Result<Holder, GlockError> {
+        let answer = match enqueued {
+            Enqueued::Answered(answer) => Ok(answer),
+            Enqueued::Waits(answer) => run_until(answer, until).ok_or(GlockError::TimedOut)?,
+        };
+        self.granted(holder, answer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[test]
+    fn who_is_woken_goes_on_and_who_is_not_gives_up() {
+        let now = Instant::now();
+        let (sender, receiver) = oneshot::channel();
+        let far = now.checked_add(Duration::from_secs(3600));
+        let wakes = thread::spawn(move || sender.send(7));
+        assert_eq!(run_until(receiver, far), Some(Ok(7)));
+        assert_eq!(wakes.join().unwrap(), Ok(()));
+        let (_sender, receiver) = oneshot::channel::<u32>();
+        assert_eq!(run_until(receiver, Some(now)), None);
+        let (sender, receiver) = oneshot::channel::<u32>();
+        drop(sender);
+        assert!(run_until(receiver, None).unwrap().is_err());
+    }
+}

@@ -1,0 +1,386 @@
+//! The guard of an uncached lock: conversions, values and blocking callbacks.
+
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use dlm_core::link::OperationKind;
+use dlm_core::value::Transfer;
+use dlm_core::{
+    LockspaceId, Mode, Owner, RequestFlags, ResourceName, Status, StatusFlags, Token, ValueBlock,
+};
+use tokio::sync::oneshot;
+use tokio_stream::Stream;
+use tracing::{Instrument, debug_span};
+
+use crate::command::Command;
+use crate::error::LockError;
+use crate::raw::{Busy, CallbackReader, RawLock, Value};
+use crate::session::Session;
+
+/// A lock that is held. Dropping it unlocks, without waiting for the answer.
+pub struct Guard {
+    session: Arc<Session>,
+    raw: Arc<RawLock>,
+    owner: Owner,
+    /// Whether the lock has used `VALBLK`. Otherwise an unlock cannot store a value.
+    with_value: bool,
+    /// Whether `on_blocked` was called.
+    has_closure: bool,
+}
+
+impl Guard {
+    pub(crate) async fn request(
+        session: Arc<Session>,
+        lockspace: LockspaceId,
+        lockspace_name: &str,
+        name: ResourceName,
+        mode: Mode,
+        flags: RequestFlags,
+        owner: Owner,
+    ) -> Result<Self, LockError> {
+        session.room()?;
+        let lock = session.new_lock();
+        let raw = Arc::new(RawLock::new(lock));
+        let answer = raw.ask(Busy::Waits);
+        let span = debug_span!(target: "dlm_client::guard", "lock", lockspace = lockspace_name, resource = name.to_string(), %mode);
+        let kind = OperationKind::Request {
+            lockspace,
+            lock,
+            name,
+            mode,
+            flags,
+            owner,
+        };
+        // From here on a drop of this future drops the guard, and with it the lock.
+        let guard = Self {
+            session,
+            raw,
+            owner,
+            with_value: flags.contains(RequestFlags::VALBLK),
+            has_closure: false,
+        };
+        span.in_scope(|| guard.send(kind));
+        guard.granted(answer).instrument(span).await?;
+        Ok(guard)
+    }
+
+    fn send(&self, kind: OperationKind) {
+        self.session
+            .send(Command::for_raw(Arc::clone(&self.raw), kind));
+    }
+
+    /// Waits for the answer to a request or conversion.
+    async fn granted(&self, answer: oneshot::Receiver<Status>) -> Result<(), LockError> {
+        match answer.await {
+            Ok(Status::Granted | Status::Adopted) => Ok(()),
+            Ok(Status::TryFailed) => Err(LockError::TryFailed),
+            Ok(Status::Deadlock) => Err(LockError::Deadlock),
+            Ok(Status::Refused(refusal)) => Err(LockError::Refused(refusal)),
+            // Only a caller that stops waiting cancels, so the session, the task or the lockspace must have ended.
+            Ok(
+                Status::Cancelled | Status::Unlocked | Status::NothingToCancel | Status::CancelDone,
+            )
+            | Err(_) => Err(self.session.shared.gone()),
+        }
+    }
+
+    fn alive(&self) -> Result<(), LockError> {
+        if self.is_lost() {
+            return Err(self.session.shared.gone());
+        }
+        Ok(())
+    }
+
+    /// Returns the granted mode: the requested one, unless [`Guard::flags`] has ALTMODE. Returns NL if the lock is
+    /// lost.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        self.raw.mode().unwrap_or(Mode::Nl)
+    }
+
+    /// Returns the fencing token, which is larger than that of every earlier conflicting grant.
+    #[must_use]
+    pub fn token(&self) -> Token {
+        self.raw.token()
+    }
+
+    /// Returns the flags of the last answer:
+    ///
+    /// - ALTMODE: the lock was granted in the mode of [`RequestFlags::ALTPR`] or [`RequestFlags::ALTCW`].
+    /// - DEMOTED: the lock gave up its mode while it waited ([`RequestFlags::CONVDEADLK`]).
+    /// - VALNOTVALID: [`Guard::value`] is not valid.
+    #[must_use]
+    pub fn flags(&self) -> StatusFlags {
+        self.raw.flags()
+    }
+
+    /// Returns the resource's value as the last grant read it. Returns `None` if the request lacked
+    /// [`RequestFlags::VALBLK`], the conversion does not read values, or no value was ever stored.
+    ///
+    /// # Example
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = dlm_server::embedded::Server::start(([127, 0, 0, 1], 0).into()).await?;
+    /// # let servers = dlm_locks::Servers::parse(&server.addr().to_string())?;
+    /// # let name = "example".to_owned();
+    /// # let client = dlm_locks::Client::connect(dlm_locks::ConnectOptions { servers, name }).await?;
+    /// # let lockspace = client.lockspace("jobs").await?;
+    /// use dlm_locks::{Mode, Value};
+    ///
+    /// // A resource and its value last while any lock on it exists.
+    /// let _keeps = lockspace.lock("counter", Mode::Nl).await?;
+    /// let guard = lockspace.lock_with_value("counter", Mode::Ex).await?;
+    /// let before = match guard.value() {
+    ///     None => 0,
+    ///     Some(Value::Valid(bytes)) => u64::from_le_bytes(bytes.as_bytes()[..8].try_into()?),
+    ///     Some(Value::NotValid(_)) => panic!("the last writer died"),
+    /// };
+    /// guard.unlock_storing((before + 1).to_le_bytes()).await?;
+    ///
+    /// let guard = lockspace.lock_with_value("counter", Mode::Cr).await?;
+    /// assert_eq!(guard.value().unwrap().valid().unwrap()[..2], [1, 0]);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn value(&self) -> Option<Value> {
+        self.raw.value()
+    }
+
+    /// Returns whether the lock was lost with its session, lockspace or task. It reads the clock, so it detects an
+    /// expired lease at once.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.raw.is_lost() || self.session.shared.lost().is_some()
+    }
+
+    /// Converts the lock to `mode` and waits for the grant. On an error the lock keeps its mode.
+    ///
+    /// Dropping the future cancels the conversion. The lock then has the old mode, or the new one if the grant came
+    /// first; [`Guard::mode`] is accurate after the next operation.
+    ///
+    /// # Errors
+    /// [`LockError::Deadlock`], [`LockError::Refused`], [`LockError::QueueFull`], [`LockError::InFlight`],
+    /// [`LockError::Gone`] or [`LockError::SessionLost`].
+    pub async fn convert(&mut self, mode: Mode) -> Result<(), LockError> {
+        self.convert_with(mode, RequestFlags::empty()).await
+    }
+
+    /// Converts with flags. With [`RequestFlags::VALBLK`], a conversion to a mode that is not weaker reads the value.
+    ///
+    /// # Errors
+    /// [`LockError::TryFailed`], and as [`Guard::convert`].
+    pub async fn convert_with(&mut self, mode: Mode, flags: RequestFlags) -> Result<(), LockError> {
+        self.change(mode, flags, None).await
+    }
+
+    /// Converts from PW or EX to the same or a weaker mode, and stores a value. The value is padded with zeros to the
+    /// lockspace's value length and becomes valid. It lasts while any lock exists on the resource, even in NL.
+    ///
+    /// # Errors
+    /// [`LockError::StoresNothing`], and as [`Guard::convert`]; a value that is too long is
+    /// [`LockError::Refused`].
+    pub async fn convert_storing(
+        &mut self,
+        mode: Mode,
+        value: impl AsRef<[u8]>,
+    ) -> Result<(), LockError> {
+        let value = ValueBlock::new(value.as_ref())?;
+        self.alive()?;
+        self.settled().await;
+        let from = self.mode();
+        if Transfer::of(Some(from), mode) != Transfer::Write {
+            return Err(LockError::StoresNothing { from, to: mode });
+        }
+        self.change(mode, RequestFlags::VALBLK, Some(value)).await
+    }
+
+    async fn change(
+        &mut self,
+        mode: Mode,
+        flags: RequestFlags,
+        value: Option<ValueBlock>,
+    ) -> Result<(), LockError> {
+        self.session.room()?;
+        self.alive()?;
+        self.settled().await;
+        let answer = self.raw.ask(Busy::Waits);
+        self.with_value |= flags.contains(RequestFlags::VALBLK);
+        let span = debug_span!(target: "dlm_client::guard", "convert", %mode);
+        let kind = OperationKind::Convert {
+            lock: self.raw.lock(),
+            mode,
+            flags,
+            owner: self.owner,
+            value,
+        };
+        span.in_scope(|| self.send(kind));
+        let waiting = CancelOnDrop(self);
+        waiting.0.granted(answer).instrument(span).await
+    }
+
+    /// Unlocks, and waits until the server has done it.
+    ///
+    /// # Errors
+    /// [`LockError::Gone`] or [`LockError::SessionLost`].
+    pub async fn unlock(self) -> Result<(), LockError> {
+        self.give_up(RequestFlags::empty(), None).await
+    }
+
+    /// Unlocks, from PW or EX, and stores a value, as [`Guard::convert_storing`] does.
+    ///
+    /// # Errors
+    /// [`LockError::StoresNothing`], [`LockError::Refused`], and as [`Guard::unlock`]. The lock is released in any
+    /// case.
+    pub async fn unlock_storing(mut self, value: impl AsRef<[u8]>) -> Result<(), LockError> {
+        if !self.with_value {
+            // As in fs/dlm, an unlock stores no value if the lock has never used `VALBLK`.
+            self.convert_storing(Mode::Nl, value).await?;
+            return self.unlock().await;
+        }
+        let value = ValueBlock::new(value.as_ref())?;
+        self.alive()?;
+        self.settled().await;
+        let from = self.mode();
+        if from < Mode::Pw {
+            return Err(LockError::StoresNothing { from, to: Mode::Nl });
+        }
+        self.give_up(RequestFlags::VALBLK, Some(value)).await
+    }
+
+    /// Unlocks, and marks the value as not valid if the lock is held in PW or EX. Use it if the value is out of date.
+    ///
+    /// # Errors
+    /// As [`Guard::unlock`].
+    pub async fn unlock_invalidating(self) -> Result<(), LockError> {
+        self.give_up(RequestFlags::IVVALBLK, None).await
+    }
+
+    async fn give_up(
+        self,
+        flags: RequestFlags,
+        value: Option<ValueBlock>,
+    ) -> Result<(), LockError> {
+        self.session.shared.alive()?;
+        self.alive()?;
+        self.settled().await;
+        let answer = self.raw.ask(Busy::Unlocks);
+        let lock = self.raw.lock();
+        self.send(OperationKind::Unlock {
+            lock,
+            flags,
+            value,
+            quiet: false,
+        });
+        match answer.await {
+            Ok(Status::Unlocked) => Ok(()),
+            Ok(Status::Refused(refusal)) => Err(LockError::Refused(refusal)),
+            Ok(_) | Err(_) => Err(self.session.shared.gone()),
+        }
+    }
+
+    /// Waits for the answer of a conversion whose future was dropped.
+    async fn settled(&self) {
+        let Some(answer) = self.raw.settle() else {
+            return;
+        };
+        // Any result, even an error, means that no operation is in progress.
+        let _ = answer.await;
+    }
+
+    /// Waits until this lock blocks another request, and returns that request's mode. Returns `None` if the lock is
+    /// gone.
+    ///
+    /// Unread callbacks for the same mode are merged.
+    pub async fn blocked(&mut self) -> Option<Mode> {
+        poll_fn(|context| self.raw.poll_blocked(CallbackReader::Guard, context)).await
+    }
+
+    /// Returns [`Guard::blocked`] as a stream.
+    pub fn callbacks(&mut self) -> Callbacks<'_> {
+        Callbacks { guard: self }
+    }
+
+    /// Calls `call` with the requested mode whenever this lock blocks another request, until the lock is gone. The
+    /// closure replaces [`Guard::blocked`].
+    ///
+    /// Calls run one at a time on a task of the current runtime, and must not block. To release the lock, signal the
+    /// owner of the guard. A panic is logged, and the next callback calls the closure again.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime, or when it is called a second time.
+    ///
+    /// # Example
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let server = dlm_server::embedded::Server::start(([127, 0, 0, 1], 0).into()).await?;
+    /// # let servers = dlm_locks::Servers::parse(&server.addr().to_string())?;
+    /// # let name = "example".to_owned();
+    /// # let client = dlm_locks::Client::connect(dlm_locks::ConnectOptions { servers, name }).await?;
+    /// # let lockspace = client.lockspace("jobs").await?;
+    /// use dlm_locks::Mode;
+    ///
+    /// let mut guard = lockspace.lock("nightly", Mode::Ex).await?;
+    /// let (wanted, mut wants) = tokio::sync::mpsc::unbounded_channel();
+    /// guard.on_blocked(move |mode| wanted.send(mode).unwrap_or_default());
+    ///
+    /// let other = lockspace.clone();
+    /// let waits = tokio::spawn(async move { other.lock("nightly", Mode::Pr).await });
+    /// assert_eq!(wants.recv().await, Some(Mode::Pr));
+    /// drop(guard);
+    /// waits.await??;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn on_blocked(&mut self, mut call: impl FnMut(Mode) + Send + 'static) {
+        let first = !std::mem::replace(&mut self.has_closure, true);
+        assert!(first, "a lock has one closure for its callbacks");
+        let raw = Arc::clone(&self.raw);
+        tokio::spawn(async move {
+            let next = || poll_fn(|context| raw.poll_blocked(CallbackReader::Closure, context));
+            while let Some(mode) = next().await {
+                if catch_unwind(AssertUnwindSafe(|| call(mode))).is_err() {
+                    tracing::error!(target: "dlm_client::guard", %mode, "the closure for a lock's callbacks panicked; the lock stays held");
+                }
+            }
+        });
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        if let Some(kind) = self.raw.abandon() {
+            self.send(kind);
+        }
+    }
+}
+
+/// Cancels a conversion if its future is dropped.
+struct CancelOnDrop<'a>(&'a Guard);
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        let Guard { session, raw, .. } = self.0;
+        if raw.waits() {
+            session.send(Command::cancel(raw.lock()));
+        }
+    }
+}
+
+/// A stream of the modes of the requests that a lock blocks.
+pub struct Callbacks<'a> {
+    guard: &'a mut Guard,
+}
+
+impl Stream for Callbacks<'_> {
+    type Item = Mode;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Mode>> {
+        self.guard.raw.poll_blocked(CallbackReader::Guard, context)
+    }
+}

@@ -1,0 +1,281 @@
+//! The state of an uncached lock, shared by its guard and the driver, and the value that it read.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+use dlm_core::link::OperationKind;
+use dlm_core::{LockId, Mode, RequestFlags, Status, StatusFlags, Token, ValueBlock};
+use glock_core::session::Completion;
+use tokio::sync::oneshot;
+
+/// A resource's value block as a lock read it.
+///
+/// Do not trust a value that is not valid: its writer may have died in the middle of an update, so check the data that
+/// it describes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Value {
+    /// The last stored value.
+    Valid(ValueBlock),
+    /// The old bytes, after the last writer was lost or invalidated them ([`RequestFlags::IVVALBLK`]). Storing a value
+    /// makes it valid again.
+    NotValid(ValueBlock),
+}
+
+impl Value {
+    pub(crate) fn new(block: ValueBlock, flags: StatusFlags) -> Self {
+        if flags.contains(StatusFlags::VALNOTVALID) {
+            Self::NotValid(block)
+        } else {
+            Self::Valid(block)
+        }
+    }
+
+    /// Returns the bytes if they are valid. They have the lockspace's value length.
+    #[must_use]
+    pub fn valid(&self) -> Option<&[u8]> {
+        match self {
+            Self::Valid(block) => Some(block.as_bytes()),
+            Self::NotValid(_) => None,
+        }
+    }
+
+    /// Returns whether the bytes can be trusted.
+    #[must_use]
+    pub const fn is_valid(&self) -> bool {
+        matches!(self, Self::Valid(_))
+    }
+
+    /// Returns the bytes, valid or not.
+    #[must_use]
+    pub fn whatever_it_is(&self) -> &[u8] {
+        match self {
+            Self::Valid(block) | Self::NotValid(block) => block.as_bytes(),
+        }
+    }
+}
+
+pub(crate) struct RawLock {
+    state: Mutex<RawState>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum CallbackReader {
+    /// `Guard::blocked` or `Guard::callbacks`.
+    Guard,
+    /// The task of `Guard::on_blocked`.
+    Closure,
+}
+
+struct RawState {
+    /// Changes to the orphan's id if the request adopts one.
+    lock: LockId,
+    mode: Option<Mode>,
+    token: Token,
+    flags: StatusFlags,
+    /// As the last grant read it.
+    value: Option<Value>,
+    busy: Busy,
+    /// The guard was dropped, so the lock must be released.
+    abandoned: bool,
+    /// The lock is gone, with its session or without.
+    lost: bool,
+    answer: Option<oneshot::Sender<Status>>,
+    /// Unread blocking callbacks, at most one per mode.
+    blocked: BTreeSet<Mode>,
+    /// One for each [`CallbackReader`].
+    wakers: [Option<Waker>; 2],
+}
+
+/// The operation in progress.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Busy {
+    #[default]
+    No,
+    /// A request or conversion, which can be cancelled.
+    Waits,
+    Unlocks,
+}
+
+impl RawState {
+    fn listen(&mut self) -> oneshot::Receiver<Status> {
+        let (sender, receiver) = oneshot::channel();
+        if !self.lost {
+            self.answer = Some(sender);
+        }
+        receiver
+    }
+
+    fn wake(&mut self) {
+        for waker in self.wakers.iter_mut().filter_map(Option::take) {
+            waker.wake();
+        }
+    }
+}
+
+impl RawLock {
+    pub(crate) fn new(lock: LockId) -> Self {
+        let state = Mutex::new(RawState {
+            lock,
+            mode: None,
+            token: Token::default(),
+            flags: StatusFlags::empty(),
+            value: None,
+            busy: Busy::No,
+            abandoned: false,
+            lost: false,
+            answer: None,
+            blocked: BTreeSet::new(),
+            wakers: [None, None],
+        });
+        Self { state }
+    }
+
+    pub(crate) fn lock(&self) -> LockId {
+        self.state().lock
+    }
+
+    pub(crate) fn flags(&self) -> StatusFlags {
+        self.state().flags
+    }
+
+    pub(crate) fn value(&self) -> Option<Value> {
+        self.state().value.clone()
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        self.state().lost
+    }
+
+    pub(crate) fn mode(&self) -> Option<Mode> {
+        self.state().mode
+    }
+
+    pub(crate) fn token(&self) -> Token {
+        self.state().token
+    }
+
+    /// Returns whether the operation in progress can be cancelled.
+    pub(crate) fn waits(&self) -> bool {
+        self.state().busy == Busy::Waits
+    }
+
+    /// Records a new operation and returns the receiver of its status. If the lock is lost, the receiver is closed.
+    pub(crate) fn ask(&self, busy: Busy) -> oneshot::Receiver<Status> {
+        let mut state = self.state();
+        if !state.lost {
+            state.busy = busy;
+        }
+        state.listen()
+    }
+
+    /// Returns a receiver for the status of the operation in progress, if there is one.
+    pub(crate) fn settle(&self) -> Option<oneshot::Receiver<Status>> {
+        let mut state = self.state();
+        (state.busy != Busy::No).then(|| state.listen())
+    }
+
+    fn state(&self) -> MutexGuard<'_, RawState> {
+        // No panic can leave the state half changed.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Applies an answer. Returns an unlock if the lock is held and its guard was dropped.
+    pub(crate) fn done(&self, done: Completion) -> Option<OperationKind> {
+        let value = done.value.map(|block| Value::new(block, done.flags));
+        let mut state = self.state();
+        state.busy = Busy::No;
+        state.mode = done.mode;
+        if !matches!(done.status, Status::Refused(_)) {
+            state.flags = done.flags;
+        }
+        match done.status {
+            Status::Granted => {
+                state.token = done.token;
+                state.value = value;
+            }
+            Status::Adopted => {
+                state.lock = done.lock;
+                state.token = done.token;
+                state.value = value;
+            }
+            _ => {}
+        }
+        if let Some(answer) = state.answer.take() {
+            // If the future was dropped, the guard is either dropped too or reads the state later.
+            let _ = answer.send(done.status);
+        }
+        let unlocks = state.abandoned && state.mode.is_some() && !state.lost;
+        unlocks.then(|| {
+            state.busy = Busy::Unlocks;
+            lazy_unlock(state.lock)
+        })
+    }
+
+    pub(crate) fn blocking(&self, mode: Mode) {
+        let mut state = self.state();
+        state.blocked.insert(mode);
+        state.wake();
+    }
+
+    pub(crate) fn weakened(&self, mode: Mode) {
+        self.state().mode = Some(mode);
+    }
+
+    /// Marks the lock as gone and wakes all its waiters.
+    pub(crate) fn lost(&self) {
+        let mut state = self.state();
+        state.lost = true;
+        state.mode = None;
+        state.busy = Busy::No;
+        state.answer = None;
+        state.wake();
+    }
+
+    pub(crate) fn poll_blocked(
+        &self,
+        reader: CallbackReader,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Mode>> {
+        let mut state = self.state();
+        if state.lost || state.abandoned {
+            return Poll::Ready(None);
+        }
+        match state.blocked.pop_last() {
+            Some(mode) => Poll::Ready(Some(mode)),
+            None => {
+                state.wakers[reader as usize] = Some(context.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+
+    /// Records that the guard was dropped, and returns the operation to send. If one is in progress, [`RawLock::done`]
+    /// unlocks after its answer.
+    pub(crate) fn abandon(&self) -> Option<OperationKind> {
+        let mut state = self.state();
+        let lock = state.lock;
+        state.wake();
+        let first = !std::mem::replace(&mut state.abandoned, true);
+        match state.busy {
+            _ if state.lost || !first => None,
+            Busy::Waits => Some(OperationKind::Cancel { lock }),
+            Busy::Unlocks => None,
+            Busy::No if state.mode.is_some() => {
+                state.busy = Busy::Unlocks;
+                Some(lazy_unlock(lock))
+            }
+            Busy::No => None,
+        }
+    }
+}
+
+/// Builds the unlock for a dropped guard. No task waits for its answer, so the server may delay that.
+const fn lazy_unlock(lock: LockId) -> OperationKind {
+    OperationKind::Unlock {
+        lock,
+        flags: RequestFlags::empty(),
+        value: None,
+        quiet: true,
+    }
+}

@@ -1,0 +1,99 @@
+//! Answers a server's queries for this node's holders and glocks.
+//!
+//! An answer scans all glocks, so it is built on a blocking thread: the runtime must stay free to renew the lease.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use glockwork_proto::Name;
+use glockwork_proto::glocks::GlocksQuery;
+use glockwork_proto::holders::{HoldersReport, QueryId};
+use glockwork_proto::limits::REPORT_ENTRIES_MAX;
+use glockwork_proto::link::ToServerFrame;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::glocks::{self, Dump, GlockTable};
+use crate::limits::GLOCKS_QUERIES_MAX;
+use crate::mailbox::TaskSender;
+use crate::session::Shared;
+
+/// An unfinished dump frees its names after this time without a query.
+const DUMP_KEPT: Duration = Duration::from_secs(10);
+
+pub(crate) enum Query {
+    Holders(QueryId),
+    Glocks(GlocksQuery),
+}
+
+/// Starts a task that answers one query after the other, until the sender is dropped.
+pub(crate) fn start(
+    shared: Arc<Shared>,
+    sender: TaskSender,
+    send: impl Fn(ToServerFrame) + Send + 'static,
+) -> mpsc::Sender<Query> {
+    let (asks, mut queries) = mpsc::channel(2 * GLOCKS_QUERIES_MAX);
+    tokio::spawn(async move {
+        let mut dump = Dump::default();
+        loop {
+            let query = match timeout(DUMP_KEPT, queries.recv()).await {
+                Ok(query) => query,
+                Err(_) => {
+                    dump = Dump::default();
+                    queries.recv().await
+                }
+            };
+            let Some(query) = query else { return };
+            if shared.glocks().is_empty() {
+                send(answer(&shared, query, &mut dump));
+                continue;
+            }
+            let (shared, sender) = (Arc::clone(&shared), sender.clone());
+            let answered = spawn_blocking(move || {
+                // If a hook panics, this is dropped, which ends the session.
+                let _sender = sender;
+                (answer(&shared, query, &mut dump), dump)
+            });
+            let Ok((frame, rest)) = answered.await else {
+                return;
+            };
+            dump = rest;
+            send(frame);
+        }
+    });
+    asks
+}
+
+fn answer(shared: &Shared, query: Query, dump: &mut Dump) -> ToServerFrame {
+    let mut frame = ToServerFrame::default();
+    match query {
+        Query::Holders(query) => frame.holders = Some(holders(shared, query)),
+        Query::Glocks(query) => {
+            frame.glocks = Some(glocks::answer_query(&GlockTable::all(shared), query, dump))
+        }
+    }
+    frame
+}
+
+/// Reports all tasks and glock tables of the session; a client without any reports nothing.
+fn holders(shared: &Shared, query: QueryId) -> HoldersReport {
+    let mut tasks = Vec::from_iter(shared.tasks().clone());
+    let mut glocks = Vec::new();
+    for table in GlockTable::all(shared) {
+        let (named, held) = table.report();
+        tasks.extend(
+            named
+                .into_iter()
+                .map(|(owner, name)| (owner, Name::lossy(&name))),
+        );
+        glocks.extend(held);
+    }
+    // More would not fit into a frame. Free the rest here rather than on a runtime thread.
+    glocks.truncate(REPORT_ENTRIES_MAX);
+    HoldersReport {
+        query,
+        tasks,
+        glocks,
+    }
+}

@@ -1,0 +1,499 @@
+//! The state that a session's handles share with its driver: the command queue, limits, ids, counters and the lease.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+
+use dlm_core::cluster;
+use dlm_core::link::EverywhereKind;
+use dlm_core::{LockId, LockspaceId, Owner, SessionId, Tick};
+use glock_core::session::{Loss, Request};
+use glockwork_proto::Name;
+use glockwork_proto::trace::TraceContext;
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::sleep;
+
+use crate::asts::{AstQueue, Ticket};
+use crate::clock;
+use crate::command::{Command, GlockListener, ReplyTo};
+use crate::error::{LockError, SessionLost};
+use crate::limits::{CLOSE_MAX, OPERATIONS_IN_FLIGHT_MAX, OPERATIONS_QUEUED_MAX};
+use crate::mailbox::{CommandSender, Mailbox};
+use crate::traces::{self, Traces};
+
+/// Why a new request is refused.
+pub(crate) enum NoRoom {
+    Lost(SessionLost),
+    QueueFull,
+    InFlight,
+}
+
+impl From<NoRoom> for LockError {
+    fn from(why: NoRoom) -> Self {
+        match why {
+            NoRoom::Lost(lost) => Self::SessionLost(lost),
+            NoRoom::QueueFull => Self::QueueFull,
+            NoRoom::InFlight => Self::InFlight,
+        }
+    }
+}
+
+/// The handles' side of a session. When the last handle is dropped, the driver closes the session.
+pub(crate) struct Session {
+    pub(crate) shared: Arc<Shared>,
+    commands: CommandSender,
+}
+
+/// How long a session lives if it is not renewed. It ends a safety margin before the cluster gives its locks away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// The end in this machine's boot time (`CLOCK_BOOTTIME`), which keeps counting during suspend.
+    pub ends: Duration,
+    /// The length of a freshly renewed lease.
+    pub whole: Duration,
+}
+
+impl Lease {
+    /// Returns the time until the lease ends.
+    #[must_use]
+    pub fn left(&self) -> Duration {
+        let now = clock::boot_time(clock::now());
+        self.ends.saturating_sub(now)
+    }
+}
+
+/// State shared by the driver, its streams and the session's handles.
+pub(crate) struct Shared {
+    /// The endpoints that the client was given.
+    pub(crate) servers: String,
+    pub(crate) counters: AtomicCounters,
+    /// Commands that the driver has not run yet.
+    queued: AtomicUsize,
+    /// Operations sent and not yet answered.
+    in_flight: AtomicUsize,
+    next_lock: AtomicU64,
+    next_holder: AtomicU64,
+    next_owner: AtomicU64,
+    next_ticket: AtomicU64,
+    /// The lease's end by the session's clock, in microseconds.
+    lease_ends: AtomicU64,
+    /// The usable length of a lease, in microseconds.
+    lease_held: AtomicU64,
+    lost: OnceLock<SessionLost>,
+    ended: watch::Sender<bool>,
+    glocks: Mutex<Vec<Weak<dyn GlockListener>>>,
+    asts: Mutex<Vec<Weak<AstQueue>>>,
+    tasks: Mutex<BTreeMap<Owner, Name>>,
+    /// Why a server last denied a lockspace.
+    pub(crate) denial: watch::Sender<Option<String>>,
+    pub(crate) replays: Replays,
+    pub(crate) traces: Traces,
+}
+
+impl Session {
+    pub(crate) fn new(servers: String) -> (Self, Mailbox) {
+        let (commands, mailbox) = Mailbox::new();
+        let shared = Arc::new(Shared {
+            servers,
+            counters: AtomicCounters::default(),
+            queued: AtomicUsize::new(0),
+            in_flight: AtomicUsize::new(0),
+            next_lock: AtomicU64::new(1),
+            next_holder: AtomicU64::new(1),
+            next_owner: AtomicU64::new(1),
+            next_ticket: AtomicU64::new(1),
+            lease_ends: AtomicU64::new(u64::MAX),
+            lease_held: AtomicU64::new(u64::MAX),
+            lost: OnceLock::new(),
+            ended: watch::channel(false).0,
+            glocks: Mutex::default(),
+            asts: Mutex::default(),
+            tasks: Mutex::default(),
+            denial: watch::Sender::default(),
+            replays: Replays::default(),
+            traces: Traces::default(),
+        });
+        (Self { shared, commands }, mailbox)
+    }
+
+    /// Queues a command regardless of the limits. Callers check [`Self::room`] first, unless the command releases
+    /// something. If the session is lost, the command fails.
+    pub(crate) fn send(&self, command: Command) {
+        self.send_for(command, traces::current());
+    }
+
+    /// Like [`Self::send`], with an explicit trace context.
+    pub(crate) fn send_for(&self, command: Command, trace: Option<TraceContext>) {
+        self.shared.queued.fetch_add(1, Ordering::Relaxed);
+        if let Command::Submit { request, .. } = &command {
+            self.shared.submitted(1);
+            if let Request::Lock(kind) = request
+                && let Some(trace) = trace
+            {
+                self.shared.traces.asked(kind, trace);
+            }
+        }
+        // If the driver has stopped, fail the command here: the driver never saw it.
+        if let Err(command) = self.commands.send(command) {
+            command.lost();
+        }
+    }
+
+    /// Checks that the session lives and has room for a new request.
+    pub(crate) fn room(&self) -> Result<(), NoRoom> {
+        self.room_at(clock::now())
+    }
+
+    /// Like [`Self::room`], for a caller that has just read the clock.
+    pub(crate) fn room_at(&self, now: Tick) -> Result<(), NoRoom> {
+        self.room_unless(self.shared.lost_at(now))
+    }
+
+    /// Skips the clock, for a caller that is notified of the session's end anyway. This is safe because the driver
+    /// checks the lease before it sends.
+    pub(crate) fn room_without_clock(&self) -> Result<(), NoRoom> {
+        self.room_unless(self.shared.lost.get())
+    }
+
+    fn room_unless(&self, lost: Option<&SessionLost>) -> Result<(), NoRoom> {
+        if let Some(lost) = lost {
+            return Err(NoRoom::Lost(lost.clone()));
+        }
+        if self.shared.queued.load(Ordering::Relaxed) >= OPERATIONS_QUEUED_MAX {
+            return Err(NoRoom::QueueFull);
+        }
+        if self.shared.in_flight.load(Ordering::Relaxed) >= OPERATIONS_IN_FLIGHT_MAX {
+            return Err(NoRoom::InFlight);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn new_lock(&self) -> LockId {
+        LockId(self.shared.next_lock.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Reserves `count` holder ids and returns the first.
+    pub(crate) fn new_holders(&self, count: u64) -> u64 {
+        self.shared.next_holder.fetch_add(count, Ordering::Relaxed)
+    }
+
+    pub(crate) fn new_owner(&self) -> Owner {
+        Owner(self.shared.next_owner.fetch_add(1, Ordering::Relaxed))
+    }
+
+    pub(crate) fn new_ticket(&self) -> Ticket {
+        Ticket(self.shared.next_ticket.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Runs a bulk operation and returns how many locks it removed.
+    pub(crate) async fn purge(&self, kind: EverywhereKind) -> Result<u32, LockError> {
+        self.call(Request::Bulk(kind), ReplyTo::Purged).await
+    }
+
+    /// Submits a request and waits for its outcome.
+    pub(crate) async fn call<T>(
+        &self,
+        request: Request,
+        reply_to: fn(oneshot::Sender<Result<T, LockError>>) -> ReplyTo,
+    ) -> Result<T, LockError> {
+        self.room()?;
+        let (sender, outcome) = oneshot::channel();
+        let reply_to = reply_to(sender);
+        self.send(Command::Submit { request, reply_to });
+        outcome.await.map_err(|_| self.shared.lost_error())?
+    }
+
+    /// Waits for the driver's end.
+    pub(crate) async fn ended(&self) {
+        // This cannot fail: `shared` owns the sender.
+        let _ = self.shared.ended.subscribe().wait_for(|&ended| ended).await;
+    }
+}
+
+impl Shared {
+    pub(crate) fn taken(&self, commands: usize) {
+        self.queued.fetch_sub(commands, Ordering::Relaxed);
+    }
+
+    pub(crate) fn submitted(&self, operations: usize) {
+        self.in_flight.fetch_add(operations, Ordering::Relaxed);
+    }
+
+    pub(crate) fn answered(&self, operations: usize) {
+        self.in_flight.fetch_sub(operations, Ordering::Relaxed);
+    }
+
+    /// Publishes a renewal. The driver must then check whether another task has already seen the old lease expire.
+    pub(crate) fn publish_lease(&self, ends: Option<Tick>, held_us: Option<u64>) {
+        if let (Some(ends), Some(held_us)) = (ends, held_us) {
+            self.lease_held.store(held_us, Ordering::Relaxed);
+            self.lease_ends.store(ends.0, Ordering::Release);
+        }
+    }
+
+    /// Returns the lease, or why the session has ended.
+    pub(crate) fn lease(&self) -> Result<Lease, SessionLost> {
+        self.alive()?;
+        // Reading the end first ensures that the length belongs to that lease or a later one.
+        let ends = clock::boot_time(Tick(self.lease_ends.load(Ordering::Acquire)));
+        let whole = Duration::from_micros(self.lease_held.load(Ordering::Relaxed));
+        Ok(Lease { ends, whole })
+    }
+
+    /// Fails if the session has ended.
+    pub(crate) fn alive(&self) -> Result<(), SessionLost> {
+        self.lost().map_or(Ok(()), |lost| Err(lost.clone()))
+    }
+
+    /// Returns why the session has ended, if it has. Reads the clock: after the process was stopped, the caller may run
+    /// before the driver does, while other sessions already hold the locks.
+    pub(crate) fn lost(&self) -> Option<&SessionLost> {
+        self.lost_at(clock::now())
+    }
+
+    pub(crate) fn lost_at(&self, now: Tick) -> Option<&SessionLost> {
+        if self.lost.get().is_none() && now.0 >= self.lease_ends.load(Ordering::Acquire) {
+            self.mark_lost(Loss::Lease.to_string());
+        }
+        self.lost.get()
+    }
+
+    fn mark_lost(&self, why: String) {
+        let servers = self.servers.clone();
+        // The first reason is the true one.
+        let _ = self.lost.set(SessionLost { servers, why });
+    }
+
+    /// Returns the error for a request that will never be answered.
+    pub(crate) fn lost_error(&self) -> SessionLost {
+        let unknown = || SessionLost {
+            servers: self.servers.clone(),
+            why: "its driver has stopped".to_owned(),
+        };
+        self.lost().cloned().unwrap_or_else(unknown)
+    }
+
+    /// Returns the error for a lock that is gone, with its session or alone.
+    pub(crate) fn gone(&self) -> LockError {
+        let lost = self.lost().cloned();
+        lost.map_or(LockError::Gone, LockError::SessionLost)
+    }
+
+    /// Marks the session as lost, then notifies glock tables and event queues. Those that register later see the mark.
+    pub(crate) fn lose(&self, why: String) {
+        self.mark_lost(why);
+        for glocks in self.glocks() {
+            glocks.session_lost();
+        }
+        self.replays.end();
+        for queue in locked(&self.asts).drain(..) {
+            queue.upgrade().inspect(|queue| queue.end());
+        }
+    }
+
+    pub(crate) fn end(&self) {
+        self.ended.send_replace(true);
+    }
+
+    /// Announces the session's end if the driver hangs, for example in a hook that blocks.
+    pub(crate) async fn watch_driver(self: Arc<Self>) {
+        let overdue = async {
+            while let Ok(lease) = self.lease() {
+                sleep(lease.left()).await;
+            }
+            // A healthy driver may still be sending its goodbye.
+            sleep(CLOSE_MAX).await;
+        };
+        let mut ended = self.ended.subscribe();
+        tokio::select! {
+            biased;
+            _ = ended.wait_for(|&ended| ended) => {}
+            () = overdue => {
+                self.end();
+                self.lose(Loss::Lease.to_string());
+            }
+        }
+    }
+
+    /// Returns the session's glock tables.
+    pub(crate) fn glocks(&self) -> Vec<Arc<dyn GlockListener>> {
+        let mut registered = locked(&self.glocks);
+        registered.retain(|glocks| glocks.strong_count() > 0);
+        registered.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(crate) fn register(&self, glocks: Arc<dyn GlockListener>) {
+        let mut registered = locked(&self.glocks);
+        registered.retain(|glocks| glocks.strong_count() > 0);
+        registered.push(Arc::downgrade(&glocks));
+        drop(registered);
+        if self.lost.get().is_some() {
+            glocks.session_lost();
+        }
+    }
+
+    pub(crate) fn register_asts(&self, queue: &Arc<AstQueue>) {
+        let mut registered = locked(&self.asts);
+        registered.retain(|queue| queue.strong_count() > 0);
+        registered.push(Arc::downgrade(queue));
+        drop(registered);
+        if self.lost.get().is_some() {
+            queue.end();
+        }
+    }
+
+    /// Locks the names of the tasks that belong to no glock table.
+    pub(crate) fn tasks(&self) -> MutexGuard<'_, BTreeMap<Owner, Name>> {
+        locked(&self.tasks)
+    }
+}
+
+/// Ignores poisoning: no panic can leave one of these lists half changed.
+fn locked<T>(list: &Mutex<T>) -> MutexGuard<'_, T> {
+    list.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Message counts since the session began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// Lock operations sent: requests, conversions, unlocks, cancels.
+    pub operations_sent: u64,
+    /// Blocking callbacks received.
+    pub callbacks_received: u64,
+    /// Frames sent, each with any number of operations.
+    pub frames_sent: u64,
+    /// Frames received.
+    pub frames_received: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct AtomicCounters {
+    pub(crate) operations_sent: AtomicU64,
+    pub(crate) callbacks_received: AtomicU64,
+    pub(crate) frames_sent: AtomicU64,
+    pub(crate) frames_received: AtomicU64,
+}
+
+impl AtomicCounters {
+    pub(crate) fn add(counter: &AtomicU64, count: usize) {
+        counter.fetch_add(count as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn read(&self) -> Counters {
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        Counters {
+            operations_sent: read(&self.operations_sent),
+            callbacks_received: read(&self.callbacks_received),
+            frames_sent: read(&self.frames_sent),
+            frames_received: read(&self.frames_received),
+        }
+    }
+}
+
+/// The cluster's order to replay the journal of a dead, fenced session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplayOrder {
+    /// The dead session's id.
+    pub dead: SessionId,
+    /// The dead session's name.
+    pub name: String,
+}
+
+/// Replay orders that the program has not taken yet.
+#[derive(Debug, Default)]
+pub(crate) struct Replays {
+    /// As many as there are dead sessions, at most.
+    waiting: Mutex<BTreeMap<LockspaceId, VecDeque<ReplayOrder>>>,
+    changed: Notify,
+}
+
+impl Replays {
+    pub(crate) fn put(&self, order: cluster::ReplayOrder) {
+        let (dead, name) = (order.dead, order.name.into());
+        let mut waiting = locked(&self.waiting);
+        let of_lockspace = waiting.entry(order.lockspace).or_default();
+        of_lockspace.push_back(ReplayOrder { dead, name });
+        drop(waiting);
+        self.changed.notify_waiters();
+    }
+
+    fn take(&self, lockspace: LockspaceId) -> Option<ReplayOrder> {
+        let mut waiting = locked(&self.waiting);
+        waiting.get_mut(&lockspace)?.pop_front()
+    }
+
+    /// Wakes all waiters so that they see the session's end.
+    pub(crate) fn end(&self) {
+        self.changed.notify_waiters();
+    }
+
+    pub(crate) async fn next(
+        &self,
+        lockspace: LockspaceId,
+        shared: &Shared,
+    ) -> Result<ReplayOrder, SessionLost> {
+        loop {
+            // Register before checking, so that no wakeup is missed.
+            let mut changed = std::pin::pin!(self.changed.notified());
+            changed.as_mut().enable();
+            shared.alive()?;
+            if let Some(order) = self.take(lockspace) {
+                return Ok(order);
+            }
+            changed.await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ask(session: &Session) {
+        session.send(Command::cancel(LockId(1)));
+    }
+
+    #[test]
+    fn a_lease_that_ran_out_is_found_by_whoever_asks_first() {
+        let (session, _commands) = Session::new("a:1,b:2".into());
+        let now = clock::now();
+        let publish_lease = |ends| session.shared.publish_lease(ends, Some(5_000_000));
+        publish_lease(Some(now.plus(1_000_000_000)));
+        assert!(session.room().is_ok());
+        publish_lease(None);
+        assert!(session.room().is_ok());
+        let lease = session.shared.lease().unwrap();
+        assert_eq!(lease.whole, Duration::from_secs(5));
+        assert!(lease.left() <= Duration::from_secs(1000));
+        publish_lease(Some(now));
+        assert!(session.shared.lease().is_err());
+        let error = session.room().map_err(LockError::from).unwrap_err();
+        assert!(error.to_string().contains("a:1,b:2"), "{error}");
+        assert!(error.to_string().contains("lease"), "{error}");
+        // It does not come back.
+        publish_lease(Some(now.plus(1_000_000_000)));
+        assert!(session.room().is_err());
+    }
+
+    #[test]
+    fn what_queues_and_what_is_in_flight_has_a_limit() {
+        let (session, _commands) = Session::new("nowhere".into());
+        for _ in 0..OPERATIONS_QUEUED_MAX {
+            assert!(session.room().is_ok());
+            ask(&session);
+        }
+        assert!(matches!(session.room(), Err(NoRoom::QueueFull)));
+        session.shared.taken(OPERATIONS_QUEUED_MAX);
+        for _ in OPERATIONS_QUEUED_MAX..OPERATIONS_IN_FLIGHT_MAX {
+            assert!(session.room().is_ok());
+            ask(&session);
+            session.shared.taken(1);
+        }
+        let error = session.room().map_err(LockError::from).unwrap_err();
+        assert_eq!(error, LockError::InFlight);
+        assert!(error.to_string().contains("65536"), "{error}");
+        session.shared.answered(1);
+        assert!(session.room().is_ok());
+    }
+}

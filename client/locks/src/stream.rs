@@ -1,0 +1,215 @@
+//! The stream to one server.
+//!
+//! Messages that queue while the transport is busy share the next frame; none is delayed to fill a frame. `reports.rs`
+//! answers the server's queries.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use dlm_core::link::{FromServer, Hello, ToServer};
+use glock_core::session::StreamId;
+use glockwork_proto::FRAME_BYTES_MAX;
+use glockwork_proto::frames::link_client::LinkClient;
+use glockwork_proto::link::{FromServerFrame, ToServerFrame};
+use glockwork_proto::outbox::{Outbox, OutboxStream, Queue};
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+use tokio_stream::StreamExt;
+use tonic::transport::Channel;
+
+use crate::error::{ConnectError, denial, rpc_failure};
+use crate::limits::GLOCKS_QUERIES_MAX;
+use crate::mailbox::{StreamEvent, TaskSender};
+use crate::reports::{self, Query};
+use crate::session::{AtomicCounters, Shared};
+
+/// A longer batch is flushed early, so that the transport can start on it.
+const BATCH_MAX: usize = 64;
+
+/// The driver's end of a stream. Dropping it closes the stream and discards unsent messages.
+pub(crate) struct Stream {
+    outbox: Arc<Outbox<Outgoing>>,
+    reader: AbortHandle,
+    /// Messages that are not in the outbox yet.
+    batch: VecDeque<ToServer>,
+}
+
+#[derive(Default)]
+struct Outgoing {
+    messages: VecDeque<ToServer>,
+    /// Answers to the server's queries, a frame each.
+    reports: VecDeque<ToServerFrame>,
+}
+
+impl Queue for Outgoing {
+    type Item = ToServerFrame;
+
+    fn take(&mut self) -> Option<ToServerFrame> {
+        let mut frame = ToServerFrame::of_queue(&mut self.messages);
+        let Some(report) = self.reports.pop_front() else {
+            return (!frame.messages.is_empty()).then_some(frame);
+        };
+        (frame.holders, frame.glocks) = (report.holders, report.glocks);
+        Some(frame)
+    }
+}
+
+impl Stream {
+    /// Starts opening a stream. A failure arrives as [`StreamEvent::Closed`].
+    pub(crate) fn open(
+        stream: StreamId,
+        channel: Result<Channel, ConnectError>,
+        hello: Hello,
+        shared: Arc<Shared>,
+        sender: TaskSender,
+    ) -> Self {
+        let outgoing = Outgoing {
+            messages: [ToServer::Hello(Box::new(hello))].into(),
+            ..Outgoing::default()
+        };
+        let (outbox, frames) = Outbox::new(outgoing);
+        let reader = Reader {
+            outbox: Arc::clone(&outbox),
+            shared,
+            stream,
+            sender,
+        };
+        let reader = tokio::spawn(reader.run(channel, frames)).abort_handle();
+        let batch = VecDeque::new();
+        Self {
+            outbox,
+            reader,
+            batch,
+        }
+    }
+
+    /// Adds a message to the batch for the next [`Self::flush`]. The session machine limits their number.
+    pub(crate) fn send(&mut self, message: ToServer) {
+        self.batch.push_back(message);
+        if self.batch.len() >= BATCH_MAX {
+            self.flush();
+        }
+    }
+
+    /// Hands the batch to the transport. If the stream has ended, its reader reports that.
+    pub(crate) fn flush(&mut self) {
+        if self.batch.is_empty() {
+            return;
+        }
+        let batch = &mut self.batch;
+        self.outbox.put(|outgoing| {
+            if outgoing.messages.is_empty() {
+                std::mem::swap(&mut outgoing.messages, batch);
+            } else {
+                outgoing.messages.append(batch);
+            }
+        });
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        self.outbox.put(|outgoing| *outgoing = Outgoing::default());
+        self.outbox.end();
+        self.reader.abort();
+    }
+}
+
+/// The state of the task that opens a stream and reads it.
+struct Reader {
+    outbox: Arc<Outbox<Outgoing>>,
+    shared: Arc<Shared>,
+    stream: StreamId,
+    sender: TaskSender,
+}
+
+impl Reader {
+    async fn run(self, channel: Result<Channel, ConnectError>, frames: OutboxStream<Outgoing>) {
+        let ended = match channel {
+            Ok(channel) => self.read(channel, frames).await,
+            Err(error) => Err(error.to_string()),
+        };
+        let why = ended.err();
+        let why = why.as_deref().unwrap_or("the server ended it");
+        tracing::debug!(target: "dlm_client::stream", stream = self.stream.0, why, "a stream has ended");
+        let stream = self.stream;
+        // This fails only if the session is over.
+        self.sender
+            .stream_event(StreamEvent::Closed { stream })
+            .await;
+    }
+
+    async fn read(&self, channel: Channel, frames: OutboxStream<Outgoing>) -> Result<(), String> {
+        let shared = Arc::clone(&self.shared);
+        let sender = self.sender.clone();
+        let frames = frames.map(move |next| {
+            // A task of the transport runs this. If it panics, it drops `sender`, which ends the session.
+            let _sender = &sender;
+            frame(&shared, next)
+        });
+        let mut client = LinkClient::new(channel).max_decoding_message_size(FRAME_BYTES_MAX);
+        let answer = client.stream(frames).await;
+        if let Some(why) = answer.as_ref().err().and_then(denial) {
+            self.sender.stream_event(StreamEvent::Denied(why)).await;
+        }
+        let mut inbound = answer.map_err(|status| rpc_failure(&status))?.into_inner();
+        let failed = |status| rpc_failure(&status);
+        let mut reporter = None;
+        while let Some(frame) = inbound.message().await.map_err(failed)? {
+            let Some(messages) = self.receive(frame, &mut reporter) else {
+                continue;
+            };
+            let stream = self.stream;
+            if !self
+                .sender
+                .stream_event(StreamEvent::Frame { stream, messages })
+                .await
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes a frame's queries to the reporter and returns its messages, if it has any.
+    fn receive(
+        &self,
+        frame: FromServerFrame,
+        reporter: &mut Option<mpsc::Sender<Query>>,
+    ) -> Option<Vec<FromServer>> {
+        AtomicCounters::add(&self.shared.counters.frames_received, 1);
+        if frame.holders_query.is_some() || frame.glocks_query.is_some() {
+            let reporter = reporter.get_or_insert_with(|| self.reporter());
+            let holders = frame.holders_query.map(Query::Holders);
+            for query in holders
+                .into_iter()
+                .chain(frame.glocks_query.map(Query::Glocks))
+            {
+                // If so many wait, the server would give up before the answer.
+                let _ = reporter.try_send(query);
+            }
+        }
+        (!frame.messages.is_empty()).then_some(frame.messages)
+    }
+
+    #[cold]
+    fn reporter(&self) -> mpsc::Sender<Query> {
+        let outbox = Arc::clone(&self.outbox);
+        reports::start(
+            Arc::clone(&self.shared),
+            self.sender.clone(),
+            move |report| {
+                outbox.put(|outgoing| {
+                    outgoing.reports.truncate(2 * GLOCKS_QUERIES_MAX - 1);
+                    outgoing.reports.push_back(report);
+                });
+            },
+        )
+    }
+}
+
+fn frame(shared: &Shared, mut frame: ToServerFrame) -> ToServerFrame {
+    frame.traces = shared.traces.of(&frame.messages);
+    AtomicCounters::add(&shared.counters.frames_sent, 1);
+    frame
+}

@@ -1,0 +1,184 @@
+//! Carries trace contexts from requests to the frames that send them.
+//!
+//! If a lock is requested inside a sampled OpenTelemetry span, the server's span of the grant becomes its child.
+//! Without such a span, the cost is a look at the current span and at one counter.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use dlm_core::link::{OperationKind, ToServer};
+use dlm_core::{LockId, OpId};
+use glockwork_proto::trace::TraceContext;
+
+use crate::limits::TRACES_MAX;
+
+/// Returns the context of the current span if it is sampled.
+#[cfg(feature = "opentelemetry")]
+pub(crate) fn current() -> Option<TraceContext> {
+    use opentelemetry::trace::TraceContextExt;
+    use tracing_opentelemetry::OpenTelemetrySpanExt;
+
+    let span = tracing::Span::current();
+    if span.is_none() {
+        return None;
+    }
+    let context = span.context();
+    let span = context.span();
+    let span = span.span_context();
+    if !span.is_sampled() {
+        return None;
+    }
+    let trace = u128::from_be_bytes(span.trace_id().to_bytes());
+    TraceContext::new(trace, u64::from_be_bytes(span.span_id().to_bytes()))
+}
+
+#[cfg(not(feature = "opentelemetry"))]
+pub(crate) const fn current() -> Option<TraceContext> {
+    None
+}
+
+/// The trace contexts of operations in progress.
+#[derive(Debug, Default)]
+pub(crate) struct Traces {
+    /// The number of entries in `all`, readable without the mutex.
+    count: AtomicUsize,
+    all: Mutex<All>,
+}
+
+#[derive(Debug, Default)]
+struct All {
+    /// For operations that the driver has not taken yet. A lock has one at a time.
+    asked: BTreeMap<LockId, TraceContext>,
+    /// For submitted operations without an answer.
+    begun: BTreeMap<OpId, TraceContext>,
+}
+
+impl Traces {
+    /// Records the context of a request or conversion. Beyond [`TRACES_MAX`], drops the oldest.
+    pub(crate) fn asked(&self, kind: &OperationKind, trace: TraceContext) {
+        let is_lasting = matches!(
+            kind,
+            OperationKind::Request { .. } | OperationKind::Convert { .. }
+        );
+        if is_lasting {
+            let mut all = self.all();
+            all.asked.insert(kind.lock(), trace);
+            if all.asked.len() > TRACES_MAX {
+                all.asked.pop_first();
+            }
+            self.recount(&all);
+        }
+    }
+
+    /// Moves a lock's context to the id that its operation is about to get.
+    pub(crate) fn begins(&self, lock: LockId, op: OpId) {
+        if self.are_none() {
+            return;
+        }
+        let mut all = self.all();
+        if let Some(trace) = all.asked.remove(&lock) {
+            all.begun.insert(op, trace);
+            if all.begun.len() > TRACES_MAX {
+                all.begun.pop_first();
+            }
+        }
+        self.recount(&all);
+    }
+
+    /// Forgets the context of an operation that was answered or never sent.
+    pub(crate) fn ends(&self, op: OpId) {
+        if self.are_none() {
+            return;
+        }
+        let mut all = self.all();
+        all.begun.remove(&op);
+        self.recount(&all);
+    }
+
+    /// Returns the contexts to send with these messages.
+    pub(crate) fn of(&self, messages: &[ToServer]) -> Vec<(OpId, TraceContext)> {
+        if self.are_none() {
+            return Vec::new();
+        }
+        let all = self.all();
+        let ops = messages.iter().filter_map(ToServer::op);
+        ops.filter_map(|op| Some((op, *all.begun.get(&op)?)))
+            .collect()
+    }
+
+    fn are_none(&self) -> bool {
+        // The command queue orders the requester's store before the driver's load.
+        self.count.load(Ordering::Relaxed) == 0
+    }
+
+    fn recount(&self, all: &All) {
+        let count = all.asked.len() + all.begun.len();
+        self.count.store(count, Ordering::Relaxed);
+    }
+
+    fn all(&self) -> MutexGuard<'_, All> {
+        // No panic can leave the map half changed.
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dlm_core::{Epoch, Mode, Owner, RequestFlags, SlotId};
+
+    use super::*;
+
+    fn convert(lock: u64) -> OperationKind {
+        OperationKind::Convert {
+            lock: LockId(lock),
+            mode: Mode::Ex,
+            flags: RequestFlags::empty(),
+            owner: Owner(0),
+            value: None,
+        }
+    }
+
+    fn sent(op: u64) -> ToServer {
+        ToServer::Operation {
+            number: op,
+            op: OpId(op),
+            slot: SlotId::new(0).expect("a slot"),
+            epoch: Epoch(1),
+            kind: convert(op),
+        }
+    }
+
+    #[test]
+    fn a_trace_goes_with_its_operation_until_that_is_answered() {
+        let traces = Traces::default();
+        let trace = TraceContext::new(7, 9).expect("a trace");
+        assert!(traces.are_none());
+        traces.asked(&convert(1), trace);
+        traces.asked(&OperationKind::Cancel { lock: LockId(2) }, trace);
+        traces.begins(LockId(1), OpId(5));
+        traces.begins(LockId(2), OpId(6));
+        let messages = [sent(4), sent(5), sent(6)];
+        assert_eq!(traces.of(&messages), [(OpId(5), trace)]);
+        assert_eq!(traces.of(&messages), [(OpId(5), trace)], "it is sent again");
+        traces.ends(OpId(5));
+        assert!(traces.are_none());
+    }
+
+    #[test]
+    fn there_are_so_many_at_most() {
+        let traces = Traces::default();
+        let trace = TraceContext::new(7, 9).expect("a trace");
+        for lock in 0..=TRACES_MAX as u64 {
+            traces.asked(&convert(lock), trace);
+            traces.begins(LockId(lock), OpId(lock));
+        }
+        assert_eq!(traces.all().begun.len(), TRACES_MAX);
+        assert_eq!(traces.of(&[sent(0)]), []);
+    }
+
+    #[test]
+    fn nobody_who_records_nothing_pays() {
+        assert_eq!(current(), None);
+    }
+}

@@ -1,0 +1,178 @@
+//! `dlm bench`: runs [`glockwork_bench`] and prints its result.
+
+use std::fmt;
+use std::process::ExitCode;
+
+use dlm_locks::{ConnectOptions, Lockspace, Servers};
+use glockwork_bench::{BenchArguments, BenchError, Document, Row, Scenario, measure, serve_echo};
+
+use crate::error::CommandError;
+use crate::signals::until_interrupted;
+use crate::table::Table;
+use crate::{joined, output};
+
+pub(crate) async fn run(
+    servers: &Servers,
+    arguments: &BenchArguments,
+) -> Result<ExitCode, CommandError> {
+    if arguments.echo {
+        serve_echo().await.map_err(BenchError::Io)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    // A signal drops this future, which kills the servers that the benchmark has started.
+    let ended = until_interrupted(async {
+        let document = measure(servers, arguments, open).await?;
+        let text = if arguments.json {
+            output::json(&document)
+        } else {
+            Tables(&document).to_string()
+        };
+        output::write(None, &text)
+    })
+    .await;
+    if arguments.start.is_none() {
+        joined::leave().await;
+    }
+    ended
+}
+
+async fn open(options: ConnectOptions, lockspace: &str) -> Result<Lockspace, CommandError> {
+    joined::open(&joined::join(options).await?, lockspace).await
+}
+
+/// The legend below the table.
+const MEANINGS: [(Scenario, &str); 3] = [
+    (
+        Scenario::Seq,
+        "one client; lock and unlock are both waited for, two round trips",
+    ),
+    (
+        Scenario::Conc,
+        "all clients, as programs do it: the unlock is not waited for and travels with the next lock",
+    ),
+    (
+        Scenario::Waited,
+        "all clients; lock and unlock are both waited for, two round trips",
+    ),
+];
+
+/// The result as text.
+struct Tables<'a>(&'a Document);
+
+impl fmt::Display for Tables<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let servers = match self.0.servers_started {
+            Some(1) => "one server of its own".to_owned(),
+            Some(count) => format!("{count} servers of its own"),
+            None => "the servers that were there".to_owned(),
+        };
+        writeln!(
+            f,
+            "{} clients, {servers}, {} processors",
+            self.0.clients, self.0.processors
+        )?;
+        if !self.0.scenarios.is_empty() {
+            write!(f, "\n{}", self.table())?;
+            self.meanings(f)?;
+        }
+        if !self.0.memory.is_empty() {
+            let mut table = Table::new(&[">MEMORY", "<MiB FOR 100,000 HELD LOCKS"]);
+            for one in &self.0.memory {
+                table.row([one.service.to_string(), format!("{:.1}", one.mib)]);
+            }
+            writeln!(
+                f,
+                "\n{table}\nof all servers together; of Java, only what it needs"
+            )?;
+        }
+        if !self.0.failover.is_empty() {
+            let mut table = Table::new(&[">FAILOVER", "<LONGEST WAIT ms"]);
+            for one in &self.0.failover {
+                table.row([one.service.to_string(), format!("{:.0}", one.longest_ms)]);
+            }
+            let meaning = "the server that leads is killed; how long a client gets no lock at most";
+            writeln!(f, "\n{table}\n{meaning}")?;
+        }
+        Ok(())
+    }
+}
+
+impl Tables<'_> {
+    fn table(&self) -> Table {
+        let mut table = Table::new(&[
+            ">SCENARIO",
+            ">SERVICE",
+            "<LEAST/S",
+            "<MEDIAN/S",
+            "<MOST/S",
+            "<OF ECHO",
+            "<P50 us",
+            "<P99 us",
+            "<CPU s/10,000",
+            "<SERVERS'",
+            "<MOST/LEAST",
+        ]);
+        let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".into());
+        for row in &self.0.scenarios {
+            let [least, median, most] = row.per_second.map(|rate| format!("{rate:.0}"));
+            let cpu = row.cpu_client + row.cpu_servers.unwrap_or_default();
+            table.row([
+                row.scenario.name(),
+                row.service.to_string(),
+                least,
+                median,
+                most,
+                or_none(row.of_echo.map(|share| format!("{share:.2}"))),
+                or_none(row.p50_us.map(|us| us.to_string())),
+                or_none(row.p99_us.map(|us| us.to_string())),
+                format!("{cpu:.3}"),
+                or_none(row.cpu_servers.map(|seconds| format!("{seconds:.3}"))),
+                or_none(row.unfairness.map(|ratio| format!("{ratio:.2}"))),
+            ]);
+        }
+        table
+    }
+
+    /// Tabulates the latency of one operation in echo round trips.
+    fn round_trips(&self) -> Table {
+        let mut table = Table::new(&[">SEQ", "<gRPC ROUND TRIPS PER OPERATION"]);
+        for row in self.of(Scenario::Seq) {
+            if let Some(taken) = row.round_trips {
+                table.row([row.service.to_string(), format!("{taken:.2}")]);
+            }
+        }
+        table
+    }
+
+    fn of(&self, scenario: Scenario) -> impl Iterator<Item = &Row> {
+        let rows = self.0.scenarios.iter();
+        rows.filter(move |row| row.scenario == scenario)
+    }
+
+    fn meanings(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f)?;
+        for (scenario, meaning) in MEANINGS {
+            if self.of(scenario).next().is_some() {
+                writeln!(f, "{}: {meaning}", scenario.name())?;
+            }
+        }
+        if self.0.scenarios.iter().any(|row| row.of_echo.is_some()) {
+            let echo = "as many clients of the gRPC echo, always with two round trips for a pair";
+            writeln!(f, "of echo: the share of what {echo}, do beside it")?;
+        }
+        if self.of(Scenario::Seq).any(|row| row.round_trips.is_some()) {
+            write!(f, "\n{}", self.round_trips())?;
+        }
+        let (one, all) = (Scenario::Cached, Scenario::Threads);
+        if let (Some(one), Some(all)) = (self.of(one).next(), self.of(all).next()) {
+            // If the machine has no spare processors, only the second ratio shows contention between the threads.
+            let (threads, more) = (self.0.threads, all.per_second[1] / one.per_second[1]);
+            let dearer = all.cpu_client / one.cpu_client;
+            writeln!(
+                f,
+                "\nthreads: {threads} do {more:.2} times what one does, for {dearer:.2} times the processor time each"
+            )?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,54 @@
+//! Tracks this process's sessions, so that it can close them cleanly however its work is interrupted.
+//!
+//! An abandoned session keeps its locks and queue positions until its lease expires, and is then fenced.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use dlm_locks::{Client, ConnectError, ConnectOptions, Lockspace};
+use tokio::sync::oneshot;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::timeout;
+
+use crate::error::CommandError;
+
+/// How long [`leave`] waits for a session that is still joining. Such a session has no lockspace, so it blocks no other
+/// session and is not fenced.
+const JOINING_MAX: Duration = Duration::from_millis(100);
+
+static SESSIONS: Mutex<Vec<JoinHandle<Option<Client>>>> = Mutex::new(Vec::new());
+
+/// Begins a session that lasts until [`leave`], even if this future is dropped.
+pub(crate) async fn join(options: ConnectOptions) -> Result<Client, ConnectError> {
+    let (tell, told) = oneshot::channel();
+    let joining = tokio::spawn(async move {
+        let joined = Client::connect(options).await;
+        let _ = tell.send(joined.clone());
+        joined.ok()
+    });
+    SESSIONS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .push(joining);
+    told.await.expect("connecting does not panic")
+}
+
+/// Opens a lockspace. If a right is missing, the error contains the server's message.
+pub(crate) async fn open(client: &Client, name: &str) -> Result<Lockspace, CommandError> {
+    let opened = client.lockspace(name).await;
+    opened.map_err(|error| client.denial().map_or_else(|| error.into(), Into::into))
+}
+
+/// Closes all sessions, and waits for the cluster as long as [`Client::close`] does.
+pub(crate) async fn leave() {
+    let sessions = std::mem::take(&mut *SESSIONS.lock().unwrap_or_else(PoisonError::into_inner));
+    let mut closing = JoinSet::new();
+    for joining in sessions {
+        closing.spawn(async move {
+            if let Ok(Ok(Some(client))) = timeout(JOINING_MAX, joining).await {
+                client.close().await;
+            }
+        });
+    }
+    closing.join_all().await;
+}

@@ -1,0 +1,146 @@
+//! Whoever has called `dlm lock`, as the process with the session hears them: by signals, and on a terminal through
+//! the front (`front.rs`).
+
+use std::future::pending;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::net::UnixStream;
+
+use rustix::net::sockopt::socket_peercred;
+use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process};
+use tokio::time::timeout;
+
+use super::processes::is_stopped;
+use crate::signals::{self, Signals};
+use crate::warning;
+use crate::watchdog::link::{self, Ending, Link, Order, Report};
+use crate::watchdog::watch::HEARTBEAT_INTERVAL;
+
+/// The signals that end the wait for the lock, and are passed on once the command runs.
+pub(super) const ENDING: [Signal; 7] = [
+    Signal::HUP,
+    Signal::INT,
+    Signal::QUIT,
+    Signal::USR1,
+    Signal::USR2,
+    Signal::ALARM,
+    Signal::TERM,
+];
+
+pub(super) struct Caller {
+    signals: Signals,
+    /// The process group that `dlm lock` was started in.
+    pub(super) job: Pid,
+    front: Option<Front>,
+}
+
+struct Front {
+    link: Link,
+    process: Pid,
+    /// It has stopped itself because the command was stopped.
+    suspended: bool,
+}
+
+impl Caller {
+    /// Begins to listen. The keeper's standard input is its link to the front, until this replaces it by the front's.
+    pub(super) fn listen(is_keeper: bool) -> io::Result<Self> {
+        // A watchdog that ignores CHLD never learns the command's status.
+        signals::reset_for_children(&[Signal::CHILD])?;
+        let mut caller = Self {
+            signals: Signals::listen(&[&ENDING[..], &[Signal::CONT, Signal::TSTP]].concat())?,
+            job: getpgrp(),
+            front: None,
+        };
+        if is_keeper {
+            // bash ignores them in `$(...)`, but a command gets the terminal only by being stopped for it.
+            signals::reset_for_children(&[Signal::TTIN, Signal::TTOU])?;
+            let link = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+            let (stdin, _) = link::receive_stdin(&link)?;
+            nix::unistd::dup2(stdin.as_raw_fd(), io::stdin().as_raw_fd())?;
+            let process = socket_peercred(&link)?.pid;
+            // The link tells if the front is gone already.
+            caller.job = getpgid(Some(process)).unwrap_or(caller.job);
+            caller.front = Some(Front {
+                link: Link::new(link)?,
+                process,
+                suspended: false,
+            });
+        }
+        Ok(caller)
+    }
+
+    pub(super) fn front(&self) -> Option<Pid> {
+        self.front.as_ref().map(|front| front.process)
+    }
+
+    /// Waits for something that the watchdog is to do. Nothing is lost if the future is dropped.
+    pub(super) async fn next(&mut self) -> Order {
+        loop {
+            tokio::select! {
+                signal = self.signals.next() => match signal {
+                    // Nobody would renew the session.
+                    Signal::TSTP => warning::say("without a terminal dlm lock is not suspended; it goes on"),
+                    signal => return Order::Signal(signal),
+                },
+                order = order_of(&mut self.front) => return order,
+            }
+        }
+    }
+
+    /// Waits for a signal that would end a process that does not handle it.
+    pub(super) async fn ends(&mut self) -> Signal {
+        loop {
+            if let Order::Signal(signal) = self.next().await
+                && (ENDING.contains(&signal) || signal == Signal::KILL)
+            {
+                return signal;
+            }
+        }
+    }
+
+    pub(super) fn report(&self, report: Report) {
+        if let Some(front) = &self.front {
+            front.link.send(report.message());
+        }
+    }
+
+    /// Looks for a front that is stopped while the command runs. Continues the front if somebody has continued the
+    /// command alone; returns the order to stop the command if the front got STOP, which it cannot pass on.
+    pub(super) fn keep_in_step(&self, command: Pid) -> Option<Order> {
+        let front = self.front.as_ref()?;
+        if is_stopped(command)? || !is_stopped(front.process)? {
+            return None;
+        }
+        if front.suspended {
+            let _ = kill_process(front.process, Signal::CONT);
+        }
+        (!front.suspended).then_some(Order::Signal(Signal::STOP))
+    }
+
+    /// Tells the front that it is over, and wakes it until it has heard that.
+    pub(super) async fn finish(self, ending: Option<Ending>) {
+        let Some(mut front) = self.front else { return };
+        if let Some(ending) = ending {
+            front.link.send(Report::Ended(ending).message());
+        }
+        front.link.finish().await;
+        while timeout(HEARTBEAT_INTERVAL, front.link.receive()).await != Ok(None) {
+            let _ = kill_process(front.process, Signal::CONT);
+        }
+    }
+}
+
+async fn order_of(place: &mut Option<Front>) -> Order {
+    let Some(front) = place else {
+        return pending().await;
+    };
+    while let Some(order) = front.link.receive().await.and_then(Order::parse) {
+        match order {
+            Order::Suspended(suspended) => front.suspended = suspended,
+            order => return order,
+        }
+    }
+    // What has killed the front was meant for the command.
+    *place = None;
+    Order::Signal(Signal::KILL)
+}

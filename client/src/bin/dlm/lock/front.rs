@@ -1,0 +1,275 @@
+//! `dlm lock` on a terminal: the process that represents the command in the shell's job.
+//!
+//! A shell considers a job stopped only if its own child is, and a stopped process cannot renew a session. So this
+//! process, the front, leaves the lock to a second one, the keeper, which is outside the job and never stops. The front
+//! passes the job's signals and terminal to the command, stops when the command stops, and exits as the command did.
+//! The safety of the lock does not depend on the front.
+//!
+//! A command that is the whole job has the terminal from the start. In a pipeline or script the terminal goes to the
+//! process group that was last stopped for using it, so that a pager gets its keys and a script its Ctrl-C.
+
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
+use std::{env, io};
+
+use nix::sys::signal::SigSet;
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use rustix::fs::{FileType, fstat};
+use rustix::process::{
+    Pid, Signal, getpgid, getpgrp, getpid, getsid, kill_current_process_group, kill_process,
+    kill_process_group,
+};
+use tokio::io::unix::AsyncFd;
+
+use super::caller::ENDING;
+use super::processes::{descends, is_stopped};
+use crate::error::CommandError;
+use crate::signals;
+use crate::watchdog::link::{self, Ending, Link, Order, Report};
+use crate::watchdog::terminal;
+
+/// The name under which the front starts this program to hold the lock.
+pub(crate) const KEEPER: &str = "dlm-keeper";
+
+/// This very program, even if its file has been replaced or removed.
+pub(super) const THIS_PROGRAM: &str = "/proc/self/exe";
+
+const JOB_CONTROL: [Signal; 5] = [
+    Signal::CONT,
+    Signal::TSTP,
+    Signal::TTIN,
+    Signal::TTOU,
+    Signal::WINCH,
+];
+
+struct Front {
+    keeper: Link,
+    /// The signals are blocked and not handled, so that they can still stop or end this process.
+    signals: AsyncFd<SignalFd>,
+    /// The command and its process group, once it runs.
+    command: Option<Pid>,
+    /// The command gets the terminal whenever the job does.
+    wants_terminal: bool,
+    /// The command has the terminal, so the rest of the job does not receive Ctrl-C.
+    lent: bool,
+    /// The last signal that was passed on to end the command.
+    passed: Option<Signal>,
+}
+
+/// Runs this command line again as the keeper, and represents the command until the keeper exits.
+pub(super) async fn run() -> Result<ExitCode, CommandError> {
+    let start = || -> io::Result<_> {
+        signals::reset_for_children(&[Signal::CHILD])?;
+        let (ours, theirs) = UnixStream::pair()?;
+        link::send_stdin(&ours, io::stdin().as_fd(), Order::Suspended(false))?;
+        let keeper = Command::new(THIS_PROGRAM)
+            .arg0(KEEPER)
+            .args(env::args_os().skip(1))
+            .stdin(OwnedFd::from(theirs))
+            .process_group(0)
+            .spawn()?;
+        // Block signals only after the spawn, or the command would inherit the mask.
+        Ok((keeper, Front::new(ours)?))
+    };
+    let (mut keeper, mut front) = start().map_err(CommandError::Watchdog)?;
+    let ending = front.follow().await;
+    let Front { lent, passed, .. } = front;
+    drop(front);
+    let status = keeper.wait().map_err(CommandError::Watchdog)?;
+    if let Some(Ending::Killed(signal)) = ending
+        && let Some(signal) = Signal::from_named_raw(signal)
+    {
+        end_by(signal, lent && passed != Some(signal));
+    }
+    let code = status.code().ok_or(CommandError::WatchdogDied)?;
+    Ok(Ending::Exited(code).exit_code())
+}
+
+/// Returns whether the front is the whole job: it leads the process group and does not write to a pipeline.
+pub(super) fn is_whole_job(front: Pid) -> bool {
+    let mut outputs = [fstat(io::stdout()), fstat(io::stderr())]
+        .into_iter()
+        .flatten();
+    // ksh makes its pipelines of sockets.
+    let is_pipe = |kind| matches!(kind, FileType::Fifo | FileType::Socket);
+    getpgid(Some(front)) == Ok(front)
+        && !outputs.any(|output| is_pipe(FileType::from_raw_mode(output.st_mode)))
+}
+
+impl Front {
+    fn new(keeper: UnixStream) -> io::Result<Self> {
+        let heard = set(&signals::not_ignored(
+            &[&ENDING[..], &JOB_CONTROL].concat(),
+        )?);
+        heard.thread_block()?;
+        let signals = SignalFd::with_flags(&heard, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
+        #[allow(
+            deprecated,
+            reason = "it is sound for a type that owns its descriptor, and its successor needs unsafe code"
+        )]
+        let signals = AsyncFd::new(signals)?;
+        Ok(Self {
+            keeper: Link::new(keeper)?,
+            signals,
+            command: None,
+            wants_terminal: is_whole_job(getpid()),
+            lent: false,
+            passed: None,
+        })
+    }
+
+    /// Follows the command until the keeper is done, and returns how it ended, unless the keeper failed.
+    async fn follow(&mut self) -> Option<Ending> {
+        loop {
+            tokio::select! {
+                biased;
+                Ok(mut ready) = self.signals.readable() => {
+                    ready.clear_ready();
+                    self.take_signals();
+                }
+                message = self.keeper.receive() => match Report::parse(message?).ok()? {
+                    Report::Running(command) => self.command = Some(command),
+                    Report::Stopped(signal) => {
+                        // A pending signal may continue the command.
+                        self.take_signals();
+                        self.stopped(Signal::from_named_raw(signal).unwrap_or(Signal::STOP));
+                    }
+                    Report::Ended(ending) => return Some(ending),
+                    _ => {}
+                },
+            }
+        }
+    }
+
+    /// Handles pending signals, and returns whether there were any. Linux delivers lower numbers first, so a stopped
+    /// command gets a shell's TERM or HUP before the CONT that follows it.
+    fn take_signals(&mut self) -> bool {
+        let mut any = false;
+        while let Ok(Some(arrived)) = self.signals.get_mut().read_signal() {
+            any = true;
+            if let Some(signal) = Signal::from_named_raw(arrived.ssi_signo.cast_signed()) {
+                self.signal(signal);
+            }
+        }
+        any
+    }
+
+    fn signal(&mut self, signal: Signal) {
+        match signal {
+            Signal::CONT => self.resume(),
+            // Another process of the job was stopped for using the terminal.
+            Signal::TTIN | Signal::TTOU if self.take_terminal_back() => {
+                self.wants_terminal = false;
+                let _ = kill_current_process_group(Signal::CONT);
+            }
+            Signal::TSTP | Signal::TTIN | Signal::TTOU => match self.command {
+                // The command decides whether it stops.
+                Some(command) if is_stopped(command) != Some(true) => self.pass_on(signal),
+                _ => self.suspend(signal, false),
+            },
+            Signal::WINCH => self.pass_on(signal),
+            _ => {
+                self.passed = Some(signal);
+                self.pass_on(signal);
+            }
+        }
+    }
+
+    fn pass_on(&self, signal: Signal) {
+        match self.command {
+            // It fails only if the command has just ended.
+            Some(command) => kill_process_group(command, signal).unwrap_or_default(),
+            None => self.keeper.send(Order::Signal(signal).message()),
+        }
+    }
+
+    /// Acts on the report that the command was stopped, unless it has been continued since.
+    fn stopped(&mut self, signal: Signal) {
+        if self.command.and_then(is_stopped) == Some(false) {
+            return;
+        }
+        let for_terminal = matches!(signal, Signal::TTIN | Signal::TTOU);
+        let by_key = signal == Signal::TSTP && self.borrower().is_some();
+        self.wants_terminal |= for_terminal;
+        if for_terminal && self.take_terminal_back() {
+            self.resume();
+        } else {
+            // The terminal would have sent its signal to all of the job.
+            self.suspend(signal, for_terminal || by_key);
+        }
+    }
+
+    /// Stops this process or its whole job, and returns when it is continued.
+    fn suspend(&mut self, signal: Signal, whole_job: bool) {
+        self.take_terminal_back();
+        self.keeper
+            .send(Order::Suspended(self.command.is_some()).message());
+        raise(signal, whole_job);
+        self.keeper.send(Order::Suspended(false).message());
+        if !self.take_signals() {
+            // No CONT came, so this process never stopped: the kernel does not stop a job whose shell is gone.
+            if signal == Signal::TSTP {
+                self.resume();
+            } else {
+                self.keeper.send(Order::Orphaned.message());
+            }
+        }
+    }
+
+    fn resume(&mut self) {
+        if let Some(command) = self.command.filter(|_| self.wants_terminal) {
+            terminal::hand_over(getpgrp(), command);
+        }
+        self.lent = self.borrower().is_some();
+        self.pass_on(Signal::CONT);
+    }
+
+    /// Returns the group in the foreground if it is the command's, or one that the command has started.
+    fn borrower(&self) -> Option<Pid> {
+        let command = self.command?;
+        terminal::foreground().filter(|&group| descends(group, command))
+    }
+
+    /// Takes the terminal from the command, and returns whether the job has it now.
+    fn take_terminal_back(&mut self) -> bool {
+        if let Some(borrower) = self.borrower() {
+            terminal::hand_over(borrower, getpgrp());
+        }
+        self.lent = false;
+        terminal::foreground() == Some(getpgrp())
+    }
+}
+
+/// Kills this process with the command's signal if a shell would treat that differently from an exit status: a shell
+/// leaves a loop only after a death by INT, and names the signal that ended a job. `unheard` means that the command had
+/// the terminal and the job did not get the signal.
+fn end_by(signal: Signal, unheard: bool) {
+    if getsid(None) == Ok(getpid()) {
+        return;
+    }
+    match signal {
+        Signal::INT => raise(signal, unheard),
+        Signal::HUP if unheard && terminal::foreground().is_none() => raise(signal, true),
+        Signal::HUP | Signal::TERM | Signal::KILL if getpgrp() == getpid() => raise(signal, false),
+        _ => {}
+    }
+}
+
+/// Sends a signal to this process or its whole job, and lets it take its default action here.
+fn raise(signal: Signal, whole_job: bool) {
+    // A process may always signal itself, and the set is valid.
+    let _ = if whole_job {
+        kill_current_process_group(signal)
+    } else {
+        kill_process(getpid(), signal)
+    };
+    let one = set(&[signal]);
+    let _ = one.thread_unblock().and_then(|()| one.thread_block());
+}
+
+fn set(signals: &[Signal]) -> SigSet {
+    let known = |signal: &Signal| nix::sys::signal::Signal::try_from(signal.as_raw()).ok();
+    signals.iter().filter_map(known).collect()
+}

@@ -1,0 +1,206 @@
+//! `dlm lock` as a job of an interactive bash.
+
+use std::time::Duration;
+
+use dlm_client::inspect;
+use dlm_server::embedded::Server;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::sleep;
+
+use crate::stage::{comes_to, eventually, is_alive, is_stopped, join, serve, servers};
+use crate::terminal::Terminal;
+
+const CTRL_C: &str = "\u{3}";
+const CTRL_D: &str = "\u{4}";
+const CTRL_Z: &str = "\u{1a}";
+
+/// The ways to start `$run`: alone, nested, in a pipeline, in a script.
+const JOBS: [&str; 4] = [
+    r#"$dlm lock a -- sh -c "$run""#,
+    r#"$dlm lock a -- $dlm lock b -- sh -c "$run""#,
+    r#"$dlm lock a -- sh -c "$run" | cat"#,
+    r#"sh -c '$dlm lock a -- sh -c "$run"; exit'"#,
+];
+
+struct Shell {
+    terminal: Terminal,
+    endpoint: String,
+    _server: Server,
+}
+
+impl Shell {
+    async fn start() -> Self {
+        let (_server, endpoint) = serve().await;
+        let script = r#"export run='echo "pid $$." >&2; exec sed -u s/^/read:/'
+            HISTFILE= LC_ALL=C PS1='[status $?]' exec bash --norc --noediting -ib"#;
+        let terminal = Terminal::run(&endpoint, script);
+        terminal.next("[status 0]").await;
+        Self {
+            terminal,
+            endpoint,
+            _server,
+        }
+    }
+
+    async fn answers(&mut self, keys: &str, answer: &str) {
+        self.terminal.types(keys);
+        self.terminal.next(answer).await;
+    }
+
+    /// Starts a job, and returns its command.
+    async fn runs(&mut self, job: &str) -> Pid {
+        self.answers(&format!("{job}\n"), "pid ").await;
+        Pid::from_raw(self.terminal.next(".").await.parse().unwrap()).unwrap()
+    }
+
+    async fn stops_in_background(&mut self, job: &str) -> Pid {
+        let command = self.runs(&format!("{job} &")).await;
+        self.terminal.next("Stopped").await;
+        command
+    }
+}
+
+#[tokio::test]
+async fn a_job_stops_and_goes_on_as_the_bare_command() {
+    for job in JOBS {
+        let mut shell = Shell::start().await;
+        let command = shell.stops_in_background(job).await;
+        shell.answers("fg\none\n", "read:one").await;
+        shell.answers(CTRL_Z, "[status 148]").await;
+        assert!(is_stopped(command), "{job}");
+        shell.answers("bg\n", "Stopped").await;
+        shell.answers("fg\ntwo\n", "read:two").await;
+        shell.answers(CTRL_D, "[status 0]").await;
+        comes_to(&shell.endpoint, 0, 0).await;
+    }
+}
+
+#[tokio::test]
+async fn a_stopped_job_ends_by_kill_or_hang_up() {
+    for job in JOBS {
+        for keys in [
+            Some("kill %1\n"),
+            Some("kill -9 %1\n"),
+            Some("kill -9 $$\n"),
+            None,
+        ] {
+            let mut shell = Shell::start().await;
+            let command = shell.stops_in_background(job).await;
+            match keys {
+                Some(keys) => shell.terminal.types(keys),
+                None => shell.terminal.hang_up().await,
+            }
+            eventually(&format!("{job} ends by {keys:?}"), || !is_alive(command)).await;
+            comes_to(&shell.endpoint, 0, 0).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_stopped_job_keeps_its_lock_for_longer_than_a_lease() {
+    let mut shell = Shell::start().await;
+    shell.runs(JOBS[0]).await;
+    shell.answers(CTRL_Z, "[status 148]").await;
+    sleep(Duration::from_millis(5500)).await;
+    shell
+        .answers("$dlm lock a --try -- true\n", "[status 75]")
+        .await;
+    shell.answers("fg\none\n", "read:one").await;
+    shell.answers(CTRL_D, "[status 0]").await;
+}
+
+#[tokio::test]
+async fn a_stopped_job_that_loses_its_lock_is_ended() {
+    let mut shell = Shell::start().await;
+    let command = shell.stops_in_background(JOBS[0]).await;
+    shell.answers("stty tostop\n", "stty tostop").await;
+    let servers = servers(&shell.endpoint);
+    let session = inspect::status(&servers).await.unwrap().sessions[0].session;
+    inspect::evict(&servers, session).await.unwrap();
+    shell.terminal.next("dlm: the lock was ").await;
+    shell.terminal.next("Exit 1").await;
+    assert!(!is_alive(command));
+}
+
+#[tokio::test]
+async fn stop_acts_on_job_and_command_whichever_gets_it() {
+    let mut shell = Shell::start().await;
+    shell
+        .answers(
+            "run='echo pid $$.; kill -STOP $$; exec sleep 100'\n",
+            "[status 0]",
+        )
+        .await;
+    let command = shell.stops_in_background(JOBS[0]).await;
+    kill_process(command, Signal::CONT).unwrap();
+    shell
+        .answers(
+            "until jobs -r | grep -q .; do sleep 0.1; done; kill -STOP %1\n",
+            "Stopped",
+        )
+        .await;
+    eventually("the command stops", || is_stopped(command)).await;
+    shell.answers("kill %1\n", "Terminated").await;
+}
+
+#[tokio::test]
+async fn a_job_that_is_stopped_while_it_waits_is_in_nobodys_way() {
+    let mut shell = Shell::start().await;
+    let holder = join(&shell.endpoint, "holder").await;
+    let lockspace = holder.lockspace("default").await.unwrap();
+    let _held = lockspace.lock("a", dlm_client::Mode::Ex).await.unwrap();
+    shell.terminal.types("$dlm lock a -- true\n");
+    comes_to(&shell.endpoint, 2, 1).await;
+    shell.answers(CTRL_Z, "[status 148]").await;
+    comes_to(&shell.endpoint, 2, 0).await;
+    shell.terminal.types("fg\n");
+    comes_to(&shell.endpoint, 2, 1).await;
+    shell.answers(CTRL_C, "[status 130]").await;
+    comes_to(&shell.endpoint, 1, 0).await;
+}
+
+#[tokio::test]
+async fn interrupt_ends_the_loop_around_it() {
+    let in_script = r#"bash -c 'while :; do $dlm lock a -- sh -c "$run"; done'"#;
+    for job in [JOBS[0], JOBS[1], in_script] {
+        let mut shell = Shell::start().await;
+        shell.runs(&format!("while :; do {job}; done")).await;
+        shell.answers("one\n", "read:one").await;
+        shell.answers(CTRL_C, "[status 130]").await;
+    }
+}
+
+#[tokio::test]
+async fn whoever_reads_the_terminal_gets_it() {
+    let mut shell = Shell::start().await;
+    for job in [
+        "$dlm lock a -- timeout 60 head -1",
+        "$dlm lock a -- env --ignore-signal=TTIN head -1",
+        "echo $($dlm lock a -- head -1)",
+        "$dlm lock a -- sh -c 'read x; exec yes' | sh -c 'read x; head -1 /dev/tty'\nfirst",
+    ] {
+        // The terminal shows what is typed, and then the command does.
+        shell.answers(&format!("{job}\ntyped\n"), "typed").await;
+        shell.terminal.next("typed\r\n[status 0]").await;
+    }
+}
+
+#[tokio::test]
+async fn a_job_without_a_shell_fails_to_read_the_terminal() {
+    let mut shell = Shell::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let go = directory.path().join("go");
+    let script = format!(
+        "until [ -e {} ]; do sleep 0.1; done; cat /dev/tty",
+        go.display()
+    );
+    shell
+        .answers(
+            &format!("($dlm lock a -- sh -c '{script}' &)\n"),
+            "[status 0]",
+        )
+        .await;
+    std::fs::write(go, "").unwrap();
+    shell.terminal.next("Input/output error").await;
+    comes_to(&shell.endpoint, 0, 0).await;
+}

@@ -1,0 +1,90 @@
+//! `dlm` that is ended early, or whose servers are gone: what it leaves behind, and how it exits.
+
+use std::net::TcpListener;
+
+use dlm_client::inspect;
+use rustix::process::{Signal, kill_process};
+
+use crate::stage::{Held, comes_to, dlm, pid_of, run, serve, servers, succeeds};
+
+#[tokio::test]
+async fn a_waiter_that_is_ended_has_left_when_it_exits() {
+    let (_server, endpoint) = serve().await;
+    let held = Held::start(&endpoint, &["lock", "job", "--"]).await;
+    for signal in [
+        Signal::INT,
+        Signal::TERM,
+        Signal::HUP,
+        Signal::QUIT,
+        Signal::ALARM,
+    ] {
+        let mut waiter = dlm(&endpoint, &["lock", "job", "--", "true"])
+            .spawn()
+            .unwrap();
+        comes_to(&endpoint, 2, 1).await;
+        kill_process(pid_of(&waiter), signal).unwrap();
+        assert_eq!(
+            waiter.wait().await.unwrap().code(),
+            Some(128 + signal.as_raw())
+        );
+        let status = inspect::status(&servers(&endpoint)).await.unwrap();
+        assert_eq!((status.sessions.len(), status.waiting), (1, 0));
+    }
+    held.finish().await;
+}
+
+#[tokio::test]
+async fn a_benchmark_leaves_no_session() {
+    let (_server, endpoint) = serve().await;
+    let mut bench = dlm(&endpoint, &["bench", "conc", "--clients", "3"])
+        .spawn()
+        .unwrap();
+    comes_to(&endpoint, 3, 0).await;
+    kill_process(pid_of(&bench), Signal::INT).unwrap();
+    assert_eq!(bench.wait().await.unwrap().code(), Some(130));
+    let listed = succeeds(&endpoint, &["lockspaces"]).await;
+    assert!(!listed.contains("bench0"), "{listed}");
+}
+
+#[tokio::test]
+async fn a_command_that_ends_after_the_servers_keeps_its_status() {
+    let (server, endpoint) = serve().await;
+    let mut held = Held::run(
+        &endpoint,
+        &["lock", "job", "--"],
+        "echo ready; read x; exit 7",
+    )
+    .await;
+    server.stop().await;
+    held.end_command().await;
+    let (status, said) = held.wait().await;
+    assert_eq!(status.code(), Some(7), "{said}");
+    assert!(
+        said.starts_with("dlm: warning: ") && said.lines().count() == 1,
+        "{said}"
+    );
+}
+
+#[tokio::test]
+async fn a_server_that_does_not_answer_is_75() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = silent.local_addr().unwrap().to_string();
+    for (limit, time) in [("--try", "within 2s"), ("--timeout=300ms", "within 300ms")] {
+        let output = run(&endpoint, &["lock", "job", limit, "--", "true"]).await;
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(75), "{said}");
+        assert!(said.contains(time) && said.contains(&endpoint), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn a_timeout_outlasts_the_session_that_waited() {
+    let (server, endpoint) = serve().await;
+    let _held = Held::start(&endpoint, &["lock", "job", "--"]).await;
+    let arguments = ["lock", "job", "--timeout=6s", "--", "true"];
+    let waiter = dlm(&endpoint, &arguments).spawn().unwrap();
+    comes_to(&endpoint, 2, 1).await;
+    server.stop().await;
+    let output = waiter.wait_with_output().await.unwrap();
+    assert_eq!(output.status.code(), Some(75), "{output:?}");
+}

@@ -1,0 +1,116 @@
+//! Names and variables that are empty, or not ASCII.
+
+use dlm_client::{Mode, ResourceName, names};
+
+use crate::stage::{comes_to, dlm, join, run, serve, succeeds};
+
+#[tokio::test]
+async fn an_empty_name_is_refused_and_an_empty_variable_is_not_set() {
+    let (_server, endpoint) = serve().await;
+    let output = run(&endpoint, &["lock", "", "--", "true"]).await;
+    assert_eq!(output.status.code(), Some(2));
+    assert!(output.stderr.starts_with(b"dlm: the lock's name is empty"));
+    let mut lock = dlm(
+        &endpoint,
+        &["lock", "job", "--", "printenv", "GLOCKWORK_TLS_CA"],
+    );
+    lock.envs(["CA", "CERT", "KEY"].map(|file| (format!("GLOCKWORK_TLS_{file}"), "")));
+    let output = lock.output().await.unwrap();
+    assert_eq!(output.stdout, b"\n", "{output:?}");
+}
+
+#[test]
+fn only_what_is_visible_is_shown_as_text_and_all_is_read_back() {
+    let text = ["büro", "bu\u{308}ro", "日本語", "हिन्दी", "שלום", "🔒"];
+    let escaped = [
+        (&b"\xc3\xbc\xc3"[..], r"ü\xc3"),
+        (br"\xc3", r"\x5cxc3"),
+        ("a\u{202e}b".as_bytes(), r"a\xe2\x80\xaeb"),
+        ("\u{9b}\u{a0}\u{7f}".as_bytes(), r"\xc2\x9b\xc2\xa0\x7f"),
+        ("\u{2028}\u{200b}".as_bytes(), r"\xe2\x80\xa8\xe2\x80\x8b"),
+        ("\u{3164}\u{ffff}".as_bytes(), r"\xe3\x85\xa4\xef\xbf\xbf"),
+        ("\u{308}a".as_bytes(), r"\xcc\x88a"),
+    ];
+    for (bytes, shown) in text
+        .map(|text| (text.as_bytes(), text))
+        .into_iter()
+        .chain(escaped)
+    {
+        let name = ResourceName::new(bytes).unwrap();
+        assert_eq!(name.to_string(), shown);
+        assert_eq!(names::names(shown.as_bytes()), [name]);
+    }
+}
+
+#[tokio::test]
+async fn every_view_shows_text_and_takes_both_spellings() {
+    let (name, spelled) = ("日büro", r"\xe6\x97\xa5b\xc3\xbcro");
+    let (_server, endpoint) = serve().await;
+    let lockspace = join(&endpoint, "holder")
+        .await
+        .lockspace("default")
+        .await
+        .unwrap();
+    let _held = lockspace.lock(name, Mode::Ex).await.unwrap();
+    let _waiter = dlm(&endpoint, &["lock", name, "--", "true"])
+        .spawn()
+        .unwrap();
+    comes_to(&endpoint, 2, 1).await;
+    for view in [
+        &["locks", "--name", "?b?ro"][..],
+        &["locks", "--json", "--name", spelled],
+        &["history", "default", name],
+        &["history", "--json", "default", spelled],
+        &["graph"],
+        &["graph", "--json"],
+        &["graph", "--format", "dot"],
+        &["graph", "--format", "svg"],
+        &["dump", "--format", "dlm"],
+        &["dump", "--json"],
+        &["top", "--once"],
+    ] {
+        let shown = succeeds(&endpoint, view).await;
+        assert!(shown.contains(name), "{view:?}: {shown}");
+    }
+}
+
+#[tokio::test]
+async fn no_view_prints_a_mark_that_turns_text_round() {
+    let (session, space, name) = ("no\u{202e}de", "vo\u{2067}l", "jo\u{202e}b");
+    let (_server, endpoint) = serve().await;
+    let client = join(&endpoint, session).await;
+    let lockspace = client.lockspace(space).await.unwrap();
+    let _held = lockspace.lock(name, Mode::Ex).await.unwrap();
+    let lock = ["lock", "--lockspace", space, name, "--", "true"];
+    let _waiter = dlm(&endpoint, &lock).spawn().unwrap();
+    comes_to(&endpoint, 2, 1).await;
+    for view in [
+        &["locks"][..],
+        &["locks", "--json"],
+        &["lockspaces"],
+        &["lockspaces", "--json"],
+        &["sessions"],
+        &["sessions", "--json"],
+        &["status", "--json"],
+        &["history", space, name],
+        &["history", "--json", space, name],
+        &["graph"],
+        &["graph", "--json"],
+        &["graph", "--format", "dot"],
+        &["graph", "--format", "svg"],
+        &["dump", "--json"],
+        &["top", "--once"],
+        &["lock", "--try", "--lockspace", space, name, "--", "true"],
+        &["locks", "--lockspace", "no\u{202e}ne"],
+    ] {
+        let output = run(&endpoint, view).await;
+        assert_ne!(output.status.code(), Some(2), "{view:?}: {output:?}");
+        let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(
+            !shown.contains(['\u{202e}', '\u{2067}']),
+            "{view:?}: {shown}"
+        );
+    }
+    let sessions = succeeds(&endpoint, &["sessions"]).await;
+    assert!(sessions.contains(r"no\u202ede"), "{sessions}");
+}

@@ -1,0 +1,134 @@
+//! The command line.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use dlm_admin::nodes::{Group, Policy};
+use glockwork_net::size::bytes;
+use glockwork_runs::Settings;
+
+/// Flags of a workload.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub struct WorkloadArguments {
+    #[command(subcommand)]
+    pub(crate) action: Option<Action>,
+
+    /// The direct I/O policy: block, nofault, try-cycle, ordered [default: ordered]
+    #[arg(long, value_name = "POLICY", conflicts_with = "compare")]
+    policy: Option<Policy>,
+
+    /// Run all policies, or those that are named, one after the other, and put them side by side
+    #[arg(long, value_name = "POLICY,...", value_delimiter = ',', num_args = 0..=4, require_equals = true)]
+    compare: Option<Vec<Policy>>,
+
+    /// The operations: cross (direct I/O with buffers mapped from the neighbour's file), same-file, counters (loads and
+    /// stores in shared pages), mixed (buffered, direct, loads and stores), append (logs), spool (mailboxes), tree
+    /// (directories), unlinked (open files without a name), everything [default: cross]
+    #[arg(long, value_name = "GROUP")]
+    group: Option<Group>,
+
+    /// Duration of the run [default: 10]
+    #[arg(long, value_name = "S")]
+    seconds: Option<u64>,
+
+    /// Tasks on each node [default: 2]
+    #[arg(long, value_name = "N")]
+    tasks: Option<usize>,
+
+    /// Files that they work on [default: twice the nodes, at least 6]
+    #[arg(long, value_name = "N")]
+    files: Option<usize>,
+
+    /// Bytes of each file that they work on, such as 1m; each task has its part [default: two I/Os for each task]
+    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    file_size: Option<u64>,
+
+    /// Bytes in one I/O: whole pages, such as 32k [default: 32k]
+    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    io_size: Option<u64>,
+
+    /// Percentage of operations that read [default: 50]
+    #[arg(long, value_name = "PERCENT")]
+    reads: Option<u8>,
+
+    /// Seed of all random choices [default: 1]
+    #[arg(long, value_name = "N")]
+    seed: Option<u64>,
+
+    /// The nodes that take part, by their names [default: all]
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    pub(crate) nodes: Vec<String>,
+
+    /// The lockspace of the nodes' volume [default: the one that there is]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) lockspace: Option<String>,
+
+    /// A TOML file of faults to inject, such as those in deploy/scenarios. Flags override its workload settings
+    #[arg(long, value_name = "FILE")]
+    pub(crate) scenario: Option<PathBuf>,
+
+    /// What breaks members for real, such as deploy/cluster: it is run as COMMAND partition|heal|kill|restart|pause|
+    /// resume MEMBER. Without it links are cut by the servers themselves, and processes are left alone
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) control: Option<String>,
+
+    /// Where to save the run's document, report, plots and settings
+    #[arg(long, value_name = "DIR", default_value = "runs")]
+    pub(crate) out: PathBuf,
+
+    /// Do not save the run
+    #[arg(long, conflicts_with = "out")]
+    pub(crate) no_save: bool,
+
+    /// Print one JSON document instead of the report
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+/// Subcommands that do not run a workload.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Action {
+    /// Print the report of a saved run, or compare several
+    Report {
+        /// The runs' directories
+        #[arg(required = true, value_name = "DIR")]
+        runs: Vec<PathBuf>,
+        /// Print the documents instead
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+impl WorkloadArguments {
+    /// Returns the workload settings from the flags, except for the policy.
+    pub(crate) fn settings(&self) -> Settings {
+        Settings {
+            policy: None,
+            group: self.group,
+            seconds: self.seconds,
+            tasks: self.tasks,
+            files: self.files,
+            file_bytes: self.file_size,
+            io_bytes: self.io_size,
+            reads_percent: self.reads,
+            seed: self.seed,
+        }
+    }
+
+    /// Returns the policies to run, in order. `None` stands for the scenario's policy or the default.
+    pub(crate) fn policies(&self) -> Vec<Option<Policy>> {
+        match &self.compare {
+            Some(named) => {
+                let wanted = |policy: &Policy| named.is_empty() || named.contains(policy);
+                Policy::ALL.into_iter().filter(wanted).map(Some).collect()
+            }
+            None => vec![self.policy],
+        }
+    }
+
+    /// Returns whether `--compare` was given.
+    pub(crate) const fn compares(&self) -> bool {
+        self.compare.is_some()
+    }
+}

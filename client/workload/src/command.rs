@@ -1,0 +1,158 @@
+//! The `workload` command: one run, or a comparison of several policies.
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::process::ExitCode;
+
+use dlm_admin::nodes::only_volume;
+use dlm_admin::rights::{self, Right};
+use dlm_locks::Servers;
+use glockwork_runs::{Run, Scenario, Settings, directory, report};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::arguments::{Action, WorkloadArguments};
+use crate::coordinator::{Outcome, Plan};
+use crate::display::Display;
+use crate::error::WorkloadError;
+use crate::injector::Control;
+
+/// The exit status that a shell reports after Ctrl-C.
+const EXIT_INTERRUPTED: u8 = 130;
+
+/// Checks the right to give orders. Returns the named lockspace, or else that of the only volume.
+async fn lockspace(servers: &Servers, named: Option<&String>) -> Result<String, WorkloadError> {
+    rights::require(servers, Right::Orders, named.map_or("", String::as_str)).await?;
+    match named {
+        Some(lockspace) => Ok(lockspace.clone()),
+        None => only_volume(servers).await?.map_err(WorkloadError::Usage),
+    }
+}
+
+/// Runs the workload on the cluster's nodes, then prints and saves the report. The exit code is 0 if the verdict is
+/// clean.
+///
+/// # Errors
+/// [`WorkloadError`].
+pub async fn run(
+    servers: &Servers,
+    arguments: &WorkloadArguments,
+) -> Result<ExitCode, WorkloadError> {
+    boxed(servers, arguments).await
+}
+
+/// Keeps the coordinator's code in this crate. Every crate that awaits an `async fn` compiles it again.
+fn boxed<'a>(
+    servers: &'a Servers,
+    arguments: &'a WorkloadArguments,
+) -> Pin<Box<dyn Future<Output = Result<ExitCode, WorkloadError>> + Send + 'a>> {
+    Box::pin(execute(servers, arguments))
+}
+
+async fn execute(
+    servers: &Servers,
+    arguments: &WorkloadArguments,
+) -> Result<ExitCode, WorkloadError> {
+    if let Some(Action::Report { runs, json }) = &arguments.action {
+        return kept(runs, *json);
+    }
+    let scenario = arguments.scenario.as_deref().map(Scenario::read);
+    let scenario = scenario.transpose()?;
+    let control = arguments.control.as_deref().map(Control::parse);
+    let lockspace = lockspace(servers, arguments.lockspace.as_ref()).await?;
+    let mut plan = Plan {
+        servers: servers.clone(),
+        lockspace,
+        nodes: arguments.nodes.clone(),
+        settings: arguments.settings(),
+        scenario,
+        control: control.transpose()?,
+        display: Display::new(),
+    };
+    plan.settings.check()?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut runs = Vec::new();
+    for policy in arguments.policies() {
+        plan.settings = Settings {
+            policy,
+            ..plan.settings
+        };
+        let interrupted = async {
+            tokio::select! {
+                _ = interrupt.recv() => {}
+                _ = terminate.recv() => {}
+            }
+            plan.display.print("ending; once more ends it at once");
+        };
+        let at_once = async {
+            let (mut again, mut ends) = (signal(SignalKind::interrupt())?, 0);
+            while ends < 2 && again.recv().await.is_some() {
+                ends += 1;
+            }
+            Ok::<_, std::io::Error>(())
+        };
+        let outcome = tokio::select! {
+            outcome = plan.run(interrupted) => outcome?,
+            ended = at_once => {
+                ended?;
+                return Ok(ExitCode::from(EXIT_INTERRUPTED));
+            }
+        };
+        match outcome {
+            Outcome::Ended(run) => runs.push(*run),
+            Outcome::Interrupted(run) => {
+                runs.push(*run);
+                print(&runs, arguments.compares(), arguments.json)?;
+                plan.display.print("interrupted; nothing was kept");
+                return Ok(ExitCode::from(EXIT_INTERRUPTED));
+            }
+        }
+    }
+    let compares = arguments.compares();
+    print(&runs, compares, arguments.json)?;
+    if !arguments.no_save {
+        let scenario = plan.scenario.as_ref();
+        let path = if compares {
+            directory::save_comparison(&arguments.out, &runs, scenario)?
+        } else {
+            directory::save(&arguments.out, &runs[0], scenario)?
+        };
+        plan.display.print(&format!("kept in {}", path.display()));
+    }
+    Ok(verdict(&runs))
+}
+
+/// Prints the report of saved runs.
+fn kept(paths: &[PathBuf], json: bool) -> Result<ExitCode, WorkloadError> {
+    let mut runs = Vec::new();
+    for path in paths {
+        runs.extend(directory::load(path)?);
+    }
+    print(&runs, runs.len() > 1, json)?;
+    Ok(verdict(&runs))
+}
+
+fn verdict(runs: &[Run]) -> ExitCode {
+    let worst = runs.iter().map(|run| run.verdict.exit_code()).max();
+    ExitCode::from(worst.unwrap_or_default())
+}
+
+/// Prints a report or a JSON document. Compared runs share one.
+fn print(runs: &[Run], compares: bool, json: bool) -> Result<(), WorkloadError> {
+    let text: String = if json {
+        let rendered = match runs {
+            [run] if !compares => serde_json::to_string(run),
+            runs => serde_json::to_string(runs),
+        };
+        rendered.map_err(std::io::Error::from)? + "\n"
+    } else if compares {
+        report::comparison(runs)
+    } else {
+        runs.iter().map(report::run).collect()
+    };
+    let mut out = std::io::stdout().lock();
+    out.write_all(dlm_core::visible(&text).as_bytes())?;
+    out.flush()?;
+    Ok(())
+}

@@ -1,0 +1,350 @@
+//! One run, from finding the nodes to the verdict.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use dlm_admin::inspect;
+use dlm_admin::nodes::{Errors, FoundNode, NodeCallError, NodeHandle, Phase, find};
+use dlm_locks::Servers;
+use dlm_locks::internal;
+use glockwork_runs::{Config, Run, Scenario, Settings};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+use crate::actor::Actor;
+use crate::deadlock;
+use crate::display::Display;
+use crate::error::WorkloadError;
+use crate::follow::follow;
+use crate::injector::{Control, Injector};
+use crate::shared::Shared;
+
+/// How long tasks may take to stop.
+const END_MAX: Duration = Duration::from_secs(10);
+/// The polling interval while tasks stop.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The refresh interval of the progress line.
+const TICK: Duration = Duration::from_millis(250);
+/// More nodes do not fit on the progress line.
+const NODES_SHOWN_MAX: usize = 6;
+
+/// A workload and the cluster to run it on.
+#[derive(Clone, Debug)]
+pub(crate) struct Plan {
+    pub(crate) servers: Servers,
+    pub(crate) lockspace: String,
+    /// The participating nodes. Empty means all.
+    pub(crate) nodes: Vec<String>,
+    pub(crate) settings: Settings,
+    pub(crate) scenario: Option<Scenario>,
+    pub(crate) control: Option<Control>,
+    pub(crate) display: Display,
+}
+
+pub(crate) enum Outcome {
+    Ended(Box<Run>),
+    /// A signal ended the run; the result is partial.
+    Interrupted(Box<Run>),
+}
+
+impl Plan {
+    /// Runs the workload until it ends or `interrupt` completes.
+    pub(crate) async fn run(
+        &self,
+        interrupt: impl Future<Output = ()>,
+    ) -> Result<Outcome, WorkloadError> {
+        let (shared, injector) = self.prepare().await?;
+        let shared = Arc::new(shared);
+        self.start(&shared).await?;
+        let mut actor = Actor::new(Arc::clone(&shared), injector);
+        let ended = self.watched(&shared, &mut actor, interrupt).await;
+        actor.restore().await;
+        if !matches!(ended, Ok(false)) {
+            wait_until_idle(&shared).await;
+        }
+        shared.display.clear();
+        let interrupted = ended?;
+        if !interrupted {
+            verify(&shared).await;
+        }
+        let run = Box::new(Run::of(shared.observations()));
+        Ok(if interrupted {
+            Outcome::Interrupted(run)
+        } else {
+            Outcome::Ended(run)
+        })
+    }
+
+    /// Finds the nodes and checks the scenario against the cluster.
+    async fn prepare(&self) -> Result<(Shared, Injector), WorkloadError> {
+        let found = self.find().await?;
+        let names: Vec<String> = found.iter().map(|node| node.name.clone()).collect();
+        let cluster = inspect::cluster(&self.servers).await?;
+        let numbers: Vec<u64> = cluster.servers.iter().map(|server| server.server).collect();
+        let mut handles = Vec::new();
+        for node in &found {
+            let handle = NodeHandle::new(&node.name, &node.address, self.servers.tls())?;
+            handles.push((handle, node.session));
+        }
+        let config = self.config(names, numbers.len())?;
+        let injector = Injector {
+            control: self.control.clone(),
+            servers: self.endpoints(&cluster)?,
+        };
+        if let Some(scenario) = &self.scenario {
+            scenario.check_length(config.seconds)?;
+            scenario.check_names(&config.nodes, &numbers)?;
+            for action in &scenario.actions {
+                let (verb, target) = (action.verb, &action.target);
+                injector
+                    .check(verb)
+                    .map_err(|why| WorkloadError::Usage(format!("{verb} {target}: {why}")))?;
+            }
+        }
+        let drawn = internal::draw().map_err(WorkloadError::Output)?;
+        // Zero is not a valid run ID.
+        let run = drawn.seed | 1;
+        let (servers, lockspace) = (self.servers.clone(), self.lockspace.clone());
+        let display = self.display.clone();
+        Ok((
+            Shared::new(servers, lockspace, config, run, handles, display),
+            injector,
+        ))
+    }
+
+    async fn find(&self) -> Result<Vec<FoundNode>, WorkloadError> {
+        let all = find(&self.servers, &self.lockspace).await?;
+        if all.is_empty() {
+            let lockspace = self.lockspace.clone();
+            return Err(WorkloadError::NoNodes { lockspace });
+        }
+        if self.nodes.is_empty() {
+            return Ok(all);
+        }
+        let one = |name: &String| {
+            let found = all.iter().find(|node| node.name == *name).cloned();
+            found.ok_or_else(|| {
+                let there: Vec<&str> = all.iter().map(|node| &node.name[..]).collect();
+                let (name, there) = (name.clone(), there.join(", "));
+                WorkloadError::NoNode { name, there }
+            })
+        };
+        self.nodes.iter().map(one).collect()
+    }
+
+    fn config(&self, names: Vec<String>, servers: usize) -> Result<Config, WorkloadError> {
+        let mut settings = self.settings.clone();
+        if let Some(scenario) = &self.scenario {
+            settings = settings.or(&scenario.settings);
+        }
+        let began = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+        let began = began.map_or(0, |since| since.as_secs());
+        let version = env!("CARGO_PKG_VERSION");
+        let mut config = Config::new(&settings, names, servers, version, began)?;
+        if let Some(scenario) = &self.scenario {
+            config.scenario = Some(scenario.name.clone());
+            config.expect = scenario.expect;
+            config.bounds = scenario.bounds;
+        }
+        Ok(config)
+    }
+
+    fn endpoints(
+        &self,
+        cluster: &inspect::ClusterStatus,
+    ) -> Result<BTreeMap<u64, Servers>, WorkloadError> {
+        let mut all = BTreeMap::new();
+        for server in &cluster.servers {
+            let at = server.endpoint.as_ref().unwrap_or(&server.peer_endpoint);
+            let parsed = Servers::parse(at);
+            let mut one = parsed.map_err(|error| WorkloadError::Usage(error.to_string()))?;
+            if let Some(tls) = self.servers.tls() {
+                one = one.with_tls(tls.clone());
+            }
+            all.insert(server.server, one);
+        }
+        Ok(all)
+    }
+
+    /// Has all nodes write their parts of the files, then starts them.
+    async fn start(&self, shared: &Shared) -> Result<(), WorkloadError> {
+        let config = &shared.config;
+        let (policy, group) = (config.policy, config.group);
+        shared.display.show(&format!("{group} {policy}: preparing"));
+        let handles = shared.state().handles.clone();
+        let mut preparing = JoinSet::new();
+        for (index, (handle, _)) in handles.iter().enumerate() {
+            let handle = handle.clone();
+            let workload = config.workload(shared.run, index, config.length_us());
+            preparing.spawn(async move { handle.prepare(&workload).await });
+        }
+        let mut failed = None;
+        while let Some(prepared) = preparing.join_next().await {
+            match prepared.expect("it does not panic") {
+                Ok(found) => shared.state().checked.get_or_insert_default().merge(&found),
+                Err(error) => failed = failed.or(Some(error)),
+            }
+        }
+        if failed.is_none() {
+            for (handle, _) in &handles {
+                failed = failed.or(handle.start(shared.run, None).await.err());
+            }
+        }
+        let Some(error) = failed else { return Ok(()) };
+        deadlock::stop(shared, true).await;
+        Err(error.into())
+    }
+
+    /// Follows the nodes and performs the scenario. Returns whether the run was interrupted.
+    async fn watched(
+        &self,
+        shared: &Arc<Shared>,
+        actor: &mut Actor,
+        interrupt: impl Future<Output = ()>,
+    ) -> Result<bool, WorkloadError> {
+        let mut followers = JoinSet::new();
+        for index in 0..shared.config.nodes.len() {
+            followers.spawn(follow(Arc::clone(shared), index));
+        }
+        let mut helpers = JoinSet::new();
+        helpers.spawn(deadlock::watch(Arc::clone(shared)));
+        helpers.spawn(show_progress(Arc::clone(shared)));
+        let acts = async {
+            match &self.scenario {
+                Some(scenario) => actor.act(scenario).await,
+                None => Ok(()),
+            }
+        };
+        let ended = tokio::select! {
+            ended = all_end(&mut followers) => ended.map(|()| false),
+            Err(error) = all_end(&mut helpers) => Err(error),
+            () = interrupt => Ok(true),
+            Err(error) = acts => Err(error),
+        };
+        if !matches!(ended, Ok(false)) {
+            deadlock::stop(shared, true).await;
+            // A node that takes longer contributes no result.
+            let _ = timeout(END_MAX, all_end(&mut followers)).await;
+        }
+        ended
+    }
+}
+
+/// Waits for all the tasks, and fails as soon as one has panicked: a run that was not watched has no verdict.
+async fn all_end(tasks: &mut JoinSet<()>) -> Result<(), WorkloadError> {
+    while let Some(ended) = tasks.join_next().await {
+        ended.map_err(|error| WorkloadError::Action {
+            what: "watching the run".to_owned(),
+            why: error.to_string(),
+        })?;
+    }
+    Ok(())
+}
+
+/// Waits until no node works on this run, so that the next run finds them free. Tasks that a fault has blocked end only
+/// after it is undone.
+async fn wait_until_idle(shared: &Shared) {
+    let run = shared.run;
+    let mut ending = JoinSet::new();
+    for (handle, _) in shared.state().handles.clone() {
+        ending.spawn(async move {
+            // A node that does not answer has died, and so have its tasks.
+            while let Ok(status) = handle.status().await
+                && (status.phase, status.run) == (Phase::Running, run)
+            {
+                sleep(LOOK_EVERY).await;
+            }
+        });
+    }
+    // A node that takes longer reports that it is busy on the next order.
+    let _ = timeout(END_MAX, all_end(&mut ending)).await;
+}
+
+/// Has each node read what another one wrote.
+async fn verify(shared: &Arc<Shared>) {
+    shared.display.show("reading what was written");
+    let (handles, ledgers) = {
+        let mut state = shared.state();
+        (state.handles.clone(), std::mem::take(&mut state.ledgers))
+    };
+    let mut reading = JoinSet::new();
+    for (writer, written) in ledgers {
+        let handles = handles.clone();
+        let run = shared.run;
+        reading.spawn(async move {
+            // Use the next node that answers, and the writer itself as a last resort.
+            let mut failed = None;
+            for step in 1..=handles.len() {
+                let (reader, _) = &handles[(writer + step) % handles.len()];
+                match reader.verify(run, written.clone()).await {
+                    Ok(found) => return Ok(found),
+                    Err(error) => failed = failed.or(Some(error)),
+                }
+            }
+            Err::<Errors, Option<NodeCallError>>(failed)
+        });
+    }
+    let mut all = Some(shared.state().checked.take().unwrap_or_default());
+    while let Some(read) = reading.join_next().await {
+        match read.expect("it does not panic") {
+            Ok(found) => {
+                if let Some(all) = &mut all {
+                    all.merge(&found);
+                }
+            }
+            Err(error) => {
+                let why =
+                    error.map_or_else(|| "nobody is there".to_owned(), |error| error.to_string());
+                shared
+                    .display
+                    .print(&format!("what was written cannot be read: {why}"));
+                all = None;
+            }
+        }
+    }
+    shared.display.clear();
+    shared.state().checked = all;
+}
+
+/// Refreshes the progress line until the future is dropped.
+async fn show_progress(shared: Arc<Shared>) {
+    let mut ticks = interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let line = progress_line(&shared);
+        shared.display.show(&line);
+    }
+}
+
+fn progress_line(shared: &Shared) -> String {
+    let config = &shared.config;
+    let elapsed = shared.elapsed().as_secs_f64();
+    let state = shared.state();
+    let ops: Vec<u64> = state
+        .nodes
+        .iter()
+        .map(glockwork_runs::NodeSeen::ops)
+        .collect();
+    let each: Vec<String> = config
+        .nodes
+        .iter()
+        .zip(&ops)
+        .take(NODES_SHOWN_MAX)
+        .map(|(name, ops)| format!("{name} {ops}"))
+        .collect();
+    let more = if ops.len() > NODES_SHOWN_MAX {
+        ", …"
+    } else {
+        ""
+    };
+    let all: u64 = ops.iter().sum();
+    format!(
+        "{} {}: {elapsed:.1} of {} s, {all} operations ({}{more})",
+        config.group,
+        config.policy,
+        config.seconds,
+        each.join(", ")
+    )
+}

@@ -1,0 +1,56 @@
+//! Detects deadlocks among the run's tasks and interrupts them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dlm_admin::graph::text;
+use dlm_admin::inspect;
+use dlm_admin::nodes::Policy;
+use glockwork_runs::{Deadlock, Event, EventKind};
+use tokio::time::{sleep, timeout};
+
+use crate::shared::Shared;
+
+/// The interval between checks of the lock graph.
+const LOOK_EVERY: Duration = Duration::from_millis(300);
+/// After this long without an operation, check even under a policy that should never deadlock.
+const SUSPICIOUS: Duration = Duration::from_secs(2);
+/// How long the servers may take to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// Waits for a deadlock, then orders all nodes to interrupt their tasks.
+pub(crate) async fn watch(shared: Arc<Shared>) {
+    loop {
+        sleep(LOOK_EVERY).await;
+        let idle = shared.state().moved.elapsed();
+        if shared.config.policy != Policy::Block && idle < SUSPICIOUS {
+            continue;
+        }
+        let asking = inspect::graph_of(&shared.servers, &shared.lockspace);
+        let Ok(Ok(graph)) = timeout(ANSWER_MAX, asking).await else {
+            // Some scenarios stop the servers on purpose.
+            continue;
+        };
+        let Some(cycle) = graph.proven().next() else {
+            continue;
+        };
+        let (at_us, edges) = (shared.now_us(), text::cycle(&graph, cycle));
+        let waits = edges.len();
+        shared.state().deadlock = Some(Deadlock { at_us, edges });
+        let said = format!("a cycle of {waits} waits, which is broken up");
+        shared.record(Event::of_all(at_us, EventKind::Deadlock, said));
+        stop(&shared, true).await;
+        return;
+    }
+}
+
+/// Orders all nodes to stop. With `interrupt`, tasks also give up waiting for locks. An unreachable node has died or
+/// stops at the end of its time.
+pub(crate) async fn stop(shared: &Shared, interrupt: bool) {
+    let handles = shared.state().handles.clone();
+    for (handle, _) in handles {
+        if let Err(error) = handle.stop(shared.run, interrupt).await {
+            tracing::debug!(target: "dlm_client::workload::deadlock", %error, "not stopped");
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Runs a workload on all nodes of a cluster, injects faults, and judges the result.
+//!
+//! The coordinator does not join the cluster. It finds the nodes by the locks that they hold
+//! ([`dlm_admin::nodes::find`]), sends them orders and records their reports. [`glockwork_runs`] turns those into a
+//! document.
+//!
+//! | file | topic |
+//! |---|---|
+//! | `arguments.rs`, `command.rs` | the command, shared by `dlm` and `fs-node` |
+//! | `coordinator.rs` | one run, from finding the nodes to the verdict |
+//! | `shared.rs` | the state that a run's tasks share |
+//! | `follow.rs` | following one node, across restarts |
+//! | `deadlock.rs` | detecting and interrupting deadlocks |
+//! | `actor.rs` | scheduling and undoing a scenario's actions |
+//! | `injector.rs` | injecting one fault |
+//! | `display.rs` | output during the run |
+
+mod actor;
+mod arguments;
+mod command;
+mod coordinator;
+mod deadlock;
+mod display;
+mod error;
+mod follow;
+mod injector;
+mod shared;
+
+pub use arguments::WorkloadArguments;
+pub use command::run;
+pub use error::WorkloadError;
+pub use glockwork_net::size::bytes;
+pub use glockwork_runs as runs;

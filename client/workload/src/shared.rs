@@ -1,0 +1,126 @@
+//! The state that the coordinator's tasks share.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use dlm_admin::nodes::{Errors, Ledger, NodeHandle};
+use dlm_locks::Servers;
+use glockwork_runs::{Config, Deadlock, Event, EventKind, NodeSeen, Observations};
+
+use crate::display::Display;
+
+/// A run in progress.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) servers: Servers,
+    pub(crate) lockspace: String,
+    pub(crate) config: Config,
+    /// The ID by which the nodes know this run.
+    pub(crate) run: u64,
+    pub(crate) display: Display,
+    start: Instant,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    pub(crate) nodes: Vec<NodeSeen>,
+    /// The handle and session of each node's latest known process.
+    pub(crate) handles: Vec<(NodeHandle, u64)>,
+    /// The file contents that each node reports having written.
+    pub(crate) ledgers: BTreeMap<usize, Vec<Ledger>>,
+    pub(crate) events: Vec<Event>,
+    pub(crate) deadlock: Option<Deadlock>,
+    pub(crate) checked: Option<Errors>,
+    pub(crate) last_result_us: u64,
+    /// When a node last reported a completed operation.
+    pub(crate) moved: Instant,
+}
+
+impl Shared {
+    pub(crate) fn new(
+        servers: Servers,
+        lockspace: String,
+        config: Config,
+        run: u64,
+        handles: Vec<(NodeHandle, u64)>,
+        display: Display,
+    ) -> Self {
+        let seen = |name: &String| NodeSeen {
+            name: name.clone(),
+            lives: Vec::new(),
+        };
+        let now = Instant::now();
+        let state = State {
+            nodes: config.nodes.iter().map(seen).collect(),
+            handles,
+            ledgers: BTreeMap::new(),
+            events: Vec::new(),
+            deadlock: None,
+            checked: None,
+            last_result_us: 0,
+            moved: now,
+        };
+        Self {
+            servers,
+            lockspace,
+            config,
+            run,
+            display,
+            start: now,
+            state: Mutex::new(state),
+        }
+    }
+
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    /// Returns the time since the start, as events record it.
+    pub(crate) fn now_us(&self) -> u64 {
+        self.elapsed().as_micros() as u64
+    }
+
+    /// Converts a time since the start to an instant.
+    pub(crate) fn at(&self, after: Duration) -> tokio::time::Instant {
+        (self.start + after).into()
+    }
+
+    /// Returns the run's remaining time.
+    pub(crate) fn left_us(&self) -> u64 {
+        self.config.length_us().saturating_sub(self.now_us())
+    }
+
+    /// Locks the state. Ignores poisoning, because the state is consistent at every moment.
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records and prints an event.
+    pub(crate) fn record(&self, event: Event) {
+        let at = event.at_us as f64 / 1e6;
+        let (whom, kind, text) = (event.whom(), event.kind, &event.text);
+        self.display
+            .print(&format!("{at:6.1} s  {kind:<13} {whom:<12} {text}"));
+        self.state().events.push(event);
+    }
+
+    /// Records an event of one node at the current time.
+    pub(crate) fn node(&self, index: usize, kind: EventKind, text: impl Into<String>) {
+        let name = &self.config.nodes[index];
+        self.record(Event::of_node(self.now_us(), kind, name, text));
+    }
+
+    pub(crate) fn observations(&self) -> Observations {
+        let state = self.state();
+        Observations {
+            elapsed_us: state.last_result_us,
+            nodes: state.nodes.clone(),
+            events: state.events.clone(),
+            deadlock: state.deadlock.clone(),
+            checked: state.checked.clone(),
+            ..Observations::new(self.config.clone())
+        }
+    }
+}

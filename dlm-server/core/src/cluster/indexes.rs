@@ -1,0 +1,55 @@
+//! Indexes of the cluster's state, so that an entry about one session does not walk all the others.
+//!
+//! They are derived from the rest of the state, and are not part of snapshots.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use super::{Lockspace, Session, SessionPhase};
+use crate::ids::{LockspaceId, SessionId};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Indexes {
+    pub(super) by_nonce: BTreeMap<u128, SessionId>,
+    pub(super) open: BTreeSet<(SessionId, LockspaceId)>,
+    /// The sessions in [`SessionPhase::Dead`].
+    pub(super) dead: BTreeSet<SessionId>,
+    /// Assigned replays: the replaying session, the lockspace, the dead session.
+    pub(super) named: BTreeSet<(SessionId, LockspaceId, SessionId)>,
+    /// Unassigned replays.
+    pub(super) nameless: BTreeSet<(LockspaceId, SessionId)>,
+}
+
+impl Indexes {
+    pub(super) fn of(
+        sessions: &BTreeMap<SessionId, Session>,
+        lockspaces: &BTreeMap<LockspaceId, Lockspace>,
+    ) -> Self {
+        let mut indexes = Self::default();
+        for (&id, session) in sessions {
+            indexes.by_nonce.insert(session.nonce, id);
+            match &session.phase {
+                SessionPhase::Live => {}
+                SessionPhase::Dead { .. } => indexes.dead.extend([id]),
+                SessionPhase::Fenced { replays, .. } => {
+                    for (&lockspace, by) in replays {
+                        match *by {
+                            Some(by) => indexes.named.insert((by, lockspace, id)),
+                            None => indexes.nameless.insert((lockspace, id)),
+                        };
+                    }
+                }
+            }
+        }
+        for (&id, lockspace) in lockspaces {
+            let sessions = lockspace.sessions.iter();
+            indexes.open.extend(sessions.map(|&session| (session, id)));
+        }
+        indexes
+    }
+
+    /// Lists the replays assigned to a session.
+    pub(super) fn owed_by(&self, by: SessionId) -> impl Iterator<Item = (SessionId, LockspaceId)> {
+        let from = self.named.range((by, LockspaceId(0), SessionId(0))..);
+        from.map_while(move |&(named, lockspace, dead)| (named == by).then_some((dead, lockspace)))
+    }
+}

@@ -1,0 +1,54 @@
+//! Chooses the wait that is ended to break a deadlock.
+
+use super::{Edge, Graph, LockView, ResourceView};
+use crate::flags::RequestFlags;
+use crate::ids::{LockId, SessionId};
+
+/// A wait that is to end: the fields of [`Input::EndWait`](crate::Input::EndWait).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Victim {
+    pub session: SessionId,
+    pub lock: LockId,
+    /// Which wait of that lock.
+    pub serial: u64,
+}
+
+/// Chooses the lock in a cycle that has waited at the server for the shortest time. It has the least to lose,
+/// and in a long queue it is not the next in turn.
+///
+/// A lock with [`NODLCKWT`](RequestFlags::NODLCKWT) is exempt. `None` if all are, or if every task waits for
+/// another one of its own node: the lock manager has no part in that.
+///
+/// `resources` is the view that the graph was built from. The cycle should be a confirmed one
+/// ([`confirm`](super::confirm)): a phantom cycle must not end a wait.
+#[must_use]
+pub fn victim(resources: &[ResourceView], graph: &Graph, cycle: &[usize]) -> Option<Victim> {
+    let edges = cycle.iter().filter_map(|&edge| graph.edges.get(edge));
+    let waits = edges.filter_map(|edge| wait_of(resources, edge));
+    let may_end = |lock: &&LockView| !lock.flags.contains(RequestFlags::NODLCKWT);
+    let youngest = waits
+        .filter(may_end)
+        .max_by_key(|lock| (lock.since, lock.serial))?;
+    Some(Victim {
+        session: youngest.session,
+        lock: youngest.lock,
+        serial: youngest.serial,
+    })
+}
+
+/// Finds the queued lock that causes this edge.
+fn wait_of<'a>(resources: &'a [ResourceView], edge: &Edge) -> Option<&'a LockView> {
+    let resource = resources
+        .iter()
+        .find(|resource| (resource.lockspace, &resource.name) == (edge.lockspace, &edge.name))?;
+    let session = edge.waiter.session;
+    let is_it = |lock: &&LockView| {
+        let waits = lock.session == session && lock.requested.is_some();
+        // The tasks that a node reports have serials of their own. Ending a lock's wait cannot end their local
+        // waits.
+        waits && (lock.serial == edge.waiter_serial || edge.holder.session != session)
+    };
+    let own = |lock: &&LockView| lock.serial == edge.waiter_serial;
+    let mut locks = resource.locks.iter().filter(is_it);
+    locks.clone().find(own).or_else(|| locks.next())
+}

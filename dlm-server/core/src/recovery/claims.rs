@@ -1,0 +1,143 @@
+//! The claims that a recovering slot has accepted.
+//!
+//! They are sorted on arrival, and a withdrawn claim stays in place but is ignored. So no step has to visit them all.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use super::claim::{Claim, ClaimedState};
+use crate::ids::{LockId, LockspaceId, ResourceName, SessionId};
+use crate::table::Holding;
+
+pub(super) type Name = (LockspaceId, ResourceName);
+
+/// A claim and its session.
+pub(super) type One<'a> = (SessionId, &'a Claim);
+
+/// Beyond this many claims on a resource, twins are stored separately.
+const CROWD: usize = 1024;
+
+/// How many of the latest claims are searched for a twin's original.
+const COMPARED_MAX: usize = 16;
+
+/// The claims of all sessions.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Claims {
+    pub(super) resources: BTreeMap<Name, Vec<Taken>>,
+    /// Holders of a crowded resource that duplicate another lock of their session, each with that lock's id. They
+    /// affect no decision about the resource, so they can be restored one by one after it.
+    pub(super) twins: VecDeque<(LockId, Taken)>,
+    pub(super) sessions: BTreeMap<SessionId, Claimed>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Taken {
+    pub(super) session: SessionId,
+    /// How many claims its session made before.
+    number: usize,
+    pub(super) claim: Claim,
+}
+
+/// One session's claims.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Claimed {
+    order: VecDeque<LockId>,
+    /// For each lock: its lockspace, its claim's number, and its holding if it is claimed as granted.
+    locks: BTreeMap<LockId, (LockspaceId, usize, Option<Holding>)>,
+    /// How many claims it had made when it left a lockspace.
+    left: BTreeMap<LockspaceId, usize>,
+}
+
+impl Claimed {
+    fn counts(&self, lockspace: LockspaceId, number: usize) -> bool {
+        self.left.get(&lockspace).is_none_or(|&left| number >= left)
+    }
+
+    /// Removes and returns the lock that was claimed first.
+    pub(super) fn pop(&mut self) -> Option<LockId> {
+        // Frees the map bit by bit.
+        self.locks.pop_first();
+        self.order.pop_front()
+    }
+}
+
+impl Claims {
+    /// Returns how many locks the session has claimed, or `None` if this one is among them.
+    pub(super) fn before(&self, session: SessionId, lock: LockId) -> Option<usize> {
+        match self.sessions.get(&session) {
+            Some(claimed) if claimed.locks.contains_key(&lock) => None,
+            claimed => Some(claimed.map_or(0, |it| it.order.len())),
+        }
+    }
+
+    pub(super) fn add(&mut self, session: SessionId, claim: Claim) {
+        let claimed = self.sessions.entry(session).or_default();
+        let (lockspace, number) = (claim.lockspace, claimed.order.len());
+        let at_rest = matches!(claim.stands, ClaimedState::Granted { .. });
+        let held = claim.held().filter(|_| at_rest);
+        let held = held.map(|mode| (mode, claim.token, claim.value_sequence));
+        claimed.order.push_back(claim.lock);
+        claimed.locks.insert(claim.lock, (lockspace, number, held));
+        let others = self.resources.entry((lockspace, claim.name.clone()));
+        let others = others.or_insert_with(|| Vec::with_capacity(1));
+        let mut last = others.iter().skip(CROWD).rev().take(COMPARED_MAX);
+        let original = last.find(|other| {
+            other.session == session
+                && claimed.counts(lockspace, other.number)
+                && are_twins(&claim, &other.claim)
+        });
+        let taken = Taken {
+            session,
+            number,
+            claim,
+        };
+        match original {
+            Some(original) => self.twins.push_back((original.claim.lock, taken)),
+            None => others.push(taken),
+        }
+    }
+
+    /// Withdraws all claims of a session. The session must not add any afterwards.
+    pub(super) fn remove(&mut self, session: SessionId) {
+        self.sessions.remove(&session);
+    }
+
+    /// Withdraws the claims that a session has made in a lockspace so far.
+    pub(super) fn leave(&mut self, session: SessionId, lockspace: LockspaceId) {
+        if let Some(claimed) = self.sessions.get_mut(&session) {
+            claimed.left.insert(lockspace, claimed.order.len());
+        }
+    }
+
+    /// Returns a lock's holding, if it is claimed as granted.
+    pub(super) fn held(&self, session: SessionId, lock: LockId) -> Option<Holding> {
+        let claimed = self.sessions.get(&session)?;
+        let &(lockspace, number, held) = claimed.locks.get(&lock)?;
+        held.filter(|_| claimed.counts(lockspace, number))
+    }
+
+    /// Returns those of a resource's claims that were not withdrawn, by session.
+    pub(super) fn standing<'a>(&self, all: &'a [Taken]) -> Vec<One<'a>> {
+        let standing = all.iter().filter(|one| {
+            let claimed = self.sessions.get(&one.session);
+            claimed.is_some_and(|it| it.counts(one.claim.lockspace, one.number))
+        });
+        let mut standing: Vec<_> = standing.map(|one| (one.session, &one.claim)).collect();
+        standing.sort_by_key(|&(session, _)| session);
+        standing
+    }
+}
+
+fn are_twins(one: &Claim, other: &Claim) -> bool {
+    let ClaimedState::Granted {
+        mode,
+        unanswered: None,
+    } = one.stands
+    else {
+        return false;
+    };
+    mode.compatible(mode)
+        && one.is_sure()
+        && (&one.stands, one.granted, one.token) == (&other.stands, other.granted, other.token)
+        && (one.value_sequence, &one.value) == (other.value_sequence, &other.value)
+}

@@ -1,0 +1,161 @@
+//! A master's records of sessions.
+//!
+//! A server has up to 256 masters, and most of its thousands of sessions use only a few. So a master records only the
+//! sessions that it encounters. Until it serves, it looks the others up in its initial cluster state, which all masters
+//! created by that log entry share. Later its server [introduces](SlotMaster::introduce) them.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::{MasterPhase, SlotMaster};
+use crate::cluster::{ClusterState, Origin};
+use crate::ids::{LockspaceId, SessionId, Tick};
+use crate::message::LockspaceOptions;
+use crate::recovery::{Begin, Config, SlotInput, SlotOutput};
+use crate::slot::SlotId;
+
+impl SlotMaster {
+    /// Creates the master of a slot that the last entry of `state` has moved. The slot's origin decides whether it
+    /// waits for claims or for a table. It needs no [`SlotInput::Joined`], but needs [`SlotMaster::introduce`] before a
+    /// session's operations and claims.
+    #[must_use]
+    pub fn take_over(
+        now: Tick,
+        config: Config,
+        slot: SlotId,
+        state: &Arc<ClusterState>,
+        out: &mut Vec<SlotOutput>,
+    ) -> Self {
+        let at = state.slot(slot);
+        let begin = Begin {
+            slot,
+            epoch: at.epoch,
+            lockspaces: Vec::new(),
+            members: Vec::new(),
+        };
+        let sessions = state.sessions().iter();
+        let mut master = if at.origin == Origin::Lost {
+            let live = sessions.clone().filter(|(_, one)| one.is_live());
+            let mut master = Self::new(
+                config,
+                &begin,
+                MasterPhase::recovering(now, live.map(|(&id, _)| id)),
+            );
+            let dead = sessions.filter(|(_, one)| !one.is_live());
+            master
+                .unknown
+                .extend(dead.map(|(&id, _)| (id, state.lockspaces_of(id).collect())));
+            master
+        } else {
+            Self::arrive(config, &begin, out)
+        };
+        master.began_with = Some(Arc::clone(state));
+        master.open_if_empty(now, out);
+        master
+    }
+
+    /// Records a session unless it is already known. `state` may be ahead of the events that the master has received.
+    /// Do not call this while the table is arriving: the master then uses its initial state.
+    #[inline]
+    pub fn introduce(&mut self, session: SessionId, state: &ClusterState) {
+        if !self.members.contains_key(&session) {
+            self.record(session, state);
+        }
+    }
+
+    /// Records a session from the master's initial state.
+    pub(super) fn recall(&mut self, session: SessionId) {
+        if let Some(state) = self.began_with.clone() {
+            self.introduce(session, &state);
+        }
+    }
+
+    #[cold]
+    fn record(&mut self, session: SessionId, state: &ClusterState) {
+        // Claims refer to the lockspaces open in the initial state. Any later event has either created the record or is
+        // still to come.
+        let then = self
+            .began_with
+            .clone()
+            .filter(|then| then.sessions().contains_key(&session));
+        let state = then.as_deref().unwrap_or(state);
+        let Some(known) = state.sessions().get(&session) else {
+            return;
+        };
+        self.members.entry(session).or_default().dead = !known.is_live();
+        self.table.add_session(session);
+        for lockspace in state.lockspaces_of(session) {
+            self.opened(
+                session,
+                lockspace,
+                state.lockspaces()[&lockspace].options.locks,
+            );
+        }
+    }
+
+    pub(super) fn opened(
+        &mut self,
+        session: SessionId,
+        lockspace: LockspaceId,
+        options: LockspaceOptions,
+    ) {
+        if let Some(member) = self.members.get_mut(&session) {
+            member.lockspaces.insert(lockspace);
+            self.table.configure_lockspace(lockspace, options);
+            self.table.open_lockspace(session, lockspace);
+        }
+    }
+}
+
+/// Returns the session whose record an event changes.
+pub(super) const fn session_of(event: &SlotInput) -> Option<SessionId> {
+    match *event {
+        SlotInput::Died { session }
+        | SlotInput::Purged { session, .. }
+        | SlotInput::LockspaceOpened { session, .. }
+        | SlotInput::LockspaceLeft { session, .. } => Some(session),
+        _ => None,
+    }
+}
+
+/// Dead or evicted sessions whose locks are unknown, and the lockspaces where they may hold some.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Unknown {
+    sessions: BTreeMap<SessionId, BTreeSet<LockspaceId>>,
+    /// The number of such sessions in each lockspace.
+    counts: BTreeMap<LockspaceId, usize>,
+}
+
+impl Unknown {
+    pub(super) fn insert(&mut self, session: SessionId, open: BTreeSet<LockspaceId>) {
+        self.remove(session);
+        for &lockspace in &open {
+            *self.counts.entry(lockspace).or_default() += 1;
+        }
+        self.sessions.insert(session, open);
+    }
+
+    pub(super) fn extend(&mut self, all: impl Iterator<Item = (SessionId, BTreeSet<LockspaceId>)>) {
+        all.for_each(|(session, open)| self.insert(session, open));
+    }
+
+    /// Removes a session, and returns the lockspaces that now have no unknown locks.
+    pub(super) fn remove(&mut self, session: SessionId) -> BTreeSet<LockspaceId> {
+        let mut open = self.sessions.remove(&session).unwrap_or_default();
+        open.retain(|lockspace| {
+            let count = self.counts.get_mut(lockspace).expect("it was counted");
+            *count -= 1;
+            *count == 0 && self.counts.remove(lockspace).is_some()
+        });
+        open
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&SessionId, &BTreeSet<LockspaceId>)> {
+        self.sessions.iter()
+    }
+
+    pub(super) fn lockspaces(&self) -> impl Iterator<Item = LockspaceId> {
+        self.counts.keys().copied()
+    }
+}

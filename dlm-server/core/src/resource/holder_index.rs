@@ -1,0 +1,264 @@
+//! Finds the holders that need a blocking callback on a resource with many granted locks.
+//!
+//! A few holders are simply scanned. With ten thousand, every step would scan them all while a lock waits, even
+//! if all have had their callback. So many holders are indexed by held mode and last callback, and a step
+//! touches only those that get one.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::queue::{FEW_MAX, ModeCounts, Queues};
+use super::{LockKey, Locks, Resource};
+use crate::mode::Mode;
+
+/// The number of holders from which the index is cheaper than a scan. It is two with debug assertions, so that
+/// all tests cover the index.
+const MANY: usize = if cfg!(debug_assertions) { 2 } else { 64 };
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HolderIndex {
+    /// The locks beyond the [`FEW_MAX`] that a resource counts of a mode.
+    beyond: ModeCounts,
+    /// The granted locks by held mode, last callback and serial. The highest serial is first in the queue.
+    told: [[BTreeMap<u64, LockKey>; Mode::ALL.len()]; Mode::ALL.len()],
+}
+
+impl HolderIndex {
+    fn kept(&mut self, locks: &Locks, key: LockKey) -> Option<&mut BTreeMap<u64, LockKey>> {
+        let lock = &locks[key];
+        let held = lock.granted?;
+        Some(&mut self.told[held as usize][lock.told as usize])
+    }
+
+    /// Adds a lock after its grant, or after its mode or last callback has changed.
+    pub(super) fn insert(&mut self, locks: &Locks, key: LockKey) {
+        let serial = locks[key].serial;
+        if let Some(kept) = self.kept(locks, key) {
+            kept.insert(serial, key);
+        }
+    }
+
+    /// Removes a lock before its release, or before its mode or last callback changes.
+    pub(super) fn remove(&mut self, locks: &Locks, key: LockKey) {
+        let serial = locks[key].serial;
+        if let Some(kept) = self.kept(locks, key) {
+            kept.remove(&serial);
+        }
+    }
+
+    /// Returns, in queue order, the holders whose mode and last callback satisfy `news`.
+    #[cfg(any(test, debug_assertions))]
+    fn select(&self, news: impl Fn(Mode, Mode) -> bool) -> Vec<LockKey> {
+        self.select_some(news, u64::MAX, usize::MAX)
+    }
+
+    /// Returns the first `max` granted locks for which there is `news`, from the serial `newest` down.
+    pub(super) fn select_some(
+        &self,
+        news: impl Fn(Mode, Mode) -> bool,
+        newest: u64,
+        max: usize,
+    ) -> Vec<LockKey> {
+        let mut found: Vec<(u64, LockKey)> = Vec::new();
+        for (held, by_told) in Mode::ALL.into_iter().zip(&self.told) {
+            for (told, kept) in Mode::ALL.into_iter().zip(by_told) {
+                if !kept.is_empty() && news(held, told) {
+                    let some = kept.range(..=newest).rev().take(max);
+                    found.extend(some.map(|(&serial, &key)| (serial, key)));
+                }
+            }
+        }
+        found.sort_unstable_by(|(a, _), (b, _)| b.cmp(a));
+        found.into_iter().take(max).map(|(_, key)| key).collect()
+    }
+}
+
+impl Resource {
+    pub(crate) fn holder_index(&self) -> Option<&HolderIndex> {
+        self.queues.as_ref()?.holder_index.as_deref()
+    }
+
+    #[inline]
+    pub(super) fn holder_index_mut(&mut self) -> Option<&mut HolderIndex> {
+        self.queues.as_mut()?.holder_index.as_deref_mut()
+    }
+
+    /// Returns how many locks hold each mode.
+    pub(crate) fn held_counts(&self) -> ModeCounts {
+        let mut counts = self.held.counts();
+        if let Some(holder_index) = self.holder_index() {
+            counts.add_all(&holder_index.beyond);
+        }
+        counts
+    }
+
+    /// Counts one more holder of `mode`.
+    #[inline]
+    pub(super) fn hold(&mut self, locks: &Locks, mode: Mode) {
+        if self.held.of(mode) < FEW_MAX {
+            return self.held.add(mode);
+        }
+        if self.holder_index().is_none() {
+            self.gather(locks);
+        }
+        if let Some(holder_index) = self.holder_index_mut() {
+            holder_index.beyond.add(mode);
+        }
+    }
+
+    /// Counts one holder of `mode` less.
+    #[inline]
+    pub(super) fn release(&mut self, mode: Mode) {
+        match self.holder_index_mut() {
+            Some(holder_index) if holder_index.beyond.has(mode) => holder_index.beyond.remove(mode),
+            _ => self.held.remove(mode),
+        }
+    }
+
+    /// Indexes a lock that has entered the granted queue.
+    #[inline]
+    pub(super) fn joined(&mut self, locks: &Locks, key: LockKey) {
+        if let Some(holder_index) = self.holder_index_mut() {
+            holder_index.insert(locks, key);
+        } else if self.granted.len() > MANY {
+            self.gather(locks);
+        }
+    }
+
+    /// Unindexes a lock that is about to leave the granted queue.
+    #[inline]
+    pub(super) fn leaving(&mut self, locks: &Locks, key: LockKey) {
+        if let Some(holder_index) = self.holder_index_mut() {
+            holder_index.remove(locks, key);
+        }
+    }
+
+    /// Builds the index.
+    fn gather(&mut self, locks: &Locks) {
+        let mut holder_index = Box::<HolderIndex>::default();
+        for key in self.granted.iter(locks) {
+            holder_index.insert(locks, key);
+        }
+        self.queues.get_or_insert_default().holder_index = Some(holder_index);
+    }
+
+    /// Frees unused queues. The index stays until it has halved, so that one lock that comes and goes does not
+    /// rebuild it each time.
+    #[inline]
+    pub(super) fn shrink(&mut self) {
+        let Some(queues) = &mut self.queues else {
+            return;
+        };
+        let few = self.granted.len() <= MANY / 2;
+        if few
+            && queues
+                .holder_index
+                .as_ref()
+                .is_some_and(|holder_index| holder_index.beyond.is_empty())
+        {
+            queues.holder_index = None;
+        }
+        if queues.is_empty() {
+            self.queues = None;
+        }
+    }
+}
+
+impl Queues {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.converting.list.is_empty()
+            && self.waiting.list.is_empty()
+            && self.holder_index.is_none()
+    }
+}
+
+/// Returns whether the index matches the granted queue and its order.
+#[cfg(debug_assertions)]
+pub(crate) fn agrees(resource: &Resource, locks: &Locks) -> bool {
+    let Some(holder_index) = resource.holder_index() else {
+        return resource.granted.len() <= MANY;
+    };
+    let fits = |(held, told): (usize, usize)| {
+        let mut kept = holder_index.told[held][told].values();
+        kept.all(|&key| {
+            let lock = &locks[key];
+            let modes = (lock.granted.map(|mode| mode as usize), lock.told as usize);
+            lock.queue == crate::deadlock::Queue::Granted && modes == (Some(held), told)
+        })
+    };
+    let modes = 0..Mode::ALL.len();
+    let mut pairs = modes
+        .clone()
+        .flat_map(|held| modes.clone().map(move |told| (held, told)));
+    let in_order = holder_index.select(|_, _| true).into_iter();
+    pairs.all(fits) && in_order.eq(resource.granted.iter(locks))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{LockId, LockspaceId, OpId, Owner, ResourceName, SessionId, Tick};
+    use crate::{Input, Limits, LockTable, RequestFlags};
+    use std::cell::Cell;
+
+    const HOLDERS: u64 = 600;
+
+    /// Makes many CR locks and one EX request. Returns that request's outputs too.
+    fn table() -> (LockTable, Vec<crate::Output>) {
+        let (session, lockspace) = (SessionId(1), LockspaceId(1));
+        let mut table = LockTable::new(Limits::DEFAULT, 1);
+        let mut out = Vec::new();
+        let opened = Input::OpenLockspace { session, lockspace };
+        table.step(Tick(0), Input::SessionStarted { session }, &mut out);
+        table.step(Tick(0), opened, &mut out);
+        for lock in 0..=HOLDERS {
+            out.clear();
+            let mode = if lock < HOLDERS { Mode::Cr } else { Mode::Ex };
+            let request = Input::Request {
+                session,
+                op: OpId(lock),
+                lockspace,
+                lock: LockId(lock),
+                name: ResourceName::new(b"crowd").expect("a name"),
+                mode,
+                flags: RequestFlags::empty(),
+                owner: Owner(0),
+            };
+            table.step(Tick(0), request, &mut out);
+        }
+        (table, out)
+    }
+
+    #[test]
+    fn all_holders_are_told_once_and_then_none_is_asked() {
+        let (mut table, called) = table();
+        // One output is the request's own `Queued`.
+        assert_eq!(called.len() as u64, HOLDERS + 1);
+        let (_, resource) = table.resources.iter().next().expect("the resource");
+        assert_eq!(resource.held.of(Mode::Cr), FEW_MAX);
+        let asked = Cell::new(0);
+        let holder_index = resource.holder_index().expect("there are many");
+        let told = holder_index.select(|held, told| {
+            asked.set(asked.get() + 1);
+            told < Mode::Ex && !held.compatible(Mode::Ex)
+        });
+        assert_eq!((told.len(), asked.get()), (0, 1), "all are of one kind");
+        let mut out = Vec::new();
+        for lock in 0..HOLDERS {
+            out.clear();
+            let unlock = Input::Unlock {
+                session: SessionId(1),
+                op: OpId(0),
+                lock: LockId(lock),
+                flags: RequestFlags::empty(),
+                value: None,
+            };
+            table.step(Tick(1), unlock, &mut out);
+            let expected = if lock + 1 < HOLDERS { 1 } else { 2 };
+            assert_eq!(out.len(), expected, "the last one lets EX in");
+        }
+        let (_, resource) = table.resources.iter().next().expect("the resource");
+        assert!(resource.queues.is_none(), "nothing is left of the crowd");
+    }
+}

@@ -1,0 +1,175 @@
+//! Work on many locks, done in bounded pieces.
+//!
+//! An input that may touch any number of locks only queues a chore. Chores run in order, one piece per
+//! [`LockTable::resume`]. Between pieces the table accepts operations that no chore can affect ([`LockTable::admits`]),
+//! so each gets the same answer as if the chores had run at once.
+
+use alloc::collections::BTreeMap;
+
+use super::LockTable;
+use super::sweep::Sweep;
+use crate::ids::{LockspaceId, ResourceName, SessionId, Tick};
+use crate::link::OperationKind;
+use crate::operation::{Action, Operation};
+use crate::outputs::Outputs;
+use crate::resource::{Resource, ResourceFlags, ResourceKey};
+
+/// A piece ends after this many locks or outputs. It is tiny with debug assertions, so that every test crosses piece
+/// boundaries.
+pub(crate) const PIECE: usize = if cfg!(debug_assertions) { 3 } else { 64 };
+
+/// The most locks of a resource that are searched to let an operation overtake the chores.
+const SEARCHED_MAX: usize = 64;
+
+/// Pending or partly done work.
+#[derive(Clone, Debug)]
+pub(crate) enum Chore {
+    Sweep(Sweep),
+    SetClosed(SetClosed),
+    /// Drops a lockspace's options, which its locks need until the earlier sweeps have removed them.
+    EndLockspace(LockspaceId),
+}
+
+/// Closes or opens every resource of a lockspace.
+#[derive(Clone, Debug)]
+pub(crate) struct SetClosed {
+    lockspace: LockspaceId,
+    closed: bool,
+    visited: Option<ResourceKey>,
+    /// The resources with waiters. They settle in name order, so that two masters with the same locks behave alike.
+    contended: BTreeMap<ResourceName, ResourceKey>,
+}
+
+/// Calls `item` for one piece, or until it returns false. Returns whether there is more to do.
+pub(crate) fn piece(out: &mut Outputs, mut item: impl FnMut(&mut Outputs) -> bool) -> bool {
+    let full = out.events.len() + PIECE;
+    (0..PIECE).all(|_| out.events.len() >= full || item(out))
+}
+
+impl LockTable {
+    /// Returns how many locks and resources this table has created, freed or visited, including for queries. The
+    /// difference over a step measures its work without a clock.
+    #[must_use]
+    pub fn touched(&self) -> u64 {
+        self.locks.touched.get() + self.resources.touched.get()
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.chores.is_empty() || !self.callbacks.is_empty()
+    }
+
+    /// Does one piece of the pending callbacks, or else of the first chore.
+    pub(crate) fn resume(&mut self, now: Tick, out: &mut Outputs) {
+        if let Some(mut due) = self.callbacks.pop_front() {
+            if self.lend(now, due.place, out, None, |resource, step| {
+                resource.call_some(step, &mut due)
+            }) {
+                self.callbacks.push_front(due);
+            }
+            return;
+        }
+        let Some(mut chore) = self.chores.pop_front() else {
+            return;
+        };
+        let more = match &mut chore {
+            Chore::Sweep(sweep) => piece(out, |out| self.sweep(now, sweep, out)),
+            Chore::SetClosed(set) => piece(out, |out| self.close_next(now, set, out)),
+            Chore::EndLockspace(lockspace) => {
+                self.lockspaces.remove(lockspace);
+                false
+            }
+        };
+        if more {
+            self.chores.push_front(chore);
+        }
+    }
+
+    /// Does all chores.
+    #[inline]
+    pub fn finish(&mut self, now: Tick, out: &mut Outputs) {
+        while self.is_busy() {
+            self.resume(now, out);
+        }
+    }
+
+    /// Returns whether an operation may overtake the chores.
+    pub(crate) fn admits(&self, operation: &Operation) -> bool {
+        let session = operation.session;
+        let Action::Single(kind) = &operation.action else {
+            return self.has_nothing(session);
+        };
+        let key = self.find(session, kind.lock()).ok();
+        let place = match kind {
+            // The refusal reports the mode of the lock that has this id.
+            OperationKind::Request { .. } if key.is_some() => return false,
+            OperationKind::Request {
+                lockspace, name, ..
+            } => self.index.resource(&self.resources, *lockspace, name),
+            _ => key.map(|key| self.locks[key].resource),
+        };
+        !self.is_swept(session) && place.is_none_or(|place| self.is_left_alone(place))
+    }
+
+    fn is_swept(&self, session: SessionId) -> bool {
+        self.sessions.get(&session).is_some_and(|it| it.sweeps > 0)
+    }
+
+    fn is_left_alone(&self, place: ResourceKey) -> bool {
+        let resource = &self.resources[place];
+        !resource
+            .flags
+            .intersects(ResourceFlags::CLOSED | ResourceFlags::UNSETTLED)
+            && resource.granted.len() + resource.queue_length() <= SEARCHED_MAX
+            && !self
+                .keys_of(place)
+                .any(|key| self.is_swept(self.locks[key].session))
+    }
+
+    pub(crate) fn end_lockspace(&mut self, lockspace: LockspaceId) {
+        if self.is_busy() {
+            self.chores.push_back(Chore::EndLockspace(lockspace));
+        } else {
+            self.lockspaces.remove(&lockspace);
+        }
+    }
+
+    /// Starts [`LockTable::set_closed`].
+    pub(crate) fn start_set_closed(&mut self, lockspace: LockspaceId, closed: bool) {
+        let changed = if closed {
+            self.closed.insert(lockspace)
+        } else {
+            self.closed.remove(&lockspace)
+        };
+        if changed && self.resources.len() > 0 {
+            self.chores.push_back(Chore::SetClosed(SetClosed {
+                lockspace,
+                closed,
+                visited: None,
+                contended: BTreeMap::new(),
+            }));
+        }
+    }
+
+    fn close_next(&mut self, now: Tick, set: &mut SetClosed, out: &mut Outputs) -> bool {
+        if let Some(place) = self.resources.after(set.visited) {
+            set.visited = Some(place);
+            let resource = &mut self.resources[place];
+            // A resource that was created between two pieces already has the right state.
+            if resource.lockspace == set.lockspace && resource.closed() != set.closed {
+                if resource.queue_length() == 0 {
+                    resource.flags.toggle(ResourceFlags::CLOSED);
+                } else {
+                    set.contended.insert(resource.name.to_name(), place);
+                }
+            }
+            return true;
+        }
+        set.visited = self.resources.last_place();
+        let Some((_, place)) = set.contended.pop_first() else {
+            return false;
+        };
+        self.resources[place].flags.toggle(ResourceFlags::CLOSED);
+        self.on_resource(now, place, out, Resource::settle);
+        true
+    }
+}

@@ -1,0 +1,199 @@
+//! A sweep walks a session's locks and removes some or all of them, one at a time.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use super::LockTable;
+use super::chores::Chore;
+use crate::flags::RequestFlags;
+use crate::ids::{LockId, LockspaceId, OpId, Owner, SessionId, Tick};
+use crate::link::Event;
+use crate::mode::Mode;
+use crate::outputs::{Change, Outputs};
+use crate::resource::{Lock, LockFlags, LockKey, Resource, ResourceFlags, ResourceKey};
+
+/// Which of a session's locks a sweep removes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Scope {
+    /// All locks. Waiters are granted only afterwards, so that the session's own requests are not. If `dirty`,
+    /// values that it held in PW or EX may be half written.
+    Session { dirty: bool },
+    /// A task's locks (fs/dlm's `dlm_clear_proc_locks`).
+    Owner(Owner),
+    /// Orphans (fs/dlm's `do_purge`).
+    Orphans(LockspaceId, Option<Owner>),
+    /// All locks in a lockspace, including persistent ones.
+    Lockspace(LockspaceId),
+}
+
+/// The progress of a sweep.
+#[derive(Clone, Debug)]
+pub(crate) struct Sweep {
+    session: SessionId,
+    scope: Scope,
+    /// The operation to answer at the end, if any.
+    op: Option<OpId>,
+    /// The next lock; `None` before the walk has begun.
+    next: Option<Option<LockKey>>,
+    gone: u32,
+    called: BTreeMap<LockKey, Mode>,
+    /// Resources with waiters, in the order of the ended session's first lock on each.
+    unsettled: VecDeque<ResourceKey>,
+}
+
+impl LockTable {
+    /// Returns whether the session has no locks and no pending sweep.
+    pub(super) fn has_nothing(&self, session: SessionId) -> bool {
+        let known = self.sessions.get(&session);
+        known.is_none_or(|it| it.locks == 0 && it.sweeps == 0)
+    }
+
+    pub(crate) fn start_sweep(
+        &mut self,
+        session: SessionId,
+        scope: Scope,
+        op: Option<OpId>,
+        out: &mut Outputs,
+    ) {
+        let sweep = Sweep {
+            session,
+            scope,
+            op,
+            next: None,
+            gone: 0,
+            called: BTreeMap::new(),
+            unsettled: VecDeque::new(),
+        };
+        let is_done = self.has_nothing(session);
+        if let Some(known) = self.sessions.get_mut(&session) {
+            known.sweeps += 1;
+            if let Scope::Lockspace(lockspace) = scope {
+                known.lockspaces.remove(&lockspace);
+            }
+        }
+        if is_done {
+            self.end_sweep(&sweep, out);
+        } else {
+            self.chores.push_back(Chore::Sweep(sweep));
+        }
+    }
+
+    /// Visits one lock or resource. Returns whether there is more to do.
+    pub(super) fn sweep(&mut self, now: Tick, sweep: &mut Sweep, out: &mut Outputs) -> bool {
+        self.locks.touch();
+        let oldest = || self.sessions.get(&sweep.session)?.oldest;
+        if let Some(key) = sweep.next.unwrap_or_else(oldest) {
+            // A new orphan goes to the end of the list, and is out of the scope when the walk meets it again.
+            sweep.next = Some(self.locks[key].newer);
+            if self.is_in(sweep.scope, key) {
+                self.take(now, sweep, key, out);
+            }
+        } else if let Some(place) = sweep.unsettled.pop_front() {
+            // The waiters may have been the session's own, so the key may belong to another resource by now.
+            let resource = self.resources.get(place);
+            if resource.is_some_and(|it| it.flags.contains(ResourceFlags::UNSETTLED)) {
+                self.resources[place].flags.remove(ResourceFlags::UNSETTLED);
+                self.on_resource(now, place, out, Resource::settle);
+            }
+        } else {
+            self.end_sweep(sweep, out);
+            return false;
+        }
+        true
+    }
+
+    fn end_sweep(&mut self, sweep: &Sweep, out: &mut Outputs) {
+        let (session, locks) = (sweep.session, sweep.gone);
+        if matches!(sweep.scope, Scope::Session { .. }) {
+            self.sessions.remove(&session);
+        } else if let Some(known) = self.sessions.get_mut(&session) {
+            known.sweeps -= 1;
+        }
+        out.events
+            .extend(sweep.op.map(|op| (session, Event::Purged { op, locks })));
+    }
+
+    fn is_in(&self, scope: Scope, key: LockKey) -> bool {
+        let lock = &self.locks[key];
+        let is_orphan = lock.marks.contains(LockFlags::ORPHAN);
+        let is_there = |lockspace| self.resources[lock.resource].lockspace == lockspace;
+        match scope {
+            Scope::Session { .. } => true,
+            Scope::Owner(owner) => lock.owner == owner && !is_orphan,
+            Scope::Orphans(lockspace, owner) => {
+                is_orphan && owner.is_none_or(|it| it == lock.owner) && is_there(lockspace)
+            }
+            Scope::Lockspace(lockspace) => is_there(lockspace),
+        }
+    }
+
+    /// Returns the orphans that [`Input::PurgeOrphans`](crate::Input::PurgeOrphans) would remove, in order of removal.
+    #[must_use]
+    pub fn orphans(
+        &self,
+        session: SessionId,
+        (lockspace, owner): (LockspaceId, Option<Owner>),
+    ) -> Vec<LockId> {
+        let known = self.sessions.get(&session).into_iter();
+        let keys = known.flat_map(|known| self.locks_of(known));
+        let orphans = keys.filter(|&key| self.is_in(Scope::Orphans(lockspace, owner), key));
+        orphans.map(|key| self.locks[key].id).collect()
+    }
+
+    /// Removes a lock, unless it stays as an orphan.
+    fn take(&mut self, now: Tick, sweep: &mut Sweep, key: LockKey, out: &mut Outputs) {
+        let Lock {
+            session,
+            id,
+            owner,
+            flags,
+            granted,
+            resource: place,
+            ..
+        } = self.locks[key];
+        let persists =
+            matches!(sweep.scope, Scope::Owner(_)) && flags.contains(RequestFlags::PERSISTENT);
+        let stays = persists && granted.is_some();
+        self.lend(
+            now,
+            place,
+            out,
+            Some(&mut sweep.called),
+            |resource, step| {
+                if !stays {
+                    let number = sweep.gone as usize;
+                    step.trace(key, Change::Swept { number });
+                }
+                match sweep.scope {
+                    _ if persists => resource.orphan(step, key),
+                    Scope::Session { dirty } => {
+                        // An ended session gets no events.
+                        let sent = step.out.events.len();
+                        resource.purge(step, key, dirty);
+                        step.out.events.truncate(sent);
+                        if resource.queue_length() > 0
+                            && !resource.flags.contains(ResourceFlags::UNSETTLED)
+                        {
+                            resource.flags.insert(ResourceFlags::UNSETTLED);
+                            sweep.unsettled.push_back(place);
+                        }
+                    }
+                    _ => {
+                        resource.purge(step, key, true);
+                        resource.settle(step);
+                    }
+                }
+            },
+        );
+        if stays {
+            self.unlink(key);
+            self.link(key);
+            out.events
+                .push((session, Event::Orphaned { lock: id, owner }));
+        } else {
+            sweep.called.remove(&key);
+            self.forget(now, key);
+            sweep.gone += 1;
+        }
+    }
+}

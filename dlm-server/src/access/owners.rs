@@ -1,0 +1,145 @@
+//! Which certificate each session belongs to, and whether a certificate has room for another one.
+//!
+//! The cluster's state has only a digest of nonce and name, and older servers have to go on reading it. So each server
+//! notes the owners of the joins and keepalives that it sees succeed, and asks the other servers about the rest. A live
+//! session shows its certificate to some server once a lease; a leader that is in doubt waits that long at most.
+
+use std::collections::{BTreeMap, HashMap};
+
+use dlm_core::cluster::Session;
+use dlm_core::{SessionId, Tick};
+
+type Sessions = BTreeMap<SessionId, Session>;
+
+/// All by nonces, as the cluster's state has them.
+#[derive(Debug, Default)]
+pub(crate) struct Owners {
+    known: HashMap<u128, String>,
+    /// Joins that were let through and are not answered. Until then they count, even if their client has hung up.
+    joining: HashMap<u128, (String, Tick)>,
+    /// Since when the owner is looked for.
+    unknown: HashMap<u128, Tick>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Room {
+    Reserved,
+    Full,
+    /// It depends on sessions whose owners are not known yet.
+    InDoubt,
+}
+
+impl Owners {
+    pub(crate) fn of(&self, nonce: u128) -> Option<&str> {
+        self.known.get(&nonce).map(String::as_str)
+    }
+
+    pub(crate) fn learn(&mut self, nonce: u128, owner: &str) {
+        self.known.entry(nonce).or_insert_with(|| owner.into());
+    }
+
+    /// Gives back the place that a join had reserved.
+    pub(crate) fn answered(&mut self, nonce: u128) {
+        self.joining.remove(&nonce);
+    }
+
+    /// Forgets the sessions that are gone, and returns those whose owner is not known.
+    pub(crate) fn reconcile(&mut self, sessions: &Sessions, now: Tick) -> Vec<u128> {
+        let mut known = HashMap::with_capacity(sessions.len());
+        let mut unknown = HashMap::new();
+        for &Session { nonce, .. } in sessions.values() {
+            let joined = self.joining.remove(&nonce).map(|(owner, _)| owner);
+            if let Some(owner) = joined.or_else(|| self.known.remove(&nonce)) {
+                known.insert(nonce, owner);
+            } else {
+                unknown.insert(nonce, self.unknown.get(&nonce).copied().unwrap_or(now));
+            }
+        }
+        self.joining.retain(|_, (_, until)| now < *until);
+        (self.known, self.unknown) = (known, unknown);
+        self.unknown.keys().copied().collect()
+    }
+
+    /// Reserves a place for a join, unless its owner has `max` sessions. Dead ones count until they are purged.
+    pub(crate) fn reserve(
+        &mut self,
+        (nonce, owner, max): (u128, &str, usize),
+        sessions: &Sessions,
+        (now, patience_us): (Tick, u64),
+    ) -> Room {
+        // Nothing has to be counted while the whole cluster has fewer.
+        if sessions.len() + self.joining.len() >= max && !self.joining.contains_key(&nonce) {
+            self.reconcile(sessions, now);
+            if self.known.contains_key(&nonce) || self.unknown.contains_key(&nonce) {
+                // Joining twice is joining once.
+                return Room::Reserved;
+            }
+            let joining = self.joining.values().map(|(owner, _)| owner);
+            let own = joining
+                .chain(self.known.values())
+                .filter(|one| *one == owner)
+                .count();
+            let awaited = self
+                .unknown
+                .values()
+                .filter(|&&since| now.since(since) < patience_us);
+            if own >= max {
+                return Room::Full;
+            }
+            if own + awaited.count() >= max {
+                return Room::InDoubt;
+            }
+        }
+        self.joining
+            .insert(nonce, (owner.into(), now.plus(patience_us)));
+        Room::Reserved
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dlm_core::LogIndex;
+    use dlm_core::cluster::{Name, Phase};
+
+    use super::*;
+
+    /// Asks for one of two places, while the sessions `there` exist.
+    fn ask(owners: &mut Owners, (nonce, owner): (u128, &str), there: &[u128], now: u64) -> Room {
+        let session = |&nonce| Session {
+            nonce,
+            name: Name::lossy("a"),
+            joined: LogIndex(1),
+            version: 1,
+            phase: Phase::Live,
+        };
+        let sessions = (1..)
+            .map(SessionId)
+            .zip(there.iter().map(session))
+            .collect();
+        owners.reserve((nonce, owner, 2), &sessions, (Tick(now), 10))
+    }
+
+    #[test]
+    fn joins_count_from_when_they_are_let_through_until_the_session_is_gone() {
+        let owners = &mut Owners::default();
+        assert_eq!(ask(owners, (1, "a"), &[], 0), Room::Reserved);
+        assert_eq!(ask(owners, (2, "a"), &[], 0), Room::Reserved);
+        assert_eq!(ask(owners, (3, "a"), &[], 0), Room::Full);
+        assert_eq!(ask(owners, (2, "a"), &[], 0), Room::Reserved);
+        assert_eq!(ask(owners, (4, "b"), &[], 0), Room::Reserved);
+        assert_eq!(ask(owners, (3, "a"), &[1, 2], 99), Room::Full);
+        assert_eq!(ask(owners, (2, "a"), &[1, 2], 99), Room::Reserved);
+        assert_eq!(ask(owners, (3, "a"), &[2], 99), Room::Reserved);
+    }
+
+    #[test]
+    fn a_new_leader_waits_for_the_owners_but_not_for_ever() {
+        let owners = &mut Owners::default();
+        assert_eq!(ask(owners, (9, "a"), &[1, 2, 3, 4], 0), Room::InDoubt);
+        owners.learn(1, "a");
+        owners.learn(2, "a");
+        assert_eq!(ask(owners, (9, "a"), &[1, 2, 3, 4], 1), Room::Full);
+        assert_eq!(ask(owners, (8, "b"), &[1, 2, 3, 4], 9), Room::InDoubt);
+        assert_eq!(ask(owners, (8, "b"), &[1, 2, 3, 4], 10), Room::Reserved);
+    }
+}

@@ -1,0 +1,103 @@
+//! An access rule, as the settings file gives it.
+
+use dlm_core::cluster::limits::SESSIONS_MAX;
+use wildmatch::WildMatch;
+
+/// How many sessions a certificate may have if no rule sets a limit. A whole site may share one certificate, so
+/// this is most of the cluster's sessions, but one certificate cannot shut out all others.
+pub const SESSIONS_DEFAULT: usize = SESSIONS_MAX / 4 * 3;
+
+/// A pattern for names: `*` matches any text, including dots or nothing, and `?` one character.
+/// Matching is case-sensitive.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Pattern {
+    text: WildMatch,
+    /// In a rule's `name`, holds that rule's extra rights. A new field in [`Rule`] would break programs that construct
+    /// one.
+    grants: Grants,
+}
+
+impl Pattern {
+    /// Creates a pattern. Any text is valid.
+    #[must_use]
+    pub fn new(pattern: &str) -> Self {
+        Self {
+            text: WildMatch::new(pattern),
+            grants: Grants::default(),
+        }
+    }
+
+    /// Returns whether the whole name matches.
+    #[must_use]
+    pub fn matches(&self, name: &str) -> bool {
+        self.text.matches(name)
+    }
+
+    /// Returns the pattern's text.
+    #[must_use]
+    pub fn text(&self) -> String {
+        self.text.pattern()
+    }
+}
+
+/// The rights of the certificates that match a name.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Rule {
+    /// Matched against a certificate's common name and its alternative names.
+    pub name: Pattern,
+    /// Holders may lock in these lockspaces, and in those that nodes keep beside them.
+    pub lockspaces: Vec<Pattern>,
+    /// Holders may change the cluster: evict sessions, add and remove servers, inject faults.
+    pub admin: bool,
+}
+
+impl Rule {
+    /// Returns the rule's extra rights.
+    #[must_use]
+    pub const fn grants(&self) -> &Grants {
+        &self.name.grants
+    }
+
+    /// Sets the rule's extra rights. Replacing [`name`](Self::name) afterwards discards them.
+    #[must_use]
+    pub fn with_grants(mut self, grants: Grants) -> Self {
+        self.name.grants = grants;
+        self
+    }
+}
+
+/// The extra rights of a [`Rule`], beyond its public fields.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Grants {
+    /// Holders may inspect these lockspaces, except for their value blocks.
+    pub look: Vec<Pattern>,
+    /// Holders may give orders to the nodes of the volumes with these lockspaces.
+    pub orders: Vec<Pattern>,
+    /// Holders own these session names, in addition to the names in their certificates.
+    pub sessions: Vec<Pattern>,
+    /// How many sessions each certificate may have in the cluster, instead of [`SESSIONS_DEFAULT`].
+    pub sessions_max: Option<usize>,
+}
+
+impl Grants {
+    pub(super) fn sum<'a>(all: impl Iterator<Item = &'a Self>) -> Self {
+        let mut sum = Self::default();
+        for one in all {
+            sum.look.extend_from_slice(&one.look);
+            sum.orders.extend_from_slice(&one.orders);
+            sum.sessions.extend_from_slice(&one.sessions);
+            sum.sessions_max = sum.sessions_max.max(one.sessions_max);
+        }
+        sum
+    }
+
+    /// Returns the lists under their names in the file.
+    pub(crate) fn lists(&self) -> [(&'static str, &[Pattern]); 3] {
+        [
+            ("look", &self.look),
+            ("orders", &self.orders),
+            ("sessions", &self.sessions),
+        ]
+    }
+}

@@ -1,0 +1,193 @@
+//! Which names a certificate's sessions may have.
+//!
+//! The fence command gets a dead session's name and stops the machine of that name, so a name must prove something.
+//! It is decided once, at the join, and from the rules alone: it does not matter who else is there, or who leads later.
+
+use std::net::IpAddr;
+
+use dlm_core::cluster::Name;
+use tonic::Status;
+
+use super::{Access, Caller, Known, Pattern, any_matches};
+
+/// How much of a certificate's name goes before a name that is not its own. Half of the bytes are left for that one.
+const PREFIX_CHARS_MAX: usize = 31;
+
+impl Access {
+    /// Returns the name under which the caller joins if it asks for `wanted`.
+    pub(crate) fn session_name(
+        &self,
+        caller: &Caller,
+        wanted: &Name,
+        has_fence_command: bool,
+    ) -> Result<Name, Status> {
+        let (Self::ByCertificate { rules, servers }, Some(known)) = (self, &caller.0) else {
+            return Ok(wanted.clone());
+        };
+        let is_reserved = |name: &str| {
+            let mut given = rules.iter().flat_map(|rule| &rule.grants().sessions);
+            given.any(|one| singles_out(&one.text(), name))
+        };
+        let is_own = |name: &str| {
+            let mut names = known.names.iter();
+            any_matches(&known.grants.sessions, name)
+                || names.any(|own| own == name || is_same_host(own, name) && !is_reserved(name))
+        };
+        let name = wanted.as_str();
+        let keeps_it = if known.admin || is_own(name) || is_offline(name) {
+            true
+        } else if let Some(host) = host_of_process(name) {
+            // A fence command may cut the number off and stop the host.
+            let mut named = rules.iter().map(|rule| &rule.name).chain(servers);
+            let is_named = named.any(|one| singles_out(short(&one.text()), short(host)));
+            is_own(host) || !(is_named || is_reserved(host) || is_reserved(short(host)))
+        } else if is_reserved(name) || !known.grants.sessions.is_empty() {
+            return Err(caller.not_its_name("join", name));
+        } else {
+            false
+        };
+        if keeps_it || !has_fence_command {
+            return Ok(wanted.clone());
+        }
+        Ok(Name::lossy(&(prefix(known) + &one_word(name))))
+    }
+}
+
+impl Caller {
+    /// Checks that its session has the name that it asked for. If not, the fence command would not find its machine,
+    /// and might report success while the machine still writes.
+    pub(crate) fn can_be_fenced(&self, session: &Name) -> Result<(), Status> {
+        let prefix = self.0.as_ref().map(prefix);
+        match prefix.and_then(|prefix| session.as_str().strip_prefix(&prefix)) {
+            Some(wanted) => Err(self.not_its_name("mount a volume or be fenced", wanted)),
+            None => Ok(()),
+        }
+    }
+
+    fn not_its_name(&self, what: &str, name: &str) -> Status {
+        self.denial(
+            &format!("{what} as {name:?}"),
+            &format!("sessions = [{name:?}]"),
+        )
+    }
+}
+
+fn prefix(known: &Known) -> String {
+    let mut name = one_word(&known.name);
+    name.truncate(PREFIX_CHARS_MAX);
+    name + "~"
+}
+
+/// Replaces whatever a script might take for the start of another name.
+fn one_word(name: &str) -> String {
+    name.replace(|c| !is_of_host(c) && c != ':' && c != '@', "_")
+}
+
+const fn is_of_host(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_')
+}
+
+/// Says whether a pattern is for this name and not for all. It ignores capital letters, as names of hosts do.
+fn singles_out(pattern: &str, name: &str) -> bool {
+    pattern != "*" && Pattern::new(&pattern.to_lowercase()).matches(&name.to_lowercase())
+}
+
+/// Cuts the domain off.
+fn short(host: &str) -> &str {
+    host.split_once('.').map_or(host, |(first, _)| first)
+}
+
+fn is_host(name: &str) -> bool {
+    !name.starts_with('-') && name.chars().all(is_of_host) && name.parse::<IpAddr>().is_err()
+}
+
+fn is_same_host(one: &str, other: &str) -> bool {
+    is_host(one) && is_host(other) && (short(one) == other || one == short(other))
+}
+
+/// Takes `HOST:PID` apart, which is what `dlm lock` calls its sessions.
+fn host_of_process(name: &str) -> Option<&str> {
+    let (host, pid) = name.split_once(':')?;
+    (is_host(host) && pid.parse::<u32>().is_ok()).then_some(host)
+}
+
+/// Recognizes `offline-UUID`. Nodes look for that very name before they mount, and it is no machine's.
+fn is_offline(name: &str) -> bool {
+    let uuid = name.strip_prefix("offline-").unwrap_or_default();
+    uuid.len() == 36 && uuid.chars().all(|c| c.is_ascii_hexdigit() || c == '-')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Grants, Rule};
+    use super::*;
+
+    fn joins(certificate: &str, wanted: &str, has_fence_command: bool) -> Option<String> {
+        let rule = |name| Rule {
+            name: Pattern::new(name),
+            lockspaces: vec![Pattern::new("vol1")],
+            admin: name == "operator",
+        };
+        let sessions = vec![Pattern::new("blade?")];
+        let rack = rule("rack").with_grants(Grants {
+            sessions,
+            ..Grants::default()
+        });
+        let access = Access::ByCertificate {
+            rules: vec![rule("*"), rule("node*.example"), rule("operator"), rack],
+            servers: vec![Pattern::new("dlm?.example")],
+        };
+        let caller = access.caller(&[certificate.into()]);
+        let name = access.session_name(&caller, &Name::lossy(wanted), has_fence_command);
+        let name = name.ok()?;
+        assert_eq!(caller.can_be_fenced(&name).is_ok(), name.as_str() == wanted);
+        Some(name.into())
+    }
+
+    #[test]
+    fn a_certificate_keeps_its_own_names_and_those_of_no_machine() {
+        for (certificate, name) in [
+            ("node2.example", "node2"),
+            ("node2.example", "node2.example"),
+            ("node2.example", "node2:77"),
+            ("node2", "node2.example"),
+            ("rack", "blade1"),
+            ("rack", "laptop:77"),
+            ("rack", "offline-01234567-89ab-cdef-0123-456789abcdef"),
+            ("operator", "blade1"),
+        ] {
+            assert_eq!(joins(certificate, name, true).unwrap(), name);
+        }
+    }
+
+    #[test]
+    fn the_fence_command_gets_nobody_elses_name() {
+        for (certificate, name, given) in [
+            ("node1.example", "node2", "node1.example~node2"),
+            ("node2.other", "node2.example", "node2.other~node2.example"),
+            ("node2.x@example", "node2", "node2.x@example~node2"),
+            ("app", "NODE2:1", "app~NODE2:1"),
+            ("app", "blade1.example:1", "app~blade1.example:1"),
+            ("app", "dlm1:1", "app~dlm1:1"),
+            ("app", "app. node2", "app~app._node2"),
+            ("app", "offline-node2", "app~offline-node2"),
+            ("app", "other~job", "app~other_job"),
+        ] {
+            assert_eq!(joins(certificate, name, true).unwrap(), given);
+            assert_eq!(joins(certificate, name, false).unwrap(), name);
+        }
+        assert!(joins(&"é".repeat(200), &"n".repeat(64), true).is_some());
+    }
+
+    #[test]
+    fn a_list_of_names_binds_both_sides() {
+        for (certificate, name) in [
+            ("app", "blade1"),
+            ("blade1.other", "blade1"),
+            ("rack", "node2"),
+        ] {
+            assert_eq!(joins(certificate, name, true), None);
+            assert_eq!(joins(certificate, name, false), None);
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! The recent events of locks: of the whole server, and of each resource.
+//!
+//! **It costs a lock next to nothing**: an event goes into a ring, with ids in place of names. Readers poll, so
+//! a slow reader makes nothing grow. Sequence numbers show how many events a reader has missed.
+//!
+//! | file | what |
+//! |---|---|
+//! | `entry.rs` | an event as it is kept |
+//! | `resources.rs` | the last events of each resource, the least recently used of which is forgotten |
+//! | `names.rs` | the names of sessions and lockspaces that may have ended since |
+
+mod entry;
+mod names;
+mod resources;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+
+use dlm_core::{Epoch, LockId, LockspaceId, Mode, ResourceName, SessionId, SlotId, Tick};
+use foldhash::fast::RandomState;
+use glockwork_proto::events::EventKind;
+
+pub use entry::Entry;
+pub use names::NamesKnown;
+use resources::Resources;
+pub use resources::{OfResource, Remembered};
+
+use crate::limits::{EVENTS_MAX, WAITS_TIMED_MAX};
+
+#[doc(hidden)]
+pub use LockHistory as Journal;
+
+/// The history of one server process.
+#[derive(Debug)]
+pub struct LockHistory {
+    /// The number of the next event.
+    next: u64,
+    last: VecDeque<Entry>,
+    resources: Resources,
+    /// The start of each current wait. Nothing depends on the order of iteration.
+    waits: HashMap<(SessionId, LockId), Wait, RandomState>,
+    /// The last recovery or move of each slot.
+    services: BTreeMap<SlotId, Entry>,
+    names: NamesKnown,
+}
+
+/// A wait that has not ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Wait {
+    pub slot: SlotId,
+    pub since: Tick,
+    /// The mode that the lock has meanwhile, and since when it has that.
+    pub had: Option<(Mode, Tick)>,
+}
+
+/// The result of [`LockHistory::read`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Read {
+    /// The events, the oldest first.
+    pub entries: Vec<Entry>,
+    /// The number from which on to read next.
+    pub next: u64,
+    /// How many events were dropped before they were read.
+    pub missed: u64,
+}
+
+impl Default for LockHistory {
+    fn default() -> Self {
+        Self {
+            next: 1,
+            last: VecDeque::new(),
+            resources: Resources::default(),
+            waits: HashMap::default(),
+            services: BTreeMap::new(),
+            names: NamesKnown::default(),
+        }
+    }
+}
+
+impl LockHistory {
+    /// Numbers an entry and appends it.
+    pub fn write(&mut self, mut entry: Entry) {
+        entry.sequence = self.next;
+        self.next += 1;
+        if self.last.len() == EVENTS_MAX {
+            self.last.pop_front();
+        }
+        if entry.kind.is_of_slot() {
+            self.services.insert(entry.slot, entry.clone());
+        } else {
+            self.resources.write(&entry);
+        }
+        self.last.push_back(entry);
+    }
+
+    /// Counts events that get no entry. Readers see them as missed.
+    pub fn skip(&mut self, events: u64) {
+        self.next += events;
+    }
+
+    pub fn waits(&mut self, of: (SessionId, LockId), wait: Wait) {
+        if self.waits.len() < WAITS_TIMED_MAX {
+            self.waits.insert(of, wait);
+        }
+    }
+
+    /// Ends a lock's wait and returns it, if its start was recorded.
+    pub fn waited(&mut self, of: (SessionId, LockId)) -> Option<Wait> {
+        // Usually no lock waits.
+        if self.waits.is_empty() {
+            return None;
+        }
+        self.waits.remove(&of)
+    }
+
+    /// Forgets the waits in a slot whose table was dropped.
+    pub fn left(&mut self, slot: SlotId) {
+        if !self.waits.is_empty() {
+            self.waits.retain(|_, wait| wait.slot != slot);
+        }
+    }
+
+    /// Forgets all waits, after all tables were dropped.
+    pub fn lost(&mut self) {
+        self.waits.clear();
+    }
+
+    /// Forgets the waits of a session.
+    pub fn ended(&mut self, session: SessionId) {
+        if !self.waits.is_empty() {
+            self.waits.retain(|(of, _), _| *of != session);
+        }
+    }
+
+    #[must_use]
+    pub const fn names(&self) -> &NamesKnown {
+        &self.names
+    }
+
+    pub const fn names_mut(&mut self) -> &mut NamesKnown {
+        &mut self.names
+    }
+
+    /// Returns the number that the next event will have.
+    #[must_use]
+    pub const fn next(&self) -> u64 {
+        self.next
+    }
+
+    /// Returns the events from a number on, as far as they are remembered.
+    pub fn since(&self, from: u64) -> impl Iterator<Item = &Entry> {
+        // No more than there are numbers; fewer if some were skipped.
+        let numbers = usize::try_from(self.next.saturating_sub(from)).unwrap_or(usize::MAX);
+        let begin = self.last.len().saturating_sub(numbers);
+        let last = self.last.range(begin..);
+        last.skip_while(move |entry| entry.sequence < from)
+    }
+
+    /// Returns at most `max` events, starting at the number `from`.
+    #[must_use]
+    pub fn read(&self, from: u64, max: usize) -> Read {
+        let begin = self.last.partition_point(|entry| entry.sequence < from);
+        let entries: Vec<Entry> = self.last.range(begin..).take(max).cloned().collect();
+        let is_all = begin + entries.len() == self.last.len();
+        let last = entries.last().map(|entry| entry.sequence + 1);
+        let next = match last {
+            Some(after) if !is_all => after,
+            _ => self.next.max(from),
+        };
+        Read {
+            missed: (next - from) - entries.len() as u64,
+            next,
+            entries,
+        }
+    }
+
+    /// Returns a resource's recent events, and the last recovery or move of its slot.
+    #[must_use]
+    pub fn of_resource(&self, lockspace: LockspaceId, name: &ResourceName) -> OfResource {
+        let mut found = self.resources.read(lockspace, name);
+        let service = self.services.get(&SlotId::of(lockspace, name));
+        if let Some(service) = service {
+            let after = |entry: &Entry| entry.sequence > service.sequence;
+            let at = found.entries.iter().position(after);
+            let at = at.unwrap_or(found.entries.len());
+            found.entries.insert(at, service.clone());
+        }
+        found
+    }
+
+    /// Counts the resources that have a history.
+    #[must_use]
+    pub fn remembered(&self) -> Remembered {
+        self.resources.remembered()
+    }
+}
+
+/// Makes the entry for a slot that begins to be served.
+#[must_use]
+pub fn service(at: Tick, (slot, epoch): (SlotId, Epoch), kind: EventKind) -> Entry {
+    let nothing = ResourceName::new(b"").expect("no bytes are a name");
+    Entry {
+        slot,
+        epoch,
+        ..Entry::new(at, kind, (LockspaceId(0), nothing))
+    }
+}
+
+#[cfg(test)]
+mod tests;

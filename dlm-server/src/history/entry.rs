@@ -1,0 +1,163 @@
+//! An event as the history stores it: with ids, and no name except the resource's.
+
+use dlm_core::{
+    Epoch, LockId, LockspaceId, Mode, OpId, Owner, ResourceName, SessionId, SlotId, Status, Tick,
+    Token,
+};
+use glockwork_proto::events::EventKind;
+
+/// An event. The fields are those of [`Event`](glockwork_proto::events::Event).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub sequence: u64,
+    pub at: Tick,
+    pub kind: EventKind,
+    pub lockspace: LockspaceId,
+    pub name: ResourceName,
+    pub session: SessionId,
+    pub lock: LockId,
+    /// The operation that waits or ended, if one did.
+    pub op: Option<OpId>,
+    /// The task that made the latest request.
+    pub owner: Owner,
+    /// The mode before.
+    pub had: Option<Mode>,
+    /// The mode now, or the one that is wanted.
+    pub mode: Option<Mode>,
+    pub token: Token,
+    /// How long it had waited, in microseconds.
+    pub waited_us: Option<u64>,
+    /// How long the lock held the previous mode, in microseconds.
+    pub held_us: Option<u64>,
+    /// Why it was denied.
+    pub status: Option<Status>,
+    /// The session that caused a callback.
+    pub by: Option<SessionId>,
+    /// Whether the lock was removed because its task or session ended.
+    pub ended: bool,
+    pub slot: SlotId,
+    pub epoch: Epoch,
+}
+
+impl Entry {
+    /// Makes an entry for a resource, with all other fields empty.
+    #[must_use]
+    pub fn new(at: Tick, kind: EventKind, (lockspace, name): (LockspaceId, ResourceName)) -> Self {
+        Self {
+            sequence: 0,
+            at,
+            kind,
+            lockspace,
+            name,
+            session: SessionId(0),
+            lock: LockId(0),
+            op: None,
+            owner: Owner(0),
+            had: None,
+            mode: None,
+            token: Token::default(),
+            waited_us: None,
+            held_us: None,
+            status: None,
+            by: None,
+            ended: false,
+            slot: SlotId::all().next().expect("there are slots"),
+            epoch: Epoch(0),
+        }
+    }
+}
+
+/// An entry without the name, which its resource stores once.
+#[derive(Clone, Debug)]
+pub(super) struct Kept {
+    sequence: u64,
+    at: Tick,
+    lockspace: LockspaceId,
+    session: SessionId,
+    lock: LockId,
+    op: Option<OpId>,
+    owner: Owner,
+    token: Token,
+    waited_us: Option<u64>,
+    held_us: Option<u64>,
+    by: Option<SessionId>,
+    epoch: Epoch,
+    kind: EventKind,
+    had: Option<Mode>,
+    mode: Option<Mode>,
+    status: Option<Status>,
+    ended: bool,
+}
+
+// A server has tens of thousands of them.
+const _: () = assert!(size_of::<Kept>() <= 136);
+
+impl Kept {
+    pub(super) const fn of(entry: &Entry) -> Self {
+        let &Entry {
+            sequence,
+            at,
+            kind,
+            lockspace,
+            name: _,
+            session,
+            lock,
+            op,
+            owner,
+            had,
+            mode,
+            token,
+            waited_us,
+            held_us,
+            status,
+            by,
+            ended,
+            slot: _,
+            epoch,
+        } = entry;
+        Self {
+            sequence,
+            at,
+            lockspace,
+            session,
+            lock,
+            op,
+            owner,
+            token,
+            waited_us,
+            held_us,
+            by,
+            epoch,
+            kind,
+            had,
+            mode,
+            status,
+            ended,
+        }
+    }
+
+    /// Restores the full entry.
+    pub(super) fn entry(&self, name: &ResourceName) -> Entry {
+        Entry {
+            sequence: self.sequence,
+            at: self.at,
+            kind: self.kind,
+            lockspace: self.lockspace,
+            name: name.clone(),
+            session: self.session,
+            lock: self.lock,
+            op: self.op,
+            owner: self.owner,
+            had: self.had,
+            mode: self.mode,
+            token: self.token,
+            waited_us: self.waited_us,
+            held_us: self.held_us,
+            status: self.status,
+            by: self.by,
+            ended: self.ended,
+            slot: SlotId::of(self.lockspace, name),
+            epoch: self.epoch,
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! The recent events of a limited number of resources. The least recently used resource is dropped first.
+
+use std::collections::VecDeque;
+use std::hash::BuildHasher;
+
+use dlm_core::{LockspaceBase, LockspaceId, ResourceName};
+use foldhash::fast::RandomState;
+use hashbrown::HashTable;
+
+use super::Entry;
+use super::entry::Kept;
+use crate::limits::{EVENTS_PER_RESOURCE_MAX, RESOURCES_REMEMBERED_MAX};
+
+/// A reopened lockspace keeps its base, so its resources keep their history.
+type Key = (LockspaceBase, ResourceName);
+
+#[derive(Debug, Default)]
+pub(super) struct Resources {
+    /// Indexes into `all`. Never iterated.
+    places: HashTable<usize>,
+    hasher: RandomState,
+    all: Vec<Resource>,
+    /// The most and the least recently used resource.
+    ends: Option<(usize, usize)>,
+    forgotten: u64,
+}
+
+/// An element of the list from the most to the least recently used.
+#[derive(Debug)]
+struct Resource {
+    key: Key,
+    last: VecDeque<Kept>,
+    dropped: u64,
+    newer: Option<usize>,
+    older: Option<usize>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OfResource {
+    /// Its events, the oldest first.
+    pub entries: Vec<Entry>,
+    /// How many earlier events were dropped.
+    pub dropped: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Remembered {
+    pub resources: usize,
+    /// How many resources were dropped.
+    pub forgotten: u64,
+}
+
+impl Resources {
+    pub(super) fn write(&mut self, entry: &Entry) {
+        let of = (entry.lockspace.base(), &entry.name);
+        let newest = self.ends.map(|(newest, _)| newest);
+        let at = match newest.filter(|&newest| self.is(newest, of)) {
+            // The common case: a release, then a grant on the same resource.
+            Some(newest) => newest,
+            None => self.renewed(of),
+        };
+        let resource = &mut self.all[at];
+        if resource.last.len() == EVENTS_PER_RESOURCE_MAX {
+            resource.last.pop_front();
+            resource.dropped += 1;
+        }
+        if resource.last.is_empty() {
+            // Most resources that stay locked get no second event.
+            resource.last.reserve_exact(1);
+        }
+        resource.last.push_back(Kept::of(entry));
+    }
+
+    pub(super) fn read(&self, lockspace: LockspaceId, name: &ResourceName) -> OfResource {
+        let at = self.find((lockspace.base(), name));
+        let entry = |kept: &Kept| kept.entry(name);
+        at.map_or_else(OfResource::default, |at| OfResource {
+            entries: self.all[at].last.iter().map(entry).collect(),
+            dropped: self.all[at].dropped,
+        })
+    }
+
+    pub(super) const fn remembered(&self) -> Remembered {
+        Remembered {
+            resources: self.all.len(),
+            forgotten: self.forgotten,
+        }
+    }
+
+    fn is(&self, at: usize, of: (LockspaceBase, &ResourceName)) -> bool {
+        let (lockspace, name) = &self.all[at].key;
+        (*lockspace, name) == of
+    }
+
+    /// Returns the resource's index, and makes it the most recently used.
+    fn renewed(&mut self, of: (LockspaceBase, &ResourceName)) -> usize {
+        let at = match self.find(of) {
+            Some(at) => {
+                self.unlink(at);
+                at
+            }
+            None => self.place(of),
+        };
+        self.link_newest(at);
+        at
+    }
+
+    fn find(&self, of: (LockspaceBase, &ResourceName)) -> Option<usize> {
+        let is_it = |&at: &usize| self.is(at, of);
+        let hash = self.hasher.hash_one(of);
+        self.places.find(hash, is_it).copied()
+    }
+
+    /// Returns an unlinked element for a new resource. At the limit it reuses the oldest.
+    fn place(&mut self, of: (LockspaceBase, &ResourceName)) -> usize {
+        let key = (of.0, of.1.clone());
+        let hash = self.hasher.hash_one(of);
+        let at = match self.ends {
+            Some((_, oldest)) if self.all.len() == RESOURCES_REMEMBERED_MAX => {
+                self.unlink(oldest);
+                let resource = &mut self.all[oldest];
+                let gone = std::mem::replace(&mut resource.key, key);
+                resource.last.clear();
+                resource.dropped = 0;
+                let gone = self.hasher.hash_one((gone.0, &gone.1));
+                if let Ok(place) = self.places.find_entry(gone, |&at| at == oldest) {
+                    place.remove();
+                }
+                self.forgotten += 1;
+                oldest
+            }
+            _ => {
+                self.all.push(Resource {
+                    key,
+                    last: VecDeque::new(),
+                    dropped: 0,
+                    newer: None,
+                    older: None,
+                });
+                self.all.len() - 1
+            }
+        };
+        let (all, hasher) = (&self.all, &self.hasher);
+        let hash_of = |&at: &usize| {
+            let (lockspace, name) = &all[at].key;
+            hasher.hash_one((*lockspace, name))
+        };
+        self.places.insert_unique(hash, at, hash_of);
+        at
+    }
+
+    fn unlink(&mut self, at: usize) {
+        let Resource { newer, older, .. } = self.all[at];
+        if let Some(newer) = newer {
+            self.all[newer].older = older;
+        }
+        if let Some(older) = older {
+            self.all[older].newer = newer;
+        }
+        self.ends = match self.ends {
+            Some((newest, oldest)) => {
+                let newest = if newest == at { older } else { Some(newest) };
+                let oldest = if oldest == at { newer } else { Some(oldest) };
+                newest.zip(oldest)
+            }
+            None => None,
+        };
+    }
+
+    fn link_newest(&mut self, at: usize) {
+        let before = self.ends;
+        let older = before.map(|(newest, _)| newest);
+        if let Some(older) = older {
+            self.all[older].newer = Some(at);
+        }
+        (self.all[at].newer, self.all[at].older) = (None, older);
+        self.ends = Some((at, before.map_or(at, |(_, oldest)| oldest)));
+    }
+}

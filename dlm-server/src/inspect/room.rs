@@ -1,0 +1,142 @@
+//! How many may look at once, and who gives way.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::error::LookError;
+use crate::limits::{GRAPHS_MAX, LONG_LISTINGS_MAX, LOOKS_MAX, WATCHES_MAX};
+
+/// How long a look waits for a place before it is refused.
+const PLACE_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// How many looks may wait for each place.
+const QUEUED_PER_PLACE: usize = 16;
+
+/// A reader that takes nothing for so long gives its place to a look that waits.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
+
+/// The places of one kind of caller. Costly looks have their own, so that they keep no cheap one waiting.
+#[derive(Debug)]
+pub(super) struct Rooms {
+    pub(super) short: Room,
+    /// For looks that ask every session.
+    pub(super) graphs: Room,
+    pub(super) long: Room,
+    pub(super) watches: Arc<Semaphore>,
+}
+
+impl Rooms {
+    pub(super) fn new(factor: usize) -> Self {
+        Self {
+            short: Room::new(factor * LOOKS_MAX),
+            graphs: Room::new(factor * GRAPHS_MAX),
+            long: Room::new(factor * LONG_LISTINGS_MAX),
+            watches: Arc::new(Semaphore::new(WATCHES_MAX)),
+        }
+    }
+}
+
+/// Some places, and a queue for them.
+#[derive(Clone, Debug)]
+pub(super) struct Room {
+    places: Arc<Semaphore>,
+    queue: Arc<Semaphore>,
+    queue_max: usize,
+}
+
+impl Room {
+    pub(super) fn new(places: usize) -> Self {
+        let queue_max = places * QUEUED_PER_PLACE;
+        Self {
+            places: Arc::new(Semaphore::new(places)),
+            queue: Arc::new(Semaphore::new(queue_max)),
+            queue_max,
+        }
+    }
+
+    /// Waits for a place, in the order of arrival.
+    pub(super) async fn enter(&self) -> Result<OwnedSemaphorePermit, LookError> {
+        let _queued = self.queue.try_acquire().map_err(|_| LookError::Looks)?;
+        let place = timeout(PLACE_WAIT_MAX, Arc::clone(&self.places).acquire_owned()).await;
+        place.ok().and_then(Result::ok).ok_or(LookError::Looks)
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.places.available_permits() == 0 && self.queue.available_permits() < self.queue_max
+    }
+}
+
+/// The reader of a listing, and the place that the listing has.
+pub(super) struct Reader<T> {
+    to: mpsc::Sender<Result<T, Status>>,
+    room: Room,
+    place: Option<OwnedSemaphorePermit>,
+}
+
+impl<T> Reader<T> {
+    pub(super) async fn enter(
+        room: &Room,
+        to: mpsc::Sender<Result<T, Status>>,
+    ) -> Result<Self, LookError> {
+        let (place, room) = (Some(room.enter().await?), room.clone());
+        Ok(Self { to, room, place })
+    }
+
+    /// Gives its place up, and waits for one in another room.
+    pub(super) async fn move_to(&mut self, room: Room) -> Result<(), LookError> {
+        (self.place, self.room) = (None, room);
+        self.place = Some(self.room.enter().await?);
+        Ok(())
+    }
+
+    /// Waits until the reader has taken the page before, or has to give way.
+    pub(super) async fn send(&self, page: T) -> Result<(), Status> {
+        loop {
+            if let Ok(free) = timeout(STALLED_AFTER, self.to.reserve()).await {
+                free.map_err(|_| Status::cancelled("the reader has gone"))?
+                    .send(Ok(page));
+                return Ok(());
+            }
+            if self.room.is_wanted() {
+                return Err(Status::resource_exhausted(
+                    "the listing was not read while others waited for its place; ask again, and write it to a file",
+                ));
+            }
+        }
+    }
+
+    /// Frees the place, and tells the reader of a failure.
+    pub(super) async fn end(self, outcome: Result<(), Status>) {
+        drop(self.place);
+        if let Err(why) = outcome {
+            // The reader may have gone.
+            let _ = self.to.send(Err(why)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_stalled_reader_gives_way_and_a_look_at_work_does_not() {
+        let room = Room::new(1);
+        let (to, mut pages) = mpsc::channel(1);
+        let reader = Reader::enter(&room, to).await.unwrap();
+        reader.send(1).await.unwrap();
+        tokio::spawn(async move {
+            let outcome = reader.send(2).await;
+            reader.end(outcome).await;
+        });
+        let _place = room.enter().await.unwrap();
+        assert_eq!(pages.recv().await.unwrap().unwrap(), 1);
+        let why = pages.recv().await.unwrap().unwrap_err();
+        assert!(why.message().contains("was not read"), "{why}");
+        assert_eq!(room.enter().await.unwrap_err(), LookError::Looks);
+    }
+}

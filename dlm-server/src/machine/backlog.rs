@@ -1,0 +1,232 @@
+//! The masters' run queues, and the budget of one step.
+//!
+//! **Nothing is served or granted while the server's own lease does not hold, and no step is long enough to cost
+//! a lease.** All work for masters passes here, first in, first out for each slot. It waits while the lease does
+//! not hold, when the step has used its budget, and while its master has work on many locks left that could
+//! change the answer. So no client sees a half-ended session: a request for one of its locks waits for that
+//! slot, which then goes before the others.
+//!
+//! Session events concern every master. They are stored once, and each master counts how many it has taken.
+
+use std::collections::VecDeque;
+
+use dlm_core::Tick;
+use dlm_core::recovery::{MasterOutputs, SlotInput, SlotMaster};
+
+use super::ServerMachine;
+use super::masters::{Cause, Mastered, Work};
+use super::message::Output;
+use super::per_slot::Key;
+
+/// A step starts no more work after this much of [`ServerMachine::work_done`]: about a millisecond.
+pub const STEP_WORK: u64 = 2048;
+
+/// Freeing this many locks with their table counts as one unit of work.
+const FREED_PER_UNIT: u64 = 8;
+
+/// Pending work that belongs to no single master.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// Events that some master has not taken yet. `forgotten` counts the earlier ones.
+    events: VecDeque<SlotInput>,
+    forgotten: usize,
+    /// Masters whose memory has to be freed.
+    dropped: Vec<SlotMaster>,
+    /// False only if nothing at all waits.
+    pub(super) any: bool,
+    /// The last master to have a turn: among those with queued work, and among all.
+    turns: [Option<Key>; 2],
+    /// See [`ServerMachine::work_done`].
+    done: u64,
+    /// The value of `done` at which this step has used its budget.
+    until: u64,
+}
+
+/// Work that only waits for the lease or for its turn.
+#[derive(Debug)]
+pub(super) struct RunQueue {
+    /// Includes the events from before the master began.
+    events_taken: usize,
+    /// Each with the number of events that came before it.
+    pub(super) works: VecDeque<(usize, Work)>,
+}
+
+impl Backlog {
+    pub(super) const fn begin_step(&mut self) {
+        self.until = self.done + STEP_WORK;
+    }
+
+    /// Charges a master's step to the budget. `touched` is its table's count before the step.
+    pub(super) fn charge(&mut self, master: &SlotMaster, touched: u64, out: &MasterOutputs) {
+        let outputs = out.table.events.len() + out.slot.len();
+        self.done += 1 + master.table().touched() - touched + outputs as u64;
+        self.any |= master.is_busy();
+    }
+
+    fn events(&self) -> usize {
+        self.forgotten + self.events.len()
+    }
+
+    /// Makes the run queue of a new master.
+    pub(super) fn run_queue(&self) -> RunQueue {
+        RunQueue {
+            events_taken: self.events(),
+            works: VecDeque::new(),
+        }
+    }
+
+    /// Queues an event for all masters.
+    pub(super) fn broadcast(&mut self, event: SlotInput) {
+        self.events.push_back(event);
+        self.any = true;
+    }
+
+    pub(super) fn free(&mut self, master: SlotMaster) {
+        self.dropped.push(master);
+        self.any = true;
+    }
+
+    /// Returns whether no work or event is queued for a master. It may still be busy.
+    fn is_clear(&self, run_queue: &RunQueue) -> bool {
+        run_queue.works.is_empty() && run_queue.events_taken == self.events()
+    }
+
+    fn is_idle(&self, mastered: &Mastered) -> bool {
+        self.is_clear(&mastered.run_queue) && !mastered.master.is_busy()
+    }
+}
+
+fn admits(master: &SlotMaster, work: &Work) -> bool {
+    match work {
+        Work::Operation(operation) => master.admits(operation),
+        _ => !master.is_busy(),
+    }
+}
+
+impl ServerMachine {
+    /// Returns how much the masters have done so far: their inputs, their outputs, and the locks and resources
+    /// that they [touched](dlm_core::LockTable::touched). A unit takes up to half a microsecond.
+    #[must_use]
+    pub const fn work_done(&self) -> u64 {
+        self.backlog.done
+    }
+
+    /// Returns whether [`ServerMachine::resume`] has something to do.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.backlog.any && self.lease.holds(self.now)
+    }
+
+    /// Does one step of the work that earlier steps have left. Call it between other steps as long as
+    /// [`ServerMachine::is_behind`]; otherwise that work only advances with each tick.
+    pub fn resume(&mut self, now: Tick, out: &mut Vec<Output>) {
+        self.begin_step(now, out);
+        self.catch_up(out);
+        self.settle(out);
+    }
+
+    /// Returns whether a master has nothing left to do.
+    pub(super) fn is_idle(&self, key: Key) -> bool {
+        self.masters
+            .all
+            .get(&key)
+            .is_none_or(|it| self.backlog.is_idle(it))
+    }
+
+    /// Does work at once if that is allowed, and otherwise appends it to the master's run queue.
+    pub(super) fn submit(&mut self, key: Key, work: Work, out: &mut Vec<Output>) {
+        let backlog = &mut self.backlog;
+        let may = self.lease.holds(self.now) && backlog.done < backlog.until;
+        if (backlog.any || !may)
+            && let Some(mastered) = self.masters.all.get_mut(&key)
+            && !(may && backlog.is_clear(&mastered.run_queue) && admits(&mastered.master, &work))
+        {
+            if let Some(session) = work.session() {
+                self.streams.held_back(session, true);
+            }
+            backlog.any = true;
+            return mastered.run_queue.works.push_back((backlog.events(), work));
+        }
+        self.do_work(key, work, out);
+    }
+
+    /// Does work that was taken from a run queue.
+    pub(super) fn do_held_work(&mut self, key: Key, work: Work, out: &mut Vec<Output>) {
+        self.backlog.done += 1;
+        self.count_held_back(&work, false);
+        self.do_work(key, work, out);
+    }
+
+    /// Does queued work until the step's budget is used up.
+    pub(super) fn catch_up(&mut self, out: &mut Vec<Output>) {
+        let until = self.backlog.until;
+        if !self.is_behind() || self.backlog.done >= until {
+            return;
+        }
+        while self.backlog.done < until - STEP_WORK / 2
+            && let Some(master) = self.backlog.dropped.pop()
+        {
+            self.backlog.done += 1 + master.table().locks() as u64 / FREED_PER_UNIT;
+        }
+        // A quarter of the budget is reserved, so that busy slots cannot starve the others.
+        self.take_turns(true, until - STEP_WORK / 4, out);
+        self.take_turns(false, until.max(self.backlog.done + STEP_WORK / 4), out);
+        let (all, backlog) = (&self.masters.all, &mut self.backlog);
+        let events_taken = all.values().map(|it| it.run_queue.events_taken).min();
+        let events_taken = events_taken.unwrap_or_else(|| backlog.events());
+        backlog.events.drain(..events_taken - backlog.forgotten);
+        backlog.forgotten = events_taken;
+        backlog.any = !backlog.dropped.is_empty() || !all.values().all(|it| backlog.is_idle(it));
+    }
+
+    /// Runs the masters round robin. With `awaited`, only those that have queued work.
+    fn take_turns(&mut self, awaited: bool, until: u64, out: &mut Vec<Output>) {
+        let turn = usize::from(!awaited);
+        let behind = self.masters.all.iter().filter(|(_, it)| {
+            !(self.backlog.is_idle(it) || awaited && it.run_queue.works.is_empty())
+        });
+        let mut keys: Vec<Key> = behind.map(|(&key, _)| key).collect();
+        let next = keys.partition_point(|&key| Some(key) <= self.backlog.turns[turn]);
+        keys.rotate_left(next);
+        for key in keys {
+            while self.backlog.done < until && self.advance(key, awaited, out) {
+                self.backlog.turns[turn] = Some(key);
+            }
+        }
+    }
+
+    /// Does the next thing for a master. Returns false if there is none.
+    fn advance(&mut self, key: Key, awaited: bool, out: &mut Vec<Output>) -> bool {
+        let Some(Mastered {
+            master, run_queue, ..
+        }) = self.masters.all.get_mut(&key)
+        else {
+            return false;
+        };
+        let (events, admitted) = match run_queue.works.front() {
+            Some((events, work)) => (
+                *events,
+                run_queue.events_taken >= *events && admits(master, work),
+            ),
+            None if awaited => return false,
+            None => (self.backlog.events(), false),
+        };
+        if run_queue.events_taken < events && master.admits_events() {
+            let event =
+                self.backlog.events[run_queue.events_taken - self.backlog.forgotten].clone();
+            run_queue.events_taken += 1;
+            self.step_master(key, event, out);
+        } else if admitted && let Some((_, work)) = run_queue.works.pop_front() {
+            self.do_held_work(key, work, out);
+        } else if master.is_busy() {
+            let touched = master.table().touched();
+            master.resume(self.now, &mut self.outputs);
+            self.backlog.charge(master, touched, &self.outputs);
+            self.report_purged(key, out);
+            self.apply_outputs(key, Cause::default(), out);
+        } else {
+            return false;
+        }
+        true
+    }
+}

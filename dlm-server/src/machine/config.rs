@@ -1,0 +1,41 @@
+//! The machine's configuration and limits.
+
+use dlm_core::cluster::{Endpoint, Timing};
+use dlm_core::{Limits, ServerId};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MachineConfig {
+    pub server: ServerId,
+    /// A random number that identifies this process when it announces itself.
+    pub nonce: u128,
+    /// The address for clients.
+    pub endpoint: Endpoint,
+    /// The address for other servers.
+    pub peer_endpoint: Endpoint,
+    /// Must be the same on all servers.
+    pub timing: Timing,
+    /// The limits of each slot's table.
+    pub limits: Limits,
+    /// Whether a fence command is configured.
+    pub fence_command: bool,
+    /// Seeds the tables' hashes and the nonces of later incarnations.
+    pub seed: u64,
+}
+
+/// The limit on a session's unacknowledged events plus its waiting operations and claims. A client acknowledges
+/// a few times a second, and a node that drops its whole cache gets this many replies at once.
+pub const EVENTS_KEPT_MAX: usize = 1 << 16;
+
+/// The limit on a session's operations that wait for one slot to be served. The server never accepts more from a
+/// session in total.
+pub const HELD_BACK_MAX: usize = EVENTS_KEPT_MAX;
+
+/// The limit on cached replies per session and slot, for operations that are resent after a move. It covers all
+/// unacknowledged replies, and some from earlier moves.
+pub const ANSWERED_MAX: usize = 2 * EVENTS_KEPT_MAX;
+
+/// The most calls of clients that wait at this server for the leader's answer: a few for each session.
+pub const CALLS_MAX: usize = 1 << 14;
+
+/// The time after which a request to another server is repeated.
+pub const ASK_AGAIN_US: u64 = 100_000;

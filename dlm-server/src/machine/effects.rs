@@ -1,0 +1,191 @@
+//! Applies the effects of a log entry to this server's masters and streams.
+
+use dlm_core::cluster::{Effect, Master, Origin, Replay};
+use dlm_core::link::{FromServer, MasterPlace, PlaceOrigin, SlotMap, SlotPlace, StreamRefusal};
+use dlm_core::recovery::SlotInput;
+use dlm_core::{Epoch, SessionId, SlotId};
+
+use super::ServerMachine;
+use super::masters::Work;
+use super::message::{Notice, Output};
+use super::moves::Departure;
+use super::per_slot::Key;
+
+impl ServerMachine {
+    /// Applies an entry's effects. The slot map goes first, because clients must get it before any event that
+    /// follows from it.
+    pub(super) fn apply_effects(&mut self, effects: Vec<Effect>, out: &mut Vec<Output>) {
+        let changed = effects.iter().filter_map(|effect| match effect {
+            Effect::SlotMoved { slot, .. } | Effect::SlotServes { slot, .. } => Some(*slot),
+            _ => None,
+        });
+        let map = self.map(changed);
+        if !map.slots.is_empty() {
+            self.streams.map_changed(map, out);
+        }
+        for effect in effects {
+            self.apply_effect(effect, out);
+        }
+    }
+
+    fn apply_effect(&mut self, effect: Effect, out: &mut Vec<Output>) {
+        match effect {
+            Effect::SlotMoved {
+                slot,
+                epoch,
+                before,
+                master,
+                origin,
+            } => self.slot_moved((slot, epoch), before, master, origin, out),
+            Effect::SlotServes { slot, epoch } => self.drop_earlier(slot, epoch, None, out),
+            // A master learns of a session on its first use.
+            Effect::SessionJoined { session } => {
+                self.history.names_mut().joined(&self.state, session);
+            }
+            Effect::SessionDied { session, why } => {
+                self.log_if_running(Notice::Died { session, why }, out);
+                self.drop_session(session, StreamRefusal::SessionDead, out);
+                self.backlog.broadcast(SlotInput::Died { session });
+            }
+            Effect::SessionPurged { session, dirty } => {
+                self.drop_session(session, StreamRefusal::SessionUnknown, out);
+                self.backlog.broadcast(SlotInput::Purged { session, dirty });
+            }
+            Effect::LockspaceOpened { session, lockspace } => {
+                self.history.names_mut().opened(&self.state, lockspace);
+                let known = self.state.lockspaces().get(&lockspace);
+                let options = known.map(|known| known.options.locks).unwrap_or_default();
+                let opened = SlotInput::LockspaceOpened {
+                    session,
+                    lockspace,
+                    options,
+                };
+                self.backlog.broadcast(opened);
+                self.release_opened(session, out);
+            }
+            Effect::LockspaceLeft {
+                session, lockspace, ..
+            } => {
+                // Values that the session still held in PW or EX always count as half written.
+                self.backlog
+                    .broadcast(SlotInput::LockspaceLeft { session, lockspace });
+            }
+            Effect::LockspaceEnded { lockspace } => {
+                self.backlog
+                    .broadcast(SlotInput::LockspaceEnded { lockspace });
+            }
+            Effect::FenceFailed { session, failures } => {
+                self.log_if_running(Notice::FenceFailed { session, failures }, out);
+            }
+            // The order itself comes in a keepalive reply, because only a freshly confirmed leader knows that it is
+            // still valid. A replay after the locks were granted to other sessions would destroy their writes.
+            Effect::ReplayWanted(Replay { by: Some(by), .. }) => {
+                self.streams
+                    .send_unacknowledged(by, FromServer::KeepAliveWanted, out);
+            }
+            // The leader reads fences, replays and running servers from the state.
+            Effect::FenceWanted { .. }
+            | Effect::ReplayWanted(_)
+            | Effect::MemberChanged { .. }
+            | Effect::IncarnationStarted { .. }
+            | Effect::IncarnationLost { .. } => {}
+        }
+    }
+
+    /// Logs a notice, unless the process is still starting and so reads old entries.
+    fn log_if_running(&self, notice: Notice, out: &mut Vec<Output>) {
+        if self.incarnation.is_some() {
+            out.push(Output::Log(notice));
+        }
+    }
+
+    fn drop_session(&mut self, session: SessionId, why: StreamRefusal, out: &mut Vec<Output>) {
+        self.streams.drop_session(session, why, out);
+        self.drop_work_of(session);
+    }
+
+    fn slot_moved(
+        &mut self,
+        (slot, epoch): Key,
+        before: Option<Master>,
+        master: Option<Master>,
+        origin: Origin,
+        out: &mut Vec<Output>,
+    ) {
+        let us = self.us();
+        let goes = match (origin, master) {
+            (Origin::Planned { from }, Some(to)) if us == Some(from) && before == us => {
+                Some((Epoch(epoch.0 - 1), to.server))
+            }
+            _ => None,
+        };
+        self.drop_earlier(slot, epoch, goes.map(|(earlier, _)| earlier), out);
+        if master.is_some() && master == us {
+            self.begin(slot, out);
+        }
+        if let Some((earlier, to)) = goes {
+            let departure = Departure {
+                to,
+                epoch,
+                handed: None,
+            };
+            self.route((slot, earlier), Work::Leave(departure), out);
+        }
+        self.release_epochs(slot, out);
+        self.proposals.hurry();
+    }
+
+    /// Drops a slot's tables of earlier epochs, all but the one that is about to be handed over.
+    fn drop_earlier(
+        &mut self,
+        slot: SlotId,
+        epoch: Epoch,
+        but: Option<Epoch>,
+        out: &mut Vec<Output>,
+    ) {
+        let earlier = self.masters.all.before((slot, epoch));
+        let earlier = earlier.filter(|&earlier| Some(earlier) != but);
+        for earlier in earlier.collect::<Vec<_>>() {
+            self.drop_master((slot, earlier), out);
+        }
+    }
+
+    /// Returns this server's process, as the master of slots.
+    pub(super) fn us(&self) -> Option<Master> {
+        Some(Master {
+            server: self.config.server,
+            incarnation: self.incarnation?,
+        })
+    }
+
+    /// Builds the clients' map of these slots.
+    pub(super) fn map(&self, slots: impl Iterator<Item = SlotId>) -> SlotMap {
+        SlotMap {
+            index: self.state.applied(),
+            slots: slots.map(|slot| self.place(slot)).collect(),
+        }
+    }
+
+    fn place(&self, slot: SlotId) -> SlotPlace {
+        let at = self.state.slot(slot);
+        let master = at.master.and_then(|master| {
+            let process = self.state.servers().get(&master.server)?.process()?;
+            Some(MasterPlace {
+                server: master.server,
+                incarnation: master.incarnation,
+                endpoint: process.endpoint.clone(),
+            })
+        });
+        SlotPlace {
+            slot,
+            epoch: at.epoch,
+            since: at.since,
+            origin: match at.origin {
+                Origin::Lost => PlaceOrigin::Lost,
+                Origin::Planned { .. } => PlaceOrigin::Planned,
+            },
+            serving: at.serving,
+            master,
+        }
+    }
+}

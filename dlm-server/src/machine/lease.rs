@@ -1,0 +1,83 @@
+//! This server's own lease, without which it grants nothing.
+//!
+//! **A server serves only while its lease holds, by its own clock, counted from when it sent the renewal that the
+//! leader acknowledged.** The leader acknowledges after a quorum round and counts from then, so it reassigns the slots
+//! only after this server has stopped. [`Timing`] has the arithmetic.
+
+use dlm_core::cluster::Timing;
+use dlm_core::{Incarnation, Tick};
+
+#[derive(Debug)]
+pub(super) struct Lease {
+    timing: Timing,
+    /// The expiry time, or `None` before the first acknowledged renewal.
+    until: Option<Tick>,
+    /// The lease does not hold before this time, even if it is renewed.
+    pub(super) from: Tick,
+    renew_at: Tick,
+    /// The state at the last call of [`Lease::ran_out`].
+    held: bool,
+}
+
+impl Lease {
+    pub(super) const fn new(timing: Timing) -> Self {
+        Self {
+            timing,
+            until: None,
+            from: Tick(0),
+            renew_at: Tick(0),
+            held: false,
+        }
+    }
+
+    pub(super) fn holds(&self, now: Tick) -> bool {
+        self.until
+            .is_some_and(|until| (self.from..until).contains(&now))
+    }
+
+    /// Returns the remaining time, or `None` if the lease does not hold.
+    pub(super) fn left_us(&self, now: Tick) -> Option<u64> {
+        let until = self.until.filter(|_| self.holds(now))?;
+        Some(until.since(now))
+    }
+
+    /// Returns whether the lease has expired since the last call.
+    pub(super) fn ran_out(&mut self, now: Tick) -> bool {
+        let holds = self.holds(now);
+        std::mem::replace(&mut self.held, holds) && !holds
+    }
+
+    /// Returns whether to send a renewal now. While the lease does not hold, one is due at every tick.
+    pub(super) fn due(&mut self, now: Tick) -> bool {
+        if now < self.renew_at {
+            return false;
+        }
+        let period_us = if self.holds(now) {
+            self.timing.server_renewal_us
+        } else {
+            self.timing.tick_us
+        };
+        self.renew_at = now.plus(period_us);
+        true
+    }
+
+    /// Makes a renewal due, after a change of leader or incarnation.
+    pub(super) const fn hurry(&mut self) {
+        self.renew_at = Tick(0);
+    }
+
+    /// Extends the lease from the time at which the renewal was `sent`. Ignores other incarnations.
+    pub(super) fn renewed(&mut self, ours: Option<Incarnation>, of: Incarnation, sent: Tick) {
+        if ours == Some(of) {
+            let until = self.timing.server_stops(sent);
+            self.until = Some(self.until.map_or(until, |known| known.max(until)));
+        }
+    }
+
+    /// Drops the lease, for a new incarnation.
+    pub(super) const fn lose(&mut self) {
+        self.until = None;
+        self.held = false;
+        self.hurry();
+    }
+}

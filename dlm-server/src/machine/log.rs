@@ -1,0 +1,145 @@
+//! Applies log entries and snapshots to the state, and derives this process's incarnation from it.
+
+use dlm_core::LogIndex;
+use dlm_core::call::CallAnswer;
+use dlm_core::cluster::ClusterState;
+
+use super::ServerMachine;
+use super::message::{Notice, Output, PeerMessage};
+use crate::replica::{Action, Context, Dropped, Event};
+
+impl ServerMachine {
+    /// Carries out the replica's actions in order.
+    pub(super) fn act(&mut self, actions: Vec<Action>, out: &mut Vec<Output>) {
+        for action in actions {
+            match action {
+                Action::Persist(write) => out.push(Output::Persist(Box::new(write))),
+                Action::Send { to, bytes } => {
+                    let message = Box::new(PeerMessage::Raft(bytes));
+                    out.push(Output::Send { to, message });
+                }
+                Action::Apply {
+                    index,
+                    bytes,
+                    context,
+                } => self.apply(index, &bytes, context, out),
+                Action::ReadReady { context, .. } => self.round_over(context, out),
+                Action::ReadDropped { context } => {
+                    if let Some(coordinator) = &mut self.coordinator {
+                        coordinator.round_dropped(context);
+                    }
+                }
+                Action::Restore { index, bytes } => self.restore(index, &bytes, out),
+                Action::RoleChanged { role, term, leader } => {
+                    self.role_changed(role, term, leader, out);
+                }
+                Action::ProposalDropped { context, why } => self.dropped(context, why, out),
+                Action::MembershipChanged {
+                    members, context, ..
+                } => self.members_changed(&members, context, out),
+                Action::SnapshotWanted { index } => {
+                    let bytes = glockwork_proto::render::snapshot(&self.state);
+                    self.events.push_back(Event::SnapshotMade { index, bytes });
+                }
+                Action::MessageRefused { from, why } => {
+                    out.push(Output::Log(Notice::MessageRefused { from, why }));
+                }
+            }
+        }
+    }
+
+    fn apply(
+        &mut self,
+        index: LogIndex,
+        bytes: &[u8],
+        context: Option<Context>,
+        out: &mut Vec<Output>,
+    ) {
+        // Skipping an entry would make this server's state diverge from the others'.
+        let command = glockwork_proto::convert::command(bytes)
+            .unwrap_or_else(|why| panic!("entry {} of the log: {why}", index.0));
+        let mut effects = Vec::new();
+        let reply = self.state.apply(index, command, &mut effects);
+        if let Some(coordinator) = &mut self.coordinator {
+            coordinator.applied(index, &effects);
+        }
+        self.look_at_us(out);
+        self.apply_effects(effects, out);
+        if let Some(whom) = context.and_then(|context| self.proposed.remove(&context)) {
+            self.applied_for(whom, reply, out);
+        }
+    }
+
+    /// Replaces the state with a snapshot. The tables have missed the events before it, so an announced process
+    /// drops them and starts a new incarnation.
+    fn restore(&mut self, index: LogIndex, bytes: &[u8], out: &mut Vec<Output>) {
+        // The snapshot at startup is not worth a log line.
+        let was_behind = self.state.applied() > LogIndex(0);
+        self.state = if bytes.is_empty() {
+            ClusterState::new()
+        } else {
+            glockwork_proto::convert::snapshot(bytes)
+                .unwrap_or_else(|why| panic!("the snapshot of entry {}: {why}", index.0))
+        };
+        if was_behind {
+            out.push(Output::Log(Notice::Restored { index }));
+        }
+        if self.incarnation.is_some() || self.known().is_some() {
+            self.begin_again(out);
+        }
+    }
+
+    fn dropped(&mut self, context: Context, why: Dropped, out: &mut Vec<Output>) {
+        if self.change_dropped(context, why, out) {
+            return;
+        }
+        let Some(whom) = self.proposed.remove(&context) else {
+            return;
+        };
+        // The caller can retry, whether or not the command was applied.
+        let endpoint = match why {
+            Dropped::NotLeader { leader } if leader == self.leader => self.leaders_endpoint(),
+            _ => None,
+        };
+        self.answer(whom, CallAnswer::NotLeader(endpoint), out);
+    }
+
+    /// Returns the number under which the state knows this process as running.
+    fn known(&self) -> Option<dlm_core::Incarnation> {
+        let process = self.state.servers().get(&self.config.server)?.process()?;
+        (process.nonce == self.nonce).then_some(process.incarnation)
+    }
+
+    /// Checks whether the state has just admitted this process, or has declared it lost.
+    fn look_at_us(&mut self, out: &mut Vec<Output>) {
+        let known = self.known();
+        match (self.incarnation, known) {
+            (Some(before), now) if now != Some(before) => self.begin_again(out),
+            (None, Some(incarnation)) => {
+                self.incarnation = Some(incarnation);
+                self.lease.hurry();
+                self.proposals.hurry();
+                let endpoint = self.config.endpoint.clone();
+                out.push(Output::Log(Notice::Announced {
+                    incarnation,
+                    endpoint,
+                }));
+            }
+            _ => {}
+        }
+    }
+
+    /// Starts a new incarnation. **A server that learns that it is lost drops all tables, and announces itself
+    /// under a new nonce.**
+    fn begin_again(&mut self, out: &mut Vec<Output>) {
+        if let Some(incarnation) = self.incarnation.take() {
+            out.push(Output::Log(Notice::Lost { incarnation }));
+        }
+        self.drop_masters(out);
+        self.history.lost();
+        self.streams.drop_all(out);
+        self.lease.lose();
+        self.nonce = self.nonces.next();
+        self.proposals.forget();
+    }
+}

@@ -1,0 +1,520 @@
+//! The slots that this server masters: how an operation finds its slot's master, and when it has to wait.
+//!
+//! While the server's lease does not hold, work waits (`backlog.rs`). Only `NOQUEUE` operations fail at once,
+//! which changes nothing. Outputs of a step that ran under the lease stay valid.
+//!
+//! **A slot's table of an earlier epoch is dropped**: masters are known by slot and epoch, and work that
+//! names an epoch without a master is answered *not master*. Work that names a later epoch than this
+//! server has applied waits for the log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use dlm_core::cluster::{Death, Origin};
+use dlm_core::link::{BulkOperation, Done, Event, OperationKind};
+use dlm_core::operation::{Action, Operation};
+use dlm_core::recovery::{
+    Claim, Config, EvictReason, ImageChunk, PhaseName, SlotInput, SlotMaster, SlotOutput,
+};
+use dlm_core::{OpId, SessionId, SlotId, Status};
+use glockwork_proto::events::EventKind;
+
+use super::ServerMachine;
+use super::backlog::RunQueue;
+use super::config::HELD_BACK_MAX;
+use super::message::{Notice, OrderId, Output};
+use super::moves::{Arrival, Departure};
+use super::operator::Purge;
+use super::per_slot::{Key, PerSlot};
+use super::recording::record;
+use super::reply_cache::ReplyCache;
+use super::waiting::{WaitReason, Waiting};
+use crate::history;
+
+#[derive(Debug, Default)]
+pub(super) struct Masters {
+    pub(super) all: PerSlot<Mastered>,
+    /// Masters that may not serve yet, and so need ticks for their timeouts.
+    begun: BTreeSet<Key>,
+    pub(super) waiting: Waiting,
+    /// For each bulk operation, the masters that have not answered and the number of locks removed so far.
+    bulk: BTreeMap<(SessionId, OpId), (BTreeSet<Key>, u32)>,
+    /// Operators' purges that some master has not finished.
+    pub(super) purges: BTreeMap<OrderId, Purge>,
+    /// Sessions that masters want evicted.
+    pub(super) evict: BTreeMap<SessionId, Death>,
+    pub(super) tokens_low: BTreeSet<Key>,
+}
+
+/// A slot's master, and the server's state for it.
+#[derive(Debug)]
+pub(super) struct Mastered {
+    pub(super) master: SlotMaster,
+    pub(super) replies: ReplyCache,
+    pub(super) arrival: Option<Arrival>,
+    pub(super) departure: Option<Departure>,
+    pub(super) run_queue: RunQueue,
+    /// The operator's purge in progress, and the session that it concerns.
+    pub(super) purge: Option<(OrderId, SessionId)>,
+}
+
+/// The operation that caused a master's step, if any.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Cause {
+    pub(super) session: Option<SessionId>,
+    /// Set if the client does not wait for the reply.
+    pub(super) lazy_reply: Option<OpId>,
+}
+
+/// Something for a master to do.
+#[derive(Debug)]
+pub(super) enum Work {
+    Operation(Operation),
+    Claims {
+        session: SessionId,
+        claims: Vec<Claim>,
+        done: bool,
+    },
+    /// A piece of the previous master's table.
+    Image(ImageChunk),
+    /// An operator's purge of orphans.
+    Purge(OrderId),
+    /// The slot goes to another server, or to another epoch here.
+    Leave(Departure),
+}
+
+impl Work {
+    pub(super) const fn session(&self) -> Option<SessionId> {
+        match self {
+            Self::Operation(operation) => Some(operation.session),
+            Self::Claims { session, .. } => Some(*session),
+            Self::Image(_) | Self::Purge(_) | Self::Leave(_) => None,
+        }
+    }
+}
+
+impl Masters {
+    /// Returns the masters in an initial phase. No master returns to such a phase.
+    pub(super) fn beginning(&mut self, phase: PhaseName) -> Vec<Key> {
+        let (all, begun) = (&self.all, &mut self.begun);
+        let phase_of = |key: &Key| Some(all.get(key)?.master.phase());
+        begun.retain(|key| {
+            let begins = [PhaseName::Recovering, PhaseName::Arriving];
+            phase_of(key).is_some_and(|phase| begins.contains(&phase))
+        });
+        let those = begun.iter().copied();
+        those.filter(|key| phase_of(key) == Some(phase)).collect()
+    }
+}
+
+impl ServerMachine {
+    /// Passes work on to its master, or blocks it until this server has applied enough of the log.
+    #[inline]
+    pub(super) fn route(&mut self, key: Key, work: Work, out: &mut Vec<Output>) {
+        if key.1 > self.state.slot(key.0).epoch {
+            self.block(WaitReason::Epoch, key, work);
+        } else if !self.lease.holds(self.now)
+            && let Work::Operation(operation) = &work
+            && let Some(done) = self.try_fails(key, operation)
+        {
+            self.tell(operation.session, Some(key), Event::Done(done), out);
+        } else if let Some(session) = self.lacks_lockspace(key, &work) {
+            self.block(WaitReason::Lockspace(session), key, work);
+        } else {
+            self.submit(key, work, out);
+        }
+    }
+
+    /// Fails an operation that may not wait for the lease. It waits anyway if it may have been applied
+    /// before, or if its lock's mode is unknown.
+    fn try_fails(&self, key: Key, operation: &Operation) -> Option<Done> {
+        let Operation { session, op, .. } = *operation;
+        let kind = operation.as_try()?;
+        let Mastered {
+            master, replies, ..
+        } = self.masters.all.get(&key)?;
+        if master.phase() != PhaseName::Serving || replies.again(session, op).is_some() {
+            return None;
+        }
+        let held = match *kind {
+            OperationKind::Convert { lock, .. } => Some(master.table().held(session, lock)?),
+            _ => None,
+        };
+        Some(Done::plain(op, kind.lock(), Status::TryFailed, held))
+    }
+
+    pub(super) fn do_work(&mut self, key: Key, work: Work, out: &mut Vec<Output>) {
+        match work {
+            Work::Operation(operation) => self.operate(key, operation, out),
+            Work::Claims {
+                session,
+                claims,
+                done,
+            } => self.claim(key, session, claims, done, out),
+            Work::Image(chunk) => self.step_master(key, SlotInput::Image(chunk), out),
+            Work::Purge(order) => self.start_purge(key, order, out),
+            Work::Leave(departure) => self.leave(key, departure, out),
+        }
+    }
+
+    fn operate(&mut self, key: Key, operation: Operation, out: &mut Vec<Output>) {
+        let Operation { session, op, .. } = operation;
+        // A session that is not live in the applied state gets nothing.
+        if !self.is_live(session) {
+            return;
+        }
+        let Some(mastered) = self.masters.all.get_mut(&key) else {
+            return self.not_master(key, session, Some(op), out);
+        };
+        let lazy = operation.lazy_reply();
+        if let Some(event) = mastered.replies.again(session, op) {
+            return self.send_event(session, Some(key), event, lazy, out);
+        }
+        let master = &mut mastered.master;
+        let waits = match master.phase() {
+            // Even a try waits: the arriving table may have granted it.
+            PhaseName::Arriving => true,
+            PhaseName::Recovering => operation.as_try().is_none(),
+            PhaseName::Serving | PhaseName::Leaving | PhaseName::Broken => false,
+        };
+        // These two go to all masters, and their answer is the same for an unknown session.
+        let broadcast = matches!(
+            operation.action,
+            Action::Bulk(BulkOperation::OwnerEnded { .. } | BulkOperation::PurgeOrphans { .. })
+        );
+        if !waits && !broadcast {
+            master.introduce(session, &self.state);
+        }
+        let touched = master.table().touched();
+        if waits || !master.operate(self.now, key.1, &operation, &mut self.outputs) {
+            return self.block(WaitReason::Service, key, Work::Operation(operation));
+        }
+        self.backlog.charge(master, touched, &self.outputs);
+        let cause = Cause {
+            session: Some(session),
+            lazy_reply: lazy.then_some(op),
+        };
+        self.apply_outputs(key, cause, out);
+    }
+
+    fn claim(
+        &mut self,
+        key: Key,
+        session: SessionId,
+        claims: Vec<Claim>,
+        done: bool,
+        out: &mut Vec<Output>,
+    ) {
+        if !self.is_live(session) {
+            return;
+        }
+        let Some(Mastered { master, .. }) = self.masters.all.get_mut(&key) else {
+            return self.not_master(key, session, None, out);
+        };
+        if !claims.is_empty() && master.phase() == PhaseName::Recovering {
+            master.introduce(session, &self.state);
+        }
+        let (slot, epoch) = key;
+        if done {
+            // This must precede the grants that the last claim may cause.
+            self.tell(session, Some(key), Event::ClaimsTaken { slot, epoch }, out);
+        }
+        let claims = SlotInput::Claims {
+            session,
+            epoch,
+            claims,
+            done,
+        };
+        self.step_master(key, claims, out);
+    }
+
+    /// Steps a master and applies its outputs.
+    pub(super) fn step_master(&mut self, key: Key, input: SlotInput, out: &mut Vec<Output>) {
+        if let SlotInput::Purged { session, .. } = input
+            && let Some(mastered) = self.masters.all.get_mut(&key)
+        {
+            mastered.replies.drop_session(session);
+        }
+        self.start_master(key, input);
+        self.apply_outputs(key, Cause::default(), out);
+    }
+
+    /// Steps a master. The caller must [apply](Self::apply_outputs) the outputs.
+    pub(super) fn start_master(&mut self, key: Key, input: SlotInput) {
+        if let Some(Mastered { master, .. }) = self.masters.all.get_mut(&key) {
+            let touched = master.table().touched();
+            master.start(self.now, input, &mut self.outputs);
+            self.backlog.charge(master, touched, &self.outputs);
+        }
+    }
+
+    /// Drains a master's outputs: traces go to the history, events to the sessions.
+    pub(super) fn apply_outputs(&mut self, key: Key, cause: Cause, out: &mut Vec<Output>) {
+        if let Some(traces) = &mut self.outputs.table.traces {
+            record(&mut self.history, self.now, key, cause.session, traces);
+            traces.clear();
+        }
+        let mut events = std::mem::take(&mut self.outputs.table.events);
+        for (session, event) in events.drain(..) {
+            let mut lazy = false;
+            match (&event, self.masters.all.get_mut(&key)) {
+                (&Event::Purged { op, locks }, mastered) => {
+                    match mastered.and_then(|it| it.purge.take_if(|(_, of)| *of == session)) {
+                        Some((order, _)) => self.purge_ended(key, order, Some(locks), out),
+                        None => self.purged(key, session, op, locks, out),
+                    }
+                    continue;
+                }
+                (&Event::Queued { op, lock, serial }, Some(it)) => {
+                    it.replies.queued(session, op, lock, serial);
+                }
+                (Event::Done(done), Some(it)) => {
+                    it.replies.done(session, done.op, &event);
+                    lazy = cause.lazy_reply == Some(done.op) && cause.session == Some(session);
+                }
+                _ => {}
+            }
+            self.send_event(session, Some(key), event, lazy, out);
+        }
+        self.outputs.table.events = events;
+        if !self.outputs.slot.is_empty() {
+            self.apply_slot_outputs(key, out);
+        }
+    }
+
+    #[cold]
+    fn apply_slot_outputs(&mut self, key: Key, out: &mut Vec<Output>) {
+        for output in std::mem::take(&mut self.outputs.slot) {
+            match output {
+                SlotOutput::Table(_) | SlotOutput::Refused { .. } => {
+                    unreachable!("only callers of `SlotMaster::step` get these")
+                }
+                SlotOutput::NotMaster { session, op, .. } => {
+                    self.not_master(key, session, op, out);
+                }
+                SlotOutput::Evict { session, why } => {
+                    self.masters.evict.insert(session, death(&why));
+                    let slot = key.0;
+                    out.push(Output::Log(Notice::Evicts { session, slot, why }));
+                    self.proposals.hurry();
+                }
+                SlotOutput::Serving => {
+                    // **A master proposes that it serves, after recovery and after arrival.**
+                    self.proposals.hurry();
+                    self.record_service(key);
+                    self.release_served(key);
+                }
+                SlotOutput::TokensLow => {
+                    self.masters.tokens_low.insert(key);
+                    self.proposals.hurry();
+                }
+                SlotOutput::Image(chunk) => self.send_image(key, chunk, out),
+                SlotOutput::ImageWanted { chunk } => self.want_image(key, chunk, out),
+                SlotOutput::HandedOver { .. } => self.handed_over(key, out),
+                SlotOutput::ImageBroken => {
+                    let (slot, epoch) = key;
+                    out.push(Output::Log(Notice::ImageBroken { slot, epoch }));
+                    self.proposals.hurry();
+                }
+            }
+        }
+    }
+
+    fn record_service(&mut self, key: Key) {
+        let arrival = self
+            .masters
+            .all
+            .get(&key)
+            .and_then(|it| it.arrival.as_ref());
+        let kind = arrival.map_or(EventKind::Recovered, |_| EventKind::Moved);
+        self.history.write(history::service(self.now, key, kind));
+    }
+
+    /// Sends an event to a session if it is live.
+    pub(super) fn tell(
+        &mut self,
+        session: SessionId,
+        at: Option<Key>,
+        event: Event,
+        out: &mut Vec<Output>,
+    ) {
+        self.send_event(session, at, event, false, out);
+    }
+
+    #[inline]
+    fn send_event(
+        &mut self,
+        session: SessionId,
+        at: Option<Key>,
+        event: Event,
+        lazy: bool,
+        out: &mut Vec<Output>,
+    ) {
+        if self.is_live(session) && self.streams.tell(session, at, event, out) && lazy {
+            self.lazy_replies.push(out.len() - 1);
+        }
+    }
+
+    fn not_master(
+        &mut self,
+        key: Key,
+        session: SessionId,
+        op: Option<OpId>,
+        out: &mut Vec<Output>,
+    ) {
+        if let Some(op) = op
+            && self.masters.bulk.contains_key(&(session, op))
+        {
+            return self.purged(key, session, op, 0, out);
+        }
+        let slot = key.0;
+        let epoch = self.state.slot(slot).epoch;
+        self.tell(
+            session,
+            Some(key),
+            Event::NotMaster { op, slot, epoch },
+            out,
+        );
+    }
+
+    /// Routes a bulk operation to all slots that this server currently masters.
+    pub(super) fn start_bulk(
+        &mut self,
+        session: SessionId,
+        op: OpId,
+        kind: BulkOperation,
+        out: &mut Vec<Output>,
+    ) {
+        let keys = self.masters.all.keys().copied();
+        let keys: BTreeSet<Key> = keys
+            .filter(|&(slot, epoch)| self.state.slot(slot).epoch == epoch)
+            .collect();
+        if keys.is_empty() {
+            return self.tell(session, None, Event::Purged { op, locks: 0 }, out);
+        }
+        let asked = (keys.clone(), 0);
+        self.masters.bulk.insert((session, op), asked);
+        for key in keys {
+            let operation = Operation {
+                session,
+                op,
+                action: Action::Bulk(kind),
+            };
+            self.route(key, Work::Operation(operation), out);
+        }
+    }
+
+    fn purged(
+        &mut self,
+        key: Key,
+        session: SessionId,
+        op: OpId,
+        locks: u32,
+        out: &mut Vec<Output>,
+    ) {
+        let Some((asked, sum)) = self.masters.bulk.get_mut(&(session, op)) else {
+            return;
+        };
+        if asked.remove(&key) {
+            *sum = sum.saturating_add(locks);
+        }
+        if asked.is_empty() {
+            let locks = *sum;
+            self.masters.bulk.remove(&(session, op));
+            self.tell(session, None, Event::Purged { op, locks }, out);
+        }
+    }
+
+    /// Creates the master of a slot from the current state.
+    pub(super) fn begin(&mut self, slot: SlotId, out: &mut Vec<Output>) {
+        let at = *self.state.slot(slot);
+        let index = self.state.applied();
+        let made = self.begin.take().filter(|state| state.applied() == index);
+        let state = made.unwrap_or_else(|| Arc::new(self.state.clone()));
+        let config = Config {
+            limits: self.config.limits,
+            seed: self.config.seed,
+            reassert_us_max: self.config.timing.reassert_us_max,
+            waiting_per_session_max: HELD_BACK_MAX,
+        };
+
+        let master = SlotMaster::take_over(self.now, config, slot, &state, &mut self.outputs.slot);
+        let arrival = match at.origin {
+            Origin::Lost => None,
+            Origin::Planned { from } => Some(Arrival::new(from.server)),
+        };
+        let key = (slot, at.epoch);
+        let mastered = Mastered {
+            master,
+            replies: ReplyCache::default(),
+            arrival,
+            departure: None,
+
+            run_queue: self.backlog.run_queue(),
+            purge: None,
+        };
+        self.masters.all.insert(key, mastered);
+        self.masters.begun.insert(key);
+        self.begin = Some(state);
+        self.apply_slot_outputs(key, out);
+    }
+
+    /// Drops a master and answers the work that waits for it.
+    pub(super) fn drop_master(&mut self, key: Key, out: &mut Vec<Output>) {
+        let Some(mastered) = self.masters.all.remove(&key) else {
+            return;
+        };
+        self.masters.tokens_low.remove(&key);
+        self.history.left(key.0);
+        // Without a master, all work is answered with `NotMaster`.
+        for work in self.unblock(WaitReason::Service, key) {
+            self.do_work(key, work, out);
+        }
+        self.backlog.free(mastered.master);
+        if let Some((order, _)) = mastered.purge {
+            self.purge_ended(key, order, None, out);
+        }
+        for (_, work) in mastered.run_queue.works {
+            self.do_held_work(key, work, out);
+        }
+        let queues = self.masters.waiting.keys().copied();
+        let queues = queues.filter(|&(reason, of)| of == key && reason != WaitReason::Epoch);
+        for (reason, _) in queues.collect::<Vec<_>>() {
+            for work in self.unblock(reason, key) {
+                self.do_work(key, work, out);
+            }
+        }
+        let bulk = self.masters.bulk.keys().copied();
+        for (session, op) in bulk.collect::<Vec<_>>() {
+            self.purged(key, session, op, 0, out);
+        }
+    }
+
+    /// Drops all masters. The sessions get no events, because their streams end.
+    pub(super) fn drop_masters(&mut self, out: &mut Vec<Output>) {
+        let masters = std::mem::take(&mut self.masters);
+        for mastered in masters.all.into_values() {
+            self.backlog.free(mastered.master);
+        }
+        out.extend(
+            masters
+                .purges
+                .into_iter()
+                .map(|(order, it)| it.answer(order)),
+        );
+    }
+
+    /// Drops the pending work of a session that has ended.
+    pub(super) fn drop_work_of(&mut self, session: SessionId) {
+        self.masters.bulk.retain(|(of, _), _| *of != session);
+        self.drop_blocked(session);
+        self.masters.evict.remove(&session);
+    }
+}
+
+const fn death(why: &EvictReason) -> Death {
+    match why {
+        EvictReason::NoAnswer => Death::NotReasserted,
+        EvictReason::Fault { .. } | EvictReason::Excluded { .. } => Death::Contradicted,
+    }
+}

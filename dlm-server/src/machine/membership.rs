@@ -1,0 +1,356 @@
+//! Adding and removing servers.
+//!
+//! Two lists define the cluster: Raft's members, which decide what is committed, and the state's servers, which
+//! have addresses and slots. A call changes one list and leaves no other record. The next step follows from both
+//! lists, so any leader can continue the work of a lost one.
+//!
+//! | the members have it as | the state has it as | next |
+//! |---|---|---|
+//! | nothing | nothing | asked to add it: a learner |
+//! | learner | nothing | asked to add it: [`Role::Learner`], with its address; or it announces itself |
+//! | learner | [`Role::Learner`] | it runs and has the log: it is given a vote |
+//! | voter | [`Role::Learner`] | [`Role::Voter`] |
+//! | either | [`Role::Leaving`] | it leads: another one is to; it has slots: they move; else it is removed |
+//! | nothing | anything | it is dropped from the state |
+//!
+//! A server becomes a member first, because the state drops non-members.
+//!
+//! **No removal takes the majority away.** If too few of the remaining voters run, the removal waits until a
+//! server returns or is added. It is not refused: the call is answered once the server is marked as leaving, and
+//! a server that runs then may be lost a moment later. A removal also waits if no other server can take the
+//! slots.
+
+use dlm_core::ServerId;
+use dlm_core::call::CallAnswer;
+use dlm_core::cluster::{ClusterState, Command, CommandRefusal, Endpoint, Origin, Role};
+
+use super::ServerMachine;
+use super::calls::ReplyTo;
+use super::message::{Notice, Output};
+use crate::members::{ChangeRefusal, MemberChange, Members, ServerIdentity};
+use crate::replica::{Context, Dropped, Event};
+
+/// A server is announced, and gets a vote, once it lacks at most this many entries. It gets so few as entries
+/// and not as a snapshot. Slots that it got any earlier would have to wait for it.
+pub(super) const LAG_MAX: u64 = 8;
+
+#[derive(Clone, Debug)]
+pub(super) enum Asked {
+    /// The state's entry follows when Raft's change is applied.
+    Add {
+        server: ServerId,
+        identity: ServerIdentity,
+        peer_endpoint: Endpoint,
+        whom: ReplyTo,
+    },
+    /// For a member that the state does not know.
+    Remove { whom: ReplyTo },
+}
+
+/// The leader's next step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The state follows the members.
+    Propose(Command),
+    /// The members follow the state.
+    Change(MemberChange),
+    /// Transfer the leadership.
+    HandOver(ServerId),
+}
+
+pub(super) struct LeaderView<'a, L> {
+    pub(super) state: &'a ClusterState,
+    pub(super) members: &'a Members,
+    pub(super) us: ServerId,
+    /// Returns how many entries a server lacks.
+    pub(super) lag: L,
+}
+
+impl<L: Fn(ServerId) -> Option<u64>> LeaderView<'_, L> {
+    /// Returns the next steps. At most one changes Raft's members, because those change one at a time.
+    pub(super) fn due(&self) -> Vec<Step> {
+        let mut steps: Vec<Step> = self.mirrored().map(Step::Propose).collect();
+        let change = self.promotion().or_else(|| self.removal());
+        steps.extend(change.map(Step::Change));
+        if self.leaves(self.us) {
+            steps.extend(self.heir().map(Step::HandOver));
+        }
+        steps
+    }
+
+    /// Copies changed roles and removals from Raft's members to the state. New servers are not copied: only the
+    /// call and the server itself know its address.
+    fn mirrored(&self) -> impl Iterator<Item = Command> {
+        let servers = self.state.servers().iter();
+        servers.filter_map(|(&server, known)| {
+            let Some(member) = self.members.member(server) else {
+                return Some(Command::ServerRemoved { server });
+            };
+            let role = role_of(member.voter);
+            let is_other = known.role != role && known.role != Role::Leaving;
+            is_other.then(|| Command::ServerAdded {
+                server,
+                peer_endpoint: known.peer_endpoint.clone(),
+                role,
+            })
+        })
+    }
+
+    /// Picks a learner that runs and has the log. A stopped one would count against the majority.
+    fn promotion(&self) -> Option<MemberChange> {
+        let listens = |server: &ServerId| {
+            let known = self.state.servers().get(server);
+            known.is_some_and(|known| known.role == Role::Learner && known.process().is_some())
+        };
+        let learners = self.members.iter().filter(|(_, member)| !member.voter);
+        let mut learners = learners.map(|(server, _)| server).filter(listens);
+        let has_the_log = |server| (self.lag)(server).is_some_and(|lag| lag <= LAG_MAX);
+        learners
+            .find(|&server| has_the_log(server))
+            .map(|server| MemberChange::Promote { server })
+            .filter(|&change| self.members.check(change).is_ok())
+    }
+
+    /// Picks a leaving server that has no slots left and that the majority does not need.
+    fn removal(&self) -> Option<MemberChange> {
+        let others = self.members.iter().map(|(server, _)| server);
+        let mut others = others.filter(|&server| server != self.us && self.leaves(server));
+        others
+            .find(|&server| self.is_empty(server) && self.can_do_without(server))
+            .map(|server| MemberChange::Remove { server })
+            .filter(|&change| self.members.check(change).is_ok())
+    }
+
+    fn leaves(&self, server: ServerId) -> bool {
+        let known = self.state.servers().get(&server);
+        known.is_some_and(|known| known.role == Role::Leaving)
+    }
+
+    /// Returns whether a server masters nothing, and no table is on its way from it.
+    fn is_empty(&self, server: ServerId) -> bool {
+        self.state.slots().all(|(_, slot)| {
+            let comes_from = match slot.origin {
+                Origin::Planned { from } if !slot.serving => Some(from.server),
+                _ => None,
+            };
+            let masters = slot.master.map(|master| master.server);
+            masters != Some(server) && comes_from != Some(server)
+        })
+    }
+
+    /// Returns whether most voters without this one run.
+    fn can_do_without(&self, server: ServerId) -> bool {
+        if !self.votes(server) {
+            return true;
+        }
+        let others = self.members.iter().map(|(other, _)| other);
+        let stay: Vec<ServerId> = others
+            .filter(|&other| other != server && self.votes(other))
+            .collect();
+        let run = stay.iter().filter(|&&other| self.runs(other)).count();
+        run * 2 > stay.len()
+    }
+
+    fn votes(&self, server: ServerId) -> bool {
+        let member = self.members.member(server);
+        member.is_some_and(|member| member.voter)
+    }
+
+    fn runs(&self, server: ServerId) -> bool {
+        let known = self.state.servers().get(&server);
+        server == self.us || known.is_some_and(|known| known.process().is_some())
+    }
+
+    /// Picks the next leader: the running, remaining voter with the longest log.
+    fn heir(&self) -> Option<ServerId> {
+        let voters = self.members.iter().map(|(server, _)| server);
+        let heirs = voters.filter(|&server| {
+            server != self.us && self.votes(server) && self.runs(server) && !self.leaves(server)
+        });
+        heirs.min_by_key(|&server| (self.lag)(server).unwrap_or(u64::MAX))
+    }
+}
+
+pub(super) const fn role_of(voter: bool) -> Role {
+    if voter { Role::Voter } else { Role::Learner }
+}
+
+impl ServerMachine {
+    /// Advances additions and removals, if this server leads.
+    pub(super) fn change_members(&mut self) {
+        if !self.replica.knows_all() {
+            return;
+        }
+        let seen = LeaderView {
+            state: &self.state,
+            members: self.replica.members(),
+            us: self.config.server,
+            lag: |server| self.replica.lag(server),
+        };
+        for step in seen.due() {
+            match step {
+                Step::Propose(command) => self.propose(command, None),
+                Step::Change(change) => {
+                    let context = self.context();
+                    self.events.push_back(Event::Change { context, change });
+                }
+                Step::HandOver(to) => self.events.push_back(Event::TransferLeader { to }),
+            }
+        }
+    }
+
+    /// Adds a server. A repeated call goes through the log too, so that only a current leader confirms it.
+    pub(super) fn add_server(
+        &mut self,
+        server: ServerId,
+        identity: ServerIdentity,
+        peer_endpoint: Endpoint,
+        whom: ReplyTo,
+        out: &mut Vec<Output>,
+    ) {
+        if !self.replica.knows_all() {
+            return self.answer(whom, CallAnswer::NotLeader(None), out);
+        }
+        match self.replica.members().member(server) {
+            Some(member) if member.identity != identity => {
+                let why = CommandRefusal::OtherStorage;
+                self.answer(whom, CallAnswer::Refused(why), out);
+            }
+            Some(member) => {
+                let role = role_of(member.voter);
+                let added = Command::ServerAdded {
+                    server,
+                    peer_endpoint,
+                    role,
+                };
+                self.propose(added, Some(whom));
+            }
+            // It is about to be dropped.
+            None if self.state.servers().contains_key(&server) => {
+                let why = CommandRefusal::Leaving;
+                self.answer(whom, CallAnswer::Refused(why), out);
+            }
+            None => {
+                let asked = Asked::Add {
+                    server,
+                    identity,
+                    peer_endpoint,
+                    whom,
+                };
+                self.ask_for(MemberChange::AddLearner { server, identity }, asked);
+            }
+        }
+    }
+
+    /// Starts the removal of a server.
+    pub(super) fn remove_server(&mut self, server: ServerId, whom: ReplyTo, out: &mut Vec<Output>) {
+        if !self.replica.knows_all() {
+            return self.answer(whom, CallAnswer::NotLeader(None), out);
+        }
+        if let Some(known) = self.state.servers().get(&server) {
+            let leaves = Command::ServerAdded {
+                server,
+                peer_endpoint: known.peer_endpoint.clone(),
+                role: Role::Leaving,
+            };
+            return self.propose(leaves, Some(whom));
+        }
+        self.ask_for(MemberChange::Remove { server }, Asked::Remove { whom });
+    }
+
+    fn ask_for(&mut self, change: MemberChange, asked: Asked) {
+        let context = self.context();
+        self.asked.insert(context, asked);
+        self.events.push_back(Event::Change { context, change });
+    }
+
+    /// Handles a dropped change of members. The caller can retry whether or not it took effect. Returns whether
+    /// a caller was waiting for it.
+    pub(super) fn change_dropped(
+        &mut self,
+        context: Context,
+        why: Dropped,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let Some(Asked::Add { whom, .. } | Asked::Remove { whom }) = self.asked.remove(&context)
+        else {
+            return false;
+        };
+        let answer = match why {
+            Dropped::Change(why) => {
+                refusal(why).map_or(CallAnswer::NotLeader(None), CallAnswer::Refused)
+            }
+            Dropped::NotLeader { .. } => CallAnswer::NotLeader(self.leaders_endpoint()),
+            _ => CallAnswer::NotLeader(None),
+        };
+        self.answer(whom, answer, out);
+        true
+    }
+
+    /// Handles an applied change of Raft's members.
+    pub(super) fn members_changed(
+        &mut self,
+        members: &Members,
+        context: Option<Context>,
+        out: &mut Vec<Output>,
+    ) {
+        self.change_members_at = self.now;
+        self.look_for_us(members, out);
+        match context.and_then(|context| self.asked.remove(&context)) {
+            None => {}
+            Some(Asked::Remove { whom }) => self.answer(whom, CallAnswer::Done, out),
+            Some(Asked::Add {
+                server,
+                identity,
+                peer_endpoint,
+                whom,
+            }) => {
+                let member = members.member(server);
+                let Some(member) = member.filter(|member| member.identity == identity) else {
+                    return self.answer(whom, CallAnswer::NotLeader(None), out);
+                };
+                let role = role_of(member.voter);
+                let added = Command::ServerAdded {
+                    server,
+                    peer_endpoint,
+                    role,
+                };
+                self.propose(added, Some(whom));
+            }
+        }
+    }
+
+    /// Updates whether this server is a member. One that has never seen the members may still become one.
+    fn look_for_us(&mut self, members: &Members, out: &mut Vec<Output>) {
+        if members.is_empty() {
+            return;
+        }
+        let ours = self.replica.identity();
+        let member = members.member(ours.server);
+        let is_member = member.is_some_and(|member| member.identity == ours.server_identity);
+        let was = self.member.replace(is_member);
+        if !is_member && was != Some(false) {
+            out.push(Output::Log(Notice::Removed { said_by: None }));
+        }
+    }
+
+    /// Logs another server's report that this one is no member. That server may be behind, so nothing else
+    /// follows.
+    pub(super) fn not_a_member(&mut self, said_by: ServerId, out: &mut Vec<Output>) {
+        if self.member == Some(true) {
+            self.member = Some(false);
+            let said_by = Some(said_by);
+            out.push(Output::Log(Notice::Removed { said_by }));
+        }
+    }
+}
+
+/// Returns the caller's refusal, or `None` if it should retry.
+const fn refusal(why: ChangeRefusal) -> Option<CommandRefusal> {
+    match why {
+        ChangeRefusal::Zero | ChangeRefusal::NotMember => Some(CommandRefusal::NoSuchServer),
+        ChangeRefusal::Full => Some(CommandRefusal::Servers),
+        ChangeRefusal::LastVoter => Some(CommandRefusal::LastServer),
+        ChangeRefusal::Member | ChangeRefusal::Voter => None,
+    }
+}

@@ -1,0 +1,231 @@
+//! The inputs and outputs of the server's machine.
+
+use dlm_core::call::{Call, CallAnswer, CallId};
+use dlm_core::cluster::{Death, Endpoint, FenceOutcome, Name};
+use dlm_core::deadlock::Victim;
+use dlm_core::link::{FromServer, Hello, StreamRefusal, ToServer};
+pub use dlm_core::peer::{PeerMessage, Proposal};
+use dlm_core::recovery::EvictReason;
+use dlm_core::{Epoch, Incarnation, LockspaceId, LogIndex, Owner, ServerId, SessionId, SlotId};
+use thiserror::Error;
+
+use super::ages::SessionAge;
+use crate::replica::MessageRefusal;
+use crate::storage::Write;
+
+/// Identifies a client's stream. The transport assigns it and never reuses it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StreamId(pub u64);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// Time passed. Due every [`Timing::tick_us`](dlm_core::cluster::Timing::tick_us).
+    Tick,
+    /// Another server's message arrived.
+    Peer {
+        /// The sender, as identified by the connection.
+        from: ServerId,
+        message: Box<PeerMessage>,
+    },
+    /// A client's call. Answered by [`Output::Answer`], or not at all while there is no quorum.
+    Call {
+        /// Comes back with the answer.
+        call: CallId,
+        asked: Call,
+    },
+    /// A client opened a stream. Answered by a welcome, or by the stream's end.
+    StreamOpened { stream: StreamId, hello: Hello },
+    /// A message came over a stream.
+    StreamMessage { stream: StreamId, message: ToServer },
+    /// Either side closed a stream.
+    StreamClosed { stream: StreamId },
+    /// All writes up to this one are done; see [`Event::Persisted`](crate::replica::Event::Persisted).
+    Persisted { number: u64 },
+    /// The fence command ended.
+    FenceEnded {
+        session: SessionId,
+        outcome: FenceOutcome,
+    },
+    /// Another server of the same cluster reports that no member has this server's number and storage identity.
+    NotAMember { said_by: ServerId },
+    /// The deadlock search chose a victim, whose lock is in this slot in this epoch. Answered at once by
+    /// [`Output::Ordered`].
+    EndWait {
+        /// Comes back with the answer.
+        order: OrderId,
+        slot: SlotId,
+        /// The epoch in which the wait was seen.
+        epoch: Epoch,
+        victim: Victim,
+    },
+    /// An operator purges a session's orphans in all slots that are served here. Answered by [`Output::Ordered`] when
+    /// they are gone.
+    PurgeOrphans {
+        /// Comes back with the answer.
+        order: OrderId,
+        session: SessionId,
+        lockspace: LockspaceId,
+        /// If set, purge only this owner's orphans.
+        owner: Option<Owner>,
+    },
+}
+
+/// An action for the caller. Outputs must be carried out in order.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Output {
+    /// As [`Action::Persist`](crate::replica::Action::Persist).
+    Persist(Box<Write>),
+    /// Send this to that server. It may be lost, or come late or twice.
+    Send {
+        to: ServerId,
+        message: Box<PeerMessage>,
+    },
+    /// The answer to a call.
+    Answer { call: CallId, answer: CallAnswer },
+    /// Send this over a stream. It may be lost with the stream.
+    StreamSend {
+        stream: StreamId,
+        message: FromServer,
+    },
+    /// End a stream with this reason. Later messages from it are ignored.
+    StreamEnd {
+        stream: StreamId,
+        why: StreamRefusal,
+    },
+    /// Run the fence command, and report [`Input::FenceEnded`].
+    Fence {
+        session: SessionId,
+        name: Name,
+        age: SessionAge,
+    },
+    /// The result of [`Input::EndWait`] or [`Input::PurgeOrphans`].
+    Ordered { order: OrderId, outcome: Ordered },
+    /// Write this to the operator's log.
+    Log(Notice),
+}
+
+// Above 128 bytes, moves become `memcpy` calls.
+const _: () = assert!(size_of::<Input>() <= 128 && size_of::<Output>() <= 128);
+
+/// Identifies an order in progress. The caller assigns it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct OrderId(pub u64);
+
+/// The result of an order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Ordered {
+    WaitEnded,
+    /// The wait had already ended, and the deadlock with it.
+    NoSuchWait,
+    Purged {
+        locks: u64,
+        /// The slots that were searched: those that this server serves.
+        slots: Vec<SlotId>,
+    },
+    /// Nothing was done.
+    Refused(OrderRefusal),
+}
+
+/// Why an order was not carried out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum OrderRefusal {
+    #[error("the server has no lease now and may not serve; try again in a second")]
+    NoLease,
+    /// This server does not serve the slot in that epoch.
+    #[error("the server does not serve that slot in that epoch; ask where it is")]
+    NotMaster,
+    #[error("there is no such session (any more)")]
+    NoSuchSession,
+    /// Its orphans go when the session is purged.
+    #[error("the session is dead; its locks go when it is fenced")]
+    SessionDead,
+    #[error("there is no such lockspace (any more)")]
+    NoSuchLockspace,
+}
+
+/// An event for the operator's log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// This process is known to the cluster.
+    Announced {
+        incarnation: Incarnation,
+        /// The address for clients.
+        endpoint: Endpoint,
+    },
+    /// The cluster declared this process lost. It drops its tables and starts a new incarnation.
+    Lost {
+        /// The incarnation that ended.
+        incarnation: Incarnation,
+    },
+    /// This server leads from now on.
+    Leads {
+        term: u64,
+    },
+    /// This server's lease ran out: it serves nothing until it is renewed.
+    LeaseRanOut,
+    /// The state was restored from a snapshot.
+    Restored {
+        /// The last entry in it.
+        index: LogIndex,
+    },
+    Died {
+        session: SessionId,
+        why: Death,
+    },
+    /// The fence of a dead session failed.
+    FenceFailed {
+        session: SessionId,
+        /// The number of failures so far.
+        failures: u32,
+    },
+    /// A master evicts a session for wrong or missing claims.
+    Evicts {
+        session: SessionId,
+        slot: SlotId,
+        why: EvictReason,
+    },
+    /// A slot's table did not arrive whole: the slot is recovered from its clients.
+    ImageBroken {
+        slot: SlotId,
+        epoch: Epoch,
+    },
+    /// This server is no longer a member. It serves nothing and can be shut down.
+    Removed {
+        /// The server that reported it, which may be behind. `None` if it comes from the log.
+        said_by: Option<ServerId>,
+    },
+    /// A message from another server was rejected.
+    MessageRefused {
+        from: ServerId,
+        why: MessageRefusal,
+    },
+}
+
+impl Notice {
+    /// Returns the session that it is about, if it is about one.
+    #[must_use]
+    pub const fn session(&self) -> Option<SessionId> {
+        match self {
+            Self::Died { session, .. }
+            | Self::FenceFailed { session, .. }
+            | Self::Evicts { session, .. } => Some(*session),
+            _ => None,
+        }
+    }
+
+    /// Returns whether it needs an operator's attention.
+    #[must_use]
+    pub const fn is_bad(&self) -> bool {
+        match self {
+            Self::Announced { .. } | Self::Leads { .. } | Self::Restored { .. } => false,
+            Self::Lost { .. }
+            | Self::LeaseRanOut
+            | Self::Died { .. }
+            | Self::FenceFailed { .. }
+            | Self::Evicts { .. }
+            | Self::ImageBroken { .. }
+            | Self::Removed { .. }
+            | Self::MessageRefused { .. } => true,
+        }
+    }
+}

@@ -1,0 +1,416 @@
+//! A whole server of the cluster, as one machine without I/O.
+//!
+//! ```text
+//!   time, peers, calls, streams ──► step ──► persist, send, answer, stream
+//!                                    │
+//!    replica ─► state ─► effects ─► masters ─► streams
+//! ```
+//!
+//! [`ServerMachine::step`] takes one [`Input`] and appends [`Output`]s, which are carried out in their order. It has
+//! no clock, no disk, no network and no randomness: a simulator runs the same code as a server.
+//!
+//! The files that extend [`ServerMachine`] import each other: each adds the methods for one topic, and defines
+//! the state that the machine keeps for it.
+//!
+//! | file | what |
+//! |---|---|
+//! | `message.rs` | inputs and outputs; messages between servers are in [`dlm_core::peer`] |
+//! | `requests.rs`, `streams.rs` | sessions' streams: generations, sequence numbers, unacknowledged events |
+//! | `masters.rs`, `per_slot.rs` | routing work to a slot's master, and applying its outputs |
+//! | `waiting.rs` | blocked work, by reason |
+//! | `backlog.rs` | run queues, and the budget of a step |
+//! | `recording.rs` | writing the tables' traces into the [history](crate::history) |
+//! | `log.rs`, `effects.rs` | applying entries and snapshots; the slot map |
+//! | `moves.rs`, `reply_cache.rs` | moving a slot without applying an operation twice |
+//! | `calls.rs` | clients' calls, and relayed keepalives |
+//! | `lease.rs` | the server's own lease |
+//! | `proposals.rs` | this server's proposals to the leader |
+//! | `coordinator.rs`, `leading.rs`, `ages.rs` | the leader's duties: leases, fences, moves |
+//! | `membership.rs` | adding and removing servers |
+//! | `operator.rs` | ending a deadlocked wait, purging orphans |
+//! | `status.rs` | read-only access |
+
+mod ages;
+mod backlog;
+mod calls;
+mod config;
+mod coordinator;
+mod effects;
+mod leading;
+mod lease;
+mod log;
+mod masters;
+mod membership;
+mod message;
+mod moves;
+mod nonces;
+mod notice;
+mod operator;
+mod per_slot;
+mod proposals;
+mod recording;
+mod reply_cache;
+mod requests;
+mod status;
+mod streams;
+#[cfg(test)]
+mod tests;
+mod waiting;
+
+pub use ages::SessionAge;
+pub use backlog::STEP_WORK;
+pub use config::{
+    ANSWERED_MAX, ASK_AGAIN_US, CALLS_MAX, EVENTS_KEPT_MAX, HELD_BACK_MAX, MachineConfig,
+};
+pub use message::{Input, Notice, Output, PeerMessage, Proposal, StreamId};
+pub use message::{OrderId, OrderRefusal, Ordered};
+pub use reply_cache::{HandedLedger, HandedSession};
+pub use status::Leases;
+pub use streams::StreamStatus;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use dlm_core::call::CallId;
+use dlm_core::cluster::{ClusterState, ReplayOrder};
+use dlm_core::recovery::{MasterOutputs, PhaseName, SlotInput, SlotMaster};
+use dlm_core::{Incarnation, LogIndex, ServerId, SessionId, Tick};
+
+use crate::history::LockHistory;
+use crate::replica::{Action, Context, Event, Replica};
+use backlog::Backlog;
+use calls::{Relayed, ReplyTo};
+use coordinator::{Coordinator, Renewal};
+use lease::Lease;
+use masters::Masters;
+use membership::Asked;
+use nonces::Nonces;
+use proposals::PendingProposals;
+use streams::Streams;
+
+#[doc(hidden)]
+pub use {MachineConfig as NodeConfig, ServerMachine as Node, StreamStatus as LinkSight};
+
+#[derive(Debug)]
+pub struct ServerMachine {
+    config: MachineConfig,
+    started: Tick,
+    now: Tick,
+    replica: Replica,
+    state: ClusterState,
+    /// Identifies this process in its announcement.
+    nonce: u128,
+    nonces: Nonces,
+    incarnation: Option<Incarnation>,
+    lease: Lease,
+    leader: Option<ServerId>,
+    coordinator: Option<Coordinator<ReplyTo>>,
+    /// When the leader next compares Raft's members with the state's servers.
+    change_members_at: Tick,
+    /// Changes of members that a caller waits for.
+    asked: BTreeMap<Context, Asked>,
+    /// Whether this server is a member; `None` until it knows the members.
+    member: Option<bool>,
+    contexts: u64,
+    proposed: BTreeMap<Context, ReplyTo>,
+    relays: u64,
+    relayed: BTreeMap<CallId, Relayed>,
+    /// The assigned replays, cached for one log index.
+    replay_orders: (LogIndex, Vec<(SessionId, ReplayOrder)>),
+    proposals: PendingProposals,
+    masters: Masters,
+    backlog: Backlog,
+    /// A copy of the state, shared by all masters that one entry creates.
+    begin: Option<Arc<ClusterState>>,
+    streams: Streams,
+    history: LockHistory,
+    /// Pending inputs of the replica.
+    events: VecDeque<Event>,
+    /// Messages of this server to itself.
+    local: VecDeque<PeerMessage>,
+    /// Buffers that all masters share. Empty between their steps.
+    outputs: MasterOutputs,
+    /// See [`ServerMachine::lazy_replies`].
+    lazy_replies: Vec<usize>,
+    /// The last session found live, cached for one log index. The next operation is usually from the same one.
+    live: Option<(LogIndex, SessionId)>,
+}
+
+impl ServerMachine {
+    /// Creates the machine of a starting process from its replica and the replica's first actions.
+    #[must_use]
+    pub fn new(
+        now: Tick,
+        config: MachineConfig,
+        replica: Replica,
+        actions: Vec<Action>,
+        out: &mut Vec<Output>,
+    ) -> Self {
+        let mut machine = Self {
+            started: now,
+            now,
+            replica,
+            state: ClusterState::new(),
+            nonce: config.nonce,
+            nonces: Nonces::new(config.nonce, config.seed),
+            incarnation: None,
+            lease: Lease::new(config.timing),
+            leader: None,
+            coordinator: None,
+            change_members_at: now,
+            asked: BTreeMap::new(),
+            member: None,
+            contexts: 0,
+            proposed: BTreeMap::new(),
+            // An answer to what another process of this server relayed must not be taken for one of ours.
+            relays: config.nonce as u64,
+            relayed: BTreeMap::new(),
+            replay_orders: (LogIndex(0), Vec::new()),
+            proposals: PendingProposals::default(),
+            masters: Masters::default(),
+            backlog: Backlog::default(),
+            begin: None,
+            streams: Streams::default(),
+            history: LockHistory::default(),
+            events: VecDeque::new(),
+            local: VecDeque::new(),
+            outputs: MasterOutputs::default(),
+            lazy_replies: Vec::new(),
+            live: None,
+            config,
+        };
+        machine.outputs.table.traces = Some(Vec::new());
+        machine.act(actions, out);
+        machine.settle(out);
+        machine
+    }
+
+    /// Grants nothing before this time. Sessions can join, and their requests wait.
+    pub(crate) const fn serve_from(&mut self, time: Tick) {
+        self.lease.from = time;
+    }
+
+    /// Takes one input and appends what has to be done. `now` never goes back.
+    pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
+        self.step_all(now, [input], out);
+    }
+
+    /// Takes a batch of inputs in order; see [`Replica::step_all`].
+    pub fn step_all(
+        &mut self,
+        now: Tick,
+        inputs: impl IntoIterator<Item = Input>,
+        out: &mut Vec<Output>,
+    ) {
+        // A step catches up only on its own work. An older backlog must not slow down every lock.
+        let was_behind = self.is_behind();
+        self.begin_step(now, out);
+        for input in inputs {
+            self.handle(input, out);
+            if self.backlog.any && !was_behind {
+                self.catch_up(out);
+            }
+        }
+        self.settle(out);
+        if self.backlog.any && !was_behind {
+            self.catch_up(out);
+            self.settle(out);
+        }
+    }
+
+    /// Returns the positions in `out`, in ascending order, of the last step's replies that no client waits for.
+    pub(crate) fn lazy_replies(&self) -> &[usize] {
+        &self.lazy_replies
+    }
+
+    #[inline]
+    fn begin_step(&mut self, now: Tick, out: &mut Vec<Output>) {
+        self.now = self.now.max(now);
+        self.backlog.begin_step();
+        self.lazy_replies.clear();
+        if self.lease.ran_out(self.now) {
+            out.push(Output::Log(Notice::LeaseRanOut));
+        }
+    }
+
+    fn handle(&mut self, input: Input, out: &mut Vec<Output>) {
+        match input {
+            Input::Tick => self.tick(out),
+            Input::Peer { from, message } => self.peer(from, *message, out),
+            Input::Call { call, asked } => self.call(ReplyTo::Client(call), asked, out),
+            Input::StreamOpened { stream, hello } => self.open_stream(stream, &hello, out),
+            Input::StreamMessage { stream, message } => {
+                self.on_stream_message(stream, message, out)
+            }
+            Input::StreamClosed { stream } => self.streams.closed(stream),
+            Input::Persisted { number } => self.events.push_back(Event::Persisted { number }),
+            Input::FenceEnded { session, outcome } => self.fence_ended(session, outcome, out),
+            Input::NotAMember { said_by } => self.not_a_member(said_by, out),
+            Input::EndWait {
+                order,
+                slot,
+                epoch,
+                victim,
+            } => {
+                let outcome = self.end_wait((slot, epoch), victim, out);
+                out.push(Output::Ordered { order, outcome });
+            }
+            Input::PurgeOrphans {
+                order,
+                session,
+                lockspace,
+                owner,
+            } => self.purge_orphans(order, session, lockspace, owner, out),
+        }
+    }
+
+    /// Returns the cluster's state as far as this server has applied it.
+    #[must_use]
+    pub const fn state(&self) -> &ClusterState {
+        &self.state
+    }
+
+    /// Returns how many entries and quorum rounds this process has asked its replica for.
+    #[must_use]
+    pub const fn proposed(&self) -> u64 {
+        self.contexts
+    }
+
+    #[must_use]
+    pub const fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    /// Returns the number of this process, if the log has given it one.
+    #[must_use]
+    pub const fn incarnation(&self) -> Option<Incarnation> {
+        self.incarnation
+    }
+
+    /// Returns the leader, as far as this server knows.
+    #[must_use]
+    pub const fn leader(&self) -> Option<ServerId> {
+        self.leader
+    }
+
+    /// Returns whether this server may serve now, as far as its lease goes.
+    #[must_use]
+    pub fn holds_lease(&self, now: Tick) -> bool {
+        self.lease.holds(now)
+    }
+
+    /// Returns all masters here, including those that are handing their slot over.
+    pub fn masters(&self) -> impl Iterator<Item = &SlotMaster> {
+        self.masters.all.values().map(|mastered| &mastered.master)
+    }
+
+    fn tick(&mut self, out: &mut Vec<Output>) {
+        self.events.push_back(Event::Tick);
+        self.drive(out);
+        self.renew_lease(out);
+        self.lead(out);
+        self.give_up_relayed(false, out);
+        self.streams.spread_map(out);
+        self.want_images_again(out);
+        if self.lease.holds(self.now) {
+            for key in self.masters.beginning(PhaseName::Recovering) {
+                // A session whose claims are queued here is not late.
+                if self.is_idle(key) {
+                    self.step_master(key, SlotInput::Clock, out);
+                }
+            }
+        }
+        self.catch_up(out);
+    }
+
+    fn renew_lease(&mut self, out: &mut Vec<Output>) {
+        let (Some(incarnation), Some(leader)) = (self.incarnation, self.leader) else {
+            return;
+        };
+        // A master that cannot apply the log serves no new session: its slots are better off elsewhere.
+        if !self.replica.disk_lags() && self.lease.due(self.now) {
+            let sent = self.now;
+            self.send(leader, PeerMessage::Renew { incarnation, sent }, out);
+        }
+    }
+
+    fn peer(&mut self, from: ServerId, message: PeerMessage, out: &mut Vec<Output>) {
+        match message {
+            PeerMessage::Raft(bytes) => self.events.push_back(Event::Message { from, bytes }),
+            PeerMessage::Renew { incarnation, sent } => {
+                let reply = ReplyTo::Server(from, sent);
+                self.renew(Renewal::Server { incarnation, reply });
+            }
+            PeerMessage::Renewed {
+                incarnation,
+                sent,
+                applied,
+            } => {
+                self.replica.leader_applied(applied.0);
+                self.lease.renewed(self.incarnation, incarnation, sent);
+                self.release_unopened(sent, applied, out);
+            }
+            PeerMessage::Relay { call, asked } => {
+                self.call(ReplyTo::Relay(from, call), asked, out);
+            }
+            PeerMessage::Relayed { call, answer } => self.relay_answered(call, answer, out),
+            PeerMessage::Propose(proposal) => self.wanted(from, proposal),
+            PeerMessage::ImageWanted { slot, epoch, chunk } => {
+                self.image_wanted(from, (slot, epoch), chunk, out);
+            }
+            PeerMessage::Image {
+                slot,
+                epoch,
+                chunk,
+                ledger,
+            } => self.image(from, (slot, epoch), chunk, ledger, out),
+        }
+    }
+
+    fn send(&mut self, to: ServerId, message: PeerMessage, out: &mut Vec<Output>) {
+        if to == self.config.server {
+            self.local.push_back(message);
+        } else {
+            let message = Box::new(message);
+            out.push(Output::Send { to, message });
+        }
+    }
+
+    /// Runs the replica and delivers local messages until neither has work left.
+    fn settle(&mut self, out: &mut Vec<Output>) {
+        loop {
+            self.drive(out);
+            if let Some(message) = self.local.pop_front() {
+                self.peer(self.config.server, message, out);
+                continue;
+            }
+            self.send_proposals(out);
+            if self.local.is_empty() && self.events.is_empty() {
+                break;
+            }
+        }
+    }
+
+    /// Passes pending events to the replica and carries out its actions.
+    fn drive(&mut self, out: &mut Vec<Output>) {
+        while !self.events.is_empty() {
+            let events = std::mem::take(&mut self.events);
+            let mut actions = Vec::new();
+            self.replica.step_all(self.now, events, &mut actions);
+            self.act(actions, out);
+        }
+    }
+
+    fn is_live(&mut self, session: SessionId) -> bool {
+        let of = Some((self.state.applied(), session));
+        if self.live == of {
+            return true;
+        }
+        let known = self.state.sessions().get(&session);
+        let lives = known.is_some_and(dlm_core::cluster::Session::is_live);
+        if lives {
+            self.live = of;
+        }
+        lives
+    }
+}

@@ -1,0 +1,174 @@
+//! A slot's table on its way between two servers.
+//!
+//! The old master stops, and sends its table piece by piece as the new one asks: asking for a piece acknowledges
+//! those before it. The new master asks again until it gets a reply, since the old one may not have applied the
+//! move yet, or a message may be lost. If it takes too long the leader has the slot recovered from its clients.
+//! With the first piece comes the slot's [`ReplyCache`], so that nothing is applied twice.
+//!
+//! A slot that only gets another epoch goes the same way, from this server to itself.
+//!
+//! [`ReplyCache`]: super::reply_cache::ReplyCache
+
+use dlm_core::recovery::{ImageChunk, PhaseName, SlotInput};
+use dlm_core::{Epoch, ServerId, Tick};
+
+use super::ServerMachine;
+use super::config::ASK_AGAIN_US;
+use super::masters::Work;
+use super::message::{Output, PeerMessage};
+use super::per_slot::Key;
+use super::reply_cache::HandedLedger;
+
+/// An incoming table.
+#[derive(Debug)]
+pub(super) struct Arrival {
+    from: ServerId,
+    /// The piece that is asked for, and when it is asked for again.
+    next: u32,
+    ask_at: Tick,
+    handed: Option<HandedLedger>,
+}
+
+impl Arrival {
+    pub(super) const fn new(from: ServerId) -> Self {
+        Self {
+            from,
+            next: 0,
+            ask_at: Tick(0),
+            handed: None,
+        }
+    }
+}
+
+/// An outgoing table.
+#[derive(Debug)]
+pub(super) struct Departure {
+    pub(super) to: ServerId,
+    /// The slot's epoch at the next master.
+    pub(super) epoch: Epoch,
+    /// The reply cache as of the master's stop. It goes with the first piece.
+    pub(super) handed: Option<HandedLedger>,
+}
+
+impl ServerMachine {
+    /// Stops a master for good and starts to send its table.
+    pub(super) fn leave(&mut self, key: Key, mut departure: Departure, out: &mut Vec<Output>) {
+        let Some(mastered) = self.masters.all.get_mut(&key) else {
+            return;
+        };
+        if mastered.master.phase() != PhaseName::Serving {
+            return;
+        }
+        let unacknowledged = self.streams.unacknowledged(key);
+        departure.handed = Some(mastered.replies.hand_over(unacknowledged));
+        mastered.departure = Some(departure);
+        let streams = Vec::new();
+        self.step_master(key, SlotInput::Leave { streams }, out);
+        // Operations that waited for tokens get `NotMaster`, and the clients resend them to the next master.
+        self.release_served(key);
+    }
+
+    /// Sends a piece of the table of the master that stopped.
+    pub(super) fn send_image(&mut self, key: Key, chunk: ImageChunk, out: &mut Vec<Output>) {
+        let mastered = self.masters.all.get(&key);
+        let Some(departure) = mastered.and_then(|it| it.departure.as_ref()) else {
+            return;
+        };
+        let (slot, epoch) = (key.0, departure.epoch);
+        let first = chunk.number == 0;
+        let ledger = departure.handed.clone().filter(|_| first);
+        let message = PeerMessage::Image {
+            slot,
+            epoch,
+            chunk,
+            ledger,
+        };
+        self.send(departure.to, message, out);
+    }
+
+    /// Asks the previous master for a piece of its table.
+    pub(super) fn want_image(&mut self, key: Key, chunk: u32, out: &mut Vec<Output>) {
+        let again = self.now.plus(ASK_AGAIN_US);
+        let mastered = self.masters.all.get_mut(&key);
+        let Some(arrival) = mastered.and_then(|it| it.arrival.as_mut()) else {
+            return;
+        };
+        arrival.next = chunk;
+        arrival.ask_at = again;
+        let from = arrival.from;
+        let (slot, epoch) = key;
+        let message = PeerMessage::ImageWanted { slot, epoch, chunk };
+        self.send(from, message, out);
+    }
+
+    /// Repeats the requests for pieces that have timed out.
+    pub(super) fn want_images_again(&mut self, out: &mut Vec<Output>) {
+        for key in self.masters.beginning(PhaseName::Arriving) {
+            let mastered = self.masters.all.get(&key);
+            let arrival = mastered.and_then(|it| it.arrival.as_ref());
+            if let Some(arrival) = arrival.filter(|it| it.ask_at <= self.now) {
+                self.want_image(key, arrival.next, out);
+            }
+        }
+    }
+
+    /// Sends the piece that the next master asks for. Does nothing if this server has not applied the move yet.
+    pub(super) fn image_wanted(
+        &mut self,
+        from: ServerId,
+        to: Key,
+        chunk: u32,
+        out: &mut Vec<Output>,
+    ) {
+        let (slot, epoch) = to;
+        let goes = self.masters.all.iter().find(|(key, it)| {
+            let departure = it.departure.as_ref();
+            key.0 == slot && departure.is_some_and(|it| it.to == from && it.epoch == epoch)
+        });
+        if let Some((&key, _)) = goes {
+            self.step_master(key, SlotInput::ImageWanted { chunk }, out);
+        }
+    }
+
+    /// Takes a piece. Without the lease it is dropped and requested again, because the last piece starts the
+    /// service.
+    pub(super) fn image(
+        &mut self,
+        from: ServerId,
+        key: Key,
+        chunk: ImageChunk,
+        ledger: Option<HandedLedger>,
+        out: &mut Vec<Output>,
+    ) {
+        if !self.lease.holds(self.now) {
+            return;
+        }
+        let mastered = self.masters.all.get_mut(&key);
+        let Some(arrival) = mastered.and_then(|it| it.arrival.as_mut()) else {
+            return;
+        };
+        if arrival.from != from || chunk.number != arrival.next {
+            return;
+        }
+        if chunk.number == 0 {
+            if ledger.is_none() {
+                return;
+            }
+            arrival.handed = ledger;
+        }
+        self.submit(key, Work::Image(chunk), out);
+    }
+
+    /// Installs the reply cache of a table that has arrived, and resends its unacknowledged events.
+    pub(super) fn handed_over(&mut self, key: Key, out: &mut Vec<Output>) {
+        let Some(mastered) = self.masters.all.get_mut(&key) else {
+            return;
+        };
+        let arrival = mastered.arrival.as_mut();
+        let handed = arrival.and_then(|arrival| arrival.handed.take());
+        let again = mastered.replies.take_over(handed.unwrap_or_default());
+        for (session, event) in again {
+            self.tell(session, Some(key), event, out);
+        }
+    }
+}

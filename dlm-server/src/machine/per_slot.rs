@@ -1,0 +1,114 @@
+//! A map from slot and epoch to a value.
+//!
+//! Every operation looks here several times. Indexing by slot takes a few instructions, whereas a search tree
+//! costs a tenth of the whole operation.
+
+use dlm_core::slot::SLOTS;
+use dlm_core::{Epoch, SlotId};
+
+/// Identifies a master.
+pub(super) type Key = (SlotId, Epoch);
+
+#[derive(Debug)]
+pub(super) struct PerSlot<T> {
+    /// Indexed by slot, then sorted by epoch. Most slots have at most one entry.
+    slots: Vec<Vec<(Key, Box<T>)>>,
+}
+
+impl<T> Default for PerSlot<T> {
+    fn default() -> Self {
+        let slots = (0..SLOTS).map(|_| Vec::new());
+        Self {
+            slots: slots.collect(),
+        }
+    }
+}
+
+impl<T> PerSlot<T> {
+    pub(super) fn get(&self, key: &Key) -> Option<&T> {
+        let mut its = self.slots[key.0.index()].iter();
+        its.find(|(of, _)| of == key).map(|(_, one)| &**one)
+    }
+
+    pub(super) fn get_mut(&mut self, key: &Key) -> Option<&mut T> {
+        let mut its = self.slots[key.0.index()].iter_mut();
+        its.find(|(of, _)| of == key).map(|(_, one)| &mut **one)
+    }
+
+    pub(super) fn contains_key(&self, key: &Key) -> bool {
+        self.get(key).is_some()
+    }
+
+    /// Inserts or replaces a value.
+    pub(super) fn insert(&mut self, key: Key, one: T) {
+        let its = &mut self.slots[key.0.index()];
+        let one = (key, Box::new(one));
+        match its.binary_search_by_key(&key, |(of, _)| *of) {
+            Ok(at) => its[at] = one,
+            Err(at) => its.insert(at, one),
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &Key) -> Option<T> {
+        let its = &mut self.slots[key.0.index()];
+        let at = its.iter().position(|(of, _)| of == key)?;
+        Some(*its.remove(at).1)
+    }
+
+    /// Iterates in the order of slot and epoch.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Key, &T)> + Clone {
+        let all = self.slots.iter().flatten();
+        all.map(|(key, one)| (key, &**one))
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.iter().map(|(key, _)| key)
+    }
+
+    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
+        self.iter().map(|(_, one)| one)
+    }
+
+    pub(super) fn into_values(self) -> impl Iterator<Item = T> {
+        self.slots.into_iter().flatten().map(|(_, one)| *one)
+    }
+
+    /// Returns the slot's earlier epochs that have a value.
+    pub(super) fn before(&self, (slot, epoch): Key) -> impl Iterator<Item = Epoch> {
+        let its = self.slots[slot.index()].iter();
+        its.map(|((_, of), _)| *of)
+            .take_while(move |&of| of < epoch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn it_is_a_map_in_the_order_of_its_keys() {
+        let (mut ours, mut tree) = (PerSlot::default(), BTreeMap::new());
+        for turn in 0..4000_u32 {
+            // Few slots and epochs, in a pseudo-random order.
+            let at = turn.wrapping_mul(0x9e37_79b9) >> 16;
+            let slot = SlotId::new(at % 7 * 42).expect("a slot");
+            let key = (slot, Epoch(at / 7 % 5));
+            if at % 3 == 0 {
+                assert_eq!(ours.remove(&key), tree.remove(&key));
+            } else {
+                ours.insert(key, turn);
+                tree.insert(key, turn);
+            }
+            assert!(ours.iter().eq(&tree));
+            assert!(ours.keys().eq(tree.keys()) && ours.values().eq(tree.values()));
+            let other = (slot, Epoch(turn % 6));
+            assert_eq!(ours.get(&other), tree.get(&other));
+            assert_eq!(ours.get_mut(&other), tree.get_mut(&other));
+            assert_eq!(ours.contains_key(&other), tree.contains_key(&other));
+            let before = tree.range((slot, Epoch(0))..other);
+            assert!(ours.before(other).eq(before.map(|((_, epoch), _)| *epoch)));
+        }
+    }
+}

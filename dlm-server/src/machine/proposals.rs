@@ -1,0 +1,107 @@
+//! This server's proposals for the log. They are derived from its state and repeated until the log has them, so
+//! they survive lost messages and lost leaders.
+//!
+//! The first new proposal goes at once, and further ones are batched per tick. Each batch costs a log entry, and
+//! all slots of a lost server recover within milliseconds. An entry per slot would keep the disks busy for
+//! longer than a lease.
+
+use dlm_core::Tick;
+use dlm_core::cluster::{ServerStarted, Versions};
+use dlm_core::recovery::PhaseName;
+use glockwork_proto::VersionRange;
+
+use super::ServerMachine;
+use super::config::ASK_AGAIN_US;
+use super::message::{Output, PeerMessage, Proposal};
+use super::per_slot::Key;
+
+#[derive(Debug, Default)]
+pub(super) struct PendingProposals {
+    again: Tick,
+    /// The earliest time for the next batch.
+    not_before: Tick,
+    hurried: bool,
+    last: Vec<Proposal>,
+}
+
+impl PendingProposals {
+    /// Notes that there may be a new proposal.
+    pub(super) const fn hurry(&mut self) {
+        self.hurried = true;
+    }
+
+    /// Treats all proposals as unsent.
+    pub(super) fn forget(&mut self) {
+        self.last.clear();
+        self.hurried = true;
+    }
+}
+
+impl ServerMachine {
+    /// Sends the due proposals, if there is a leader.
+    pub(super) fn send_proposals(&mut self, out: &mut Vec<Output>) {
+        let again = self.proposals.again <= self.now;
+        let hurried = self.proposals.hurried && self.proposals.not_before <= self.now;
+        let Some(leader) = self.leader.filter(|_| again || hurried) else {
+            return;
+        };
+        // The log may have them already, and a server that announced itself would be given slots.
+        if self.replica.disk_lags() {
+            return;
+        }
+        self.proposals.hurried = false;
+        let proposals = self.needed_proposals();
+        if proposals == self.proposals.last && !again {
+            return;
+        }
+        self.proposals.again = self.now.plus(ASK_AGAIN_US);
+        if !proposals.is_empty() {
+            self.proposals.not_before = self.now.plus(self.config.timing.tick_us);
+        }
+        self.proposals.last.clone_from(&proposals);
+        for proposal in proposals {
+            self.send(leader, PeerMessage::Propose(proposal), out);
+        }
+    }
+
+    fn needed_proposals(&mut self) -> Vec<Proposal> {
+        // **A server announces itself, and serves only under the incarnation that the log gave it.**
+        let Some(by) = self.incarnation else {
+            let VersionRange { min, max } = VersionRange::OURS;
+            return vec![Proposal::Started(ServerStarted {
+                server: self.config.server,
+                nonce: self.nonce,
+                endpoint: self.config.endpoint.clone(),
+                peer_endpoint: self.config.peer_endpoint.clone(),
+                versions: Versions { min, max },
+            })];
+        };
+        let state = &self.state;
+        let is_now = |key: &Key| state.slot(key.0).epoch == key.1;
+        let current = self.masters.all.iter().filter(|(key, _)| is_now(key));
+        let in_phase = |phase: PhaseName| {
+            let current = current.clone();
+            let those = current.filter(move |(_, it)| it.master.phase() == phase);
+            those.map(|(&key, _)| key)
+        };
+        let unsaid = |key: &Key| !state.slot(key.0).serving;
+        let slots: Vec<Key> = in_phase(PhaseName::Serving).filter(unsaid).collect();
+        let mut proposals = Vec::new();
+        if !slots.is_empty() {
+            proposals.push(Proposal::Serving { by, slots });
+        }
+        let broken = in_phase(PhaseName::Broken);
+        proposals.extend(broken.map(|(slot, epoch)| Proposal::Recover { slot, epoch }));
+        self.masters.tokens_low.retain(is_now);
+        let low = self.masters.tokens_low.iter();
+        proposals.extend(low.map(|&(slot, epoch)| Proposal::EpochExhausted { slot, epoch }));
+        let lives = |session: &dlm_core::SessionId| {
+            let known = state.sessions().get(session);
+            known.is_some_and(dlm_core::cluster::Session::is_live)
+        };
+        self.masters.evict.retain(|session, _| lives(session));
+        let evict = self.masters.evict.iter();
+        proposals.extend(evict.map(|(&session, &why)| Proposal::Evict { session, why }));
+        proposals
+    }
+}

@@ -1,0 +1,212 @@
+//! Replies that a slot's sessions may not have received. They move with the slot.
+//!
+//! After a planned move, clients resend every unanswered operation. Some of those were applied already: their
+//! replies are in flight, or lost with the old server. So the old master hands over each session's
+//! unacknowledged replies and waiting operations. The new master answers a resent operation from this cache, and
+//! **does not apply it again**.
+
+use std::collections::BTreeMap;
+
+use dlm_core::link::Event;
+pub use dlm_core::peer::{HandedLedger, HandedSession};
+use dlm_core::{LockId, OpId, SessionId};
+
+use super::config::ANSWERED_MAX;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ReplyCache {
+    sessions: BTreeMap<SessionId, SessionReplies>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct SessionReplies {
+    answered: BTreeMap<OpId, Event>,
+    waiting: BTreeMap<OpId, Waits>,
+}
+
+/// An operation that waits in the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Waits {
+    lock: LockId,
+    serial: u64,
+    /// It came with the table: the session may yet send it again, even after it was answered here.
+    inherited: bool,
+}
+
+impl ReplyCache {
+    /// Returns the reply or the queue position of an operation that was applied before.
+    pub(super) fn again(&self, session: SessionId, op: OpId) -> Option<Event> {
+        let known = self.sessions.get(&session)?;
+        let answered = known.answered.get(&op).cloned();
+        answered.or_else(|| {
+            let &Waits { lock, serial, .. } = known.waiting.get(&op)?;
+            Some(Event::Queued { op, lock, serial })
+        })
+    }
+
+    pub(super) fn queued(&mut self, session: SessionId, op: OpId, lock: LockId, serial: u64) {
+        let known = self.sessions.entry(session).or_default();
+        let inherited = false;
+        known.waiting.insert(
+            op,
+            Waits {
+                lock,
+                serial,
+                inherited,
+            },
+        );
+    }
+
+    pub(super) fn done(&mut self, session: SessionId, op: OpId, answer: &Event) {
+        let Some(known) = self.sessions.get_mut(&session) else {
+            return;
+        };
+        if known.waiting.remove(&op).is_some_and(|it| it.inherited) {
+            known.answer(op, answer.clone());
+        }
+    }
+
+    pub(super) fn drop_session(&mut self, session: SessionId) {
+        self.sessions.remove(&session);
+    }
+
+    /// Empties the cache for the next master, and adds the slot's `unacknowledged` events.
+    pub(super) fn hand_over(
+        &mut self,
+        unacknowledged: impl Iterator<Item = (SessionId, Event)>,
+    ) -> HandedLedger {
+        let mut notices: BTreeMap<SessionId, Vec<Event>> = BTreeMap::new();
+        for (session, event) in unacknowledged {
+            match &event {
+                Event::Done(done) => {
+                    let op = done.op;
+                    self.sessions.entry(session).or_default().answer(op, event);
+                }
+                Event::Blocking { .. } | Event::Orphaned { .. } | Event::OrphanPurged { .. } => {
+                    notices.entry(session).or_default().push(event);
+                    self.sessions.entry(session).or_default();
+                }
+                _ => {}
+            }
+        }
+        let sessions = std::mem::take(&mut self.sessions).into_iter();
+        let sessions = sessions.map(|(session, known)| HandedSession {
+            session,
+            answered: known.answered.into_iter().collect(),
+            waiting: known
+                .waiting
+                .into_iter()
+                .map(|(op, waits)| (op, waits.lock, waits.serial))
+                .collect(),
+            notices: notices.remove(&session).unwrap_or_default(),
+        });
+        HandedLedger {
+            sessions: sessions.collect(),
+        }
+    }
+
+    /// Installs the previous master's cache. Returns the events that must be resent.
+    pub(super) fn take_over(&mut self, handed: HandedLedger) -> Vec<(SessionId, Event)> {
+        let mut notices = Vec::new();
+        for part in handed.sessions {
+            let known = self.sessions.entry(part.session).or_default();
+            for (op, answer) in part.answered {
+                known.answer(op, answer);
+            }
+            let waiting = part.waiting.into_iter();
+            let inherited = true;
+            known.waiting.extend(waiting.map(|(op, lock, serial)| {
+                let waits = Waits {
+                    lock,
+                    serial,
+                    inherited,
+                };
+                (op, waits)
+            }));
+            let again = part.notices.into_iter();
+            notices.extend(again.map(|event| (part.session, event)));
+        }
+        notices
+    }
+}
+
+impl SessionReplies {
+    /// Caches a reply. The oldest goes first: a session that has sent this many more has received it.
+    fn answer(&mut self, op: OpId, answer: Event) {
+        self.answered.insert(op, answer);
+        if self.answered.len() > ANSWERED_MAX {
+            self.answered.pop_first();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dlm_core::link::Done;
+    use dlm_core::{Mode, Status, StatusFlags, Token};
+
+    use super::*;
+
+    const SESSION: SessionId = SessionId(1);
+
+    fn done(op: u64) -> Event {
+        Event::Done(Done {
+            op: OpId(op),
+            lock: LockId(op),
+            status: Status::Granted,
+            mode: Some(Mode::Ex),
+            token: Token(op),
+            flags: StatusFlags::empty(),
+            value: None,
+            value_sequence: 0,
+        })
+    }
+
+    fn moved(
+        cache: &mut ReplyCache,
+        unacknowledged: Vec<Event>,
+    ) -> (ReplyCache, Vec<(SessionId, Event)>) {
+        let unacknowledged = unacknowledged.into_iter().map(|event| (SESSION, event));
+        let handed = cache.hand_over(unacknowledged);
+        let mut next = ReplyCache::default();
+        let again = next.take_over(handed);
+        (next, again)
+    }
+
+    /// The session resends a waiting operation, which is granted meanwhile.
+    #[test]
+    fn what_waited_when_the_slot_moved_is_known_when_it_is_answered_there() {
+        let mut first = ReplyCache::default();
+        first.queued(SESSION, OpId(1), LockId(1), 7);
+        let (mut second, _) = moved(&mut first, vec![done(2)]);
+        let (op, lock, serial) = (OpId(1), LockId(1), 7);
+        let queued = Event::Queued { op, lock, serial };
+        assert_eq!(second.again(SESSION, OpId(1)), Some(queued));
+        assert_eq!(second.again(SESSION, OpId(2)), Some(done(2)));
+        assert_eq!(second.again(SESSION, OpId(3)), None);
+        second.done(SESSION, OpId(1), &done(1));
+        assert_eq!(second.again(SESSION, OpId(1)), Some(done(1)));
+        // The slot moves again before the session resends.
+        let (third, _) = moved(&mut second, Vec::new());
+        assert_eq!(third.again(SESSION, OpId(1)), Some(done(1)));
+        assert_eq!(third.again(SESSION, OpId(2)), Some(done(2)));
+    }
+
+    /// The reply goes over this server's stream, whose sequence numbers already exclude duplicates.
+    #[test]
+    fn what_waited_here_only_is_not_kept() {
+        let mut cache = ReplyCache::default();
+        cache.queued(SESSION, OpId(1), LockId(1), 7);
+        cache.done(SESSION, OpId(1), &done(1));
+        assert_eq!(cache.again(SESSION, OpId(1)), None);
+    }
+
+    /// The old master may be lost before it has delivered the callback.
+    #[test]
+    fn a_callback_that_was_not_acknowledged_is_said_again() {
+        let (lock, mode) = (LockId(1), Mode::Pr);
+        let blocking = Event::Blocking { lock, mode };
+        let (_, again) = moved(&mut ReplyCache::default(), vec![blocking.clone()]);
+        assert_eq!(again, [(SESSION, blocking)]);
+    }
+}

@@ -1,0 +1,134 @@
+//! Messages from the sessions' streams.
+//!
+//! **A session that is not live in the applied state gets nothing.** An unknown one may have joined a moment
+//! ago: the client tries again.
+
+use dlm_core::link::{
+    Done, Event, FromServer, Hello, OperationKind, StreamRefusal, ToServer, Welcome,
+};
+use dlm_core::operation::{Action, Operation};
+use dlm_core::{SessionId, SlotId, Status};
+use glockwork_proto::VersionRange;
+
+use super::ServerMachine;
+use super::masters::Work;
+use super::message::{Output, StreamId};
+use super::streams::SequenceCheck;
+
+impl ServerMachine {
+    pub(super) fn open_stream(&mut self, stream: StreamId, hello: &Hello, out: &mut Vec<Output>) {
+        let (version, incarnation) = match self.admit(hello) {
+            Ok(admitted) => admitted,
+            Err(why) => return out.push(Output::StreamEnd { stream, why }),
+        };
+        let map = self.map(SlotId::all());
+        let welcome = |last_number| {
+            FromServer::Welcome(Welcome {
+                version,
+                incarnation,
+                last_number,
+                map,
+            })
+        };
+        self.streams.open(stream, hello, incarnation, welcome, out);
+    }
+
+    fn admit(&self, hello: &Hello) -> Result<(u32, dlm_core::Incarnation), StreamRefusal> {
+        let theirs = VersionRange {
+            min: hello.versions.min,
+            max: hello.versions.max,
+        };
+        let version = VersionRange::OURS
+            .newest_common(theirs)
+            .map_err(|_| StreamRefusal::Version)?;
+        let incarnation = self.incarnation.ok_or(StreamRefusal::SessionUnknown)?;
+        let known = self.state.sessions().get(&hello.session);
+        // A caller without the nonce must not learn whether the session exists.
+        let known = known.filter(|known| known.nonce == hello.nonce);
+        match known {
+            None => Err(StreamRefusal::SessionUnknown),
+            Some(known) if known.is_live() => Ok((version, incarnation)),
+            Some(_) => Err(StreamRefusal::SessionDead),
+        }
+    }
+
+    /// Checks a message's sequence number and routes it. Ignores all but the session's newest stream.
+    pub(super) fn on_stream_message(
+        &mut self,
+        stream: StreamId,
+        message: ToServer,
+        out: &mut Vec<Output>,
+    ) {
+        let Some(session) = self.streams.session_of(stream) else {
+            return;
+        };
+        let number = match &message {
+            ToServer::Hello(_) => {
+                return self.streams.end(stream, StreamRefusal::Numbers, out);
+            }
+            ToServer::Acknowledge { sequence } => {
+                return self.streams.acknowledge(session, *sequence, out);
+            }
+            ToServer::Operation { number, .. }
+            | ToServer::Everywhere { number, .. }
+            | ToServer::Claims { number, .. }
+            | ToServer::Unreadable { number, .. } => *number,
+        };
+        let fits = match &message {
+            ToServer::Operation {
+                slot,
+                kind:
+                    OperationKind::Request {
+                        lockspace, name, ..
+                    },
+                ..
+            } => SlotId::of(*lockspace, name) == *slot,
+            _ => true,
+        };
+        match self.streams.take(session, number, fits) {
+            SequenceCheck::Next if fits => self.take(session, message, out),
+            SequenceCheck::Next => self.streams.end(stream, StreamRefusal::OtherSlot, out),
+            SequenceCheck::Again => {}
+            SequenceCheck::Refused(why) => self.streams.end(stream, why, out),
+        }
+    }
+
+    fn take(&mut self, session: SessionId, message: ToServer, out: &mut Vec<Output>) {
+        match message {
+            ToServer::Operation {
+                op,
+                slot,
+                epoch,
+                kind,
+                ..
+            } => {
+                let work = Work::Operation(Operation {
+                    session,
+                    op,
+                    action: Action::Single(kind),
+                });
+                self.route((slot, epoch), work, out);
+            }
+            ToServer::Everywhere { op, kind, .. } => self.start_bulk(session, op, kind, out),
+            ToServer::Claims {
+                slot,
+                epoch,
+                claims,
+                done,
+                ..
+            } => {
+                let work = Work::Claims {
+                    session,
+                    claims,
+                    done,
+                };
+                self.route((slot, epoch), work, out);
+            }
+            ToServer::Unreadable { op, lock, why, .. } => {
+                let event = Event::Done(Done::plain(op, lock, Status::Refused(why), None));
+                self.tell(session, None, event, out);
+            }
+            ToServer::Hello(_) | ToServer::Acknowledge { .. } => {}
+        }
+    }
+}

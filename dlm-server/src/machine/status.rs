@@ -1,0 +1,92 @@
+//! Read-only access to the server's machine.
+
+use dlm_core::cluster::Timing;
+use dlm_core::recovery::{PhaseName, SlotMaster};
+use dlm_core::{ServerId, SessionId, Tick};
+
+use super::ServerMachine;
+use super::streams::StreamStatus;
+use crate::history::LockHistory;
+
+/// The leases that a leader counts, and what is left of each, in microseconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Leases {
+    pub servers: Vec<(ServerId, u64)>,
+    pub sessions: Vec<(SessionId, u64)>,
+}
+
+impl ServerMachine {
+    #[must_use]
+    pub const fn history(&self) -> &LockHistory {
+        &self.history
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn journal(&self) -> &LockHistory {
+        self.history()
+    }
+
+    #[must_use]
+    pub const fn server(&self) -> ServerId {
+        self.config.server
+    }
+
+    #[must_use]
+    pub const fn started(&self) -> Tick {
+        self.started
+    }
+
+    #[must_use]
+    pub const fn timing(&self) -> &Timing {
+        &self.config.timing
+    }
+
+    #[must_use]
+    pub const fn has_fence_command(&self) -> bool {
+        self.config.fence_command
+    }
+
+    /// Returns the rest of this server's lease by its own clock, or `None` if it does not hold.
+    #[must_use]
+    pub fn lease_left_us(&self, now: Tick) -> Option<u64> {
+        self.lease.left_us(now)
+    }
+
+    /// Returns the leases as this server counts them; none if it does not lead.
+    #[must_use]
+    pub fn leases(&self, now: Tick) -> Leases {
+        let Some(coordinator) = &self.coordinator else {
+            return Leases::default();
+        };
+        let servers = coordinator.servers(now);
+        let servers = servers.filter_map(|(incarnation, left_us)| {
+            Some((self.state.server_of(incarnation)?, left_us))
+        });
+        Leases {
+            servers: servers.collect(),
+            sessions: coordinator.sessions(now).collect(),
+        }
+    }
+
+    /// Returns how many entries each other member's log is behind this one's; none if it does not lead.
+    pub fn lags(&self) -> impl Iterator<Item = (ServerId, u64)> {
+        let members = self.replica.members().iter();
+        let others = members.filter(|(server, _)| *server != self.config.server);
+        others.filter_map(|(server, _)| Some((server, self.replica.lag(server)?)))
+    }
+
+    #[must_use]
+    pub fn link(&self, session: SessionId) -> StreamStatus {
+        self.streams.status(session)
+    }
+
+    /// Returns the masters that serve their slot's newest known epoch, in slot order. Their tables are the
+    /// authoritative ones.
+    pub fn served(&self) -> impl Iterator<Item = &SlotMaster> {
+        self.masters().filter(|master| {
+            let newest = self.state.slot(master.slot()).epoch;
+            master.phase() == PhaseName::Serving && master.epoch() == newest
+        })
+    }
+}

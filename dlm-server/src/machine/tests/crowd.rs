@@ -1,0 +1,123 @@
+//! Tests with the maximum number of sessions, which count the work that they cause.
+
+use dlm_core::call::{Call, CallAnswer, CallId};
+use dlm_core::cluster::limits::SESSIONS_MAX;
+use dlm_core::cluster::{ClusterOptions, CommandRefusal, Name, Timing, Versions};
+use dlm_core::{LogIndex, Mode, SessionId, Status};
+
+use super::super::{Input, Notice};
+use super::world::World;
+
+const TICK_US: u64 = Timing::DEFAULT.tick_us;
+
+/// Makes calls at the leader, all at once, and returns the answers.
+fn ask(world: &mut World, calls: impl Iterator<Item = Call>) -> Vec<CallAnswer> {
+    let (leader, call) = (world.leader().expect("a leader"), CallId(u64::MAX));
+    world.answers.clear();
+    let count = calls
+        .map(|asked| world.input(leader, Input::Call { call, asked }))
+        .count();
+    let answers = |world: &World| -> Vec<_> {
+        let ours = world.answers.iter().filter(|(of, _)| *of == call);
+        ours.map(|(_, answer)| answer.clone()).collect()
+    };
+    world.until("all are answered", |world| answers(world).len() == count);
+    answers(world)
+}
+
+/// Returns a full cluster. Session 1 is a live client. The others join, open a lockspace, and never renew their leases.
+fn crowded() -> World {
+    let mut world = World::keeping(1, &[0, 1, 2], 1 << 16);
+    world.settle();
+    world.open_space(1, ClusterOptions::default());
+    let numbers = 2..=SESSIONS_MAX as u64;
+    ask(&mut world, numbers.clone().map(join));
+    let open = |number: u64| Call::OpenLockspace {
+        session: SessionId(number),
+        nonce: u128::from(number) << 64,
+        name: Name::lossy(&format!("space{}", number % 1000)),
+        options: None,
+    };
+    let opened = ask(&mut world, numbers.map(open));
+    assert!(
+        opened
+            .iter()
+            .all(|one| matches!(one, CallAnswer::Opened { .. }))
+    );
+    world
+}
+
+fn join(number: u64) -> Call {
+    Call::Join {
+        nonce: u128::from(number) << 64,
+        name: Name::lossy("one of many"),
+        versions: Versions { min: 1, max: 1 },
+        attests: None,
+    }
+}
+
+/// Returns the index that tells session 2 whether to fetch the map.
+fn map_index(world: &mut World) -> LogIndex {
+    let (session, nonce) = (SessionId(2), 2 << 64);
+    match ask(world, [Call::KeepAlive { session, nonce }].into_iter())[..] {
+        [CallAnswer::Alive { map_index, .. }] => map_index,
+        ref other => panic!("{other:?}"),
+    }
+}
+
+/// Counts the masters that keep a record of a session.
+fn records(world: &World, session: u64) -> usize {
+    let masters = world
+        .runs()
+        .flat_map(|server| world.machine(server).masters());
+    masters
+        .filter_map(|one| one.table().session_counts(SessionId(session)))
+        .count()
+}
+
+#[test]
+fn a_join_costs_no_other_session_a_map_and_no_master_a_record() {
+    let mut world = crowded();
+    let full = CallAnswer::Refused(CommandRefusal::Sessions);
+    assert_eq!(ask(&mut world, [join(1 << 20)].into_iter()), [full]);
+    let joined = world.machine(0).state().sessions()[&SessionId(2)].joined;
+    assert_eq!(map_index(&mut world), joined);
+    let op = world.clients[0].lock(1, "one", Mode::Ex);
+    world.until_status(0, op, Status::Granted);
+    let applied = world.machine(0).state().applied();
+    world.kill(world.follower());
+    world.run(1_000_000);
+    assert!(map_index(&mut world) > applied);
+    assert_eq!((records(&world, 1), records(&world, 2)), (1, 0));
+}
+
+#[test]
+fn thousands_that_die_with_the_leader_are_purged_a_few_in_each_tick() {
+    let mut world = crowded();
+    world.notices.clear();
+    world.kill(world.leader().expect("a leader"));
+    let server = world.follower();
+    let until = world.now.plus(30_000_000);
+    while world.machine(server).state().sessions().len() > 1 {
+        let before = world.machine(server).state().applied();
+        world.run(TICK_US);
+        assert!(world.machine(server).state().applied().0 - before.0 <= 256);
+        assert!(world.now < until);
+    }
+    world.settle();
+    world.until("the masters have heard of all", |world| {
+        !world.runs().any(|one| world.machine(one).is_behind())
+    });
+    let masters = world
+        .runs()
+        .flat_map(|server| world.machine(server).masters());
+    assert_eq!(masters.flat_map(|one| one.unknown()).count(), 0);
+    assert!(
+        !world
+            .notices
+            .iter()
+            .any(|(_, one)| matches!(one, Notice::Lost { .. }))
+    );
+    let op = world.clients[0].lock(1, "one", Mode::Ex);
+    world.until_status(0, op, Status::Granted);
+}

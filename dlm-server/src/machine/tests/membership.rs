@@ -1,0 +1,404 @@
+//! Servers are added and removed, also across changes of leader.
+
+use dlm_core::call::Call;
+use dlm_core::cluster::{ClusterOptions, CommandRefusal, Endpoint, Origin, Role};
+use dlm_core::recovery::PhaseName;
+use dlm_core::{ServerId, SlotId};
+
+use super::super::{Input, Notice, ServerMachine};
+use super::failover::{pass_on, queue_up};
+use super::seeds;
+use super::world::{World, identity};
+use crate::members::ServerIdentity;
+
+fn number(server: usize) -> ServerId {
+    identity(server).server
+}
+
+fn add(server: usize, identity: ServerIdentity) -> Call {
+    Call::AddServer {
+        server: number(server),
+        peer_endpoint: Endpoint::new(format!("server{server}:7171")).expect("an address"),
+        identity: identity.0,
+    }
+}
+
+fn add_it(server: usize) -> Call {
+    add(server, identity(server).server_identity)
+}
+
+fn remove(server: usize) -> Call {
+    let server = number(server);
+    Call::RemoveServer { server }
+}
+
+/// Returns a server's role in the state and whether it votes, as one machine sees it.
+fn stands(machine: &ServerMachine, server: usize) -> (Option<Role>, Option<bool>) {
+    let known = machine.state().servers().get(&number(server));
+    let member = machine.replica().members().member(number(server));
+    (known.map(|known| known.role), member.map(|one| one.voter))
+}
+
+const VOTES: (Option<Role>, Option<bool>) = (Some(Role::Voter), Some(true));
+const GONE: (Option<Role>, Option<bool>) = (None, None);
+
+impl World {
+    /// Returns the leader's machine, if there is a leader.
+    fn led(&self) -> Option<&ServerMachine> {
+        self.leader().map(|leader| self.machine(leader))
+    }
+
+    fn until_stands(&mut self, server: usize, what: (Option<Role>, Option<bool>)) {
+        self.until(&format!("server {server} is {what:?}"), |world| {
+            world.led().is_some_and(|led| stands(led, server) == what)
+        });
+    }
+
+    /// Makes a call from the first client and expects success.
+    fn ask(&mut self, asked: Call) {
+        let done = self.clients[0].done;
+        self.clients[0].ask(asked);
+        self.until("it is done", |world| world.clients[0].done > done);
+    }
+
+    /// Makes a call from the first client and expects a refusal.
+    fn ask_in_vain(&mut self, asked: Call) -> CommandRefusal {
+        let refused = self.clients[0].refusals.len();
+        self.clients[0].ask(asked);
+        self.until("it is refused", |world| {
+            world.clients[0].refusals.len() > refused
+        });
+        self.clients[0].refusals[refused].clone()
+    }
+
+    fn was_told_that_it_is_removed(&self, server: usize) -> bool {
+        let told = (server, Notice::Removed { said_by: None });
+        self.notices.contains(&told)
+    }
+
+    fn slots_of(&self, server: usize) -> Vec<SlotId> {
+        let led = self.led().expect("a leader");
+        let slots = led.state().slots();
+        let its = slots.filter(|(_, slot)| {
+            let master = slot.master.map(|master| master.server);
+            master == Some(number(server))
+        });
+        its.map(|(slot, _)| slot).collect()
+    }
+}
+
+#[test]
+fn a_server_that_is_added_gets_slots_and_a_vote() {
+    seeds(|seed| {
+        let mut world = World::with_clients(seed, 3, ClusterOptions::default());
+        world.loss = 3;
+        let ops = queue_up(&mut world);
+        let fourth = world.join();
+        world.run(1_000_000);
+        assert_eq!(stands(world.led().expect("a leader"), fourth), GONE);
+        world.ask(add_it(fourth));
+        world.until_stands(fourth, VOTES);
+        world.settle();
+        assert!(world.masters(fourth, PhaseName::Serving) >= 64);
+        for slot in world.slots_of(fourth) {
+            let origin = world.led().expect("a leader").state().slot(slot).origin;
+            assert!(matches!(origin, Origin::Planned { .. }), "{slot}");
+        }
+        // Adding it again succeeds, and it keeps its vote.
+        world.ask(add_it(fourth));
+        assert_eq!(stands(world.led().expect("a leader"), fourth), VOTES);
+        // A quorum is three of four, so it needs the new server's vote.
+        let victim = world.leader().expect("a leader");
+        world.kill(victim);
+        world.settle();
+        pass_on(&mut world, &ops);
+    });
+}
+
+/// Its slots move with their tables, so no client claims anything. No message is lost here: in this world a
+/// server that misses a few entries gets a snapshot and loses its tables.
+#[test]
+fn a_server_that_is_removed_hands_its_tables_over() {
+    seeds(|seed| {
+        for leads in [false, true] {
+            let mut world = World::with_clients(seed, 3, ClusterOptions::default());
+            let ops = queue_up(&mut world);
+            let leader = world.leader().expect("a leader");
+            let victim = if leads { leader } else { world.follower() };
+            let its = world.slots_of(victim);
+            assert!(its.len() >= 85);
+            world.ask(remove(victim));
+            world.until_stands(victim, GONE);
+            assert_ne!(world.leader(), Some(victim));
+            for slot in its {
+                let slot = world.led().expect("a leader").state().slot(slot);
+                let planned = matches!(slot.origin, Origin::Planned { from }
+                    if from.server == number(victim));
+                assert!(planned && slot.serving, "{slot:?}");
+            }
+            pass_on(&mut world, &ops);
+            world.kill(victim);
+            world.settle();
+            assert_eq!(
+                world.ask_in_vain(remove(victim)),
+                CommandRefusal::NoSuchServer
+            );
+        }
+    });
+}
+
+#[test]
+fn a_server_reads_in_the_log_that_it_is_removed() {
+    seeds(|seed| {
+        let mut world = World::with_clients(seed, 1, ClusterOptions::default());
+        let victim = world.follower();
+        world.ask(remove(victim));
+        world.until_stands(victim, GONE);
+        world.until("it is told", |world| {
+            world.was_told_that_it_is_removed(victim)
+        });
+        world.run(1_000_000);
+        assert!(!world.machine(victim).holds_lease(world.now));
+        // After a restart the server still knows that it was removed, unless it lost the commit index, which is written
+        // lazily. In that case another server reports the removal.
+        world.notices.clear();
+        world.kill(victim);
+        world.start(victim);
+        let said_by = number(world.leader().expect("a leader"));
+        world.input(victim, Input::NotAMember { said_by });
+        let told = |(server, notice): &&(usize, Notice)| {
+            *server == victim && matches!(notice, Notice::Removed { .. })
+        };
+        assert_eq!(world.notices.iter().filter(told).count(), 1);
+        // It can be added again with its existing storage.
+        world.ask(add_it(victim));
+        world.until_stands(victim, VOTES);
+        world.settle();
+        assert!(world.masters(victim, PhaseName::Serving) >= 85);
+    });
+}
+
+/// Only a server that considers itself a member logs this, and only once.
+#[test]
+fn another_server_may_say_that_it_is_removed() {
+    let mut world = World::new(1, &[0, 1, 2]);
+    world.settle();
+    let said_by = ServerId(2);
+    let notice = Notice::Removed {
+        said_by: Some(said_by),
+    };
+    let told = |world: &World| {
+        world
+            .notices
+            .iter()
+            .filter(|(_, one)| *one == notice)
+            .count()
+    };
+    for _ in 0..2 {
+        world.input(0, Input::NotAMember { said_by });
+        assert_eq!(told(&world), 1);
+    }
+    let fourth = world.join();
+    world.input(fourth, Input::NotAMember { said_by });
+    assert_eq!(told(&world), 1);
+}
+
+type Moment = (&'static str, fn(&ServerMachine, usize) -> bool);
+
+fn masters_any(machine: &ServerMachine, server: usize) -> bool {
+    let its = |(_, slot): (SlotId, &dlm_core::cluster::Slot)| {
+        slot.master.map(|master| master.server) == Some(number(server))
+    };
+    machine.state().slots().any(its)
+}
+
+fn runs(machine: &ServerMachine, server: usize) -> bool {
+    let known = machine.state().servers().get(&number(server));
+    known.is_some_and(|known| known.process().is_some())
+}
+
+/// The state after each step of adding a server.
+const ADDED: [Moment; 6] = [
+    ("it is a learner", |machine, server| {
+        stands(machine, server) == (None, Some(false))
+    }),
+    ("the state knows it", |machine, server| {
+        stands(machine, server) == (Some(Role::Learner), Some(false))
+    }),
+    ("it runs", runs),
+    ("it has a vote", |machine, server| {
+        stands(machine, server) == (Some(Role::Learner), Some(true))
+    }),
+    ("the state knows that it votes", |machine, server| {
+        stands(machine, server) == VOTES
+    }),
+    ("it has slots", masters_any),
+];
+
+/// The state after each step of removing a server.
+const REMOVED: [Moment; 5] = [
+    ("it leaves", |machine, server| {
+        stands(machine, server).0 == Some(Role::Leaving)
+    }),
+    ("some slots moved", |machine, server| {
+        let from = |slot: &dlm_core::cluster::Slot| match slot.origin {
+            Origin::Planned { from } => from.server == number(server),
+            Origin::Lost => false,
+        };
+        let moved = |(_, slot): (SlotId, &dlm_core::cluster::Slot)| slot.serving && from(slot);
+        stands(machine, server).0 == Some(Role::Leaving) && machine.state().slots().any(moved)
+    }),
+    ("it has none", |machine, server| {
+        stands(machine, server).0 == Some(Role::Leaving) && !masters_any(machine, server)
+    }),
+    ("it is no member", |machine, server| {
+        stands(machine, server) == (Some(Role::Leaving), None)
+    }),
+    ("it is gone", |machine, server| {
+        stands(machine, server) == GONE
+    }),
+];
+
+#[test]
+fn a_leader_that_dies_while_a_server_is_added_leaves_the_rest_to_the_next() {
+    seeds(|seed| {
+        for (name, moment) in ADDED {
+            println!("{name}");
+            let mut world = World::with_clients(seed, 3, ClusterOptions::default());
+            let ops = queue_up(&mut world);
+            let fourth = world.join();
+            world.clients[0].ask(add_it(fourth));
+            world.until_by(100, name, |world| {
+                world.led().is_some_and(|led| moment(led, fourth))
+            });
+            let leader = world.leader().expect("a leader");
+            world.kill(leader);
+            world.until_stands(fourth, VOTES);
+            world.settle();
+            assert!(world.masters(fourth, PhaseName::Serving) >= 85);
+            world.start(leader);
+            world.settle();
+            pass_on(&mut world, &ops);
+            let mut clients = world.clients.iter();
+            assert!(clients.all(|client| client.refusals.is_empty()));
+        }
+    });
+}
+
+#[test]
+fn a_leader_that_dies_while_a_server_is_removed_leaves_the_rest_to_the_next() {
+    seeds(|seed| {
+        // Every other seed removes the leader.
+        let leads = seed % 2 == 0;
+        for (name, moment) in REMOVED {
+            println!("{name}, it leads: {leads}");
+            let mut world = World::with_clients(seed, 3, ClusterOptions::default());
+            let ops = queue_up(&mut world);
+            let leader = world.leader().expect("a leader");
+            let leaves = if leads { leader } else { world.follower() };
+            world.clients[0].ask(remove(leaves));
+            world.until_by(100, name, |world| {
+                world.led().is_some_and(|led| moment(led, leaves))
+            });
+            let leader = world.leader().expect("a leader");
+            world.kill(leader);
+            world.run(3_000_000);
+            world.start(leader);
+            world.until_stands(leaves, GONE);
+            world.kill(leaves);
+            world.settle();
+            pass_on(&mut world, &ops);
+        }
+    });
+}
+
+/// All are removed at once: the last one stays, whichever that is.
+#[test]
+fn the_last_server_is_not_removed() {
+    seeds(|seed| {
+        let mut world = World::with_clients(seed, 3, ClusterOptions::default());
+        let ops = queue_up(&mut world);
+        for server in 0..3 {
+            world.clients[server].ask(remove(server));
+        }
+        world.until("all are answered", |world| {
+            let answered =
+                |client: &super::client::Client| client.refusals.len() + client.done as usize;
+            world.clients.iter().map(answered).sum::<usize>() == 3
+        });
+        let refused = |world: &World| {
+            let refused = (0..3).filter(|&client| !world.clients[client].refusals.is_empty());
+            refused.collect::<Vec<_>>()
+        };
+        let [stays] = refused(&world)[..] else {
+            panic!("one is refused, not {:?}", refused(&world));
+        };
+        let refusals = &world.clients[stays].refusals;
+        assert_eq!(refusals[..], [CommandRefusal::LastServer]);
+        for server in (0..3).filter(|&server| server != stays) {
+            world.until_stands(server, GONE);
+            world.kill(server);
+        }
+        world.settle();
+        assert_eq!(world.leader(), Some(stays));
+        assert_eq!(world.masters(stays, PhaseName::Serving), 256);
+        pass_on(&mut world, &ops);
+    });
+}
+
+#[test]
+fn a_removal_waits_for_a_majority_of_those_that_stay() {
+    seeds(|seed| {
+        let mut world = World::with_clients(seed, 3, ClusterOptions::default());
+        let ops = queue_up(&mut world);
+        let down = world.follower();
+        world.kill(down);
+        world.settle();
+        let leaves = world.follower();
+        world.ask(remove(leaves));
+        world.run(5_000_000);
+        let led = world.led().expect("a leader");
+        assert_eq!(stands(led, leaves), (Some(Role::Leaving), Some(true)));
+        assert!(world.slots_of(leaves).is_empty());
+        assert_eq!(world.ask_in_vain(add_it(leaves)), CommandRefusal::Leaving);
+        // A stopped server is removed at once, which unblocks the other removal.
+        if seed % 2 == 0 {
+            world.start(down);
+        } else {
+            world.ask(remove(down));
+        }
+        world.until_stands(leaves, GONE);
+        world.kill(leaves);
+        world.settle();
+        pass_on(&mut world, &ops);
+    });
+}
+
+#[test]
+fn another_storage_under_a_members_number_is_refused() {
+    seeds(|seed| {
+        let mut world = World::with_clients(seed, 3, ClusterOptions::default());
+        let ops = queue_up(&mut world);
+        let victim = world.follower();
+        let new = ServerIdentity(77);
+        world.wipe(victim, new);
+        world.start(victim);
+        let refused = world.ask_in_vain(add(victim, new));
+        assert_eq!(refused, CommandRefusal::OtherStorage);
+        // After a removal, it can be added with its new storage.
+        world.ask(remove(victim));
+        world.until_stands(victim, GONE);
+        world.ask(add(victim, new));
+        world.until_stands(victim, VOTES);
+        world.settle();
+        assert!(world.masters(victim, PhaseName::Serving) >= 85);
+        pass_on(&mut world, &ops);
+        // No server has the number 0.
+        let nobody = Call::AddServer {
+            server: ServerId(0),
+            peer_endpoint: Endpoint::new("nobody").expect("an address"),
+            identity: 1,
+        };
+        assert_eq!(world.ask_in_vain(nobody), CommandRefusal::NoSuchServer);
+    });
+}

@@ -1,0 +1,164 @@
+//! Work that is blocked, with the reason. Once it is released it goes to its master's run queue (`backlog.rs`).
+//!
+//! Blocked and queued work counts against its session's [`EVENTS_KEPT_MAX`](super::EVENTS_KEPT_MAX).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use dlm_core::link::OperationKind;
+use dlm_core::operation::Action;
+use dlm_core::{Epoch, LockspaceId, LogIndex, SessionId, SlotId, Tick};
+
+use super::ServerMachine;
+use super::masters::Work;
+use super::message::Output;
+use super::per_slot::Key;
+
+/// The event that blocked work waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum WaitReason {
+    /// The work names an epoch that this server has not applied yet.
+    Epoch,
+    /// The work names a lockspace that the session has not opened in this server's state, or follows such
+    /// work. The leader confirms an opening as soon as it has applied it, so a master may lag behind the
+    /// session and must not refuse at once. See [`ServerMachine::release_unopened`].
+    Lockspace(SessionId),
+    /// The master is recovering, is receiving its table, or has run out of tokens. The work waits here and
+    /// not in the master, because the reply cache that comes with the table may already have its answer.
+    Service,
+}
+
+/// All blocked work with its time of arrival: first in, first out for each reason and master.
+pub(super) type Waiting = BTreeMap<(WaitReason, Key), VecDeque<(Tick, Work)>>;
+
+impl ServerMachine {
+    #[cold]
+    pub(super) fn block(&mut self, reason: WaitReason, key: Key, work: Work) {
+        self.count_held_back(&work, true);
+        let queue = self.masters.waiting.entry((reason, key)).or_default();
+        queue.push_back((self.now, work));
+    }
+
+    pub(super) fn unblock(
+        &mut self,
+        reason: WaitReason,
+        key: Key,
+    ) -> impl Iterator<Item = Work> + use<> {
+        let queue = self
+            .masters
+            .waiting
+            .remove(&(reason, key))
+            .unwrap_or_default();
+        for (_, work) in &queue {
+            self.count_held_back(work, false);
+        }
+        queue.into_iter().map(|(_, work)| work)
+    }
+
+    pub(super) fn count_held_back(&mut self, work: &Work, more: bool) {
+        if let Some(session) = work.session() {
+            self.streams.held_back(session, more);
+        }
+    }
+
+    /// Returns the session if its work must wait for [`WaitReason::Lockspace`].
+    pub(super) fn lacks_lockspace(&self, key: Key, work: &Work) -> Option<SessionId> {
+        let session = work.session()?;
+        let is_open = |lockspace: &LockspaceId| {
+            let known = self.state.lockspaces().get(lockspace);
+            known.is_some_and(|known| known.sessions.contains(&session))
+        };
+        let all_open = match work {
+            Work::Operation(operation) => match &operation.action {
+                Action::Single(OperationKind::Request { lockspace, .. }) => is_open(lockspace),
+                _ => true,
+            },
+            Work::Claims { claims, .. } => claims.iter().all(|claim| is_open(&claim.lockspace)),
+            Work::Image(_) | Work::Purge(_) | Work::Leave(_) => true,
+        };
+        let queue = (WaitReason::Lockspace(session), key);
+        let waits = !all_open || self.masters.waiting.contains_key(&queue);
+        (waits && self.masters.all.contains_key(&key)).then_some(session)
+    }
+
+    /// Releases the work for all epochs of the slot that this server has applied.
+    pub(super) fn release_epochs(&mut self, slot: SlotId, out: &mut Vec<Output>) {
+        let at = |epoch| (WaitReason::Epoch, (slot, epoch));
+        let applied = at(Epoch(0))..=at(self.state.slot(slot).epoch);
+        while let Some((&(reason, key), _)) = self.masters.waiting.range(applied.clone()).next() {
+            for work in self.unblock(reason, key) {
+                self.route(key, work, out);
+            }
+        }
+    }
+
+    /// Routes a session's blocked work again after it has opened a lockspace.
+    pub(super) fn release_opened(&mut self, session: SessionId, out: &mut Vec<Output>) {
+        let queues = self.masters.waiting.keys().copied();
+        let queues = queues.filter(|&(reason, _)| reason == WaitReason::Lockspace(session));
+        for (reason, key) in queues.collect::<Vec<_>>() {
+            for work in self.unblock(reason, key) {
+                self.route(key, work, out);
+            }
+        }
+    }
+
+    /// Releases work whose lockspace was certainly not open when it arrived, so that the table refuses it.
+    ///
+    /// That is certain after (1) the work arrives, (2) the leader acknowledges a renewal that was `sent` later,
+    /// at index `applied`, and (3) this server has applied that index. The leader acknowledges after a quorum
+    /// round that began later still, when it has applied all that was committed before the round. That
+    /// includes every opening that any leader had confirmed to the session.
+    pub(super) fn release_unopened(
+        &mut self,
+        sent: Tick,
+        applied: LogIndex,
+        out: &mut Vec<Output>,
+    ) {
+        if self.state.applied() < applied {
+            // The next renewal brings the same index or a higher one.
+            return;
+        }
+        let due = self.masters.waiting.iter().filter(|((reason, _), queue)| {
+            matches!(reason, WaitReason::Lockspace(_))
+                && queue.front().is_some_and(|(at, _)| *at <= sent)
+        });
+        for (reason, key) in due.map(|(&at, _)| at).collect::<Vec<_>>() {
+            let mut works = self.unblock(reason, key);
+            // The proof covers only the first: the others may have arrived after the renewal.
+            if let Some(first) = works.next() {
+                self.submit(key, first, out);
+            }
+            for work in works {
+                self.route(key, work, out);
+            }
+        }
+    }
+
+    /// Moves the work that waits for [`WaitReason::Service`] to the front of the master's run queue, from
+    /// where it is done in bounded steps.
+    pub(super) fn release_served(&mut self, key: Key) {
+        if let Some(mastered) = self.masters.all.get_mut(&key)
+            && let Some(queue) = self.masters.waiting.remove(&(WaitReason::Service, key))
+        {
+            for (_, work) in queue.into_iter().rev() {
+                mastered.run_queue.works.push_front((0, work));
+            }
+            self.backlog.any = true;
+        }
+    }
+
+    /// Drops the blocked work of a session that has ended.
+    pub(super) fn drop_blocked(&mut self, session: SessionId) {
+        self.masters
+            .waiting
+            .retain(|&(reason, _), queue| match reason {
+                WaitReason::Epoch => {
+                    queue.retain(|(_, work)| work.session() != Some(session));
+                    !queue.is_empty()
+                }
+                WaitReason::Lockspace(of) => of != session,
+                // These queues can be too long to search. The work is skipped when its turn comes.
+                WaitReason::Service => true,
+            });
+    }
+}

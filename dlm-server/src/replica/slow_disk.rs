@@ -1,0 +1,78 @@
+//! A server whose disk holds it back gives way to the others.
+//!
+//! A server applies an entry only when its own disk has it. If that disk hangs, a leader answers no call and a
+//! master does not hear of new sessions, while both go on renewing their leases.
+//!
+//! What counts is how long the disk lacks an entry that the cluster has *committed*, not how long a write
+//! takes: the commit proves that a majority gets on without this server. If all disks are slow, nobody gives
+//! way, because an election would need those disks and would cost every lease.
+
+use raft::StateRole;
+
+use super::Replica;
+
+/// How many of the shortest election timeouts the disk may be behind.
+const PATIENCE: usize = 2;
+
+#[derive(Debug, Default)]
+pub(super) struct DiskLag {
+    /// The last entry that the leader is known to have applied. Raft stops telling a follower what is
+    /// committed if that does not answer.
+    reported: u64,
+    /// The committed entry that the disk is waited for, and for how many ticks.
+    awaited: u64,
+    ticks: usize,
+}
+
+impl Replica {
+    /// Returns whether the cluster has gone on without this server's disk for too long.
+    #[must_use]
+    pub const fn disk_lags(&self) -> bool {
+        self.disk_lag.ticks >= PATIENCE * self.config.election_ticks
+    }
+
+    /// Returns whether rounds of the quorum have waited for this server's disk for two heartbeats.
+    pub(crate) fn rounds_wait_for_disk(&self) -> bool {
+        !self.reads_waiting.is_empty() && self.disk_lag.ticks >= 2 * self.config.heartbeat_ticks
+    }
+
+    /// Takes the leader's word that it has applied this entry.
+    pub(crate) fn leader_applied(&mut self, index: u64) {
+        self.disk_lag.reported = self.disk_lag.reported.max(index);
+    }
+
+    /// Counts one tick, so that a pause of the whole process is not held against its disk.
+    pub(super) fn watch_disk(&mut self) {
+        let lagged = self.disk_lags();
+        let (log, lag) = (&self.raw.raft.raft_log, &mut self.disk_lag);
+        let committed = log.committed.max(lag.reported);
+        // A disk that has fallen behind has to catch up in full.
+        let owed = if lagged { committed } else { lag.awaited };
+        if self.persisting.is_empty() || log.persisted >= owed {
+            (lag.awaited, lag.ticks) = (committed, 0);
+        } else {
+            lag.ticks += 1;
+        }
+        if self.disk_lags() {
+            self.hand_over();
+        }
+    }
+
+    /// Passes the lead to a voter whose disk works; to the next one after each election timeout.
+    fn hand_over(&mut self) {
+        let raft = &self.raw.raft;
+        if raft.state != StateRole::Leader || raft.lead_transferee.is_some() {
+            return;
+        }
+        let is_ahead = |id: &u64| {
+            let progress = raft.prs().get(*id);
+            progress.is_some_and(|progress| progress.matched > raft.raft_log.persisted)
+        };
+        let voters = self.members().iter().filter(|(_, member)| member.voter);
+        let ahead: Vec<u64> = voters.map(|(id, _)| id.0).filter(is_ahead).collect();
+        let attempt = self.disk_lag.ticks / self.config.election_ticks;
+        if let Some(turn) = attempt.checked_rem(ahead.len()) {
+            self.raw.transfer_leader(ahead[turn]);
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Checks a session's calls before they reach the loop: its certificate's rights, its name, and the session limit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dlm_core::call::{Call, CallAnswer};
+use glockwork_proto::wire;
+use glockwork_proto::wire::rights_client::RightsClient;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use super::context::ServiceContext;
+use crate::access::Caller;
+use crate::access::owners::Room;
+
+/// How often a server looks for sessions whose owners it does not know, and how long the others have to answer.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a join waits before it retries, if its certificate's session count is in doubt.
+const DOUBT_PAUSE: Duration = Duration::from_millis(200);
+
+impl ServiceContext {
+    /// Checks a call, and makes it on the caller's behalf.
+    pub(super) async fn call_as(
+        self: &Arc<Self>,
+        caller: &Caller,
+        asked: Call,
+    ) -> Result<CallAnswer, Status> {
+        let handle = self.handle()?;
+        let Some(owner) = caller.name() else {
+            return Ok(handle.call(asked).await?);
+        };
+        let mut asked = caller.of_its_own(asked);
+        let mut shown = None;
+        match &mut asked {
+            Call::Join { nonce, name, .. } => {
+                let has_command = handle
+                    .look(|machine, _| machine.has_fence_command())
+                    .await?;
+                *name = self.access.session_name(caller, name, has_command)?;
+                self.reserve(caller, *nonce).await?;
+                shown = Some(*nonce);
+            }
+            Call::KeepAlive { nonce, .. } => shown = Some(*nonce),
+            &mut Call::OpenLockspace {
+                session,
+                options: Some(options),
+                ..
+            } if options.fenced || options.replayed => {
+                let name = handle.look(move |machine, _| {
+                    Some(machine.state().sessions().get(&session)?.name.clone())
+                });
+                if let Some(name) = name.await? {
+                    caller.can_be_fenced(&name)?;
+                }
+            }
+            _ => {}
+        }
+        let is_join = matches!(asked, Call::Join { .. });
+        let answer = handle.call(asked).await?;
+        if let Some(nonce) = shown {
+            let mut owners = self.owners();
+            if matches!(answer, CallAnswer::Joined { .. } | CallAnswer::Alive { .. }) {
+                owners.learn(nonce, owner);
+            }
+            if is_join {
+                owners.answered(nonce);
+            }
+        }
+        Ok(answer)
+    }
+
+    async fn reserve(self: &Arc<Self>, caller: &Caller, nonce: u128) -> Result<(), Status> {
+        let (handle, max) = (self.handle()?, caller.sessions_max());
+        loop {
+            let (context, owner) = (
+                Arc::clone(self),
+                caller.name().unwrap_or_default().to_owned(),
+            );
+            let room = handle.look(move |machine, now| {
+                // A follower's state may be stale, and it redirects the client to the leader anyway.
+                if machine.leader() != Some(machine.server()) {
+                    return Room::Reserved;
+                }
+                let time = (now, machine.timing().session_lease_us);
+                context
+                    .owners()
+                    .reserve((nonce, &owner, max), machine.state().sessions(), time)
+            });
+            match room.await? {
+                Room::Reserved => return Ok(()),
+                Room::InDoubt => sleep(DOUBT_PAUSE).await,
+                Room::Full => {
+                    let what = format!("have more sessions than {max}, dead ones included");
+                    return Err(caller.denial(&what, "a higher sessions-max"));
+                }
+            }
+        }
+    }
+
+    /// Tracks the owners of all sessions, in case this server becomes the leader. Never returns.
+    pub(crate) async fn follow_owners(self: Arc<Self>) {
+        loop {
+            sleep(ASK_EVERY).await;
+            let Ok(handle) = self.handle() else { continue };
+            let context = Arc::clone(&self);
+            let unknown = handle.look(move |machine, now| {
+                context.owners().reconcile(machine.state().sessions(), now)
+            });
+            let unknown = unknown.await.unwrap_or_default();
+            if !unknown.is_empty() {
+                // After a timeout, the next round asks again.
+                let _ = timeout(ASK_EVERY, self.ask_for_owners(&unknown)).await;
+            }
+        }
+    }
+
+    async fn ask_for_owners(&self, unknown: &[u128]) {
+        let nonces = unknown
+            .iter()
+            .map(|nonce| nonce.to_be_bytes().to_vec().into())
+            .collect();
+        let request = wire::OwnersRequest { nonces };
+        let others = self.others.borrow().clone();
+        let mut asking = JoinSet::new();
+        for (server, endpoint) in others {
+            let (channel, request) = (self.channels.lazy(server, &endpoint), request.clone());
+            asking
+                .spawn(async move { RightsClient::new(channel.ok()?).owners(request).await.ok() });
+        }
+        while let Some(asked) = asking.join_next().await {
+            let Ok(Some(reply)) = asked else { continue };
+            let told = unknown.iter().zip(reply.into_inner().owners);
+            for (&nonce, owner) in told.filter(|(_, owner)| !owner.is_empty()) {
+                self.owners().learn(nonce, &owner);
+            }
+        }
+    }
+}

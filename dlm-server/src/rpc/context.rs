@@ -1,0 +1,233 @@
+//! The state that all gRPC services share. The server may not have found its cluster yet.
+
+use std::sync::{Mutex, MutexGuard};
+
+use dlm_core::{ServerId, SessionId};
+use glockwork_proto::Name;
+use glockwork_proto::fault_injection::Member;
+use tokio::sync::{Notify, watch};
+use tonic::codegen::http::Extensions;
+use tonic::{Request, Status};
+
+use crate::access::owners::Owners;
+use crate::access::{Access, AccessError, Caller};
+use crate::founding::{Decision, Founder, FoundingError, Introduction};
+use crate::gate;
+use crate::members::Members;
+use crate::metrics::Metrics;
+use crate::runtime::{Channels, Handle, Others, Stopping};
+use crate::storage::Identity;
+
+/// The server behind the services.
+#[derive(Debug)]
+pub(crate) struct ServiceContext {
+    pub(crate) server: ServerId,
+    pub(crate) channels: Channels,
+    pub(crate) metrics: Metrics,
+    /// The cluster's other servers and their addresses.
+    pub(crate) others: watch::Sender<Others>,
+    pub(super) access: Access,
+    owners: Mutex<Owners>,
+    stage: Mutex<Stage>,
+    /// Notified when another server introduces itself.
+    heard: Notify,
+}
+
+/// The progress of the server's startup.
+#[derive(Debug)]
+enum Stage {
+    /// It opens its storage.
+    Starting,
+    /// It looks for its cluster.
+    Founding(Box<Founder>),
+    /// It cannot join a cluster.
+    Failed,
+    /// It belongs to a cluster, and has these members as far as it knows; its loop is about to begin.
+    Founded(Identity, Members),
+    /// It belongs to a cluster and runs.
+    Running(Running),
+}
+
+/// A server that belongs to a cluster and runs.
+#[derive(Clone, Debug)]
+pub(crate) struct Running {
+    pub(crate) identity: Identity,
+    pub(crate) handle: Handle,
+}
+
+impl ServiceContext {
+    pub(crate) fn new(server: ServerId, channels: Channels, access: Access) -> Self {
+        Self {
+            server,
+            channels,
+            metrics: Metrics::new(),
+            others: watch::Sender::default(),
+            access,
+            owners: Mutex::default(),
+            stage: Mutex::new(Stage::Starting),
+            heard: Notify::const_new(),
+        }
+    }
+
+    /// Returns the caller and its rights.
+    pub(crate) fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+        Ok(self.authorized(request.extensions())?)
+    }
+
+    /// Returns the caller, if it may have a session.
+    pub(super) fn member<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+        let caller = self.caller(request)?;
+        caller.join()?;
+        Ok(caller)
+    }
+
+    /// Identifies the caller from a request's extensions.
+    pub(crate) fn authorized(&self, extensions: &Extensions) -> Result<Caller, AccessError> {
+        self.access.authorized(extensions)
+    }
+
+    /// Ties a connection to the session that used it, so that the session's injected faults apply to the
+    /// connection. Waits as long as those faults would have delayed the message.
+    pub(crate) async fn heard_from(
+        &self,
+        sender: &gate::Caller,
+        session: SessionId,
+    ) -> Result<(), Status> {
+        if !self.channels.gates.allowed() {
+            return Ok(());
+        }
+        let handle = self.handle()?;
+        let name = handle.look(move |machine, _| {
+            let known = machine.state().sessions().get(&session);
+            known.map(|known| known.name.clone())
+        });
+        let name = name.await?.and_then(|name| Name::new(name.as_str()).ok());
+        if let Some(name) = name {
+            sender.is(Member::Session(name)).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts the search for the cluster.
+    pub(crate) fn founds(&self, founder: Founder) {
+        *self.stage() = Stage::Founding(Box::new(founder));
+    }
+
+    /// Returns this server's introduction, if it is looking for its cluster.
+    pub(crate) fn introduction(&self) -> Option<Introduction> {
+        match &*self.stage() {
+            Stage::Founding(founder) => Some(founder.introduction()),
+            _ => None,
+        }
+    }
+
+    /// Records another server's reply to an introduction.
+    pub(crate) fn heard(&self, asked: ServerId, said: Introduction) -> Result<(), FoundingError> {
+        match &mut *self.stage() {
+            Stage::Founding(founder) => founder.hear(Some(asked), said),
+            _ => Ok(()),
+        }
+    }
+
+    /// Decides the next step of founding; `create` makes the storage. Introductions block meanwhile, because a
+    /// server that has made its storage must answer as a member of its cluster.
+    pub(crate) fn decide<E: From<FoundingError>>(
+        &self,
+        create: impl FnOnce(&Decision) -> Result<Option<(Identity, Members)>, E>,
+    ) -> Result<Decision, E> {
+        let mut stage = self.stage();
+        let Stage::Founding(founder) = &*stage else {
+            // Not expected: the caller starts founding first, and stops after a `Create` or an error.
+            return Err(FoundingError::SameNumber {
+                server: self.server,
+            }
+            .into());
+        };
+        let decided = founder.decide().map_err(E::from).and_then(|decision| {
+            let made = create(&decision)?;
+            Ok((decision, made))
+        });
+        match decided {
+            Ok((decision, made)) => {
+                if let Some((identity, members)) = made {
+                    *stage = Stage::Founded(identity, members);
+                }
+                Ok(decision)
+            }
+            Err(error) => {
+                *stage = Stage::Failed;
+                Err(error)
+            }
+        }
+    }
+
+    /// Waits until another server introduced itself.
+    pub(crate) async fn introduced(&self) {
+        self.heard.notified().await;
+    }
+
+    /// Marks the server as running.
+    pub(crate) fn runs(&self, running: Running) {
+        *self.stage() = Stage::Running(running);
+    }
+
+    /// Handles another server's introduction. Returns the reply, or the running server that will give it.
+    pub(crate) fn greet(&self, said: &Introduction) -> Result<Greeting, Status> {
+        match &mut *self.stage() {
+            Stage::Starting | Stage::Failed => Err(Status::unavailable(
+                "the server is starting; ask again in a moment",
+            )),
+            Stage::Founding(founder) => {
+                let heard = founder.hear(None, said.clone());
+                self.heard.notify_one();
+                heard.map_err(|error| Status::failed_precondition(error.to_string()))?;
+                Ok(Greeting::Said(founder.introduction()))
+            }
+            Stage::Founded(identity, members) => {
+                let to = (said.server, said.identity);
+                let ours = Introduction::of_member(*identity, members, to);
+                Ok(Greeting::Said(ours))
+            }
+            Stage::Running(running) => Ok(Greeting::By(running.clone())),
+        }
+    }
+
+    pub(crate) fn running(&self) -> Result<Running, Status> {
+        match &*self.stage() {
+            Stage::Running(running) => Ok(running.clone()),
+            _ => Err(Status::unavailable(
+                "the server has not found its cluster yet, and its log says what it waits for; ask another \
+                 one, or again later",
+            )),
+        }
+    }
+
+    pub(crate) fn handle(&self) -> Result<Handle, Status> {
+        Ok(self.running()?.handle)
+    }
+
+    pub(super) fn owners(&self) -> MutexGuard<'_, Owners> {
+        self.owners
+            .lock()
+            .expect("nothing panics while it has the owners")
+    }
+
+    fn stage(&self) -> MutexGuard<'_, Stage> {
+        self.stage
+            .lock()
+            .expect("nothing panics while it has the stage")
+    }
+}
+
+/// How a server answers an introduction.
+pub(crate) enum Greeting {
+    Said(Introduction),
+    /// The running server must build the reply from its current members.
+    By(Running),
+}
+
+impl From<Stopping> for Status {
+    fn from(stopping: Stopping) -> Self {
+        Self::unavailable(stopping.to_string())
+    }
+}

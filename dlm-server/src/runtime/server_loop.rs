@@ -1,0 +1,554 @@
+//! The one loop that owns the server's machine: wait, step, act.
+//!
+//! While the loop is idle, the task that has read a client's frame runs it inline, which saves a wakeup per
+//! lock. That is why this file and `handle.rs` import each other: the handle runs the loop's code, and the loop
+//! takes the handle's commands.
+//!
+//! Sockets and timers share the loop's thread, so it yields after [`TURN_US`] of work. Many short steps in a row
+//! would cost a lease just as one long step does.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::iter;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+use std::vec::Drain;
+
+use dlm_core::call::{CallAnswer, CallId};
+use dlm_core::cluster::{FenceOutcome, Reason};
+use dlm_core::link::{Event, FromServer, Hello, RequestId, ToServer};
+use dlm_core::{LogIndex, Tick};
+use glockwork_proto::link::ToServerFrame;
+use glockwork_proto::loop_cell::Inline;
+use glockwork_proto::spare;
+use prometheus_client::metrics::histogram::Histogram;
+use tokio::sync::{oneshot, watch};
+use tokio::task::{coop, yield_now};
+use tokio::time::{Interval, MissedTickBehavior, interval};
+use tracing::{info, trace, warn};
+
+use super::clock;
+use super::counting::Counting;
+use super::crowding::Crowding;
+use super::disk::Disk;
+use super::following::Following;
+use super::handle::{Command, FromPeer, Handle, LoopReceiver, Next};
+use super::peers::{Others, Peers};
+use super::sessions::{Flush, SessionOutbox, Sessions};
+use super::spans::Spans;
+use super::standing::Standing;
+use crate::error::EngineError;
+use crate::fence::{DeadSession, FenceCommand};
+use crate::limits::STREAMS_MAX;
+use crate::machine::{CALLS_MAX, Input, Notice, OrderId, Ordered, Output, ServerMachine, StreamId};
+use crate::metrics::Metrics;
+use crate::storage::StorageError;
+use crate::view;
+
+/// Operators' log filters name this target, so it does not follow the name of the module.
+const LOG_TARGET: &str = "dlm_server::runtime::engine";
+
+/// How often abandoned calls are dropped.
+const SWEEP_US: u64 = 1_000_000;
+
+/// A frame's messages are handled in batches of this size, so that their outputs are still in the processor's
+/// cache when they are sent.
+const AT_ONCE: usize = 32;
+
+/// The loop yields after this much work.
+const TURN_US: u64 = 1_000;
+
+pub(super) struct ServerLoop {
+    machine: ServerMachine,
+    disk: Disk,
+    /// Ends the loop at its next tick. Until then nothing leaves the server.
+    failure: Option<StorageError>,
+    standing: Standing,
+    peers: Peers,
+    sessions: Sessions,
+    counting: Counting,
+    following: Following,
+    spans: Spans,
+    calls: BTreeMap<CallId, oneshot::Sender<CallAnswer>>,
+    call: u64,
+    orders: BTreeMap<OrderId, oneshot::Sender<Ordered>>,
+    order: u64,
+    swept: Tick,
+    fence: Option<FenceCommand>,
+    /// The cluster's number, for fence commands.
+    cluster: u128,
+    /// For fence commands, which may outlive the loop.
+    handle: Handle,
+    /// The log index at which the peers' addresses were last updated.
+    peers_index: LogIndex,
+    others: watch::Sender<Others>,
+    /// Whether this process is known to its cluster and serves.
+    announced: watch::Sender<bool>,
+    ticks: Interval,
+    out: Vec<Output>,
+    crowding: Crowding,
+    steps: Histogram,
+    /// Time worked since the last yield.
+    worked_us: u64,
+    /// Wakes the loop if an inline run has left work.
+    waker: Waker,
+}
+
+/// The arguments of [`ServerLoop::new`].
+pub(super) struct Begin {
+    pub(super) machine: ServerMachine,
+    /// The machine's initial outputs.
+    pub(super) first: Vec<Output>,
+    pub(super) disk: Disk,
+    pub(super) peers: Peers,
+    pub(super) metrics: Metrics,
+    pub(super) spans: Spans,
+    pub(super) fence: Option<FenceCommand>,
+    pub(super) cluster: u128,
+    pub(super) handle: Handle,
+    pub(super) others: watch::Sender<Others>,
+    pub(super) announced: watch::Sender<bool>,
+    pub(super) tick: Duration,
+}
+
+impl ServerLoop {
+    pub(super) fn new(begin: Begin) -> Self {
+        let mut ticks = interval(begin.tick);
+        // Missed ticks need no replay, because every step gets the current time.
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self {
+            machine: begin.machine,
+            disk: begin.disk,
+            failure: None,
+            standing: Standing::default(),
+            peers: begin.peers,
+            sessions: Sessions::default(),
+            following: Following::new(begin.metrics.locks.clone()),
+            steps: begin.metrics.steps.clone(),
+            crowding: Crowding::default(),
+            worked_us: 0,
+            waker: Waker::noop().clone(),
+            counting: Counting::new(begin.metrics),
+            spans: begin.spans,
+            calls: BTreeMap::new(),
+            call: 0,
+            orders: BTreeMap::new(),
+            order: 0,
+            swept: clock::now(),
+            fence: begin.fence,
+            cluster: begin.cluster,
+            handle: begin.handle,
+            peers_index: LogIndex(0),
+            others: begin.others,
+            announced: begin.announced,
+            ticks,
+            out: begin.first,
+        }
+    }
+
+    /// Runs until it is stopped or the disk fails.
+    pub(super) async fn run(self: Box<Self>, receiver: LoopReceiver) -> Result<(), EngineError> {
+        let cell = receiver.cell();
+        let _running = cell.start(self);
+        cell.with(Self::act);
+        let ended = loop {
+            match poll_fn(|context| cell.with(|this| this.poll_turn(&receiver, context))).await {
+                Some(ended) => break ended,
+                None => yield_now().await,
+            }
+        };
+        cell.with(|this| this.sessions.stop());
+        ended
+    }
+
+    /// Spends one turn on new inputs and one on the backlog. Returns `Ready(None)` if the loop must yield and
+    /// then continue.
+    fn poll_turn(
+        &mut self,
+        receiver: &LoopReceiver,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<(), EngineError>>> {
+        self.waker.clone_from(context.waker());
+        self.worked_us = 0;
+        let mut gives_way = false;
+        while !gives_way && let Poll::Ready(next) = self.poll_next(receiver, context) {
+            let began = clock::now();
+            match next {
+                Next::Written(number) => {
+                    let number = number?;
+                    self.disk.written(number);
+                    self.step(Input::Persisted { number });
+                }
+                Next::Peer(received) => self.peer(received),
+                Next::Tick => {
+                    self.step(Input::Tick);
+                    self.sessions.flush_lazy();
+                    self.sweep()?;
+                }
+                Next::Command(Command::Stop) => return Poll::Ready(Some(Ok(()))),
+                Next::Command(command) => self.command(command),
+            }
+            gives_way = self.worked(began);
+        }
+        while self.machine.is_behind() {
+            let began = clock::now();
+            self.machine.resume(began, &mut self.out);
+            self.stepped(began);
+            if self.worked(began) {
+                return Poll::Ready(None);
+            }
+        }
+        if gives_way {
+            Poll::Ready(None)
+        } else {
+            Poll::Pending
+        }
+    }
+
+    /// Counts a step that ends now. Returns whether the turn is over.
+    fn worked(&mut self, began: Tick) -> bool {
+        let took_us = clock::now().since(began);
+        self.steps.observe(took_us as f64 / 1e6);
+        self.worked_us += took_us;
+        let is_over = self.worked_us >= TURN_US;
+        if is_over {
+            self.worked_us = 0;
+        }
+        is_over
+    }
+
+    /// Handles a frame on the caller's task while the loop is idle.
+    pub(super) fn run_inline(
+        &mut self,
+        stream: StreamId,
+        frame: ToServerFrame,
+    ) -> Inline<ToServerFrame> {
+        let (began, was_behind) = (clock::now(), self.machine.is_behind());
+        self.frame(stream, frame);
+        if self.machine.is_behind() && !was_behind {
+            self.waker.wake_by_ref();
+        }
+        if self.worked(began) {
+            Inline::Yield
+        } else {
+            Inline::Done
+        }
+    }
+
+    /// Takes the next input. The disk and other servers go first, then the clock, because leases depend on them.
+    fn poll_next(&mut self, receiver: &LoopReceiver, context: &mut Context<'_>) -> Poll<Next> {
+        // A busy loop must not starve other tasks.
+        let turn = ready!(coop::poll_proceed(context));
+        let next = match receiver.urgent() {
+            Some(urgent) => urgent,
+            None if self.ticks.poll_tick(context).is_ready() => Next::Tick,
+            None => ready!(receiver.poll_next(context)),
+        };
+        turn.made_progress();
+        Poll::Ready(next)
+    }
+
+    fn peer(&mut self, received: FromPeer) {
+        match received {
+            FromPeer::Hello(hello) => self.peers.greeted(*hello, &self.machine),
+            FromPeer::Messages { from, messages } => {
+                let received = messages.into_iter();
+                self.step_all(received.map(|message| Input::Peer {
+                    from,
+                    message: Box::new(message),
+                }));
+            }
+        }
+    }
+
+    fn command(&mut self, command: Command) {
+        match command {
+            Command::Call { asked, answer } => {
+                if self.calls.len() >= CALLS_MAX {
+                    // The client tries another server.
+                    let _ = answer.send(CallAnswer::NotLeader(None));
+                    return;
+                }
+                self.call += 1;
+                let call = CallId(self.call);
+                self.calls.insert(call, answer);
+                self.step(Input::Call { call, asked });
+            }
+            Command::Opened {
+                stream,
+                hello,
+                outbox,
+            } => self.opened(stream, hello, outbox),
+            Command::Frame { stream, frame } => self.frame(stream, frame),
+            Command::Closed { stream } => self.close(stream),
+            Command::AskHolders { session, answer } => {
+                self.sessions.ask_holders(session, answer);
+            }
+            Command::AskGlocks {
+                session,
+                after,
+                answer,
+            } => self.sessions.ask_glocks(session, after, answer),
+            Command::Fenced { session, outcome } => {
+                self.step(Input::FenceEnded { session, outcome });
+            }
+            Command::Look(look) => look(&self.machine, clock::now()),
+            Command::Order { order, answer } => {
+                self.order += 1;
+                let number = OrderId(self.order);
+                self.orders.insert(number, answer);
+                self.step(order(number));
+            }
+            Command::Stop => {}
+        }
+    }
+
+    fn opened(&mut self, stream: StreamId, hello: Hello, outbox: Arc<SessionOutbox>) {
+        if self.sessions.len() >= STREAMS_MAX {
+            outbox.put(|queue| {
+                queue.fail(tonic::Status::resource_exhausted(
+                    "the server has as many streams as it may; try another one, or again later",
+                ));
+            });
+            return outbox.end();
+        }
+        self.sessions.opened(stream, hello.session, outbox);
+        self.step(Input::StreamOpened { stream, hello });
+    }
+
+    fn frame(&mut self, stream: StreamId, frame: ToServerFrame) {
+        self.spans.begin(self.sessions.of(stream), &frame.traces);
+        self.counting.frame(&frame.messages);
+        self.operations(stream, frame.messages);
+        self.sessions.reported(frame.holders, frame.glocks);
+    }
+
+    fn operations(&mut self, stream: StreamId, mut messages: Vec<ToServer>) {
+        let session = self.sessions.of(stream);
+        let mut inputs = messages.drain(..).map(|message| {
+            if let (Some(session), Some(op)) = (session, message.op()) {
+                let request = RequestId { session, op };
+                trace!(target: LOG_TARGET, %request, ?message, "taken");
+            }
+            Input::StreamMessage { stream, message }
+        });
+        while inputs.len() > 0 {
+            self.step_all(inputs.by_ref().take(AT_ONCE));
+        }
+        drop(inputs);
+        spare::give(messages);
+    }
+
+    fn close(&mut self, stream: StreamId) {
+        self.sessions.closed(stream);
+        self.step(Input::StreamClosed { stream });
+    }
+
+    fn sweep(&mut self) -> Result<(), StorageError> {
+        let now = clock::now();
+        self.counting.tick(&self.machine, now);
+        self.announce(now);
+        self.standing.report(
+            now,
+            &self.machine,
+            self.disk.name(),
+            self.peers.our_endpoint(),
+        );
+        if now.since(self.swept) >= SWEEP_US {
+            self.swept = now;
+            self.counting.sweep(&self.machine, now);
+            let sessions = self.machine.state().sessions();
+            self.spans.retain(|session| sessions.contains_key(&session));
+            let lease_us = self.machine.timing().session_lease_us;
+            self.crowding.report(sessions.len(), lease_us);
+            self.calls.retain(|_, answer| !answer.is_closed());
+            self.peers.update(&self.machine);
+            self.disk.count_second()?;
+        }
+        self.failure.take().map_or(Ok(()), Err)
+    }
+
+    /// Signals readiness once the server is announced, holds its lease, and all slots of the cluster are served.
+    fn announce(&self, now: Tick) {
+        if *self.announced.borrow() || self.machine.incarnation().is_none() {
+            return;
+        }
+        let mut slots = self.machine.state().slots();
+        if self.machine.holds_lease(now) && slots.all(|(_, slot)| slot.serving) {
+            self.announced.send_replace(true);
+        }
+    }
+
+    /// Publishes the other servers' addresses for inspection and fault injection.
+    fn publish(&self) {
+        let us = self.machine.server();
+        let servers = self.machine.state().servers().iter();
+        let others = servers.filter(|(server, _)| **server != us);
+        let others = others.map(|(&server, known)| (server, known.peer_endpoint.clone()));
+        let others: Others = others.collect();
+        self.others.send_if_modified(|known| {
+            let modified = *known != others;
+            *known = others;
+            modified
+        });
+    }
+
+    fn step(&mut self, input: Input) {
+        self.step_all([input]);
+    }
+
+    fn step_all(&mut self, inputs: impl IntoIterator<Item = Input>) {
+        let now = clock::now();
+        self.machine.step_all(now, inputs, &mut self.out);
+        self.stepped(now);
+    }
+
+    /// Records a step of the machine and carries out its outputs.
+    fn stepped(&mut self, now: Tick) {
+        if let Err(error) = self.disk.record(now, self.machine.state()) {
+            self.failure = Some(error);
+        }
+        if self.failure.is_some() {
+            return self.out.clear();
+        }
+        self.following.follow(&self.machine, &mut self.spans);
+        self.act();
+        if self.machine.state().applied() != self.peers_index {
+            self.peers_index = self.machine.state().applied();
+            self.peers.update(&self.machine);
+            self.publish();
+        }
+    }
+
+    /// Carries out the machine's outputs in order.
+    fn act(&mut self) {
+        let mut late = Vec::new();
+        self.counting.outputs(&self.out);
+        let mut lazy = self.machine.lazy_replies().iter().copied().peekable();
+        let mut outputs = self.out.drain(..);
+        let count = outputs.len();
+        while let Some(output) = outputs.next() {
+            match output {
+                Output::Persist(write) => self.disk.write(*write),
+                Output::Send { to, message } => self.peers.send(to, *message, &self.machine),
+                Output::Answer { call, answer } => {
+                    if let Some(asked) = self.calls.remove(&call) {
+                        // The caller may have gone.
+                        let _ = asked.send(answer);
+                    }
+                }
+                Output::StreamSend { stream, message } => {
+                    let first = count - outputs.len() - 1;
+                    // Consecutive messages for one stream lock its outbox only once.
+                    let more = iter::from_fn(|| next_for(stream, &mut outputs));
+                    let session = self.sessions.of(stream);
+                    let messages = iter::once(message).chain(more).zip(first..);
+                    let messages = messages.map(|(message, position)| {
+                        if let FromServer::Event { event, .. } = &message
+                            && let (Some(session), Some(op)) = (session, event.op())
+                        {
+                            let request = RequestId { session, op };
+                            trace!(target: LOG_TARGET, %request, ?event, "answered");
+                            self.spans.answered(request, event);
+                        }
+                        // A closed stream takes no messages, so earlier positions may be left.
+                        while lazy.next_if(|&at| at < position).is_some() {}
+                        let flush = flush(&message, lazy.peek() == Some(&position));
+                        (message, flush)
+                    });
+                    if !self.sessions.send(stream, messages) {
+                        late.push(stream);
+                    }
+                }
+                Output::StreamEnd { stream, why } => self.sessions.end(stream, why),
+                Output::Fence { session, name, age } => {
+                    let cluster = self.cluster;
+                    let dead = DeadSession {
+                        session,
+                        name,
+                        age,
+                        cluster,
+                    };
+                    fence(&self.fence, &self.handle, dead);
+                }
+                Output::Ordered { order, outcome } => {
+                    if let Some(asked) = self.orders.remove(&order) {
+                        let _ = asked.send(outcome);
+                    }
+                }
+                Output::Log(notice) => log(&notice, &self.machine, &self.announced),
+            }
+        }
+        drop(outputs);
+        for stream in late {
+            self.close(stream);
+        }
+    }
+}
+
+/// Takes the next output if it is a message for this stream.
+fn next_for(stream: StreamId, outputs: &mut Drain<'_, Output>) -> Option<FromServer> {
+    if matches!(outputs.as_slice(), [Output::StreamSend { stream: to, .. }, ..] if *to == stream)
+        && let Some(Output::StreamSend { message, .. }) = outputs.next()
+    {
+        return Some(message);
+    }
+    None
+}
+
+const fn flush(message: &FromServer, lazy_reply: bool) -> Flush {
+    match message {
+        // `Queued` matters only for recovery, and recovery works without it, so it may be delayed.
+        FromServer::Event {
+            event: Event::Queued { .. },
+            ..
+        } => Flush::Piggyback,
+        _ if lazy_reply => Flush::Piggyback,
+        _ => Flush::Now,
+    }
+}
+
+// The spawned future is large and is built on the stack. Keep it out of the hot path's stack frame.
+#[inline(never)]
+fn fence(command: &Option<FenceCommand>, handle: &Handle, dead: DeadSession) {
+    let (session, name) = (dead.session, &dead.name);
+    let Some(command) = command.clone() else {
+        warn!(
+            target: LOG_TARGET,
+            session = session.0,
+            node = name.as_str(),
+            "there is no fence command to run"
+        );
+        return;
+    };
+    info!(
+        target: LOG_TARGET,
+        session = session.0,
+        node = name.as_str(),
+        "fencing: {command}"
+    );
+    let handle = handle.clone();
+    tokio::spawn(async move {
+        // The leader retries only after an outcome, so a panic must give one too.
+        let attempt = tokio::spawn(async move { command.run(&dead).await }).await;
+        let outcome =
+            attempt.unwrap_or_else(|error| FenceOutcome::Failed(Reason::lossy(&error.to_string())));
+        // If the loop has ended, another leader runs the command.
+        let _ = handle.tell(Command::Fenced { session, outcome }).await;
+    });
+}
+
+fn log(notice: &Notice, machine: &ServerMachine, announced: &watch::Sender<bool>) {
+    if matches!(notice, Notice::Lost { .. }) {
+        announced.send_replace(false);
+    }
+    let session = notice.session();
+    let name = session.map(|session| view::history::session_name(machine, session));
+    let session = session.map(|session| session.0);
+    if notice.is_bad() {
+        warn!(target: LOG_TARGET, session, node = name, "{notice}");
+    } else {
+        info!(target: LOG_TARGET, "{notice}");
+    }
+}

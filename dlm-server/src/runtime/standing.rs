@@ -1,0 +1,52 @@
+//! Logs a warning with the reason if the server takes no part in its cluster.
+
+use dlm_core::Tick;
+use dlm_core::cluster::Endpoint;
+use tracing::{info, warn};
+
+use crate::machine::ServerMachine;
+
+/// The time without a leader before the first warning. It repeats every `AGAIN_US`.
+const FIRST_US: u64 = 5_000_000;
+const AGAIN_US: u64 = 60_000_000;
+
+/// Tracks the logged warnings, to limit repeats.
+#[derive(Debug, Default)]
+pub(super) struct Standing {
+    disk_lags: bool,
+    warn_at: Option<Tick>,
+}
+
+impl Standing {
+    pub(super) fn report(
+        &mut self,
+        now: Tick,
+        machine: &ServerMachine,
+        disk: &str,
+        endpoint: &Endpoint,
+    ) {
+        let lags = machine.replica().disk_lags();
+        match (std::mem::replace(&mut self.disk_lags, lags), lags) {
+            (false, true) => warn!(
+                "the disk of {disk} does not keep up with the cluster: this server leaves the lead and its \
+                 slots to the others until it does; look after the disk"
+            ),
+            (true, false) => info!("the disk of {disk} has caught up"),
+            _ => {}
+        }
+        let is_member = machine
+            .replica()
+            .members()
+            .member(machine.server())
+            .is_some();
+        if machine.leader().is_some() || !is_member {
+            self.warn_at = None;
+        } else if *self.warn_at.get_or_insert_with(|| now.plus(FIRST_US)) <= now {
+            self.warn_at = Some(now.plus(AGAIN_US));
+            warn!(
+                "this server hears no leader and serves nothing; see that most servers run, that `peer` has \
+                 their addresses, and that they reach this one at {endpoint}"
+            );
+        }
+    }
+}

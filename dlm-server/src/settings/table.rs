@@ -1,0 +1,248 @@
+//! The table of settings. Each row defines a flag with its help, an environment variable and a key in the file.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use clap::Args;
+
+/// Defines [`Flags`] and [`Key`] from rows of `field: type => Key = position in --check, "name", Kind;`.
+macro_rules! settings {
+    ($($(#[$($clap:tt)*])* $field:ident: $many:ident<String> => $key:ident = $at:literal, $name:literal, $kind:ident;)*) => {
+        /// What can be set on the command line.
+        #[derive(Clone, Debug, Default, Args)]
+        pub struct Flags {
+            /// Read settings from this file (TOML); docs/dlm-server.toml explains each.
+            ///
+            /// A flag counts more than the environment, that more than the file, and that more than the default. A
+            /// setting has the same name in all three: --tls-cert is DLM_SERVER_TLS_CERT and tls-cert.
+            #[arg(long, value_name = "FILE")]
+            pub config: Option<PathBuf>,
+            $($(#[$($clap)*])* #[arg(long = $name)] pub $field: $many<String>,)*
+        }
+
+        impl Flags {
+            pub(super) fn values(self) -> Vec<(Key, Vec<String>)> {
+                vec![$((Key::$key, Vec::from_iter(self.$field))),*]
+            }
+        }
+
+        /// One setting. Its name is the same everywhere: `--tls-cert` on the command line, `DLM_SERVER_TLS_CERT`
+        /// in the environment, `tls-cert` in the file. [`Flags`] describes each.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Key {
+            $($key = $at,)*
+        }
+
+        impl Key {
+            /// All settings, in the order in which `--check` prints them.
+            pub const ALL: [Self; [$($at),*].len()] = {
+                let mut all = [$(Self::$key),*];
+                $(all[$at] = Self::$key;)*
+                all
+            };
+
+            /// Returns the name in the file, which is the flag without `--`.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$key => $name,)* }
+            }
+
+            pub(super) const fn kind(self) -> Kind {
+                match self { $(Self::$key => Kind::$kind,)* }
+            }
+        }
+    };
+}
+
+// In the order of `--help`.
+settings! {
+    /// The address to listen on; port 0 takes a free one [default: 127.0.0.1:7170].
+    ///
+    /// One that others can reach wants TLS, or --insecure.
+    #[arg(value_name = "ADDR")]
+    listen: Option<String> => Listen = 1, "listen", Text;
+
+    /// What to log to standard error: error, warn, info, debug, trace, off, or a filter such as
+    /// `info,dlm_server=debug` [default: info,raft_engine=warn].
+    #[arg(value_name = "FILTER")]
+    log: Option<String> => Log = 17, "log", Text;
+
+    /// How to log: text, or json with one document a line [default: text].
+    #[arg(value_name = "FORMAT")]
+    log_format: Option<String> => LogFormat = 18, "log-format", Text;
+
+    /// Which server of the cluster this is, from 1 on [default: 1].
+    #[arg(value_name = "N", help_heading = "Cluster")]
+    id: Option<String> => Id = 0, "id", Number;
+
+    /// Where clients and servers find this one [default: what --peer says of it, or what it listens on].
+    #[arg(value_name = "HOST:PORT", help_heading = "Cluster")]
+    advertise: Option<String> => Advertise = 2, "advertise", Text;
+
+    /// A server of the cluster; once for each, the same on all. Without it the server is alone.
+    #[arg(value_name = "N=HOST:PORT", help_heading = "Cluster")]
+    peer: Vec<String> => Peer = 3, "peer", List;
+
+    /// Come to a cluster that runs already, instead of founding it together with the others: a --peer says
+    /// where it is, and `dlm server add` lets this server in.
+    #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true,
+        default_missing_value = "true", help_heading = "Cluster")]
+    join: Option<String> => Join = 4, "join", Switch;
+
+    /// The directory for the cluster's state; a server alone can do without, in memory.
+    #[arg(value_name = "DIR", help_heading = "Cluster")]
+    data: Option<String> => Data = 5, "data", Text;
+
+    /// How long a session lives without a keepalive [default: 5000].
+    #[arg(value_name = "MS", help_heading = "Cluster")]
+    session_lease_ms: Option<String> => SessionLeaseMs = 8, "session-lease-ms", Number;
+
+    /// How long a server serves without a renewal [default: 350].
+    #[arg(value_name = "MS", help_heading = "Cluster")]
+    server_lease_ms: Option<String> => ServerLeaseMs = 9, "server-lease-ms", Number;
+
+    /// What to run when a session is dead, before its locks are given to others: it makes sure that the
+    /// session's node writes nothing more.
+    #[arg(value_name = "\"PROGRAM ARG...\"", help_heading = "Dead sessions")]
+    fence_command: Option<String> => FenceCommand = 6, "fence-command", Text;
+
+    /// How long that may take [default: 60].
+    #[arg(value_name = "SECONDS", help_heading = "Dead sessions")]
+    fence_seconds: Option<String> => FenceSeconds = 7, "fence-seconds", Number;
+
+    /// This server's certificate, and those between it and the authority (PEM).
+    #[arg(value_name = "FILE", help_heading = "Security")]
+    tls_cert: Option<String> => TlsCert = 12, "tls-cert", Text;
+
+    /// The private key of that certificate (PEM).
+    #[arg(value_name = "FILE", help_heading = "Security")]
+    tls_key: Option<String> => TlsKey = 13, "tls-key", Text;
+
+    /// The authorities whose certificates clients and other servers must show (PEM).
+    #[arg(value_name = "FILE", help_heading = "Security")]
+    tls_ca: Option<String> => TlsCa = 14, "tls-ca", Text;
+
+    /// Allow plain text on an address that others can reach: whoever reaches it may do everything.
+    #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true,
+        default_missing_value = "true", help_heading = "Security")]
+    insecure: Option<String> => Insecure = 15, "insecure", Switch;
+
+    /// Allow `dlm fault` to make this server fail; for tests.
+    #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true,
+        default_missing_value = "true", help_heading = "Watching")]
+    allow_faults: Option<String> => AllowFaults = 16, "allow-faults", Switch;
+
+    /// Serve a page with the cluster's status and its lock graph here, over plain HTTP, and the metrics for
+    /// Prometheus at /metrics.
+    #[arg(value_name = "ADDR", help_heading = "Watching")]
+    http_listen: Option<String> => HttpListen = 10, "http-listen", Text;
+
+    /// Export spans of operations whose clients record a trace to this collector, by OTLP over gRPC, such as
+    /// http://127.0.0.1:4317 [default: none].
+    #[arg(value_name = "URL", help_heading = "Watching")]
+    otlp_endpoint: Option<String> => OtlpEndpoint = 19, "otlp-endpoint", Text;
+
+    /// Serve the metrics here and nothing else; the older name of --http-listen, from before there was a page.
+    #[arg(value_name = "ADDR", help_heading = "Watching")]
+    metrics_listen: Option<String> => MetricsListen = 11, "metrics-listen", Text;
+}
+
+/// A setting's type in the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Text,
+    Number,
+    Switch,
+    /// Strings, which the environment separates with commas.
+    List,
+}
+
+pub(super) const ENVIRONMENT_PREFIX: &str = "DLM_SERVER_";
+
+/// Older variable names that are still read. The current name overrides them.
+pub(super) const OLDER_VARIABLES: [(Key, &str); 2] = [
+    (Key::Listen, "GLOCKWORK_LISTEN"),
+    (Key::Log, "GLOCKWORK_LOG"),
+];
+
+impl Key {
+    /// Returns the name of the environment variable.
+    #[must_use]
+    pub fn variable(self) -> String {
+        let name = self.name().replace('-', "_").to_ascii_uppercase();
+        format!("{ENVIRONMENT_PREFIX}{name}")
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// Returns the known name that `name` is most likely a typo of, if any.
+pub(crate) fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let alike = |known: &'a str| (strsim::jaro_winkler(name, known), known);
+    let alike = known.into_iter().map(alike).filter(|(how, _)| *how > 0.85);
+    let (_, known) = alike.max_by(|(a, _), (b, _)| a.total_cmp(b))?;
+    Some(known)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory, Parser};
+
+    use super::super::Source;
+    use super::super::layer::{Given, Layer};
+    use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Program {
+        #[command(flatten)]
+        flags: Flags,
+    }
+
+    #[test]
+    fn every_setting_has_a_flag_and_every_flag_but_one_is_a_setting() {
+        let command = Program::command();
+        command.clone().debug_assert();
+        let mut flags: Vec<&str> = command
+            .get_arguments()
+            .filter_map(|a| a.get_long())
+            .collect();
+        flags.retain(|flag| *flag != "config");
+        flags.sort_unstable();
+        let mut keys = Key::ALL.map(Key::name).to_vec();
+        keys.sort_unstable();
+        assert_eq!(flags, keys);
+    }
+
+    #[test]
+    fn every_flag_gets_into_the_layer() {
+        for key in Key::ALL {
+            let argument = format!("--{key}=7");
+            let program = Program::try_parse_from(["dlm-server", &argument]).unwrap();
+            let layer = program.flags.layer();
+            let source = Source::Flag(key);
+            assert_eq!(layer, Layer::from([(key, Given::one("7".into(), source))]));
+        }
+        let program = Program::try_parse_from(["dlm-server", "--join"]).unwrap();
+        assert_eq!(program.flags.layer()[&Key::Join].values, ["true"]);
+    }
+
+    #[test]
+    fn all_are_there_once_and_in_order() {
+        assert!(Key::ALL.is_sorted_by(|a, b| a < b));
+        assert_eq!(Key::ALL[Key::ALL.len() - 1], Key::OtlpEndpoint, "the last");
+        assert_eq!(Key::TlsCert.variable(), "DLM_SERVER_TLS_CERT");
+    }
+
+    #[test]
+    fn a_slip_is_recognized_and_another_word_is_not() {
+        let names = Key::ALL.map(Key::name);
+        assert_eq!(nearest("listn", names), Some("listen"));
+        assert_eq!(nearest("tls_cert", names), Some("tls-cert"));
+        assert_eq!(nearest("peers", names), Some("peer"));
+        assert_eq!(nearest("colour", names), None);
+    }
+}

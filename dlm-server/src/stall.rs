@@ -1,0 +1,91 @@
+//! Noticing that the thread of the server's loop has stalled for good.
+//!
+//! A second thread counts its own looks at a heartbeat rather than the time since the last beat. So SIGSTOP, a
+//! frozen container and a suspended machine, which stop both threads, count as one look however long they last.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// How long the thread may be blocked. It waits for nothing by design, and this is two default leases of a session.
+const BLOCKED_MAX: Duration = Duration::from_secs(10);
+
+/// How long one step may take while the thread computes or waits for a processor.
+const BUSY_MAX: Duration = Duration::from_secs(60);
+
+/// Watches the thread that polls this future, until the future is dropped. Another thread calls `stalled`.
+pub(crate) async fn watch(stalled: fn(Duration)) -> io::Error {
+    let beat = Arc::new(AtomicBool::new(true));
+    let heard = Arc::downgrade(&beat);
+    let stat = File::open("/proc/thread-self/stat").ok();
+    let watcher = thread::Builder::new().name("watchdog".into());
+    let watcher = watcher.spawn(move || {
+        let mut silence = Silence::default();
+        while let Some(beats) = heard
+            .upgrade()
+            .map(|beat| beat.swap(false, Ordering::Relaxed))
+        {
+            if beats {
+                silence = Silence::default();
+            } else if silence.extend(stat.as_ref().is_some_and(is_blocked)) {
+                stalled(silence.total);
+            }
+            thread::sleep(LOOK_EVERY);
+        }
+    });
+    if let Err(error) = watcher {
+        return error;
+    }
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        beat.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Reads the thread's state, which follows its name in parentheses (proc_pid_stat(5)).
+fn is_blocked(stat: &File) -> bool {
+    let mut start = [0; 64];
+    let bytes = stat.read_at(&mut start, 0).unwrap_or(0);
+    let start = String::from_utf8_lossy(&start[..bytes]);
+    start
+        .rsplit_once(") ")
+        .is_some_and(|(_, state)| !state.starts_with('R'))
+}
+
+#[derive(Default)]
+struct Silence {
+    total: Duration,
+    blocked: Duration,
+}
+
+impl Silence {
+    /// Adds a look that found no beat, and says whether that is too many.
+    fn extend(&mut self, is_blocked: bool) -> bool {
+        self.total += LOOK_EVERY;
+        if is_blocked {
+            self.blocked += LOOK_EVERY;
+        }
+        self.blocked >= BLOCKED_MAX || self.total >= BUSY_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_that_works_has_longer_than_one_that_is_blocked() {
+        assert!(!is_blocked(&File::open("/proc/thread-self/stat").unwrap()));
+        for (blocked, limit) in [(true, BLOCKED_MAX), (false, BUSY_MAX)] {
+            let mut silence = Silence::default();
+            while !silence.extend(blocked) {}
+            assert_eq!(silence.total, limit);
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! The parts of the on-disk format that several files of the storage share.
+
+/// The draft's file name. Reading the identity checks for it too.
+pub(super) const DRAFT_FILE: &str = "founding";
+
+/// Continues an FNV-1a digest from `before`, eight bytes at a time. It detects accidents, not tampering.
+pub(super) fn digest(before: u64, bytes: &[u8]) -> u64 {
+    let mut hash = before ^ 0xcbf2_9ce4_8422_2325;
+    let mut put = |number: u64| {
+        hash = (hash ^ number).wrapping_mul(0x0100_0000_01b3);
+        hash ^= hash >> 29;
+    };
+    for eight in bytes.chunks(8) {
+        let mut padded = [0; 8];
+        padded[..eight.len()].copy_from_slice(eight);
+        put(u64::from_le_bytes(padded));
+    }
+    put(bytes.len() as u64);
+    hash
+}

@@ -1,0 +1,214 @@
+//! The resources of a server in the order of their names, read in steps of bounded work.
+//!
+//! The tables have no order, since keeping one would cost every lock. So a listing first copies the names, and then
+//! reads the locks of a few names at a time. It keeps nothing but the names, with three bytes more for each.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
+
+use dlm_core::deadlock::ResourceView;
+use dlm_core::detail::ResourceDetail;
+use dlm_core::scan::{Part, QueueCursor};
+use dlm_core::{Epoch, LockTable, LockspaceId, ResourceName, SlotId};
+use glockwork_proto::limits::LOCKS_PER_PAGE_MAX;
+use glockwork_views::graph::Object;
+use glockwork_views::pattern::fits_object;
+use prost::bytes::Bytes;
+
+use super::scan::Scan;
+use crate::machine::ServerMachine;
+
+type Read<T> =
+    fn(&LockTable, (LockspaceId, &ResourceName), Option<QueueCursor>, usize) -> Option<Part<T>>;
+
+/// A listing in progress. Alternate [`step`](Self::step) on the loop with [`take`](Self::take) off it, until it [is
+/// done](Self::is_done).
+#[derive(Debug)]
+pub struct Listing<T> {
+    read: Read<T>,
+    lockspaces: Vec<LockspaceId>,
+    ranks: BTreeMap<LockspaceId, u16>,
+    waited_for: bool,
+    pattern: Option<String>,
+    scan: Scan,
+    /// The keys that the last step copied. A key is the lockspace's rank, the name's length and the name, so keys
+    /// sort as plain bytes.
+    copied: Vec<u8>,
+    /// Each step's keys, sorted. Two runs differ in their first keys, so the least run begins with the least key.
+    runs: BinaryHeap<Reverse<Bytes>>,
+    names: usize,
+    last: Bytes,
+    due: VecDeque<(SlotId, LockspaceId, ResourceName)>,
+    /// The position within the first resource of `due`.
+    cursor: Option<QueueCursor>,
+    found: Vec<(Epoch, T)>,
+}
+
+const KEY_HEAD: usize = 3;
+
+fn key_length(keys: &[u8]) -> Option<usize> {
+    Some(KEY_HEAD + usize::from(*keys.get(KEY_HEAD - 1)?))
+}
+
+fn name_in(key: &[u8]) -> ResourceName {
+    ResourceName::new(&key[KEY_HEAD..]).expect("a resource had this name")
+}
+
+impl Listing<ResourceDetail> {
+    /// Begins to list the locks of these lockspaces, in this order.
+    #[must_use]
+    pub fn of_locks(lockspaces: Vec<LockspaceId>) -> Self {
+        Self::new(LockTable::detail_part, lockspaces)
+    }
+}
+
+impl Listing<ResourceView> {
+    /// Starts a listing for a graph. `waited_for` limits it to resources with waiters, and `pattern` to matching names.
+    #[must_use]
+    pub fn of_graph(
+        lockspaces: Vec<LockspaceId>,
+        waited_for: bool,
+        pattern: Option<String>,
+    ) -> Self {
+        Self {
+            waited_for,
+            pattern,
+            ..Self::new(LockTable::view_part, lockspaces)
+        }
+    }
+}
+
+/// Checks whether a name matches the pattern. Without a pattern, every name does.
+pub(crate) fn fits(pattern: Option<&str>, name: impl FnOnce() -> ResourceName) -> bool {
+    pattern.is_none_or(|pattern| {
+        let (lockspace, name) = (String::new(), name());
+        fits_object(pattern, &Object { lockspace, name })
+    })
+}
+
+impl<T> Listing<T> {
+    fn new(read: Read<T>, lockspaces: Vec<LockspaceId>) -> Self {
+        Self {
+            read,
+            ranks: lockspaces.iter().copied().zip(0..=u16::MAX).collect(),
+            lockspaces,
+            waited_for: false,
+            pattern: None,
+            scan: Scan::default(),
+            copied: Vec::new(),
+            runs: BinaryHeap::new(),
+            names: 0,
+            last: Bytes::new(),
+            due: VecDeque::new(),
+            cursor: None,
+            found: Vec::new(),
+        }
+    }
+
+    /// Runs one step and returns the number of table positions and locks visited: at most
+    /// [`LOOK_COST_MAX`](super::LOOK_COST_MAX).
+    pub fn step(&mut self, machine: &ServerMachine) -> usize {
+        if self.scan.is_done() {
+            return self.read_due(machine);
+        }
+        let work = self.scan.step(machine, self.waited_for, |table, places| {
+            for head in table.resources_at(places) {
+                if (head.is_waited_for || !self.waited_for)
+                    && let Some(rank) = self.ranks.get(&head.lockspace)
+                {
+                    self.copied.extend_from_slice(&rank.to_be_bytes());
+                    self.copied.push(head.name.len() as u8);
+                    self.copied.extend_from_slice(head.name);
+                }
+            }
+        });
+        // If there are few locks, read them in the same step, which gives a consistent snapshot.
+        if self.names + work <= LOCKS_PER_PAGE_MAX && self.pattern.is_none() {
+            self.sort();
+            return work + self.read_due(machine);
+        }
+        work
+    }
+
+    /// Returns the resources read, each with its slot's epoch, and prepares the next step. A resource with many locks
+    /// comes in several parts.
+    pub fn take(&mut self) -> Vec<(Epoch, T)> {
+        self.sort();
+        std::mem::take(&mut self.found)
+    }
+
+    /// Iterates over the resources that [`take`](Self::take) will return.
+    pub(crate) fn found(&self) -> impl Iterator<Item = &T> {
+        self.found.iter().map(|(_, resource)| resource)
+    }
+
+    /// Returns true if the listing is complete. Call it after [`take`](Self::take).
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        self.scan.is_done() && self.due.is_empty()
+    }
+
+    /// Counts the resources found so far.
+    #[must_use]
+    pub const fn names(&self) -> usize {
+        self.names
+    }
+
+    /// Returns the slots that the listing covers in full.
+    #[must_use]
+    pub const fn slots(&self) -> &BTreeSet<SlotId> {
+        &self.scan.slots
+    }
+
+    fn sort(&mut self) {
+        let mut rest = &self.copied[..];
+        let keys = std::iter::from_fn(|| rest.split_off(..key_length(rest)?));
+        let wanted = keys.filter(|key| fits(self.pattern.as_deref(), || name_in(key)));
+        let mut keys: Vec<&[u8]> = wanted.collect();
+        keys.sort_unstable();
+        self.names += keys.len();
+        self.runs.push(Reverse(keys.concat().into()));
+        self.copied.clear();
+        while self.scan.is_done()
+            && self.due.len() < LOCKS_PER_PAGE_MAX
+            && let Some(Reverse(mut run)) = self.runs.pop()
+        {
+            let Some(length) = key_length(&run) else {
+                continue;
+            };
+            let key = run.split_to(length);
+            self.runs.push(Reverse(run));
+            // The scan finds a resource twice if it is removed and then recreated at a later position.
+            if key != self.last {
+                let lockspace = self.lockspaces[usize::from(u16::from_be_bytes([key[0], key[1]]))];
+                let name = name_in(&key);
+                self.due
+                    .push_back((SlotId::of(lockspace, &name), lockspace, name));
+                self.last = key;
+            }
+        }
+    }
+
+    fn read_due(&mut self, machine: &ServerMachine) -> usize {
+        let served: BTreeMap<_, _> = machine.served().map(|one| (one.slot(), one)).collect();
+        let mut work = 0;
+        while work < LOCKS_PER_PAGE_MAX
+            && let Some((slot, lockspace, name)) = self.due.front()
+        {
+            let (of, from) = ((*lockspace, name), self.cursor.take());
+            if let Some(master) = served.get(slot) {
+                if let Some(part) = (self.read)(master.table(), of, from, LOCKS_PER_PAGE_MAX) {
+                    work += part.work;
+                    self.cursor = part.rest;
+                    self.found.push((master.epoch(), part.resource));
+                }
+            } else {
+                self.scan.slots.remove(slot);
+            }
+            if self.cursor.is_none() {
+                self.due.pop_front();
+            }
+        }
+        work
+    }
+}

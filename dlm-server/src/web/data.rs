@@ -1,0 +1,176 @@
+//! Fetches the page's data through the services that clients use, so the page shows what `dlm` shows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use glockwork_proto::events::{Event, History};
+use glockwork_proto::wire::inspect_server::Inspect;
+use glockwork_proto::{WireError, convert, wire};
+use glockwork_views::ClusterStatus;
+use glockwork_views::graph::part::LeftOut;
+use glockwork_views::graph::{GraphSnapshot, Object};
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use thiserror::Error;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+use tonic::{Code, Request, Status};
+
+use crate::aside::compute;
+use crate::error::LookError;
+use crate::inspect::{InspectService, Look, cluster_status};
+use crate::view::journal::read;
+
+/// The most events that the page shows.
+pub(super) const EVENTS_SHOWN_MAX: usize = 50;
+
+/// The time limit for the server's loop to answer a health check.
+const HEALTH_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Why a request, or one part of the page, failed.
+#[derive(Clone, Debug, Error)]
+pub(super) enum PageError {
+    #[error("{}", .0.message())]
+    Refused(#[from] Status),
+    #[error(transparent)]
+    Look(#[from] LookError),
+    #[error("an answer means nothing: {0}; are the servers of different versions?")]
+    Wire(#[from] WireError),
+    #[error("{0} is not a text in UTF-8")]
+    NotText(&'static str),
+    #[error("the server's loop did not answer within {} s", HEALTH_WAIT_MAX.as_secs())]
+    Stuck,
+}
+
+impl PageError {
+    pub(super) fn status(&self) -> StatusCode {
+        let code = match self {
+            Self::Refused(status) => status.code(),
+            Self::Look(error) => Status::from(error.clone()).code(),
+            Self::Wire(_) => Code::Internal,
+            Self::NotText(_) => Code::InvalidArgument,
+            Self::Stuck => Code::Unavailable,
+        };
+        match code {
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::InvalidArgument => StatusCode::BAD_REQUEST,
+            Code::Unavailable | Code::ResourceExhausted => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        }
+    }
+}
+
+pub(super) type Watched<L> = <InspectService<L> as Inspect>::WatchStream;
+
+/// A graph, and what was omitted from it.
+pub(super) type GraphResult = Result<(Arc<GraphSnapshot>, LeftOut), PageError>;
+
+#[derive(Debug)]
+pub(super) struct PageData<L> {
+    look: L,
+    service: InspectService<L>,
+    graph: SharedQuery<String, GraphResult>,
+    status: SharedQuery<(), Result<ClusterStatus, PageError>>,
+    drawing: Mutex<()>,
+}
+
+impl<L: Look> PageData<L> {
+    pub(super) fn new(look: L) -> Self {
+        Self {
+            service: InspectService::for_page(look.clone()),
+            look,
+            graph: SharedQuery::new(),
+            status: SharedQuery::new(),
+            drawing: Mutex::new(()),
+        }
+    }
+
+    /// Fetches a summary of the lock graph, of all lockspaces if the name is empty.
+    pub(super) async fn graph(&self, lockspace: String) -> GraphResult {
+        let look = async {
+            let (reply, left_out) = self.service.summary(&lockspace).await?;
+            Ok((Arc::new(reply.try_into()?), left_out))
+        };
+        self.graph.get(lockspace.clone(), look).await
+    }
+
+    /// Renders one graph at a time, without blocking requests for metrics and health.
+    pub(super) async fn draw(&self, render: impl FnOnce() -> String) -> String {
+        let _turn = self.drawing.lock().await;
+        compute(render)
+    }
+
+    /// Fetches the cluster's status. Omits a fence command's output, which can contain a password.
+    pub(super) async fn status(&self) -> Result<ClusterStatus, PageError> {
+        let look = async {
+            let mut reply =
+                cluster_status(&self.look, wire::ClusterStatusRequest::default()).await?;
+            for blocked in reply.blocked.iter_mut().filter(|one| one.failures > 0) {
+                blocked.failure.clear();
+            }
+            Ok(reply.try_into()?)
+        };
+        self.status.get((), look).await
+    }
+
+    /// Fetches a resource's history from its master.
+    pub(super) async fn history(&self, object: &Object) -> Result<History, PageError> {
+        let request = wire::HistoryRequest {
+            lockspace: object.lockspace.clone(),
+            name: Bytes::copy_from_slice(object.name.as_bytes()),
+            local: false,
+        };
+        let reply = self.service.history(Request::new(request)).await?;
+        Ok(convert::history(reply.into_inner())?)
+    }
+
+    /// Fetches this server's latest events.
+    pub(super) async fn recent(&self) -> Result<Vec<Event>, PageError> {
+        let found = self.look.look(|node, now| {
+            let next = node.journal().next();
+            let from = next.saturating_sub(EVENTS_SHOWN_MAX as u64).max(1);
+            read(node, now, from, EVENTS_SHOWN_MAX)
+        });
+        Ok(found.await?.into_events())
+    }
+
+    /// Subscribes to the events of all servers.
+    pub(super) async fn watch(&self) -> Result<Watched<L>, PageError> {
+        let request = wire::WatchRequest::default();
+        Ok(self
+            .service
+            .watch(Request::new(request))
+            .await?
+            .into_inner())
+    }
+
+    /// Checks that the server belongs to a cluster and that its loop responds.
+    pub(super) async fn health(&self) -> Result<(), PageError> {
+        let looking = timeout(HEALTH_WAIT_MAX, self.look.look(|_, _| ()));
+        Ok(looking.await.map_err(|_| PageError::Stuck)??)
+    }
+}
+
+/// Shares one query among concurrent identical requests, so that many visitors cost the cluster as much as one.
+/// Holds the last query's start time, key and result.
+#[derive(Debug)]
+struct SharedQuery<Q, A>(Mutex<Option<(Instant, Q, A)>>);
+
+impl<Q: PartialEq, A: Clone> SharedQuery<Q, A> {
+    fn new() -> Self {
+        Self(Mutex::new(None))
+    }
+
+    /// Returns the result of a query that began after this call, so that a visitor never gets stale state.
+    async fn get(&self, question: Q, look: impl Future<Output = A>) -> A {
+        let came = Instant::now();
+        let mut last = self.0.lock().await;
+        match &*last {
+            Some((began, asked, answer)) if *began > came && *asked == question => answer.clone(),
+            _ => last
+                .insert((Instant::now(), question, look.await))
+                .2
+                .clone(),
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! `block`: waits for locks in any order. It exists to show the deadlock that the other policies prevent.
+
+use alloc::vec::Vec;
+
+use super::action::{Action, InodeLock, Why};
+use super::lock_set::{LockSet, Page, Then};
+
+pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
+    let needed = page.needed();
+    match set.held.get(&page.mapping).copied() {
+        Some(state) if state.covers(needed.state) => set.pin(out),
+        // The task would wait for itself, which is not the deadlock that this policy is meant to show.
+        Some(_) if page.mapping == set.target => set.leave(Why::SameMapping, out),
+        Some(state) => {
+            set.unpin_all(out);
+            set.unlock(page.mapping, false, out);
+            let stronger = InodeLock {
+                key: page.mapping,
+                state: state.join(needed.state),
+            };
+            set.take(alloc::vec![stronger], Then::Rewalk, out);
+        }
+        None => set.take(alloc::vec![needed], Then::Pin, out),
+    }
+}

@@ -1,0 +1,142 @@
+//! The invariants of a lock set, checked after every step.
+//!
+//! | name | statement | needed for |
+//! |---|---|---|
+//! | waits-in-order | under `ordered` a lock is waited for only if it is above all that is held | freedom from deadlock |
+//! | cycles-bounded | under `ordered` there are at most twice as many cycles as mappings in the set | freedom from livelock |
+//! | pins-under-locks | pages are pinned only while the target is held | revocation, which waits for pins |
+//! | waits-unpinned | `try-cycle` and `nofault` wait for nothing while pages are pinned | their own claim to hold no pins over a wait |
+//! | over-is-empty | a finished lock set holds nothing | tasks that wait for its locks |
+
+use super::Policy;
+use super::lock_set::{IoPhase, LockSet};
+
+/// The name of a broken invariant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Violation(pub &'static str);
+
+/// Checks every invariant, and returns the first violation.
+pub fn check(set: &LockSet) -> Result<(), Violation> {
+    waits_in_order(set)?;
+    cycles_bounded(set)?;
+    pins_under_locks(set)?;
+    waits_unpinned(set)?;
+    over_is_empty(set)
+}
+
+/// Panics on a violation, also in release builds: the checks are cheap, and a violation could deadlock other nodes.
+pub(super) fn assert(set: &LockSet) {
+    if let Err(violation) = check(set) {
+        panic!(
+            "the fault protocol broke its invariant {}: {set:?}",
+            violation.0
+        );
+    }
+}
+
+fn waits_in_order(set: &LockSet) -> Result<(), Violation> {
+    let IoPhase::Taking { rest, .. } = &set.phase else {
+        return Ok(());
+    };
+    let highest = set.held.keys().next_back();
+    let above = rest
+        .first()
+        .is_none_or(|next| highest.is_none_or(|&held| held < next.key));
+    let sorted = rest.windows(2).all(|pair| pair[0].key < pair[1].key);
+    let in_order = set.policy != Policy::Ordered || (above && sorted);
+    in_order.then_some(()).ok_or(Violation("waits-in-order"))
+}
+
+fn cycles_bounded(set: &LockSet) -> Result<(), Violation> {
+    if set.policy != Policy::Ordered {
+        return Ok(());
+    }
+    let taking = match &set.phase {
+        IoPhase::Taking { rest, .. } => rest.len(),
+        _ => 0,
+    };
+    // Counts held and pending locks except the target. A finished lock set is empty, so it is exempt.
+    let mappings = (set.held.len() + taking).saturating_sub(1);
+    let bounded = set.phase == IoPhase::Over || set.stats.lock_cycles as usize <= 2 * mappings;
+    bounded.then_some(()).ok_or(Violation("cycles-bounded"))
+}
+
+fn pins_under_locks(set: &LockSet) -> Result<(), Violation> {
+    let held = set.held.contains_key(&set.target);
+    (!set.pinned || held)
+        .then_some(())
+        .ok_or(Violation("pins-under-locks"))
+}
+
+fn waits_unpinned(set: &LockSet) -> Result<(), Violation> {
+    let strict = matches!(set.policy, Policy::TryCycle | Policy::Nofault);
+    let waiting = matches!(set.phase, IoPhase::Taking { .. } | IoPhase::Prefaulting);
+    (!(strict && waiting && set.pinned))
+        .then_some(())
+        .ok_or(Violation("waits-unpinned"))
+}
+
+fn over_is_empty(set: &LockSet) -> Result<(), Violation> {
+    let over = set.phase == IoPhase::Over;
+    (!over || (set.held.is_empty() && !set.pinned))
+        .then_some(())
+        .ok_or(Violation("over-is-empty"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::action::{Direction, InodeLock};
+    use super::super::lock_set::Then;
+    use super::*;
+    use crate::order::Key;
+    use glock_core::State;
+
+    fn holding(policy: Policy, inodes: &[u64]) -> LockSet {
+        let mut set = LockSet::new(policy, Direction::Read, Key::new(0, inodes[0]));
+        for &inode in inodes {
+            set.held.insert(Key::new(0, inode), State::Df);
+        }
+        set.phase = IoPhase::Walking;
+        set
+    }
+
+    fn taking(inode: u64) -> IoPhase {
+        let rest = alloc::vec![InodeLock {
+            key: Key::new(0, inode),
+            state: State::Sh
+        }];
+        IoPhase::Taking {
+            rest,
+            then: Then::Pin,
+        }
+    }
+
+    #[test]
+    fn each_checker_sees_a_bad_record() {
+        assert_eq!(check(&holding(Policy::Ordered, &[5])), Ok(()));
+
+        let mut out_of_order = holding(Policy::Ordered, &[5]);
+        out_of_order.phase = taking(3);
+        assert_eq!(check(&out_of_order), Err(Violation("waits-in-order")));
+        out_of_order.policy = Policy::Block;
+        assert_eq!(check(&out_of_order), Ok(()), "block has no order");
+
+        let mut cycling = holding(Policy::Ordered, &[5, 6]);
+        cycling.stats.lock_cycles = 3;
+        assert_eq!(check(&cycling), Err(Violation("cycles-bounded")));
+
+        let mut unlocked = holding(Policy::Ordered, &[5]);
+        unlocked.held.clear();
+        unlocked.pinned = true;
+        assert_eq!(check(&unlocked), Err(Violation("pins-under-locks")));
+
+        let mut waits = holding(Policy::TryCycle, &[5]);
+        waits.pinned = true;
+        waits.phase = taking(7);
+        assert_eq!(check(&waits), Err(Violation("waits-unpinned")));
+
+        let mut over = holding(Policy::Ordered, &[5]);
+        over.phase = IoPhase::Over;
+        assert_eq!(check(&over), Err(Violation("over-is-empty")));
+    }
+}

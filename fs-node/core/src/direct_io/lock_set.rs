@@ -1,0 +1,359 @@
+//! The state machine for the glocks that a task holds during one I/O.
+//!
+//! This file, the four policies and `invariants.rs` import each other because they are one machine: `step` hands each
+//! page to a policy, which calls the shared moves defined here. Each policy has a file so that it can be read alone.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use glock_core::State;
+
+use super::action::{Access, Action, Direction, Event, InodeLock, Stats, Trial, Why};
+use super::{Policy, block, invariants, nofault, ordered, try_cycle};
+use crate::limits::{NOFAULT_READ_ROUNDS_MAX, TRY_CYCLE_ROUNDS_MAX};
+use crate::order::Key;
+
+/// The current page of the walk over the buffer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Page {
+    pub(super) mapping: Key,
+    pub(super) access: Access,
+    pub(super) resident: bool,
+}
+
+impl Page {
+    pub(super) const fn needed(self) -> InodeLock {
+        InodeLock {
+            key: self.mapping,
+            state: self.access.state(),
+        }
+    }
+}
+
+/// The event that the lock set expects next.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum IoPhase {
+    /// [`Event::Begin`].
+    Start,
+    /// The walk's next event.
+    Walking,
+    /// The grant of the first lock in `rest`. The locks are taken one at a time.
+    Taking { rest: Vec<InodeLock>, then: Then },
+    /// The answer to a trylock for this page.
+    Trying { page: Page, trial: Trial },
+    /// The result of a submission. Then `next` deals with this page.
+    Submitting { page: Page, next: Next },
+    /// The answer to a fault-in with no lock held.
+    Prefaulting,
+    /// None: all locks are released.
+    Over,
+}
+
+/// The next step once all locks of a [`IoPhase::Taking`] are held.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Then {
+    /// The target is held for the first time: the walk may begin.
+    Begin,
+    /// The current page may be pinned.
+    Pin,
+    /// The walk starts again.
+    Rewalk,
+    /// `try-cycle`: this lock was only waited for; release it and take the target back.
+    ReleaseAndRetake(Key),
+}
+
+/// The next step after a submission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Next {
+    /// `try-cycle`: wait for the page's lock, in order.
+    Wait,
+    /// `try-cycle`: cycle the locks.
+    Cycle,
+    /// `nofault`: drop everything and fault in.
+    FaultIn,
+}
+
+/// The glocks that one task holds for one I/O on user memory. [`crate::direct_io`] has the rules.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct LockSet {
+    pub(super) policy: Policy,
+    pub(super) direction: Direction,
+    pub(super) target: Key,
+    pub(super) held: BTreeMap<Key, State>,
+    pub(super) phase: IoPhase,
+    /// Whether pages are pinned that were not submitted.
+    pub(super) pinned: bool,
+    /// Rounds (cycles or fault-ins) since the last byte of progress.
+    pub(super) rounds_idle: u32,
+    /// The limit of `rounds_idle`, if any.
+    pub(super) rounds_max: Option<u32>,
+    /// `nofault`: the window is down to one page.
+    pub(super) window_is_page: bool,
+    pub(super) stats: Stats,
+}
+
+impl LockSet {
+    /// Creates an empty lock set for an I/O on `target`.
+    #[must_use]
+    pub const fn new(policy: Policy, direction: Direction, target: Key) -> Self {
+        Self {
+            policy,
+            direction,
+            target,
+            held: BTreeMap::new(),
+            phase: IoPhase::Start,
+            pinned: false,
+            rounds_idle: 0,
+            rounds_max: match policy {
+                Policy::Nofault => Some(NOFAULT_READ_ROUNDS_MAX),
+                _ => Some(TRY_CYCLE_ROUNDS_MAX),
+            },
+            window_is_page: false,
+            stats: Stats::NONE,
+        }
+    }
+
+    /// Sets the limit of rounds without progress for `try-cycle` and for reads under `nofault`. `None` removes the
+    /// limit, also for writes under `nofault`. This serves to study the policies, whose originals have no limit or
+    /// started without one.
+    #[must_use]
+    pub const fn with_rounds_max(mut self, rounds_max: Option<u32>) -> Self {
+        self.rounds_max = rounds_max;
+        self
+    }
+
+    #[must_use]
+    pub const fn stats(&self) -> Stats {
+        self.stats
+    }
+
+    /// Returns the counters and resets them. They do not affect behaviour, so a model checker clears them before it
+    /// compares states.
+    pub const fn take_stats(&mut self) -> Stats {
+        core::mem::replace(&mut self.stats, Stats::NONE)
+    }
+
+    /// Lists the held glocks in lock order.
+    pub fn held(&self) -> impl Iterator<Item = InodeLock> + '_ {
+        self.held
+            .iter()
+            .map(|(&key, &state)| InodeLock { key, state })
+    }
+
+    /// Handles one event and appends the resulting actions to `out`.
+    ///
+    /// # Panics
+    /// If the event does not answer the last action, or an invariant is broken. Both are bugs; no input causes them.
+    pub fn step(&mut self, event: Event, out: &mut Vec<Action>) {
+        match (&self.phase, event) {
+            (IoPhase::Over, Event::End) => {}
+            (_, Event::End) => {
+                self.release_all(false, out);
+                self.phase = IoPhase::Over;
+            }
+            (_, Event::NeedsExclusive) if self.held.contains_key(&self.target) => {
+                self.leave(Why::Exclusive, out);
+            }
+            (IoPhase::Start, Event::Begin) => {
+                let target = InodeLock {
+                    key: self.target,
+                    state: State::Df,
+                };
+                self.take(alloc::vec![target], Then::Begin, out);
+            }
+            (
+                IoPhase::Walking,
+                Event::Page {
+                    mapping,
+                    access,
+                    resident,
+                },
+            ) => {
+                self.page(
+                    Page {
+                        mapping,
+                        access,
+                        resident,
+                    },
+                    out,
+                );
+            }
+            (IoPhase::Walking, Event::ChunkDone) => self.chunk_done(out),
+            (IoPhase::Taking { .. }, Event::Granted) => self.taken(out),
+            (&IoPhase::Trying { page, trial }, Event::Granted) => {
+                self.held.insert(page.mapping, page.access.state());
+                self.phase = IoPhase::Walking;
+                debug_assert!(trial == Trial::OneCallback || self.policy != Policy::Ordered);
+                self.pin(out);
+            }
+            (&IoPhase::Trying { page, trial }, Event::Refused) => self.refused(page, trial, out),
+            (&IoPhase::Submitting { page, next }, Event::Submitted { bytes }) => {
+                self.pinned = false;
+                self.progress(bytes);
+                self.submitted(page, next, out);
+            }
+            (IoPhase::Prefaulting, Event::Prefaulted { bytes }) => {
+                nofault::prefaulted(self, bytes, out);
+            }
+            (phase, event) => panic!("{event:?} does not answer {phase:?}"),
+        }
+        invariants::assert(self);
+    }
+
+    fn page(&mut self, page: Page, out: &mut Vec<Action>) {
+        match self.policy {
+            Policy::Block => block::page(self, page, out),
+            Policy::Nofault => nofault::page(self, page, out),
+            Policy::TryCycle => try_cycle::page(self, page, out),
+            Policy::Ordered => ordered::page(self, page, out),
+        }
+    }
+
+    fn refused(&mut self, page: Page, trial: Trial, out: &mut Vec<Action>) {
+        if trial == Trial::OneCallback {
+            self.stats.trylock_failed += 1;
+        }
+        match self.policy {
+            Policy::Block => unreachable!("block tries nothing"),
+            Policy::Nofault => nofault::refused(self, page, out),
+            Policy::TryCycle => try_cycle::refused(self, page, trial, out),
+            Policy::Ordered => ordered::refused(self, page, out),
+        }
+    }
+
+    fn submitted(&mut self, page: Page, next: Next, out: &mut Vec<Action>) {
+        match next {
+            Next::Wait => try_cycle::wait(self, page, out),
+            Next::Cycle => try_cycle::cycle(self, page, out),
+            Next::FaultIn => nofault::fault_in(self, out),
+        }
+    }
+
+    fn chunk_done(&mut self, out: &mut Vec<Action>) {
+        self.pinned = false;
+        self.rounds_idle = 0;
+        self.window_is_page = false;
+        // These policies hold a mapping's lock only while they have its pages pinned.
+        if matches!(self.policy, Policy::Nofault | Policy::TryCycle) {
+            self.release_mappings(out);
+        }
+    }
+
+    const fn progress(&mut self, bytes: usize) {
+        if bytes > 0 {
+            self.rounds_idle = 0;
+            self.window_is_page = false;
+        }
+    }
+
+    /// Counts a round without progress. Without a limit the count stops at one, which keeps the states finite.
+    pub(super) fn idle_round(&mut self) {
+        let most = self.rounds_max.unwrap_or(1).max(1);
+        self.rounds_idle = most.min(self.rounds_idle + 1);
+    }
+
+    pub(super) fn out_of_rounds(&self) -> bool {
+        self.rounds_max.is_some_and(|max| self.rounds_idle >= max)
+    }
+
+    /// Waits for `locks`, one after the other in the order given.
+    pub(super) fn take(&mut self, locks: Vec<InodeLock>, then: Then, out: &mut Vec<Action>) {
+        let first = locks[0];
+        self.phase = IoPhase::Taking { rest: locks, then };
+        out.push(Action::Lock(first));
+    }
+
+    fn taken(&mut self, out: &mut Vec<Action>) {
+        let IoPhase::Taking { rest, then } = &mut self.phase else {
+            unreachable!()
+        };
+        let lock = rest.remove(0);
+        let then = *then;
+        let next = rest.first().copied();
+        self.held.insert(lock.key, lock.state);
+        // Other nodes may have changed the target while it was unlocked.
+        if lock.key == self.target {
+            out.push(Action::Revalidate);
+        }
+        if let Some(next) = next {
+            out.push(Action::Lock(next));
+            return;
+        }
+        self.phase = IoPhase::Walking;
+        match then {
+            Then::Begin => {}
+            Then::Pin => self.pin(out),
+            Then::Rewalk => self.rewalk(out),
+            Then::ReleaseAndRetake(key) => {
+                self.unlock(key, false, out);
+                let target = InodeLock {
+                    key: self.target,
+                    state: State::Df,
+                };
+                self.take(alloc::vec![target], Then::Rewalk, out);
+            }
+        }
+    }
+
+    pub(super) fn pin(&mut self, out: &mut Vec<Action>) {
+        self.pinned = true;
+        out.push(Action::Pin);
+    }
+
+    pub(super) fn rewalk(&mut self, out: &mut Vec<Action>) {
+        self.stats.retries += 1;
+        out.push(Action::Rewalk);
+    }
+
+    pub(super) fn submit(&mut self, page: Page, next: Next, out: &mut Vec<Action>) {
+        if self.pinned {
+            self.phase = IoPhase::Submitting { page, next };
+            out.push(Action::Submit);
+        } else {
+            self.submitted(page, next, out);
+        }
+    }
+
+    pub(super) fn unlock(&mut self, key: Key, cycle: bool, out: &mut Vec<Action>) {
+        let was = self.held.remove(&key);
+        debug_assert!(was.is_some(), "{key} is not held");
+        out.push(Action::Unlock { key, cycle });
+    }
+
+    /// Unpins all pages. This must precede the release of their locks.
+    pub(super) fn unpin_all(&mut self, out: &mut Vec<Action>) {
+        if self.pinned {
+            self.pinned = false;
+            out.push(Action::UnpinAll);
+        }
+    }
+
+    /// Releases every lock but the target's.
+    pub(super) fn release_mappings(&mut self, out: &mut Vec<Action>) {
+        self.unpin_all(out);
+        let keys: Vec<Key> = self
+            .held
+            .keys()
+            .rev()
+            .copied()
+            .filter(|&key| key != self.target)
+            .collect();
+        for key in keys {
+            self.unlock(key, false, out);
+        }
+    }
+
+    pub(super) fn release_all(&mut self, cycle: bool, out: &mut Vec<Action>) {
+        self.unpin_all(out);
+        let keys: Vec<Key> = self.held.keys().rev().copied().collect();
+        for key in keys {
+            self.unlock(key, cycle, out);
+        }
+    }
+
+    pub(super) fn leave(&mut self, why: Why, out: &mut Vec<Action>) {
+        self.release_all(false, out);
+        self.phase = IoPhase::Over;
+        out.push(Action::Leave(why));
+    }
+}

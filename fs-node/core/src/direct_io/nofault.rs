@@ -1,0 +1,79 @@
+//! `nofault`: what gfs2 does since Linux 5.16.
+//!
+//! No page is faulted in while the target is held. A resident page is pinned under the node's cached glock. At a
+//! missing page the I/O submits the pinned pages, drops all locks, faults in a window of the buffer, and retries. Pages
+//! are pinned only under DF, and no pin survives the release of the target.
+
+use alloc::vec::Vec;
+
+use glock_core::State;
+
+use super::action::{Action, Direction, InodeLock, Trial, Why};
+use super::lock_set::{IoPhase, LockSet, Next, Page, Then};
+use crate::limits::{NOFAULT_WINDOW_BYTES, PAGE_BYTES};
+
+pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
+    let needed = page.needed();
+    if !page.resident {
+        set.submit(page, Next::FaultIn, out);
+        return;
+    }
+    match set.held.get(&page.mapping).copied() {
+        // A resident page of the target itself: the node has the glock cached in EX and holds it in
+        // DF, and that hold keeps the page.
+        Some(_) if page.mapping == set.target => set.pin(out),
+        Some(state) if state.covers(needed.state) => set.pin(out),
+        Some(_) => set.submit(page, Next::FaultIn, out),
+        None => {
+            set.phase = IoPhase::Trying {
+                page,
+                trial: Trial::Local,
+            };
+            out.push(Action::Try(needed, Trial::Local));
+        }
+    }
+}
+
+pub(super) fn refused(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
+    set.submit(page, Next::FaultIn, out);
+}
+
+/// Drops all locks and requests the next window of the buffer, or gives up if gfs2 would.
+pub(super) fn fault_in(set: &mut LockSet, out: &mut Vec<Action>) {
+    let idle = set.rounds_idle > 0;
+    match set.direction {
+        Direction::Write if idle && set.window_is_page && set.rounds_max.is_some() => {
+            set.leave(Why::Buffered, out);
+            return;
+        }
+        Direction::Read if set.out_of_rounds() => {
+            set.leave(Why::OutOfRounds, out);
+            return;
+        }
+        _ => {}
+    }
+    // If the last window brought no progress, its pages were revoked before use. Try a single page.
+    set.window_is_page = idle;
+    set.idle_round();
+    set.release_all(false, out);
+    set.phase = IoPhase::Prefaulting;
+    let bytes = if set.window_is_page {
+        PAGE_BYTES
+    } else {
+        NOFAULT_WINDOW_BYTES
+    };
+    out.push(Action::Prefault { bytes });
+}
+
+pub(super) fn prefaulted(set: &mut LockSet, bytes: usize, out: &mut Vec<Action>) {
+    if bytes == 0 {
+        set.phase = IoPhase::Over;
+        out.push(Action::Stop);
+        return;
+    }
+    let target = InodeLock {
+        key: set.target,
+        state: State::Df,
+    };
+    set.take(alloc::vec![target], Then::Rewalk, out);
+}

@@ -1,0 +1,63 @@
+//! `ordered`: the default policy. [`crate::direct_io`] has its rules as a table.
+
+use alloc::vec::Vec;
+
+use super::action::{Action, InodeLock, Trial, Why};
+use super::lock_set::{IoPhase, LockSet, Page, Then};
+use crate::order::Key;
+
+pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
+    let needed = page.needed();
+    let highest = set.held.keys().next_back().copied();
+    match set.held.get(&page.mapping).copied() {
+        Some(state) if state.covers(needed.state) => set.pin(out),
+        Some(_) if page.mapping == set.target => set.leave(Why::SameMapping, out),
+        Some(state) => {
+            let stronger = InodeLock {
+                key: page.mapping,
+                state: state.join(needed.state),
+            };
+            cycle(set, stronger, out);
+        }
+        None if highest.is_none_or(|highest| page.mapping > highest) => {
+            set.take(alloc::vec![needed], Then::Pin, out);
+        }
+        None => {
+            set.phase = IoPhase::Trying {
+                page,
+                trial: Trial::OneCallback,
+            };
+            out.push(Action::Try(needed, Trial::OneCallback));
+        }
+    }
+}
+
+pub(super) fn refused(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
+    cycle(set, page.needed(), out);
+}
+
+/// Drops `wanted` and everything above it and takes them all again in order.
+///
+/// Lower locks stay held, since the order allows a task to wait for a higher one.
+fn cycle(set: &mut LockSet, wanted: InodeLock, out: &mut Vec<Action>) {
+    set.stats.lock_cycles += 1;
+    set.unpin_all(out);
+    let dropped: Vec<InodeLock> = set
+        .held
+        .range(wanted.key..)
+        .map(|(&key, &state)| InodeLock { key, state })
+        .filter(|held| held.key != wanted.key)
+        .collect();
+    let highest_first: Vec<Key> = set
+        .held
+        .range(wanted.key..)
+        .rev()
+        .map(|(&key, _)| key)
+        .collect();
+    for key in highest_first {
+        set.unlock(key, true, out);
+    }
+    let mut again = alloc::vec![wanted];
+    again.extend(dropped);
+    set.take(again, Then::Rewalk, out);
+}

@@ -1,0 +1,66 @@
+//! `try-cycle`: the proposal of May 2023, as bcachefs does it.
+//!
+//! It differs from the original in three ways. Locks are ordered by key, not by address. A pin needs a lock, so a
+//! mapping stays locked while its pages are pinned, and pinned pages are submitted before any wait. Rounds without
+//! progress are limited.
+
+use alloc::vec::Vec;
+
+use super::action::{Action, Trial, Why};
+use super::lock_set::{IoPhase, LockSet, Next, Page, Then};
+
+pub(super) fn page(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
+    let needed = page.needed();
+    match set.held.get(&page.mapping).copied() {
+        Some(state) if state.covers(needed.state) => set.pin(out),
+        Some(_) if page.mapping == set.target => set.leave(Why::SameMapping, out),
+        Some(_) => set.submit(page, Next::Wait, out),
+        None => {
+            let in_order = page.mapping > set.target;
+            let trial = if in_order {
+                Trial::Local
+            } else {
+                Trial::OneCallback
+            };
+            set.phase = IoPhase::Trying { page, trial };
+            out.push(Action::Try(needed, trial));
+        }
+    }
+}
+
+pub(super) fn refused(set: &mut LockSet, page: Page, trial: Trial, out: &mut Vec<Action>) {
+    let next = match trial {
+        Trial::Local => Next::Wait,
+        Trial::OneCallback => Next::Cycle,
+    };
+    set.submit(page, next, out);
+}
+
+/// Takes the page's lock while holding only the target. No page is pinned at this point.
+pub(super) fn wait(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
+    set.release_mappings(out);
+    if page.mapping > set.target {
+        set.take(alloc::vec![page.needed()], Then::Pin, out);
+    } else {
+        // The lock was held in too weak a state and has been released. It is out of order, so only try it.
+        let trial = Trial::OneCallback;
+        set.phase = IoPhase::Trying { page, trial };
+        out.push(Action::Try(page.needed(), trial));
+    }
+}
+
+/// Drops the target, waits until the other lock is free, and takes the target back.
+pub(super) fn cycle(set: &mut LockSet, page: Page, out: &mut Vec<Action>) {
+    if set.out_of_rounds() {
+        set.leave(Why::OutOfRounds, out);
+        return;
+    }
+    set.idle_round();
+    set.stats.lock_cycles += 1;
+    set.release_all(true, out);
+    set.take(
+        alloc::vec![page.needed()],
+        Then::ReleaseAndRetake(page.mapping),
+        out,
+    );
+}

@@ -1,0 +1,37 @@
+//! The errors that end a benchmark early.
+
+use std::io;
+
+use fs_node::{IoError, NodeError, VolumeError};
+
+use crate::demo::DemoError;
+use crate::demo::volume::PrepareError;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BenchError {
+    #[error(transparent)]
+    Prepare(#[from] PrepareError),
+    #[error(transparent)]
+    Server(#[from] DemoError),
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    #[error("an operation failed: {0}")]
+    Operation(#[from] IoError),
+    #[error(transparent)]
+    Beside(#[from] VolumeError),
+    #[error("{what}: {source}")]
+    System {
+        what: &'static str,
+        source: io::Error,
+    },
+    #[error("the benchmark broke off; it has said why")]
+    Broken,
+    #[error("cannot write the result: {0}")]
+    Output(io::Error),
+}
+
+impl BenchError {
+    pub(super) fn system(what: &'static str) -> impl Fn(io::Error) -> Self {
+        move |source| Self::System { what, source }
+    }
+}

@@ -1,0 +1,104 @@
+//! Page faults on pages that the node has cached and may map, beside faults with nothing behind them.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use fs_node::cache::BareFaults;
+use fs_node::{BusError, IoError, Node, Protection, Share};
+
+use super::BenchError;
+use super::processor::OneProcessor;
+use super::stage::Stage;
+use super::tally::{Case, Tally, Turn};
+
+const PAGE_BYTES: usize = 4096;
+/// Pages that are touched one after the other, in a mapping made for it.
+const PAGES: usize = 256;
+
+/// What touches a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Touch {
+    Load,
+    Store,
+    StoreAfterLoad,
+}
+
+struct Faults {
+    touch: Touch,
+    node: Node,
+    inode: u64,
+    bare: Rc<BareFaults>,
+}
+
+pub(super) fn cases(stage: &Stage) -> Result<Vec<Box<dyn Case>>, BenchError> {
+    let node = stage.first();
+    let inode = stage.file("faults", PAGES * PAGE_BYTES)?;
+    let bare = BareFaults::start(PAGES).map_err(BenchError::system("faults without a node"))?;
+    let bare = Rc::new(bare);
+    let case = |touch| {
+        let mut case = Faults {
+            touch,
+            node: node.clone(),
+            inode,
+            bare: Rc::clone(&bare),
+        };
+        // The first one brings the pages in, and the lock.
+        case.turn(Duration::ZERO)?;
+        Ok(Box::new(case) as Box<dyn Case>)
+    };
+    let all = [Touch::Load, Touch::Store, Touch::StoreAfterLoad];
+    all.into_iter().map(case).collect()
+}
+
+impl Case for Faults {
+    fn what(&self) -> String {
+        let what = match self.touch {
+            Touch::Load => "load",
+            Touch::Store => "store",
+            Touch::StoreAfterLoad => "store after load",
+        };
+        what.to_owned()
+    }
+
+    fn turn(&mut self, lasts: Duration) -> Result<Turn, BenchError> {
+        let bare = |tally: &mut Tally| {
+            let mapping = self.bare.map();
+            let mapping = mapping.map_err(BenchError::system("mapping pages"))?;
+            let load = |at| mapping.load_u64(at);
+            self.touch
+                .every_page(tally, load, |at| mapping.store_u64(at, 1))
+        };
+        let node = |tally: &mut Tally| {
+            let (share, protection) = (Share::Shared, Protection::ReadWrite);
+            let bytes = PAGES * PAGE_BYTES;
+            let mapping = self.node.map(self.inode, 0, bytes, share, protection)?;
+            let load = |at| mapping.try_load_u64(at);
+            self.touch
+                .every_page(tally, load, |at| mapping.try_store_u64(at, 1))
+        };
+        // Who touches a page and who serves it take turns.
+        let _beside = OneProcessor::keep()?;
+        Turn::beside(lasts, bare, node)
+    }
+}
+
+impl Touch {
+    /// Touches every page of a new mapping once, and times that.
+    fn every_page(
+        self,
+        tally: &mut Tally,
+        load: impl Fn(usize) -> Result<u64, BusError>,
+        store: impl Fn(usize) -> Result<(), BusError>,
+    ) -> Result<(), BenchError> {
+        let load = |page: usize| Ok(load(page * PAGE_BYTES).map(drop).map_err(IoError::from)?);
+        let store = |page: usize| Ok(store(page * PAGE_BYTES).map_err(IoError::from)?);
+        match self {
+            Self::Load => tally.time(PAGES, load),
+            Self::Store => tally.time(PAGES, store),
+            Self::StoreAfterLoad => {
+                (0..PAGES).try_for_each(load)?;
+                tally.time(PAGES, store)
+            }
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The memory files behind the cache, however few files the process may open.
+//!
+//! A memory has a file of its own if one can be spared. Otherwise it gets a window of one sparse file that all such
+//! memories share. That is only the second choice, since the kernel drops the pages of one file one call at a time.
+
+use std::ffi::CStr;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, Once, OnceLock, PoisonError};
+
+use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, ftruncate, memfd_create};
+use rustix::io::Errno;
+use rustix::process::{Resource, getrlimit};
+
+/// Half of the address space: the node could hardly map more of one file.
+const WINDOW_BYTES: usize = 1 << 46;
+
+/// As many as fit into a file, and twice as many as a process has mappings by default.
+const WINDOWS: usize = isize::MAX as usize / WINDOW_BYTES;
+
+/// Open files that the cache leaves to connections and to the program around it, beside half of the rest.
+const FILES_KEPT: u64 = 64;
+
+static OWN_FILES: AtomicU64 = AtomicU64::new(0);
+static SHARED: OnceLock<SharedFile> = OnceLock::new();
+
+#[derive(Debug)]
+pub(super) struct SharedFile {
+    fd: OwnedFd,
+    windows: Mutex<Windows>,
+}
+
+#[derive(Debug, Default)]
+struct Windows {
+    ever_used: usize,
+    free: Vec<usize>,
+}
+
+/// Opens the shared file, before the process runs out of files.
+pub(super) fn prepare() {
+    // Under a limit on file sizes the kernel would end the process for so long a file.
+    if SHARED.get().is_none()
+        && getrlimit(Resource::Fsize).current.is_none()
+        && let Ok(fd) = memfd_create(c"glockwork-shared", MemfdFlags::CLOEXEC)
+        && ftruncate(&fd, (WINDOWS * WINDOW_BYTES) as u64).is_ok()
+    {
+        let windows = Mutex::default();
+        SHARED.get_or_init(|| SharedFile { fd, windows });
+    }
+}
+
+impl SharedFile {
+    fn windows(&self) -> MutexGuard<'_, Windows> {
+        self.windows.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Where the bytes of one memory are.
+#[derive(Debug)]
+pub(super) enum Backing {
+    Own(OwnedFd),
+    Window(&'static SharedFile, usize),
+}
+
+impl Backing {
+    pub(super) fn new(name: &CStr) -> io::Result<Self> {
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        if OWN_FILES.load(Ordering::Relaxed) >= limit.saturating_sub(FILES_KEPT) / 2
+            && let Some(window) = Self::window(limit)
+        {
+            return Ok(window);
+        }
+        match memfd_create(name, MemfdFlags::CLOEXEC) {
+            Ok(fd) => {
+                OWN_FILES.fetch_add(1, Ordering::Relaxed);
+                Ok(Self::Own(fd))
+            }
+            Err(error) => Self::window(limit).ok_or_else(|| error.into()),
+        }
+    }
+
+    fn window(limit: u64) -> Option<Self> {
+        static LOGGED: Once = Once::new();
+        LOGGED.call_once(|| {
+            tracing::warn!(
+                limit,
+                "open files are running out: further cached files share one, which is slower; raise the limit \
+                 (ulimit -n, LimitNOFILE)"
+            );
+        });
+        let shared = SHARED.get()?;
+        let mut windows = shared.windows();
+        let number = windows.free.pop().unwrap_or(windows.ever_used);
+        (number < WINDOWS).then(|| {
+            windows.ever_used = windows.ever_used.max(number + 1);
+            Self::Window(shared, number)
+        })
+    }
+
+    /// Returns the file, and where byte `offset` of the memory lies in it.
+    pub(super) fn at(&self, offset: usize) -> (BorrowedFd<'_>, usize) {
+        match self {
+            Self::Own(fd) => (fd.as_fd(), offset),
+            Self::Window(shared, number) => (shared.fd.as_fd(), number * WINDOW_BYTES + offset),
+        }
+    }
+
+    pub(super) fn lengthen(&self, bytes: usize) -> io::Result<()> {
+        match self {
+            Self::Own(fd) => Ok(ftruncate(fd, bytes as u64)?),
+            Self::Window(..) if bytes <= WINDOW_BYTES => Ok(()),
+            Self::Window(..) => Err(Errno::NOMEM.into()),
+        }
+    }
+
+    /// Frees pages, and takes them out of every mapping.
+    pub(super) fn punch(&self, offset: usize, len: usize) -> io::Result<()> {
+        let (fd, offset) = self.at(offset);
+        let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        Ok(fallocate(fd, mode, offset as u64, len as u64)?)
+    }
+}
+
+impl Drop for Backing {
+    fn drop(&mut self) {
+        match *self {
+            Self::Own(_) => {
+                OWN_FILES.fetch_sub(1, Ordering::Relaxed);
+            }
+            Self::Window(shared, number) => {
+                // Its next user expects zeros.
+                if self.punch(0, WINDOW_BYTES).is_ok() {
+                    shared.windows().free.push(number);
+                }
+            }
+        }
+    }
+}

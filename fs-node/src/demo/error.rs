@@ -1,0 +1,48 @@
+//! The errors that end a demo early.
+
+use std::io;
+
+use fs_node::Policy;
+use glockwork_volume::VolumeError;
+
+use super::volume::PrepareError;
+use crate::workload::Group;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DemoError {
+    #[error(transparent)]
+    Prepare(#[from] PrepareError),
+    #[error("the volume cannot be checked: {0}")]
+    Audit(VolumeError),
+    #[error("cannot start a process of this program: {0}")]
+    Start(io::Error),
+    #[error("{name} died: {how}")]
+    Died { name: String, how: String },
+    #[error("{name} does not answer; if the machine is overloaded, try fewer --nodes or --tasks")]
+    Silent { name: String },
+    #[error("{name} did not stop by itself and was killed")]
+    Hangs { name: String },
+    #[error("{name} said what is no event: {source}")]
+    Garbled {
+        name: String,
+        source: serde_json::Error,
+    },
+    #[error("the lock graph cannot be read: {0}")]
+    Graph(String),
+    #[error(
+        "{policy} {group}: no operation ended for {seconds} s; the lock graph is above; run it again \
+         with the same --seed to see whether it comes back"
+    )]
+    Stuck {
+        policy: Policy,
+        group: Group,
+        seconds: u64,
+    },
+    #[error("cannot write the result: {0}")]
+    Output(io::Error),
+    #[error("cannot write {path}: {source}; give another path with --svg", path = path.display())]
+    Svg {
+        path: std::path::PathBuf,
+        source: io::Error,
+    },
+}

@@ -1,0 +1,154 @@
+//! Starting a node. A failed or cancelled start closes its session, so that the cluster does not fence the node.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
+
+use dlm_locks::{Client, ConnectOptions};
+use glockwork_volume::Usage;
+use tokio::runtime::{Builder, Runtime};
+
+use super::committer::{self, Committer};
+use super::publisher::{self, Publisher};
+use super::recover::{Recovery, replay_owed};
+use super::{Cancel, Inner, Node, NodeConfig, NodeError, mount};
+use crate::advisory::RangeLocks;
+use crate::cache::{Cache, PageFaultHandler, ReadAhead, Userfaultfd};
+use crate::store::{DeviceFile, FaultyStore, Store, gate};
+use crate::vfs::{Duties, Filesystem, Orphans, Retirement};
+use crate::volume::Volume;
+
+/// How long a cancelled start still waits for the servers' reply. Only the reply identifies the session to close, and
+/// the journals to replay first.
+const ANSWER_WAIT_MAX: Duration = Duration::from_millis(500);
+
+impl Node {
+    /// Opens the volume, joins the cluster, mounts, and starts serving page faults.
+    ///
+    /// # Errors
+    /// [`NodeError`] gives the cause and remedy in one line. The node has then left the cluster.
+    pub fn start(config: NodeConfig) -> Result<Self, NodeError> {
+        Self::start_unless(config, &Cancel::default())
+    }
+
+    /// Starts as [`Self::start`] does, but stops waiting for servers, locks and a journal on a cancel. It finishes a
+    /// replay that is under way.
+    ///
+    /// # Errors
+    /// As [`Self::start`]; [`crate::IoError::Interrupted`] if a wait was cancelled.
+    pub fn start_unless(config: NodeConfig, cancel: &Cancel) -> Result<Self, NodeError> {
+        let mut device: Arc<dyn Store> = Arc::new(DeviceFile::open(&config.volume)?);
+        let usage = gate::pass_here(&config.volume)?;
+        let mut store = None;
+        if config.allow_faults {
+            let faulty = Arc::new(FaultyStore::new(device));
+            store = Some(Arc::clone(&faulty));
+            device = faulty;
+        }
+        let volume = Arc::new(Volume::open(device)?);
+        let uffd = Arc::new(Userfaultfd::open()?);
+        let cache = Arc::new(Cache::new(volume, uffd, config.cache_pages_max.max(1)));
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("locks")
+            .enable_all()
+            .build()
+            .map_err(system("starting the runtime"))?;
+        let connecting = Client::connect(ConnectOptions {
+            servers: config.servers.clone(),
+            name: config.name.clone(),
+        });
+        let client = runtime.block_on(cancel.or_within(ANSWER_WAIT_MAX, connecting))??;
+        let mut inner = join(config, usage, cache, &client, &runtime, cancel)
+            .inspect_err(|_| runtime.block_on(client.close()))?;
+        inner.store = store;
+        inner.runtime = Some(runtime);
+        inner
+            .messages_before
+            .store(inner.messages(), Ordering::Relaxed);
+        Ok(Self {
+            inner: Arc::new(inner),
+        })
+    }
+}
+
+/// Mounts the volume in a new session. After an error nothing writes to the volume any more.
+fn join(
+    config: NodeConfig,
+    usage: Usage,
+    cache: Arc<Cache>,
+    client: &Client,
+    runtime: &Runtime,
+    cancel: &Cancel,
+) -> Result<Inner, NodeError> {
+    let _entered = runtime.enter();
+    let volume = &cache.volume;
+    let pass_gate = || {
+        let passing = gate::pass_in_cluster(&config.volume, volume.superblock(), client);
+        runtime.block_on(cancel.or_within(ANSWER_WAIT_MAX, passing))
+    };
+    // Only the second check is free of races, but by then the node may owe a replay and be unable to leave cleanly.
+    pass_gate()??;
+    let name = config.lockspace_of(volume.superblock());
+    let opening = mount::open_lockspace(client, &name, config.fenced);
+    let lockspace = runtime.block_on(cancel.or_within(ANSWER_WAIT_MAX, opening))?;
+    let lockspace = lockspace.map_err(|error| match client.denial() {
+        Some(denial) => denial.into(),
+        None => NodeError::Lockspace(error),
+    })?;
+    pass_gate()??;
+    volume.find_system()?;
+    let replayed = replay_owed(volume, &lockspace)?;
+    let retirement = Arc::new(Retirement {
+        client: client.clone(),
+        on_withdraw: config.on_withdraw.clone(),
+        duties: Duties::default(),
+    });
+    let recovery = Recovery::start(replayed, volume, &retirement, &lockspace);
+    let (filesystem, mounted) = mount::mount(&config, cache, retirement, &lockspace, cancel)
+        .inspect_err(|_| recovery.stop(runtime))?;
+    let (committer, publisher, read_ahead, faults) = begin_work(&filesystem, mounted.journal())
+        .inspect_err(|_| {
+            // Report the first error. If the volume fails here, the node withdraws without a goodbye.
+            let _ = mounted.leave(&filesystem);
+            recovery.stop(runtime);
+        })?;
+    recovery.mounted(&filesystem, mounted.found_dirty());
+    Ok(Inner {
+        ranges: RangeLocks::new(client, lockspace.name(), config.fenced, runtime.handle()),
+        filesystem,
+        client: client.clone(),
+        lockspace,
+        store: None,
+        usage,
+        faults,
+        mounted,
+        recovery,
+        committer,
+        publisher,
+        read_ahead,
+        policy: AtomicU8::new(config.policy as u8),
+        messages_before: AtomicU64::new(0),
+        runtime: None,
+    })
+}
+
+fn begin_work(
+    filesystem: &Arc<Filesystem>,
+    journal: usize,
+) -> Result<(Committer, Publisher, ReadAhead, PageFaultHandler), NodeError> {
+    filesystem.repair_quota_changes(journal)?;
+    let no_thread = system("starting a thread");
+    Orphans::start(filesystem).map_err(no_thread)?;
+    Ok((
+        committer::start(filesystem).map_err(no_thread)?,
+        publisher::start(filesystem, journal).map_err(no_thread)?,
+        ReadAhead::start(filesystem).map_err(no_thread)?,
+        PageFaultHandler::start(Arc::clone(filesystem))
+            .map_err(system("starting the fault handler"))?,
+    ))
+}
+
+fn system(what: &'static str) -> impl Fn(std::io::Error) -> NodeError + Copy {
+    move |source| NodeError::System { what, source }
+}

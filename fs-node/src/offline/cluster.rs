@@ -1,0 +1,237 @@
+//! Asking the lock servers whether other machines use a volume. `store/gate.rs` is the nodes' side of this.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+use std::process;
+use std::time::Duration;
+
+use anyhow::ensure;
+use dlm_admin::inspect::{self, ClusterSession, InspectError};
+use dlm_admin::terminal::Stderr;
+use dlm_locks::{
+    Client, ConnectOptions, DEFAULT_ENDPOINT, GlockName, GlockType, Servers, SessionId,
+};
+use fs_node::gfs2::journal::{self, Journal};
+use fs_node::store::writer_name;
+use glockwork_volume::{Access, Device};
+use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
+
+use crate::cli::ClusterArgs;
+use crate::config;
+
+/// How long a command that only reads waits for the lock servers.
+const GLANCE_MAX: Duration = Duration::from_secs(2);
+
+/// The servers to query about a volume, and how to recognize its users.
+pub(super) struct Inquiry {
+    path: PathBuf,
+    servers: Servers,
+    lockspace: String,
+    writer: String,
+    /// Journal numbers by owning session, live or dead.
+    journals: BTreeMap<u64, u64>,
+    runtime: Runtime,
+}
+
+/// The session that keeps nodes from mounting. The process ends if the session is lost.
+pub(crate) struct Reservation {
+    client: Client,
+    watch: tokio::task::JoinHandle<()>,
+    runtime: Runtime,
+}
+
+impl Inquiry {
+    /// Returns `None` if no query is needed: the check is off, `path` has no volume, or nothing points to a cluster.
+    pub(super) fn new(path: &Path, args: &ClusterArgs) -> anyhow::Result<Option<Self>> {
+        let is_pipe = path.metadata().is_ok_and(|file| file.file_type().is_fifo());
+        if args.no_cluster_check || is_pipe {
+            return Ok(None);
+        }
+        let Ok(device) = Device::find(path, Access::Read) else {
+            return Ok(None);
+        };
+        let journals = owned_journals(&device);
+        let mut servers = match &args.endpoints {
+            Some(servers) => servers.clone(),
+            None if journals.is_empty() => return Ok(None),
+            None => Servers::parse(DEFAULT_ENDPOINT)?,
+        };
+        if let Some(tls) = config::tls(&args.tls)? {
+            servers = servers.with_tls(tls);
+        }
+        let superblock = device.superblock();
+        let lockspace = args.lockspace.as_deref();
+        Ok(Some(Self {
+            path: path.into(),
+            servers,
+            lockspace: lockspace.unwrap_or_else(|| superblock.filesystem()).into(),
+            writer: writer_name(superblock),
+            journals,
+            // The session needs a thread of its own while the command works.
+            runtime: Builder::new_multi_thread()
+                .worker_threads(1)
+                .enable_all()
+                .build()?,
+        }))
+    }
+
+    /// Describes the volume's users, if the servers reply quickly.
+    pub(super) fn glance(self) -> Option<String> {
+        let asking = async { timeout(GLANCE_MAX, self.users(None)).await };
+        let users = self.runtime.block_on(asking);
+        self.runtime.shutdown_background();
+        users.ok()?.ok()?
+    }
+
+    /// Checks that the volume is unused, and reserves it. Warns and returns `None` if no server can be reached.
+    pub(super) fn reserve(self) -> anyhow::Result<Option<Reservation>> {
+        let reached = self.runtime.block_on(inspect::cluster(&self.servers));
+        if let Err(InspectError::Connect(error)) = reached {
+            let what =
+                format!("going on without knowing whether another machine has it mounted: {error}");
+            warn(about(&self.path, what));
+            return Ok(None);
+        }
+        reached.map_err(|error| self.unknown(&error.into()))?;
+        let client = self.runtime.block_on(self.join())?;
+        let (watched, path) = (client.clone(), self.path);
+        let watch = self.runtime.spawn(async move {
+            let why = about(&path, watched.ended().await);
+            let _ = writeln!(
+                io::stderr(),
+                "fs-node: {why}; stopped because nodes may mount it now, run this again"
+            );
+            process::exit(1);
+        });
+        Ok(Some(Reservation {
+            client,
+            watch,
+            runtime: self.runtime,
+        }))
+    }
+
+    async fn join(&self) -> anyhow::Result<Client> {
+        let (servers, name) = (self.servers.clone(), self.writer.clone());
+        let client = Client::connect(ConnectOptions { servers, name }).await;
+        let client = client.map_err(|error| self.unknown(&error.into()))?;
+        let refusal = match self.users(Some(client.id())).await {
+            Ok(None) => return Ok(client),
+            Ok(Some(who)) => {
+                let advice = "stop them first (a node that crashed counts until it is fenced), or add \
+                              --no-cluster-check if they use another volume, such as the original of this copy";
+                about(&self.path, format!("{who}; {advice}"))
+            }
+            Err(error) => self.unknown(&error),
+        };
+        client.close().await;
+        Err(refusal)
+    }
+
+    fn unknown(&self, error: &anyhow::Error) -> anyhow::Error {
+        let advice = "if you know that nobody has, add --no-cluster-check";
+        about(
+            &self.path,
+            format!("the lock servers cannot say who has it mounted ({error}); {advice}"),
+        )
+    }
+
+    async fn users(&self, own: Option<SessionId>) -> anyhow::Result<Option<String>> {
+        let cluster = inspect::cluster(&self.servers).await?;
+        ensure!(cluster.leader == Some(cluster.server), "no leader answers");
+        let mut names = Vec::new();
+        for session in &cluster.sessions {
+            if Some(SessionId(session.session)) != own && self.is_user(session).await? {
+                names.push(session.name.as_str());
+            }
+        }
+        let (names, servers) = (names.join(", "), &self.servers);
+        let who = format!("it is mounted or written by {names} in the cluster at {servers}");
+        Ok((!names.is_empty()).then_some(who))
+    }
+
+    async fn is_user(&self, session: &ClusterSession) -> Result<bool, InspectError> {
+        if session.name == self.writer {
+            return Ok(session.state == "live");
+        }
+        // A dead node may still write until it is fenced.
+        if session.state == "fenced" {
+            return Ok(false);
+        }
+        if session.lockspaces.contains(&self.lockspace) {
+            return Ok(true);
+        }
+        // A node with another lockspace is recognized by its session number in a journal. Other clusters use the same
+        // session numbers, so the session must also hold that journal's glock.
+        let Some(&number) = self.journals.get(&session.session) else {
+            return Ok(false);
+        };
+        let kind = GlockType::Journal;
+        let glock = GlockName { kind, number }.resource();
+        for lockspace in &session.lockspaces {
+            let mut listed = inspect::locks(&self.servers, Some(lockspace)).await?;
+            while let Some(resource) = listed.next_part().await? {
+                let mut locks = resource.locks.iter();
+                if resource.object.name == glock
+                    && locks.any(|lock| lock.session == session.session)
+                {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Finds the dirty journals that name a session. Ignores damage: the command itself reports or overwrites it.
+fn owned_journals(device: &Device) -> BTreeMap<u64, u64> {
+    let journals = device.system().map(|system| system.journals);
+    let journals = journals.into_iter().flatten().zip(0..);
+    let owned = journals.filter_map(|(files, number)| {
+        let head = journal::look(device, &Journal::find(device, files).ok()?).ok()?;
+        (!head.is_clean() && head.session != 0).then_some((head.session, number))
+    });
+    owned.collect()
+}
+
+impl Reservation {
+    /// Lets the command finish after one signal, and ends it at the second. The session must not end before the writes
+    /// do, and one that is abandoned gets fenced.
+    pub(super) fn defer_first_signal(&self) -> io::Result<()> {
+        let _entered = self.runtime.enter();
+        for kind in [
+            SignalKind::interrupt(),
+            SignalKind::terminate(),
+            SignalKind::hangup(),
+        ] {
+            let mut signals = signal(kind)?;
+            self.runtime.spawn(async move {
+                signals.recv().await;
+                warn("finishing first; send the signal again to stop at once");
+                if signals.recv().await.is_some() {
+                    process::exit(crate::EXIT_INTERRUPTED.into());
+                }
+            });
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.watch.abort();
+        self.runtime.block_on(self.client.clone().close());
+    }
+}
+
+pub(super) fn about(path: &Path, what: impl Display) -> anyhow::Error {
+    anyhow::anyhow!("{}: {what}", path.display())
+}
+
+pub(super) fn warn(what: impl Display) {
+    Stderr::line(format_args!("fs-node: warning: {what}"));
+}

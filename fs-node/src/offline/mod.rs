@@ -1,0 +1,107 @@
+//! Commands for an unmounted volume. If it is mounted, commands that write refuse, and those that read warn.
+
+mod cluster;
+
+use std::io::stdout;
+use std::path::Path;
+use std::process::ExitCode;
+
+use glockwork_volume::inspect::Inspect;
+use glockwork_volume::mkfs::Mkfs;
+use glockwork_volume::quotacheck::Quotacheck;
+use glockwork_volume::replay::Replay;
+use glockwork_volume::{Usage, Use};
+
+use self::cluster::{Inquiry, Reservation, about, warn};
+use crate::cli::{ClusterArgs, Offline};
+
+pub(crate) fn mkfs(Offline { cluster, command }: &Offline<Mkfs>) -> anyhow::Result<ExitCode> {
+    // Without -O, mkfs never overwrites a volume.
+    let reserved = command.overwrite.then(|| reserve(&command.device, cluster));
+    let _reserved = reserved.transpose()?;
+    command.run(&mut stdout().lock())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(crate) fn inspect(Offline { cluster, command }: &Offline<Inspect>) -> anyhow::Result<ExitCode> {
+    warn_if_used(&command.image, cluster);
+    command.run(&mut stdout().lock())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(crate) fn replay(Offline { cluster, command }: &Offline<Replay>) -> anyhow::Result<ExitCode> {
+    let _reserved = reserve_unless(command.dry_run, &command.image, cluster)?;
+    command.run(&mut stdout().lock())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(crate) fn quotacheck(
+    Offline { cluster, command }: &Offline<Quotacheck>,
+) -> anyhow::Result<ExitCode> {
+    let _reserved = reserve_unless(command.dry_run, &command.image, cluster)?;
+    command.run(&mut stdout().lock())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Reserves the demo's volume until the result is dropped, because the demo's nodes share no locks with other nodes.
+pub(crate) fn keep_for_demo(
+    path: &Path,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<(Usage, Option<Reservation>)> {
+    let usage = Usage::begin(path, Use::Demo).map_err(|error| about(path, error))?;
+    Ok((usage, reserve_in_cluster(path, cluster)?))
+}
+
+/// Refuses a node that is not the demo's own.
+pub(crate) fn refuse_during_demo(path: &Path) -> anyhow::Result<()> {
+    match Usage::find(path) {
+        Ok(Some(Use::Demo)) => Err(about(path, Use::Demo.refusal())),
+        _ => Ok(()),
+    }
+}
+
+fn reserve_unless(
+    dry_run: bool,
+    path: &Path,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<Option<Reservation>> {
+    if dry_run {
+        warn_if_used(path, cluster);
+        return Ok(None);
+    }
+    reserve(path, cluster)
+}
+
+/// Checks that the volume is unused, and keeps the nodes of other machines out. The command itself keeps out those of
+/// this machine, and reports a path that cannot be opened.
+fn reserve(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
+    if let Ok(Some(_)) = Usage::find(path) {
+        Usage::begin(path, Use::Write).map_err(|error| about(path, error))?;
+    }
+    let reserved = reserve_in_cluster(path, cluster)?;
+    if let Some(reserved) = &reserved {
+        reserved.defer_first_signal()?;
+    }
+    Ok(reserved)
+}
+
+fn reserve_in_cluster(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
+    Inquiry::new(path, cluster)?.map_or(Ok(None), Inquiry::reserve)
+}
+
+fn warn_if_used(path: &Path, cluster: &ClusterArgs) {
+    let who = match Usage::find(path) {
+        Ok(Some(Use::Write)) => Some("another command is writing it".to_owned()),
+        Ok(Some(_)) => Some("a node has it mounted".to_owned()),
+        _ => Inquiry::new(path, cluster)
+            .ok()
+            .flatten()
+            .and_then(Inquiry::glance),
+    };
+    if let Some(who) = who {
+        warn(about(
+            path,
+            format!("{who}, so what follows may be out of date or look damaged"),
+        ));
+    }
+}

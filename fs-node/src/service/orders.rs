@@ -1,0 +1,207 @@
+//! Carries out the orders that a node receives over gRPC.
+
+use std::process;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dlm_admin::nodes::{
+    self, Errors, Ledger, Name, NodeStatus, OrderError, Orders, QUOTAS_MAX, QuotaLimits,
+    QuotaOwner, QuotaPage, StoreFailure, Workload, WorkloadResult,
+};
+use dlm_admin::terminal::Stderr;
+use fs_node::gfs2::quota::QuotaId;
+use fs_node::{Node, Policy, QuotaMode, StoreFault};
+
+use super::runs::Runs;
+use super::space::LastSpace;
+
+/// The time allowed for sending the reply before the process exits.
+const FAREWELL: Duration = Duration::from_millis(200);
+
+pub(super) struct OrderHandler {
+    node: Node,
+    runs: Runs,
+    name: Name,
+    volume: String,
+    space: Arc<LastSpace>,
+    incarnation: u64,
+    started: Instant,
+}
+
+impl OrderHandler {
+    pub(super) fn new(node: Node, runs: Runs, name: Name, volume: String) -> Self {
+        Self {
+            node,
+            runs,
+            name,
+            volume,
+            space: Arc::default(),
+            incarnation: rand::random(),
+            started: Instant::now(),
+        }
+    }
+
+    /// Fails if quotas are off on this node, because the other nodes' counts then miss its changes.
+    fn has_quotas(&self) -> Result<(), OrderError> {
+        match self.node.quota_mode() {
+            QuotaMode::Off => Err(OrderError::NoQuotas),
+            QuotaMode::Account | QuotaMode::On => Ok(()),
+        }
+    }
+}
+
+impl Orders for OrderHandler {
+    fn status(&self) -> NodeStatus {
+        let (phase, run) = self.runs.phase();
+        let space = self.space.refreshed(&self.node);
+        let (counters, glocks) = (self.node.counters(), self.node.glock_counters());
+        NodeStatus {
+            name: self.name.clone(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            incarnation: self.incarnation,
+            uptime_us: micros(self.started.elapsed()),
+            session: self.node.session(),
+            lease_left_us: self.node.lease().ok().map(|lease| micros(lease.left())),
+            lockspace: Name::lossy(self.node.lockspace()),
+            volume: self.volume.clone(),
+            bytes_total: space.bytes_total,
+            bytes_free: space.bytes_free,
+            policy: policy_name(self.node.policy()),
+            phase,
+            run,
+            counters: nodes::NodeCounters {
+                lock_messages: counters.lock_messages,
+                faults: counters.faults,
+                page_fills: counters.page_fills,
+                page_write_backs: counters.page_write_backs,
+                invalidations: counters.invalidations,
+                io_errors: counters.io_errors,
+                glock_requests: glocks.granted,
+                glock_hits: glocks.cached,
+                demotions: glocks.demotions,
+            },
+            store_fault: store_fault_name(self.node.store_fault()),
+        }
+    }
+
+    fn prepare(&self, workload: Workload) -> Result<Errors, OrderError> {
+        self.runs.prepare(workload)
+    }
+
+    fn start(&self, run: u64, length_us: Option<u64>) -> Result<(), OrderError> {
+        self.runs.start(run, length_us)
+    }
+
+    fn progress(
+        &self,
+        run: u64,
+        from: u64,
+        intervals_max: usize,
+    ) -> Result<nodes::Progress, OrderError> {
+        self.runs.progress(run, from, intervals_max)
+    }
+
+    fn result(&self, run: u64) -> Result<Option<WorkloadResult>, OrderError> {
+        self.runs.result(run)
+    }
+
+    fn stop(&self, run: u64, interrupt: bool) -> Result<(), OrderError> {
+        self.runs.stop(run, interrupt)
+    }
+
+    fn verify(&self, run: u64, ledgers: Vec<Ledger>) -> Result<Errors, OrderError> {
+        self.runs.verify(run, ledgers)
+    }
+
+    fn glocks(&self) -> String {
+        self.node.dump()
+    }
+
+    fn quotas(&self, from: u64) -> Result<QuotaPage, OrderError> {
+        self.has_quotas()?;
+        let quotas = self.node.quotas(from, QUOTAS_MAX);
+        let page = quotas.map_err(|error| OrderError::Failed(error.to_string()))?;
+        let quotas = page.quotas.into_iter().map(|(id, quota)| nodes::Quota {
+            owner: if id.is_group {
+                QuotaOwner::Group(id.id)
+            } else {
+                QuotaOwner::User(id.id)
+            },
+            limits: QuotaLimits {
+                bytes_max: quota.bytes_max,
+                bytes_warn: quota.bytes_warn,
+            },
+            bytes: quota.bytes,
+        });
+        Ok((quotas.collect(), page.next))
+    }
+
+    fn set_quota(&self, owner: QuotaOwner, limits: QuotaLimits) -> Result<(), OrderError> {
+        self.has_quotas()?;
+        let id = match owner {
+            QuotaOwner::User(id) => QuotaId::user(id),
+            QuotaOwner::Group(id) => QuotaId::group(id),
+        };
+        let QuotaLimits {
+            bytes_max,
+            bytes_warn,
+        } = limits;
+        let set = self.node.set_quota(id, bytes_max, bytes_warn);
+        set.map_err(|error| OrderError::Failed(error.to_string()))
+    }
+
+    fn withdraw(&self, why: &str) {
+        let why = format!("told to withdraw: {why}");
+        let node = self.node.clone();
+        std::thread::spawn(move || {
+            std::thread::sleep(FAREWELL);
+            withdraw(&why, Some(&node));
+        });
+    }
+
+    fn fail_store(&self, failure: StoreFailure) -> Result<(), OrderError> {
+        let fault = match failure.fault {
+            nodes::StoreFault::None => StoreFault::None,
+            nodes::StoreFault::Stall => StoreFault::Stall,
+            nodes::StoreFault::Delay { us } => StoreFault::Delay(Duration::from_micros(us)),
+            nodes::StoreFault::Fail => StoreFault::Fail,
+        };
+        let length = failure.for_us.map(Duration::from_micros);
+        let failed = self.node.fail_store(fault, length);
+        failed.map_err(|_| OrderError::NotAllowed)
+    }
+}
+
+/// Prints the node's glocks and exits without closing the session. Its locks stay held until the cluster fences it.
+pub(super) fn withdraw(why: &str, node: Option<&Node>) -> ! {
+    tracing::error!(target: "fs_node::service::desk", "withdrawn: {why}");
+    if let Some(node) = node {
+        Stderr::line(node.dump().trim_end());
+    }
+    Stderr::line(format_args!(
+        "fs-node: withdrawn: {why}; the cluster fences this node's session"
+    ));
+    process::exit(1)
+}
+
+fn micros(time: Duration) -> u64 {
+    time.as_micros() as u64
+}
+
+const fn policy_name(policy: Policy) -> nodes::Policy {
+    match policy {
+        Policy::Block => nodes::Policy::Block,
+        Policy::Nofault => nodes::Policy::Nofault,
+        Policy::TryCycle => nodes::Policy::TryCycle,
+        Policy::Ordered => nodes::Policy::Ordered,
+    }
+}
+
+fn store_fault_name(fault: StoreFault) -> nodes::StoreFault {
+    match fault {
+        StoreFault::None => nodes::StoreFault::None,
+        StoreFault::Stall => nodes::StoreFault::Stall,
+        StoreFault::Delay(by) => nodes::StoreFault::Delay { us: micros(by) },
+        StoreFault::Fail => nodes::StoreFault::Fail,
+    }
+}

@@ -1,0 +1,82 @@
+//! Detects node threads that die or hang.
+
+use std::time::Duration;
+use std::{panic, process, thread};
+
+use dlm_admin::terminal::Stderr;
+use dlm_locks::SessionLost;
+use fs_node::Node;
+use tokio::time::timeout;
+
+/// A background job counts as stalled after this long, which is Linux's timeout for a SCSI command.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
+const LOOK: Duration = Duration::from_millis(250);
+
+/// Makes a panic on any thread or task end the process before it unwinds. Unwinding would give up glocks over
+/// half-made changes, and leave a node that renews its lease with a part of it missing.
+pub(super) fn end_on_panic() {
+    let report = panic::take_hook();
+    panic::set_hook(Box::new(move |panicked| {
+        report(panicked);
+        Stderr::line(format_args!(
+            "fs-node: withdrawn: its thread {} has panicked; the cluster fences this node's session",
+            thread::current().name().unwrap_or("without a name")
+        ));
+        process::exit(1);
+    }));
+}
+
+/// Describes the node's stall, if it has one.
+pub(super) fn stall(node: &Node) -> Option<String> {
+    let (what, age) = node.busy_with().filter(|&(_, age)| age >= STALLED_AFTER)?;
+    Some(format!(
+        "stalled: the node has been {what} for {} s; check the volume, and dlm status for a node that is not fenced",
+        age.as_secs()
+    ))
+}
+
+/// Reports stalls until the session ends. A stalled node keeps running: a hung volume often recovers, and exiting would
+/// lose dirty data.
+pub(super) async fn until_lost(node: &Node) -> SessionLost {
+    let mut was_stalled = false;
+    loop {
+        if let Ok(lost) = timeout(LOOK, node.lost()).await {
+            return lost;
+        }
+        // If the session's thread hangs, only the clock shows that the lease has expired.
+        if let Err(lost) = node.lease() {
+            return lost;
+        }
+        let stall = stall(node);
+        match (&stall, was_stalled) {
+            (Some(stall), false) => Stderr::line(format_args!("fs-node: {stall}")),
+            (None, true) => Stderr::line("fs-node: the stall is over"),
+            _ => {}
+        }
+        was_stalled = stall.is_some();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::env;
+
+    use super::*;
+
+    #[test]
+    fn a_panic_on_any_thread_ends_the_process() {
+        const CHILD: &str = "GLOCKWORK_TEST_PANICS";
+        if env::var_os(CHILD).is_some() {
+            end_on_panic();
+            let doomed = thread::Builder::new().name("doomed".into());
+            let _ = doomed.spawn(|| panic!("on purpose")).unwrap().join();
+            return;
+        }
+        let mut child = process::Command::new(env::current_exe().unwrap());
+        child.arg("a_panic_on_any_thread_ends_the_process");
+        let ended = child.env(CHILD, "1").output().unwrap();
+        let said = String::from_utf8_lossy(&ended.stderr);
+        assert_eq!(ended.status.code(), Some(1), "{said}");
+        assert!(said.contains("its thread doomed has panicked"), "{said}");
+    }
+}

@@ -1,0 +1,61 @@
+//! Keeps a node from mounting while `mkfs`, `replay` or `quotacheck` writes the volume.
+//!
+//! On one machine, a [`Usage`] does that. Across machines, a session does: the command joins the cluster under
+//! [`writer_name`] and then looks for nodes; a node opens the volume's lockspace and then looks for that name. So at
+//! least one sees the other.
+//!
+//! A lock would not work. In the volume's lockspace, dead nodes keep their locks, and the cluster would order the
+//! command to replay their journals. A node may lack access to any other lockspace.
+
+use std::io;
+use std::path::Path;
+
+use dlm_admin::inspect;
+use dlm_locks::Client;
+use fs_core::gfs2::disk::Superblock;
+use glockwork_volume::mkfs::Uuid;
+use glockwork_volume::{Usage, Use};
+
+use super::VolumeError;
+
+/// Returns the name of the session that a program keeps while it writes this volume without mounting it. No node of the
+/// cluster mounts the volume while such a session lives.
+#[must_use]
+pub fn writer_name(superblock: &Superblock) -> String {
+    format!("offline-{}", Uuid(superblock.uuid))
+}
+
+/// Marks the volume as mounted for commands on this machine. Fails if one of them is writing it.
+pub(crate) fn pass_here(path: &Path) -> Result<Usage, VolumeError> {
+    Usage::begin(path, Use::Mount).map_err(|source| refused(path, source))
+}
+
+/// Checks that no command on another machine is writing the volume. The result is final only once the volume's
+/// lockspace is open. But a session that owes a replay there cannot leave cleanly, so a node should also check before
+/// it opens the lockspace.
+pub(crate) async fn pass_in_cluster(
+    path: &Path,
+    superblock: &Superblock,
+    client: &Client,
+) -> Result<(), VolumeError> {
+    let sessions = match inspect::cluster(client.servers()).await {
+        Ok(cluster) => cluster.sessions,
+        Err(error) => {
+            tracing::warn!(%error, "mounting without knowing whether another machine writes the volume offline");
+            return Ok(());
+        }
+    };
+    let name = writer_name(superblock);
+    if !sessions
+        .iter()
+        .any(|one| one.name == name && one.state == "live")
+    {
+        return Ok(());
+    }
+    Err(refused(path, Use::Write.refusal()))
+}
+
+fn refused(path: &Path, source: io::Error) -> VolumeError {
+    let path = path.into();
+    VolumeError::Open { path, source }
+}

@@ -1,0 +1,47 @@
+//! What the node's own threads are busy with, so that one that hangs is noticed.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+type Begun = (Instant, &'static str);
+
+/// The work under way that no caller waits for: one entry for each busy thread.
+#[derive(Debug, Default)]
+pub(crate) struct Duties(Mutex<Vec<Begun>>);
+
+/// A piece of that work, which ends when this is dropped.
+pub(crate) struct Duty<'a> {
+    duties: &'a Duties,
+    begun: Begun,
+}
+
+impl Duties {
+    /// Notes the start of `what`, which completes the sentence "the node has been …".
+    pub(crate) fn begin(&self, what: &'static str) -> Duty<'_> {
+        let begun = (Instant::now(), what);
+        self.all().push(begun);
+        Duty {
+            duties: self,
+            begun,
+        }
+    }
+
+    /// Returns the oldest piece of work and its age.
+    pub(crate) fn oldest(&self) -> Option<(&'static str, Duration)> {
+        let (since, what) = *self.all().iter().min()?;
+        Some((what, since.elapsed()))
+    }
+
+    fn all(&self) -> MutexGuard<'_, Vec<Begun>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Duty<'_> {
+    fn drop(&mut self) {
+        let mut all = self.duties.all();
+        if let Some(at) = all.iter().position(|&begun| begun == self.begun) {
+            all.swap_remove(at);
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Detects which processes on this machine use a volume.
+//!
+//! A lock on the volume's file is not enough: a loop device, a second device file and a container's own `/dev` all lead
+//! to the same blocks through other inodes. So each process also sets *marks*: locks on bytes of its own memory file,
+//! whose offsets encode which blocks it uses and how. `/proc/locks` shows open file description locks to every process
+//! in every namespace, and the kernel drops them when their process ends.
+//!
+//! Each process sets its own marks before it looks for others. So if two start at once, at least one sees the other.
+
+mod kernel;
+mod place;
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use rustix::fs::{MemfdFlags, OFlags, memfd_create};
+
+use self::kernel::Lock;
+use self::place::DeviceLocation;
+
+/// How long to wait for a conflicting use to end: a process that was just killed may still be closing its files.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// The offset of the lock on the volume's own file, and of the first mark. Far from the ranges that other programs
+/// lock.
+const FIRST_BYTE: u64 = 1 << 62;
+
+/// How a process uses a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Use {
+    /// A node has it mounted, together with other nodes.
+    Mount,
+    /// A command writes it without taking cluster locks.
+    Write,
+    /// The demo reserves it for its own nodes, which have their own lock server.
+    Demo,
+}
+
+impl Use {
+    const ALL: [Self; 3] = [Self::Write, Self::Demo, Self::Mount];
+
+    /// Returns the error, with advice, for a process that conflicts with this use.
+    #[must_use]
+    pub fn refusal(self) -> io::Error {
+        let why = match self {
+            Self::Mount => "a node has it mounted; stop all its nodes first",
+            Self::Write => {
+                "mkfs, replay or quotacheck is writing it; try again when that has ended"
+            }
+            Self::Demo => "fs-node demo is using it; try again when that has ended",
+        };
+        io::Error::new(io::ErrorKind::ResourceBusy, why)
+    }
+
+    /// Returns the mark for this use of the blocks `key`, or of a part of them.
+    const fn mark(self, key: u64, is_part: bool) -> u64 {
+        FIRST_BYTE | (key >> 8 << 4) | ((self as u64) << 2) | ((is_part as u64) << 1)
+    }
+}
+
+/// A use of a volume that other processes respect until this is dropped.
+#[derive(Debug)]
+pub struct Usage {
+    volume: File,
+    marks: File,
+    place: DeviceLocation,
+}
+
+impl Usage {
+    /// Begins to use the file or block device at `path`.
+    ///
+    /// # Errors
+    /// The [`Use::refusal`] of a conflicting use, or an I/O error.
+    pub fn begin(path: &Path, wanted: Use) -> io::Result<Self> {
+        let usage = Self::open(path, wanted == Use::Write)?;
+        let until = Instant::now() + WAIT_MAX;
+        while let Some(other) = usage.enter(wanted)? {
+            if Instant::now() >= until {
+                return Err(other.refusal());
+            }
+            usage.end();
+            // Jitter keeps two conflicting processes from retrying in lockstep.
+            sleep(Duration::from_millis(u64::from(
+                20 + std::process::id() % 16,
+            )));
+        }
+        Ok(usage)
+    }
+
+    /// Returns how the volume at `path` is used on this machine, if at all.
+    pub fn find(path: &Path) -> io::Result<Option<Use>> {
+        Self::open(path, false)?.other()
+    }
+
+    /// Ends the use. Closing the files would not do that while a child process that is being started shares them.
+    pub fn end(&self) {
+        for file in [&self.volume, &self.marks] {
+            // If the unlock fails, the file was never locked.
+            let _ = kernel::unlock(file);
+        }
+    }
+
+    fn open(path: &Path, writes: bool) -> io::Result<Self> {
+        let volume = OpenOptions::new()
+            .read(true)
+            .write(writes)
+            // A named pipe would wait for a writer.
+            .custom_flags(OFlags::NONBLOCK.bits().cast_signed())
+            .open(path)?;
+        Ok(Self {
+            place: DeviceLocation::of(&volume)?,
+            marks: memfd_create(c"glockwork-usage", MemfdFlags::CLOEXEC)?.into(),
+            volume,
+        })
+    }
+
+    /// Sets the marks and the lock, and returns any conflicting use.
+    fn enter(&self, wanted: Use) -> io::Result<Option<Use>> {
+        let parts = self.place.beneath.iter().map(|&key| wanted.mark(key, true));
+        for mark in parts.chain([wanted.mark(self.place.key(), false)]) {
+            kernel::lock(&self.marks, Lock::Shared, mark)?;
+        }
+        let other = self.other()?;
+        if other.is_some_and(|other| wanted != Use::Mount || other == Use::Write) {
+            return Ok(other);
+        }
+        // This lock works without /proc, and between machines that share the file over NFS.
+        let (lock, opponent) = match wanted {
+            Use::Write => (Lock::Exclusive, Use::Mount),
+            Use::Mount | Use::Demo => (Lock::Shared, Use::Write),
+        };
+        let locked = kernel::lock(&self.volume, lock, FIRST_BYTE);
+        // If the filesystem does not support locks, rely on the marks alone.
+        let is_taken = locked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        Ok(is_taken.then_some(opponent))
+    }
+
+    /// Returns the most exclusive use that others have marked. Two parts of the same device do not conflict.
+    fn other(&self) -> io::Result<Option<Use>> {
+        let own = format!(":{}", self.marks.metadata()?.ino());
+        // Read three times: the kernel generates the list a page at a time, and skips a lock if an earlier one is
+        // released between two pages.
+        let lists = [(); 3].map(|()| fs::read_to_string("/proc/locks").unwrap_or_default());
+        let lines = lists.iter().flat_map(|list| list.lines());
+        let marks = lines.filter_map(|line| {
+            // A line ends with the file, the first byte and the last byte.
+            let mut fields = line.split_whitespace().rev().skip(1);
+            let (byte, file) = (fields.next()?.parse().ok()?, fields.next()?);
+            (!file.ends_with(&own)).then_some(byte)
+        });
+        let marks: Vec<u64> = marks.collect();
+        let key = self.place.key();
+        Ok(Use::ALL.into_iter().find(|other| {
+            let wholes = self.place.beneath.iter().map(|&key| other.mark(key, false));
+            let mut conflicts = wholes.chain([other.mark(key, false), other.mark(key, true)]);
+            conflicts.any(|mark| marks.contains(&mark))
+        }))
+    }
+}
+
+impl Drop for Usage {
+    fn drop(&mut self) {
+        self.end();
+    }
+}

@@ -1,0 +1,55 @@
+//! The clock of leases, in microseconds.
+//!
+//! Boot time (`CLOCK_BOOTTIME`) goes on while a process is stopped and while the machine is suspended. It may stand
+//! still while a hypervisor pauses the machine. So in a virtual machine on x86-64 two more clocks are compared with
+//! it: the processor's time stamp counter and the real-time clock. If the hypervisor stops those too, nothing in the
+//! machine can tell that it was paused.
+//!
+//! This file and those of the two clocks import each other, because each clock measures the pauses of the one before it.
+
+mod counter;
+mod processor;
+mod rtc;
+
+use rustix::time::{ClockId, clock_gettime};
+
+const US_PER_S: u64 = 1_000_000;
+
+/// Reads boot time, which the kernel's timers and other processes go by.
+#[must_use]
+#[inline]
+pub fn boot_us() -> u64 {
+    let now = clock_gettime(ClockId::Boottime);
+    now.tv_sec.unsigned_abs() * US_PER_S + now.tv_nsec.unsigned_abs() / 1000
+}
+
+/// Reads the clock of a process that grants leases: boot time, plus the pauses that the time stamp counter shows. A
+/// pause counts from the first reading after it.
+#[must_use]
+#[inline]
+pub fn grantor_us() -> u64 {
+    boot_us() + counter::paused_us()
+}
+
+/// Reads the clock of a process that only holds leases: boot time plus [`holder_paused_us`].
+#[must_use]
+#[inline]
+pub fn holder_us() -> u64 {
+    boot_us() + holder_paused_us()
+}
+
+/// Returns the length of all pauses that either clock has shown to this process.
+///
+/// The real-time clock shows a pause a moment late and only to the second. A holder that goes by it at worst gives a
+/// lease up early. A grantor would take a lease away early, so it must not.
+#[must_use]
+#[inline]
+pub fn holder_paused_us() -> u64 {
+    counter::paused_us() + rtc::paused_us()
+}
+
+/// Tells whether [`holder_us`] can jump ahead of boot time on this machine. No timer of the kernel notices that.
+#[must_use]
+pub fn can_jump() -> bool {
+    counter::is_watched() || rtc::is_watched()
+}

@@ -1,0 +1,116 @@
+//! Pauses as the real-time clock shows them. A hypervisor emulates that clock from its host's time, so it may go on
+//! even if the time stamp counter does not. It counts seconds and is slow to read, so a thread watches it.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, UNIX_EPOCH};
+
+use crate::{US_PER_S, grantor_us, processor};
+
+const READ_EVERY: Duration = Duration::from_millis(200);
+
+/// A smaller difference may come from the clock's resolution.
+const PAUSE_S_MIN: u64 = 2;
+
+/// Time zones differ by multiples of this.
+const ZONE_S: u64 = 15 * 60;
+
+static PAUSED_US: AtomicU64 = AtomicU64::new(0);
+static IS_WATCHED: LazyLock<bool> = LazyLock::new(|| processor::is_virtual() && watch().is_some());
+
+#[inline]
+pub(crate) fn paused_us() -> u64 {
+    match is_watched() {
+        true => PAUSED_US.load(Ordering::Relaxed),
+        false => 0,
+    }
+}
+
+#[inline]
+pub(crate) fn is_watched() -> bool {
+    *IS_WATCHED
+}
+
+fn watch() -> Option<()> {
+    let clock = File::open("/sys/class/rtc/rtc0/since_epoch").ok()?;
+    let mut last = Reading::take(&clock)?;
+    let thread = thread::Builder::new().name("pauses".into());
+    let started = thread.spawn(move || {
+        loop {
+            thread::sleep(READ_EVERY);
+            if let Some(reading) = Reading::take(&clock) {
+                PAUSED_US.fetch_add(reading.paused_us_since(last), Ordering::Relaxed);
+                last = reading;
+            }
+        }
+    });
+    started.ok().map(drop)
+}
+
+/// The real-time clock and the system's date, between two readings of the clock that may miss a pause.
+#[derive(Clone, Copy)]
+struct Reading {
+    before_us: u64,
+    rtc_s: u64,
+    date_s: u64,
+    after_us: u64,
+}
+
+impl Reading {
+    fn take(clock: &File) -> Option<Self> {
+        let before_us = grantor_us();
+        let mut text = [0; 24];
+        let length = clock.read_at(&mut text, 0).ok()?;
+        Some(Self {
+            before_us,
+            rtc_s: str::from_utf8(&text[..length]).ok()?.trim().parse().ok()?,
+            date_s: UNIX_EPOCH.elapsed().ok()?.as_secs(),
+            after_us: grantor_us(),
+        })
+    }
+
+    fn paused_us_since(self, earlier: Self) -> u64 {
+        let seen_us = self.after_us.saturating_sub(earlier.before_us);
+        let passed_s = self.rtc_s.saturating_sub(earlier.rtc_s);
+        let missed_us = passed_s.saturating_mul(US_PER_S).saturating_sub(seen_us);
+        // A clock that now shows the date, in any time zone, was set to it: by hwclock, or by the kernel under NTP.
+        let apart_s = self.rtc_s.abs_diff(self.date_s) % ZONE_S;
+        let was_set = apart_s.min(ZONE_S - apart_s) < PAUSE_S_MIN;
+        match was_set || missed_us < PAUSE_S_MIN * US_PER_S + seen_us / 4 {
+            true => 0,
+            false => missed_us,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_clock_that_runs_away_from_the_date_shows_a_pause() {
+        let reading = |(ms, rtc_s, date_s): (u64, u64, u64)| Reading {
+            before_us: ms * 1000,
+            rtc_s,
+            date_s,
+            after_us: ms * 1000,
+        };
+        for (what, earlier, later, paused_ms) in [
+            ("a pause", (0, 100, 100), (200, 112, 100), 11_800),
+            ("a second pause", (0, 112, 100), (200, 117, 100), 4800),
+            ("the next second", (0, 130, 100), (200, 131, 100), 0),
+            ("a stopped process", (0, 130, 100), (60_000, 191, 160), 0),
+            ("the date is set", (0, 100, 100), (200, 100, 40), 0),
+            ("it is set to the date", (0, 40, 100), (200, 101, 100), 0),
+            ("both are set", (0, 100, 100), (200, 500, 500), 0),
+            ("summer time", (0, 3700, 100), (200, 7299, 100), 0),
+            ("it is set back", (0, 100, 100), (200, 40, 100), 0),
+        ] {
+            let paused_us = reading(later).paused_us_since(reading(earlier));
+            assert_eq!(paused_us, paused_ms * 1000, "{what}");
+        }
+    }
+}

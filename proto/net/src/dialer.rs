@@ -1,0 +1,283 @@
+//! Making connections for gRPC, and naming the cause if the other side is not what it should be.
+//!
+//! The dialer opens HTTP/2 itself and waits for the answer. That costs a round trip per connection, and is the only
+//! sure way to the cause: in TLS 1.3 a client learns that its certificate was refused only when it reads, and once
+//! hyper has the connection, calls fail with whichever error comes first.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use rustix::net::sockopt;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tonic::codegen::Service;
+use tonic::transport::{Channel, Endpoint, Uri};
+
+use crate::address;
+use crate::greeting::{self, ACK, GOAWAY, HEADER_BYTES, OVERLOADED, PREFACE, Protocol, SETTINGS};
+use crate::socket::{Io, Socket};
+use crate::tls::{Credentials, cause};
+
+/// The most that a server may send before it acknowledges our settings. Some fifty bytes are usual.
+const OPENING_BYTES_MAX: usize = 16 << 10;
+
+/// The most characters of a server's own words that go into a message.
+const REASON_CHARS_MAX: usize = 200;
+
+/// The shortest that Linux allows.
+const TCP_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+type Pending<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>;
+type Open = dyn Fn(String, u16) -> Pending<Box<dyn Io>> + Send + Sync;
+
+/// How one address is connected to.
+#[derive(Clone)]
+pub struct Dialer {
+    host: String,
+    port: u16,
+    target: Endpoint,
+    tls: Option<(Credentials, ServerName<'static>)>,
+    open: Arc<Open>,
+    from_server: bool,
+    connect_max: Duration,
+    answer_max: Duration,
+}
+
+impl Dialer {
+    /// Prepares connections to `HOST:PORT`, without time limits.
+    ///
+    /// # Errors
+    /// Why that is no address.
+    pub fn new(endpoint: &str, tls: Option<&Credentials>) -> Result<Self, String> {
+        let (host, port) = address::split(endpoint).ok_or("a host and a port are needed")?;
+        let authority = match (endpoint.starts_with('['), address::ipv6(host)) {
+            (true, Some((ip, _))) => format!("[{ip}]:{port}"),
+            (true, None) => return Err("there is no IPv6 address in the brackets".into()),
+            (false, _) => endpoint.to_owned(),
+        };
+        let uri = |scheme| {
+            let uri = format!("{scheme}://{authority}").parse::<Uri>();
+            uri.map_err(|error| error.to_string())
+        };
+        // With https as its target tonic would add TLS of its own.
+        let origin = uri(if tls.is_some() { "https" } else { "http" })?;
+        let target = Endpoint::from(uri("http")?).origin(origin);
+        let name = ServerName::try_from(address::certified_host(endpoint).to_owned());
+        let tls = tls.map(|tls| name.map(|name| (tls.clone(), name)));
+        Ok(Self {
+            host: host.to_owned(),
+            port,
+            target,
+            tls: tls.transpose().map_err(|error| error.to_string())?,
+            open: boxed(|host, port| async move { address::connect(&host, port).await }),
+            from_server: false,
+            connect_max: Duration::MAX,
+            answer_max: Duration::MAX,
+        })
+    }
+
+    /// Limits how long TCP may take to connect, how long the other side may be silent before it is probed, and how
+    /// long it then has to answer.
+    #[must_use]
+    pub fn timeouts(mut self, connect: Duration, silence: Duration, probe: Duration) -> Self {
+        self.connect_max = connect;
+        self.answer_max = silence + probe;
+        self.target = self
+            .target
+            .http2_keep_alive_interval(silence)
+            .keep_alive_timeout(probe)
+            .keep_alive_while_idle(true);
+        self
+    }
+
+    /// Leaves the frequent probes to TCP, within the limits of [`Self::timeouts`], and probes the program at the other
+    /// end only after `silence`. The other side's kernel answers TCP, so idle connections cost that program little.
+    #[must_use]
+    pub fn probed_by_tcp(mut self, silence: Duration) -> Self {
+        self.target = self.target.http2_keep_alive_interval(silence);
+        let answer_ms = u32::try_from(self.answer_max.as_millis()).unwrap_or(0);
+        self.through(move |host, port| async move {
+            let socket = address::connect(&host, port).await?;
+            sockopt::set_tcp_keepidle(&socket, TCP_PROBE_INTERVAL)?;
+            sockopt::set_tcp_keepintvl(&socket, TCP_PROBE_INTERVAL)?;
+            sockopt::set_tcp_user_timeout(&socket, answer_ms)?;
+            sockopt::set_socket_keepalive(&socket, true)?;
+            Ok(socket)
+        })
+    }
+
+    /// Marks the connections as those of a lock server, which another accepts even if clients have filled it.
+    #[must_use]
+    pub const fn between_servers(mut self) -> Self {
+        self.from_server = true;
+        self
+    }
+
+    /// Gets sockets from `open`, which is given host and port.
+    #[must_use]
+    pub fn through<S: Io, F: Future<Output = io::Result<S>> + Send + 'static>(
+        mut self,
+        open: impl Fn(String, u16) -> F + Send + Sync + 'static,
+    ) -> Self {
+        self.open = boxed(open);
+        self
+    }
+
+    /// Returns a channel that connects when it is used. Every channel connects again after a failure.
+    #[must_use]
+    pub fn connect_lazy(&self) -> Channel {
+        self.channel(None)
+    }
+
+    /// Returns a channel once TCP has connected, even if the program there is stopped. Other failures show in the
+    /// first call.
+    ///
+    /// # Errors
+    /// Nothing listens there.
+    pub async fn connect(&self) -> io::Result<Channel> {
+        Ok(self.channel(Some(self.socket().await?)))
+    }
+
+    /// Returns a channel once the other side has accepted us.
+    ///
+    /// # Errors
+    /// The innermost source names the cause.
+    pub async fn establish(&self) -> Result<Channel, tonic::transport::Error> {
+        self.handshake().await
+    }
+
+    // This and `channel` are not `async`, or every calling crate would compile the HTTP/2 client again.
+    fn handshake(
+        &self,
+    ) -> Pin<Box<dyn Future<Output = Result<Channel, tonic::transport::Error>> + Send + '_>> {
+        Box::pin(self.target.connect_with_connector(self.connector(None)))
+    }
+
+    fn channel(&self, first: Option<Box<dyn Io>>) -> Channel {
+        self.target
+            .connect_with_connector_lazy(self.connector(first))
+    }
+
+    fn connector(&self, first: Option<Box<dyn Io>>) -> Connector {
+        let dialer = Arc::new(self.clone());
+        Connector { dialer, first }
+    }
+
+    async fn socket(&self) -> io::Result<Box<dyn Io>> {
+        timeout(self.connect_max, (self.open)(self.host.clone(), self.port)).await?
+    }
+
+    async fn greet(&self, mut io: Box<dyn Io>) -> Result<Socket, String> {
+        if let Some((tls, name)) = &self.tls {
+            let connector = TlsConnector::from(Arc::clone(&tls.fresh().await.client));
+            let handshake = connector.connect(name.clone(), Socket::new(io, ()));
+            let secured = handshake.into_fallible().await;
+            io = Box::new(secured.map_err(|(error, plain)| why(&error, &plain, Protocol::Tls))?);
+        }
+        let mut socket = Socket::new(io, ());
+        // If the other side has closed already, what it sent before says more than the failed write.
+        let _ = socket.write_all(&greeting::opening(self.from_server)).await;
+        let _ = socket.flush().await;
+        let frames = until_acknowledged(&mut socket).await;
+        socket.read_ahead = frames.map_err(|error| why(&error, &socket, Protocol::Http2))?;
+        socket.written_ahead = PREFACE.len();
+        Ok(socket)
+    }
+}
+
+fn boxed<S: Io, F: Future<Output = io::Result<S>> + Send + 'static>(
+    open: impl Fn(String, u16) -> F + Send + Sync + 'static,
+) -> Arc<Open> {
+    Arc::new(move |host, port| {
+        let opening = open(host, port);
+        Box::pin(async move { Ok(Box::new(opening.await?) as Box<dyn Io>) })
+    })
+}
+
+/// Returns the frames before the acknowledgement of our settings. hyper must not see that one: it did not send them.
+async fn until_acknowledged(socket: &mut Socket) -> io::Result<Vec<u8>> {
+    let mut frames = Vec::new();
+    loop {
+        let mut header = [0; HEADER_BYTES];
+        socket.read_exact(&mut header).await?;
+        let [high, middle, low, kind, flags, ..] = header;
+        let length = u32::from_be_bytes([0, high, middle, low]) as usize;
+        if Protocol::of(&socket.first) != Protocol::Http2
+            || frames.len() + length > OPENING_BYTES_MAX
+        {
+            return Err(io::Error::other("it does not speak gRPC; check the port"));
+        }
+        let mut payload = vec![0; length];
+        socket.read_exact(&mut payload).await?;
+        match (kind, payload.strip_prefix(&OVERLOADED)) {
+            (SETTINGS, _) if flags & ACK != 0 => return Ok(frames),
+            (GOAWAY, Some(words)) => {
+                let words = String::from_utf8_lossy(words);
+                let printable = words.chars().filter(|each| !each.is_control());
+                let words: String = printable.take(REASON_CHARS_MAX).collect();
+                return Err(io::Error::other(format!("it is full: {words}")));
+            }
+            _ => frames.extend(header.into_iter().chain(payload)),
+        }
+    }
+}
+
+/// Says why `wanted` could not be spoken over `socket`, and what to do.
+fn why(error: &io::Error, socket: &Socket, wanted: Protocol) -> String {
+    let spoken = Protocol::of(&socket.first);
+    if socket.first.is_empty() || spoken == wanted {
+        return cause::for_dialer(error);
+    }
+    match spoken {
+        Protocol::Tls => "it speaks TLS, and we speak plain text; give --tls-ca, --tls-cert and --tls-key".into(),
+        Protocol::Http2 => {
+            "it speaks plain text, and we speak TLS; leave out the --tls options here, or set up TLS there".into()
+        }
+        Protocol::Http1 => "that is an HTTP port, not one for gRPC; name the port of --listen".into(),
+        Protocol::Ssh => "that is an ssh port; name the port of --listen".into(),
+        Protocol::Unknown => format!(
+            "another kind of program answers there, with \"{}\"; name the port of --listen",
+            socket.first.escape_ascii()
+        ),
+    }
+}
+
+/// What tonic calls for each connection of a channel.
+struct Connector {
+    dialer: Arc<Dialer>,
+    /// A socket that is already connected.
+    first: Option<Box<dyn Io>>,
+}
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Socket>;
+    type Error = io::Error;
+    type Future = Pending<Self::Response>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        let (dialer, first) = (Arc::clone(&self.dialer), self.first.take());
+        // In a task of its own: tonic stops polling when a call is given up, and the next call should find the
+        // connection made rather than its time used up.
+        let connecting = tokio::spawn(async move {
+            let io = match first {
+                Some(io) => io,
+                None => dialer.socket().await?,
+            };
+            let silent = "it accepts the connection and does not answer; is it stopped, or another program's port?";
+            let greeted = timeout(dialer.answer_max, dialer.greet(io)).await;
+            let greeted = greeted.unwrap_or_else(|_| Err(silent.into()));
+            greeted.map(TokioIo::new).map_err(io::Error::other)
+        });
+        Box::pin(async move { connecting.await? })
+    }
+}

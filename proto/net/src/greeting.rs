@@ -1,0 +1,82 @@
+//! The first bytes of a connection: which protocol they belong to, and the opening of HTTP/2 (RFC 9113, section 3.4).
+
+/// What every client of HTTP/2 sends first.
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// A frame's header: three bytes of length, the type, the flags, and four bytes of stream.
+pub(crate) const HEADER_BYTES: usize = 9;
+pub(crate) const SETTINGS: u8 = 4;
+pub(crate) const GOAWAY: u8 = 7;
+/// The flag of a SETTINGS frame that answers one.
+pub(crate) const ACK: u8 = 1;
+
+/// How the payload of a full server's GOAWAY begins: no stream was handled, and the code is ENHANCE_YOUR_CALM.
+pub(crate) const OVERLOADED: [u8; 8] = [0, 0, 0, 0, 0, 0, 0, 11];
+
+/// The setting by which a lock server asks another for one of the files kept for servers, and to be read
+/// ahead of clients. It gives no other right.
+/// Whoever does not know a setting ignores it (section 6.5.2).
+const FROM_SERVER: [u8; 6] = [0xf7, 0x17, 0, 0, 0, 1];
+
+/// A record of TLS with the fatal alert `unexpected_message` (RFC 8446, section 6).
+pub(crate) const TLS_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 10];
+
+/// Makes a frame of stream 0.
+pub(crate) fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
+    let length = (payload.len() as u32).to_be_bytes();
+    [&length[1..], &[kind, 0, 0, 0, 0, 0], payload].concat()
+}
+
+/// Makes what a caller sends first.
+pub(crate) fn opening(from_server: bool) -> Vec<u8> {
+    let settings = if from_server { &FROM_SERVER[..] } else { &[] };
+    [PREFACE, &frame(SETTINGS, settings)].concat()
+}
+
+/// Makes the answer of a server that has no room.
+pub(crate) fn overloaded(why: &str) -> Vec<u8> {
+    let payload = [&OVERLOADED, why.as_bytes()].concat();
+    [frame(SETTINGS, &[]), frame(GOAWAY, &payload)].concat()
+}
+
+/// Makes a refusal in HTTP/1.
+pub(crate) fn bad_request(why: &str) -> Vec<u8> {
+    format!("HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n{why}\n").into()
+}
+
+/// What the other side speaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Http2,
+    Http1,
+    Tls,
+    Ssh,
+    Unknown,
+}
+
+impl Protocol {
+    /// So many bytes tell the protocols apart.
+    pub(crate) const BYTES: usize = 4;
+
+    /// Recognizes the first bytes of a client or a server.
+    pub(crate) fn of(first: &[u8]) -> Self {
+        match first.get(..Self::BYTES).unwrap_or(first) {
+            b"PRI " | [0, _, _, SETTINGS] => Self::Http2,
+            [21 | 22, 3, ..] => Self::Tls,
+            b"SSH-" => Self::Ssh,
+            // Some web servers answer what they cannot parse with a bare page.
+            b"HTTP" | b"<!DO" | b"<htm" | b"GET " | b"HEAD" | b"POST" | b"PUT " => Self::Http1,
+            _ => Self::Unknown,
+        }
+    }
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Http2 => "gRPC in plain text",
+            Self::Http1 => "plain HTTP",
+            Self::Tls => "TLS",
+            Self::Ssh => "ssh",
+            Self::Unknown => "an unknown protocol",
+        }
+    }
+}

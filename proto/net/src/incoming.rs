@@ -1,0 +1,227 @@
+//! The connections of a gRPC port: each is checked for its protocol and certificate, and refused with a reason.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use rustls::pki_types::CertificateDer;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_stream::Stream;
+use tonic::transport::server::Connected;
+
+use crate::files::{self, Permit, Share};
+use crate::greeting::{self, Protocol};
+use crate::listener::{Arrival, Listener, OPENING_MAX, Port};
+use crate::socket::{Io, Socket, dismiss};
+use crate::tls::{Credentials, cause};
+use crate::turns::Turns;
+
+/// How many new connections get a turn at once. Few, so that clients that are in already are served first.
+const OPENINGS_AT_ONCE: usize = 2;
+
+/// How long a caller may take to open its protocol if the process is full: a server may be waiting behind it.
+const OPENING_IF_FULL_MAX: Duration = Duration::from_millis(500);
+
+/// What a request's extensions say about its connection.
+#[derive(Clone, Debug)]
+pub struct ConnectInfo<T> {
+    /// What the socket under TLS says.
+    pub socket: T,
+    /// The caller's verified certificate, if the port has TLS.
+    pub certificate: Option<Arc<CertificateDer<'static>>>,
+}
+
+/// A connection that is ready for HTTP/2.
+pub type Accepted<T> = Socket<(ConnectInfo<T>, Permit)>;
+
+impl<T: Clone + Send + Sync + 'static> Connected for Accepted<T> {
+    type ConnectInfo = ConnectInfo<T>;
+
+    fn connect_info(&self) -> ConnectInfo<T> {
+        self.attached.0.clone()
+    }
+}
+
+/// An endless stream of connections for tonic's `serve_with_incoming`.
+pub struct Incoming<S: Connected> {
+    listener: Listener,
+    tls: Option<Credentials>,
+    wrap: Box<dyn Fn(TcpStream) -> S + Send>,
+    opening: JoinSet<Option<Accepted<S::ConnectInfo>>>,
+    openings: Turns,
+    reads: Turns,
+}
+
+impl<S: Connected> Incoming<S> {
+    /// Accepts from `listener`. `wrap` can put a layer between each socket and TLS.
+    pub fn new(
+        listener: Listener,
+        tls: Option<Credentials>,
+        wrap: impl Fn(TcpStream) -> S + Send + 'static,
+    ) -> Self {
+        Self {
+            listener,
+            tls,
+            wrap: Box::new(wrap),
+            opening: JoinSet::new(),
+            openings: Turns::new(OPENINGS_AT_ONCE),
+            reads: Turns::default(),
+        }
+    }
+}
+
+impl<S: Connected + Io> Incoming<S> {
+    fn begin(&mut self, arrival: Arrival) {
+        let Arrival {
+            socket,
+            remote,
+            permit,
+            port,
+            log,
+        } = arrival;
+        let (socket, tls) = ((self.wrap)(socket), self.tls.clone());
+        let (openings, reads) = (self.openings.clone(), self.reads.clone());
+        self.opening.spawn(async move {
+            // A handshake costs much, and comes before the caller says whether it is a server.
+            if tls.is_some() {
+                openings.wait().await;
+            }
+            let (within, late) = match permit.share() {
+                Share::Unknown => (OPENING_IF_FULL_MAX, files::shortage()),
+                _ => (OPENING_MAX, "the caller did not begin gRPC in time".into()),
+            };
+            let mut permit = permit;
+            let opened = timeout(within, open(socket, tls, port, &mut permit)).await;
+            match opened {
+                Ok(Ok((io, read_ahead, info))) => {
+                    let mut accepted = Socket::new(io, (info, permit));
+                    if read_ahead != greeting::opening(true) {
+                        openings.wait().await;
+                        accepted.paced = Some(reads.pace(()));
+                    }
+                    accepted.read_ahead = read_ahead;
+                    return Some(accepted);
+                }
+                Ok(Err(Failure::Left)) => {}
+                Ok(Err(Failure::Refused {
+                    why,
+                    mut io,
+                    answer,
+                })) => {
+                    log.refused(remote, &why);
+                    dismiss(&mut io, &answer).await;
+                }
+                Err(_) => log.refused(remote, &late),
+            }
+            None
+        });
+    }
+}
+
+impl<S: Connected + Io> Stream for Incoming<S> {
+    type Item = Result<Accepted<S::ConnectInfo>, Infallible>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            while let Poll::Ready(Some(opened)) = self.opening.poll_join_next(context) {
+                if let Ok(Some(accepted)) = opened {
+                    return Poll::Ready(Some(Ok(accepted)));
+                }
+            }
+            let arrival = ready!(self.listener.poll_accept(context));
+            self.begin(arrival);
+        }
+    }
+}
+
+enum Failure {
+    /// The caller left without a word, as a check for an open port does. That is not worth a line.
+    Left,
+    Refused {
+        why: String,
+        io: Box<dyn Io>,
+        /// Bytes from which the caller can tell the cause.
+        answer: Vec<u8>,
+    },
+}
+
+/// Takes a connection as far as HTTP/2, and returns it with what was read of that.
+async fn open<S: Connected + Io>(
+    socket: S,
+    tls: Option<Credentials>,
+    port: Port,
+    permit: &mut Permit,
+) -> Result<(Box<dyn Io>, Vec<u8>, ConnectInfo<S::ConnectInfo>), Failure> {
+    let mut info = ConnectInfo {
+        socket: socket.connect_info(),
+        certificate: None,
+    };
+    let mut io: Box<dyn Io> = Box::new(socket);
+    if let Some(tls) = tls {
+        let (plain, first) = expect(io, Protocol::Tls).await?;
+        let mut plain = Socket::new(plain, ());
+        plain.read_ahead = first;
+        let config = tls.fresh().await.server.clone().ok_or(Failure::Left)?;
+        let handshake = TlsAcceptor::from(config).accept(plain).into_fallible();
+        let secured = handshake.await.map_err(|(error, plain)| Failure::Refused {
+            why: cause::for_listener(&error),
+            io: Box::new(plain),
+            // rustls has sent its alert.
+            answer: Vec::new(),
+        })?;
+        let chain = secured.get_ref().1.peer_certificates().unwrap_or_default();
+        info.certificate = chain.first().cloned().map(Arc::new);
+        io = Box::new(secured);
+    }
+    let (mut io, mut read) = expect(io, Protocol::Http2).await?;
+    let of_server = greeting::opening(true);
+    while read.len() < of_server.len() && of_server.starts_with(&read) {
+        let mut more = vec![0; of_server.len() - read.len()];
+        match io.read(&mut more).await {
+            Ok(0) | Err(_) => return Err(Failure::Left),
+            Ok(bytes) => read.extend(&more[..bytes]),
+        }
+    }
+    if permit.share() == Share::Unknown {
+        let freed = port.permit().filter(|one| one.share() != Share::Unknown);
+        let kept = || Share::Servers.take().filter(|_| read == of_server);
+        let Some(lasting) = freed.or_else(kept) else {
+            let why = files::shortage();
+            let answer = greeting::overloaded(&why);
+            return Err(Failure::Refused { why, io, answer });
+        };
+        *permit = lasting;
+    }
+    Ok((io, read, info))
+}
+
+/// Reads the first bytes, and refuses a caller that speaks anything but `wanted`.
+async fn expect(mut io: Box<dyn Io>, wanted: Protocol) -> Result<(Box<dyn Io>, Vec<u8>), Failure> {
+    let mut first = vec![0; Protocol::BYTES];
+    io.read_exact(&mut first).await.map_err(|_| Failure::Left)?;
+    let spoken = Protocol::of(&first);
+    if spoken == wanted {
+        return Ok((io, first));
+    }
+    let takes = match (wanted, spoken) {
+        (Protocol::Tls, _) => "gRPC over TLS",
+        (_, Protocol::Tls) => wanted.name(),
+        _ => "gRPC",
+    };
+    let why = format!(
+        "the caller speaks {}, and this port takes {takes}",
+        spoken.name()
+    );
+    let answer = match (wanted, spoken) {
+        (_, Protocol::Http1) => greeting::bad_request(&why),
+        (Protocol::Tls, _) => greeting::TLS_ALERT.into(),
+        _ => greeting::frame(greeting::SETTINGS, &[]),
+    };
+    Err(Failure::Refused { why, io, answer })
+}

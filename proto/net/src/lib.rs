@@ -1,0 +1,26 @@
+//! Connections, for servers and clients alike: everything between an address and the first gRPC call.
+//!
+//! tonic can make connections itself, but it reads certificates only once, retries a failed `accept` without a
+//! pause, and reports a wrong port or a refused certificate as a broken pipe. So [`Incoming`] and [`Dialer`] hand
+//! it connections that are already known to work.
+
+pub mod address;
+pub mod files;
+pub mod log;
+#[cfg(feature = "log-filter")]
+pub mod log_filter;
+pub mod size;
+pub mod tls;
+
+mod dialer;
+mod greeting;
+mod incoming;
+mod listener;
+mod socket;
+mod turns;
+
+pub use dialer::Dialer;
+pub use incoming::{Accepted, ConnectInfo, Incoming};
+pub use listener::{Arrival, Listener, Port};
+pub use socket::Io;
+pub use turns::{Paced, Turns};

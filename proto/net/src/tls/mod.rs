@@ -1,0 +1,219 @@
+//! Certificates that follow their files.
+//!
+//! The files are read again for every new connection, so a library needs no task and no signal to pick up a renewal.
+//! Contents are compared rather than dates, which a swapped link or a copy can keep. New files replace the old only
+//! if all of them can be used together. Open connections are left alone.
+
+pub(crate) mod cause;
+mod error;
+mod material;
+mod pem;
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{self, Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{Mutex, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+pub use error::{TlsError, TlsFile, TlsWhy};
+pub use material::Material;
+
+use crate::log;
+use material::Content;
+
+/// Many times the size of all public authorities together.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// How long a connection waits for the files. If their disk hangs, it goes on with what was read before.
+const READ_WAIT_MAX: Duration = Duration::from_millis(200);
+
+/// How often a service looks at the files unasked, so that its log reports a bad renewal at once.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+type Check = dyn Fn(&Material) -> Result<(), String> + Send + Sync;
+
+/// Whom a program trusts and what it shows. Clones are renewed together.
+#[derive(Clone)]
+pub struct Credentials(Arc<Shared>);
+
+struct Shared {
+    current: watch::Sender<Arc<Material>>,
+    /// Locked while the files are read, so that a hanging disk holds one thread only.
+    files: Arc<Mutex<Files>>,
+    check: OnceLock<Box<Check>>,
+}
+
+struct Files {
+    sources: Vec<Source>,
+    /// Why the files were last refused: each reason is logged once.
+    refused: Option<String>,
+}
+
+struct Source {
+    file: TlsFile,
+    path: PathBuf,
+    /// Not so for text from memory or a pipe.
+    can_change: bool,
+    in_use: Vec<u8>,
+}
+
+impl Credentials {
+    /// Reads the authorities, and our certificate and key if we have them.
+    ///
+    /// # Errors
+    /// Everything that is wrong with the files.
+    pub fn read(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<Self, Vec<TlsError>> {
+        let contents = each(ca, identity).map(|(file, path)| (file, path.to_owned(), read(path)));
+        Self::of(contents.collect(), Path::is_file)
+    }
+
+    /// Takes the same as text, which is never renewed.
+    ///
+    /// # Errors
+    /// Everything that is wrong with the texts.
+    pub fn fixed(ca: &str, identity: Option<(&str, &str)>) -> Result<Self, Vec<TlsError>> {
+        let contents = each(ca, identity).map(|(file, text)| {
+            let name = match file {
+                TlsFile::Certificate => "the client's certificate",
+                TlsFile::Key => "the client's key",
+                TlsFile::Authority => "the authority's certificate",
+            };
+            (file, name.into(), Ok(text.into()))
+        });
+        Self::of(contents.collect(), |_| false)
+    }
+
+    fn of(contents: Vec<Content>, can_change: fn(&Path) -> bool) -> Result<Self, Vec<TlsError>> {
+        let source = |(file, path, bytes): &Content| Source {
+            file: *file,
+            // The program may change its directory.
+            path: path::absolute(path).unwrap_or_else(|_| path.clone()),
+            can_change: can_change(path),
+            in_use: bytes.as_deref().unwrap_or_default().to_vec(),
+        };
+        let (sources, refused) = (contents.iter().map(source).collect(), None);
+        Ok(Self(Arc::new(Shared {
+            current: watch::Sender::new(Arc::new(Material::parse(contents)?)),
+            files: Arc::new(Mutex::new(Files { sources, refused })),
+            check: OnceLock::new(),
+        })))
+    }
+
+    /// Sets a further condition that renewed files must meet. The first call counts.
+    pub fn require(&self, check: impl Fn(&Material) -> Result<(), String> + Send + Sync + 'static) {
+        self.0.check.get_or_init(|| Box::new(check));
+    }
+
+    /// Returns what is in use, without a look at the files.
+    #[must_use]
+    pub fn current(&self) -> Arc<Material> {
+        Arc::clone(&self.0.current.borrow())
+    }
+
+    /// Returns what is in use after a look at the files.
+    pub(crate) async fn fresh(&self) -> Arc<Material> {
+        // A read that takes longer still counts for later connections.
+        let _ = timeout(READ_WAIT_MAX, self.renew(false)).await;
+        self.current()
+    }
+
+    /// Looks at the files and logs what is new. If an operator has `asked`, it logs the result in any case.
+    async fn renew(&self, asked: bool) {
+        let mut files = Arc::clone(&self.0.files).lock_owned().await;
+        let shared = Arc::clone(&self.0);
+        let renewing = spawn_blocking(move || {
+            let before = files.refused.take();
+            match shared.replace(&mut files.sources) {
+                Ok(true) => log::info("reloaded the certificates; new connections use them"),
+                Ok(false) if asked => log::info("read the certificates again; they are unchanged"),
+                Ok(false) => {}
+                Err(why) => {
+                    if asked || before.as_ref() != Some(&why) {
+                        log::warn(&format!("keeping the old certificates: {why}"));
+                    }
+                    files.refused = Some(why);
+                }
+            }
+        });
+        // If the runtime is shutting down, the old ones stay.
+        let _ = renewing.await;
+    }
+}
+
+impl Shared {
+    /// Puts the files in use if they have changed, and says whether they had.
+    fn replace(&self, sources: &mut [Source]) -> Result<bool, String> {
+        let newest: Vec<_> = sources
+            .iter()
+            .map(Source::newest)
+            .collect::<Result<_, _>>()?;
+        if sources.iter().map(|source| &source.in_use).eq(&newest) {
+            return Ok(false);
+        }
+        let contents = sources.iter().zip(newest.clone());
+        let contents =
+            contents.map(|(source, bytes)| (source.file, source.path.clone(), Ok(bytes)));
+        let material = Material::parse(contents.collect()).map_err(|all| all[0].to_string())?;
+        if let Some(why) = material.out_of_date() {
+            return Err(format!("{}: {why}", sources[0].path.display()));
+        }
+        if let Some(check) = self.check.get() {
+            check(&material)?;
+        }
+        self.current.send_replace(Arc::new(material));
+        for (source, bytes) in sources.iter_mut().zip(newest) {
+            source.in_use = bytes;
+        }
+        Ok(true)
+    }
+}
+
+impl Source {
+    fn newest(&self) -> Result<Vec<u8>, String> {
+        if !self.can_change {
+            return Ok(self.in_use.clone());
+        }
+        read(&self.path)
+            .map_err(|error| format!("{}: {}", self.path.display(), TlsWhy::Read(error)))
+    }
+}
+
+/// Takes over SIGHUP for the process. The future, which never ends, renews `tls` on that signal and every few seconds.
+///
+/// # Errors
+/// The system does not let the process listen for signals.
+pub fn renew_on_hangup(tls: Option<Credentials>) -> io::Result<impl Future<Output = ()> + Send> {
+    let mut hangups = signal(SignalKind::hangup())?;
+    Ok(async move {
+        loop {
+            let asked = timeout(LOOK_EVERY, hangups.recv()).await.is_ok();
+            match &tls {
+                Some(tls) => tls.renew(asked).await,
+                None if asked => log::info("SIGHUP reloads certificates, and there are none"),
+                None => {}
+            }
+        }
+    })
+}
+
+/// Pairs each with its role, our certificate first.
+fn each<T>(ca: T, identity: Option<(T, T)>) -> impl Iterator<Item = (TlsFile, T)> {
+    let own = identity.map(|(cert, key)| [(TlsFile::Certificate, cert), (TlsFile::Key, key)]);
+    own.into_iter().flatten().chain([(TlsFile::Authority, ca)])
+}
+
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?
+        .take(FILE_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,196 @@
+//! Keeping a runtime's queue short if thousands of tasks become ready at once.
+//!
+//! tokio runs tasks in the order in which they were woken. A message between lock servers passes several tasks, and
+//! behind 4,096 clients each of them would wait for longer than a lease. So clients' tasks are woken through a
+//! [`Turns`], which lets only a few of them into each pass over the queue. All other tasks overtake the rest.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, Wake, Waker};
+
+use tokio::runtime::Handle;
+use tokio_stream::Stream;
+
+/// A queue of tasks that are woken in order, a few at a time.
+#[derive(Clone, Debug)]
+pub struct Turns(Arc<Mutex<Line>>);
+
+#[derive(Debug)]
+struct Line {
+    at_once: usize,
+    /// How many more tasks may be woken without waiting.
+    free: usize,
+    /// While this is not empty, a task runs [`Turns::serve`].
+    waiting: VecDeque<Arc<QueuedWaker>>,
+}
+
+impl Default for Turns {
+    /// Admits about a millisecond of reading or writing at a time.
+    fn default() -> Self {
+        Self::new(16)
+    }
+}
+
+impl Turns {
+    pub(crate) fn new(at_once: usize) -> Self {
+        let (free, waiting) = (at_once, VecDeque::new());
+        Self(Arc::new(Mutex::new(Line {
+            at_once,
+            free,
+            waiting,
+        })))
+    }
+
+    /// Makes a future or a stream wait in this queue whenever it is woken.
+    pub fn pace<T>(&self, inner: T) -> Paced<T> {
+        let (turns, wakers) = (self.clone(), None);
+        Paced {
+            inner,
+            turns,
+            wakers,
+        }
+    }
+
+    /// Waits for one turn.
+    pub(crate) async fn wait(&self) {
+        let mut queued = false;
+        let once = poll_fn(|context| {
+            if std::mem::replace(&mut queued, true) {
+                return Poll::Ready(());
+            }
+            context.waker().wake_by_ref();
+            Poll::Pending
+        });
+        self.pace(once).await;
+    }
+
+    fn line(&self) -> MutexGuard<'_, Line> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Wakes the next batch, then reschedules itself behind that batch in the runtime's queue.
+    fn serve(&self, context: &Context<'_>) -> Poll<()> {
+        let mut line = self.line();
+        let count = line.at_once.min(line.waiting.len());
+        line.free = line.at_once - count;
+        let next: Vec<_> = line.waiting.drain(..count).collect();
+        let done = line.waiting.is_empty();
+        drop(line);
+        for place in next {
+            place.waits.store(false, Ordering::SeqCst);
+            place.task.wake_by_ref();
+        }
+        if done {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+#[derive(Debug)]
+struct QueuedWaker {
+    line: Weak<Mutex<Line>>,
+    task: Waker,
+    /// Whether this waker is queued. It is never queued twice.
+    waits: AtomicBool,
+}
+
+impl Wake for QueuedWaker {
+    fn wake(self: Arc<Self>) {
+        let Some(turns) = self.line.upgrade().map(Turns) else {
+            return;
+        };
+        let mut line = turns.line();
+        // Outside a runtime, no task could serve the queue.
+        if line.free > 0 || Handle::try_current().is_err() {
+            line.free = line.free.saturating_sub(1);
+            drop(line);
+            self.task.wake_by_ref();
+        } else if !self.waits.swap(true, Ordering::SeqCst) {
+            line.waiting.push_back(Arc::clone(&self));
+            if line.waiting.len() == 1 {
+                drop(line);
+                tokio::spawn(poll_fn(move |context| turns.serve(context)));
+            }
+        }
+    }
+}
+
+/// A future or a stream that is woken in its turn; see [`Turns::pace`].
+#[derive(Debug)]
+pub struct Paced<T> {
+    inner: T,
+    turns: Turns,
+    /// The task's own waker, and the one that goes through the queue.
+    wakers: Option<(Waker, Waker)>,
+}
+
+impl<T: Unpin> Paced<T> {
+    pub(crate) fn poll_with<R>(
+        &mut self,
+        context: &Context<'_>,
+        poll: impl FnOnce(Pin<&mut T>, &mut Context<'_>) -> R,
+    ) -> R {
+        let task = context.waker();
+        self.wakers.take_if(|(own, _)| !own.will_wake(task));
+        let (_, paced) = self.wakers.get_or_insert_with(|| {
+            let place = QueuedWaker {
+                line: Arc::downgrade(&self.turns.0),
+                task: task.clone(),
+                waits: AtomicBool::new(false),
+            };
+            (task.clone(), Arc::new(place).into())
+        });
+        poll(Pin::new(&mut self.inner), &mut Context::from_waker(paced))
+    }
+}
+
+impl<T: Future + Unpin> Future for Paced<T> {
+    type Output = T::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T::Output> {
+        self.poll_with(context, T::poll)
+    }
+}
+
+impl<T: Stream + Unpin> Stream for Paced<T> {
+    type Item = T::Item;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T::Item>> {
+        self.poll_with(context, T::poll_next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::{mpsc, oneshot};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn another_task_overtakes_thousands_which_keep_their_order() {
+        let (turns, (ran, mut order)) = (Turns::new(16), mpsc::unbounded_channel());
+        let mut bells = Vec::new();
+        for number in 0..4096 {
+            let (bell, rung) = oneshot::channel::<()>();
+            let (rung, ran) = (turns.pace(rung), ran.clone());
+            tokio::spawn(async move {
+                let _ = rung.await;
+                ran.send(Some(number))
+            });
+            bells.push(bell);
+        }
+        // By the time this task runs, all the others are waiting.
+        tokio::spawn(async {}).await.unwrap();
+        drop(bells);
+        tokio::spawn(async move { ran.send(None) });
+        let mut all = Vec::new();
+        while order.recv_many(&mut all, 4096).await > 0 {}
+        assert_eq!(all.iter().position(Option::is_none), Some(16));
+        assert!(all.into_iter().flatten().eq(0..4096));
+    }
+}

@@ -1,0 +1,68 @@
+//! Asking for a part of a large graph, and what an answer leaves out. Both travel as gRPC metadata of
+//! `Inspect.Graph`, which older servers and clients ignore.
+
+/// In a request: a pattern in UTF-8. Only resources whose names fit it are looked at.
+pub const RESOURCE_KEY: &str = "glockwork-resource-bin";
+
+/// In a request, with any value: a large graph is cut down, and never refused.
+pub const SUMMARY_KEY: &str = "glockwork-summary";
+
+/// In a reply: the [`LeftOut::name`].
+pub const LEFT_OUT_KEY: &str = "glockwork-left-out";
+
+/// What a graph lacks because of its size. Each includes those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum LeftOut {
+    /// The graph is whole.
+    #[default]
+    Nothing,
+    /// Locks that are in nobody's way.
+    Idle,
+    /// The shorter waits. The server has searched them for deadlocks.
+    Waits,
+    /// Waits that the server has not searched.
+    Unsearched,
+}
+
+impl LeftOut {
+    /// Gives its word on the wire and in JSON.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Nothing => "nothing",
+            Self::Idle => "idle",
+            Self::Waits => "waits",
+            Self::Unsearched => "unsearched",
+        }
+    }
+
+    /// Reads that word. One that is not known counts as the worst.
+    #[must_use]
+    pub fn read(name: Option<impl AsRef<[u8]>>) -> Self {
+        let Some(name) = name else {
+            return Self::Nothing;
+        };
+        let mut known = [Self::Nothing, Self::Idle, Self::Waits].into_iter();
+        known
+            .find(|one| one.name().as_bytes() == name.as_ref())
+            .unwrap_or(Self::Unsearched)
+    }
+
+    /// Tells a person what is missing, and where to find it.
+    #[must_use]
+    pub const fn complaint(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Nothing => return None,
+            Self::Idle => {
+                "of so many locks, those in nobody's way are left out; dlm locks lists all"
+            }
+            Self::Waits => {
+                "of so many waits, only deadlocks and the longest are kept; dlm locks --waiting lists all"
+            }
+            Self::Unsearched => {
+                "too many locks wait to search all for deadlocks; try dlm graph --lockspace or --resource"
+            }
+        })
+    }
+}

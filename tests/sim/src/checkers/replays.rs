@@ -1,0 +1,149 @@
+//! Checks lockspaces that require journal replay. No lock that conflicts with one that a dead session certainly held is
+//! granted before another session reports its journal replayed. No replay begins after such a grant.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dlm_core::{LockspaceId, Mode, SessionId};
+
+use super::exclusion::Book;
+use super::{ClientId, Entry, Fact, History, Lock, Resource, Violation};
+
+const PROPERTY: &str = "replays";
+
+/// The locks that dead sessions relied on when they ended.
+type Left = BTreeMap<Lock, Mode>;
+
+/// Reports the first lock granted too early, or the first replay ordered too late. All lockspaces in the history must
+/// require replay.
+pub fn check(history: &History) -> Result<(), Violation> {
+    let mut book = Book::default();
+    let mut sessions: BTreeMap<ClientId, SessionId> = BTreeMap::new();
+    let mut left: BTreeMap<&Resource, Left> = BTreeMap::new();
+    let mut replayed: BTreeSet<(SessionId, LockspaceId)> = BTreeSet::new();
+    let mut given: BTreeSet<(SessionId, LockspaceId)> = BTreeSet::new();
+    for entry in history.entries() {
+        match &entry.fact {
+            Fact::Joined { client, session } => drop(sessions.insert(*client, *session)),
+            Fact::Replayed {
+                dead, lockspace, ..
+            } => drop(replayed.insert((*dead, *lockspace))),
+            Fact::ReplayWanted {
+                dead, lockspace, ..
+            } if given.contains(&(*dead, *lockspace)) => {
+                let text = format!("the journal of session {} is wanted too late", dead.0);
+                return Err(violation(entry, None, text));
+            }
+            // The session released all its locks.
+            Fact::Left { .. } => {}
+            fact => {
+                if let Some(gone) = fact.gone() {
+                    leaves(history, &book, gone, &mut left);
+                }
+            }
+        }
+        let Some(lock) = book.take(&entry.fact) else {
+            continue;
+        };
+        let Some(resource) = history.resource(lock) else {
+            continue;
+        };
+        let Some(mode) = book.0[&lock].relied() else {
+            continue;
+        };
+        let of_dead = left.entry(resource).or_default();
+        let excluded = of_dead.iter().filter(|(_, held)| !held.compatible(mode));
+        for other in excluded.map(|(&lock, _)| lock).collect::<Vec<_>>() {
+            of_dead.remove(&other);
+            let key = (sessions[&other.client], resource.lockspace);
+            if !replayed.contains(&key) {
+                let text = format!("{lock:?} has {mode:?}, and nobody replayed {other:?}");
+                return Err(violation(entry, Some(resource), text));
+            }
+            given.insert(key);
+        }
+    }
+    Ok(())
+}
+
+/// Counts the journal replays.
+#[must_use]
+pub fn count(history: &History) -> usize {
+    let entries = history.entries().iter();
+    let replayed = entries.filter(|entry| matches!(entry.fact, Fact::Replayed { .. }));
+    replayed.count()
+}
+
+/// Records the locks of a session that ended without releasing them.
+fn leaves<'a>(
+    history: &'a History,
+    book: &Book,
+    gone: ClientId,
+    left: &mut BTreeMap<&'a Resource, Left>,
+) {
+    for (&lock, known) in book.0.iter().filter(|(lock, _)| lock.client == gone) {
+        if let (Some(mode), Some(resource)) = (known.relied(), history.resource(lock)) {
+            left.entry(resource).or_default().insert(lock, mode);
+        }
+    }
+}
+
+fn violation(entry: &Entry, resource: Option<&Resource>, text: String) -> Violation {
+    Violation {
+        property: PROPERTY,
+        at: entry.at,
+        resource: resource.cloned().map(Box::new),
+        text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::Story;
+    use super::*;
+
+    const DEAD: SessionId = SessionId(11);
+
+    /// Builds a history in which session 1 dies holding EX. Session 2 replays its journal if `is_replayed`.
+    fn story(is_replayed: bool) -> Story {
+        let mut story = Story::new();
+        let client = Story::client(1);
+        story.fact(Fact::Joined {
+            client,
+            session: DEAD,
+        });
+        story.granted(1, Mode::Ex, 1);
+        story.fact(Fact::Died { client });
+        let (client, lockspace) = (Story::client(2), story.resource().lockspace);
+        if is_replayed {
+            story.fact(Fact::Replayed {
+                client,
+                dead: DEAD,
+                lockspace,
+            });
+        }
+        story.granted(2, Mode::Nl, 2);
+        assert_eq!(check(&story.history), Ok(()));
+        story.granted(3, Mode::Pr, 3);
+        story
+    }
+
+    #[test]
+    fn a_lock_that_is_given_away_before_the_replay_is_found() {
+        assert_eq!(check(&story(true).history), Ok(()));
+        let found = check(&story(false).history).expect_err("nobody replayed it");
+        assert_eq!(found.property, PROPERTY);
+    }
+
+    #[test]
+    fn a_journal_that_is_wanted_when_its_locks_are_others_is_found() {
+        let mut story = story(true);
+        let (client, lockspace) = (Story::client(4), story.resource().lockspace);
+        story.fact(Fact::ReplayWanted {
+            client,
+            dead: DEAD,
+            lockspace,
+        });
+        assert!(check(&story.history).is_err());
+        assert_eq!(count(&story.history), 1);
+    }
+}

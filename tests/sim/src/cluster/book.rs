@@ -1,0 +1,400 @@
+//! Tracks a client's locks and tickets, and records facts for the checkers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dlm_core::link::OperationKind;
+use dlm_core::{LockId, LockspaceId, Mode, RequestFlags, ResourceName, Status};
+use dlm_core::{StatusFlags, Tick, Token};
+use glock_core::session::{Answer, Completion, Failure, Ticket as SessionTicket};
+
+use super::coverage::{CoveragePoint, Tally};
+use crate::checkers::{ClientId, End, Fact, Lock, Resource, Stored, Ticket, Want};
+
+/// The kind of operation that a ticket belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum What {
+    Main,
+    Cancel,
+    Unlock,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Mine {
+    pub(super) mode: Option<Mode>,
+    main: Option<Ticket>,
+    cancel: Option<Ticket>,
+    unlock: Option<Ticket>,
+    /// When the request or conversion was asked for, and how long it may wait.
+    pub(super) since: Tick,
+    pub(super) patience_us: u64,
+    /// A blocking callback has arrived.
+    pub(super) blocked: bool,
+    space: Option<LockspaceId>,
+    /// It was requested with a value block, without which it never stores one.
+    pub(super) values: bool,
+}
+
+impl Mine {
+    /// Returns whether the lock is held and has no pending operation.
+    pub(super) const fn is_idle(&self) -> bool {
+        self.mode.is_some() && self.main.is_none() && self.cancel.is_none() && self.unlock.is_none()
+    }
+
+    /// Returns the held mode, and whether the lock may store values.
+    pub(super) fn held(&self) -> Option<(Mode, bool)> {
+        Some((self.mode?, self.values))
+    }
+
+    /// Returns whether a request or conversion is pending, with no cancel or unlock.
+    pub(super) const fn waits(&self) -> bool {
+        self.main.is_some() && self.cancel.is_none() && self.unlock.is_none()
+    }
+
+    const fn is_gone(&self) -> bool {
+        self.mode.is_none() && self.main.is_none() && self.cancel.is_none() && self.unlock.is_none()
+    }
+}
+
+/// A client's view of its session.
+#[derive(Clone, Debug)]
+pub(super) struct Book {
+    client: ClientId,
+    tally: Tally,
+    pub(super) joined: bool,
+    /// The lockspaces that are open, in the order in which they were asked for.
+    pub(super) spaces: Vec<LockspaceId>,
+    pub(super) locks: BTreeMap<LockId, Mine>,
+    tickets: BTreeMap<Ticket, (LockId, What)>,
+    calls: BTreeSet<Ticket>,
+    /// The pending call that leaves the last lockspace.
+    leaves: Option<Ticket>,
+    next_ticket: u64,
+    next_lock: u64,
+}
+
+impl Book {
+    pub(super) const fn new(client: ClientId, tally: Tally) -> Self {
+        Self {
+            client,
+            tally,
+            joined: false,
+            spaces: Vec::new(),
+            locks: BTreeMap::new(),
+            tickets: BTreeMap::new(),
+            calls: BTreeSet::new(),
+            leaves: None,
+            next_ticket: 1,
+            next_lock: 1,
+        }
+    }
+
+    /// Records a call to the cluster, described by `what`.
+    pub(super) fn called(&mut self, what: String, facts: &mut Vec<Fact>) -> SessionTicket {
+        let ticket = self.ticket();
+        self.calls.insert(ticket);
+        facts.push(Fact::Called {
+            client: self.client,
+            ticket,
+            what,
+        });
+        SessionTicket(ticket.0)
+    }
+
+    /// Records that a task waits for a glock.
+    pub(super) fn waits(&mut self, what: String, facts: &mut Vec<Fact>) -> Ticket {
+        let (client, ticket) = (self.client, self.ticket());
+        facts.push(Fact::Called {
+            client,
+            ticket,
+            what,
+        });
+        ticket
+    }
+
+    /// Records the end of a task's wait.
+    pub(super) fn waited(&self, ticket: Ticket, how: String, facts: &mut Vec<Fact>) {
+        let client = self.client;
+        facts.push(Fact::Answered {
+            client,
+            ticket,
+            how,
+        });
+    }
+
+    /// Records that a task holds a glock.
+    pub(super) fn holds(
+        &self,
+        holder: Ticket,
+        (resource, mode, token): (Resource, Mode, Token),
+        facts: &mut Vec<Fact>,
+    ) {
+        self.waited(holder, "holds".to_owned(), facts);
+        facts.push(Fact::Holds {
+            client: self.client,
+            holder,
+            resource,
+            mode,
+            token,
+        });
+    }
+
+    /// Records that a task released a glock.
+    pub(super) fn lets_go(&self, holder: Ticket, facts: &mut Vec<Fact>) {
+        let client = self.client;
+        facts.push(Fact::LetGo { client, holder });
+    }
+
+    /// Returns the lockspace opened last, if the client has no locks in it.
+    pub(super) fn unused(&self) -> Option<LockspaceId> {
+        let last = self.spaces.last().copied()?;
+        let mut locks = self.locks.values();
+        (!locks.any(|mine| mine.space == Some(last))).then_some(last)
+    }
+
+    /// Records a call to leave the last lockspace.
+    pub(super) fn leaves(&mut self, facts: &mut Vec<Fact>) -> SessionTicket {
+        let ticket = self.called("leaves a lockspace".to_owned(), facts);
+        self.leaves = Some(Ticket(ticket.0));
+        ticket
+    }
+
+    /// Records the answer to the join call.
+    pub(super) fn has_joined(&mut self, facts: &mut Vec<Fact>) {
+        self.joined = true;
+        let ticket = Ticket(1);
+        self.calls.remove(&ticket);
+        facts.push(Fact::Answered {
+            client: self.client,
+            ticket,
+            how: "joined".to_owned(),
+        });
+    }
+
+    pub(super) fn waits_for_calls(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
+    const fn ticket(&mut self) -> Ticket {
+        self.next_ticket += 1;
+        Ticket(self.next_ticket - 1)
+    }
+
+    const fn key(&self, lock: LockId) -> Lock {
+        Lock {
+            client: self.client,
+            lock,
+        }
+    }
+
+    /// Allocates a lock ID.
+    pub(super) const fn new_lock(&mut self) -> LockId {
+        self.next_lock += 1;
+        LockId(self.next_lock - 1)
+    }
+
+    /// Records the start of an operation on a lock.
+    pub(super) fn asks(
+        &mut self,
+        now: Tick,
+        kind: &OperationKind,
+        patience_us: u64,
+        facts: &mut Vec<Fact>,
+    ) -> SessionTicket {
+        let ticket = self.ticket();
+        let id = kind.lock();
+        let (want, flags, value, what) = as_wanted(kind);
+        let mine = self.locks.entry(id).or_insert_with(|| Mine {
+            mode: None,
+            main: None,
+            cancel: None,
+            unlock: None,
+            since: now,
+            patience_us,
+            blocked: false,
+            space: match kind {
+                OperationKind::Request { lockspace, .. } => Some(*lockspace),
+                _ => None,
+            },
+            values: flags.contains(RequestFlags::VALBLK),
+        });
+        match what {
+            What::Main => {
+                mine.main = Some(ticket);
+                (mine.since, mine.patience_us) = (now, patience_us);
+            }
+            What::Cancel => mine.cancel = Some(ticket),
+            What::Unlock => mine.unlock = Some(ticket),
+        }
+        self.tickets.insert(ticket, (id, what));
+        facts.push(Fact::Asked {
+            lock: self.key(id),
+            ticket,
+            want,
+            flags,
+            value,
+        });
+        SessionTicket(ticket.0)
+    }
+
+    /// Records an answer.
+    pub(super) fn answered(
+        &mut self,
+        ticket: SessionTicket,
+        answer: Answer,
+        facts: &mut Vec<Fact>,
+    ) {
+        let ticket = Ticket(ticket.0);
+        match answer {
+            Answer::Lock(completion) => self.completed(ticket, completion, facts),
+            // The fact that ends the session covers this answer.
+            Answer::Failed(Failure::Over) => {
+                self.tickets.remove(&ticket);
+                self.calls.remove(&ticket);
+            }
+            answer => {
+                assert!(self.calls.remove(&ticket), "{ticket:?} {answer:?}");
+                if let Answer::Opened { lockspace, .. } = answer {
+                    self.spaces.push(lockspace);
+                    if lockspace.generation() > 1 {
+                        self.tally.saw(CoveragePoint::LockspaceAgain);
+                    }
+                }
+                if self.leaves == Some(ticket) {
+                    let left = matches!(answer, Answer::Purged { .. });
+                    assert!(left, "it was open, and nobody else leaves it: {answer:?}");
+                    self.leaves = None;
+                    self.spaces.pop();
+                    self.tally.saw(CoveragePoint::LockspaceLeft);
+                }
+                facts.push(Fact::Answered {
+                    client: self.client,
+                    ticket,
+                    how: format!("{answer:?}"),
+                });
+            }
+        }
+    }
+
+    fn completed(&mut self, ticket: Ticket, completion: Completion, facts: &mut Vec<Fact>) {
+        let (id, what) = self.tickets.remove(&ticket).expect("it was asked for");
+        self.count(&completion);
+        let key = self.key(id);
+        let mine = self.locks.get_mut(&id).expect("it is not gone");
+        mine.mode = completion.mode;
+        match what {
+            What::Main => mine.main = None,
+            What::Cancel => mine.cancel = None,
+            What::Unlock => mine.unlock = None,
+        }
+        if mine.is_gone() {
+            self.locks.remove(&id);
+        }
+        let not_valid = completion.flags.contains(StatusFlags::VALNOTVALID);
+        let value = completion.value.map(|value| {
+            if not_valid {
+                Stored::NotValid
+            } else {
+                Stored::Valid(value.as_bytes().to_vec())
+            }
+        });
+        let end = End {
+            status: completion.status,
+            mode: completion.mode,
+            token: completion.token,
+            value,
+        };
+        facts.push(Fact::Ended {
+            lock: key,
+            ticket,
+            end,
+        });
+    }
+
+    fn count(&self, completion: &Completion) {
+        match completion.status {
+            Status::Cancelled => self.tally.saw(CoveragePoint::Cancelled),
+            Status::Deadlock => self.tally.saw(CoveragePoint::Deadlock),
+            Status::TryFailed => self.tally.saw(CoveragePoint::TryFailed),
+            _ => {}
+        }
+        if let Some(value) = &completion.value {
+            if completion.flags.contains(StatusFlags::VALNOTVALID) {
+                self.tally.saw(CoveragePoint::NotValid);
+            } else if value.as_bytes().iter().any(|byte| *byte != 0) {
+                self.tally.saw(CoveragePoint::ValueRead);
+            }
+        }
+        let other = StatusFlags::DEMOTED | StatusFlags::ALTMODE;
+        if completion.flags.intersects(other) {
+            self.tally.saw(CoveragePoint::OtherMode);
+        }
+    }
+
+    /// Records that a lock now has a weaker mode.
+    pub(super) fn weakened(&mut self, id: LockId, mode: Mode, facts: &mut Vec<Fact>) {
+        self.tally.saw(CoveragePoint::Weakened);
+        if let Some(mine) = self.locks.get_mut(&id) {
+            mine.mode = Some(mode);
+        }
+        let lock = self.key(id);
+        facts.push(Fact::Weakened { lock, mode });
+    }
+
+    /// Records a blocking callback.
+    pub(super) fn blocked(&mut self, id: LockId, mode: Mode, facts: &mut Vec<Fact>) {
+        if let Some(mine) = self.locks.get_mut(&id) {
+            mine.blocked = true;
+            let lock = self.key(id);
+            facts.push(Fact::Blocked { lock, mode });
+        }
+    }
+
+    /// Returns the ticket of a lock's pending request or conversion.
+    pub(super) fn main(&self, lock: LockId) -> Option<Ticket> {
+        self.locks.get(&lock)?.main
+    }
+
+    /// Records a queue position, if the operation is still pending.
+    pub(super) fn queued(&self, id: LockId, of: Ticket, serial: u64, facts: &mut Vec<Fact>) {
+        if self.main(id) == Some(of) {
+            facts.push(Fact::Queued {
+                lock: self.key(id),
+                ticket: of,
+                serial,
+            });
+        }
+    }
+}
+
+fn as_wanted(kind: &OperationKind) -> (Want, RequestFlags, Option<Vec<u8>>, What) {
+    let none = RequestFlags::empty();
+    match kind {
+        OperationKind::Request {
+            lockspace,
+            name,
+            mode,
+            flags,
+            ..
+        } => {
+            let (mode, resource) = (*mode, resource(*lockspace, name));
+            (Want::Request { resource, mode }, *flags, None, What::Main)
+        }
+        OperationKind::Convert {
+            mode, flags, value, ..
+        } => {
+            let value = value.as_ref().map(|value| value.as_bytes().to_vec());
+            let mode = *mode;
+            (Want::Convert { mode }, *flags, value, What::Main)
+        }
+        OperationKind::Unlock { flags, value, .. } => {
+            let value = value.as_ref().map(|value| value.as_bytes().to_vec());
+            (Want::Unlock, *flags, value, What::Unlock)
+        }
+        OperationKind::Cancel { .. } => (Want::Cancel, none, None, What::Cancel),
+    }
+}
+
+fn resource(lockspace: LockspaceId, name: &ResourceName) -> Resource {
+    let name = name.clone();
+    Resource { lockspace, name }
+}

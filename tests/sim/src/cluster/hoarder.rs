@@ -1,0 +1,182 @@
+//! A client that takes very many locks and then ends. Its locks are not in the history: the run checks that other
+//! processes are unharmed.
+
+use dlm_core::cluster::{Name, Versions};
+use dlm_core::link::{EverywhereKind, OperationKind};
+use dlm_core::{LockId, LockspaceId, Mode, Owner, RequestFlags, ResourceName, Status, Tick};
+use glock_core::session::{
+    Answer, Config, Input as Told, Output as Said, Session, StreamId, Ticket,
+};
+
+use super::super::process::Birth;
+use super::super::{Input, Output, ProcessId, StreamKey};
+use super::setup::{Effect, Ending, In, Out};
+use super::{CoveragePoint, Message, Setup, TIMING, Tally, endpoint, place_at};
+
+/// How many locks it takes, and how many it asks for at once.
+const LOCKS: u64 = 64_000;
+const WINDOW: u64 = 256;
+
+/// How long after its start it ends.
+const LIFE_US: u64 = 10_000_000;
+
+#[derive(Debug)]
+pub struct Hoarder {
+    birth: Birth,
+    session: Session,
+    tally: Tally,
+    lockspace: LockspaceId,
+    held: u64,
+    ends: Option<(Tick, Ending)>,
+}
+
+impl Hoarder {
+    pub(super) fn start(
+        now: Tick,
+        birth: Birth,
+        ending: Ending,
+        setup: &Setup,
+        out: &mut Out,
+    ) -> Self {
+        let config = Config {
+            name: Name::new("hoarder").expect("a name"),
+            nonce: birth.seed.into(),
+            versions: Versions { min: 1, max: 1 },
+            attests: None,
+            endpoints: (0..setup.servers).map(ProcessId).map(endpoint).collect(),
+            timing: TIMING,
+            seed: birth.seed,
+        };
+        out.push(Output::WakeAt(now));
+        Self {
+            birth,
+            session: Session::new(now, config),
+            tally: setup.tally.clone(),
+            lockspace: LockspaceId(0),
+            held: 0,
+            ends: Some((now.plus(LIFE_US), ending)),
+        }
+    }
+
+    pub(super) fn step(&mut self, now: Tick, input: In, out: &mut Out) {
+        let told = match input {
+            Input::Wake => {
+                out.push(Output::WakeAt(now.plus(TIMING.tick_us)));
+                match self.ends.take_if(|(at, _)| *at <= now) {
+                    None => Told::Clock,
+                    Some((_, Ending::Goodbye)) => Told::Goodbye,
+                    Some((_, Ending::Death)) => return out.push(Output::Exit),
+                    Some((_, Ending::Leave)) => {
+                        let (ticket, lockspace) = (Ticket(0), self.lockspace);
+                        let kind = EverywhereKind::LeaveLockspace { lockspace };
+                        Told::Everywhere { ticket, kind }
+                    }
+                }
+            }
+            Input::Datagram {
+                message: Message::Answer { call, answer, .. },
+                ..
+            } => Told::Answered { call, answer },
+            Input::Message {
+                stream,
+                message: Message::Down(message),
+            } => Told::Received {
+                stream: StreamId(stream.number),
+                message,
+            },
+            Input::Closed { stream } => Told::Closed {
+                stream: StreamId(stream.number),
+            },
+            _ => return,
+        };
+        let mut told = vec![told];
+        while let Some(input) = told.pop() {
+            let mut said = Vec::new();
+            self.session.step(now, input, &mut said);
+            for output in said {
+                out.extend(self.act(output, &mut told));
+            }
+        }
+    }
+
+    fn act(&mut self, said: Said, next: &mut Vec<Told>) -> Option<Effect> {
+        let (opener, life) = (self.birth.id, self.birth.life);
+        let key = |StreamId(number)| StreamKey {
+            opener,
+            life,
+            number,
+        };
+        match said {
+            Said::Call {
+                call,
+                endpoint,
+                request,
+            } => {
+                let (to, asked) = (place_at(&endpoint), *request);
+                let message = Message::Call { of: 0, call, asked };
+                return Some(Output::Datagram { to, message });
+            }
+            Said::Open {
+                stream,
+                endpoint,
+                hello,
+            } => {
+                return Some(Output::Open {
+                    to: place_at(&endpoint),
+                    number: stream.0,
+                    message: Message::Hello(hello),
+                });
+            }
+            Said::Send { stream, message } => {
+                let (stream, message) = (key(stream), Message::Up(message));
+                return Some(Output::Message { stream, message });
+            }
+            Said::Close { stream } => {
+                return Some(Output::Close {
+                    stream: key(stream),
+                });
+            }
+            Said::Joined { .. } => next.push(Told::OpenLockspace {
+                ticket: Ticket(0),
+                name: Name::new("hoard").expect("a name"),
+                options: None,
+            }),
+            Said::Answer { answer, .. } => self.answered(&answer, next),
+            Said::Lost { .. } => self.tally.saw(CoveragePoint::SessionLost),
+            _ => {}
+        }
+        None
+    }
+
+    fn answered(&mut self, answer: &Answer, next: &mut Vec<Told>) {
+        match answer {
+            Answer::Opened { lockspace, .. } => {
+                self.lockspace = *lockspace;
+                next.extend((1..=WINDOW).map(|number| self.request(number)));
+            }
+            Answer::Lock(completion) if completion.status == Status::Granted => {
+                self.held += 1;
+                if self.held + WINDOW <= LOCKS {
+                    next.push(self.request(self.held + WINDOW));
+                } else if self.held == LOCKS {
+                    self.tally.saw(CoveragePoint::Hoarded);
+                }
+            }
+            Answer::Purged { .. } => next.push(Told::Goodbye),
+            _ => {}
+        }
+    }
+
+    fn request(&self, number: u64) -> Told {
+        let kind = OperationKind::Request {
+            lockspace: self.lockspace,
+            lock: LockId(number),
+            name: ResourceName::new(number.to_string().as_bytes()).expect("a name"),
+            mode: Mode::Ex,
+            flags: RequestFlags::empty(),
+            owner: Owner(0),
+        };
+        let ticket = Ticket(number);
+        Told::Operate { ticket, kind }
+    }
+}

@@ -1,0 +1,283 @@
+//! Runs one seed: starts servers and clients, injects faults, heals them, and checks the result.
+
+use std::collections::BTreeMap;
+
+use dlm_core::SessionId;
+use dlm_core::cluster::ClusterState;
+use dlm_server::members::{Member, Members, ServerIdentity};
+use dlm_server::storage::{ClusterId, Founding, Identity, MemoryStorage};
+
+use super::super::faults::Coverage;
+use super::super::log::{LogDisk, server_at};
+use super::super::network::Traffic;
+use super::super::{Faults, ProcessId, World, report};
+use super::coverage::Covered;
+use super::{
+    Client, Course, CoveragePoint, Ending, Moved, Order, Part, Role, Sabotage, Server, Setup,
+    TIMING, Tally, Taste, plan,
+};
+use crate::checkers::{Fact, Violation, check_safety, faultless, forgotten, progress, replays};
+
+const SERVERS: u32 = 3;
+
+const CLIENTS: u32 = 4;
+
+/// The length of the fault phase.
+const PHASE_US: u64 = 8_000_000;
+
+/// How long the run continues after healing, and how long before its end clients stop requesting locks.
+const HEALED_US: u64 = 12_000_000;
+const FINISH_US: u64 = 3_000_000;
+
+/// The longest time for an answer after healing. It allows for an election, the expiry of a freshly renewed session
+/// lease, the lease of a second session that the masters evict as a result, and the waiters ahead in the queue.
+const ANSWER_US_MAX: u64 = 10_000_000;
+
+/// The settings of a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Scenario {
+    /// Inject no faults.
+    pub calm: bool,
+    /// The kind of fault plan. `None` derives it from the seed.
+    pub course: Option<Course>,
+    /// The clients' mix of operations. `None` derives it from the seed.
+    pub taste: Option<Taste>,
+    /// A deliberate bug.
+    pub sabotage: Option<Sabotage>,
+}
+
+/// How a run went.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// A digest of the whole run.
+    pub trace: u64,
+    /// The faults that were injected.
+    pub coverage: Coverage,
+    /// What the network did.
+    pub traffic: Traffic,
+    /// The situations that the run reached.
+    pub covered: Covered,
+    /// Operations that were answered.
+    pub answered: u64,
+    /// Journals that were replayed.
+    pub replayed: usize,
+}
+
+/// Starts the servers and clients of a seed.
+#[must_use]
+pub fn world(seed: u64, scenario: Scenario, tally: &Tally) -> World<Part> {
+    let identity = |place: ProcessId| Identity {
+        cluster: ClusterId(1),
+        server: server_at(place),
+        server_identity: ServerIdentity(u128::from(place.0) + 1000),
+    };
+    let places = (0..SERVERS).map(ProcessId);
+    let members = Members::new(places.clone().map(|place| {
+        let member = Member {
+            identity: identity(place).server_identity,
+            voter: true,
+        };
+        (server_at(place), member)
+    }));
+    let moved = Moved::default();
+    let large = scenario.course == Some(Course::Large);
+    let setup = |role| Setup {
+        large,
+        moved: moved.clone(),
+        role,
+        servers: SERVERS,
+        taste: scenario.taste.unwrap_or_else(|| Taste::of(seed)),
+        tally: tally.clone(),
+        sabotage: scenario.sabotage,
+    };
+    let mut world = World::new(seed);
+    world.loud = report::loud();
+    for place in places {
+        let identity = identity(place);
+        let founding = Founding::Together(members.clone());
+        let disk = LogDisk(Some(MemoryStorage::create(identity, founding)));
+        world.add(setup(Role::Server(identity)), disk);
+    }
+    for _ in 0..CLIENTS {
+        world.add(setup(Role::Client), LogDisk(None));
+    }
+    if large {
+        let ending = [Ending::Goodbye, Ending::Death, Ending::Leave][(seed % 3) as usize];
+        world.add(setup(Role::Hoarder(ending)), LogDisk(None));
+    }
+    for id in world.ids() {
+        world.start(id);
+    }
+    world
+}
+
+/// Runs a seed. On a violation, also returns the world for the report.
+pub fn run(seed: u64, scenario: Scenario) -> Result<Outcome, (Violation, Box<World<Part>>)> {
+    let tally = Tally::default();
+    let mut world = world(seed, scenario, &tally);
+    let (servers, clients) = world.ids().partition(|id| id.0 < SERVERS);
+    let faults = Faults {
+        servers,
+        clients,
+        phase_us: PHASE_US,
+        pause_us: 250_000,
+        lasts_us_max: 4_500_000,
+    };
+    let course = scenario.course.unwrap_or_else(|| Course::of(seed));
+    let mut plan = plan::draw(seed, course, &faults);
+    if scenario.calm {
+        plan.faults.drain(..plan.faults.len() - 1);
+    }
+    world.follow(&plan);
+    for client in faults.clients {
+        world.order(PHASE_US + HEALED_US - FINISH_US, client, Order::Finish);
+    }
+    world.run(PHASE_US + HEALED_US);
+    read_tables(&mut world);
+    let covered = tally.counts(&world.history);
+    let kept = match course {
+        Course::Large => leases(&world, &covered),
+        _ => Ok(()),
+    };
+    match kept.and_then(|()| check(&world, scenario.taste == Some(Taste::Journals))) {
+        Err(violation) => Err((violation, Box::new(world))),
+        Ok(answered) => Ok(Outcome {
+            trace: world.trace(),
+            covered,
+            coverage: world.coverage,
+            traffic: world.network.traffic,
+            answered,
+            replayed: replays::count(&world.history),
+        }),
+    }
+}
+
+/// Checks a finished run and returns the number of answered operations.
+fn check(world: &World<Part>, journals: bool) -> Result<u64, Violation> {
+    let history = &world.history;
+    check_safety(history)?;
+    faultless::check(history)?;
+    converged(world)?;
+    progress::check(history, world.now(), ANSWER_US_MAX)?;
+    forgotten::check(history)?;
+    if journals {
+        replays::check(history)?;
+    }
+    let entries = history.entries().iter();
+    let answered = entries.filter(|entry| matches!(entry.fact, Fact::Ended { .. }));
+    Ok(answered.count() as u64)
+}
+
+/// Checks that no session or running server was declared lost. A server's lease may lapse only after a fault, because
+/// no leader renews it during an election.
+fn leases(world: &World<Part>, covered: &Covered) -> Result<(), Violation> {
+    let paused = world
+        .coverage
+        .faults
+        .is_empty()
+        .then_some(CoveragePoint::ServerLeaseRanOut);
+    let mut losses = [CoveragePoint::SessionLost, CoveragePoint::ServerBeganAgain]
+        .into_iter()
+        .chain(paused);
+    match losses.find(|&loss| covered.count(loss) > 0) {
+        None => Ok(()),
+        Some(loss) => Err(Violation {
+            property: "leases",
+            at: world.now(),
+            resource: None,
+            text: format!(
+                "{loss:?}, {} times, and no fault explains it",
+                covered.count(loss)
+            ),
+        }),
+    }
+}
+
+fn servers(world: &World<Part>) -> impl Iterator<Item = &Server> {
+    world.ids().filter_map(|id| match world.process(id)? {
+        Part::Server(server) => Some(&**server),
+        Part::Client(_) | Part::Hoarder(_) => None,
+    })
+}
+
+fn clients(world: &World<Part>) -> impl Iterator<Item = &Client> {
+    world.ids().filter_map(|id| match world.process(id)? {
+        Part::Server(_) | Part::Hoarder(_) => None,
+        Part::Client(client) => Some(&**client),
+    })
+}
+
+/// Checks that the servers end in the same state, all servers and sessions are live, and every slot is served.
+fn converged(world: &World<Part>) -> Result<(), Violation> {
+    let not = |text: String| {
+        Err(Violation {
+            property: "converged",
+            at: world.now(),
+            resource: None,
+            text,
+        })
+    };
+    let states: Vec<&ClusterState> = servers(world).map(|server| server.node().state()).collect();
+    if states.iter().any(|state| *state != states[0]) {
+        return not("servers have other states at the end".to_owned());
+    }
+    let state = states[0];
+    let running = state.running().count();
+    if running != SERVERS as usize {
+        return not(format!("{running} servers run by the log"));
+    }
+    let unserved = state.slots().find(|(_, slot)| !slot.serving);
+    if let Some((slot, at)) = unserved {
+        return not(format!("slot {} is not served: {at:?}", slot.number()));
+    }
+    if !state.moves_due().is_empty() {
+        return not(format!("{} moves are due", state.moves_due().len()));
+    }
+    let mut theirs: Vec<SessionId> = clients(world).filter_map(Client::session).collect();
+    theirs.sort_unstable();
+    let known: Vec<SessionId> = state.sessions().keys().copied().collect();
+    if theirs != known || known.len() != CLIENTS as usize {
+        return not(format!(
+            "clients are {theirs:?}, and servers know {known:?}"
+        ));
+    }
+    Ok(())
+}
+
+/// Records the final contents of the masters' tables. Skips the locks of sessions that no live client has.
+fn read_tables(world: &mut World<Part>) {
+    let sessions: BTreeMap<SessionId, &Client> = clients(world)
+        .filter_map(|client| Some((client.session()?, client)))
+        .collect();
+    let mut facts = Vec::new();
+    for server in servers(world) {
+        for master in server.node().masters() {
+            let at = server.node().state().slot(master.slot());
+            if at.epoch != master.epoch() {
+                continue;
+            }
+            for resource in master.table().view(None) {
+                for lock in resource.locks {
+                    if let Some(client) = sessions.get(&lock.session) {
+                        facts.push(Fact::InTable {
+                            lock: client.lock(lock.lock),
+                            resource: crate::checkers::Resource {
+                                lockspace: resource.lockspace,
+                                name: resource.name.clone(),
+                            },
+                            mode: lock.granted,
+                        });
+                    }
+                }
+            }
+        }
+    }
+    facts.push(Fact::TablesRead);
+    let first = ProcessId(0);
+    for fact in facts {
+        world.fact(first, fact);
+    }
+}
+
+const _: () = assert!(FINISH_US < HEALED_US && ANSWER_US_MAX < HEALED_US);
+const _: () = assert!(TIMING.session_lease_us * 2 < ANSWER_US_MAX);

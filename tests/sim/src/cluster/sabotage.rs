@@ -1,0 +1,247 @@
+//! Deliberate bugs that the checkers must find.
+//!
+//! Each alters the inputs or outputs of a state machine. The machines themselves contain no sabotage code.
+
+mod frames;
+mod tokens;
+
+use dlm_core::call::{Call, CallAnswer};
+use dlm_core::link::{FromServer, Hello, ToServer};
+use dlm_core::recovery::{Claim, Stands};
+use dlm_core::{Epoch, RequestFlags, ServerId, SessionId, Tick};
+use dlm_server::machine::{Input as ServerInput, PeerMessage, ServerMachine, StreamId};
+use dlm_server::replica::Role;
+
+use super::super::ProcessId;
+use super::super::process::Birth;
+use frames::Frames;
+use tokens::Tokens;
+
+/// A deliberate bug.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sabotage {
+    /// Clients do not subtract the margin and the message delay from their leases.
+    LongLease,
+    /// Servers acknowledge renewals at once, without the leader and its quorum; they pass them on, too.
+    NoRound,
+    /// A restarted server keeps its old incarnation.
+    SameProcess,
+    /// Clients accept a slot's messages from an older epoch after they have claimed in a newer one.
+    NoFloor,
+    /// One client does not claim what it holds.
+    ClaimsNothing,
+    /// A request left over from an old stream is applied on the next.
+    OldFrame,
+    /// A conversion that may have lost its mode (`CONVDEADLK`) is claimed in that mode.
+    OldMode,
+    /// Claims omit their queue position.
+    NoPlace,
+    /// A recreated resource starts at the first token again.
+    TokensAgain,
+    /// A server does all work on many locks in one step.
+    LongStep,
+    /// A server lists all its locks in one step.
+    LongLook,
+}
+
+impl Sabotage {
+    pub const ALL: [Self; 11] = [
+        Self::LongLease,
+        Self::NoRound,
+        Self::SameProcess,
+        Self::NoFloor,
+        Self::ClaimsNothing,
+        Self::OldFrame,
+        Self::OldMode,
+        Self::NoPlace,
+        Self::TokensAgain,
+        Self::LongStep,
+        Self::LongLook,
+    ];
+}
+
+/// The excess lease time: the margin plus a slow message's delay.
+const TOO_LONG_US: u64 = 600_000;
+
+/// The client that does not claim what it holds.
+const SILENT: ProcessId = ProcessId(3);
+
+/// Applies sabotage to a server.
+#[derive(Clone, Debug)]
+pub(super) struct AtServer {
+    what: Option<Sabotage>,
+    frames: Frames,
+    tokens: Tokens,
+}
+
+impl AtServer {
+    pub(super) fn new(what: Option<Sabotage>) -> Self {
+        Self {
+            what,
+            frames: Frames::default(),
+            tokens: Tokens::default(),
+        }
+    }
+
+    pub(super) fn is(&self, what: Sabotage) -> bool {
+        self.what == Some(what)
+    }
+
+    /// Returns the nonce that identifies the server's process.
+    pub(super) fn nonce(&self, birth: Birth) -> u128 {
+        if self.what == Some(Sabotage::SameProcess) {
+            u128::from(birth.id.0) + 1
+        } else {
+            birth.seed.into()
+        }
+    }
+
+    fn leads(&self, node: &ServerMachine) -> bool {
+        self.what == Some(Sabotage::NoRound) && node.replica().role().0 == Role::Leader
+    }
+
+    /// Forges a renewal of the leader's own lease, to be delivered with a tick.
+    pub(super) fn tick(&self, now: Tick, node: &ServerMachine, id: ServerId) -> Vec<ServerInput> {
+        let incarnation = node.incarnation().filter(|_| self.leads(node));
+        let renewed = incarnation.map(|incarnation| ServerInput::Peer {
+            from: id,
+            message: Box::new(PeerMessage::Renewed {
+                incarnation,
+                sent: now,
+                applied: node.state().applied(),
+            }),
+        });
+        renewed.into_iter().collect()
+    }
+
+    /// Forges the reply to a peer's renewal, without a majority round.
+    pub(super) fn renews(
+        &self,
+        node: &ServerMachine,
+        message: &PeerMessage,
+    ) -> Option<PeerMessage> {
+        match *message {
+            PeerMessage::Renew { incarnation, sent } if self.leads(node) => {
+                Some(PeerMessage::Renewed {
+                    incarnation,
+                    sent,
+                    applied: node.state().applied(),
+                })
+            }
+            _ => None,
+        }
+    }
+
+    /// Forges the reply to a keepalive, without a majority round.
+    pub(super) fn answers(&self, node: &ServerMachine, asked: &Call) -> Option<CallAnswer> {
+        let is_renewal = matches!(asked, Call::KeepAlive { .. });
+        let acknowledges = is_renewal && self.what == Some(Sabotage::NoRound);
+        acknowledges.then(|| CallAnswer::Alive {
+            map_index: node.state().applied(),
+            replays: Vec::new(),
+        })
+    }
+
+    /// Records a new stream.
+    pub(super) fn opened(&mut self, hello: &Hello, stream: StreamId) {
+        if self.what == Some(Sabotage::OldFrame) {
+            self.frames.opened(hello.session, stream);
+        }
+    }
+
+    /// Tampers with an incoming message.
+    pub(super) fn hears(
+        &mut self,
+        session: SessionId,
+        stream: StreamId,
+        message: ToServer,
+    ) -> Vec<(StreamId, ToServer)> {
+        if self.what == Some(Sabotage::OldFrame) {
+            self.frames.hears(session, stream, message)
+        } else {
+            vec![(stream, message)]
+        }
+    }
+
+    /// Tampers with an outgoing message.
+    pub(super) fn says(
+        &mut self,
+        session: SessionId,
+        message: FromServer,
+        node: &ServerMachine,
+    ) -> FromServer {
+        match self.what {
+            Some(Sabotage::OldFrame) => self.frames.says(session, message),
+            Some(Sabotage::TokensAgain) => self.tokens.says(session, message, node),
+            _ => message,
+        }
+    }
+}
+
+/// Applies sabotage to a client.
+#[derive(Clone, Debug)]
+pub(super) struct AtClient {
+    what: Option<Sabotage>,
+    id: ProcessId,
+}
+
+impl AtClient {
+    pub(super) const fn new(what: Option<Sabotage>, id: ProcessId) -> Self {
+        Self { what, id }
+    }
+
+    /// Tampers with the answer to a call.
+    pub(super) fn answer(&self, mut answer: CallAnswer) -> CallAnswer {
+        if let (Some(Sabotage::LongLease), CallAnswer::Joined { lease_us, .. }) =
+            (self.what, &mut answer)
+        {
+            *lease_us += TOO_LONG_US;
+        }
+        answer
+    }
+
+    /// Tampers with an incoming message.
+    pub(super) fn hears(&self, mut message: FromServer) -> FromServer {
+        if let (
+            Some(Sabotage::NoFloor),
+            FromServer::Event {
+                slot: Some((_, epoch)),
+                ..
+            },
+        ) = (self.what, &mut message)
+        {
+            *epoch = Epoch(u32::MAX);
+        }
+        message
+    }
+
+    /// Tampers with an outgoing message.
+    pub(super) fn says(&self, mut message: ToServer) -> ToServer {
+        if let ToServer::Claims { claims, .. } = &mut message {
+            match self.what {
+                Some(Sabotage::ClaimsNothing) if self.id == SILENT => {
+                    claims.retain(|claim| claim.held().is_none());
+                }
+                Some(Sabotage::OldMode) => claims.iter_mut().for_each(in_old_mode),
+                Some(Sabotage::NoPlace) => claims.iter_mut().for_each(without_place),
+                _ => {}
+            }
+        }
+        message
+    }
+}
+
+fn in_old_mode(claim: &mut Claim) {
+    if let Stands::Converting { held, .. } = &mut claim.stands
+        && claim.flags.contains(RequestFlags::CONVDEADLK)
+        && let Some(before) = claim.granted
+    {
+        *held = before;
+    }
+}
+
+const fn without_place(claim: &mut Claim) {
+    if let Stands::Converting { serial, .. } | Stands::Waiting { serial, .. } = &mut claim.stands {
+        *serial = None;
+    }
+}

@@ -1,0 +1,497 @@
+//! A simulated server: the real [`ServerMachine`], driven by the world instead of the server's loop.
+
+use std::collections::BTreeMap;
+
+use dlm_core::call::CallId;
+use dlm_core::cluster::Origin;
+use dlm_core::detail::ResourceDetail;
+use dlm_core::link::{Event, FromServer, Hello};
+use dlm_core::recovery::{EvictReason, PhaseName, SlotMaster};
+use dlm_core::{Epoch, Limits, LogIndex, ServerId, SessionId, SlotId, Tick};
+use dlm_server::machine::{
+    Input as ServerInput, MachineConfig, Notice, Output as NodeOutput, ServerMachine, StreamId,
+};
+use dlm_server::members::Addresses;
+use dlm_server::replica::{Config, Replica, Role};
+use dlm_server::storage::Identity;
+use dlm_server::view::listing::Listing;
+use glockwork_proto::render;
+
+use super::super::log::{Batch, LogDisk, place_of, server_at};
+use super::super::process::Birth;
+use super::super::random::Digest;
+use super::super::{Input, Output, ProcessId, StreamKey};
+use super::coverage::{CoveragePoint, Reply};
+use super::sabotage::AtServer;
+use super::setup::{In, Out};
+use super::{Message, Moved, Sabotage, Setup, TIMING, Tally};
+use crate::checkers::Fact;
+
+/// Takes frequent snapshots, so that they coincide with every kind of fault.
+const REPLICA: Config = Config {
+    snapshot_entries: 48,
+    entries_kept: 12,
+    ..Config::DEFAULT
+};
+
+/// The number of log entries between state comparisons.
+const DIGEST_ENTRIES: u64 = 16;
+
+/// How often a server tries to connect to the others.
+const GREETING_US: u64 = 200_000;
+
+/// The cost of one unit of [`ServerMachine::work_done`], in nanoseconds.
+const UNIT_NS: u64 = 500;
+
+/// The processor's slowdown in runs with a large session, so that each lock stands for this many.
+const LARGE_SCALE: u64 = 16;
+
+/// The pause between two pieces of a listing.
+const LOOK_PAUSE_US: u64 = 30_000;
+
+#[derive(Debug)]
+pub struct Server {
+    node: ServerMachine,
+    id: ServerId,
+    tally: Tally,
+    moved: Moved,
+    addresses: Addresses,
+    greets_at: Tick,
+    pub(super) sabotage: AtServer,
+    streams: BTreeMap<StreamKey, StreamId>,
+    keys: BTreeMap<StreamId, (StreamKey, SessionId)>,
+    next_stream: u64,
+    /// Pending calls, each with the caller's process, session and call ID.
+    calls: BTreeMap<CallId, (ProcessId, u64, CallId)>,
+    next_call: u64,
+    /// This and the next four fields hold the state as `look` last saw it.
+    applied: LogIndex,
+    digested: LogIndex,
+    slots: Vec<(Epoch, bool)>,
+    sessions: Vec<SessionId>,
+    leads: Option<u64>,
+    large: bool,
+    /// The units of work of its last step.
+    work: u64,
+    ticks_at: Tick,
+    /// Whether its alarm is set for work that is left, and not for the next tick.
+    hurries: bool,
+    listing: Option<Listing<ResourceDetail>>,
+    lists_at: Tick,
+}
+
+impl Server {
+    pub(super) fn start(
+        now: Tick,
+        birth: Birth,
+        identity: Identity,
+        setup: &Setup,
+        disk: &mut LogDisk,
+        out: &mut Out,
+    ) -> Self {
+        let disk = disk.0.as_mut().expect("a server has a disk");
+        let stored = disk.open().expect("nobody damages disks here");
+        let mut actions = Vec::new();
+        let replica = Replica::new(now, REPLICA, stored, birth.seed, &mut actions);
+        let replica = replica.expect("the configuration is sound");
+        let sabotage = AtServer::new(setup.sabotage);
+        let endpoint = setup.moved.listen(birth);
+        let peers = (0..setup.servers)
+            .map(ProcessId)
+            .map(|place| (server_at(place), setup.moved.address(place)));
+        let config = MachineConfig {
+            server: identity.server,
+            nonce: sabotage.nonce(birth),
+            endpoint: endpoint.clone(),
+            peer_endpoint: endpoint,
+            timing: TIMING,
+            limits: Limits::DEFAULT,
+            fence_command: false,
+            seed: birth.seed,
+        };
+        let mut said = Vec::new();
+        let node = ServerMachine::new(now, config, replica, actions, &mut said);
+        let mut server = Self {
+            node,
+            id: identity.server,
+            tally: setup.tally.clone(),
+            moved: setup.moved.clone(),
+            addresses: Addresses::new(peers.collect()),
+            greets_at: now,
+            sabotage,
+            streams: BTreeMap::new(),
+            keys: BTreeMap::new(),
+            next_stream: 1,
+            calls: BTreeMap::new(),
+            next_call: 1,
+            applied: LogIndex(0),
+            digested: LogIndex(0),
+            slots: vec![(Epoch(0), false); SlotId::all().count()],
+            sessions: Vec::new(),
+            leads: None,
+            large: setup.large,
+            work: 0,
+            ticks_at: now.plus(TIMING.tick_us),
+            hurries: false,
+            listing: None,
+            lists_at: now,
+        };
+        server.act(now, said, out);
+        out.push(Output::WakeAt(now.plus(TIMING.tick_us)));
+        server
+    }
+
+    #[must_use]
+    pub const fn id(&self) -> ServerId {
+        self.id
+    }
+
+    #[must_use]
+    pub const fn node(&self) -> &ServerMachine {
+        &self.node
+    }
+
+    pub(super) fn step(&mut self, now: Tick, input: In, out: &mut Out) {
+        let before = self.node.work_done();
+        self.work = 0;
+        let is_woken = matches!(input, Input::Wake);
+        if is_woken && std::mem::take(&mut self.hurries) && now < self.ticks_at {
+            out.push(Output::WakeAt(self.ticks_at));
+            self.resume(now, out);
+        } else {
+            for input in self.inputs(now, input, out) {
+                self.tell(now, input, out);
+            }
+        }
+        while self.sabotage.is(Sabotage::LongStep) && self.node.is_behind() {
+            self.resume(now, out);
+        }
+        if self.node.is_behind() && !std::mem::replace(&mut self.hurries, true) {
+            out.push(Output::WakeAt(now));
+        }
+        self.work += self.node.work_done() - before;
+        if self.large && is_woken && self.lists_at <= now {
+            self.list();
+            self.lists_at = now.plus(self.step_us() + LOOK_PAUSE_US);
+        }
+    }
+
+    pub(super) const fn step_us(&self) -> u64 {
+        self.work * UNIT_NS * if self.large { LARGE_SCALE } else { 1 } / 1000
+    }
+
+    fn resume(&mut self, now: Tick, out: &mut Out) {
+        let mut said = Vec::new();
+        self.node.resume(now, &mut said);
+        self.act(now, said, out);
+    }
+
+    /// Runs one piece of a listing. Charges the work that it reports, or the work that the tables counted if that is
+    /// more.
+    fn list(&mut self) {
+        let node = &self.node;
+        let touched = || node.masters().map(|it| it.table().touched()).sum::<u64>();
+        let before = touched();
+        if self.sabotage.is(Sabotage::LongLook) {
+            node.served().for_each(|it| drop(it.table().view(None)));
+        }
+        let all = || Listing::of_locks(node.state().lockspaces().keys().copied().collect());
+        let listing = self.listing.get_or_insert_with(all);
+        self.work += (listing.step(node) as u64).max(touched() - before);
+        drop(listing.take());
+        if listing.is_done() {
+            self.listing = None;
+            self.tally.saw(CoveragePoint::Listed);
+        }
+    }
+
+    fn tell(&mut self, now: Tick, input: ServerInput, out: &mut Out) {
+        let mut said = Vec::new();
+        self.node.step(now, input, &mut said);
+        self.act(now, said, out);
+    }
+
+    /// Translates an input from the world into inputs for the machine.
+    #[allow(clippy::too_many_lines, reason = "a line for each kind")]
+    fn inputs(&mut self, now: Tick, input: In, out: &mut Out) -> Vec<ServerInput> {
+        match input {
+            Input::Wake => {
+                self.ticks_at = now.plus(TIMING.tick_us);
+                out.push(Output::WakeAt(self.ticks_at));
+                self.greet(now, out);
+                let mut inputs = self.sabotage.tick(now, &self.node, self.id);
+                inputs.push(ServerInput::Tick);
+                inputs
+            }
+            Input::Datagram {
+                from,
+                message: Message::Peer(message),
+            } => {
+                if let Some(answer) = self.sabotage.renews(&self.node, &message) {
+                    let message = Message::Peer(answer);
+                    out.push(Output::Datagram { to: from, message });
+                }
+                let from = server_at(from);
+                let message = Box::new(message);
+                vec![ServerInput::Peer { from, message }]
+            }
+            Input::Datagram {
+                from,
+                message: Message::Call { of, call, asked },
+            } => {
+                if let Some(answer) = self.sabotage.answers(&self.node, &asked) {
+                    let message = Message::Answer { of, call, answer };
+                    out.push(Output::Datagram { to: from, message });
+                }
+                let ours = CallId(self.next_call);
+                self.next_call += 1;
+                self.calls.insert(ours, (from, of, call));
+                vec![ServerInput::Call { call: ours, asked }]
+            }
+            Input::Datagram {
+                from,
+                message: Message::Greeting(identity, at),
+            } => {
+                self.addresses.greeted(server_at(from), identity, at);
+                Vec::new()
+            }
+            Input::Opened {
+                stream,
+                message: Message::Hello(hello),
+            } => vec![self.opened(stream, hello)],
+            Input::Message {
+                stream,
+                message: Message::Up(message),
+            } => {
+                let Some(&ours) = self.streams.get(&stream) else {
+                    return Vec::new();
+                };
+                let session = self.keys[&ours].1;
+                let messages = self.sabotage.hears(session, ours, message).into_iter();
+                let tell = messages
+                    .map(|(stream, message)| ServerInput::StreamMessage { stream, message });
+                tell.collect()
+            }
+            Input::Closed { stream } => {
+                let Some(ours) = self.streams.remove(&stream) else {
+                    return Vec::new();
+                };
+                self.keys.remove(&ours);
+                vec![ServerInput::StreamClosed { stream: ours }]
+            }
+            Input::Written { number } => vec![ServerInput::Persisted { number }],
+            Input::Datagram { .. }
+            | Input::Opened { .. }
+            | Input::Message { .. }
+            | Input::Order(_) => Vec::new(),
+        }
+    }
+
+    /// Returns whether a server listens at one of the addresses that this one would try.
+    fn reaches(&self, server: ServerId) -> bool {
+        let (members, state) = (self.node.replica().members(), self.node.state());
+        !self.moved.any()
+            || self
+                .addresses
+                .of(server, members, state)
+                .contains(&self.moved.address(place_of(server)))
+    }
+
+    /// Sends peers the greeting that opens a connection. It is unnecessary until a server has moved.
+    fn greet(&mut self, now: Tick, out: &mut Out) {
+        if !self.moved.any() || now < self.greets_at {
+            return;
+        }
+        self.greets_at = now.plus(GREETING_US);
+        let replica = self.node.replica();
+        for (other, _) in replica.members().iter() {
+            if other != self.id && self.reaches(other) {
+                let at = self.moved.address(place_of(self.id));
+                let message = Message::Greeting(replica.identity().server_identity, at);
+                out.push(Output::Datagram {
+                    to: place_of(other),
+                    message,
+                });
+            }
+        }
+    }
+
+    fn opened(&mut self, key: StreamKey, hello: Hello) -> ServerInput {
+        let stream = StreamId(self.next_stream);
+        self.next_stream += 1;
+        self.streams.insert(key, stream);
+        self.keys.insert(stream, (key, hello.session));
+        self.sabotage.opened(&hello, stream);
+        ServerInput::StreamOpened { stream, hello }
+    }
+
+    fn act(&mut self, now: Tick, said: Vec<NodeOutput>, out: &mut Out) {
+        // Record an entry's facts before sending the messages that it causes.
+        self.look(out);
+        for output in said {
+            self.act_one(now, output, out);
+        }
+    }
+
+    fn act_one(&mut self, now: Tick, output: NodeOutput, out: &mut Out) {
+        match output {
+            NodeOutput::Persist(write) => out.push(Output::Write {
+                number: write.number,
+                write: Batch(*write),
+            }),
+            NodeOutput::Send { to, .. } if !self.reaches(to) => {}
+            NodeOutput::Send { to, message } => out.push(Output::Datagram {
+                to: place_of(to),
+                message: Message::Peer(*message),
+            }),
+            NodeOutput::Answer { call, answer } => {
+                if let Some((to, of, call)) = self.calls.remove(&call) {
+                    let message = Message::Answer { of, call, answer };
+                    out.push(Output::Datagram { to, message });
+                }
+            }
+            NodeOutput::StreamSend { stream, message } => self.say(stream, message, out),
+            NodeOutput::StreamEnd { stream, why } => {
+                let Some((key, _)) = self.keys.remove(&stream) else {
+                    return;
+                };
+                self.streams.remove(&key);
+                let message = Message::Down(FromServer::Refused { why });
+                out.push(Output::Message {
+                    stream: key,
+                    message,
+                });
+                out.push(Output::Close { stream: key });
+            }
+            // No fence command is configured.
+            NodeOutput::Fence { session, .. } => panic!("no fence for {session:?} is there"),
+            // The simulation issues no operator orders.
+            NodeOutput::Ordered { order, .. } => panic!("nobody gave the order {order:?}"),
+            NodeOutput::Log(notice) => self.notice(now, &notice, out),
+        }
+    }
+
+    fn say(&mut self, stream: StreamId, message: FromServer, out: &mut Out) {
+        let Some(&(key, session)) = self.keys.get(&stream) else {
+            return;
+        };
+        if let FromServer::Event {
+            event, slot: of, ..
+        } = &message
+        {
+            let said = (key, *of);
+            match event {
+                Event::Done(done) => self.tally.said(Reply::Op(session, done.op), said),
+                Event::ClaimsTaken { slot, epoch } => {
+                    let claims = Reply::Claims(session, *slot, *epoch);
+                    self.tally.said(claims, said);
+                }
+                _ => {}
+            }
+        }
+        let message = self.sabotage.says(session, message, &self.node);
+        out.push(Output::Message {
+            stream: key,
+            message: Message::Down(message),
+        });
+    }
+
+    fn notice(&mut self, _now: Tick, notice: &Notice, out: &mut Out) {
+        match notice {
+            Notice::LeaseRanOut => self.tally.saw(CoveragePoint::ServerLeaseRanOut),
+            Notice::Lost { .. } => self.tally.saw(CoveragePoint::ServerBeganAgain),
+            Notice::Evicts { why, session, .. } => {
+                self.tally.saw(CoveragePoint::Evicted);
+                if *why != EvictReason::NoAnswer {
+                    let why = format!("{session:?}: {why}");
+                    out.push(Output::Fact(Fact::Contradicted {
+                        server: self.id,
+                        why,
+                    }));
+                }
+            }
+            Notice::MessageRefused { from, why } => panic!("from {from:?}: {why}"),
+            _ => {}
+        }
+    }
+
+    /// Records changes of role and cluster state as facts.
+    fn look(&mut self, out: &mut Out) {
+        let (role, term, _) = self.node.replica().role();
+        let leads = (role == Role::Leader).then_some(term);
+        if leads != self.leads {
+            let server = self.id;
+            out.push(Output::Fact(match leads {
+                Some(term) => Fact::Leads { server, term },
+                None => Fact::Deposed { server },
+            }));
+            self.leads = leads;
+        }
+        let applied = self.node.state().applied();
+        if applied == self.applied {
+            return;
+        }
+        self.applied = applied;
+        let sessions: Vec<SessionId> = self.node.state().sessions().keys().copied().collect();
+        let before = std::mem::replace(&mut self.sessions, sessions);
+        for session in before {
+            if self.sessions.binary_search(&session).is_err() {
+                out.push(Output::Fact(Fact::Purged { session }));
+            }
+        }
+        for (number, (slot, at)) in self.node.state().slots().enumerate() {
+            let before = std::mem::replace(&mut self.slots[number], (at.epoch, at.serving));
+            let ours = at.master.is_some_and(|master| {
+                master.server == self.id && Some(master.incarnation) == self.node.incarnation()
+            });
+            if !ours || before == (at.epoch, at.serving) {
+                continue;
+            }
+            let slot_number = slot.number();
+            if before.0 != at.epoch && at.origin == Origin::Lost {
+                out.push(Output::Fact(Fact::Recovered {
+                    slot: slot_number,
+                    epoch: at.epoch,
+                }));
+            }
+            if at.serving {
+                out.push(Output::Fact(Fact::Served { slot: slot_number }));
+                if at.origin != Origin::Lost {
+                    self.moved(slot);
+                }
+            }
+        }
+        self.digest(out);
+    }
+
+    fn moved(&self, slot: SlotId) {
+        self.tally.saw(CoveragePoint::PlannedMove);
+        let master = self.master(slot);
+        if master.is_some_and(|master| master.table().waiting() > 0) {
+            self.tally.saw(CoveragePoint::PlannedMoveWithWaiters);
+        }
+    }
+
+    /// Returns this server's master for a slot, if it is serving.
+    #[must_use]
+    pub fn master(&self, slot: SlotId) -> Option<&SlotMaster> {
+        let serves =
+            |master: &&SlotMaster| master.slot() == slot && master.phase() == PhaseName::Serving;
+        self.node.masters().find(serves)
+    }
+
+    /// Records a digest of the state every `DIGEST_ENTRIES` entries, because hashing 256 slots costs more than an
+    /// entry. A divergence persists, so a later digest finds it. If a step applies several entries, only the last is
+    /// seen here.
+    fn digest(&mut self, out: &mut Out) {
+        if self.applied.0.is_multiple_of(DIGEST_ENTRIES) && self.applied != self.digested {
+            self.digested = self.applied;
+            let digest = Digest::of_bytes(&render::snapshot(self.node.state()));
+            out.push(Output::Fact(Fact::Applied {
+                server: self.id,
+                index: self.applied,
+                digest,
+            }));
+        }
+    }
+}

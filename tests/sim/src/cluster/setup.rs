@@ -1,0 +1,69 @@
+//! The settings of the cluster's processes, and the types of their inputs and outputs.
+
+use dlm_core::cluster::Timing;
+use dlm_server::storage::Identity;
+
+use super::super::log::Batch;
+use super::super::{Input, Output};
+use super::{Message, Moved, Sabotage, Tally, Taste};
+
+pub(super) type In = Input<Message, Order>;
+pub(super) type Effect = Output<Message, Batch>;
+pub(super) type Out = Vec<Effect>;
+
+/// Leases are as short as allowed, so that many expire in a short run.
+pub const TIMING: Timing = Timing {
+    session_lease_us: 3_200_000,
+    session_margin_us: 300_000,
+    keepalive_us: 640_000,
+    reassert_us_max: 4_000_000,
+    handover_us_max: 2_000_000,
+    reconnect_us_max: 300_000,
+    ..Timing::DEFAULT
+};
+
+const _: () = assert!(TIMING.check().is_ok());
+
+/// The settings of one process.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    pub role: Role,
+    /// How many servers there are; server n is process n - 1.
+    pub servers: u32,
+    /// The clients' mix of operations.
+    pub taste: Taste,
+    /// Whether the course is [`Course::Large`](super::Course::Large).
+    pub large: bool,
+    /// The coverage counters.
+    pub tally: Tally,
+    /// Where the servers listen.
+    pub moved: Moved,
+    /// A deliberate bug that the checkers must find.
+    pub sabotage: Option<Sabotage>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Server(Identity),
+    Client,
+    /// A client with very many locks.
+    Hoarder(Ending),
+}
+
+/// An order from the scenario to a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// Request no more locks, and release those that others want.
+    Finish,
+}
+
+/// How a hoarder gives up its locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// It closes its session.
+    Goodbye,
+    /// It dies, and its lease runs out.
+    Death,
+    /// It leaves its lockspace.
+    Leave,
+}

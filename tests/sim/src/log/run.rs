@@ -1,0 +1,190 @@
+//! Runs one seed: starts servers and clients, injects faults, heals them, and checks the result.
+
+use dlm_core::Tick;
+use dlm_core::cluster::ClusterState;
+use dlm_server::members::{Member, Members, ServerIdentity};
+use dlm_server::storage::{ClusterId, Founding, Identity, MemoryStorage};
+
+use super::super::faults::Coverage;
+use super::super::network::Traffic;
+use super::super::process::{Birth, InputOf, OutputOf};
+use super::super::{Faults, Plan, Process, ProcessId, World, report};
+use super::{Client, LogDisk, Message, Server, server_at};
+use crate::checkers::{Fact, Violation, check_safety, progress};
+
+const SERVERS: u32 = 3;
+
+const CLIENTS: u32 = 4;
+
+/// The length of the fault phase.
+const PHASE_US: u64 = 5_000_000;
+
+/// How long the run continues after healing.
+const HEALED_US: u64 = 5_000_000;
+
+/// The longest time for an answer after healing. It allows for a few elections with split votes, and for clients that
+/// try the wrong server first.
+const ANSWER_US_MAX: u64 = 4_000_000;
+
+/// The settings of one process.
+#[derive(Clone, Debug)]
+pub enum Setup {
+    /// A server. Server n is process n - 1.
+    Server(Identity, u64),
+    /// A client, with the number of servers.
+    Client(u32),
+}
+
+/// A process of this cluster.
+#[derive(Debug)]
+pub enum Part {
+    Server(Box<Server>),
+    Client(Client),
+}
+
+impl Process for Part {
+    type Message = Message;
+    type Order = ();
+    type Disk = LogDisk;
+    type Setup = Setup;
+
+    fn start(
+        now: Tick,
+        birth: Birth,
+        setup: &Setup,
+        disk: &mut LogDisk,
+        out: &mut Vec<OutputOf<Self>>,
+    ) -> Self {
+        match setup {
+            Setup::Server(identity, servers) => {
+                let server = Server::start(now, birth, *identity, *servers, disk, out);
+                Self::Server(Box::new(server))
+            }
+            Setup::Client(servers) => Self::Client(Client::start(now, birth, *servers, out)),
+        }
+    }
+
+    fn step(&mut self, now: Tick, input: InputOf<Self>, out: &mut Vec<OutputOf<Self>>) {
+        match self {
+            Self::Server(server) => server.step(now, input, out),
+            Self::Client(client) => client.step(now, input, out),
+        }
+    }
+
+    fn died(&self) -> Option<Fact> {
+        match self {
+            Self::Server(_) => None,
+            Self::Client(client) => Some(Fact::Died {
+                client: client.id(),
+            }),
+        }
+    }
+}
+
+/// How a run went.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// A digest of the whole run.
+    pub trace: u64,
+    /// The faults that were injected.
+    pub coverage: Coverage,
+    /// What the network did.
+    pub traffic: Traffic,
+    /// Calls that were answered.
+    pub answered: u64,
+}
+
+fn world(seed: u64) -> World<Part> {
+    let identity = |place: ProcessId| Identity {
+        cluster: ClusterId(1),
+        server: server_at(place),
+        server_identity: ServerIdentity(u128::from(place.0) + 1000),
+    };
+    let places = (0..SERVERS).map(ProcessId);
+    let members = Members::new(places.clone().map(|place| {
+        let Identity {
+            server,
+            server_identity,
+            ..
+        } = identity(place);
+        let member = Member {
+            identity: server_identity,
+            voter: true,
+        };
+        (server, member)
+    }));
+    let mut world = World::new(seed);
+    world.loud = report::loud();
+    for place in places {
+        let identity = identity(place);
+        let founding = Founding::Together(members.clone());
+        let disk = LogDisk(Some(MemoryStorage::create(identity, founding)));
+        world.add(Setup::Server(identity, SERVERS.into()), disk);
+    }
+    for _ in 0..CLIENTS {
+        world.add(Setup::Client(SERVERS), LogDisk(None));
+    }
+    for id in world.ids() {
+        world.start(id);
+    }
+    world
+}
+
+/// Runs a seed. On a violation, also returns the world for the report.
+pub fn run(seed: u64) -> Result<Outcome, (Violation, Box<World<Part>>)> {
+    let mut world = world(seed);
+    let (servers, clients) = world.ids().partition(|id| id.0 < SERVERS);
+    let faults = Faults {
+        servers,
+        clients,
+        phase_us: PHASE_US,
+        pause_us: 150_000,
+        lasts_us_max: 2_000_000,
+    };
+    world.follow(&Plan::draw(seed, &faults));
+    world.run(PHASE_US + HEALED_US);
+    match check(&world) {
+        Err(violation) => Err((violation, Box::new(world))),
+        Ok(answered) => Ok(Outcome {
+            trace: world.trace(),
+            coverage: world.coverage,
+            traffic: world.network.traffic,
+            answered,
+        }),
+    }
+}
+
+/// Checks a finished run and returns the number of answered calls.
+fn check(world: &World<Part>) -> Result<u64, Violation> {
+    let history = &world.history;
+    check_safety(history)?;
+    progress::check(history, world.now(), ANSWER_US_MAX)?;
+    same_states(world)?;
+    let entries = history.entries().iter();
+    let answered = entries.filter(|entry| matches!(entry.fact, Fact::Answered { .. }));
+    Ok(answered.count() as u64)
+}
+
+/// Checks that servers that end at the same log index have equal states.
+fn same_states(world: &World<Part>) -> Result<(), Violation> {
+    let states: Vec<&ClusterState> = world
+        .ids()
+        .filter_map(|id| match world.process(id)? {
+            Part::Server(server) => Some(server.state()),
+            Part::Client(_) => None,
+        })
+        .collect();
+    let differ = states.iter().any(|one| {
+        let mut others = states.iter();
+        others.any(|other| one.applied() == other.applied() && one != other)
+    });
+    if !differ {
+        return Ok(());
+    }
+    Err(Violation {
+        property: "replicas",
+        at: world.now(),
+        resource: None,
+        text: "two servers that have applied the same entry differ at the end".to_owned(),
+    })
+}

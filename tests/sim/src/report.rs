@@ -1,0 +1,135 @@
+//! The report for a failed run: the seed, the property, the last facts, and the command to repeat it.
+
+use std::fmt;
+
+use crate::checkers::{History, Violation};
+
+/// The environment variable that selects the seeds.
+pub const SEED: &str = "GLOCKWORK_SEED";
+
+/// The environment variable that turns on verbose output.
+pub const LOUD: &str = "GLOCKWORK_LOUD";
+
+/// The most facts that are printed.
+const FACTS_MAX: usize = 30;
+
+/// A run that failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    pub seed: u64,
+    /// The test's name, as a filter for `cargo test -p glockwork-sim`.
+    pub test: &'static str,
+    pub violation: Violation,
+    /// The last facts relevant to the violation.
+    pub facts: Vec<String>,
+}
+
+impl Report {
+    #[must_use]
+    pub fn new(seed: u64, test: &'static str, violation: Violation, history: &History) -> Self {
+        let last = history.last_about(violation.at, violation.resource.as_deref(), FACTS_MAX);
+        let facts = last.into_iter();
+        let facts =
+            facts.map(|entry| format!("{:>12} {:>3} {:?}", entry.at.0, entry.by.0, entry.fact));
+        let facts = facts.collect();
+        Self {
+            seed,
+            test,
+            violation,
+            facts,
+        }
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "seed {}: {}", self.seed, self.violation)?;
+        writeln!(f, "the last that happened (microseconds, process, fact):")?;
+        for fact in &self.facts {
+            writeln!(f, "  {fact}")?;
+        }
+        f.write_str(&again(self.seed, self.test))
+    }
+}
+
+impl std::error::Error for Report {}
+
+/// Returns the seeds in `GLOCKWORK_SEED` (`7` or `100..200`), or the first `count` if it is unset.
+///
+/// # Panics
+/// If the variable is malformed.
+pub fn seeds(count: u64) -> std::ops::Range<u64> {
+    std::env::var(SEED).map_or(0..count, |text| {
+        let named = named(&text);
+        named.unwrap_or_else(|| panic!("{SEED} is `7` or `100..200`, and not `{text}`"))
+    })
+}
+
+fn named(text: &str) -> Option<std::ops::Range<u64>> {
+    if let Some((first, end)) = text.split_once("..") {
+        return Some(first.parse().ok()?..end.parse().ok()?);
+    }
+    let one: u64 = text.parse().ok()?;
+    Some(one..one + 1)
+}
+
+/// Returns whether verbose output is on.
+#[must_use]
+pub fn loud() -> bool {
+    std::env::var_os(LOUD).is_some()
+}
+
+/// Formats the command that repeats a seed.
+#[must_use]
+pub fn again(seed: u64, test: &str) -> String {
+    format!(
+        "run it again: {SEED}={seed} {LOUD}=1 cargo test -p glockwork-sim {test} -- --nocapture"
+    )
+}
+
+/// Calls `run`, and prints the seed if it panics.
+pub fn attempt<T>(seed: u64, test: &str, run: impl FnOnce() -> T) -> T {
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
+    result.unwrap_or_else(|panic| {
+        eprintln!("seed {seed} panics; {}", again(seed, test));
+        std::panic::resume_unwind(panic)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use dlm_core::Tick;
+
+    use super::*;
+    use crate::ProcessId;
+    use crate::checkers::Fact;
+
+    #[test]
+    fn seeds_are_one_or_a_range() {
+        let named = [named("7"), named("100..200"), named("x"), named("1..")];
+        assert_eq!(named, [Some(7..8), Some(100..200), None, None]);
+    }
+
+    #[test]
+    fn a_report_names_the_seed_the_property_the_facts_and_the_way_back() {
+        let mut history = History::default();
+        history.push(Tick(7), ProcessId(2), Fact::Healed);
+        history.push(Tick(10), ProcessId(2), Fact::TablesRead);
+        let violation = Violation {
+            property: "tokens",
+            at: Tick(9),
+            resource: None,
+            text: "too small".to_owned(),
+        };
+        let text = Report::new(41, "some_test", violation, &history).to_string();
+        for part in [
+            "seed 41: tokens: too small",
+            "Healed",
+            "GLOCKWORK_SEED=41",
+            "some_test",
+        ] {
+            assert!(text.contains(part), "{part} in {text}");
+        }
+        assert!(!text.contains("TablesRead"), "that was later: {text}");
+    }
+}

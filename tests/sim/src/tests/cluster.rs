@@ -1,0 +1,170 @@
+//! The whole cluster, under faults of all kinds and under none.
+
+mod large;
+mod machines;
+mod sabotage;
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::cluster::{Course, CoveragePoint, Covered, Outcome, Scenario, Taste, run};
+use crate::faults::Coverage;
+use crate::report::{Report, SEED, attempt, seeds};
+
+const CALM: &str = "tests::cluster::where_nothing_goes_wrong_nobody_is_lost";
+const LOST: &str = "tests::cluster::nothing_is_lost";
+const JOURNALS: &str =
+    "tests::cluster::no_lock_is_given_away_before_its_dead_holders_journal_is_replayed";
+const SAME: &str = "tests::cluster::the_same_seed_makes_the_same_run";
+const ONCE: &str = "tests::cluster::what_found_something_once_is_well";
+
+/// The number of seeds in a normal test run, and in a long one.
+const SEEDS: u64 = 250;
+const SEEDS_LONG: u64 = 10_000;
+
+/// The number of seeds between progress reports in a long run.
+const SAID_EVERY: u64 = 100;
+
+/// Runs the seeds on all processors, and reports each failure immediately.
+///
+/// # Panics
+/// If any failed.
+fn all(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> Vec<Outcome> {
+    let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let next = AtomicU64::new(seeds.start);
+    let failed = Mutex::new(Vec::new());
+    let work = || {
+        let mut outcomes = Vec::new();
+        loop {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if seed >= seeds.end {
+                return outcomes;
+            }
+            let one = || attempt(seed, test, || run(seed, scenario));
+            match std::panic::catch_unwind(one) {
+                Ok(Ok(outcome)) => outcomes.push(outcome),
+                Ok(Err((violation, world))) => {
+                    eprintln!("{}", Report::new(seed, test, violation, &world.history));
+                    failed.lock().expect("nobody panics here").push(seed);
+                }
+                Err(_) => failed.lock().expect("nobody panics here").push(seed),
+            }
+            if long() && (seed + 1).is_multiple_of(SAID_EVERY) {
+                let failed = failed.lock().expect("nobody panics here");
+                eprintln!("{test}: {} of {}; failed {failed:?}", seed + 1, seeds.end);
+            }
+        }
+    };
+    let outcomes = std::thread::scope(|scope| {
+        let parts: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+        let done = parts.into_iter().map(|part| part.join());
+        done.flat_map(|outcomes| outcomes.expect("nobody panics here"))
+            .collect()
+    });
+    let mut failed = failed.into_inner().expect("nobody panics here");
+    failed.sort_unstable();
+    assert_eq!(failed, Vec::<u64>::new(), "seeds that failed");
+    outcomes
+}
+
+fn long() -> bool {
+    std::env::var_os("GLOCKWORK_LONG").is_some()
+}
+
+#[test]
+fn nothing_is_lost() {
+    let seeds = seeds(if long() { SEEDS_LONG } else { SEEDS });
+    let some = std::env::var_os(SEED).is_some();
+    let (mut faults, mut covered, mut answered) = (Coverage::default(), Covered::default(), 0);
+    for outcome in all(seeds.clone(), Scenario::default(), LOST) {
+        faults.add(&outcome.coverage);
+        covered.add(&outcome.covered);
+        answered += outcome.answered;
+    }
+    println!("answered {answered}; {covered}; {faults}");
+    if !some {
+        assert_eq!(faults.missing(), [], "every kind of fault took part");
+        assert_eq!(covered.missing(), [], "there was too little of this");
+        assert!(answered > 200 * seeds.count() as u64, "{answered}");
+    }
+}
+
+/// Regression cases: the seed, course and operation mix of runs that exposed a bug.
+const KEPT: [(u64, Course, Taste); 6] = [
+    // A grant whose reply is lost with its master is granted again.
+    (71, Course::Any, Taste::Any),
+    (95, Course::Any, Taste::Any),
+    // An unlock stores a value between the loss of its master and the claim.
+    (2, Course::Split, Taste::Any),
+    (47, Course::Split, Taste::Any),
+    // A down-conversion on a closed resource must not be refused as a deadlock.
+    (149, Course::Any, Taste::Glocks),
+    // A conversion between SH and DF is left with CR when its master is lost. The glock must survive that.
+    (85, Course::Any, Taste::Glocks),
+];
+
+#[test]
+fn what_found_something_once_is_well() {
+    for (seed, course, taste) in KEPT {
+        let scenario = Scenario {
+            course: Some(course),
+            taste: Some(taste),
+            ..Scenario::default()
+        };
+        if let Err((violation, world)) = attempt(seed, ONCE, || run(seed, scenario)) {
+            panic!("{}", Report::new(seed, ONCE, violation, &world.history));
+        }
+    }
+}
+
+#[test]
+fn where_nothing_goes_wrong_nobody_is_lost() {
+    let calm = Scenario {
+        calm: true,
+        ..Scenario::default()
+    };
+    for outcome in all(seeds(10), calm, CALM) {
+        let none = [
+            CoveragePoint::SessionLost,
+            CoveragePoint::Evicted,
+            CoveragePoint::DeathInRecovery,
+            CoveragePoint::StaleLeader,
+            CoveragePoint::ServerLeaseRanOut,
+            CoveragePoint::ServerBeganAgain,
+            CoveragePoint::LostRequestReply,
+            CoveragePoint::LostConvertReply,
+            CoveragePoint::LostUnlockReply,
+            CoveragePoint::LostCancelReply,
+            CoveragePoint::LostClaimsReply,
+        ];
+        let seen: BTreeMap<CoveragePoint, u64> = none
+            .into_iter()
+            .map(|what| (what, outcome.covered.count(what)))
+            .filter(|(_, count)| *count > 0)
+            .collect();
+        assert_eq!(seen, BTreeMap::new(), "nothing went wrong");
+    }
+}
+
+/// Checks that a dead client's locks stay blocked until another client has replayed its journal.
+#[test]
+fn no_lock_is_given_away_before_its_dead_holders_journal_is_replayed() {
+    let scenario = Scenario {
+        taste: Some(Taste::Journals),
+        ..Scenario::default()
+    };
+    let seeds = seeds(if long() { SEEDS_LONG / 10 } else { 30 });
+    let outcomes = all(seeds, scenario, JOURNALS);
+    let replayed: usize = outcomes.iter().map(|outcome| outcome.replayed).sum();
+    assert!(replayed > outcomes.len(), "{replayed} journals");
+}
+
+#[test]
+fn the_same_seed_makes_the_same_run() {
+    let one = |seed| all(seed..seed + 1, Scenario::default(), SAME).remove(0);
+    for seed in seeds(3) {
+        assert_eq!(one(seed), one(seed), "seed {seed}");
+        assert_ne!(one(seed).trace, one(seed + 1000).trace, "seeds differ");
+    }
+}

@@ -1,0 +1,99 @@
+//! Disks that fail or hang, and servers that move.
+
+use dlm_server::machine::ServerMachine;
+
+use super::{SEED, SEEDS_LONG, all, long, seeds};
+use crate::cluster::{Course, CoveragePoint, Part, Scenario, Tally, world};
+use crate::{Fault, Kind, ProcessId, World};
+
+const LOST: &str = "tests::cluster::machines::nothing_is_lost";
+
+const SECOND_US: u64 = 1_000_000;
+const SERVERS: [ProcessId; 3] = [ProcessId(0), ProcessId(1), ProcessId(2)];
+
+#[test]
+fn nothing_is_lost() {
+    let scenario = Scenario {
+        course: Some(Course::Machines),
+        ..Scenario::default()
+    };
+    let outcomes = all(
+        seeds(if long() { SEEDS_LONG / 10 } else { 40 }),
+        scenario,
+        LOST,
+    );
+    for kind in [
+        Kind::DiskFails,
+        Kind::DiskBreaks,
+        Kind::DiskHangs,
+        Kind::Move,
+    ] {
+        let took_part = outcomes
+            .iter()
+            .any(|run| run.coverage.faults.contains_key(&kind));
+        assert!(took_part || std::env::var_os(SEED).is_some(), "{kind:?}");
+    }
+}
+
+fn node(world: &World<Part>, place: ProcessId) -> &ServerMachine {
+    match world.process(place) {
+        Some(Part::Server(server)) => server.node(),
+        _ => panic!("{place:?} is no server that runs"),
+    }
+}
+
+/// Starts a cluster, lets these disks hang, and has a client join, for which the log needs an entry.
+fn hang(seed: u64, tally: &Tally, disks: &[ProcessId]) -> World<Part> {
+    let mut world = world(seed, Scenario::default(), tally);
+    let client = ProcessId(3);
+    world.inflict(&Fault::Crash(client));
+    world.run(3 * SECOND_US);
+    for &disk in disks {
+        world.inflict(&Fault::DiskHangs(disk));
+    }
+    world.inflict(&Fault::Start(client));
+    world
+}
+
+#[test]
+fn the_others_serve_within_two_seconds_if_any_one_disk_hangs() {
+    for (seed, hung) in seeds(4).flat_map(|seed| SERVERS.map(|hung| (seed, hung))) {
+        let tally = Tally::default();
+        let mut world = hang(seed, &tally, &[hung]);
+        let other = ProcessId((hung.0 + 1) % 3);
+        let serve = |world: &World<Part>, count| {
+            let state = node(world, other).state();
+            state.running().count() == count && state.slots().all(|(_, slot)| slot.serving)
+        };
+        for _ in 0..3 {
+            world.run(2 * SECOND_US);
+            assert!(serve(&world, 2), "seed {seed}, {hung:?}");
+            assert_ne!(
+                node(&world, other).leader(),
+                Some(node(&world, hung).server())
+            );
+        }
+        world.inflict(&Fault::DiskWorks(hung));
+        world.run(3 * SECOND_US);
+        assert!(serve(&world, 3), "seed {seed}, {hung:?} comes back");
+        let seen = tally.counts(&world.history);
+        let lost = [CoveragePoint::SessionLost, CoveragePoint::ServerBeganAgain]
+            .map(|what| seen.count(what));
+        assert_eq!(lost, [0, 1], "seed {seed}: only {hung:?} is given up");
+    }
+}
+
+#[test]
+fn no_server_gives_way_if_all_disks_hang() {
+    for seed in seeds(4) {
+        let tally = Tally::default();
+        let mut world = hang(seed, &tally, &SERVERS);
+        world.run(6 * SECOND_US);
+        let seen = tally.counts(&world.history);
+        assert_eq!(
+            seen.count(CoveragePoint::ServerLeaseRanOut),
+            0,
+            "seed {seed}"
+        );
+    }
+}

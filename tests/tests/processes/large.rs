@@ -1,0 +1,231 @@
+//! A session with very many locks ends in every way, and a bystander keeps its session with no failover.
+//!
+//! One server masters all the locks. `GLOCKWORK_LOCKS` says how many there are, and `--nocapture` shows the times.
+
+use std::time::{Duration, Instant};
+
+use dlm_client::{Client, ClusterOptions, Guard, LockError, Lockspace, Mode, inspect};
+use dlm_core::link::{PlaceOrigin, SlotMap};
+use dlm_core::{Owner, RequestFlags};
+use tests::process::{Stage, StageOptions, master_of, within};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+/// So many locks cost a server its lease if they go in one step. To save time, only the goodbye has all of them,
+/// and the other ways a tenth.
+const LOCKS: usize = 400_000;
+
+/// How many locks are asked for at once.
+const TASKS: usize = 1000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Way {
+    Goodbye,
+    Unlocks,
+    Leave,
+    Orphans,
+    Death,
+    Eviction,
+    /// It does not end: its master dies, and comes back.
+    Failover,
+}
+
+struct Scene {
+    stage: Stage,
+    /// The bystander's.
+    lockspace: Lockspace,
+    master: usize,
+    names: Vec<String>,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_large_session_harms_nobody() {
+    super::alone(4 * super::LIMIT, "a large session", all_ways()).await;
+}
+
+async fn all_ways() {
+    let asked = std::env::var("GLOCKWORK_LOCKS").ok();
+    let asked = asked.map(|it| it.parse().expect("a number"));
+    let mut options = StageOptions {
+        contenders: 0,
+        locks_per_server: 0,
+        ..StageOptions::default()
+    };
+    options.servers.arguments = vec!["--metrics-listen".into(), "127.0.0.1:0".into()];
+    let mut stage = Stage::start(options).await;
+    stage.even().await;
+    let bystander = stage.client("bystander").await;
+    let options = ClusterOptions {
+        fenced: true,
+        ..ClusterOptions::default()
+    };
+    let lockspace = bystander.lockspace_with("large", options).await.unwrap();
+    let (master, map) = (stage.follower().await, stage.map().await);
+    let names = (0_u64..).map(|number| number.to_string());
+    let names = names.filter(|name| master_of(&map, lockspace.id(), name) == Some(master));
+    let names = names.take(asked.unwrap_or(LOCKS)).collect();
+    let mut scene = Scene {
+        stage,
+        lockspace,
+        master,
+        names,
+    };
+    for way in [
+        Way::Goodbye,
+        Way::Unlocks,
+        Way::Leave,
+        Way::Orphans,
+        Way::Death,
+        Way::Eviction,
+        Way::Failover,
+    ] {
+        within(super::LIMIT, &format!("{way:?}"), scene.play(way)).await;
+        assert!(bystander.lease().is_ok(), "{way:?}");
+        scene.names.truncate(asked.unwrap_or(LOCKS / 10));
+    }
+}
+
+impl Scene {
+    fn master(&self) -> dlm_client::Servers {
+        dlm_client::Servers::parse(&self.stage.servers.endpoint(self.master)).unwrap()
+    }
+
+    async fn play(&mut self, way: Way) {
+        let before = self.stage.map().await;
+        let client = self.stage.client("large").await;
+        let (lockspace, task) = (
+            client.lockspace("large").await.unwrap(),
+            client.task("task"),
+        );
+        let began = Instant::now();
+        let mut guards = take(&lockspace, &self.names, task.owner()).await;
+        let (taken, began) = (began.elapsed(), Instant::now());
+        let (stop, stopped) = oneshot::channel();
+        let bystander = tokio::spawn(stand_by(self.lockspace.clone(), stopped));
+        let (locks, session) = (self.names.len() as u32, client.id().0);
+        match way {
+            Way::Goodbye => client.clone().close().await,
+            Way::Unlocks => {
+                guards.clear();
+                client.clone().close().await;
+            }
+            Way::Leave => assert_eq!(lockspace.leave().await, Ok(locks)),
+            Way::Orphans => {
+                assert_eq!(task.end().await, Ok(0));
+                let purged = inspect::purge(&self.master(), "large", session, None).await;
+                assert_eq!(purged.unwrap().locks, locks);
+            }
+            Way::Death => {
+                client.abandon("it dies");
+                fence(&client).await;
+            }
+            Way::Eviction => {
+                inspect::evict(client.servers(), session).await.unwrap();
+                fence(&client).await;
+            }
+            Way::Failover => self.fail_over(&before).await,
+        }
+        let answered = began.elapsed();
+        self.try_some(way, session).await;
+        let ended = began.elapsed();
+        drop(stop);
+        let longest = bystander.await.unwrap();
+        println!(
+            "{way:?}: {locks} locks taken in {taken:.2?}, answered after {answered:.2?}, all done after {ended:.2?}; a bystander waited {longest:.1?} at most"
+        );
+        let metrics = self.stage.servers.metrics(self.master).await;
+        let steps = metrics
+            .lines()
+            .filter_map(|line| line.strip_prefix("glockwork_step_seconds_bucket"));
+        println!("  steps so far: {}", steps.collect::<Vec<_>>().join(" "));
+        let lives = matches!(way, Way::Leave | Way::Orphans | Way::Failover);
+        assert_eq!(client.lease().is_ok(), lives, "{way:?}");
+        let same = self.stage.map().await.slots == before.slots;
+        assert!(same || way == Way::Failover, "{way:?} caused a failover");
+        client.close().await;
+    }
+
+    /// Tries locks in all slots, the newest first, as soon as the master has heard of the end.
+    async fn try_some(&self, way: Way, session: u64) {
+        let master = self.master();
+        let is_over = !matches!(way, Way::Leave | Way::Orphans | Way::Failover);
+        while is_over
+            && inspect::status(&master)
+                .await
+                .unwrap()
+                .sessions
+                .iter()
+                .any(|it| it.session == session)
+        {
+            sleep(Duration::from_millis(5)).await;
+        }
+        let expected = (way == Way::Failover).then_some(LockError::TryFailed);
+        for name in self.names.iter().rev().take(500) {
+            let tried = self.lockspace.try_lock(name, Mode::Ex).await;
+            assert_eq!(tried.err(), expected, "{way:?}, {name}");
+        }
+    }
+
+    /// Kills the master and starts it again. Its slots are recovered once, and every other move is planned.
+    async fn fail_over(&mut self, before: &SlotMap) {
+        let began = Instant::now();
+        self.stage.servers.kill(self.master).await;
+        self.stage.gone(self.master).await;
+        println!("  recovered after {:.2?}", began.elapsed());
+        let recovered = self.stage.map().await;
+        self.stage.servers.restart(self.master);
+        self.stage.even().await;
+        let last = self.stage.map().await;
+        for ((first, then), last) in before.slots.iter().zip(recovered.slots).zip(last.slots) {
+            let was_lost = first.master.as_ref().unwrap().server.0 == self.master as u64;
+            assert_eq!(then.epoch.0, first.epoch.0 + u32::from(was_lost));
+            let moved = last.epoch.0 == then.epoch.0 + 1 && last.origin == PlaceOrigin::Planned;
+            assert!(last.epoch == then.epoch || moved, "{then:?}, {last:?}");
+        }
+    }
+}
+
+async fn take(lockspace: &Lockspace, names: &[String], owner: Owner) -> Vec<Vec<Guard>> {
+    let mut tasks = JoinSet::new();
+    for names in names.chunks(names.len().div_ceil(TASKS)) {
+        let (lockspace, names) = (lockspace.clone(), names.to_vec());
+        tasks.spawn(async move {
+            let mut guards = Vec::new();
+            for name in names {
+                let asked = lockspace.request(name, Mode::Ex, RequestFlags::PERSISTENT, owner);
+                guards.push(asked.await.unwrap());
+            }
+            guards
+        });
+    }
+    tasks.join_all().await
+}
+
+/// Confirms the fence as soon as the session is dead.
+async fn fence(client: &Client) {
+    while inspect::confirm_fence(client.servers(), client.id().0)
+        .await
+        .is_err()
+    {
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Takes locks of its own until it is stopped. Returns its longest wait.
+async fn stand_by(lockspace: Lockspace, mut stopped: oneshot::Receiver<()>) -> Duration {
+    let (mut longest, mut number) = (Duration::ZERO, 0);
+    while stopped.try_recv() == Err(oneshot::error::TryRecvError::Empty) {
+        number += 1;
+        let began = Instant::now();
+        drop(
+            lockspace
+                .lock(format!("own {number}"), Mode::Ex)
+                .await
+                .unwrap(),
+        );
+        longest = longest.max(began.elapsed());
+        sleep(Duration::from_millis(1)).await;
+    }
+    longest
+}
