@@ -10,6 +10,7 @@ use glockwork_proto::VersionRange;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
+use crate::alone::{LocalLock, LocalTable};
 use crate::channels::Channels;
 use crate::clock::{self, Alarm};
 use crate::command::Command;
@@ -39,6 +40,28 @@ pub struct Client {
     pub(crate) session: Arc<Session>,
     servers: Arc<Servers>,
     id: SessionId,
+    /// Stands in for the servers if the session has none.
+    table: Option<LocalTable>,
+}
+
+/// Starts a session without servers or a lease on the current runtime. Its locks exclude only each other, and it
+/// ignores [`crate::LockspaceOptions::breaks_deadlocks`]. `seed` keys the lock table's hashes.
+#[must_use]
+pub fn alone(id: SessionId, seed: u64) -> Client {
+    let (session, mailbox) = Session::new("this process".to_owned());
+    let table = LocalTable::start(id, seed, Arc::clone(&session.shared), mailbox);
+    Client {
+        session: Arc::new(session),
+        servers: Arc::new(Servers::NONE),
+        id,
+        table: Some(table),
+    }
+}
+
+/// Lists a lockspace's locks, or returns `None` if the session has servers to ask.
+#[must_use]
+pub fn local_locks(client: &Client, lockspace: &str) -> Option<Vec<LocalLock>> {
+    Some(client.table.as_ref()?.list(lockspace))
 }
 
 impl Client {
@@ -106,6 +129,7 @@ impl Client {
             session: Arc::new(session),
             servers: Arc::new(servers),
             id,
+            table: None,
         })
     }
 

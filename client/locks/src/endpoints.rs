@@ -21,6 +21,11 @@ pub struct Servers {
 }
 
 impl Servers {
+    pub(crate) const NONE: Self = Self {
+        endpoints: Vec::new(),
+        tls: None,
+    };
+
     /// Parses `127.0.0.1:7170`, or several with commas between them: `a:7170,b:7170,c:7170`.
     ///
     /// # Errors

@@ -46,6 +46,7 @@ pub mod error;
 pub mod glocks;
 pub mod limits;
 
+mod alone;
 mod channels;
 mod client;
 mod clock;
@@ -80,9 +81,11 @@ pub use raw::Value;
 pub use session::{Counters, Lease, ReplayOrder};
 pub use tls::Tls;
 
-/// Shared with `dlm-admin` and the laboratory. May change in any version.
+/// Shared with `dlm-admin`, `fs-node` and the laboratory. May change in any version.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::alone::LocalLock;
+    pub use crate::client::{alone, local_locks};
     pub use crate::endpoints::transport;
     pub use crate::joining::{Drawn, draw};
     pub use crate::tls::listen;
