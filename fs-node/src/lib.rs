@@ -7,6 +7,7 @@ mod advisory;
 pub mod cache;
 mod error;
 pub mod io;
+pub mod mount;
 pub mod node;
 pub mod store;
 mod vfs;

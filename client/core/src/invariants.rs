@@ -7,8 +7,8 @@
 //! | granted-covered | the cached state is sufficient for each granted holder | exclusion between nodes |
 //! | still-while-held | no transition is in progress while a holder is granted | every user of a glock |
 //! | dirty-implies-exclusive | write-back and invalidation precede the message that gives up a mode | data integrity |
-//! | waiter-not-lost | a waiter is blocked by work in progress, a holder, or a page in use | liveness |
-//! | demand-not-lost | a demand waits for work in progress, a holder, or the armed timer | liveness of other nodes |
+//! | waiter-not-lost | a waiter is blocked by work in progress, a holder, a recalled loan, or a page in use | liveness |
+//! | demand-not-lost | a demand waits for work in progress, a holder, a recalled loan, or the armed timer | liveness of other nodes |
 //! | try-waits-for-nobody | no try waits for a holder, or a request that may queue | deadlock freedom of lock cycles |
 //! | message-has-a-waiter | a request that may queue serves the first waiter or is being cancelled | no needless lock |
 //! | linked-unless-unlocked | without a lock at the lock manager the state is UN | exclusion between nodes |
@@ -137,6 +137,7 @@ fn waiter_not_lost(glock: &Glock) -> bool {
         GlockPhase::Idle if glock.queue.any_granted() => {
             !glock.may_grant(first) || glock.demand.is_some()
         }
+        GlockPhase::Idle if is_recalled(glock) && !glock.may_grant(first) => true,
         GlockPhase::Idle => glock.demand.is_some() && waits_for_use(glock),
         GlockPhase::Lost(_) => false,
         _ => true,
@@ -148,13 +149,17 @@ fn waits_for_use(glock: &Glock) -> bool {
     glock.timer == Some(glock.in_use_until)
 }
 
+fn is_recalled(glock: &Glock) -> bool {
+    glock.loan.is_some_and(|loan| loan.is_recalled())
+}
+
 fn demand_not_lost(glock: &Glock) -> bool {
     let Some(demand) = glock.demand else {
         return true;
     };
     let armed =
         matches!(demand.due, Due::At(at) if glock.timer == Some(at)) || waits_for_use(glock);
-    glock.phase != GlockPhase::Idle || glock.queue.any_granted() || armed
+    glock.phase != GlockPhase::Idle || glock.queue.any_granted() || armed || is_recalled(glock)
 }
 
 fn try_waits_for_nobody(glock: &Glock) -> bool {

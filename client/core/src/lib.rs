@@ -17,6 +17,7 @@ pub mod limits;
 pub mod numbered;
 pub mod session;
 
+pub use dlm_core::Tick;
 pub use glock::dump::{GlockDump, GlockFlags, HolderDump};
 pub use glock::event::{Failure, HolderId, Input, Message, Output, Release};
 pub use glock::flags::HolderFlags;

@@ -1,7 +1,7 @@
 //! gfs2's glock operations, which sync and invalidate cached objects, and the withdrawal when they fail.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use dlm_locks::glocks::Objects;
 use dlm_locks::{Client, GlockName, GlockType, State};
@@ -24,9 +24,24 @@ pub(crate) struct Retirement {
     pub(crate) client: Client,
     pub(crate) on_withdraw: OnWithdraw,
     pub(crate) duties: Duties,
+    /// Set if the node serves a mount.
+    pub(crate) kernel: OnceLock<Weak<dyn KernelCaches>>,
+}
+
+/// What the kernel caches above a mount.
+pub(crate) trait KernelCaches: Send + Sync {
+    /// Drops the attributes and names that are cached under an inode's glock.
+    fn invalidate(&self, inode: u64);
+
+    /// Begins to drop an inode's pages, in order to return the loan of its glock.
+    fn recall(self: Arc<Self>, inode: u64);
 }
 
 impl Retirement {
+    fn kernel(&self) -> Option<Arc<dyn KernelCaches>> {
+        self.kernel.get()?.upgrade()
+    }
+
     /// Stops all writes and abandons the session. The cluster fences this node, has another replay its journal, and
     /// only then releases its locks.
     pub(crate) fn withdraw(&self, volume: &Volume, why: &str) {
@@ -64,9 +79,18 @@ impl Objects for Hooks {
             let counter = &self.cache.counters.invalidations;
             counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         }
+        if let Some((number, kernel)) = inode_of(name).zip(self.retirement.kernel()) {
+            kernel.invalidate(number);
+        }
         // Direct I/O's state keeps the metadata.
         if to == State::Un {
             self.volume.forget(name);
+        }
+    }
+
+    fn recall(&self, name: GlockName) {
+        if let Some(kernel) = self.retirement.kernel() {
+            kernel.recall(name.number);
         }
     }
 

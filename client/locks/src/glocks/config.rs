@@ -42,6 +42,12 @@ pub trait Objects: Send + Sync + 'static {
         let _ = (name, to);
     }
 
+    /// Asks for a glock back that was lent with [`super::Glocks::lend`]. Any call of the table can cause this, so it
+    /// must only wake another thread.
+    fn recall(&self, name: GlockName) {
+        let _ = name;
+    }
+
     /// Returns the glock's resource name at the server. Override it if type and number stand for an object with a name
     /// of its own.
     fn resource(&self, name: GlockName) -> ResourceName {

@@ -264,6 +264,14 @@ impl Glocks {
         }
     }
 
+    /// Lends a glock in SH or EX to a cache that needs holders to empty itself, or ends the loan with UN. To begin or
+    /// raise a loan, the caller must hold the glock in that state.
+    ///
+    /// A lent glock keeps that state and goes on granting holders. If it has to change, it calls [`Objects::recall`].
+    pub fn lend(&self, name: GlockName, state: State) {
+        self.inner.lend(name, state);
+    }
+
     /// Demotes a glock to UN, with its hooks, as soon as it has no holder.
     pub fn demote(&self, name: GlockName) {
         self.inner.step(name, Input::Demote);

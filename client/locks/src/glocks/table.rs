@@ -41,6 +41,7 @@ pub(super) struct Effects {
     hooks: Vec<(GlockName, Hook)>,
     /// The result for the holder that this step enqueues.
     own: Option<GrantResult>,
+    recalled: Vec<GlockName>,
     freed: Vec<GlockName>,
     emptied: bool,
 }
@@ -186,6 +187,17 @@ impl GlockTable {
     pub(super) fn step_with(self: &Arc<Self>, name: GlockName, input: Input, io: Option<&str>) {
         let mut effects = Effects::default();
         self.step_locked(&mut self.shard(name), name, input, io, &mut effects);
+        self.finish(effects);
+    }
+
+    pub(super) fn lend(self: &Arc<Self>, name: GlockName, state: State) {
+        let mut effects = Effects::default();
+        let mut shard = self.shard(name);
+        if let Some(entry) = shard.glocks.get_mut(&name) {
+            entry.glock.lend(state);
+        }
+        self.step_locked(&mut shard, name, Input::Timer, None, &mut effects);
+        drop(shard);
         self.finish(effects);
     }
 
@@ -367,6 +379,9 @@ impl GlockTable {
         }
         outputs.clear();
         self.check(entry);
+        if entry.glock.take_recall() {
+            effects.recalled.push(name);
+        }
         if entry.glock.is_free() {
             glocks.remove(&name);
             effects.freed.push(name);
@@ -439,6 +454,9 @@ impl GlockTable {
         }
         for (name, hook) in effects.hooks {
             self.call(name, hook);
+        }
+        for name in effects.recalled {
+            self.objects.recall(name);
         }
         for name in effects.freed {
             self.objects.freed(name);

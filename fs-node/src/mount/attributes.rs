@@ -1,0 +1,187 @@
+//! Requests about an inode's attributes, extended attributes and flags.
+
+use std::fs;
+
+use fs_core::gfs2::Error;
+use fs_core::gfs2::attribute::{self, SetMode};
+use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType};
+
+use super::daemon::{Call, Daemon};
+use super::inodes::Errno;
+use crate::vfs::SetAttributes;
+
+const ACLS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
+
+/// `_IOWR('X', 121, struct fstrim_range)`
+const FITRIM: u32 = 0xc018_5879;
+/// `_IOR('X', 31, struct fsxattr)`. The kernel reads it before it sets flags.
+const FS_IOC_FSGETXATTR: u32 = 0x801c_581f;
+const FSXATTR_BYTES: usize = 28;
+/// Pairs of an `FS_*_FL` bit and its `FS_XFLAG_*` bit: sync, immutable, append, noatime.
+const XFLAGS: [(u32, u32); 4] = [(0x8, 0x20), (0x10, 0x8), (0x20, 0x10), (0x80, 0x40)];
+
+/// The process behind a request.
+#[derive(Clone, Copy)]
+pub(super) struct Caller {
+    pub(super) uid: Option<u32>,
+    pub(super) gid: Option<u32>,
+    pub(super) pid: u32,
+}
+
+impl Caller {
+    pub(super) fn is_root(self) -> bool {
+        self.uid == Some(0)
+    }
+
+    fn is_in(self, group: u32) -> bool {
+        // A request does not carry the supplementary groups.
+        let listed = || {
+            let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
+            let groups = status
+                .lines()
+                .find_map(|line| line.strip_prefix("Groups:"))?;
+            Some(
+                groups
+                    .split_whitespace()
+                    .any(|one| one.parse() == Ok(group)),
+            )
+        };
+        self.gid == Some(group) || listed() == Some(true)
+    }
+}
+
+impl Daemon {
+    /// Adds the modification time that is not written yet. The caller holds the glock.
+    pub(super) fn with_times(&self, mut dinode: Dinode) -> Dinode {
+        if let Some(cached) = self.filesystem.cache.cached(dinode.inum.address) {
+            cached.refresh(&mut dinode);
+        }
+        dinode
+    }
+}
+
+impl Call {
+    pub(super) fn attributes(&self) -> Result<Dinode, Errno> {
+        self.inode.state().has_attributes = true;
+        let (_holder, dinode) = self.look()?;
+        let is_regular = dinode.file_type() == Some(FileType::Regular);
+        self.inode.state().size_told = is_regular.then_some(dinode.size);
+        Ok(self.daemon.with_times(dinode))
+    }
+
+    pub(super) fn set_attributes(
+        &self,
+        set: &SetAttributes,
+        drops_privileges: bool,
+    ) -> Result<Dinode, Errno> {
+        self.change(|filesystem, owner, number| {
+            // The kernel does not know the inode's flags.
+            let flags = filesystem.attributes(owner, number)?.flags;
+            if flags.contains(DinodeFlags::APPEND_ONLY) && *set != SetAttributes::default() {
+                return Err(Error::NotPermitted.into());
+            }
+            if drops_privileges {
+                filesystem.drop_privileges(owner, number)?;
+            }
+            filesystem.set_attributes(owner, number, set)
+        })
+    }
+
+    /// Clears the set-ID bits for a request whose answer has no attributes.
+    pub(super) fn drop_privileges(&self) -> Result<(), Errno> {
+        if self.change(|filesystem, owner, number| filesystem.drop_privileges(owner, number))? {
+            self.daemon.kernel().drop_attributes(self.inode.number);
+        }
+        Ok(())
+    }
+
+    pub(super) fn extended(&self, name: &[u8]) -> Result<Vec<u8>, Errno> {
+        // The kernel caches ACLs with the attributes.
+        self.inode.state().has_attributes = true;
+        let (_holder, dinode) = self.look()?;
+        let volume = &*self.filesystem().volume;
+        let value = attribute::parse_name(name, volume.superblock().format)
+            .and_then(|(class, name)| attribute::get(volume, &dinode, class, name));
+        Ok(value.map_err(|error| self.filesystem().broken(error))?)
+    }
+
+    /// Lists the names of the extended attributes, each ended by a zero.
+    pub(super) fn list_extended(&self, caller: Caller) -> Result<Vec<u8>, Errno> {
+        let mut names =
+            self.read(|filesystem, owner, number| filesystem.list_attributes(owner, number))?;
+        names.retain(|name| caller.is_root() || !name.starts_with(b"trusted."));
+        names.iter_mut().for_each(|name| name.push(0));
+        Ok(names.concat())
+    }
+
+    /// Sets an extended attribute, or removes it if `value` is `None`.
+    pub(super) fn set_extended(
+        &self,
+        caller: Caller,
+        name: &[u8],
+        value: Option<&[u8]>,
+        mode: SetMode,
+    ) -> Result<(), Errno> {
+        self.change(|filesystem, owner, number| match value {
+            _ if ACLS.contains(&name) => {
+                let group = filesystem.attributes(owner, number)?.gid;
+                let keeps_setgid = caller.is_root() || caller.is_in(group);
+                filesystem.set_acl(owner, number, name, value, keeps_setgid)
+            }
+            Some(value) => filesystem.set_attribute(owner, number, name, value, mode),
+            None => filesystem.remove_attribute(owner, number, name),
+        })
+    }
+
+    pub(super) fn ioctl(
+        &self,
+        caller: Caller,
+        command: u32,
+        input: &[u8],
+    ) -> Result<Vec<u8>, Errno> {
+        let flags = || self.read(|filesystem, owner, number| filesystem.flags(owner, number));
+        match command {
+            FITRIM => self.trim(caller, input),
+            FS_IOC_FSGETXATTR => {
+                let flags = flags()?;
+                let set = XFLAGS.iter().filter(|(flag, _)| flags & flag != 0);
+                let mut output = set
+                    .map(|(_, xflag)| xflag)
+                    .sum::<u32>()
+                    .to_ne_bytes()
+                    .to_vec();
+                output.resize(FSXATTR_BYTES, 0);
+                Ok(output)
+            }
+            _ if command == libc::FS_IOC_GETFLAGS as u32 => Ok(flags()?.to_ne_bytes().to_vec()),
+            _ if command == libc::FS_IOC_SETFLAGS as u32 => {
+                let flags = u32::from_ne_bytes(*input.first_chunk().ok_or(Errno(libc::EINVAL))?);
+                self.change(|filesystem, owner, number| {
+                    filesystem.set_flags(owner, number, flags)
+                })?;
+                self.daemon.kernel().drop_attributes(self.inode.number);
+                Ok(Vec::new())
+            }
+            _ => Err(Errno(libc::ENOTTY)),
+        }
+    }
+
+    fn trim(&self, caller: Caller, input: &[u8]) -> Result<Vec<u8>, Errno> {
+        // The kernel passes this call on unchecked.
+        if !caller.is_root() {
+            return Err(Errno(libc::EPERM));
+        }
+        if self.daemon.options.read_only {
+            return Err(Errno(libc::EROFS));
+        }
+        let (&[start, length, length_min], []) = input.as_chunks() else {
+            return Err(Errno(libc::EINVAL));
+        };
+        let [from, bytes, least] = [start, length, length_min].map(u64::from_ne_bytes);
+        self.daemon.free_forgotten();
+        let trimmed =
+            self.filesystem()
+                .trim(self.owner, from..from.saturating_add(bytes), least)?;
+        Ok([start, trimmed.to_ne_bytes(), length_min].concat())
+    }
+}

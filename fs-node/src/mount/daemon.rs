@@ -1,0 +1,272 @@
+//! The state that a mount's requests share, and the threads that serve them.
+//!
+//! One thread reads the kernel's requests, so that they keep their order. It never waits for a glock. All other work
+//! runs in pools, which are separate so that no kind of wait can take the threads that would end it.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Instant;
+
+use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
+use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use fs_core::gfs2::Error;
+use fs_core::gfs2::disk::{Dinode, Inum};
+use fs_core::kernel_cache::Timing;
+use tokio::runtime::{Builder, Runtime};
+
+use super::counters::Counters;
+use super::fuse::notify::Kernel;
+use super::inodes::{EIO, ESTALE, Errno, Inode, Inodes, locked};
+use super::locks::FileLocks;
+use super::options::MountOptions;
+use crate::cache::CachedInode;
+use crate::error::IoError;
+use crate::node::{Node, Sharing};
+use crate::vfs::Filesystem;
+
+/// The most threads of a pool. Further work queues, bounded by the programs that wait for it.
+const THREADS_MAX: usize = 512;
+
+/// Ends an attempt on the reading thread.
+pub(super) const WOULD_WAIT: Errno = Errno(libc::EAGAIN);
+
+/// Threads that start on demand and end when idle.
+pub(super) struct Pool(Option<Runtime>);
+
+impl Pool {
+    fn new(name: &str, threads_max: usize) -> io::Result<Self> {
+        let mut builder = Builder::new_current_thread();
+        builder.thread_name(name).max_blocking_threads(threads_max);
+        Ok(Self(Some(builder.build()?)))
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        // One of its own threads may drop it.
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+pub(super) struct Daemon {
+    pub(super) filesystem: Arc<Filesystem>,
+    pub(super) options: MountOptions,
+    /// Whether other nodes can change the volume.
+    pub(super) is_shared: bool,
+    pub(super) inodes: Inodes,
+    pub(super) locks: FileLocks,
+    pub(super) kernel: OnceLock<Kernel>,
+    pub(super) counters: Counters,
+    pub(super) failure: OnceLock<String>,
+    /// If set, only write-back is still served.
+    pub(super) is_closing: AtomicBool,
+    /// For work that may wait for another node's inode.
+    pub(super) requests: Pool,
+    /// For work under a loan, which an invalidation may wait for.
+    pub(super) transfers: Pool,
+    pub(super) invalidations: Pool,
+    pub(super) freeing: Pool,
+    /// Inodes without a name that the kernel has forgotten.
+    pub(super) to_free: Mutex<Vec<Inum>>,
+    pub(super) started: Instant,
+    /// Tasks of the lock graph that no thread uses now.
+    idle_owners: Mutex<Vec<Owner>>,
+    busy: AtomicUsize,
+    last_id: AtomicU64,
+}
+
+impl Daemon {
+    pub(super) fn new(node: &Node, options: &MountOptions) -> io::Result<Self> {
+        let filesystem = Arc::clone(&node.inner().filesystem);
+        let is_shared = node.sharing() == Sharing::Cluster;
+        let hold = u64::try_from(options.hold.as_micros()).unwrap_or(u64::MAX);
+        let inodes = Inodes::new(Timing {
+            hold: if is_shared { hold } else { 0 },
+            ..Timing::DEFAULT
+        });
+        inodes.remember(filesystem.volume.superblock().root);
+        let mut options = options.clone();
+        options.read_only |= node.sharing() == Sharing::ReadOnly;
+        options.atime &= !options.read_only;
+        Ok(Self {
+            filesystem,
+            options,
+            is_shared,
+            inodes,
+            locks: FileLocks::new(node),
+            kernel: OnceLock::new(),
+            counters: Counters::default(),
+            failure: OnceLock::new(),
+            is_closing: AtomicBool::new(false),
+            requests: Pool::new("mount-request", THREADS_MAX)?,
+            transfers: Pool::new("mount-transfer", THREADS_MAX)?,
+            invalidations: Pool::new("mount-inval", THREADS_MAX)?,
+            freeing: Pool::new("mount-free", 1)?,
+            to_free: Mutex::default(),
+            started: Instant::now(),
+            idle_owners: Mutex::default(),
+            busy: AtomicUsize::new(0),
+            last_id: AtomicU64::new(0),
+        })
+    }
+
+    pub(super) fn kernel(&self) -> &Kernel {
+        self.kernel
+            .get()
+            .expect("it is set before the first request")
+    }
+
+    /// Returns a number for a handle or a job.
+    pub(super) fn new_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.busy.load(Ordering::SeqCst) == 0
+    }
+
+    pub(super) fn check_serving(&self) -> Result<(), Errno> {
+        let has_stopped = self.failure.get().is_some() || self.is_closing.load(Ordering::SeqCst);
+        if has_stopped { Err(EIO) } else { Ok(()) }
+    }
+
+    pub(super) fn spawn(
+        self: &Arc<Self>,
+        pool: &Pool,
+        work: impl FnOnce(&Arc<Self>, Owner) + Send + 'static,
+    ) {
+        self.spawn_boxed(pool, Box::new(work));
+    }
+
+    // Not generic, so that tokio's task code is compiled once instead of once for each kind of request.
+    fn spawn_boxed(self: &Arc<Self>, pool: &Pool, work: Work) {
+        let daemon = Arc::clone(self);
+        self.busy.fetch_add(1, Ordering::SeqCst);
+        let threads = pool.0.as_ref().expect("it goes with the daemon");
+        threads.spawn_blocking(move || {
+            let idle = locked(&daemon.idle_owners).pop();
+            let owner = idle.unwrap_or_else(|| daemon.filesystem.glocks.task("mount"));
+            work(&daemon, owner);
+            locked(&daemon.idle_owners).push(owner);
+            daemon.busy.fetch_sub(1, Ordering::SeqCst);
+        });
+    }
+
+    /// Begins a request about an inode, on the reading thread.
+    pub(super) fn call(self: &Arc<Self>, number: u64) -> Result<Call, Errno> {
+        self.check_serving()?;
+        let inode = self.inodes.get(number).ok_or(ESTALE)?;
+        let formal = inode.state().formal;
+        Ok(Call {
+            daemon: Arc::clone(self),
+            inode,
+            formal,
+            owner: Owner(0),
+        })
+    }
+
+    /// Takes an inode's glock. The reading thread passes owner 0, and gets [`WOULD_WAIT`] unless it is cached.
+    pub(super) fn hold(&self, owner: Owner, number: u64, state: State) -> Result<Holder, Errno> {
+        let mut flags = HolderFlags::empty();
+        flags.set(HolderFlags::NOBLOCK, owner == Owner(0));
+        let held = self.filesystem.glocks.lock(HolderRequest {
+            name: GlockName::inode(number),
+            state,
+            flags,
+            owner,
+            role: Role::Operation,
+        });
+        held.map_err(|error| match error {
+            GlockError::TryFailed => WOULD_WAIT,
+            _ => EIO,
+        })
+    }
+}
+
+type Work = Box<dyn FnOnce(&Arc<Daemon>, Owner) + Send>;
+
+/// One request about one inode.
+#[derive(Clone)]
+pub(super) struct Call {
+    pub(super) daemon: Arc<Daemon>,
+    pub(super) inode: Arc<Inode>,
+    /// Which inode the block held when the request arrived.
+    pub(super) formal: u64,
+    pub(super) owner: Owner,
+}
+
+impl Call {
+    pub(super) fn filesystem(&self) -> &Filesystem {
+        &self.daemon.filesystem
+    }
+
+    /// Continues on a thread that may wait.
+    pub(super) fn spawn(self, work: impl FnOnce(Self) + Send + 'static) {
+        let daemon = Arc::clone(&self.daemon);
+        daemon.spawn(&daemon.requests, move |_, owner| work(Self { owner, ..self }));
+    }
+
+    /// Returns the same request for another inode that it names.
+    pub(super) fn with(&self, number: u64) -> Result<Self, Errno> {
+        let other = self.daemon.call(number)?;
+        Ok(Self {
+            owner: self.owner,
+            ..other
+        })
+    }
+
+    /// Reads the inode under SH, and checks that no node has freed it.
+    pub(super) fn look(&self) -> Result<(Holder, Dinode), Errno> {
+        let number = self.inode.number;
+        let holder = self.daemon.hold(self.owner, number, State::Sh)?;
+        let dinode = match self.filesystem().inode(number) {
+            Err(IoError::Filesystem(Error::NotFound)) => return Err(ESTALE),
+            read => read?,
+        };
+        let state = self.inode.state();
+        let is_kept = dinode.links > 0 || state.is_nameless || !state.pins.is_empty();
+        let is_same = dinode.inum.formal == self.formal || number == self.filesystem().root();
+        (is_kept && is_same)
+            .then_some((holder, dinode))
+            .ok_or(ESTALE)
+    }
+
+    /// Checks the inode as [`Self::look`] does, and keeps all nodes from freeing it while the result lives.
+    pub(super) fn pin(&self) -> Result<Arc<CachedInode>, Errno> {
+        if let Some(pin) = self.inode.state().pins.last() {
+            return Ok(Arc::clone(pin));
+        }
+        if self.owner == Owner(0) {
+            return Err(WOULD_WAIT);
+        }
+        let pin = self.filesystem().open_inode(self.inode.number)?;
+        match self.look()?.1.links {
+            // Another node's search for orphans may have freed it already.
+            0 => Err(Errno(libc::ENOENT)),
+            _ => Ok(pin),
+        }
+    }
+
+    /// Runs an operation that changes the inode.
+    pub(super) fn change<T>(
+        &self,
+        operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,
+    ) -> Result<T, Errno> {
+        let _pin = self.pin()?;
+        Ok(operation(self.filesystem(), self.owner, self.inode.number)?)
+    }
+
+    /// Runs an operation that only reads the inode. Checking it twice costs less than a pin, which is a cluster lock.
+    pub(super) fn read<T>(
+        &self,
+        operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,
+    ) -> Result<T, Errno> {
+        self.look()?;
+        let result = operation(self.filesystem(), self.owner, self.inode.number);
+        self.look()?;
+        Ok(result?)
+    }
+}

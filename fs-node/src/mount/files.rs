@@ -1,0 +1,151 @@
+//! Opening and closing files, and changing their extent.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use fs_core::gfs2::disk::DinodeFlags;
+use fs_core::gfs2::namespace::New;
+use fs_core::kernel_cache::Input;
+
+use super::daemon::{Call, Daemon, WOULD_WAIT};
+use super::inodes::{ESTALE, Errno, Job, Reply};
+use super::names::Entry;
+use crate::cache::CachedInode;
+
+/// The bit of a handle that says that it can write.
+const WRITES: u64 = 1;
+
+impl Call {
+    /// Opens the file with the flags of `open(2)`, and answers with a handle.
+    pub(super) fn open(&self, flags: i32, reply: Reply<u64>) {
+        let pin = self
+            .pin()
+            .and_then(|pin| self.check_open(flags).map(|()| pin));
+        match pin {
+            Ok(pin) => self.open_pinned(pin, flags, reply),
+            Err(errno) => reply(Err(errno)),
+        }
+    }
+
+    /// Checks the inode's flags, which the kernel does not know.
+    fn check_open(&self, flags: i32) -> Result<(), Errno> {
+        if !can_write(flags) {
+            return Ok(());
+        }
+        let mut forbidding = DinodeFlags::IMMUTABLE;
+        forbidding.set(DinodeFlags::APPEND_ONLY, flags & libc::O_APPEND == 0);
+        match self.look()?.1.flags.intersects(forbidding) {
+            true => Err(Errno(libc::EPERM)),
+            false => Ok(()),
+        }
+    }
+
+    fn open_pinned(&self, pin: Arc<CachedInode>, flags: i32, reply: Reply<u64>) {
+        let handle = self.daemon.new_id() << 1 | u64::from(can_write(flags));
+        let inode = Arc::clone(&self.inode);
+        let opened = move |result: Result<(), Errno>| {
+            inode.state().pins.extend(result.is_ok().then_some(pin));
+            reply(result.map(|()| handle));
+        };
+        match can_write(flags) {
+            true => self
+                .daemon
+                .submit(self.inode.number, Job::Open(Box::new(opened))),
+            false => opened(Ok(())),
+        }
+    }
+
+    /// Creates a file in this directory and opens it.
+    pub(super) fn create(
+        &self,
+        name: Option<&[u8]>,
+        new: &New<'_>,
+        umask: u32,
+        flags: i32,
+        reply: Reply<(Entry, u64)>,
+    ) {
+        let entry = match self.make(name, new, umask) {
+            Ok(entry) => entry,
+            // Another node made it since the lookup. The kernel has to check its permissions.
+            Err(Errno(libc::EEXIST)) if flags & libc::O_EXCL == 0 => return reply(Err(ESTALE)),
+            Err(errno) => return reply(Err(errno)),
+        };
+        let number = entry.dinode.as_ref().expect("it was made").inum.address;
+        let daemon = Arc::clone(&self.daemon);
+        let opened: Reply<u64> = Box::new(move |result| {
+            if result.is_err() {
+                daemon.forget(number, 1);
+            }
+            reply(result.map(|handle| (entry, handle)));
+        });
+        let pinned = self.with(number).and_then(|file| match name {
+            Some(_) => Ok((file.pin()?, file)),
+            None => Ok((self.filesystem().open_inode(number)?, file)),
+        });
+        match pinned {
+            Ok((pin, file)) => file.open_pinned(pin, flags, opened),
+            Err(errno) => opened(Err(errno)),
+        }
+    }
+
+    /// Runs an operation that changes the file's size or blocks, in order with its reads and writes.
+    pub(super) fn resize<T: 'static>(
+        self,
+        operation: impl FnOnce(&Self) -> Result<T, Errno> + Send + 'static,
+        reply: Reply<T>,
+    ) {
+        // A pin may wait for a node that is freeing the inode, which must not happen under the loan.
+        let pin = match self.pin() {
+            Ok(pin) => pin,
+            Err(WOULD_WAIT) => return self.spawn(|call| call.resize(operation, reply)),
+            Err(errno) => return reply(Err(errno)),
+        };
+        let (daemon, inode) = (Arc::clone(&self.daemon), Arc::clone(&self.inode));
+        let number = inode.number;
+        let job = Job::Resize(Box::new(move |owner| {
+            let result = owner.and_then(|owner| operation(&Self { owner, ..self }));
+            inode.state().size_told = None;
+            drop(pin);
+            reply(result);
+        }));
+        daemon.submit(number, job);
+    }
+
+    pub(super) fn fallocate(&self, bytes: Range<u64>, mode: i32) -> Result<(), Errno> {
+        let keeps_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
+        match mode & !libc::FALLOC_FL_KEEP_SIZE {
+            0 => self.change(|fs, owner, number| fs.allocate(owner, number, bytes, keeps_size)),
+            libc::FALLOC_FL_PUNCH_HOLE => {
+                self.change(|fs, owner, number| fs.punch_hole(owner, number, bytes))
+            }
+            // gfs2 has no other modes.
+            _ => Err(Errno(libc::EOPNOTSUPP)),
+        }
+    }
+
+    pub(super) fn seek(&self, offset: i64, hole: bool) -> Result<i64, Errno> {
+        let beyond = Errno(libc::ENXIO);
+        let offset = u64::try_from(offset).map_err(|_| beyond)?;
+        let found =
+            self.read(|filesystem, owner, number| filesystem.seek(owner, number, offset, hole))?;
+        found.map(u64::cast_signed).ok_or(beyond)
+    }
+}
+
+impl Daemon {
+    /// Closes a handle. The kernel has written its dirty pages back by now.
+    pub(super) fn release(self: &Arc<Self>, number: u64, handle: u64) {
+        self.locks.release(number, handle);
+        let Some(inode) = self.inodes.get(number) else {
+            return;
+        };
+        inode.state().pins.pop();
+        if handle & WRITES != 0 {
+            self.step(&inode, Input::Closed);
+        }
+    }
+}
+
+const fn can_write(flags: i32) -> bool {
+    flags & libc::O_ACCMODE != libc::O_RDONLY
+}

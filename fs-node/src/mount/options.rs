@@ -1,0 +1,44 @@
+//! The settings of a mount.
+
+use std::time::Duration;
+
+use fs_core::kernel_cache::Timing;
+
+/// How to mount a volume. The kernel always checks permissions.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MountOptions {
+    /// The first column of `/proc/mounts`.
+    pub source: String,
+    /// Whether users other than the daemon's may use the mount.
+    pub allow_other: bool,
+    pub read_only: bool,
+    /// Whether set-user-ID and set-group-ID bits take effect.
+    pub suid: bool,
+    /// Whether device files can be opened.
+    pub devices: bool,
+    /// Whether programs on the volume can be run.
+    pub exec: bool,
+    /// Whether reading updates access times, as with `relatime`.
+    pub atime: bool,
+    /// Whether the kernel may cache names. Revoking them detaches any mounts inside this one.
+    pub name_cache: bool,
+    /// How long a file's pages stay in the kernel at least, before another node gets the file.
+    pub hold: Duration,
+}
+
+impl Default for MountOptions {
+    fn default() -> Self {
+        Self {
+            source: "glockwork".into(),
+            allow_other: false,
+            read_only: false,
+            suid: false,
+            devices: false,
+            exec: true,
+            atime: true,
+            name_cache: true,
+            hold: Duration::from_micros(Timing::DEFAULT.hold),
+        }
+    }
+}

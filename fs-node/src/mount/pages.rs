@@ -1,0 +1,218 @@
+//! The loop around each file's [`fs_core::kernel_cache::KernelCache`], and the glocks' hooks into the kernel's caches.
+
+use std::mem::take;
+use std::ops::Range;
+use std::sync::{Arc, MutexGuard};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use dlm_locks::glocks::Holder;
+use dlm_locks::{GlockName, Owner, State};
+use fs_core::kernel_cache::{Input, Kind, Output, Purpose, Request, Tick};
+
+use super::daemon::Daemon;
+use super::inodes::{Inode, InodeState, Job};
+use crate::vfs::{KernelCaches, WriteKind};
+
+impl Daemon {
+    /// Hands a request to its file's machine.
+    pub(super) fn submit(self: &Arc<Self>, number: u64, job: Job) {
+        let (kind, bytes) = match &job {
+            Job::Open(_) => (Kind::Open, 0..0),
+            Job::Resize(_) => (Kind::Resize, 0..0),
+            Job::Read(bytes, _) => (Kind::Read, bytes.clone()),
+            Job::Write(write, _) => {
+                let (cached, append) = (write.cached, write.append);
+                let kind = match write.kind {
+                    WriteKind::WriteBack => Kind::WriteBack,
+                    _ => Kind::Write { cached, append },
+                };
+                (kind, write.offset..write.offset + write.data.len() as u64)
+            }
+            Job::Answer(..) => unreachable!("only a write becomes one"),
+        };
+        let Some(inode) = self.inodes.get(number) else {
+            return job.end();
+        };
+        let mut state = inode.state();
+        let is_lent = state.pages.loan() == State::Ex;
+        if self.check_serving().is_err() && !(kind == Kind::WriteBack && is_lent) {
+            drop(state);
+            return job.end();
+        }
+        if kind == Kind::WriteBack && !is_lent && state.jobs.is_empty() {
+            tracing::error!(
+                inode = number,
+                "the kernel wrote a page back after its invalidation, which may undo another node's write; do not share writable mappings on this kernel"
+            );
+        }
+        let id = self.new_id();
+        state.jobs.insert(id, job);
+        self.step_locked(&inode, state, Input::Arrived(Request { id, kind, bytes }));
+    }
+
+    pub(super) fn step(self: &Arc<Self>, inode: &Arc<Inode>, input: Input) {
+        self.step_locked(inode, inode.state(), input);
+    }
+
+    pub(super) fn step_locked(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        mut state: MutexGuard<'_, InodeState>,
+        input: Input,
+    ) {
+        let mut outputs = Vec::new();
+        state.pages.step(self.now(), input, &mut outputs);
+        // Loans change under the inode's mutex, so that the glock sees them in the machine's order.
+        for output in &outputs {
+            if let Output::Lend(loan) = *output {
+                self.filesystem
+                    .glocks
+                    .lend(GlockName::inode(inode.number), loan);
+            }
+        }
+        let is_forgotten = state.lookups == 0;
+        drop(state);
+        for output in outputs {
+            self.act(Arc::clone(inode), output);
+        }
+        if is_forgotten {
+            self.inodes.remove_if_unused(inode.number);
+        }
+    }
+
+    fn act(self: &Arc<Self>, inode: Arc<Inode>, output: Output) {
+        let job = |id: u64| {
+            inode
+                .state()
+                .jobs
+                .remove(&id)
+                .expect("each request has its job")
+        };
+        match output {
+            Output::Lend(_) => {}
+            Output::Acquire(state) => self.acquire(inode, state),
+            Output::Serve {
+                id,
+                suspect,
+                patches,
+            } => match job(id) {
+                Job::Open(reply) => {
+                    self.step(&inode, Input::Served(id));
+                    reply(Ok(()));
+                }
+                job => self.spawn(&self.transfers, move |daemon, owner| {
+                    daemon.serve(owner, &inode, (id, job), suspect, &patches);
+                }),
+            },
+            Output::Answer(id) | Output::Fail(id) => job(id).end(),
+            Output::Invalidate(purpose, pages) => {
+                self.spawn(&self.invalidations, move |daemon, _| {
+                    daemon.drop_pages(&inode, purpose, &pages);
+                    daemon.step(&inode, Input::Invalidated(purpose));
+                })
+            }
+            // tokio's timers count whole milliseconds, which is longer than most of these.
+            Output::ArmTimer(at) => self.spawn(&self.transfers, move |daemon, _| {
+                sleep(Duration::from_micros(at.since(daemon.now())));
+                daemon.step(&inode, Input::Timer);
+            }),
+        }
+    }
+
+    fn now(&self) -> Tick {
+        Tick(self.started.elapsed().as_micros() as u64)
+    }
+
+    fn acquire(self: &Arc<Self>, inode: Arc<Inode>, state: State) {
+        let is_access = state == State::Sh && self.options.atime;
+        if !is_access && let Ok(holder) = self.hold(Owner(0), inode.number, state) {
+            return self.granted(&inode, &holder);
+        }
+        self.spawn(&self.requests, move |daemon, owner| {
+            let (filesystem, number) = (&daemon.filesystem, inode.number);
+            let held = daemon.counters.waits.time("glock", || {
+                // The access time needs EX, which would recall the loan if it came later.
+                if is_access && let Ok(dinode) = filesystem.attributes(owner, number) {
+                    filesystem.accessed(owner, &dinode);
+                }
+                daemon.hold(owner, number, state)
+            });
+            match held {
+                Ok(holder) => daemon.granted(&inode, &holder),
+                Err(_) => daemon.step(&inode, Input::Refused),
+            }
+        });
+    }
+
+    fn granted(self: &Arc<Self>, inode: &Arc<Inode>, _holder: &Holder) {
+        // The kernel cuts write-back off at the size that it knows, and another node may have grown the file.
+        let was_elsewhere = inode.state().revoked_at.is_some();
+        if was_elsewhere && let Ok(dinode) = self.filesystem.regular(inode.number) {
+            self.kernel().grow(inode.number, dinode.size);
+        }
+        self.step(inode, Input::Granted);
+    }
+
+    fn drop_pages(&self, inode: &Inode, purpose: Purpose, pages: &[Range<u64>]) {
+        self.counters.invalidations.count(match purpose {
+            Purpose::Pass => "pages",
+            Purpose::Repair(_) => "repair",
+        });
+        let duties = &self.filesystem.retirement.duties;
+        let _duty = duties.begin("taking pages back from the kernel");
+        self.confirm_size(inode);
+        self.counters.waits.time("invalidation", || {
+            for run in pages {
+                self.kernel().drop_pages(inode.number, run.clone());
+            }
+        });
+    }
+
+    /// Repeats the last size that the kernel was told. An invalidation makes it discard attributes that are on their
+    /// way, and a read would then stop at an older end of the file.
+    fn confirm_size(&self, inode: &Inode) {
+        // The mutex keeps this ahead of a truncation's answer.
+        let mut state = inode.state();
+        if let Some(size) = state.size_told.take() {
+            self.kernel().grow(inode.number, size);
+        }
+    }
+}
+
+impl KernelCaches for Daemon {
+    fn invalidate(&self, number: u64) {
+        let Some(inode) = self.inodes.get(number) else {
+            return;
+        };
+        self.confirm_size(&inode);
+        let mut state = inode.state();
+        state.revoked_at = self.is_shared.then(Instant::now);
+        // Without other nodes, names and attributes stay valid until the mount stops serving.
+        if !self.is_shared && self.check_serving().is_ok() {
+            return;
+        }
+        let has_attributes = take(&mut state.has_attributes) || !self.is_shared;
+        let (has_listing, has_names) = (take(&mut state.has_listing), take(&mut state.has_names));
+        drop(state);
+        if has_listing {
+            self.kernel().drop_pages(number, 0..u64::MAX);
+        }
+        if has_attributes {
+            self.counters.invalidations.count("attributes");
+            self.kernel().drop_attributes(number);
+        }
+        if has_names {
+            self.counters.invalidations.count("names");
+            self.kernel().drop_names();
+        }
+    }
+
+    fn recall(self: Arc<Self>, number: u64) {
+        self.spawn(&self.transfers, move |daemon, _| {
+            if let Some(inode) = daemon.inodes.get(number) {
+                daemon.step(&inode, Input::Recalled);
+            }
+        });
+    }
+}
