@@ -159,7 +159,8 @@ const _: () = assert!(size_of::<Message>() == 32);
 /// A userfaultfd with the features that the page cache needs.
 #[derive(Debug)]
 pub(crate) struct Userfaultfd {
-    fd: OwnedFd,
+    /// The error says why a node runs without one.
+    fd: Result<OwnedFd, String>,
     poison: bool,
     maps_protected: bool,
 }
@@ -178,16 +179,31 @@ impl Userfaultfd {
         // No feature bit tells whether a page can be mapped protected. If not, pages are moved, and only with
         // EVENT_REMAP do they stay registered.
         for (maps_protected, more) in [(true, 0), (false, FEATURE_EVENT_REMAP)] {
+            let fd = descriptor()?;
+            let agreed = handshake(&fd, REQUIRED | poison | more);
             let uffd = Self {
-                fd: descriptor()?,
+                fd: Ok(fd),
                 poison: poison != 0,
                 maps_protected,
             };
-            if handshake(&uffd.fd, REQUIRED | poison | more).is_ok() && uffd.probe().is_ok() {
+            if agreed.is_ok() && uffd.probe().is_ok() {
                 return Ok(uffd);
             }
         }
         Err(OpenError::Features(offered))
+    }
+
+    /// Opens a userfaultfd if the kernel grants one. Otherwise no mapping can be registered, and no fault arrives.
+    pub(crate) fn open_if_possible() -> Result<Self, OpenError> {
+        // The page cache depends on the page size even without mappings.
+        if page_bytes() != PAGE_BYTES {
+            return Err(OpenError::Features(0));
+        }
+        Ok(Self::open().unwrap_or_else(|why| Self {
+            fd: Err(why.to_string()),
+            poison: false,
+            maps_protected: false,
+        }))
     }
 
     /// Maps and protects a page, as a fault will.
@@ -207,6 +223,9 @@ impl Userfaultfd {
 
     /// Registers a mapping, so that its faults arrive on this descriptor.
     pub(crate) fn register(&self, addr: usize, len: usize) -> io::Result<()> {
+        if let Err(why) = &self.fd {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, why.clone()));
+        }
         let mut arg = RegisterArg {
             start: addr as u64,
             len: len as u64,
@@ -346,7 +365,8 @@ impl Userfaultfd {
     }
 
     fn raw(&self) -> RawFd {
-        self.fd.as_raw_fd()
+        // poll(2) skips a negative descriptor.
+        self.fd.as_ref().map_or(-1, AsRawFd::as_raw_fd)
     }
 }
 

@@ -11,6 +11,17 @@ use crate::vfs::{OnWithdraw, QuotaMode};
 /// The default limit of the page cache: 256 MiB.
 pub const CACHE_PAGES_DEFAULT: usize = 1 << 16;
 
+/// How a node shares its volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sharing {
+    /// With the other nodes of a cluster.
+    Cluster,
+    /// With no other node, as gfs2's `lock_nolock`. The node needs no lock server and has no lease.
+    Alone,
+    /// As [`Self::Alone`], but the node never writes: it replays dirty journals in memory, and changes fail with EROFS.
+    ReadOnly,
+}
+
 /// The settings for starting a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {

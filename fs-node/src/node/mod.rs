@@ -13,6 +13,7 @@ mod publisher;
 mod quotas;
 mod raw_page;
 mod recover;
+mod rescue;
 mod start;
 mod task;
 
@@ -29,7 +30,7 @@ use glockwork_volume::Usage;
 pub use crate::vfs::OnWithdraw;
 pub use cancel::Cancel;
 pub use claim::{Claim, Presence};
-pub use config::{CACHE_PAGES_DEFAULT, NodeConfig};
+pub use config::{CACHE_PAGES_DEFAULT, NodeConfig, Sharing};
 pub use error::NodeError;
 pub use open::Open;
 pub use quotas::{Quota, QuotaPage};
@@ -83,6 +84,8 @@ pub struct NodeCounters {
     pub journals_found_dirty: u64,
 }
 
+type Writers = (Committer, Publisher);
+
 pub(crate) struct Inner {
     pub(crate) filesystem: Arc<Filesystem>,
     pub(crate) ranges: RangeLocks,
@@ -93,8 +96,9 @@ pub(crate) struct Inner {
     faults: PageFaultHandler,
     mounted: Mounted,
     recovery: Recovery,
-    committer: Committer,
-    publisher: Publisher,
+    /// `None` on a read-only volume.
+    writers: Option<Writers>,
+    sharing: Sharing,
     read_ahead: ReadAhead,
     policy: AtomicU8,
     /// The session's lock messages before the node was ready.
@@ -109,6 +113,21 @@ pub struct Node {
 }
 
 impl Node {
+    pub(crate) const fn inner(&self) -> &Arc<Inner> {
+        &self.inner
+    }
+
+    #[must_use]
+    pub fn sharing(&self) -> Sharing {
+        self.inner.sharing
+    }
+
+    /// Returns the node's session, which has servers only with [`Sharing::Cluster`].
+    #[must_use]
+    pub fn client(&self) -> &Client {
+        &self.inner.client
+    }
+
     /// Sets the policy for new direct I/O. I/O in progress keeps its policy.
     pub fn set_policy(&self, policy: Policy) {
         self.inner.policy.store(policy as u8, Ordering::Relaxed);
@@ -278,8 +297,10 @@ impl Node {
         let inner = &self.inner;
         let filesystem = &inner.filesystem;
         filesystem.cache.revoke_mappings();
-        inner.publisher.stop();
-        inner.committer.stop();
+        if let Some((committer, publisher)) = &inner.writers {
+            publisher.stop();
+            committer.stop();
+        }
         inner.read_ahead.stop();
         let result = inner.mounted.leave(filesystem);
         inner.faults.stop();

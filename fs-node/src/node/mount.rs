@@ -37,7 +37,8 @@ const MOUNT: GlockName = GlockName {
     number: 0,
 };
 
-/// The ownership of a journal.
+/// The ownership of a journal. On a read-only volume a node owns none.
+#[derive(Default)]
 pub(super) struct Mounted {
     number: usize,
     holders: Mutex<Option<Holders>>,
@@ -102,12 +103,17 @@ pub(super) fn mount(
     let one = lock(&glocks, MOUNT, HolderFlags::empty(), cancel).map_err(IoError::from)?;
     // No glock protects the blocks that were read so far.
     volume.forget_all();
-    let mounted = claim(&volume, &glocks, cancel)?;
+    let (mounted, quotas) = if volume.store().is_read_only() {
+        (Mounted::default(), None)
+    } else {
+        let mounted = claim(&volume, &glocks, cancel)?;
+        let quotas = Quotas::new(config.quotas, &volume, mounted.number);
+        let quotas = quotas.map_err(VolumeError::from)?;
+        // This is the last step that can fail: until here the journal is clean, and the node can simply leave.
+        open_log(&volume, mounted.number, retirement.client.id())?;
+        (mounted, quotas)
+    };
     let journals = volume.system().journals.len();
-    let quotas = Quotas::new(config.quotas, &volume, mounted.number);
-    let quotas = quotas.map_err(VolumeError::from)?;
-    // This is the last step that can fail: until here the journal is clean, and the node can simply leave.
-    open_log(&volume, mounted.number, retirement.client.id())?;
     let filesystem = Arc::new(Filesystem {
         quotas,
         groups: Groups::new(volume.index().groups().len(), mounted.number, journals),
@@ -211,6 +217,9 @@ impl Mounted {
     /// Writes everything back, publishes the node's quota and statfs changes, and leaves a clean journal.
     fn unmount(&self, filesystem: &Filesystem) -> Result<(), IoError> {
         let volume = &filesystem.volume;
+        if volume.store().is_read_only() {
+            return Ok(());
+        }
         loop {
             filesystem.settle_all(Owner(0))?;
             filesystem.publish_quotas()?;

@@ -17,7 +17,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::NodeError;
-use crate::store::VolumeError;
+use crate::store::{VolumeError, lone_session};
 use crate::vfs::{Filesystem, Retirement};
 use crate::volume::{Uncached, Volume, now};
 
@@ -172,6 +172,7 @@ pub(super) fn replay(volume: &Volume, number: usize) -> Result<bool, VolumeError
     if head.is_clean() {
         return Ok(false);
     }
+    lone_session::check_ended(head.session)?;
     let replay = journal::replay(&raw, &found, &head, volume.length())?;
     journal::recover(&raw, &replay, now(), LogFlags::USERSPACE)?;
     tracing::info!(

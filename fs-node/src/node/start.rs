@@ -1,20 +1,22 @@
 //! Starting a node. A failed or cancelled start closes its session, so that the cluster does not fence the node.
 
-use std::sync::Arc;
+use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use dlm_locks::{Client, ConnectOptions};
+use dlm_locks::{Client, ConnectOptions, SessionId, internal};
 use glockwork_volume::Usage;
 use tokio::runtime::{Builder, Runtime};
 
-use super::committer::{self, Committer};
-use super::publisher::{self, Publisher};
 use super::recover::{Recovery, replay_owed};
-use super::{Cancel, Inner, Node, NodeConfig, NodeError, mount};
+use super::{
+    Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, committer, mount, publisher,
+    rescue,
+};
 use crate::advisory::RangeLocks;
-use crate::cache::{Cache, PageFaultHandler, ReadAhead, Userfaultfd};
-use crate::store::{DeviceFile, FaultyStore, Store, gate};
+use crate::cache::{Cache, OpenError, PageFaultHandler, ReadAhead, Userfaultfd};
+use crate::store::{DeviceFile, FaultyStore, Store, VolumeError, gate, lone_session};
 use crate::vfs::{Duties, Filesystem, Orphans, Retirement};
 use crate::volume::Volume;
 
@@ -37,16 +39,41 @@ impl Node {
     /// # Errors
     /// As [`Self::start`]; [`crate::IoError::Interrupted`] if a wait was cancelled.
     pub fn start_unless(config: NodeConfig, cancel: &Cancel) -> Result<Self, NodeError> {
-        let mut device: Arc<dyn Store> = Arc::new(DeviceFile::open(&config.volume)?);
-        let usage = gate::pass_here(&config.volume)?;
+        Self::start_with(config, Sharing::Cluster, Userfaultfd::open, cancel)
+    }
+
+    /// Starts a node whose files the kernel maps, so that it needs no userfaultfd. If it gets none, [`Self::map`]
+    /// fails. Only [`Sharing::Cluster`] uses the configured servers.
+    ///
+    /// # Errors
+    /// As [`Self::start_unless`].
+    pub fn start_for_mount(
+        config: NodeConfig,
+        sharing: Sharing,
+        cancel: &Cancel,
+    ) -> Result<Self, NodeError> {
+        Self::start_with(config, sharing, Userfaultfd::open_if_possible, cancel)
+    }
+
+    fn start_with(
+        config: NodeConfig,
+        sharing: Sharing,
+        open_uffd: fn() -> Result<Userfaultfd, OpenError>,
+        cancel: &Cancel,
+    ) -> Result<Self, NodeError> {
+        let (device, usage) = open_device(&config.volume, sharing)?;
+        let mut device: Arc<dyn Store> = Arc::new(device);
         let mut store = None;
         if config.allow_faults {
             let faulty = Arc::new(FaultyStore::new(device));
             store = Some(Arc::clone(&faulty));
             device = faulty;
         }
-        let volume = Arc::new(Volume::open(device)?);
-        let uffd = Arc::new(Userfaultfd::open()?);
+        let volume = Arc::new(match sharing {
+            Sharing::Cluster | Sharing::Alone => Volume::open(device)?,
+            Sharing::ReadOnly => rescue::open(device)?,
+        });
+        let uffd = Arc::new(open_uffd()?);
         let cache = Arc::new(Cache::new(volume, uffd, config.cache_pages_max.max(1)));
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
@@ -54,12 +81,8 @@ impl Node {
             .enable_all()
             .build()
             .map_err(system("starting the runtime"))?;
-        let connecting = Client::connect(ConnectOptions {
-            servers: config.servers.clone(),
-            name: config.name.clone(),
-        });
-        let client = runtime.block_on(cancel.or_within(ANSWER_WAIT_MAX, connecting))??;
-        let mut inner = join(config, usage, cache, &client, &runtime, cancel)
+        let client = runtime.block_on(connect(&config, sharing, cancel))?;
+        let mut inner = join(config, sharing, usage, cache, &client, &runtime, cancel)
             .inspect_err(|_| runtime.block_on(client.close()))?;
         inner.store = store;
         inner.runtime = Some(runtime);
@@ -72,9 +95,37 @@ impl Node {
     }
 }
 
+fn open_device(path: &Path, sharing: Sharing) -> Result<(DeviceFile, Usage), VolumeError> {
+    let open = match sharing {
+        Sharing::Cluster => return Ok((DeviceFile::open(path)?, gate::pass_here(path)?)),
+        Sharing::Alone => DeviceFile::open_alone,
+        Sharing::ReadOnly => DeviceFile::open_read_only,
+    };
+    // The gate comes first, because it waits for a predecessor that is ending, and names one that is not.
+    let usage = gate::pass_alone(path, sharing == Sharing::Alone)?;
+    Ok((open(path)?, usage))
+}
+
+async fn connect(
+    config: &NodeConfig,
+    sharing: Sharing,
+    cancel: &Cancel,
+) -> Result<Client, NodeError> {
+    if sharing != Sharing::Cluster {
+        let drawn = internal::draw().map_err(system("drawing a random number"))?;
+        return Ok(internal::alone(SessionId(lone_session::here()), drawn.seed));
+    }
+    let connecting = Client::connect(ConnectOptions {
+        servers: config.servers.clone(),
+        name: config.name.clone(),
+    });
+    Ok(cancel.or_within(ANSWER_WAIT_MAX, connecting).await??)
+}
+
 /// Mounts the volume in a new session. After an error nothing writes to the volume any more.
 fn join(
     config: NodeConfig,
+    sharing: Sharing,
     usage: Usage,
     cache: Arc<Cache>,
     client: &Client,
@@ -84,6 +135,9 @@ fn join(
     let _entered = runtime.enter();
     let volume = &cache.volume;
     let pass_gate = || {
+        if sharing != Sharing::Cluster {
+            return Ok(Ok(()));
+        }
         let passing = gate::pass_in_cluster(&config.volume, volume.superblock(), client);
         runtime.block_on(cancel.or_within(ANSWER_WAIT_MAX, passing))
     };
@@ -97,18 +151,21 @@ fn join(
         None => NodeError::Lockspace(error),
     })?;
     pass_gate()??;
-    volume.find_system()?;
+    if sharing != Sharing::ReadOnly {
+        volume.find_system()?;
+    }
     let replayed = replay_owed(volume, &lockspace)?;
     let retirement = Arc::new(Retirement {
         client: client.clone(),
         on_withdraw: config.on_withdraw.clone(),
         duties: Duties::default(),
+        kernel: OnceLock::new(),
     });
     let recovery = Recovery::start(replayed, volume, &retirement, &lockspace);
     let (filesystem, mounted) = mount::mount(&config, cache, retirement, &lockspace, cancel)
         .inspect_err(|_| recovery.stop(runtime))?;
-    let (committer, publisher, read_ahead, faults) = begin_work(&filesystem, mounted.journal())
-        .inspect_err(|_| {
+    let (writers, read_ahead, faults) =
+        begin_work(&filesystem, mounted.journal()).inspect_err(|_| {
             // Report the first error. If the volume fails here, the node withdraws without a goodbye.
             let _ = mounted.leave(&filesystem);
             recovery.stop(runtime);
@@ -124,8 +181,8 @@ fn join(
         faults,
         mounted,
         recovery,
-        committer,
-        publisher,
+        writers,
+        sharing,
         read_ahead,
         policy: AtomicU8::new(config.policy as u8),
         messages_before: AtomicU64::new(0),
@@ -136,13 +193,19 @@ fn join(
 fn begin_work(
     filesystem: &Arc<Filesystem>,
     journal: usize,
-) -> Result<(Committer, Publisher, ReadAhead, PageFaultHandler), NodeError> {
-    filesystem.repair_quota_changes(journal)?;
+) -> Result<(Option<Writers>, ReadAhead, PageFaultHandler), NodeError> {
     let no_thread = system("starting a thread");
-    Orphans::start(filesystem).map_err(no_thread)?;
+    let mut writers = None;
+    if !filesystem.volume.store().is_read_only() {
+        filesystem.repair_quota_changes(journal)?;
+        Orphans::start(filesystem).map_err(no_thread)?;
+        writers = Some((
+            committer::start(filesystem).map_err(no_thread)?,
+            publisher::start(filesystem, journal).map_err(no_thread)?,
+        ));
+    }
     Ok((
-        committer::start(filesystem).map_err(no_thread)?,
-        publisher::start(filesystem, journal).map_err(no_thread)?,
+        writers,
         ReadAhead::start(filesystem).map_err(no_thread)?,
         PageFaultHandler::start(Arc::clone(filesystem))
             .map_err(system("starting the fault handler"))?,

@@ -131,6 +131,15 @@ impl Store for FaultyStore {
     fn alignment(&self) -> usize {
         self.store.alignment()
     }
+
+    fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.pass()?;
+        self.store.discard(offset, len)
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.store.is_read_only()
+    }
 }
 
 #[cfg(test)]

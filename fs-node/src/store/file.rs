@@ -6,13 +6,21 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::Path;
+
+use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, memfd_create};
 
 use super::{RawBuf, Store, VolumeError};
 
 /// The kernel's limit on pieces in one call (`IOV_MAX`).
 const PIECES_PER_CALL_MAX: usize = 1024;
+
+/// The smallest block of a device or a volume.
+const SECTOR_BYTES: usize = 512;
+
+/// From `linux/fs.h`.
+const BLKDISCARD: u32 = 0x1277;
 
 /// An open file or block device.
 #[derive(Debug)]
@@ -28,13 +36,55 @@ impl DeviceFile {
     /// # Errors
     /// [`VolumeError::Open`], [`VolumeError::NoDirectIo`].
     pub fn open(path: &Path) -> Result<Self, VolumeError> {
+        Self::open_with(path, true, libc::O_DIRECT)
+    }
+
+    /// Opens it for a node without cluster locks. `O_EXCL` keeps the kernel's own gfs2 off a block device.
+    pub(crate) fn open_alone(path: &Path) -> Result<Self, VolumeError> {
+        Self::open_with(path, true, libc::O_DIRECT | libc::O_EXCL)
+    }
+
+    /// Opens it for reading only. Uses the kernel's cache unless direct I/O can read every size of block: an image for
+    /// a rescue may lie anywhere.
+    pub(crate) fn open_read_only(path: &Path) -> Result<Self, VolumeError> {
+        // A named pipe would wait for a writer.
+        let open = |flags| Self::open_with(path, false, flags | libc::O_EXCL | libc::O_NONBLOCK);
+        let alignment = SECTOR_BYTES;
+        let direct = open(libc::O_DIRECT).ok();
+        match direct.filter(|direct| direct.alignment == alignment) {
+            Some(direct) => Ok(direct),
+            None => Ok(Self {
+                alignment,
+                ..open(0)?
+            }),
+        }
+    }
+
+    /// Makes an empty file in memory, which grows with its writes.
+    pub(super) fn in_memory() -> io::Result<Self> {
+        let file = memfd_create(c"glockwork-overlay", MemfdFlags::CLOEXEC)?.into();
+        Ok(Self {
+            file,
+            size: 0,
+            alignment: 1,
+        })
+    }
+
+    fn open_with(path: &Path, writes: bool, flags: i32) -> Result<Self, VolumeError> {
         let file = OpenOptions::new()
             .read(true)
-            .write(true)
-            .custom_flags(libc::O_DIRECT)
+            .write(writes)
+            .custom_flags(flags)
             .open(path)
             .map_err(|source| match source.raw_os_error() {
                 Some(libc::EINVAL) => VolumeError::NoDirectIo { path: path.into() },
+                Some(libc::EBUSY) => VolumeError::Open {
+                    path: path.into(),
+                    source: io::Error::new(
+                        source.kind(),
+                        "the kernel or a program uses it; unmount it first",
+                    ),
+                },
                 _ => VolumeError::Open {
                     path: path.into(),
                     source,
@@ -131,6 +181,19 @@ impl Store for DeviceFile {
     fn alignment(&self) -> usize {
         self.alignment
     }
+
+    fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
+        if !self.file.metadata()?.file_type().is_block_device() {
+            let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            return Ok(fallocate(&self.file, punch, offset, len)?);
+        }
+        let range = [offset, len];
+        // SAFETY: the kernel only reads the two numbers.
+        match unsafe { libc::ioctl(self.file.as_raw_fd(), BLKDISCARD as _, range.as_ptr()) } {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -174,7 +237,7 @@ fn alignment(file: &File) -> usize {
     if result < 0 || answer.stx_mask & libc::STATX_DIOALIGN == 0 || offset == 0 {
         return fs_core::limits::PAGE_BYTES;
     }
-    (memory.max(offset) as usize).clamp(512, fs_core::limits::PAGE_BYTES)
+    (memory.max(offset) as usize).clamp(SECTOR_BYTES, fs_core::limits::PAGE_BYTES)
 }
 
 #[cfg(test)]

@@ -30,6 +30,11 @@ pub(crate) fn pass_here(path: &Path) -> Result<Usage, VolumeError> {
     Usage::begin(path, Use::Mount).map_err(|source| refused(path, source))
 }
 
+/// Keeps all other nodes and commands of this machine off the volume. Fails if one of them uses it.
+pub(crate) fn pass_alone(path: &Path, writes: bool) -> Result<Usage, VolumeError> {
+    Usage::begin_alone(path, writes).map_err(|source| refused(path, source))
+}
+
 /// Checks that no command on another machine is writing the volume. The result is final only once the volume's
 /// lockspace is open. But a session that owes a replay there cannot leave cleanly, so a node should also check before
 /// it opens the lockspace.
@@ -52,7 +57,11 @@ pub(crate) async fn pass_in_cluster(
     {
         return Ok(());
     }
-    Err(refused(path, Use::Write.refusal()))
+    let why = format!("mount --alone, {}", Use::Write.refusal());
+    Err(refused(
+        path,
+        io::Error::new(io::ErrorKind::ResourceBusy, why),
+    ))
 }
 
 fn refused(path: &Path, source: io::Error) -> VolumeError {

@@ -5,12 +5,16 @@ mod error;
 mod fault_injection;
 mod file;
 pub(crate) mod gate;
+pub(crate) mod lone_session;
+mod overlay;
 
 pub(crate) use aligned::{read_block, write_blocks};
 pub use error::VolumeError;
 pub use fault_injection::{FaultyStore, StoreFault};
 pub use file::DeviceFile;
 pub use gate::writer_name;
+pub use lone_session::is_lone_session;
+pub(crate) use overlay::Overlay;
 
 use std::io;
 
@@ -43,4 +47,17 @@ pub trait Store: Send + Sync + std::fmt::Debug {
 
     /// Returns the required alignment of offsets, lengths and addresses.
     fn alignment(&self) -> usize;
+
+    /// Lets the device forget `len` bytes at `offset`. Their content is undefined afterwards.
+    ///
+    /// # Errors
+    /// EOPNOTSUPP if the device cannot do that.
+    fn discard(&self, _offset: u64, _len: u64) -> io::Result<()> {
+        Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP))
+    }
+
+    /// Returns whether every write fails, so that no change may begin.
+    fn is_read_only(&self) -> bool {
+        false
+    }
 }

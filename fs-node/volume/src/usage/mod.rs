@@ -56,11 +56,14 @@ impl Use {
         };
         io::Error::new(io::ErrorKind::ResourceBusy, why)
     }
+}
 
-    /// Returns the mark for this use of the blocks `key`, or of a part of them.
-    const fn mark(self, key: u64, is_part: bool) -> u64 {
-        FIRST_BYTE | (key >> 8 << 4) | ((self as u64) << 2) | ((is_part as u64) << 1)
-    }
+/// The code beside those of [`Use`] with which [`Usage::begin_alone`] explains itself to a process that it keeps out.
+const ALONE: u64 = 3;
+
+/// Returns the mark for a use of the blocks `key`, or of a part of them.
+const fn mark(code: u64, key: u64, is_part: bool) -> u64 {
+    FIRST_BYTE | (key >> 8 << 4) | (code << 2) | ((is_part as u64) << 1)
 }
 
 /// A use of a volume that other processes respect until this is dropped.
@@ -77,10 +80,29 @@ impl Usage {
     /// # Errors
     /// The [`Use::refusal`] of a conflicting use, or an I/O error.
     pub fn begin(path: &Path, wanted: Use) -> io::Result<Self> {
-        let usage = Self::open(path, wanted == Use::Write)?;
+        Self::begin_as(path, wanted, wanted == Use::Write)
+    }
+
+    /// Begins a mount without cluster locks, which others see as [`Use::Write`]. Unless it `writes`, it needs only the
+    /// right to read the volume.
+    ///
+    /// # Errors
+    /// As [`Self::begin`].
+    pub fn begin_alone(path: &Path, writes: bool) -> io::Result<Self> {
+        let usage = Self::begin_as(path, Use::Write, writes)?;
+        usage.set_marks(ALONE)?;
+        Ok(usage)
+    }
+
+    fn begin_as(path: &Path, wanted: Use, writes: bool) -> io::Result<Self> {
+        let usage = Self::open(path, writes)?;
         let until = Instant::now() + WAIT_MAX;
-        while let Some(other) = usage.enter(wanted)? {
+        while let Some(other) = usage.enter(wanted, writes)? {
             if Instant::now() >= until {
+                if usage.is_marked(ALONE, &usage.marks_of_others()?) {
+                    let why = "it is mounted with --alone or --read-only; unmount it first";
+                    return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
+                }
                 return Err(other.refusal());
             }
             usage.end();
@@ -119,20 +141,23 @@ impl Usage {
         })
     }
 
+    fn set_marks(&self, code: u64) -> io::Result<()> {
+        let parts = self.place.beneath.iter().map(|&key| mark(code, key, true));
+        let mut marks = parts.chain([mark(code, self.place.key(), false)]);
+        marks.try_for_each(|mark| kernel::lock(&self.marks, Lock::Shared, mark))
+    }
+
     /// Sets the marks and the lock, and returns any conflicting use.
-    fn enter(&self, wanted: Use) -> io::Result<Option<Use>> {
-        let parts = self.place.beneath.iter().map(|&key| wanted.mark(key, true));
-        for mark in parts.chain([wanted.mark(self.place.key(), false)]) {
-            kernel::lock(&self.marks, Lock::Shared, mark)?;
-        }
+    fn enter(&self, wanted: Use, writes: bool) -> io::Result<Option<Use>> {
+        self.set_marks(wanted as u64)?;
         let other = self.other()?;
         if other.is_some_and(|other| wanted != Use::Mount || other == Use::Write) {
             return Ok(other);
         }
         // This lock works without /proc, and between machines that share the file over NFS.
-        let (lock, opponent) = match wanted {
-            Use::Write => (Lock::Exclusive, Use::Mount),
-            Use::Mount | Use::Demo => (Lock::Shared, Use::Write),
+        let (lock, opponent) = match writes {
+            true => (Lock::Exclusive, Use::Mount),
+            false => (Lock::Shared, Use::Write),
         };
         let locked = kernel::lock(&self.volume, lock, FIRST_BYTE);
         // If the filesystem does not support locks, rely on the marks alone.
@@ -142,6 +167,19 @@ impl Usage {
 
     /// Returns the most exclusive use that others have marked. Two parts of the same device do not conflict.
     fn other(&self) -> io::Result<Option<Use>> {
+        let marks = self.marks_of_others()?;
+        let mut uses = Use::ALL.into_iter();
+        Ok(uses.find(|&other| self.is_marked(other as u64, &marks)))
+    }
+
+    fn is_marked(&self, code: u64, marks: &[u64]) -> bool {
+        let key = self.place.key();
+        let wholes = self.place.beneath.iter().map(|&key| mark(code, key, false));
+        let mut conflicts = wholes.chain([mark(code, key, false), mark(code, key, true)]);
+        conflicts.any(|mark| marks.contains(&mark))
+    }
+
+    fn marks_of_others(&self) -> io::Result<Vec<u64>> {
         let own = format!(":{}", self.marks.metadata()?.ino());
         // Read three times: the kernel generates the list a page at a time, and skips a lock if an earlier one is
         // released between two pages.
@@ -153,13 +191,7 @@ impl Usage {
             let (byte, file) = (fields.next()?.parse().ok()?, fields.next()?);
             (!file.ends_with(&own)).then_some(byte)
         });
-        let marks: Vec<u64> = marks.collect();
-        let key = self.place.key();
-        Ok(Use::ALL.into_iter().find(|other| {
-            let wholes = self.place.beneath.iter().map(|&key| other.mark(key, false));
-            let mut conflicts = wholes.chain([other.mark(key, false), other.mark(key, true)]);
-            conflicts.any(|mark| marks.contains(&mark))
-        }))
+        Ok(marks.collect())
     }
 }
 
