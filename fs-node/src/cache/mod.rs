@@ -39,6 +39,9 @@ use crate::volume::Volume;
 /// The limit on cached inodes. Each has a mapped memory file, and a process may have only 65,530 mappings.
 const INODES_MAX: usize = 8192;
 
+/// Reads and writes beyond this offset bypass the cache, whose view of a file takes address space for every byte.
+pub(crate) const CACHED_BYTES_MAX: u64 = 1 << 40;
+
 /// Counts of cache events since the node started.
 #[derive(Debug, Default)]
 pub(crate) struct CacheCounters {
@@ -225,7 +228,8 @@ impl Cache {
         idle
     }
 
-    /// Writes back an inode's dirty pages, and evicts it if it has no user. Returns whether it is gone.
+    /// Writes back an inode's dirty pages, and evicts it if it has no user and no unwritten time. Returns whether it is
+    /// gone.
     pub(crate) fn evict(&self, number: u64) -> bool {
         let Some(inode) = self.cached(number) else {
             return true;
@@ -234,7 +238,9 @@ impl Cache {
         drop(inode);
         let mut inodes = self.inodes.lock().expect("the inode table");
         let inode = inodes.get(&number);
-        let idle = inode.is_none_or(|inode| Arc::strong_count(inode) == 1 && inode.resident() == 0);
+        let idle = inode.is_none_or(|inode| {
+            Arc::strong_count(inode) == 1 && inode.resident() == 0 && inode.touched().is_none()
+        });
         if idle {
             inodes.remove(&number);
         }

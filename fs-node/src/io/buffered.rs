@@ -12,7 +12,7 @@ use fs_core::limits::PAGE_BYTES;
 use super::bounce::{Bounce, CHUNK_BYTES};
 use super::pieces::{self, Piece};
 use super::{IoContext, IoError, Outcome, UserBuf};
-use crate::cache::CachedInode;
+use crate::cache::{CACHED_BYTES_MAX, CachedInode};
 use crate::vfs::WritePosition;
 
 pub(crate) fn buffered_read(
@@ -188,6 +188,14 @@ fn from_cache(
     len: usize,
 ) -> Result<usize, IoError> {
     let filesystem = task.filesystem;
+    if offset as u64 >= CACHED_BYTES_MAX {
+        let mut read = 0;
+        filesystem.read_bytes(task.owner, inode, offset as u64, len, |bytes| {
+            bounce.memory.copy_from(0, bytes);
+            read = bytes.len();
+        })?;
+        return Ok(read);
+    }
     let _holder = filesystem.hold(task.owner, inode.number(), State::Sh)?;
     let size = usize::try_from(filesystem.regular(inode.number())?.size).unwrap_or(usize::MAX);
     let len = len.min(size.saturating_sub(offset));

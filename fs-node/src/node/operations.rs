@@ -184,8 +184,8 @@ impl Task {
         self.filesystem().read_link(self.owner(), inode)
     }
 
-    /// Allocates blocks for a byte range of a file. Extends the file to cover the range or, with `keep_size`, stops at
-    /// the end of the file.
+    /// Allocates zeroed blocks for a byte range of a file. Extends the file over them or, with `keep_size`, leaves them
+    /// past its end.
     ///
     /// # Errors
     /// [`Error::NoSpace`], and as [`Self::set_attributes`].
@@ -245,7 +245,7 @@ impl Task {
 
     /// Makes a file's contents and inode durable. If the device fails, the node withdraws.
     pub fn sync(&self, inode: u64) -> Result<(), IoError> {
-        self.filesystem().sync_file(self.owner(), inode)
+        self.filesystem().sync_inode(self.owner(), inode, true)
     }
 }
 

@@ -1,14 +1,51 @@
-//! Extended attributes.
+//! Extended attributes, and the privileges that a change of a file takes away.
 
 use dlm_locks::{Owner, State};
 use fs_core::gfs2::attribute::{self, SetMode, parse_name};
 use fs_core::gfs2::disk::AttributeClass;
-use fs_core::gfs2::inode;
+use fs_core::gfs2::{Error, inode};
 
 use super::Filesystem;
 use crate::error::IoError;
 
+const CAPABILITY: &[u8] = b"capability";
+
 impl Filesystem {
+    /// Clears a non-directory's setuid bit, its capabilities, and its setgid bit if the group may execute it. Returns
+    /// whether it had any of them.
+    pub(crate) fn drop_privileges(&self, owner: Owner, number: u64) -> Result<bool, IoError> {
+        let _holder = self.hold(owner, number, State::Ex)?;
+        let dinode = self.inode(number)?;
+        let bits = match dinode.mode & libc::S_IXGRP {
+            0 => libc::S_ISUID,
+            _ => libc::S_ISUID | libc::S_ISGID,
+        };
+        let is_capable =
+            match attribute::get(&*self.volume, &dinode, AttributeClass::Security, CAPABILITY) {
+                Ok(_) => true,
+                Err(Error::NoAttribute) => false,
+                Err(error) => return Err(self.broken(error)),
+            };
+        if dinode.is_directory() || dinode.mode & bits == 0 && !is_capable {
+            return Ok(false);
+        }
+        super::flags::check_changeable(&dinode)?;
+        self.change(owner, number, |transaction| {
+            let mut dinode = inode(transaction, number)?;
+            if is_capable {
+                attribute::remove(
+                    transaction,
+                    &mut dinode,
+                    AttributeClass::Security,
+                    CAPABILITY,
+                )?;
+            }
+            dinode.mode &= !bits;
+            dinode.changed = transaction.now();
+            transaction.put_inode(&dinode).map(|()| true)
+        })
+    }
+
     fn attribute_name<'a>(&self, name: &'a [u8]) -> Result<(AttributeClass, &'a [u8]), IoError> {
         let parsed = parse_name(name, self.volume.superblock().format);
         parsed.map_err(IoError::Filesystem)

@@ -9,6 +9,7 @@ mod groups;
 mod quotas;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Mutex;
 
 use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
@@ -37,6 +38,10 @@ pub(crate) struct Change<'a> {
     avoided: BTreeSet<u64>,
     /// Whether the operation now waits for groups instead of only trying them.
     patient: bool,
+    /// Whether the current search for space began with all frees committed.
+    is_last_search: bool,
+    /// The last step of the background freeing that the operation has seen.
+    freed: u64,
     /// The quotas of the users and groups that gain or lose blocks.
     quotas: BTreeMap<QuotaId, HeldQuota>,
     /// If the operation publishes quota changes: the node's pending changes, and the deltas that cancel them.
@@ -72,9 +77,24 @@ impl Filesystem {
         goal: u64,
         operation: impl Fn(&mut Transaction<'_>) -> Result<T, Error>,
     ) -> Result<T, IoError> {
+        self.change_after(owner, goal, true, operation, |_| Ok(()))
+    }
+
+    /// Works like [`Self::grow`] if `allocates`, and otherwise like [`Self::change`]. Calls `write` before the journal
+    /// gets the change, to queue the contents of its new data blocks.
+    pub(super) fn change_after<T>(
+        &self,
+        owner: Owner,
+        goal: u64,
+        allocates: bool,
+        operation: impl Fn(&mut Transaction<'_>) -> Result<T, Error>,
+        write: impl FnOnce(&T) -> io::Result<()>,
+    ) -> Result<T, IoError> {
         let mut change = Change::new(self, owner, goal);
-        change.find_space()?;
-        change.run(None, operation, |_| {})
+        if allocates {
+            change.find_space()?;
+        }
+        change.run_after(None, operation, write, |_| {})
     }
 
     /// Works like [`Self::change`] for an operation that allocates data blocks to the inode `data_of`. `then` dirties
@@ -116,18 +136,31 @@ impl<'a> Change<'a> {
             full: BTreeSet::new(),
             avoided: BTreeSet::new(),
             patient: false,
+            is_last_search: false,
+            freed: 0,
             quotas: BTreeMap::new(),
             said: None,
         }
     }
 
     pub(super) fn run<T>(
-        mut self,
+        self,
         data_of: Option<u64>,
         operation: impl Fn(&mut Transaction<'_>) -> Result<T, Error>,
         then: impl FnOnce(&T),
     ) -> Result<T, IoError> {
+        self.run_after(data_of, operation, |_| Ok(()), then)
+    }
+
+    fn run_after<T>(
+        mut self,
+        data_of: Option<u64>,
+        operation: impl Fn(&mut Transaction<'_>) -> Result<T, Error>,
+        write: impl FnOnce(&T) -> io::Result<()>,
+        then: impl FnOnce(&T),
+    ) -> Result<T, IoError> {
         let filesystem = self.filesystem;
+        filesystem.volume.writable()?;
         loop {
             let done = match self.attempt(&operation) {
                 Ok(done) => done,
@@ -148,12 +181,16 @@ impl<'a> Change<'a> {
             let Some(_new) = self.new_inodes(&done.new)? else {
                 continue;
             };
+            for &number in &done.new {
+                filesystem.volume.log().creating(number);
+            }
             let Attempt {
                 value,
                 changes,
                 used,
                 ..
             } = done;
+            write(&value).map_err(|error| filesystem.failed(&error))?;
             if changes.is_empty() {
                 then(&value);
                 return Ok(value);
@@ -238,6 +275,15 @@ impl<'a> Change<'a> {
                 self.find_space()
             }
         }
+    }
+
+    /// Waits for the blocks of files that were just unlinked, and returns whether another attempt is worthwhile.
+    fn await_freeing(&mut self) -> bool {
+        // Freeing needs these glocks, and also those that a publisher of quotas holds.
+        self.held.clear();
+        self.source = None;
+        self.quotas.clear();
+        self.said.is_none() && self.filesystem.orphans.awaited.wait(&mut self.freed)
     }
 
     /// Finishes a truncation that a crash interrupted. The caller holds the inode in EX.

@@ -6,7 +6,9 @@ use dlm_locks::{GlockName, Owner, State};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType, LogFlags, Time};
 use fs_core::gfs2::{Error, Progress, Transaction, file, inode};
 
-use super::Filesystem;
+use super::flags::{check_changeable, check_writable};
+use super::pages::extend;
+use super::{Filesystem, acl};
 use crate::cache::ALL;
 use crate::error::IoError;
 
@@ -42,6 +44,9 @@ impl Filesystem {
         if dinode.flags.contains(DinodeFlags::IMMUTABLE) {
             return Err(IoError::Filesystem(Error::NotPermitted));
         }
+        if set.permissions.or(set.uid).or(set.gid).is_some() {
+            check_changeable(&dinode)?;
+        }
         if let Some(size) = set.size {
             self.resize(owner, number, size)?;
         }
@@ -50,6 +55,7 @@ impl Filesystem {
             let mut dinode = inode(transaction, number)?;
             if let Some(permissions) = set.permissions {
                 dinode.mode = dinode.mode & !0o7777 | permissions & 0o7777;
+                acl::follow_mode(transaction, &mut dinode)?;
             }
             dinode.uid = set.uid.unwrap_or(dinode.uid);
             dinode.gid = set.gid.unwrap_or(dinode.gid);
@@ -68,9 +74,8 @@ impl Filesystem {
     /// Sets a file's size. The caller holds EX.
     fn resize(&self, owner: Owner, number: u64, size: u64) -> Result<(), IoError> {
         let dinode = self.regular(number)?;
-        if dinode.flags.contains(DinodeFlags::APPEND_ONLY) {
-            return Err(IoError::Filesystem(Error::NotPermitted));
-        }
+        check_changeable(&dinode)?;
+        self.volume.writable()?;
         if size > i64::MAX as u64 {
             return Err(IoError::Filesystem(Error::TooLarge));
         }
@@ -83,6 +88,10 @@ impl Filesystem {
         let data_of = Some(number).filter(|_| crate::volume::is_plain(&dinode));
         let truncate = |transaction: &mut Transaction<'_>| {
             let mut dinode = inode(transaction, number)?;
+            if size == dinode.size && !dinode.is_stuffed() {
+                // This frees the blocks that were allocated past the end.
+                dinode.flags.insert(DinodeFlags::TRUNCATING);
+            }
             Ok(file::truncate(transaction, &mut dinode, size)?.progress)
         };
         // A journaled last block is zeroed through the journal.
@@ -119,12 +128,12 @@ impl Filesystem {
             return Ok(());
         }
         let zeros = vec![0; (range.end - range.start) as usize];
-        self.write_pages(owner, &cached, &dinode, range.start, &zeros)
+        self.write_through(owner, &cached, range.start, &zeros)
             .map(drop)
     }
 
-    /// Allocates blocks for a byte range of a file. Extends the file to cover the range or, with `keep_size`, stops at
-    /// the end of the file.
+    /// Allocates zeroed blocks for a byte range of a file. Extends the file over them or, with `keep_size`, leaves them
+    /// past its end.
     ///
     /// # Errors
     /// [`Error::NoSpace`], possibly after a partial allocation. Others as [`Self::set_attributes`].
@@ -135,7 +144,7 @@ impl Filesystem {
         range: Range<u64>,
         keep_size: bool,
     ) -> Result<(), IoError> {
-        /// Bytes per step, which bounds the zeroed pages in the cache.
+        /// Bytes per step, which bounds how long a resource group stays locked.
         const STEP: u64 = 4 << 20;
         if range.is_empty() {
             return Err(IoError::Filesystem(Error::Invalid));
@@ -143,24 +152,53 @@ impl Filesystem {
         let cached = self.open_inode(number)?;
         let _holder = self.hold(owner, number, State::Ex)?;
         let dinode = self.regular(number)?;
-        if !keep_size && range.end > dinode.size {
-            self.resize(owner, number, range.end)?;
+        check_writable(&dinode, dinode.size)?;
+        if range.end > i64::MAX as u64 {
+            return Err(IoError::Filesystem(Error::TooLarge));
         }
-        let page = fs_core::limits::PAGE_BYTES as u64;
-        let end = range.end.min(self.regular(number)?.size);
-        let mut at = range.start / page * page;
-        while at < end {
-            let next = end.min(at + STEP);
-            let run = (at / page) as usize..next.div_ceil(page) as usize;
-            self.place_pages(owner, &cached, &self.regular(number)?, run.clone())?;
-            cached.write_back(run)?;
-            self.cache.reclaim(number);
-            at = next;
+        let size = if keep_size { 0 } else { range.end };
+        if size > dinode.size {
+            // A store into a mapping of the last page may have left data beyond the end.
+            cached.cut(dinode.size as usize);
+            cached.forgive();
         }
-        Ok(())
+        let glock = GlockName::inode(number);
+        let zero =
+            |(dinode, placed): &(Dinode, file::Allocated)| match crate::volume::is_plain(dinode) {
+                true => self.volume.queue_zeros(glock, &placed.new),
+                false => Ok(()),
+            };
+        let (mut at, mut goal) = (range.start, dinode.goal_data);
+        while at < range.end {
+            let end = range.end.min((at + 1).next_multiple_of(STEP));
+            let step =
+                |transaction: &mut Transaction<'_>| extend(transaction, number, at..end, size);
+            let (dinode, placed) = self.change_after(owner, goal, false, step, zero)?;
+            (at, goal) = (placed.end << self.block_shift(), dinode.goal_data);
+        }
+        self.volume
+            .drain(glock)
+            .map_err(|error| self.failed(&error))
     }
 
-    /// Turns a byte range into a hole, up to the end of the file.
+    /// Finds the first byte of data, or of a hole, at or after `offset`. The end of the file counts as a hole.
+    pub(crate) fn seek(
+        &self,
+        owner: Owner,
+        number: u64,
+        offset: u64,
+        hole: bool,
+    ) -> Result<Option<u64>, IoError> {
+        let _holder = self.hold(owner, number, State::Sh)?;
+        let seek = if hole {
+            file::seek_hole
+        } else {
+            file::seek_data
+        };
+        seek(&*self.volume, &self.regular(number)?, offset).map_err(|error| self.broken(error))
+    }
+
+    /// Turns a byte range into a hole. The file keeps its size.
     ///
     /// # Errors
     /// As [`Self::set_attributes`].
@@ -176,18 +214,19 @@ impl Filesystem {
         let cached = self.open_inode(number)?;
         let _holder = self.hold(owner, number, State::Ex)?;
         let dinode = self.regular(number)?;
-        let range = range.start..range.end.min(dinode.size);
-        if range.is_empty() {
-            return Ok(());
-        }
+        check_changeable(&dinode)?;
+        self.volume.writable()?;
+        cached.touch(crate::volume::now());
         let shift = self.block_shift();
         let block = 1 << shift;
-        let first = range.start.next_multiple_of(block);
-        // A partial last block can be freed entirely.
-        let last = match range.end == dinode.size {
-            true => range.end.next_multiple_of(block),
-            false => range.end / block * block,
-        };
+        let [start, end] = [range.start, range.end].map(|at| at.min(i64::MAX as u64));
+        let first = start.next_multiple_of(block);
+        let mut last = end / block * block;
+        if end >= dinode.size {
+            // A partial last block can be freed entirely.
+            last = last.max(dinode.size.next_multiple_of(block));
+        }
+        let range = start.min(dinode.size)..end.min(dinode.size);
         if dinode.is_stuffed() || first > last {
             return self.overwrite_zeros(owner, number, range);
         }
@@ -225,13 +264,28 @@ impl Filesystem {
             .map(drop)
     }
 
-    /// Makes a file's data and metadata durable.
+    /// Makes the contents and metadata of a file or directory durable, except for the fraction of a second in the time
+    /// of an overwrite. That halves the device writes of a database's commit.
     pub(crate) fn sync_file(&self, owner: Owner, number: u64) -> Result<(), IoError> {
+        self.sync_inode(owner, number, false)
+    }
+
+    /// Works like [`Self::sync_file`], but without the exception if `is_exact`.
+    pub(crate) fn sync_inode(
+        &self,
+        owner: Owner,
+        number: u64,
+        is_exact: bool,
+    ) -> Result<(), IoError> {
         let cached = self.open_inode(number)?;
         let _holder = self.hold(owner, number, State::Sh)?;
         let written = cached.write_back(ALL);
         written.map_err(|error| self.failed(&error))?;
-        if self.glocks.cached(GlockName::inode(number)) == State::Ex {
+        let touched = *cached.touched();
+        if let Some(time) = touched
+            && (is_exact || time.seconds != self.inode(number)?.modified.seconds)
+            && self.glocks.cached(GlockName::inode(number)) == State::Ex
+        {
             let settled = cached.settle_times();
             settled.map_err(|error| self.failed(&error))?;
         }

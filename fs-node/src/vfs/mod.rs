@@ -4,10 +4,12 @@
 //! operation's changes form one transaction ([`change`]). It reads each block under the glock that covers it, from a
 //! cache that is invalidated with the glock ([`objects`]).
 
+mod acl;
 mod attributes;
 mod change;
 mod data;
 mod duties;
+mod flags;
 mod groups;
 mod inodes;
 mod names;
@@ -16,7 +18,9 @@ mod objects;
 mod orphans;
 mod pages;
 mod quotas;
+mod through;
 mod times;
+mod trim;
 mod vital;
 mod write;
 
@@ -29,14 +33,15 @@ use fs_core::gfs2::{Error, Flaw};
 
 pub use self::data::SetAttributes;
 pub(crate) use self::duties::Duties;
+pub(crate) use self::flags::check_writable;
 pub(crate) use self::groups::Groups;
 pub use self::objects::OnWithdraw;
-pub(crate) use self::objects::{Hooks, Retirement};
+pub(crate) use self::objects::{Hooks, KernelCaches, Retirement};
 pub(crate) use self::orphans::Orphans;
 pub use self::quotas::QuotaMode;
 pub(crate) use self::quotas::Quotas;
 pub(crate) use self::vital::{Vital, VitalThread};
-pub(crate) use self::write::WritePosition;
+pub(crate) use self::write::{WriteKind, WritePosition};
 use crate::cache::Cache;
 use crate::error::IoError;
 use crate::volume::Volume;
@@ -71,7 +76,9 @@ impl Filesystem {
     pub(crate) fn broken(&self, error: Error) -> IoError {
         if let Error::Corrupt(corrupt) = &error {
             tracing::error!(%corrupt, "the volume is damaged");
-            if matches!(corrupt.flaw, Flaw::Bitmap | Flaw::Checksum) {
+            if matches!(corrupt.flaw, Flaw::Bitmap | Flaw::Checksum)
+                && self.volume.writable().is_ok()
+            {
                 self.retirement.withdraw(&self.volume, &corrupt.to_string());
             }
         }

@@ -9,9 +9,9 @@ use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::directory::{self, Batch, Found};
 use fs_core::gfs2::disk::{Dinode, FileType, Inum};
 use fs_core::gfs2::namespace::{self, Dentry, New, RenameMode};
-use fs_core::gfs2::{Error, Need, Transaction, file};
+use fs_core::gfs2::{Error, Need, file};
 
-use super::Filesystem;
+use super::{Filesystem, acl};
 use crate::error::IoError;
 
 /// gfs2's `GFS2_RENAME_LOCK`.
@@ -50,7 +50,7 @@ impl Filesystem {
     }
 
     /// Reads the inode in block `number`. The caller holds its glock.
-    pub(super) fn inode(&self, number: u64) -> Result<Dinode, IoError> {
+    pub(crate) fn inode(&self, number: u64) -> Result<Dinode, IoError> {
         let inode = self.volume.inode(number);
         inode.map_err(|error| self.broken(error))
     }
@@ -95,6 +95,34 @@ impl Filesystem {
         })
     }
 
+    /// Works like [`Self::create`], and applies the parent's default ACL or else `umask`. A file without a name stays
+    /// until [`Self::link`] gives it one or the caller passes it to [`Self::orphaned`].
+    pub(crate) fn make(
+        &self,
+        owner: Owner,
+        parent: u64,
+        name: Option<&[u8]>,
+        new: &New<'_>,
+        umask: u32,
+    ) -> Result<Dinode, IoError> {
+        loop {
+            let holder = self.hold(owner, parent, State::Ex)?;
+            let directory = self.inode(parent)?;
+            let made = self.grow(owner, directory.goal_metadata, |transaction| {
+                let mut made = match name {
+                    Some(name) => namespace::create(transaction, parent, name, new)?,
+                    None => namespace::create_unnamed(transaction, parent, new)?,
+                };
+                acl::inherit(transaction, &directory, &mut made, umask)?;
+                Ok(made)
+            })?;
+            drop(holder);
+            if name.is_some() || self.keep_unnamed(owner, made.inum)? {
+                return Ok(made);
+            }
+        }
+    }
+
     /// Creates a hard link.
     ///
     /// # Errors
@@ -111,9 +139,15 @@ impl Filesystem {
             return Err(IoError::Filesystem(Error::NotPermitted));
         }
         let _inode = self.hold(owner, number, State::Ex)?;
+        let link = match self.orphans.unnamed().contains_key(&number) {
+            true => namespace::link_unnamed,
+            false => namespace::link,
+        };
         self.change(owner, parent, |transaction| {
-            namespace::link(transaction, number, parent, name)
-        })
+            link(transaction, number, parent, name)
+        })?;
+        self.orphans.unnamed().remove(&number);
+        Ok(())
     }
 
     /// Removes a name of a non-directory.
@@ -121,7 +155,8 @@ impl Filesystem {
     /// # Errors
     /// As [`namespace::unlink`].
     pub(crate) fn unlink(&self, owner: Owner, parent: u64, name: &[u8]) -> Result<(), IoError> {
-        self.drop_name(owner, parent, name, namespace::unlink)
+        self.remove_name(owner, parent, name, false)
+            .map(|gone| self.free_later(gone))
     }
 
     /// Removes an empty directory.
@@ -134,18 +169,24 @@ impl Filesystem {
         parent: u64,
         name: &[u8],
     ) -> Result<(), IoError> {
-        self.drop_name(owner, parent, name, |transaction, dentry| {
-            namespace::remove_directory(transaction, dentry).map(Some)
-        })
+        self.remove_name(owner, parent, name, true)
+            .map(|gone| self.free_later(gone))
     }
 
-    fn drop_name(
+    fn free_later(&self, gone: Option<Inum>) {
+        if let Some(inum) = gone {
+            self.orphaned(inum);
+        }
+    }
+
+    /// Removes a name. Returns its inode if that was the last one, and the caller must pass it to [`Self::orphaned`].
+    pub(crate) fn remove_name(
         &self,
         owner: Owner,
         parent: u64,
         name: &[u8],
-        operation: impl Fn(&mut Transaction<'_>, &Dentry<'_>) -> Result<Option<Inum>, Error>,
-    ) -> Result<(), IoError> {
+        is_directory: bool,
+    ) -> Result<Option<Inum>, IoError> {
         let gone = again(|| {
             let inode = self
                 .find(owner, parent, name)?
@@ -157,12 +198,12 @@ impl Filesystem {
                 name,
                 inode,
             };
-            self.change(owner, parent, |transaction| operation(transaction, &dentry))
+            self.change(owner, parent, |transaction| match is_directory {
+                true => namespace::remove_directory(transaction, &dentry).map(Some),
+                false => namespace::unlink(transaction, &dentry),
+            })
         })?;
-        if let Some(inum) = gone {
-            self.orphaned(inum);
-        }
-        Ok(())
+        Ok(gone.inspect(|inum| self.orphans.awaited.add(inum.address)))
     }
 
     /// Takes the glock that serializes all renames between directories in the cluster.
@@ -189,17 +230,29 @@ impl Filesystem {
             .transpose()
     }
 
-    /// Renames `from` in the directory `old` to `to` in the directory `new`.
+    /// Renames `from` to `to`. Each is a directory and a name.
     ///
     /// # Errors
     /// As [`namespace::rename`].
     pub(crate) fn rename(
         &self,
         owner: Owner,
+        from: (u64, &[u8]),
+        to: (u64, &[u8]),
+        mode: RenameMode,
+    ) -> Result<(), IoError> {
+        self.move_name(owner, from, to, mode)
+            .map(|gone| self.free_later(gone))
+    }
+
+    /// Works like [`Self::rename`], and returns a replaced inode as [`Self::remove_name`] does.
+    pub(crate) fn move_name(
+        &self,
+        owner: Owner,
         (old, from): (u64, &[u8]),
         (new, to): (u64, &[u8]),
         mode: RenameMode,
-    ) -> Result<(), IoError> {
+    ) -> Result<Option<Inum>, IoError> {
         // No directory moves without this glock, so ancestry stays stable.
         let moves = (old != new).then(|| self.hold_renames(owner)).transpose()?;
         let gone = again(|| {
@@ -228,10 +281,7 @@ impl Filesystem {
             })
         })?;
         drop(moves);
-        if let Some(inum) = gone {
-            self.orphaned(inum);
-        }
-        Ok(())
+        Ok(gone.inspect(|inum| self.orphans.awaited.add(inum.address)))
     }
 
     /// Returns a rename's directories in lock order. An ancestor comes first, because other operations lock a parent

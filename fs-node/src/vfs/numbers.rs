@@ -15,6 +15,10 @@ impl Filesystem {
     /// Returns the volume's block and inode counts, without other nodes' unpublished changes.
     pub(crate) fn numbers(&self, owner: Owner) -> Result<StatfsChange, IoError> {
         let all = self.volume.system().statfs;
+        if all == 0 {
+            // A rescue has not found the file.
+            return Ok(StatfsChange::default());
+        }
         let _holder = self.hold(owner, all, State::Sh)?;
         let numbers = journal::numbers(&*self.volume, all);
         Ok(numbers.map_err(|error| self.broken(error))? + self.volume.log().local())

@@ -4,6 +4,7 @@
 //! One thread frees inodes. It only tries the iopen glock, which asks other nodes to evict the inode, and retries
 //! later, so that no unlink queues behind an open file. A second thread evicts inodes that other nodes want to free.
 
+mod awaited;
 mod free;
 mod queues;
 mod sweeper;
@@ -12,16 +13,18 @@ use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Weak};
 
+use dlm_locks::{Owner, State};
 use fs_core::gfs2::disk::Inum;
 
 pub(crate) use self::queues::{Orphans, Wanted};
 use self::queues::{USERS_LOOK, Work, next};
 use self::sweeper::Sweeper;
 use super::{Filesystem, Vital};
+use crate::error::IoError;
 
 /// The most inodes that wait to be freed. Further unlinks block, as on gfs2, where the caller frees the inode itself.
 /// Otherwise unlinked inodes would fill the volume, and unmounting would take minutes.
-const BACKLOG_MAX: usize = 32;
+const BACKLOG_MAX: usize = 128;
 
 impl Orphans {
     /// Starts both threads.
@@ -74,12 +77,26 @@ fn give_up(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
 
 impl Filesystem {
     /// Queues an inode that lost its last name. Blocks if the backlog is full, so the caller must hold no glock.
-    pub(super) fn orphaned(&self, inum: Inum) {
+    pub(crate) fn orphaned(&self, inum: Inum) {
+        self.orphans.unnamed().remove(&inum.address);
+        self.orphans.awaited.add(inum.address);
         if let Some(backlog) = self.orphans.backlog.get()
             && backlog.send(()).is_ok()
         {
             self.orphans.tell(Work::Free(inum));
         }
+    }
+
+    /// Keeps a new file without a name open. Returns false if a node's search for unlinked inodes has freed it first.
+    pub(super) fn keep_unnamed(&self, owner: Owner, inum: Inum) -> Result<bool, IoError> {
+        let number = inum.address;
+        let cached = self.open_inode(number)?;
+        let _holder = self.hold(owner, number, State::Sh)?;
+        let exists = self.is_unlinked(owner, number)? && self.inode(number)?.inum == inum;
+        if exists {
+            self.orphans.unnamed().insert(number, cached);
+        }
+        Ok(exists)
     }
 
     /// Queues the work that a dead node left unfinished, once its journal is replayed and its locks are released. The

@@ -5,7 +5,7 @@ use std::ops::Range;
 use dlm_locks::Owner;
 use fs_core::direct_io::Access;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
-use fs_core::gfs2::{file, inode};
+use fs_core::gfs2::{Blocks, Error, Transaction, file, inode};
 use fs_core::limits::PAGE_BYTES;
 
 use super::Filesystem;
@@ -32,6 +32,7 @@ impl Filesystem {
             return Err(IoError::NoPage { inode, index });
         }
         if access == Access::Write {
+            self.volume.writable()?;
             self.place_pages(owner, cached, &dinode, index..index + 1)?;
             cached.touch(crate::volume::now());
         }
@@ -40,7 +41,7 @@ impl Filesystem {
 
     /// Allocates the missing blocks of the pages `run`, up to the end of the file. Dirties the pages, so that the
     /// blocks' old contents are never exposed.
-    pub(crate) fn place_pages(
+    fn place_pages(
         &self,
         owner: Owner,
         cached: &CachedInode,
@@ -79,19 +80,13 @@ impl Filesystem {
         let is_plain = !dinode.flags.contains(DinodeFlags::JDATA);
         let mut at = range.start;
         while at < range.end {
-            let blocks = at >> shift..((range.end - 1) >> shift) + 1;
             let step = self.change_data(
                 owner,
                 dinode.goal_data,
                 Some(number).filter(|_| is_plain),
                 |transaction| {
-                    let mut dinode = inode(transaction, number)?;
-                    let placed = file::allocate(transaction, &mut dinode, blocks.clone())?;
-                    let end = range.end.min(placed.end << shift);
-                    dinode.size = dinode.size.max(end.min(size));
-                    (dinode.modified, dinode.changed) = (transaction.now(), transaction.now());
-                    transaction.put_inode(&dinode)?;
-                    Ok(end)
+                    let (_, placed) = extend(transaction, number, at..range.end, size)?;
+                    Ok(range.end.min(placed.end << shift))
                 },
                 |&end| fill(at..end),
             );
@@ -107,4 +102,24 @@ impl Filesystem {
     pub(crate) fn block_shift(&self) -> u32 {
         self.volume.superblock().geometry.block_shift()
     }
+}
+
+/// Allocates as many of the missing blocks of `bytes` as one transaction takes, sets the file's times, and extends it
+/// over these blocks, up to `size`.
+pub(super) fn extend(
+    transaction: &mut Transaction<'_>,
+    number: u64,
+    bytes: Range<u64>,
+    size: u64,
+) -> Result<(Dinode, file::Allocated), Error> {
+    let shift = transaction.geometry().block_shift();
+    let mut dinode = inode(transaction, number)?;
+    let blocks = bytes.start >> shift..bytes.end.div_ceil(1 << shift);
+    let placed = file::allocate(transaction, &mut dinode, blocks)?;
+    dinode.size = dinode
+        .size
+        .max(size.min(bytes.end).min(placed.end << shift));
+    (dinode.modified, dinode.changed) = (transaction.now(), transaction.now());
+    transaction.put_inode(&dinode)?;
+    Ok((dinode, placed))
 }

@@ -1,14 +1,15 @@
-//! Writing into a file through the page cache.
+//! Writing into a file: through the journal, through the page cache, or past both.
 
 use std::ops::Range;
 
-use dlm_locks::{Owner, State};
+use dlm_locks::{GlockName, Owner, State};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType};
 use fs_core::gfs2::{Error, Transaction, file, inode};
 use fs_core::limits::PAGE_BYTES;
 
 use super::Filesystem;
-use crate::cache::CachedInode;
+use super::flags::check_writable;
+use crate::cache::{CACHED_BYTES_MAX, CachedInode};
 use crate::error::IoError;
 
 /// Where a write begins.
@@ -18,6 +19,31 @@ pub(crate) enum WritePosition {
     At(u64),
     /// At the end of the file, including other nodes' appends.
     End,
+}
+
+/// Why the kernel above a mount writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteKind {
+    Buffered,
+    /// The device has the data when the write returns.
+    Direct,
+    /// It saves mapped pages. That never grows the file, and no flag that was set after the stores forbids it.
+    WriteBack,
+}
+
+impl WritePosition {
+    /// Returns the offset of a write of `len` bytes, if the file may take it.
+    fn check(self, dinode: &Dinode, len: usize) -> Result<u64, Error> {
+        let offset = match self {
+            Self::At(offset) => offset,
+            Self::End => dinode.size,
+        };
+        check_writable(dinode, offset)?;
+        match offset.saturating_add(len as u64) <= i64::MAX as u64 {
+            true => Ok(offset),
+            false => Err(Error::TooLarge),
+        }
+    }
 }
 
 impl Filesystem {
@@ -32,27 +58,87 @@ impl Filesystem {
     ) -> Result<usize, IoError> {
         let _holder = self.hold(owner, cached.number(), State::Ex)?;
         let dinode = self.regular(cached.number())?;
-        let offset = match place {
-            WritePosition::At(offset) => offset,
-            WritePosition::End => dinode.size,
+        let offset = place.check(&dinode, data.len())?;
+        self.write_at(
+            owner,
+            cached,
+            &dinode,
+            offset,
+            data,
+            offset < CACHED_BYTES_MAX,
+        )
+    }
+
+    /// Works like [`Self::write_bytes`], but past the node's page cache. Returns where the bytes went.
+    pub(crate) fn write_from_kernel(
+        &self,
+        owner: Owner,
+        cached: &CachedInode,
+        place: WritePosition,
+        data: &[u8],
+        how: WriteKind,
+    ) -> Result<Range<u64>, IoError> {
+        let number = cached.number();
+        let holder = self.hold(owner, number, State::Ex)?;
+        let dinode = self.regular(number)?;
+        let (offset, wanted) = match (how, place) {
+            (WriteKind::WriteBack, WritePosition::At(offset)) => (
+                offset,
+                data.len().min(dinode.size.saturating_sub(offset) as usize),
+            ),
+            _ => (place.check(&dinode, data.len())?, data.len()),
         };
-        let flags = dinode.flags;
-        let appends = flags.contains(DinodeFlags::APPEND_ONLY) && offset != dinode.size;
-        if flags.contains(DinodeFlags::IMMUTABLE) || appends {
-            return Err(IoError::Filesystem(Error::NotPermitted));
+        let written = self.write_at(owner, cached, &dinode, offset, &data[..wanted], false)?;
+        let is_journaled = self.is_journaled(&dinode, offset + written as u64);
+        // A demotion waits for the device too, so other tasks need not.
+        drop(holder);
+        let (glock, is_direct) = (GlockName::inode(number), how == WriteKind::Direct);
+        if dinode.flags.contains(DinodeFlags::SYNC) || is_direct && is_journaled {
+            self.volume
+                .sync(glock)
+                .map_err(|error| self.failed(&error))?;
+        } else if is_direct {
+            self.volume
+                .drain(glock)
+                .map_err(|error| self.failed(&error))?;
         }
-        let end = offset.checked_add(data.len() as u64);
-        let end = end.filter(|&end| end <= i64::MAX as u64);
-        let end = end.ok_or(IoError::Filesystem(Error::TooLarge))?;
+        // The part of a page beyond the end counts as saved.
+        let done = if written == wanted {
+            data.len()
+        } else {
+            written
+        };
+        Ok(offset..offset + done as u64)
+    }
+
+    /// Checks whether a write up to byte `end` goes through the journal.
+    fn is_journaled(&self, dinode: &Dinode, end: u64) -> bool {
+        let stays = self.volume.superblock().geometry.stuffed_bytes() as u64;
+        dinode.is_stuffed() && end <= stays || dinode.flags.contains(DinodeFlags::JDATA)
+    }
+
+    fn write_at(
+        &self,
+        owner: Owner,
+        cached: &CachedInode,
+        dinode: &Dinode,
+        offset: u64,
+        data: &[u8],
+        caches: bool,
+    ) -> Result<usize, IoError> {
+        self.volume.writable()?;
+        if data.is_empty() {
+            return Ok(0);
+        }
+        let end = offset + data.len() as u64;
         if offset > dinode.size {
             // A store into a mapping of the last page may have left data beyond the end.
             cached.cut(dinode.size as usize);
         }
-        let stays = self.volume.superblock().geometry.stuffed_bytes() as u64;
-        let journaled = dinode.is_stuffed() && end <= stays || flags.contains(DinodeFlags::JDATA);
-        let written = match journaled {
+        let written = match self.is_journaled(dinode, end) {
             true => self.write_journaled(owner, cached, offset, data)?,
-            false => self.write_pages(owner, cached, &dinode, offset, data)?,
+            false if caches => self.write_pages(owner, cached, dinode, offset, data)?,
+            false => self.write_through(owner, cached, offset, data)?,
         };
         if end > dinode.size {
             cached.forgive();
@@ -101,7 +187,7 @@ impl Filesystem {
 
     /// Writes unjournaled data into pages, which become dirty once their blocks are allocated. Returns the bytes
     /// written, and fails only if there were none.
-    pub(super) fn write_pages(
+    fn write_pages(
         &self,
         owner: Owner,
         cached: &CachedInode,

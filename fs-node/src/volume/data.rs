@@ -3,12 +3,13 @@
 use std::io;
 use std::ops::Range;
 
+use dlm_locks::GlockName;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
 use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Blocks, Changes, Error, Transaction, file, inode};
 
 use super::Volume;
-use crate::store::RawBuf;
+use crate::store::{RawBuf, Store};
 
 /// Bytes of a file that lie in one piece on the device, or in a hole.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +21,7 @@ pub(crate) struct Segment {
 }
 
 impl Volume {
-    /// Where the bytes `range` of an inode lie that is not stuffed.
+    /// Calls [`segments`] outside a transaction.
     ///
     /// # Errors
     /// As [`file::extent`].
@@ -29,28 +30,47 @@ impl Volume {
         inode: &Dinode,
         range: Range<u64>,
     ) -> Result<Vec<Segment>, Error> {
-        let shift = self.geometry().block_shift();
-        let mut segments: Vec<Segment> = Vec::new();
-        let mut at = range.start;
-        while at < range.end {
-            let block = at >> shift;
-            let last = (range.end - 1) >> shift;
-            let extent = file::extent(self, inode, block, last - block + 1)?;
-            let end = range.end.min(extent.blocks.end << shift);
-            let skip = at - (block << shift);
-            let place = extent.address.map(|address| (address << shift) + skip);
-            match segments.last_mut() {
-                Some(before) if before.at.map(|at| at + length(before)) == place => {
-                    before.bytes.end = end;
-                }
-                _ => segments.push(Segment {
-                    bytes: at..end,
-                    at: place,
-                }),
+        segments(self, inode, range)
+    }
+
+    /// Reads consecutive segments of whole blocks into aligned memory.
+    pub(crate) fn read_segments(&self, segments: &[Segment], mut to: &mut [u8]) -> io::Result<()> {
+        self.alive()?;
+        for segment in segments {
+            let (part, rest) = to.split_at_mut(length(segment) as usize);
+            match segment.at {
+                Some(at) => self.store.read_exact(at, part)?,
+                None => part.fill(0),
             }
-            at = end;
+            to = rest;
         }
-        Ok(segments)
+        Ok(())
+    }
+
+    /// Queues the beginning of `data` for consecutive segments of whole blocks. The caller holds `under` in EX.
+    pub(crate) fn queue_segments(
+        &self,
+        under: GlockName,
+        segments: &[Segment],
+        mut data: &[u8],
+    ) -> io::Result<()> {
+        for segment in segments {
+            let (part, rest) = data.split_at(length(segment) as usize);
+            self.store
+                .put(under, segment.at.expect("its blocks are allocated"), part)?;
+            data = rest;
+        }
+        Ok(())
+    }
+
+    /// Queues zeros for new blocks. The caller holds `under` in EX.
+    pub(crate) fn queue_zeros(&self, under: GlockName, extents: &[file::Extent]) -> io::Result<()> {
+        let shift = self.geometry().block_shift();
+        extents.iter().try_for_each(|extent| {
+            let at = extent.address.expect("its blocks are allocated") << shift;
+            self.store
+                .put(under, at, &vec![0; (extent.length() << shift) as usize])
+        })
     }
 
     /// Whether direct I/O can write the bytes `range` in place: they have blocks, which no journal has a say in.
@@ -181,6 +201,42 @@ impl Volume {
         let written = file::write(&mut transaction, &mut dinode, from, part)?;
         Ok((transaction.finish(), Some(from + written as u64)))
     }
+}
+
+/// Finds where the bytes `range` of an inode lie. A stuffed inode has no data blocks, so it is one hole.
+pub(crate) fn segments(
+    blocks: &dyn Blocks,
+    inode: &Dinode,
+    range: Range<u64>,
+) -> Result<Vec<Segment>, Error> {
+    if inode.is_stuffed() {
+        return Ok(vec![Segment {
+            bytes: range,
+            at: None,
+        }]);
+    }
+    let shift = blocks.geometry().block_shift();
+    let mut segments: Vec<Segment> = Vec::new();
+    let mut at = range.start;
+    while at < range.end {
+        let block = at >> shift;
+        let last = (range.end - 1) >> shift;
+        let extent = file::extent(blocks, inode, block, last - block + 1)?;
+        let end = range.end.min(extent.blocks.end << shift);
+        let skip = at - (block << shift);
+        let place = extent.address.map(|address| (address << shift) + skip);
+        match segments.last_mut() {
+            Some(before) if before.at.map(|at| at + length(before)) == place => {
+                before.bytes.end = end;
+            }
+            _ => segments.push(Segment {
+                bytes: at..end,
+                at: place,
+            }),
+        }
+        at = end;
+    }
+    Ok(segments)
 }
 
 /// Whether an inode's data lie in blocks of their own that do not go through the journal.

@@ -46,6 +46,8 @@ struct State {
     /// Inodes with new blocks in the current batch. Their data is written first, so that a crash cannot expose another
     /// file's old bytes.
     ordered: BTreeSet<u64>,
+    /// Inodes that the current batch creates, and of which the device therefore has no version.
+    created: BTreeSet<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -94,6 +96,7 @@ impl Log {
             state: Mutex::new(State {
                 machine,
                 ordered: BTreeSet::new(),
+                created: BTreeSet::new(),
             }),
             flushing: Mutex::default(),
             data: OnceLock::new(),
@@ -237,6 +240,7 @@ impl Log {
             let Some(flush) = begin(&mut state.machine) else {
                 return Ok(());
             };
+            state.created.clear();
             (flush, std::mem::take(&mut state.ordered))
         };
         let write = self.data.get();
@@ -317,6 +321,23 @@ impl Log {
                 .try_for_each(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)))
         })?;
         store.flush()
+    }
+
+    /// Notes an inode that the caller is about to add.
+    pub(crate) fn creating(&self, number: u64) {
+        self.state().created.insert(number);
+    }
+
+    /// Ensures that the block of an unlinked inode will never show a link again. The journal does not write a freed
+    /// block, and a kernel that still knows the number would find a living file there.
+    pub(crate) fn place_unlinked(&self, volume: &Volume, number: u64) -> io::Result<()> {
+        let is_new = self.state().created.contains(&number);
+        if is_new || self.latest(number).is_none() {
+            return Ok(());
+        }
+        // This also serves the inodes that wait behind this one.
+        self.flush(volume, LogFlags::NORMAL)?;
+        self.write_back(volume, Which::All)
     }
 
     /// See [`Volume::sync_for_release`].

@@ -6,7 +6,9 @@
 //! This file and `log.rs` import each other because the journal is part of the volume's block cache: a read looks in
 //! the journal for a block's newest version, and a flush writes through the volume's device.
 
+mod behind;
 mod blocks;
+mod buffer;
 mod data;
 mod dump;
 mod log;
@@ -21,8 +23,10 @@ use fs_core::gfs2::disk::{Dinode, Geometry, LogFlags, SUPERBLOCK_OFFSET, Superbl
 use fs_core::gfs2::space::Index;
 use fs_core::gfs2::{Block, Blocks, Changed, Changes, Corrupt, Error, Flaw, System, inode};
 
+use self::behind::WriteBehind;
 use self::blocks::BlockCache;
-pub(crate) use self::data::is_plain;
+pub(crate) use self::buffer::Buffer;
+pub(crate) use self::data::{is_plain, segments};
 pub(crate) use self::log::Log;
 pub(crate) use self::remembered::Remembered;
 pub(crate) use self::uncached::Uncached;
@@ -30,7 +34,7 @@ use crate::store::{RawBuf, Store, VolumeError, read_block, write_blocks};
 
 #[derive(Debug)]
 pub(crate) struct Volume {
-    store: Arc<dyn Store>,
+    store: Arc<WriteBehind>,
     superblock: Superblock,
     /// The device's size in blocks.
     length: u64,
@@ -58,7 +62,7 @@ impl Volume {
         }
         Ok(Self {
             length: store.size() >> superblock.geometry.block_shift(),
-            store,
+            store: WriteBehind::new(store),
             superblock,
             index: OnceLock::new(),
             system: OnceLock::new(),
@@ -78,6 +82,27 @@ impl Volume {
         // A second call keeps the first result.
         let _ = (self.index.set(index), self.system.set(system));
         Ok(())
+    }
+
+    /// Stands in for system files that cannot be found, so that a rescue can still read the users' files.
+    pub(crate) fn do_without_system(&self) {
+        let _ = self.system.set(System {
+            journal_index: 0,
+            per_node: 0,
+            inum: 0,
+            statfs: 0,
+            group_index: 0,
+            quota: 0,
+            journals: Vec::new(),
+        });
+    }
+
+    /// Fails with EROFS if no change may begin.
+    pub(crate) fn writable(&self) -> io::Result<()> {
+        match self.store.is_read_only() {
+            true => Err(io::Error::from_raw_os_error(libc::EROFS)),
+            false => Ok(()),
+        }
     }
 
     pub(crate) const fn superblock(&self) -> &Superblock {
@@ -132,6 +157,7 @@ impl Volume {
     /// Prepares a glock's release to another node, which may read or change its blocks: writes them in place, and
     /// ensures that they are never replayed from the journal. If this fails, the glock must not be released.
     pub(crate) fn sync_for_release(&self, name: GlockName) -> io::Result<()> {
+        self.drain(name)?;
         match self.log.get() {
             Some(log) => log.sync_for_release(self, name),
             None => Ok(()),
@@ -140,13 +166,23 @@ impl Volume {
 
     /// Makes a glock's changes durable, along with writes that bypassed the journal.
     pub(crate) fn sync(&self, name: GlockName) -> io::Result<()> {
-        let log = self.log();
-        if log.has_uncommitted(name) {
-            // A journal flush also flushes the device.
-            return log.flush(self, LogFlags::SYNC);
-        }
         self.alive()?;
-        self.store.flush()
+        let log = self.log();
+        self.store.flush_with(|| match log.has_uncommitted(name) {
+            true => log.flush(self, LogFlags::SYNC),
+            false => Ok(()),
+        })
+    }
+
+    /// Waits until the device has the data that were queued under a glock.
+    pub(crate) fn drain(&self, name: GlockName) -> io::Result<()> {
+        self.store.drain_under(name)
+    }
+
+    /// Tells the device that it may forget these bytes.
+    pub(crate) fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.alive()?;
+        self.store.discard(offset, len)
     }
 
     /// Writes an inode block in which only times changed: through the journal if that has the block, otherwise in
@@ -199,12 +235,18 @@ impl Volume {
 
     /// Drops the cached blocks that a glock covers.
     pub(crate) fn forget(&self, name: GlockName) {
+        if self.store.has(name) {
+            // Only a lost glock goes without a sync, and its blocks may belong to another node by now.
+            self.store
+                .stop("a glock was lost before its data were written");
+        }
         self.blocks.forget(name);
     }
 
     /// Stops all writes, because the volume is inconsistent or its device failed. Returns whether this is the first
     /// withdrawal.
     pub(crate) fn withdraw(&self, why: &str) -> bool {
+        self.store.stop(why);
         self.withdrawn.set(why.to_owned()).is_ok()
     }
 
@@ -254,11 +296,13 @@ impl Blocks for Volume {
             Some(block) => block,
             None => {
                 let bytes = self.geometry().block_bytes();
-                let read = read_block(&*self.store, number * bytes as u64, bytes);
+                let buffer = &mut Buffer::at_least(bytes)[..bytes];
+                let read = self.store.read_exact(number * bytes as u64, buffer);
                 read.map_err(|error| {
                     tracing::error!(block = number, %error, "a block cannot be read");
                     Error::Io { block: number }
-                })?
+                })?;
+                Block::from(&*buffer)
             }
         };
         self.blocks.put(under, number, Block::clone(&block));

@@ -33,7 +33,7 @@ fn waits_to_free(dump: &str) -> bool {
 #[test]
 fn no_node_waits_for_a_file_that_another_has_open() {
     // Exceeds the limit on files that wait to be freed.
-    const FILES: usize = 40;
+    const FILES: usize = 130;
     let Some(stage) = Stage::new(2) else { return };
     let nodes = stage.nodes(2);
     let at_first = nodes[0].space().expect("numbers").inodes;

@@ -53,3 +53,21 @@ fn a_punched_range_reads_as_zeros_wherever_holes_are() {
     drop(task);
     stage.end(nodes);
 }
+
+#[test]
+fn a_task_reads_and_writes_beyond_any_address_space() {
+    const FAR: u64 = 1 << 62;
+    let Some(stage) = Stage::new(1) else { return };
+    let nodes = stage.nodes(1);
+    let task = nodes[0].task("writes");
+    let file = task.create_file(task.root(), "file").expect("a file");
+    task.write(file, FAR, &[UserBuf::of(&mut [7; 9])])
+        .expect("written");
+    task.truncate(file, FAR + 2).expect("cut");
+    let mut read = [1; 4];
+    task.read(file, FAR - 1, &[UserBuf::of(&mut read)])
+        .expect("read");
+    assert_eq!(read, [0, 7, 7, 1]);
+    drop(task);
+    stage.end(nodes);
+}

@@ -431,6 +431,7 @@ impl<'a> Pass<'a> {
         let fits = match self.direction {
             Direction::Read => is_plain(&dinode),
             Direction::Write => {
+                crate::vfs::check_writable(&dinode, from as u64)?;
                 let range = from as u64..to as u64;
                 let fits = filesystem.volume.is_writable_in_place(&dinode, range);
                 fits.map_err(|error| filesystem.broken(error))?
@@ -591,7 +592,8 @@ pub(super) fn clear_under_lock(
     let _holder = task
         .filesystem
         .hold(task.owner, inode.number(), dlm_locks::State::Ex)?;
-    Ok(inode.clear(pages_of(from, to))?)
+    inode.clear(pages_of(from, to))?;
+    Ok(inode.volume.drain(GlockName::inode(inode.number()))?)
 }
 
 /// Returns the pages that the bytes `from..to` touch.

@@ -67,10 +67,12 @@ impl Change<'_> {
     }
 
     /// Flushes the journal, because freed blocks can be reused only once committed. Fails with `NoSpace` if nothing is
-    /// uncommitted.
+    /// uncommitted or about to be freed.
     pub(super) fn last_resort(&mut self) -> Result<(), IoError> {
         let volume = &self.filesystem.volume;
-        if !volume.log().has_pending() {
+        // Another thread's flush may have ended during the first search, so there is always a second.
+        let was_last = std::mem::replace(&mut self.is_last_search, true);
+        if was_last && !volume.log().has_pending() && !self.await_freeing() {
             return Err(IoError::Filesystem(Error::NoSpace));
         }
         let flushed = volume.log().flush(volume, LogFlags::NORMAL);

@@ -15,8 +15,11 @@ impl Change<'_> {
             return Ok(true);
         };
         if used.keys().all(|id| self.quotas.contains_key(id)) {
-            quotas.check(used, &self.quotas)?;
-            return Ok(true);
+            return match quotas.check(used, &self.quotas) {
+                Ok(()) => Ok(true),
+                Err(_) if self.await_freeing() => Ok(false),
+                Err(error) => Err(error.into()),
+            };
         }
         self.held.clear();
         self.source = None;

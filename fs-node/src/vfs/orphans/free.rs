@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
-use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use dlm_locks::{HolderFlags, Owner, Role, State};
 use fs_core::gfs2::disk::{BlockState, InodeValue};
 use fs_core::gfs2::space::Bitmap;
 use fs_core::gfs2::{Blocks, Error, Progress, Transaction, attribute, directory, file, inode};
@@ -15,7 +15,9 @@ use crate::vfs::inodes::iopen;
 /// The result of an attempt to free an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Attempt {
-    /// This node or another one has freed it.
+    /// This attempt has freed it, and its glock is still cached.
+    Freed,
+    /// It was freed before.
     Done,
     /// A task of this node uses it.
     UsedHere,
@@ -31,6 +33,7 @@ impl Filesystem {
         number: u64,
         formal: Option<u64>,
     ) -> Result<Attempt, IoError> {
+        self.settle(owner, number)?;
         if !self.close_idle(number) {
             return Ok(Attempt::UsedHere);
         }
@@ -53,7 +56,22 @@ impl Filesystem {
 
     /// Writes an inode back and evicts it, unless a task uses it. Returns whether it was evicted.
     pub(super) fn evict_idle(&self, number: u64) -> bool {
-        self.cache.is_idle(number) && self.cache.evict(number)
+        self.cache.is_idle(number)
+            && self.settle(Owner(0), number).is_ok()
+            && self.cache.evict(number)
+    }
+
+    /// Writes a pending time, which is safe only while the iopen glock keeps other nodes from freeing the inode.
+    fn settle(&self, owner: Owner, number: u64) -> Result<(), IoError> {
+        let Some(cached) = self
+            .cache
+            .cached(number)
+            .filter(|cached| cached.touched().is_some())
+        else {
+            return Ok(());
+        };
+        let _holder = self.hold(owner, number, State::Ex)?;
+        cached.settle_times().map_err(|error| self.failed(&error))
     }
 
     /// Releases the iopen glock of an inode, or returns false if a task uses it. Dirty pages stay, since another node
@@ -65,7 +83,7 @@ impl Filesystem {
         let mut open = cached.iopen();
         // The cache has one reference, and this function the other. A task that gets a third one from now on finds no
         // holder, and asks for its own.
-        let is_idle = Arc::strong_count(&cached) <= 2;
+        let is_idle = Arc::strong_count(&cached) <= 2 && cached.touched().is_none();
         if is_idle {
             *open = None;
         }
@@ -83,6 +101,11 @@ impl Filesystem {
         if is_freed || !self.is_unlinked(owner, number)? {
             return Ok(Attempt::Done);
         }
+        let placed = self
+            .orphans
+            .awaited
+            .during(|| self.volume.log().place_unlinked(&self.volume, number));
+        placed.map_err(|error| self.failed(&error))?;
         // Only now is it certain that no node will read the dirty pages.
         if !self.cache.forget_idle(number) {
             return Ok(Attempt::UsedHere);
@@ -90,11 +113,9 @@ impl Filesystem {
         let inode = self.inode(number)?;
         let (goal, deleted) = (inode.goal_data, inode.inum.formal);
         let step = || self.change(owner, goal, |transaction| release(transaction, number));
-        while step()? == Progress::More {}
+        while step().inspect(|_| self.orphans.awaited.step())? == Progress::More {}
         holder.set_value(InodeValue { deleted }.encode())?;
-        drop(holder);
-        self.glocks.free(GlockName::inode(number));
-        Ok(Attempt::Done)
+        Ok(Attempt::Freed)
     }
 
     pub(super) fn is_unlinked(&self, owner: Owner, number: u64) -> Result<bool, IoError> {
@@ -110,7 +131,7 @@ impl Filesystem {
         Ok(part.state(&bits, offset) == BlockState::Unlinked)
     }
 
-    fn hold_group(&self, owner: Owner, at: usize) -> Result<Holder, IoError> {
+    pub(crate) fn hold_group(&self, owner: Owner, at: usize) -> Result<Holder, IoError> {
         Ok(self.glocks.lock(HolderRequest {
             name: self.volume.index().glock(at),
             state: State::Sh,

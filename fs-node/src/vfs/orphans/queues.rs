@@ -1,12 +1,16 @@
 //! The work queues of the two threads that deal with unlinked inodes.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use fs_core::gfs2::disk::Inum;
+
+use super::awaited::Awaited;
+use crate::cache::CachedInode;
 
 /// How often to recheck inodes that are still in use on this node.
 pub(super) const USERS_LOOK: Duration = Duration::from_millis(200);
@@ -33,6 +37,9 @@ pub(crate) struct Orphans {
     /// Whether unlinked inodes may have leaked, because a node died or two nodes blocked each other. If so, this node
     /// searches for them when it unmounts.
     pub(super) doubtful: AtomicBool,
+    pub(crate) awaited: Awaited,
+    /// The open files that never had a name, and may still get one.
+    unnamed: Mutex<BTreeMap<u64, Arc<CachedInode>>>,
 }
 
 /// A thread and its queue.
@@ -98,7 +105,13 @@ impl Orphans {
             backlog: OnceLock::new(),
             wanted: Worker::new(),
             doubtful: AtomicBool::new(false),
+            awaited: Awaited::default(),
+            unnamed: Mutex::default(),
         }
+    }
+
+    pub(crate) fn unnamed(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<CachedInode>>> {
+        locked(&self.unnamed)
     }
 
     pub(crate) fn wanted(&self) -> Wanted {
@@ -116,6 +129,9 @@ impl Orphans {
 
     /// Finishes the queued work, then stops freeing inodes.
     pub(crate) fn stop(&self) {
+        for number in std::mem::take(&mut *self.unnamed()).into_keys() {
+            self.tell(Work::Left(number));
+        }
         self.free.stop(Work::End);
     }
 

@@ -7,7 +7,7 @@ use std::sync::mpsc::Receiver;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use dlm_locks::Owner;
+use dlm_locks::{GlockName, Owner};
 
 use super::free::Attempt;
 use super::queues::{USERS_LOOK, Work, next};
@@ -24,6 +24,11 @@ const PAUSES_SHORT: usize = 4;
 /// Retries of older inodes per new one: enough that they do not pile up, but few, because unlinks may be waiting.
 const RETRIES_IN_A_ROW: usize = 3;
 
+/// Releasing a freed inode's glock flushes the journal. So these glocks go together: when there are this many, or the
+/// first has waited this long.
+const FREED_MAX: usize = 1024;
+const FREED_WAIT: Duration = Duration::from_millis(200);
+
 #[derive(Clone, Copy, Debug, Default)]
 struct Orphan {
     /// The formal inode number, if this node removed the last name.
@@ -39,6 +44,8 @@ pub(super) struct Sweeper {
     orphans: BTreeMap<u64, (Instant, Orphan)>,
     /// The same inodes, by the time of their next attempt.
     due: BTreeSet<(Instant, u64)>,
+    /// Freed inodes whose glocks are still cached, each with the time to release it.
+    freed: Vec<(Instant, u64)>,
     is_leaving: bool,
 }
 
@@ -48,6 +55,7 @@ impl Sweeper {
             owner,
             orphans: BTreeMap::new(),
             due: BTreeSet::new(),
+            freed: Vec::new(),
             is_leaving: false,
         }
     }
@@ -82,11 +90,30 @@ impl Sweeper {
                 Work::End => return self.leave(&filesystem),
             }
             self.retry(&filesystem);
+            self.release_freed(&filesystem);
+        }
+    }
+
+    fn release_freed(&mut self, filesystem: &Filesystem) {
+        let is_due = self
+            .freed
+            .first()
+            .is_some_and(|&(at, _)| at <= Instant::now());
+        if !is_due && self.freed.len() < FREED_MAX {
+            return;
+        }
+        for (_, number) in self.freed.drain(..) {
+            // The block may hold a new file by now.
+            if filesystem.cache.cached(number).is_none() {
+                filesystem.glocks.free(GlockName::inode(number));
+            }
         }
     }
 
     fn pause(&self) -> Option<Duration> {
-        let (at, _) = self.due.first()?;
+        // A node that leaves releases all its glocks anyway.
+        let freed = self.freed.first().filter(|_| !self.is_leaving);
+        let (at, _) = self.due.first().into_iter().chain(freed).min()?;
         Some(at.saturating_duration_since(Instant::now()))
     }
 
@@ -125,6 +152,7 @@ impl Sweeper {
             PAUSES_MS.len()
         };
         match self.try_to_free(filesystem, number, orphan) {
+            Ok(Attempt::Freed) => self.freed.push((Instant::now() + FREED_WAIT, number)),
             Ok(Attempt::Done) => {}
             Ok(Attempt::UsedHere) | Err(IoError::Interrupted) if !self.is_leaving => {
                 self.plan(number, orphan, USERS_LOOK);
@@ -139,6 +167,9 @@ impl Sweeper {
                 filesystem.orphans.doubt();
                 tracing::warn!(inode = number, %error, "an inode without a name is left where it is");
             }
+        }
+        if !self.orphans.contains_key(&number) {
+            filesystem.orphans.awaited.remove(number);
         }
     }
 

@@ -106,6 +106,29 @@ pub fn create(
     Ok(inode)
 }
 
+/// Creates a regular file without a name, as `O_TMPFILE` does in the directory in block `parent`. The file is marked as
+/// unlinked, so that it is freed after a crash.
+///
+/// # Errors
+/// [`Error::Invalid`] for any other content, and as [`create`].
+pub fn create_unnamed(
+    tx: &mut Transaction<'_>,
+    parent: u64,
+    new: &New<'_>,
+) -> Result<Dinode, Error> {
+    let parent = super::dentry::parent(tx, parent)?;
+    check_arrival(&parent, false)?;
+    if new.content != Content::Regular {
+        return Err(Error::Invalid);
+    }
+    let mut inode = allocate(tx, &parent, parent.goal_metadata, new)?;
+    inode.links = 0;
+    let number = inode.inum.address;
+    inode.encode(tx.create(number, GlockName::inode(number), BlockKind::Dinode));
+    tx.mark_unlinked(number)?;
+    Ok(inode)
+}
+
 fn check_target(tx: &Transaction<'_>, target: &[u8]) -> Result<(), Error> {
     if target.is_empty() {
         return Err(Error::NotFound);

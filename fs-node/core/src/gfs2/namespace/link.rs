@@ -10,6 +10,26 @@ use crate::gfs2::{Error, Transaction, directory, system};
 /// [`Error::Exists`], [`Error::NotFound`] for an inode or a directory that has no name any more,
 /// [`Error::NotPermitted`] for a directory too, [`Error::TooManyLinks`], and as [`super::create`].
 pub fn link(tx: &mut Transaction<'_>, number: u64, parent: u64, name: &[u8]) -> Result<(), Error> {
+    add_link(tx, number, parent, name, false)
+}
+
+/// Works like [`link`], but also accepts a file from [`super::create_unnamed`]. The caller has it open.
+pub fn link_unnamed(
+    tx: &mut Transaction<'_>,
+    number: u64,
+    parent: u64,
+    name: &[u8],
+) -> Result<(), Error> {
+    add_link(tx, number, parent, name, true)
+}
+
+fn add_link(
+    tx: &mut Transaction<'_>,
+    number: u64,
+    parent: u64,
+    name: &[u8],
+    may_be_first: bool,
+) -> Result<(), Error> {
     let mut parent = super::dentry::parent(tx, parent)?;
     check_absent(tx, &parent, name)?;
     check_arrival(&parent, false)?;
@@ -18,8 +38,10 @@ pub fn link(tx: &mut Transaction<'_>, number: u64, parent: u64, name: &[u8]) -> 
     if inode.is_directory() || inode.flags.intersects(fixed) {
         return Err(Error::NotPermitted);
     }
-    if inode.links == 0 {
-        return Err(Error::NotFound);
+    match inode.links {
+        0 if may_be_first => tx.mark_linked(number)?,
+        0 => return Err(Error::NotFound),
+        _ => (),
     }
     inode.links = inode.links.checked_add(1).ok_or(Error::TooManyLinks)?;
     inode.changed = tx.now();

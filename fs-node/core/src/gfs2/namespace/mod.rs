@@ -14,7 +14,7 @@ mod link;
 mod rename;
 
 pub use ancestry::{check_move, is_ancestor, parent_of};
-pub use create::{Content, New, create, goal};
+pub use create::{Content, New, create, create_unnamed, goal};
 pub use dentry::Dentry;
-pub use link::{link, remove_directory, unlink};
+pub use link::{link, link_unnamed, remove_directory, unlink};
 pub use rename::{RenameMode, rename};
