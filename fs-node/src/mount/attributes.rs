@@ -1,14 +1,18 @@
 //! Requests about an inode's attributes, extended attributes and flags.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
-use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType};
+use fs_core::gfs2::disk::{Dinode, DinodeFlags};
 
 use super::daemon::{Call, Daemon};
 use super::inodes::Errno;
 use crate::vfs::SetAttributes;
+
+/// How long the kernel gets to apply an answer.
+const SETTLED: Duration = Duration::from_millis(100);
 
 const ACLS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 
@@ -61,12 +65,22 @@ impl Daemon {
 }
 
 impl Call {
-    pub(super) fn attributes(&self) -> Result<Dinode, Errno> {
-        self.inode.state().has_attributes = true;
+    /// Returns the attributes, and whether the kernel may cache them.
+    ///
+    /// Cached attributes need an invalidation, which makes the kernel discard an answer that it has not applied yet. If
+    /// that answer had another node's new size, a read would stop at the old end. So the first answers are not cached.
+    pub(super) fn attributes(&self) -> Result<(Dinode, bool), Errno> {
+        let mut state = self.inode.state();
+        let is_settled = state.refreshed_at.is_some_and(|at| at.elapsed() > SETTLED);
+        let may_cache = state.revoked_at.is_none() || is_settled;
+        state.has_attributes |= may_cache;
+        drop(state);
         let (_holder, dinode) = self.look()?;
-        let is_regular = dinode.file_type() == Some(FileType::Regular);
-        self.inode.state().size_told = is_regular.then_some(dinode.size);
-        Ok(self.daemon.with_times(dinode))
+        self.inode
+            .state()
+            .refreshed_at
+            .get_or_insert_with(Instant::now);
+        Ok((self.daemon.with_times(dinode), may_cache))
     }
 
     pub(super) fn set_attributes(
@@ -97,7 +111,7 @@ impl Call {
 
     pub(super) fn extended(&self, name: &[u8]) -> Result<Vec<u8>, Errno> {
         // The kernel caches ACLs with the attributes.
-        self.inode.state().has_attributes = true;
+        self.inode.state().has_attributes |= ACLS.contains(&name);
         let (_holder, dinode) = self.look()?;
         let volume = &*self.filesystem().volume;
         let value = attribute::parse_name(name, volume.superblock().format)

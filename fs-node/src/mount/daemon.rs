@@ -206,7 +206,9 @@ impl Call {
     /// Continues on a thread that may wait.
     pub(super) fn spawn(self, work: impl FnOnce(Self) + Send + 'static) {
         let daemon = Arc::clone(&self.daemon);
-        daemon.spawn(&daemon.requests, move |_, owner| work(Self { owner, ..self }));
+        daemon.spawn(&daemon.requests, move |_, owner| {
+            work(Self { owner, ..self })
+        });
     }
 
     /// Returns the same request for another inode that it names.

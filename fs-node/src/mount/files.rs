@@ -100,11 +100,9 @@ impl Call {
             Err(WOULD_WAIT) => return self.spawn(|call| call.resize(operation, reply)),
             Err(errno) => return reply(Err(errno)),
         };
-        let (daemon, inode) = (Arc::clone(&self.daemon), Arc::clone(&self.inode));
-        let number = inode.number;
+        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
         let job = Job::Resize(Box::new(move |owner| {
             let result = owner.and_then(|owner| operation(&Self { owner, ..self }));
-            inode.state().size_told = None;
             drop(pin);
             reply(result);
         }));

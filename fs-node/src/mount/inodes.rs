@@ -89,10 +89,10 @@ pub(super) struct InodeState {
     pub(super) has_attributes: bool,
     pub(super) has_listing: bool,
     pub(super) has_names: bool,
-    /// The size in the last answer with attributes, which the kernel may not have applied yet.
-    pub(super) size_told: Option<u64>,
     /// When the node last gave up the inode's glock.
     pub(super) revoked_at: Option<Instant>,
+    /// When the kernel first got the attributes after that.
+    pub(super) refreshed_at: Option<Instant>,
     pub(super) pages: KernelCache,
     pub(super) jobs: HashMap<u64, Job>,
 }
@@ -145,7 +145,7 @@ impl Inodes {
                     has_attributes: false,
                     has_listing: false,
                     has_names: false,
-                    size_told: None,
+                    refreshed_at: None,
                     revoked_at: None,
                     pages: KernelCache::new(self.timing),
                     jobs: HashMap::new(),
@@ -155,7 +155,7 @@ impl Inodes {
         let mut state = inode.state();
         state.lookups += 1;
         if state.formal != inum.formal {
-            (state.formal, state.is_nameless, state.size_told) = (inum.formal, false, None);
+            (state.formal, state.is_nameless) = (inum.formal, false);
         }
         Arc::clone(inode)
     }

@@ -26,7 +26,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{io, thread};
 
 use fs_core::kernel_cache::Input;
 use tokio::time::timeout;
@@ -40,9 +40,6 @@ use crate::vfs::KernelCaches;
 
 /// How often the mount checks the lease by its own clock, in case the session's thread hangs.
 const LOOK: Duration = Duration::from_millis(250);
-
-/// Larger reads suit the device, but a page fault reads as much again after each recall.
-const READ_AHEAD_KIB: &str = "512";
 
 /// A mounted volume. Clones are the same mount. All calls may block, so do not make them on a runtime's thread.
 #[derive(Clone)]
@@ -79,7 +76,6 @@ impl Mount {
             ended,
         };
         mount.watch(node).inspect_err(|_| mount.unmount())?;
-        let _ = raise_read_ahead(at);
         Ok(mount)
     }
 
@@ -171,16 +167,6 @@ impl Mount {
         let thread = thread::Builder::new().name("mount-watch".into());
         thread.spawn(watch).map(drop)
     }
-}
-
-/// Raises the mount's read-ahead. Only root may, and the default is merely slower.
-fn raise_read_ahead(at: &Path) -> io::Result<()> {
-    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
-    // Asking for no field sends no request, which could wait for another node.
-    let found = statx(CWD, at, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
-    let (major, minor) = (found.stx_dev_major, found.stx_dev_minor);
-    let setting = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
-    fs::write(setting, READ_AHEAD_KIB)
 }
 
 fn until(mut is_done: impl FnMut() -> bool) {

@@ -6,7 +6,6 @@ use std::sync::{Arc, MutexGuard};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use dlm_locks::glocks::Holder;
 use dlm_locks::{GlockName, Owner, State};
 use fs_core::kernel_cache::{Input, Kind, Output, Purpose, Request, Tick};
 
@@ -41,9 +40,9 @@ impl Daemon {
             return job.end();
         }
         if kind == Kind::WriteBack && !is_lent && state.jobs.is_empty() {
-            tracing::error!(
+            tracing::warn!(
                 inode = number,
-                "the kernel wrote a page back after its invalidation, which may undo another node's write; do not share writable mappings on this kernel"
+                "the kernel wrote a page back after its invalidation, which may undo another node's write; if this repeats, do not share writable mappings on this kernel"
             );
         }
         let id = self.new_id();
@@ -126,8 +125,8 @@ impl Daemon {
 
     fn acquire(self: &Arc<Self>, inode: Arc<Inode>, state: State) {
         let is_access = state == State::Sh && self.options.atime;
-        if !is_access && let Ok(holder) = self.hold(Owner(0), inode.number, state) {
-            return self.granted(&inode, &holder);
+        if !is_access && let Ok(_holder) = self.hold(Owner(0), inode.number, state) {
+            return self.step(&inode, Input::Granted);
         }
         self.spawn(&self.requests, move |daemon, owner| {
             let (filesystem, number) = (&daemon.filesystem, inode.number);
@@ -139,19 +138,10 @@ impl Daemon {
                 daemon.hold(owner, number, state)
             });
             match held {
-                Ok(holder) => daemon.granted(&inode, &holder),
+                Ok(_holder) => daemon.step(&inode, Input::Granted),
                 Err(_) => daemon.step(&inode, Input::Refused),
             }
         });
-    }
-
-    fn granted(self: &Arc<Self>, inode: &Arc<Inode>, _holder: &Holder) {
-        // The kernel cuts write-back off at the size that it knows, and another node may have grown the file.
-        let was_elsewhere = inode.state().revoked_at.is_some();
-        if was_elsewhere && let Ok(dinode) = self.filesystem.regular(inode.number) {
-            self.kernel().grow(inode.number, dinode.size);
-        }
-        self.step(inode, Input::Granted);
     }
 
     fn drop_pages(&self, inode: &Inode, purpose: Purpose, pages: &[Range<u64>]) {
@@ -161,22 +151,11 @@ impl Daemon {
         });
         let duties = &self.filesystem.retirement.duties;
         let _duty = duties.begin("taking pages back from the kernel");
-        self.confirm_size(inode);
         self.counters.waits.time("invalidation", || {
             for run in pages {
                 self.kernel().drop_pages(inode.number, run.clone());
             }
         });
-    }
-
-    /// Repeats the last size that the kernel was told. An invalidation makes it discard attributes that are on their
-    /// way, and a read would then stop at an older end of the file.
-    fn confirm_size(&self, inode: &Inode) {
-        // The mutex keeps this ahead of a truncation's answer.
-        let mut state = inode.state();
-        if let Some(size) = state.size_told.take() {
-            self.kernel().grow(inode.number, size);
-        }
     }
 }
 
@@ -185,9 +164,9 @@ impl KernelCaches for Daemon {
         let Some(inode) = self.inodes.get(number) else {
             return;
         };
-        self.confirm_size(&inode);
         let mut state = inode.state();
         state.revoked_at = self.is_shared.then(Instant::now);
+        state.refreshed_at = None;
         // Without other nodes, names and attributes stay valid until the mount stops serving.
         if !self.is_shared && self.check_serving().is_ok() {
             return;

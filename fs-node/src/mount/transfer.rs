@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dlm_locks::Owner;
 use fs_core::kernel_cache::{Input, Patch};
+use fs_core::limits::PAGE_BYTES;
 
 use super::daemon::Daemon;
 use super::inodes::{DataReply, EIO, Errno, Inode, Job, Write};
@@ -28,16 +29,15 @@ impl Daemon {
                 Ok(file) => self.read(owner, &file, bytes, reply),
                 Err(errno) => reply(Err(errno)),
             },
-            Job::Write(mut write, reply) if write.kind == WriteKind::WriteBack => {
+            Job::Write(mut write, reply) => {
                 for patch in patches {
                     patch.apply(write.offset, &mut write.data);
                 }
-                reply(file.and_then(|file| self.write_back(owner, &file, &write)));
-            }
-            Job::Write(write, reply) => {
                 let mut patches = Vec::new();
-                let result =
-                    file.and_then(|file| self.write(owner, &file, write, suspect, &mut patches));
+                let result = file.and_then(|file| match write.kind {
+                    WriteKind::WriteBack => self.write_back(owner, &file, &write, &mut patches),
+                    _ => self.write(owner, &file, write, suspect, &mut patches),
+                });
                 let mut state = inode.state();
                 state.jobs.insert(id, Job::Answer(result, reply));
                 return self.step_locked(inode, state, Input::Written { id, patches });
@@ -63,15 +63,42 @@ impl Daemon {
         }
     }
 
-    fn write_back(&self, owner: Owner, file: &CachedInode, write: &Write) -> Result<u32, Errno> {
-        let at = WritePosition::At(write.offset);
+    fn contents(
+        &self,
+        owner: Owner,
+        file: &CachedInode,
+        offset: u64,
+        len: usize,
+    ) -> Result<Vec<u8>, Errno> {
+        let mut copy = Vec::new();
+        self.filesystem
+            .read_bytes(owner, file, offset, len, |bytes| copy = bytes.to_vec())?;
+        Ok(copy)
+    }
+
+    fn write_back(
+        &self,
+        owner: Owner,
+        file: &CachedInode,
+        write: &Write,
+        patches: &mut Vec<Patch>,
+    ) -> Result<u32, Errno> {
+        let (at, end) = (
+            WritePosition::At(write.offset),
+            write.offset + write.data.len() as u64,
+        );
         let landed = self
             .filesystem
             .write_from_kernel(owner, file, at, &write.data, write.kind)?;
         // The kernel ignores a short count here, so a full volume has to be an error.
-        let is_short = landed.end - landed.start < write.data.len() as u64;
-        if is_short && landed.end < self.filesystem.attributes(owner, file.number())?.size {
+        if landed.end < end {
             return Err(Errno(libc::ENOSPC));
+        }
+        // The kernel has zeroed its page past the end that it knows, where another node may have appended.
+        let rest = (end.next_multiple_of(PAGE_BYTES as u64) - end) as usize;
+        if rest > 0 {
+            let appended = self.contents(owner, file, end, rest)?;
+            patches.extend((!appended.is_empty()).then(|| Patch::new(end, Vec::new(), appended)));
         }
         Ok(write.data.len() as u32)
     }
@@ -97,13 +124,7 @@ impl Daemon {
         if write.drops_privileges && filesystem.drop_privileges(owner, number)? {
             self.kernel().drop_attributes(number);
         }
-        let contents = |len: usize| {
-            let mut copy = Vec::new();
-            let read = filesystem.read_bytes(owner, file, offset, len, |bytes| {
-                copy.extend_from_slice(bytes)
-            });
-            read.map(|()| copy)
-        };
+        let contents = |len: usize| self.contents(owner, file, offset, len);
         // Around O_DIRECT the kernel drops the pages itself.
         let may_be_missed = suspect || (!cached && kind != WriteKind::Direct);
         let (at, mut old) = match append {
@@ -115,9 +136,6 @@ impl Daemon {
         let count = (landed.end - landed.start) as usize;
         // The kernel appends at the end that it knows, which another node may have moved.
         let is_misplaced = landed.start != offset;
-        if is_misplaced {
-            self.kernel().grow(number, landed.end);
-        }
         if is_misplaced && cached {
             patches.push(Patch::new(offset, data.clone(), contents(data.len())?));
         }

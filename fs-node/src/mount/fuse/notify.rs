@@ -45,11 +45,6 @@ impl Kernel {
         }
     }
 
-    /// Raises a file's size to at least `size`, without waiting: storing no bytes there locks no page.
-    pub(crate) fn grow(&self, number: u64, size: u64) {
-        let _ = self.notifier.store(self.node(number), size, &[]);
-    }
-
     const fn node(&self, number: u64) -> INodeNo {
         if number == self.root {
             INodeNo::ROOT

@@ -198,9 +198,7 @@ impl fuser::Filesystem for Requests {
     }
 
     fn getattr(&self, _: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.serve_cached("getattr", node, reply, |call| {
-            Ok((call.attributes()?, true))
-        });
+        self.serve_cached("getattr", node, reply, Call::attributes);
     }
 
     fn setattr(

@@ -1,22 +1,40 @@
 //! Mounts, and starts the thread that reads the kernel's requests.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::{io, thread};
+use std::{fs, io, thread};
 
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::notify::Kernel;
 use super::requests::Requests;
 use crate::mount::daemon::Daemon;
 use crate::mount::inodes::locked;
 
-pub(crate) struct Unmounter(Mutex<SessionUnmounter>);
+/// Larger reads suit the device, but a page fault reads as much again after each recall.
+const READ_AHEAD_KIB: &str = "512";
+
+pub(crate) struct Unmounter {
+    session: Mutex<SessionUnmounter>,
+    at: PathBuf,
+    device: (u32, u32),
+}
 
 impl Unmounter {
     pub(crate) fn unmount(&self) -> io::Result<()> {
-        locked(&self.0).unmount()
+        // After a lazy unmount, the directory may have another daemon's mount.
+        match device(&self.at) {
+            Ok(device) if device != self.device => Ok(()),
+            _ => locked(&self.session).unmount(),
+        }
     }
+}
+
+/// Returns a path's device number. Asking for no field sends no request.
+fn device(path: &Path) -> io::Result<(u32, u32)> {
+    let found = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
+    Ok((found.stx_dev_major, found.stx_dev_minor))
 }
 
 /// Mounts on `at`, and calls `ended` when the kernel closes the connection.
@@ -41,12 +59,23 @@ pub(in crate::mount) fn start(
     if options.allow_other {
         config.acl = SessionACL::All;
     }
-    let mut session = Session::new(Requests(Arc::clone(daemon)), at, &config)?;
+    let at = at.canonicalize()?;
+    let mut session = Session::new(Requests(Arc::clone(daemon)), &at, &config)?;
     let root = daemon.filesystem.root();
     daemon
         .kernel
         .get_or_init(|| Kernel::new(session.notifier(), root));
-    let unmounter = Unmounter(Mutex::new(session.unmount_callable()));
+    let device @ (major, minor) = device(&at)?;
+    // Only root may do this, and the default is merely slower.
+    let _ = fs::write(
+        format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb"),
+        READ_AHEAD_KIB,
+    );
+    let unmounter = Unmounter {
+        session: Mutex::new(session.unmount_callable()),
+        at,
+        device,
+    };
     let thread = thread::Builder::new().name("mount".into());
     thread.spawn(move || ended(session.run()))?;
     Ok(unmounter)
