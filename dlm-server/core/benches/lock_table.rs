@@ -12,7 +12,10 @@ use std::hint::black_box;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use dlm_core::{Input, Limits, LockId, LockTable, LockspaceId, Mode, OpId, Output, Owner};
+use dlm_core::link::OperationKind;
+use dlm_core::operation::{Action, Operation};
+use dlm_core::outputs::Outputs;
+use dlm_core::{Input, Limits, LockId, LockTable, LockspaceId, Mode, OpId, Owner};
 use dlm_core::{RequestFlags, ResourceName, SessionId, Tick};
 use std::time::{Duration, Instant};
 
@@ -50,7 +53,7 @@ const MILLION: u64 = 1_000_000;
 
 struct Bench {
     table: LockTable,
-    out: Vec<Output>,
+    out: Outputs,
     ops: u64,
     /// The longest request, conversion, unlock, cancel or end of a session outside criterion's loops.
     longest: Duration,
@@ -62,38 +65,43 @@ impl Bench {
     fn new(sessions: u64) -> Self {
         let mut bench = Self {
             table: LockTable::new(Limits::DEFAULT, 0x5eed),
-            out: Vec::new(),
+            out: Outputs::default(),
             ops: 0,
             longest: Duration::ZERO,
             timed: false,
         };
         for session in (1..=sessions).map(SessionId) {
-            bench.step(Input::SessionStarted { session });
-            let lockspace = LOCKSPACE;
-            bench.step(Input::OpenLockspace { session, lockspace });
+            bench.table.add_session(session);
+            bench.table.open_lockspace(session, LOCKSPACE);
         }
         bench
     }
 
-    /// How many outputs there were.
-    fn step(&mut self, input: Input) -> usize {
+    /// Runs `input` to its end, and returns the number of events.
+    fn step(&mut self, input: impl FnOnce(&mut LockTable, Tick, &mut Outputs)) -> usize {
         self.ops += 1;
-        self.out.clear();
+        self.out.events.clear();
         let start = self.timed.then(Instant::now);
-        self.table.step(Tick(self.ops), input, &mut self.out);
+        input(&mut self.table, Tick(self.ops), &mut self.out);
+        self.table.finish(Tick(self.ops), &mut self.out);
         if let Some(start) = start {
             self.longest = self.longest.max(start.elapsed());
         }
-        black_box(self.out.len())
+        black_box(self.out.events.len())
+    }
+
+    fn operate(&mut self, session: u64, kind: OperationKind) -> usize {
+        let operation = Operation {
+            session: SessionId(session),
+            op: OpId(self.ops),
+            action: Action::Single(kind),
+        };
+        self.step(|table, now, out| table.operate(now, &operation, out))
     }
 
     fn cancel(&mut self, session: u64, lock: u64) -> usize {
-        let cancel = Input::Cancel {
-            session: SessionId(session),
-            op: OpId(self.ops),
-            lock: LockId(lock),
-        };
-        self.step(cancel)
+        let cancel = OperationKind::Cancel { lock: LockId(lock) };
+        self.operate(session, cancel)
     }
 
     fn request(&mut self, session: u64, lock: u64, on: u64, mode: Mode) -> usize {
@@ -107,9 +115,7 @@ impl Bench {
         on: u64,
         (mode, flags): (Mode, RequestFlags),
     ) -> usize {
-        let request = Input::Request {
-            session: SessionId(session),
-            op: OpId(self.ops),
+        let request = OperationKind::Request {
             lockspace: LOCKSPACE,
             lock: LockId(lock),
             name: name(on),
@@ -117,7 +123,7 @@ impl Bench {
             flags,
             owner: Owner(0),
         };
-        self.step(request)
+        self.operate(session, request)
     }
 
     fn convert(&mut self, session: u64, lock: u64, mode: Mode) -> usize {
@@ -125,27 +131,24 @@ impl Bench {
     }
 
     fn convert_with(&mut self, session: u64, lock: u64, mode: Mode, flags: RequestFlags) -> usize {
-        let convert = Input::Convert {
-            session: SessionId(session),
-            op: OpId(self.ops),
+        let convert = OperationKind::Convert {
             lock: LockId(lock),
             mode,
             flags,
             owner: Owner(0),
             value: None,
         };
-        self.step(convert)
+        self.operate(session, convert)
     }
 
     fn unlock(&mut self, session: u64, lock: u64) -> usize {
-        let unlock = Input::Unlock {
-            session: SessionId(session),
-            op: OpId(self.ops),
+        let unlock = OperationKind::Unlock {
             lock: LockId(lock),
             flags: RequestFlags::empty(),
             value: None,
+            quiet: false,
         };
-        self.step(unlock)
+        self.operate(session, unlock)
     }
 }
 
@@ -251,7 +254,9 @@ fn worst_cases(_: &mut Criterion) {
         once("session ended with its locks", count, |bench| {
             (0..count).for_each(|lock| _ = bench.request(1, lock, lock, Mode::Pr));
             let session = SessionId(1);
-            bench.step(Input::SessionEnded { session });
+            bench.step(|table, now, _| {
+                table.step(now, Input::SessionEnded { session }, &mut Vec::new())
+            });
         });
     }
 }
