@@ -268,10 +268,38 @@ async fn what_cannot_be_run_is_said_in_one_line() {
             (&["--scenario", "/nowhere.toml"], 2, "/nowhere.toml"),
             (&["--scenario", &kill], 2, "--control"),
             (&["--policy", "block", "--compare"], 2, "--compare"),
+            (&["--exec", "true"], 2, "--control"),
+            (&["--exec", "true", "--control", "true"], 1, "did not start"),
             (&["report", "/nowhere"], 1, "/nowhere"),
         ] {
             let text = said(arguments, code).await;
             assert!(text.contains(says), "{arguments:?}: {text}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_users_program_is_judged_by_its_exit_status_on_each_node() {
+    if !machine::has_userfaultfd() {
+        return;
+    }
+    within(PATIENCE * 2, "the run", async {
+        let (servers, _nodes) = cluster(2).await;
+        let here = r#"sh -c 'shift; exec "$@"'"#;
+        let program =
+            "sleep 600 & seq 9999; echo $GLOCKWORK_NODE >&2; [ $GLOCKWORK_NODE = node1 ] || exit 7";
+        let arguments = ["--control", here, "--exec", program, "--no-save", "--json"];
+        let output = workload(&servers, &arguments).output().await.unwrap();
+        assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
+        let run = document(&output);
+        assert_eq!(run["findings"].as_array().unwrap().len(), 1);
+        for (index, status) in [0, 7].into_iter().enumerate() {
+            let attempt = &run["attempts"][index];
+            assert_eq!(attempt["status"], status);
+            assert!(attempt["output_dropped_bytes"].as_u64() > Some(0));
+            let end = format!("9999\nnode{}\n", index + 1);
+            assert!(attempt["output"].as_str().unwrap().ends_with(&end));
         }
     })
     .await;

@@ -44,6 +44,7 @@
 mod config;
 pub mod directory;
 mod event;
+mod exec;
 mod humanize;
 pub mod limits;
 mod node;
@@ -63,6 +64,7 @@ mod verdict;
 
 pub use config::{Bounds, Config};
 pub use event::{Event, EventKind};
+pub use exec::{Attempt, ExecRun};
 pub use node::{LifeRun, NodeRun};
 pub use observations::{Deadlock, Life, NodeSeen, Observations};
 pub use recovery::Recovery;

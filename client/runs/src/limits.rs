@@ -30,3 +30,9 @@ pub const DOCUMENT_BYTES_MAX: u64 = 64 << 20;
 
 /// The most servers of a cluster that a scenario may name.
 pub const SERVER_NUMBER_MAX: u64 = 1_000;
+
+/// The most output that is kept of one start of the user's program; earlier bytes are counted.
+pub const OUTPUT_BYTES_MAX: usize = 16 << 10;
+
+/// The most starts of the user's program on one node, so that the output of 16 nodes fits [`DOCUMENT_BYTES_MAX`].
+pub const ATTEMPTS_MAX: usize = 32;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use dlm_admin::nodes::{Group, Policy};
 use glockwork_net::size::bytes;
@@ -72,6 +73,12 @@ pub struct WorkloadArguments {
     /// resume MEMBER. Without it links are cut by the servers themselves, and processes are left alone
     #[arg(long, value_name = "COMMAND")]
     pub(crate) control: Option<String>,
+
+    /// Run this shell command in each node's mount instead of the built-in operations, through the verb exec of
+    /// --control. It should exit with 0 after $GLOCKWORK_SECONDS, and starts again on a node that was fenced
+    #[arg(long, value_name = "COMMAND", requires = "control", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with_all = ["policy", "compare", "group", "tasks", "files", "file_size", "io_size", "reads", "seed"])]
+    pub(crate) exec: Option<String>,
 
     /// Where to save the run's document, report, plots and settings
     #[arg(long, value_name = "DIR", default_value = "runs")]

@@ -1,4 +1,4 @@
-//! The `workload` command: one run, or a comparison of several policies.
+//! The `workload` command: one run, a comparison of several policies, or a run of the user's program.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -8,13 +8,14 @@ use std::process::ExitCode;
 use dlm_admin::nodes::only_volume;
 use dlm_admin::rights::{self, Right};
 use dlm_locks::Servers;
-use glockwork_runs::{Run, Scenario, Settings, directory, report};
-use tokio::signal::unix::{SignalKind, signal};
+use glockwork_runs::{ExecRun, Run, Scenario, Settings, directory, report};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::arguments::{Action, WorkloadArguments};
 use crate::coordinator::{Outcome, Plan};
 use crate::display::Display;
 use crate::error::WorkloadError;
+use crate::exec;
 use crate::injector::Control;
 
 /// The exit status that a shell reports after Ctrl-C.
@@ -60,7 +61,7 @@ async fn execute(
     let scenario = scenario.transpose()?;
     let control = arguments.control.as_deref().map(Control::parse);
     let lockspace = lockspace(servers, arguments.lockspace.as_ref()).await?;
-    let mut plan = Plan {
+    let plan = Plan {
         servers: servers.clone(),
         lockspace,
         nodes: arguments.nodes.clone(),
@@ -70,34 +71,76 @@ async fn execute(
         display: Display::new(),
     };
     plan.settings.check()?;
+    match &arguments.exec {
+        Some(command) => run_program(&plan, command, arguments).await,
+        None => run_policies(plan, arguments).await,
+    }
+}
+
+/// The signals that end a run in good order.
+struct Signals([Signal; 2]);
+
+impl Signals {
+    fn catch() -> std::io::Result<Self> {
+        Ok(Self([
+            signal(SignalKind::interrupt())?,
+            signal(SignalKind::terminate())?,
+        ]))
+    }
+
+    async fn next(&mut self, display: &Display) {
+        let [interrupt, terminate] = &mut self.0;
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+        display.print("ending; once more ends it at once");
+    }
+}
+
+async fn second_interrupt() -> Result<ExitCode, WorkloadError> {
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+    interrupt.recv().await;
+    interrupt.recv().await;
+    Ok(ExitCode::from(EXIT_INTERRUPTED))
+}
+
+async fn run_program(
+    plan: &Plan,
+    command: &str,
+    arguments: &WorkloadArguments,
+) -> Result<ExitCode, WorkloadError> {
+    let mut signals = Signals::catch()?;
+    let (run, interrupted) = tokio::select! {
+        ended = exec::run(plan, command, signals.next(&plan.display)) => ended?,
+        code = second_interrupt() => return code,
+    };
+    let code = print_exec(&run, arguments.json)?;
+    if interrupted {
+        plan.display.print("interrupted; nothing was kept");
+        return Ok(ExitCode::from(EXIT_INTERRUPTED));
+    }
+    if !arguments.no_save {
+        let path = directory::save_exec(&arguments.out, &run, plan.scenario.as_ref())?;
+        plan.display.print(&format!("kept in {}", path.display()));
+    }
+    Ok(code)
+}
+
+async fn run_policies(
+    mut plan: Plan,
+    arguments: &WorkloadArguments,
+) -> Result<ExitCode, WorkloadError> {
+    let mut signals = Signals::catch()?;
     let mut runs = Vec::new();
     for policy in arguments.policies() {
         plan.settings = Settings {
             policy,
             ..plan.settings
         };
-        let interrupted = async {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            }
-            plan.display.print("ending; once more ends it at once");
-        };
-        let at_once = async {
-            let (mut again, mut ends) = (signal(SignalKind::interrupt())?, 0);
-            while ends < 2 && again.recv().await.is_some() {
-                ends += 1;
-            }
-            Ok::<_, std::io::Error>(())
-        };
         let outcome = tokio::select! {
-            outcome = plan.run(interrupted) => outcome?,
-            ended = at_once => {
-                ended?;
-                return Ok(ExitCode::from(EXIT_INTERRUPTED));
-            }
+            outcome = plan.run(signals.next(&plan.display)) => outcome?,
+            code = second_interrupt() => return code,
         };
         match outcome {
             Outcome::Ended(run) => runs.push(*run),
@@ -127,7 +170,16 @@ async fn execute(
 fn kept(paths: &[PathBuf], json: bool) -> Result<ExitCode, WorkloadError> {
     let mut runs = Vec::new();
     for path in paths {
-        runs.extend(directory::load(path)?);
+        match directory::load_exec(path)? {
+            None => runs.extend(directory::load(path)?),
+            Some(run) if paths.len() == 1 => return print_exec(&run, json),
+            Some(_) => {
+                return Err(WorkloadError::Usage(format!(
+                    "{} is a run with --exec and cannot be compared; give it alone",
+                    path.display()
+                )));
+            }
+        }
     }
     print(&runs, runs.len() > 1, json)?;
     Ok(verdict(&runs))
@@ -151,8 +203,22 @@ fn print(runs: &[Run], compares: bool, json: bool) -> Result<(), WorkloadError> 
     } else {
         runs.iter().map(report::run).collect()
     };
+    write(&text)
+}
+
+/// Prints a report or a JSON document, and returns the verdict's exit code.
+fn print_exec(run: &ExecRun, json: bool) -> Result<ExitCode, WorkloadError> {
+    write(&if json {
+        serde_json::to_string(run).map_err(std::io::Error::from)? + "\n"
+    } else {
+        report::exec(run)
+    })?;
+    Ok(ExitCode::from(u8::from(!run.clean)))
+}
+
+fn write(text: &str) -> Result<(), WorkloadError> {
     let mut out = std::io::stdout().lock();
-    out.write_all(dlm_core::visible(&text).as_bytes())?;
+    out.write_all(dlm_core::visible(text).as_bytes())?;
     out.flush()?;
     Ok(())
 }

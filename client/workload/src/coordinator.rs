@@ -77,7 +77,7 @@ impl Plan {
     }
 
     /// Finds the nodes and checks the scenario against the cluster.
-    async fn prepare(&self) -> Result<(Shared, Injector), WorkloadError> {
+    pub(crate) async fn prepare(&self) -> Result<(Shared, Injector), WorkloadError> {
         let found = self.find().await?;
         let names: Vec<String> = found.iter().map(|node| node.name.clone()).collect();
         let cluster = inspect::cluster(&self.servers).await?;

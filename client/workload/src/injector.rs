@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::error::WorkloadError;
 
 /// The control command's timeout: enough to stop and start a container.
-const CONTROL_MAX: Duration = Duration::from_secs(60);
+pub(crate) const CONTROL_MAX: Duration = Duration::from_secs(60);
 
 /// The `--control` command, split into words. It acts on real processes and networks.
 #[derive(Clone, Debug)]
@@ -32,15 +32,21 @@ impl Control {
         }
     }
 
+    pub(crate) fn command(&self, verb: &str, member: &str) -> Command {
+        let mut command = Command::new(&self.0[0]);
+        command.args(&self.0[1..]).args([verb, member]);
+        command.kill_on_drop(true);
+        command
+    }
+
     /// Runs the command for one member.
     async fn run(&self, verb: &str, who: &Who) -> Result<(), String> {
         let name = match who {
             Who::Node(name) => name.clone(),
             Who::Server(number) => format!("server{number}"),
         };
-        let mut command = Command::new(&self.0[0]);
-        command.args(&self.0[1..]).args([verb, &name]);
-        command.stdin(Stdio::null()).kill_on_drop(true);
+        let mut command = self.command(verb, &name);
+        command.stdin(Stdio::null());
         let output = match timeout(CONTROL_MAX, command.output()).await {
             Ok(Ok(output)) => output,
             Ok(Err(error)) => return Err(format!("{} cannot be run: {error}", self.0[0])),

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `arguments.rs`, `command.rs` | the command, shared by `dlm` and `fs-node` |
 //! | `coordinator.rs` | one run, from finding the nodes to the verdict |
+//! | `exec.rs`, `program.rs` | a run of the user's own program, and one start of it |
 //! | `shared.rs` | the state that a run's tasks share |
 //! | `follow.rs` | following one node, across restarts |
 //! | `deadlock.rs` | detecting and interrupting deadlocks |
@@ -22,8 +23,10 @@ mod coordinator;
 mod deadlock;
 mod display;
 mod error;
+mod exec;
 mod follow;
 mod injector;
+mod program;
 mod shared;
 
 pub use arguments::WorkloadArguments;

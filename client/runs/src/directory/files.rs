@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
+use crate::exec::ExecRun;
 use crate::plot::{self, Picture};
 use crate::report;
 use crate::run::{FORMAT, Run};
@@ -10,6 +11,7 @@ use crate::scenario::Scenario;
 
 pub(super) const RUN: &str = "run.json";
 pub(super) const COMPARISON: &str = "compare.json";
+pub(super) const EXEC: &str = "exec.json";
 const REPORT: &str = "report.txt";
 const CONFIG: &str = "config.toml";
 const SCENARIO: &str = "scenario.toml";
@@ -44,6 +46,15 @@ pub(super) fn of_run(run: &Run, scenario: Option<&Scenario>) -> Vec<Named> {
         .map(text)
         .chain(pictures.iter().flat_map(Picture::files))
         .collect()
+}
+
+pub(super) fn of_exec(run: &ExecRun, scenario: Option<&Scenario>) -> Vec<Named> {
+    let texts = [
+        (EXEC, json(run)),
+        (REPORT, report::exec_with_lines(run, usize::MAX)),
+    ];
+    let written = scenario.map(|scenario| (SCENARIO, scenario.text.clone()));
+    texts.into_iter().chain(written).map(text).collect()
 }
 
 pub(super) fn of_comparison(runs: &[Run], parts: &[String]) -> Vec<Named> {

@@ -8,7 +8,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::DirectoryError;
-use super::files::{COMPARISON, Parts, RUN};
+use super::files::{COMPARISON, EXEC, Parts, RUN};
+use crate::exec::ExecRun;
 use crate::limits::DOCUMENT_BYTES_MAX;
 use crate::run::{FORMAT, Run};
 
@@ -45,6 +46,19 @@ pub fn load(path: &Path) -> Result<Vec<Run>, DirectoryError> {
         }
     };
     parts.runs.iter().map(load).collect()
+}
+
+/// Reads a run of the user's program from its directory or its document. Returns `None` if `path` is neither.
+///
+/// # Errors
+/// [`DirectoryError`] if the document is unreadable or damaged.
+pub fn load_exec(path: &Path) -> Result<Option<ExecRun>, DirectoryError> {
+    let file = if path.ends_with(EXEC) {
+        path.to_owned()
+    } else {
+        path.join(EXEC)
+    };
+    file.exists().then(|| document(&file)).transpose()
 }
 
 fn document<T: DeserializeOwned>(path: &Path) -> Result<T, DirectoryError> {

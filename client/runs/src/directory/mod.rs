@@ -11,6 +11,9 @@
 //!   compare.json   which runs, in their order
 //!   report.txt and pictures, as above
 //!   block/ nofault/ try-cycle/ ordered/    each as above
+//! runs/20261201-053000-exec/
+//!   exec.json      the document of a run of the user's program
+//!   report.txt and scenario.toml, as above
 //! ```
 //!
 //! It is written under another name, which begins with a dot, and gets its own when all of it is there: whoever
@@ -27,8 +30,9 @@ mod unfinished;
 use std::path::{Path, PathBuf};
 
 pub use error::DirectoryError;
-pub use load::load;
+pub use load::{load, load_exec};
 
+use crate::exec::ExecRun;
 use crate::run::Run;
 use crate::scenario::Scenario;
 use unfinished::Unfinished;
@@ -74,4 +78,20 @@ pub fn save_comparison(
         unfinished.write(Path::new(&name), &data)?;
     }
     unfinished.finish(&names::of_comparison(first))
+}
+
+/// Writes a run of the user's program like [`save`].
+///
+/// # Errors
+/// [`DirectoryError`] if a file cannot be written. There is no new directory then.
+pub fn save_exec(
+    parent: &Path,
+    run: &ExecRun,
+    scenario: Option<&Scenario>,
+) -> Result<PathBuf, DirectoryError> {
+    let unfinished = Unfinished::begin(parent)?;
+    for (name, data) in files::of_exec(run, scenario) {
+        unfinished.write(Path::new(&name), &data)?;
+    }
+    unfinished.finish(&format!("{}-exec", names::stamp(run.began_unix_s)))
 }

@@ -39,7 +39,7 @@ pub(super) fn of_parts(runs: &[Run]) -> Vec<String> {
     parts
 }
 
-fn stamp(unix_s: u64) -> String {
+pub(super) fn stamp(unix_s: u64) -> String {
     let date = i64::try_from(unix_s)
         .ok()
         .and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());

@@ -1,6 +1,7 @@
 //! The report's sections on events, recoveries and deadlocks.
 
 use super::table::{Table, cut, push};
+use crate::event::Event;
 use crate::humanize::{at, counted, listed, ms};
 use crate::recovery::Recovery;
 use crate::run::Run;
@@ -13,11 +14,16 @@ const TEXT_MAX: usize = 44;
 
 /// Lists the events and the nodes' pauses after each fault. Returns an empty string if there are no events.
 pub(super) fn happened(run: &Run) -> String {
-    if run.events.is_empty() {
+    list(&run.events, run.events_dropped, "run.json") + &recoveries(run)
+}
+
+/// Lists the first events, and refers to `document` for the others.
+pub(super) fn list(events: &[Event], dropped: u64, document: &str) -> String {
+    if events.is_empty() {
         return String::new();
     }
     let mut text = String::from("\nWhat happened:\n");
-    for event in run.events.iter().take(TOLD_MAX) {
+    for event in events.iter().take(TOLD_MAX) {
         let (whom, said) = (
             clipped(&event.whom(), WHOM_MAX),
             clipped(&event.text, TEXT_MAX),
@@ -30,14 +36,16 @@ pub(super) fn happened(run: &Run) -> String {
         text.push_str(line.trim_end());
         text.push('\n');
     }
-    let untold = run.events.len().saturating_sub(TOLD_MAX) as u64 + run.events_dropped;
+    let untold = events.len().saturating_sub(TOLD_MAX) as u64 + dropped;
     if untold > 0 {
         push(
             &mut text,
-            format_args!("  and {} that are in run.json\n", counted(untold, "event")),
+            format_args!(
+                "  and {} that are in {document}\n",
+                counted(untold, "event")
+            ),
         );
     }
-    text.push_str(&recoveries(run));
     text
 }
 

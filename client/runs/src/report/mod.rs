@@ -2,11 +2,14 @@
 //! error message is too long.
 
 mod events;
+mod exec;
 mod sentences;
 mod table;
 #[cfg(test)]
 mod tests;
 
+pub use exec::exec;
+pub(crate) use exec::exec_with_lines;
 use table::{Table, cut, push};
 use time::OffsetDateTime;
 

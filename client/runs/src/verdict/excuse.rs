@@ -2,13 +2,17 @@
 
 use std::cmp::Reverse;
 
+use crate::config::Config;
 use crate::event::{Event, EventKind};
+use crate::node::NodeRun;
 use crate::run::Run;
-use crate::trouble::{Member, Trouble};
+use crate::trouble::{Member, Trouble, troubles};
 
 /// What was done in a run, and to whom.
-pub(super) struct Excuses<'r> {
-    run: &'r Run,
+pub(crate) struct Excuses<'r> {
+    config: &'r Config,
+    events: &'r [Event],
+    nodes: &'r [NodeRun],
     troubles: Vec<Trouble>,
 }
 
@@ -17,19 +21,45 @@ type Lost = (u64, u64);
 
 impl<'r> Excuses<'r> {
     pub(super) fn of(run: &'r Run) -> Self {
-        let troubles = run.troubles();
-        Self { run, troubles }
+        Self {
+            nodes: &run.nodes,
+            ..Self::of_events(&run.config, &run.events)
+        }
+    }
+
+    /// Collects the faults of a run in which the nodes report no progress.
+    pub(crate) fn of_events(config: &'r Config, events: &'r [Event]) -> Self {
+        Self {
+            config,
+            events,
+            nodes: &[],
+            troubles: troubles(events),
+        }
+    }
+
+    /// Returns whether the node's storage was made to fail at that time.
+    pub(crate) fn fails_store(&self, node: &str, at_us: u64) -> bool {
+        let mut failures = self
+            .done_to(node)
+            .filter(|one| one.kind == EventKind::FailStore);
+        failures.any(|one| (one.from_us..=one.to_us.unwrap_or(u64::MAX)).contains(&at_us))
+    }
+
+    /// Returns when a fault of any member was last undone, up to that time.
+    pub(crate) fn last_undone_us(&self, until_us: u64) -> Option<u64> {
+        let ends = self.troubles.iter().filter_map(|one| one.to_us);
+        ends.filter(|&to_us| to_us <= until_us).max()
     }
 
     /// Whether an event touched the node, or a loss of servers its session.
     pub(super) fn is_hurt(&self, node: &str) -> bool {
-        let mut losses = self.run.events.iter().filter(|event| is_loss(event, node));
+        let mut losses = self.events.iter().filter(|event| is_loss(event, node));
         self.done_to(node).next().is_some()
             || losses.any(|event| self.had_no_servers(self.when_lost(node, event.at_us)))
     }
 
     /// Whether what was done explains that the node's session was seen to be over at that time.
-    pub(super) fn explains(&self, node: &str, seen_us: u64) -> bool {
+    pub(crate) fn explains(&self, node: &str, seen_us: u64) -> bool {
         let lost = self.when_lost(node, seen_us);
         let mut done = self.done_to(node).filter(|one| ends_sessions(one.kind));
         done.any(|one| self.reaches(one.from_us, one.to_us, lost)) || self.had_no_servers(lost)
@@ -38,7 +68,7 @@ impl<'r> Excuses<'r> {
     /// When a session ended that was seen to be over at that time: not before the node was last heard of. It may be
     /// seen only when the node is back with another one.
     fn when_lost(&self, node: &str, seen_us: u64) -> Lost {
-        let nodes = self.run.nodes.iter().filter(|one| one.name == node);
+        let nodes = self.nodes.iter().filter(|one| one.name == node);
         let lives = nodes.flat_map(|one| &one.lives);
         let lost = lives.filter(|life| life.lost.is_some() && life.to_us <= seen_us);
         let heard_us = lost.map(|life| life.to_us).max();
@@ -46,7 +76,7 @@ impl<'r> Excuses<'r> {
     }
 
     /// Whether what was done to the node, and not undone, keeps it from coming back.
-    pub(super) fn keeps_away(&self, node: &str) -> bool {
+    pub(crate) fn keeps_away(&self, node: &str) -> bool {
         let mut done = self.done_to(node);
         done.any(|one| one.to_us.is_none() && ends_sessions(one.kind))
     }
@@ -58,7 +88,7 @@ impl<'r> Excuses<'r> {
 
     /// Whether what went on from one time to another explains a loss.
     fn reaches(&self, from_us: u64, to_us: Option<u64>, (heard_us, seen_us): Lost) -> bool {
-        let aftermath_us = self.run.config.bounds.aftermath_us;
+        let aftermath_us = self.config.bounds.aftermath_us;
         let over_us = to_us.map_or(u64::MAX, |to_us| to_us.saturating_add(aftermath_us));
         from_us <= seen_us && heard_us <= over_us
     }
@@ -86,7 +116,7 @@ impl<'r> Excuses<'r> {
         ends.dedup_by_key(|(member, _)| *member);
         ends.sort_by_key(|&(_, to_us)| Reverse(to_us));
         // Of three servers two, of four two: when that many are away the others are no majority.
-        let many = self.run.config.servers.div_ceil(2).max(1);
+        let many = self.config.servers.div_ceil(2).max(1);
         let (_, to_us) = ends.get(many - 1)?;
         Some(Some(*to_us).filter(|&to_us| to_us < u64::MAX))
     }

@@ -11,7 +11,7 @@
 //! | return | a node is missing at the end although all its faults were undone |
 //! | deadlock | a policy deadlocked that promises not to, or an expected deadlock did not occur |
 
-mod excuse;
+pub(crate) mod excuse;
 #[cfg(test)]
 mod tests;
 

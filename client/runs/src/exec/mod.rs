@@ -1,0 +1,140 @@
+//! The document of a run of the user's own program (`--exec`), and its verdict.
+
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::Config;
+use crate::event::Event;
+use crate::humanize::{at, span};
+use crate::limits::EVENTS_MAX;
+use crate::run::FORMAT;
+use crate::verdict::excuse::Excuses;
+
+/// The result of a program on all nodes, as it is saved and as `--json` prints it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExecRun {
+    /// The writer's [`FORMAT`].
+    pub format: u32,
+    /// Whether there are no findings.
+    pub clean: bool,
+    /// A sentence for each broken rule.
+    pub findings: Vec<String>,
+    pub command: String,
+    pub scenario: Option<String>,
+    pub began_unix_s: u64,
+    /// In order of time; at most [`EVENTS_MAX`].
+    pub events: Vec<Event>,
+    /// By node, then in order of time.
+    pub attempts: Vec<Attempt>,
+}
+
+/// One start of the program on one node. Times count from the run's start.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Attempt {
+    pub node: String,
+    pub from_us: u64,
+    pub to_us: u64,
+    /// The exit status as a shell reports it. `None` if the shell was killed too.
+    pub status: Option<u8>,
+    /// Whether the coordinator killed the program, at the deadline or after a signal.
+    pub stopped: bool,
+    /// Whether the node's session turned out to be over after the program had failed.
+    pub session_lost: bool,
+    /// The end of standard output and standard error, interleaved.
+    pub output: String,
+    /// How many earlier bytes are left out.
+    pub output_dropped_bytes: u64,
+}
+
+impl Attempt {
+    /// Describes the end, as the predicate of a sentence about the program.
+    #[must_use]
+    pub fn ending(&self) -> String {
+        match self.status {
+            Some(status) => format!("exited with {status}"),
+            None if self.stopped => "was still running and was killed".into(),
+            None => "ended without an exit status".into(),
+        }
+    }
+}
+
+impl ExecRun {
+    /// Builds and judges the document. `attempts` must be ordered like the field.
+    #[must_use]
+    pub fn of(
+        command: &str,
+        config: &Config,
+        mut events: Vec<Event>,
+        attempts: Vec<Attempt>,
+    ) -> Self {
+        events.sort_by_key(|event| event.at_us);
+        let excuses = Excuses::of_events(config, &events);
+        let mut findings = Vec::new();
+        for (index, attempt) in attempts.iter().enumerate() {
+            let next = attempts
+                .get(index + 1)
+                .filter(|next| next.node == attempt.node);
+            findings.extend(judge(attempt, next, config, &excuses));
+        }
+        if let Some(first) = events.iter().find(|event| event.kind.hurts())
+            && findings.is_empty()
+            && attempts.iter().all(|attempt| attempt.to_us < first.at_us)
+        {
+            findings.push(format!(
+                "The program had ended on all nodes before the {} at {}; let it run for $GLOCKWORK_SECONDS.",
+                first.kind,
+                at(first.at_us)
+            ));
+        }
+        events.truncate(EVENTS_MAX);
+        Self {
+            format: FORMAT,
+            clean: findings.is_empty(),
+            findings,
+            command: command.to_owned(),
+            scenario: config.scenario.clone(),
+            began_unix_s: config.began_unix_s,
+            events,
+            attempts,
+        }
+    }
+}
+
+/// Returns the finding about an attempt, if there is one. `next` is its successor on the same node.
+fn judge(
+    attempt: &Attempt,
+    next: Option<&Attempt>,
+    config: &Config,
+    excuses: &Excuses<'_>,
+) -> Option<String> {
+    let (node, when) = (&attempt.node, at(attempt.to_us));
+    if !attempt.session_lost {
+        let excused = !attempt.stopped && excuses.fails_store(node, attempt.to_us);
+        return (attempt.status != Some(0) && !excused)
+            .then(|| format!("{node}: the program {} at {when}.", attempt.ending()));
+    }
+    if !excuses.explains(node, attempt.to_us) {
+        return Some(format!(
+            "{node}: the program failed at {when} and the session ended; no fault explains that."
+        ));
+    }
+    let Some(next) = next else {
+        return (!excuses.keeps_away(node)).then(|| {
+            format!("{node} was lost at {when}, and the program did not start there again.")
+        });
+    };
+    let most = config.bounds.recovery_us_max?;
+    let undone_us = excuses.last_undone_us(next.from_us)?.max(attempt.to_us);
+    let took_us = next.from_us.saturating_sub(undone_us);
+    (took_us > most).then(|| {
+        format!(
+            "{node}: the program took {} to start again; the bound is {}.",
+            span(took_us),
+            span(most)
+        )
+    })
+}
