@@ -48,7 +48,8 @@ pub(in crate::mount) fn start(
     let mut config = Config::default();
     config.mount_options = vec![
         M::FSName(options.source.clone()),
-        M::Subtype("glockwork".into()),
+        // fuser passes `Subtype` only to fusermount3, which root does not use.
+        M::CUSTOM("subtype=glockwork".into()),
         M::DefaultPermissions,
         if options.read_only { M::RO } else { M::RW },
         if options.suid { M::Suid } else { M::NoSuid },
