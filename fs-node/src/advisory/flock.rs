@@ -14,7 +14,7 @@ use crate::vfs::Filesystem;
 
 /// The pause before each retry in milliseconds, as in gfs2's `do_flock`. Another node may have the glock cached but
 /// unused, and the first try sends it a callback.
-const TRIES_AFTER_MS: [u64; 3] = [1, 2, 4];
+pub(super) const TRIES_AFTER_MS: [u64; 3] = [1, 2, 4];
 
 /// A lock on a file as a whole. Dropping it unlocks.
 pub struct FlockGuard {
@@ -79,13 +79,17 @@ impl FlockGuard {
     }
 }
 
+pub(super) const fn glock_of(number: u64) -> GlockName {
+    GlockName {
+        kind: GlockType::Flock,
+        number,
+    }
+}
+
 fn lock(glocks: &Glocks, number: u64, kind: LockKind, if_held: IfHeld) -> Result<Holder, IoError> {
     let ask = |flags| {
         glocks.lock(HolderRequest {
-            name: GlockName {
-                kind: GlockType::Flock,
-                number,
-            },
+            name: glock_of(number),
             state: match kind {
                 LockKind::Shared => State::Sh,
                 LockKind::Exclusive => State::Ex,

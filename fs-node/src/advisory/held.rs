@@ -5,7 +5,7 @@
 //! would block others needlessly and cause false deadlocks. Instead it waits for one refused lock, releases it, and
 //! tries them all again. If it kept that lock, two owners could refuse each other forever.
 //!
-//! Requests overtake waiters ([`RequestFlags::NOORDER`]), as in the kernel: only a granted lock blocks them.
+//! Requests overtake waiters (`NOORDER`), as in the kernel: only a granted lock blocks them.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -14,30 +14,36 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::task::Poll;
 
-use dlm_locks::{Guard, LockError, Owner, RequestFlags};
+use dlm_locks::{Guard, LockError, Owner};
 use fs_core::ranges::{Access, Block, LockKind, Ranges, cover};
 
 use super::IfHeld;
-use super::ranges::{Asker, RangeLocks, mode};
+use super::caller::Caller;
+use super::ranges::{Asker, RangeLocks, TRY, WAIT, mode};
 use crate::cache::CachedInode;
 use crate::error::IoError;
 
-/// A trylock that ignores waiters.
-const TRY: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::NOORDER);
-
-/// A waiting request. The lock manager reports a deadlock if a conversion queues behind one that waits for it. These
-/// requests ignore the queue's order, so they detect deadlocks themselves.
-const WAIT: RequestFlags = RequestFlags::NOORDER.union(RequestFlags::NODLCKWT);
-
 /// An owner's locks in a file. Dropping it unlocks all of them.
+#[derive(Default)]
 pub(crate) struct HeldRanges {
     ranges: Ranges,
     /// The block locks that `ranges` needs.
     cover: BTreeMap<Block, Access>,
     /// The locks on them. During a change there are others, too.
     guards: BTreeMap<Block, Guard>,
-    /// Keeps the file open, so that it is not freed while it has locks.
-    _inode: Arc<CachedInode>,
+    /// Keeps the file open, so that it is not freed while it has locks. A mount does that itself.
+    _inode: Option<Arc<CachedInode>>,
+}
+
+/// A planned change of an owner's ranges. It is valid until they change.
+pub(crate) struct Change {
+    ranges: Ranges,
+    cover: BTreeMap<Block, Access>,
+    missing: Vec<Want>,
+    /// The locks that the owner holds at most during the change.
+    pub(crate) blocks: usize,
+    /// Whether it only unlocks or downgrades. Then nothing but provisional locks can be in its way.
+    gives_up: bool,
 }
 
 /// A block, and how it is to be locked.
@@ -57,21 +63,17 @@ impl RangeLocks {
         kind: Option<LockKind>,
         if_held: IfHeld,
     ) -> Result<(), IoError> {
-        self.runtime.block_on(async {
-            // An unlock must not fail with EINTR.
-            let asker = self.asker(inode, owner, kind.is_some()).await?;
-            held.change(&asker, range, kind, if_held).await
-        })
+        let change = held.plan(range, kind)?;
+        self.runtime
+            .block_on(held.apply(self, inode, self.task(owner), change, if_held))
     }
 }
 
 impl HeldRanges {
     pub(crate) fn new(inode: Arc<CachedInode>) -> Self {
         Self {
-            ranges: Ranges::default(),
-            cover: BTreeMap::new(),
-            guards: BTreeMap::new(),
-            _inode: inode,
+            _inode: Some(inode),
+            ..Self::default()
         }
     }
 
@@ -79,18 +81,32 @@ impl HeldRanges {
         self.ranges.is_empty()
     }
 
-    /// Locks or unlocks a range. An error leaves the locks unchanged, unless the session is lost and all locks with it.
-    async fn change(
-        &mut self,
-        asker: &Asker<'_>,
+    pub(crate) const fn ranges(&self) -> &Ranges {
+        &self.ranges
+    }
+
+    pub(crate) fn blocks(&self) -> usize {
+        self.guards.len()
+    }
+
+    /// Plans to lock a range, or to unlock it if `kind` is `None`.
+    pub(crate) fn plan(
+        &self,
         range: Range<u64>,
         kind: Option<LockKind>,
-        if_held: IfHeld,
-    ) -> Result<(), IoError> {
+    ) -> Result<Change, IoError> {
+        let overlap = |own: Range<u64>| {
+            own.end
+                .min(range.end)
+                .saturating_sub(own.start.max(range.start))
+        };
+        let strong_enough = self.ranges.iter().filter(|&(_, own)| Some(own) >= kind);
+        let bytes_held: u64 = strong_enough.map(|(own, _)| overlap(own)).sum();
+        let gives_up = kind.is_none() || bytes_held == range.end - range.start;
         let mut ranges = self.ranges.clone();
         ranges.set(range, kind);
         let cover = cover(&ranges).map_err(|_| IoError::TooManyLocks)?;
-        let missing: Vec<Want> = cover
+        let missing = cover
             .iter()
             .filter_map(|(&block, &access)| {
                 let had = self.cover.get(&block).copied();
@@ -98,14 +114,57 @@ impl HeldRanges {
                 (had != Some(both)).then_some((block, both))
             })
             .collect();
-        if let Err(error) = self.take(asker, &missing, if_held).await {
+        let new = cover
+            .keys()
+            .filter(|block| !self.guards.contains_key(block));
+        Ok(Change {
+            blocks: self.blocks() + new.count(),
+            ranges,
+            cover,
+            missing,
+            gives_up,
+        })
+    }
+
+    /// Makes a change. An error leaves the locks unchanged, unless the session is lost and all locks with it.
+    pub(crate) async fn apply(
+        &mut self,
+        locks: &RangeLocks,
+        inode: u64,
+        caller: Caller<'_>,
+        change: Change,
+        if_held: IfHeld,
+    ) -> Result<(), IoError> {
+        // An unlock or a downgrade must fail with neither EINTR nor EAGAIN.
+        let asker = &locks.asker(inode, caller, !change.gives_up).await?;
+        let if_held = if change.gives_up {
+            IfHeld::Wait
+        } else {
+            if_held
+        };
+        if let Err(error) = self.take(asker, &change.missing, if_held).await {
             // `settle` fails only if the session has ended, and there is already an error to return.
-            let _ = self.settle().await;
+            let _ = self.settle(asker).await;
             return Err(error);
         }
-        self.ranges = ranges;
-        self.cover = cover;
-        Ok(self.settle().await?)
+        self.ranges = change.ranges;
+        self.cover = change.cover;
+        Ok(self.settle(asker).await?)
+    }
+
+    /// Tries a change and takes it back, and returns whether it was granted. The door hides the try from others.
+    pub(crate) async fn probe(
+        &mut self,
+        locks: &RangeLocks,
+        inode: u64,
+        caller: Caller<'_>,
+        change: &Change,
+    ) -> Result<bool, IoError> {
+        let asker = &locks.asker(inode, caller, false).await?;
+        let _door = asker.door().await?;
+        let refused = self.try_all(asker, &change.missing).await;
+        self.settle(asker).await?;
+        Ok(refused?.is_none())
     }
 
     /// Acquires all of `wants`, or fails.
@@ -126,7 +185,7 @@ impl HeldRanges {
                 return Ok(());
             };
             // Release the provisional locks before the door, so that its next holder does not conflict with them.
-            self.settle().await?;
+            self.settle(asker).await?;
             // Release the door before waiting: a waiter that holds it would look like a deadlock.
             if let Some(door) = door {
                 door.unlock().await?;
@@ -135,7 +194,7 @@ impl HeldRanges {
                 IfHeld::Wait => {
                     self.wait(asker, refused).await?;
                     if needs_door {
-                        self.settle().await?;
+                        self.settle(asker).await?;
                     }
                 }
                 IfHeld::Fail if needs_door => return Err(IoError::WouldBlock),
@@ -164,7 +223,7 @@ impl HeldRanges {
                 continue;
             }
             let guard = self.guards.remove(&want.0);
-            asked.push(ask(asker, want, guard));
+            asked.push(asker.paced(ask(asker, want, guard)));
         }
         let mut refused = None;
         let mut failed = Ok(());
@@ -192,11 +251,13 @@ impl HeldRanges {
             self.guards.insert(block, guard);
             Ok(())
         };
-        let waiting = asker.unless_interrupted(waiting);
+        if !asker.interruptible {
+            return Ok(waiting.await?);
+        }
         let waited = tokio::select! {
             biased;
-            waited = waiting => waited,
-            () = asker.place.deadlock(asker.owner), if asker.interruptible => Err(IoError::Deadlock),
+            waited = asker.caller.wait(waiting) => waited,
+            () = asker.place.deadlock(asker.caller) => Err(IoError::Deadlock),
         };
         if waited.is_err()
             && let (Some(had), Some(guard)) = (had, self.guards.get_mut(&block))
@@ -210,14 +271,14 @@ impl HeldRanges {
     /// Releases or downgrades the locks that the ranges do not need. This never waits for another owner.
     ///
     /// Only the end of the session is an error. A downgrade that fails otherwise is left to the next change.
-    async fn settle(&mut self) -> Result<(), LockError> {
+    async fn settle(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
         let mut asked = Vec::new();
         for (block, guard) in take(&mut self.guards) {
             let access = self.cover.get(&block).copied();
             if access.is_some_and(|access| guard.mode() == mode(access)) {
                 self.guards.insert(block, guard);
             } else {
-                asked.push(weaken(block, access, guard));
+                asked.push(asker.paced(weaken(block, access, guard)));
             }
         }
         let mut lost = Ok(());

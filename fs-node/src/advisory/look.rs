@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use dlm_admin::inspect::{self, InspectError, Resource};
+use dlm_admin::inspect::{self, InspectError};
+use dlm_locks::internal::{LocalLock, local_locks};
 use dlm_locks::{Mode, Owner};
 use fs_core::ranges::{self, Access, Claim, LockKind, covered, gives_up};
 use tokio::time::sleep;
 
-use super::ranges::{RangeLocks, named_block};
+use super::caller::Caller;
+use super::ranges::{DOOR, RangeLocks, named_block};
 use crate::error::IoError;
 
 /// How long an owner waits before its first deadlock check. Few waits last that long. The interval then doubles,
@@ -26,7 +28,7 @@ pub struct RangeLock {
     /// In bytes.
     pub range: Range<u64>,
     pub kind: LockKind,
-    /// The name of the owner's node in the cluster.
+    /// The name of the owner's node in the cluster; empty if the node has no lock server.
     pub node: String,
     /// That node's session.
     pub session: u64,
@@ -36,7 +38,7 @@ pub struct RangeLock {
 
 impl RangeLocks {
     /// Finds the first lock of another owner that conflicts with the requested range.
-    pub(crate) fn in_the_way(
+    pub(crate) async fn in_the_way(
         &self,
         inode: u64,
         owner: Owner,
@@ -45,26 +47,15 @@ impl RangeLocks {
     ) -> Result<Option<RangeLock>, IoError> {
         let me = self.named(owner);
         let mut owners: BTreeMap<ranges::Owner, (String, Vec<_>)> = BTreeMap::new();
-        let note = |resource: Resource| {
-            let Some(block) = named_block(inode, resource.object.name.as_bytes()) else {
-                return;
-            };
-            for lock in resource.locks {
-                let owner = ranges::Owner {
-                    session: lock.session,
-                    task: lock.owner,
-                };
-                if let Some(access) = lock.granted.and_then(access)
-                    && owner != me
-                {
-                    let (_, blocks) = owners
-                        .entry(owner)
-                        .or_insert_with(|| (lock.session_name, Vec::new()));
-                    blocks.push((block, access));
-                }
+        let note = |claim: Claim, node: String| {
+            if let Some(held) = named_block(inode, &claim.name).zip(claim.held)
+                && claim.owner != me
+            {
+                let (_, blocks) = owners.entry(claim.owner).or_insert((node, Vec::new()));
+                blocks.push(held);
             }
         };
-        self.runtime.block_on(self.look(note))?;
+        self.look(note).await?;
         let mut found = owners.into_iter().filter_map(|(owner, (node, blocks))| {
             let (range, kind) = covered(blocks).in_the_way(range, kind)?;
             Some(RangeLock {
@@ -85,8 +76,14 @@ impl RangeLocks {
         }
     }
 
-    /// Calls `note` for each resource of the lockspace. Fails if the listing is incomplete.
-    async fn look(&self, mut note: impl FnMut(Resource)) -> Result<(), IoError> {
+    /// Calls `note` for each lock of the lockspace, with its node's name. Fails if the listing is incomplete.
+    async fn look(&self, mut note: impl FnMut(Claim, String)) -> Result<(), IoError> {
+        if let Some(locks) = local_locks(&self.client, &self.name) {
+            for lock in locks {
+                note(self.local_claim(&lock), String::new());
+            }
+            return Ok(());
+        }
         let unseen =
             |why: String| IoError::Lock(format!("the locks on ranges are not seen: {why}"));
         let mut listed = match inspect::locks(self.client.servers(), Some(&self.name)).await {
@@ -100,7 +97,21 @@ impl RangeLocks {
             .await
             .map_err(|error| unseen(error.to_string()))?
         {
-            note(resource);
+            for lock in resource.locks {
+                let claim = Claim {
+                    name: resource.object.name.as_bytes().to_vec(),
+                    owner: ranges::Owner {
+                        session: lock.session,
+                        task: lock.owner,
+                    },
+                    lock: lock.lock,
+                    token: lock.token,
+                    held: lock.granted.and_then(access),
+                    wanted: lock.requested.and_then(access),
+                    waited_us: lock.age_us,
+                };
+                note(claim, lock.session_name);
+            }
         }
         let coverage = listed.coverage();
         match coverage.is_whole() {
@@ -109,34 +120,41 @@ impl RangeLocks {
         }
     }
 
+    fn local_claim(&self, lock: &LocalLock) -> Claim {
+        Claim {
+            name: lock.name.as_bytes().to_vec(),
+            owner: self.named(Owner(lock.owner)),
+            lock: lock.lock,
+            token: lock.token,
+            held: lock.granted.and_then(access),
+            wanted: lock.requested.and_then(access),
+            waited_us: lock.age_us,
+        }
+    }
+
     async fn claims(&self) -> Result<Vec<Claim>, IoError> {
         let mut claims = Vec::new();
-        let note = |resource: Resource| {
-            let name = resource.object.name.as_bytes();
-            claims.extend(resource.locks.iter().map(|lock| Claim {
-                name: name.to_vec(),
-                owner: ranges::Owner {
-                    session: lock.session,
-                    task: lock.owner,
-                },
-                lock: lock.lock,
-                token: lock.token,
-                held: lock.granted.and_then(access),
-                wanted: lock.requested.and_then(access),
-                waited_us: lock.age_us,
-            }));
+        let note = |claim: Claim, _| {
+            // A door's holder releases it without waiting for anybody.
+            if !claim.name.ends_with(DOOR.as_bytes()) {
+                claims.push(claim);
+            }
         };
         self.look(note).await?;
         Ok(claims)
     }
 
-    /// Returns once the waiting `owner` is the victim of a deadlock.
-    pub(super) async fn deadlock(&self, owner: Owner) {
-        let me = self.named(owner);
+    /// Returns once the waiting `caller` is the victim of a deadlock.
+    pub(super) async fn deadlock(&self, caller: Caller<'_>) {
+        let me = self.named(caller.owner);
         let mut pause = DEADLOCK_LOOK_FIRST;
         loop {
             sleep(pause).await;
             pause = (2 * pause).min(DEADLOCK_LOOK_EVERY_MAX);
+            if !(caller.may_hold)() {
+                continue;
+            }
+            let _searching = self.searching.lock().await;
             // If the listing fails or is incomplete, try again later.
             let Ok(before) = self.claims().await else {
                 continue;

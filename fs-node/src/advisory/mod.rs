@@ -5,15 +5,19 @@
 //! ordinary locks in a second lockspace (see [`fs_core::ranges`]). So they need no recovery of their own: a dead node
 //! loses them like all its locks, after it is fenced.
 
+mod caller;
 mod flock;
 mod held;
 mod look;
 mod ranges;
+mod whole;
 
+pub(crate) use self::caller::Caller;
 pub use self::flock::FlockGuard;
-pub(crate) use self::held::HeldRanges;
+pub(crate) use self::held::{Change, HeldRanges};
 pub use self::look::RangeLock;
 pub(crate) use self::ranges::RangeLocks;
+pub(crate) use self::whole::HeldFile;
 pub use fs_core::ranges::{END, LockKind};
 
 /// What to do if another task holds a conflicting lock.

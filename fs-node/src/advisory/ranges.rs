@@ -3,9 +3,22 @@
 use dlm_locks::{Client, ClusterOptions, Guard, LockError, Lockspace, Mode, Owner, RequestFlags};
 use fs_core::ranges::{Access, Block};
 use tokio::runtime::Handle;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
 
+use super::caller::Caller;
 use crate::error::IoError;
+
+/// A trylock that ignores waiters.
+pub(super) const TRY: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::NOORDER);
+
+/// A waiting request. The lock manager reports a deadlock if a conversion queues behind one that waits for it. These
+/// requests ignore the queue's order, so they detect deadlocks themselves.
+pub(super) const WAIT: RequestFlags = RequestFlags::NOORDER.union(RequestFlags::NODLCKWT);
+
+/// Further tries and unlocks wait, so that they never fill the session's queue, which the glocks need too.
+const RANGE_OPERATIONS_MAX: usize = 4096;
+
+pub(super) const DOOR: &str = " door";
 
 /// The node's side of all locks on ranges.
 pub(crate) struct RangeLocks {
@@ -15,7 +28,10 @@ pub(crate) struct RangeLocks {
     options: ClusterOptions,
     opened: OnceCell<Lockspace>,
     interrupted: watch::Sender<bool>,
-    pub(super) runtime: Handle,
+    operations: Semaphore,
+    /// Lets one waiter at a time look for a deadlock, because the servers allow few listings at once.
+    pub(super) searching: Mutex<()>,
+    pub(crate) runtime: Handle,
 }
 
 /// Sends the requests of one owner for one file.
@@ -23,7 +39,7 @@ pub(super) struct Asker<'a> {
     pub(super) place: &'a RangeLocks,
     lockspace: &'a Lockspace,
     inode: u64,
-    pub(super) owner: Owner,
+    pub(super) caller: Caller<'a>,
     /// Whether its waits can be interrupted.
     pub(super) interruptible: bool,
 }
@@ -41,6 +57,8 @@ impl RangeLocks {
             },
             opened: OnceCell::new(),
             interrupted: watch::channel(false).0,
+            operations: Semaphore::new(RANGE_OPERATIONS_MAX),
+            searching: Mutex::default(),
             runtime: runtime.clone(),
         }
     }
@@ -50,26 +68,31 @@ impl RangeLocks {
         self.interrupted.send_replace(on);
     }
 
-    /// Prepares requests of `owner` for locks in `inode`. Opens the lockspace on first use.
-    pub(super) async fn asker(
-        &self,
+    /// Describes a task of the library, which has one thread.
+    pub(super) fn task(&self, owner: Owner) -> Caller<'_> {
+        Caller {
+            owner,
+            interrupted: &self.interrupted,
+            displaced: None,
+            may_hold: &|| true,
+        }
+    }
+
+    /// Prepares requests of `caller` for locks in `inode`. Opens the lockspace on first use.
+    pub(super) async fn asker<'a>(
+        &'a self,
         inode: u64,
-        owner: Owner,
+        caller: Caller<'a>,
         interruptible: bool,
-    ) -> Result<Asker<'_>, IoError> {
+    ) -> Result<Asker<'a>, IoError> {
         let open = || self.client.lockspace_with(&self.name, self.options);
         Ok(Asker {
             place: self,
             lockspace: self.opened.get_or_try_init(open).await?,
             inode,
-            owner,
+            caller,
             interruptible,
         })
-    }
-
-    pub(super) async fn interrupted(&self) {
-        // This cannot fail, since `self` owns the sender.
-        let _ = self.interrupted.subscribe().wait_for(|&on| on).await;
     }
 }
 
@@ -82,7 +105,9 @@ impl Asker<'_> {
         flags: RequestFlags,
     ) -> Result<Guard, LockError> {
         let name = block_name(self.inode, block);
-        self.lockspace.request(name, mode, flags, self.owner).await
+        self.lockspace
+            .request(name, mode, flags, self.caller.owner)
+            .await
     }
 
     /// Takes the file's door: a lock that serializes requests for several blocks.
@@ -90,21 +115,22 @@ impl Asker<'_> {
     /// Without it, two owners could each get some of the blocks and both fail. An owner never waits for a range while
     /// it holds the door, so the door is free again after one or two round trips.
     pub(super) async fn door(&self) -> Result<Guard, IoError> {
-        let name = format!("{:x} door", self.inode);
-        let flags = RequestFlags::empty();
-        let asking = self.lockspace.request(name, Mode::Ex, flags, self.owner);
-        self.unless_interrupted(asking).await
+        let name = format!("{:x}{DOOR}", self.inode);
+        // If other threads of the owners wait for ranges, the lock manager may see a cycle that ends by itself.
+        let flags = RequestFlags::NODLCKWT;
+        let asking = self
+            .lockspace
+            .request(name, Mode::Ex, flags, self.caller.owner);
+        match self.interruptible {
+            true => self.caller.unless_interrupted(asking).await,
+            false => Ok(asking.await?),
+        }
     }
 
-    pub(super) async fn unless_interrupted<T>(
-        &self,
-        asking: impl Future<Output = Result<T, LockError>>,
-    ) -> Result<T, IoError> {
-        tokio::select! {
-            biased;
-            answer = asking => Ok(answer?),
-            () = self.place.interrupted(), if self.interruptible => Err(IoError::Interrupted),
-        }
+    /// Runs an operation that waits for no other owner, once there is room for it.
+    pub(super) async fn paced<T>(&self, operation: impl Future<Output = T>) -> T {
+        let _room = self.place.operations.acquire().await;
+        operation.await
     }
 }
 

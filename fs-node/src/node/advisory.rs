@@ -2,11 +2,22 @@
 
 use std::ops::Range;
 
+use dlm_locks::Lockspace;
 use fs_core::gfs2::Error;
 
-use super::Task;
-use crate::advisory::{END, FlockGuard, HeldRanges, IfHeld, LockKind, RangeLock};
+use super::{Node, Task};
+use crate::advisory::{END, FlockGuard, HeldRanges, IfHeld, LockKind, RangeLock, RangeLocks};
 use crate::error::IoError;
+
+impl Node {
+    pub(crate) fn range_locks(&self) -> &RangeLocks {
+        &self.inner.ranges
+    }
+
+    pub(crate) fn flock_lockspace(&self) -> &Lockspace {
+        &self.inner.lockspace
+    }
+}
 
 impl Task {
     /// Locks a whole file against the tasks of all nodes, as flock(2) does. Each call acts as a separate open file, so
@@ -90,7 +101,8 @@ impl Task {
     ) -> Result<Option<RangeLock>, IoError> {
         check(&range)?;
         let locks = self.range_locks();
-        locks.in_the_way(inode, self.owner(), &range, kind)
+        let looking = locks.in_the_way(inode, self.owner(), &range, kind);
+        locks.runtime.block_on(looking)
     }
 }
 

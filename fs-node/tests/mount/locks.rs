@@ -1,0 +1,284 @@
+//! fcntl(2) and flock(2) between processes on two mounts.
+
+mod program;
+
+use std::os::unix::fs::MetadataExt;
+use std::thread::scope;
+
+use dlm_admin::inspect::{self, Lock};
+use dlm_locks::{HoldTime, Servers};
+use fs_core::direct_io::Policy;
+use fs_node::IfHeld::{Fail, Wait};
+use fs_node::LockKind::{Exclusive, Shared};
+use fs_node::node::{Cancel, OnWithdraw, Sharing};
+use fs_node::{CACHE_PAGES_DEFAULT, IoError, Node, NodeConfig, QuotaMode};
+use libc::{EAGAIN, EDEADLK, EINTR, EIO, ENOLCK};
+use rustix::process::Signal;
+
+use self::program::Program;
+use crate::stage::{Plan, Stage, until};
+
+/// The first and the last are on one mount, and the second on the other.
+type Three = [Program; 3];
+
+/// The cases share their mounts, which cost more than they do. None may leave a lock behind.
+#[test]
+fn programs_on_two_mounts_lock_as_on_one_machine() {
+    program::serve_if_asked();
+    let Some(stage) = Stage::new() else { return };
+    let mounts = stage.pair(&[]);
+    for case in [
+        ranges_exclude_and_are_shown,
+        a_close_or_an_exit_unlocks,
+        flock_follows_linux,
+        one_of_a_deadlock_is_told,
+        a_signal_ends_one_wait,
+        threads_work_while_one_waits,
+        sqlite_is_refused_only_by_a_holder,
+        too_many_ranges_are_refused,
+    ] {
+        case(&stage, [0, 1, 0].map(|at| Program::on(&stage, &mounts[at])));
+        until("no lock is left", || locks_of_programs(&stage).is_empty());
+    }
+    stage.finish(mounts);
+}
+
+#[test]
+fn programs_lock_without_a_lock_server() {
+    let Some(stage) = Stage::new() else { return };
+    let mount = stage.mount("one", &["--alone"]);
+    for case in [a_close_or_an_exit_unlocks, one_of_a_deadlock_is_told] {
+        case(&stage, [(); 3].map(|()| Program::on(&stage, &mount)));
+    }
+    stage.finish([mount]);
+}
+
+fn ranges_exclude_and_are_shown(stage: &Stage, [mut one, mut far, mut near]: Three) {
+    one.does("get f w 0 0, set f w 10 0, set f u 100 50, set f r 10 20, get f w 0 0");
+    for (other, pid) in [(&mut far, 0), (&mut near, one.pid())] {
+        other.gets("get f w 0 11", format!("r 10 20 by {pid}"));
+        other.gets("get f r 0 31", format!("w 30 70 by {pid}"));
+        other.gets("get f r 9000 1", format!("w 150 0 by {pid}"));
+        other.gets("set f r 100 51", EAGAIN);
+        other.gets(&format!("ofd f r {} 1", i64::MAX), EAGAIN);
+        other.does("get f r 0 30, set f r 0 30, set f w 100 50, set f u 0 0");
+    }
+    far.does("flock f w");
+    far.begins("wait f w 0 0");
+    until_waiting(stage, 1);
+    one.does("set f u 0 0");
+    far.ends("wait f w 0 0", 0);
+}
+
+fn a_close_or_an_exit_unlocks(_: &Stage, [mut one, mut far, mut near]: Three) {
+    one.does("set f w 0 1, ofd f w 1 1, flock f w, open f.2");
+    one.gets("ofd f.2 w 1 1", EAGAIN);
+    one.gets("flock f.2 r", EAGAIN);
+    one.does("close f.2");
+    far.does("set f w 0 1");
+    far.gets("set f w 1 1", EAGAIN);
+    far.gets("flock f r", EAGAIN);
+    for _ in 0..20 {
+        one.does("open f.2, close f, flock f.2 w, ofd f.2 w 1 1");
+        one.does("open f, close f.2, ofd f w 1 1, flock f w");
+    }
+    drop((far, one));
+    near.does("set f w 0 0, flock f w");
+}
+
+fn flock_follows_linux(stage: &Stage, [mut one, mut far, mut near]: Three) {
+    one.does("flock f w");
+    far.gets("flock f r", EAGAIN);
+    far.begins("flock-wait f w");
+    until_waiting(stage, 1);
+    // The waiter gets nothing from a downgrade, and keeps no reader away.
+    one.does("flock f r");
+    near.does("flock f r");
+    // A refused upgrade loses the old lock.
+    near.gets("flock f w", EAGAIN);
+    one.does("close f");
+    far.ends("flock-wait f w", 0);
+    far.does("flock f u");
+    near.does("flock f w");
+}
+
+fn one_of_a_deadlock_is_told(_: &Stage, [mut one, mut far, _]: Three) {
+    one.does("open g, set f w 5 1");
+    far.does("open g, set g w 5 1");
+    let waits = |mut program: Program, order| {
+        program.begins(order);
+        program.answer(order).parse::<i32>().expect("an errno")
+    };
+    let mut answers = scope(|threads| {
+        let far = threads.spawn(|| waits(far, "wait f r 0 9"));
+        [waits(one, "wait g w 5 1"), far.join().expect("it ends")]
+    });
+    answers.sort_unstable();
+    assert_eq!(answers, [0, EDEADLK]);
+}
+
+fn a_signal_ends_one_wait(stage: &Stage, [mut one, mut far, mut near]: Three) {
+    far.does("set f r 0 1, flock f w");
+    one.does("set f r 0 1");
+    near.begins("wait f w 0 0, flock-wait f r");
+    for order in ["wait f w 0 1", "flock-wait f w"] {
+        one.begins(order);
+        until_waiting(stage, 3);
+        one.does("signal");
+        one.ends(order, EINTR);
+        until_waiting(stage, 2);
+    }
+    drop(near);
+    until_waiting(stage, 0);
+    far.gets("get f w 0 0", "r 0 1 by 0");
+}
+
+fn threads_work_while_one_waits(stage: &Stage, [mut one, mut far, _]: Three) {
+    far.does("set f r 0 2");
+    one.does("set f r 0 1");
+    one.begins("wait f w 0 1");
+    until_waiting(stage, 1);
+    one.begins("wait f w 1 1");
+    one.does("set f w 7 1, get f r 0 0");
+    far.gets("set f w 7 1", EAGAIN);
+    one.does("open f.2, close f.2");
+    far.does("set f w 7 1, set f w 0 1, set f u 1 1");
+    one.ends("wait f w 1 1", 0);
+    // The kernel refuses a lock that is granted after its descriptor was closed, and it must not stay.
+    one.does("close f");
+    far.does("set f u 0 0");
+    one.ends("wait f w 0 1", libc::EBADF);
+    far.does("wait f w 0 0");
+}
+
+fn sqlite_is_refused_only_by_a_holder(_: &Stage, [mut one, mut far, mut near]: Three) {
+    let [pending, reserved, shared] = ["1073741824 1", "1073741825 1", "1073741826 510"];
+    let read = format!("set f r {pending}, set f r {shared}, set f u {pending}");
+    one.does(&read);
+    far.does(&format!("{read}, get f w {reserved}"));
+    one.does(&format!("set f w {reserved}, set f w {pending}"));
+    one.gets(&format!("set f w {shared}"), EAGAIN);
+    near.gets(&format!("set f r {pending}"), EAGAIN);
+    far.gets(&format!("get f w {reserved}"), "w 1073741824 2 by 0");
+    far.does("set f u 0 0");
+    one.does(&format!(
+        "set f w {shared}, set f r {shared}, set f u 1073741824 2"
+    ));
+    // The bytes from 120 are those of the write-ahead log. The refused tries and the probes must disturb nobody.
+    one.does("set f r 127 1");
+    scope(|threads| {
+        for (mut program, slot) in [(far, 124), (near, 125)] {
+            let read = &read;
+            threads.spawn(move || {
+                for _ in 0..25 {
+                    program.does(&format!("{read}, set f w {slot} 1, set f r {slot} 1"));
+                    program.gets("set f w 120 8", EAGAIN);
+                    program.does("get f w 120 3, set f r 128 1, set f u 0 0");
+                }
+            });
+        }
+    });
+}
+
+fn too_many_ranges_are_refused(_: &Stage, [mut one, mut far, _]: Three) {
+    // Each range needs some 400 locks.
+    let order = |at: u64| format!("set f w {} {}", (at << 56) + 1, (1_u64 << 56) - 2);
+    (1..10).for_each(|at| one.does(&order(at)));
+    one.gets(&order(10), ENOLCK);
+    far.does(&order(10));
+    far.gets(&order(9), EAGAIN);
+}
+
+#[test]
+fn tasks_of_the_library_and_programs_exclude_each_other() {
+    let Some(stage) = Stage::new() else { return };
+    let mount = stage.mount("one", &[]);
+    let mut program = Program::on(&stage, &mount);
+    let file = mount.path("f").metadata().expect("a file").ino();
+    let config = NodeConfig {
+        name: "library".into(),
+        volume: stage.volume.clone(),
+        servers: servers(&stage),
+        lockspace: None,
+        fenced: false,
+        policy: Policy::Ordered,
+        hold: HoldTime::default(),
+        cache_pages_max: CACHE_PAGES_DEFAULT,
+        quotas: QuotaMode::default(),
+        allow_faults: false,
+        on_withdraw: OnWithdraw::default(),
+    };
+    let node = Node::start_for_mount(config, Sharing::Cluster, &Cancel::default()).expect("a node");
+    let task = node.task("task");
+    program.does("set f w 5 5, flock f w");
+    assert!(matches!(
+        task.flock(file, Shared, Fail),
+        Err(IoError::WouldBlock)
+    ));
+    let refused = task.lock_range(file, 9..20, Shared, Fail);
+    assert!(matches!(refused, Err(IoError::WouldBlock)));
+    program.does("close f, open f");
+    task.lock_range(file, 9..20, Shared, Fail).expect("free");
+    program.gets("set f w 5 5", EAGAIN);
+    program.gets("get f w 5 5", "r 9 11 by 0");
+    let whole = task.flock(file, Exclusive, Wait).expect("free");
+    program.gets("flock f r", EAGAIN);
+    drop((whole, task));
+    program.does("flock-wait f w, wait f w 0 0");
+    drop(program);
+    node.stop().expect("it leaves");
+    stage.finish([mount]);
+}
+
+#[test]
+fn a_lost_session_fails_waits_and_frees_locks() {
+    let plan = Plan {
+        session_lease_ms: 5000,
+        ..Plan::default()
+    };
+    let Some(stage) = Stage::with(plan) else {
+        return;
+    };
+    let [lost, other] = stage.pair(&[]);
+    let [mut one, mut far] = [&lost, &other].map(|mount| Program::on(&stage, mount));
+    one.does("set f w 0 1, flock f w");
+    far.does("set f w 1 1");
+    one.begins("wait f w 1 1");
+    until_waiting(&stage, 1);
+    lost.signal(Signal::STOP);
+    far.does("flock-wait f w");
+    far.does("wait f w 0 0");
+    lost.signal(Signal::CONT);
+    one.ends("wait f w 1 1", EIO);
+    for order in ["set f w 0 1", "get f w 0 1", "flock f w"] {
+        one.gets(order, EIO);
+    }
+    drop((one, far));
+    lost.kill();
+    stage.finish([other]);
+}
+
+#[track_caller]
+fn until_waiting(stage: &Stage, count: usize) {
+    until(&format!("{count} locks wait"), || {
+        let locks = locks_of_programs(stage).into_iter();
+        locks.filter(|lock| lock.requested.is_some()).count() == count
+    });
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn locks_of_programs(stage: &Stage) -> Vec<Lock> {
+    let listing = inspect::locks(&servers(stage), None).await;
+    let (mut listing, mut locks) = (listing.expect("a listing"), Vec::new());
+    while let Some(resource) = listing.next_part().await.expect("a page") {
+        // A wait for a file's door is no wait for a holder.
+        let is_door = resource.object.name.as_bytes().ends_with(b" door");
+        let counts = |lock: &Lock| lock.owner >= 1 << 52 && !(is_door && lock.granted.is_none());
+        locks.extend(resource.locks.into_iter().filter(counts));
+    }
+    locks
+}
+
+fn servers(stage: &Stage) -> Servers {
+    Servers::parse(&stage.endpoints()).expect("addresses")
+}
