@@ -20,6 +20,9 @@ use crate::vfs::WriteKind;
 const LINGER: Duration = Duration::from_secs(1);
 const LINGERING_MAX: usize = 256;
 
+/// How long an inode counts as contended after the node gave up its glock.
+pub(super) const CONTENDED: Duration = Duration::from_secs(5);
+
 /// The error of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Errno(pub(super) i32);
@@ -107,6 +110,8 @@ impl Inode {
 pub(super) struct Inodes {
     timing: Timing,
     table: Mutex<HashMap<u64, Arc<Inode>>>,
+    /// The `revoked_at` of forgotten inodes. Dropping the names makes the kernel forget the very directory that caused it.
+    revoked: Mutex<HashMap<u64, Instant>>,
     lingering: Mutex<VecDeque<(Instant, Arc<Inode>)>>,
 }
 
@@ -115,6 +120,7 @@ impl Inodes {
         Self {
             timing,
             table: Mutex::default(),
+            revoked: Mutex::default(),
             lingering: Mutex::default(),
         }
     }
@@ -146,7 +152,7 @@ impl Inodes {
                     has_listing: false,
                     has_names: false,
                     refreshed_at: None,
-                    revoked_at: None,
+                    revoked_at: locked(&self.revoked).remove(&inum.address),
                     pages: KernelCache::new(self.timing),
                     jobs: HashMap::new(),
                 }),
@@ -163,8 +169,11 @@ impl Inodes {
     pub(super) fn remove_if_unused(&self, number: u64) {
         let mut table = locked(&self.table);
         let state = table.get(&number).map(|inode| inode.state());
-        if state.is_some_and(|state| state.lookups == 0 && state.pages.is_idle()) {
-            table.remove(&number);
+        if state.is_some_and(|state| state.lookups == 0 && state.pages.is_idle())
+            && let Some(inode) = table.remove(&number)
+            && let Some(at) = inode.state().revoked_at
+        {
+            locked(&self.revoked).insert(number, at);
         }
     }
 
@@ -179,7 +188,13 @@ impl Inodes {
         locked(&self.lingering).clear();
     }
 
-    pub(super) fn end_lingering(&self) {
+    /// Drops what is kept only for a time.
+    pub(super) fn expire(&self) {
+        locked(&self.revoked).retain(|_, at| at.elapsed() < CONTENDED);
+        self.end_lingering();
+    }
+
+    fn end_lingering(&self) {
         let mut lingering = locked(&self.lingering);
         while let Some((since, inode)) = lingering.front()
             && (lingering.len() > LINGERING_MAX || since.elapsed() > LINGER)

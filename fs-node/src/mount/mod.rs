@@ -161,7 +161,7 @@ impl Mount {
                     let withdrawn = mount.daemon.filesystem.volume.withdrawn();
                     return mount.fail(&withdrawn.map_or_else(|| lost.to_string(), str::to_owned));
                 }
-                mount.daemon.inodes.end_lingering();
+                mount.daemon.inodes.expire();
             }
         };
         let thread = thread::Builder::new().name("mount-watch".into());

@@ -4,7 +4,6 @@
 //! drops all names at once, and lets the kernel cache none of a directory that other nodes are changing.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use dlm_locks::{Owner, State};
 use fs_core::gfs2::directory::{self, Listed};
@@ -13,10 +12,7 @@ use fs_core::gfs2::namespace::{New, RenameMode};
 use fs_core::kernel_cache::Input;
 
 use super::daemon::{Call, Daemon, WOULD_WAIT};
-use super::inodes::{Errno, locked};
-
-/// How long a directory counts as contended after the node gave up its glock.
-const CONTENDED: Duration = Duration::from_secs(5);
+use super::inodes::{CONTENDED, Errno, locked};
 
 /// The answer to a request for a name.
 pub(super) struct Entry {
