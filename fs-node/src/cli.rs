@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use dlm_locks::Servers;
+use fs_node::node::Sharing;
 use fs_node::{Policy, QuotaMode};
 use glockwork_volume::inspect::Inspect;
 use glockwork_volume::mkfs::Mkfs;
@@ -36,6 +37,10 @@ pub(crate) enum Command {
     /// Replay the journals of a volume that nobody has mounted
     Replay(Offline<Replay>),
     Quotacheck(Offline<Quotacheck>),
+    /// Mount a volume for any program: as a node of a cluster, alone, or to rescue its files
+    Mount(Box<MountArgs>),
+    /// Unmount a volume, and wait until its daemon has written everything and closed its journal
+    Umount(UmountArgs),
     /// Run a node of a cluster: it shares a volume with others, and takes orders over gRPC
     Run(Box<RunArgs>),
     /// Run a workload on the nodes of the cluster, all at once: the same as dlm workload
@@ -44,6 +49,9 @@ pub(crate) enum Command {
     /// The lock server that the demo starts
     #[command(hide = true)]
     LockServer(LockServerArgs),
+    /// The process that a mount starts to clean up after it
+    #[command(hide = true)]
+    Sentinel,
 }
 
 // A command for an unmounted volume. A doc comment would replace the command's own help.
@@ -130,6 +138,130 @@ pub(crate) struct RunArgs {
     /// Where the lock servers are, with commas between them; those that are named need not be all
     #[arg(long, alias = "endpoint", env = "GLOCKWORK_ENDPOINTS", default_value = dlm_locks::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
     pub(crate) endpoints: Servers,
+    /// Also mount the volume on this directory, for as long as the node runs
+    #[arg(long, env = "GLOCKWORK_MOUNT", value_name = "DIR")]
+    pub(crate) mount: Option<PathBuf>,
+    /// The rules that direct I/O follows: block, nofault, try-cycle, ordered
+    #[arg(long, default_value_t = Policy::Ordered)]
+    pub(crate) policy: Policy,
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+    /// Take the demo's orders from standard input
+    #[arg(long, hide = true)]
+    pub(crate) orders: bool,
+}
+
+/// Flags of `mount`.
+#[derive(Debug, Args)]
+#[command(args_override_self = true)]
+pub(crate) struct MountArgs {
+    /// File or block device with a gfs2 volume
+    pub(crate) volume: PathBuf,
+    /// Where to mount it
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: PathBuf,
+    /// Use no lock server, as gfs2's lock_nolock does. If another machine mounts the volume too, they destroy it
+    #[arg(long, conflicts_with = "read_only")]
+    pub(crate) alone: bool,
+    /// Rescue files: use no lock server, write nothing, and replay dirty journals in memory. For a node of the cluster
+    /// that only reads, give -o ro
+    #[arg(long)]
+    pub(crate) read_only: bool,
+    /// Stay until the volume is unmounted, and log to standard error instead of syslog
+    #[arg(long)]
+    pub(crate) foreground: bool,
+    /// Let all users in, as root's mounts always do; needs user_allow_other in /etc/fuse.conf
+    #[arg(long)]
+    pub(crate) allow_other: bool,
+    /// Let the kernel cache no names: slower, but mounts inside this one survive the changes of other nodes
+    #[arg(long)]
+    pub(crate) no_name_cache: bool,
+    /// Options as in /etc/fstab, with commas between them. Each long flag is an option too, such as quota=on
+    #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
+    pub(crate) switches: Vec<Switch>,
+    /// Keep trying for so many seconds if no lock server answers
+    #[arg(long, value_name = "S", default_value_t = 0)]
+    pub(crate) wait: u32,
+    /// With --alone or --read-only: do not ask lock servers whether other machines have the volume mounted
+    #[arg(long)]
+    pub(crate) no_cluster_check: bool,
+    /// What the cluster and its fence command call this node [default: HOST:PID]
+    #[arg(long, env = "GLOCKWORK_NODE_NAME")]
+    pub(crate) name: Option<String>,
+    /// Where the lock servers are, with commas between them [default: 127.0.0.1:7170]
+    #[arg(
+        long,
+        alias = "endpoint",
+        env = "GLOCKWORK_ENDPOINTS",
+        value_name = "HOST:PORT,..."
+    )]
+    pub(crate) endpoints: Option<Servers>,
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+    /// mount(8)'s --fake
+    #[arg(short = 'f', hide = true)]
+    pub(crate) fake: bool,
+    #[command(flatten)]
+    _ignored: IgnoredArgs,
+}
+
+impl MountArgs {
+    pub(crate) const fn sharing(&self) -> Sharing {
+        match (self.alone, self.read_only) {
+            (true, _) => Sharing::Alone,
+            (_, true) => Sharing::ReadOnly,
+            _ => Sharing::Cluster,
+        }
+    }
+}
+
+/// The options that every filesystem has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Switch {
+    Ro,
+    Rw,
+    Suid,
+    Nosuid,
+    Dev,
+    Nodev,
+    Exec,
+    Noexec,
+    #[value(alias = "atime")]
+    Relatime,
+    Noatime,
+}
+
+/// Flags of `umount`.
+#[derive(Debug, Args)]
+pub(crate) struct UmountArgs {
+    /// Where the volume is mounted
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: PathBuf,
+    /// Detach the mount even if it is busy, and do not wait: the daemon ends with the last open file
+    #[arg(short, long)]
+    pub(crate) lazy: bool,
+    /// Fail all requests first, if the daemon hangs; root only. Changes to mapped files may be lost
+    #[arg(short, long)]
+    pub(crate) force: bool,
+    /// Succeed if the mount is gone, however its daemon ended, as callers of umount(8) expect
+    #[arg(long, hide = true)]
+    pub(crate) lenient: bool,
+    #[command(flatten)]
+    _ignored: IgnoredArgs,
+}
+
+/// Flags that mount(8) and umount(8) pass to every helper.
+#[derive(Debug, Args)]
+struct IgnoredArgs {
+    #[arg(short = 'n', short_aliases = ['r', 's', 'v'], action = clap::ArgAction::Count, hide = true)]
+    _flags: u8,
+    #[arg(short = 't', hide = true)]
+    _type: Option<String>,
+}
+
+/// Flags that `run` and `mount` share.
+#[derive(Debug, Args)]
+pub(crate) struct NodeArgs {
     /// Where to take orders (gRPC); port 0 is any
     #[arg(
         long,
@@ -161,22 +293,16 @@ pub(crate) struct RunArgs {
     /// that it does nothing any more: no lease stops a write that the storage already has
     #[arg(long, env = "GLOCKWORK_FENCED")]
     pub(crate) fenced: bool,
-    /// The rules that direct I/O follows: block, nofault, try-cycle, ordered
-    #[arg(long, default_value_t = Policy::Ordered)]
-    pub(crate) policy: Policy,
     /// What to do with the quotas of users and groups: off, account (count blocks), on (and keep limits)
     #[arg(long, env = "GLOCKWORK_QUOTA", value_name = "MODE", default_value_t = QuotaMode::Off)]
     pub(crate) quota: QuotaMode,
-    /// Minimum hold time of glocks, fixed [default: 2 ms, which adapts]
+    /// Minimum hold time of glocks, fixed [default: 2 ms, which adapts; 10 ms for the pages of a mount]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=10_000))]
     pub(crate) hold_ms: Option<u64>,
     /// Export spans to this collector, by OTLP over gRPC, such as http://127.0.0.1:4317: of each page fault, its
     /// glock, and the lock server's grant, where that exports too
     #[arg(long, env = "GLOCKWORK_OTLP_ENDPOINT", value_name = "URL")]
     pub(crate) otlp_endpoint: Option<String>,
-    /// Take the demo's orders from standard input
-    #[arg(long, hide = true)]
-    pub(crate) orders: bool,
 }
 
 /// Flags of `workload`.

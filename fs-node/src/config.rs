@@ -1,13 +1,14 @@
 //! Checks flags against each other and turns them into settings.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dlm_locks::{ConnectError, HoldTime, Tls};
+use dlm_locks::{ConnectError, DEFAULT_ENDPOINT, HoldTime, Servers, Tls};
+use fs_node::mount::MountOptions;
 use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy};
 
-use crate::cli::{DemoArgs, RunArgs, TlsArgs};
+use crate::cli::{DemoArgs, MountArgs, NodeArgs, RunArgs, Switch, TlsArgs};
 use crate::service::ServiceConfig;
 use crate::workload::layout::{Layout, PAGE_BYTES};
 
@@ -130,15 +131,65 @@ fn layout(
     })
 }
 
-/// Builds a node's settings.
+/// Builds the settings of the node of `run`.
 pub(crate) fn node(args: &RunArgs) -> NodeConfig {
     NodeConfig {
-        name: args.name.clone(),
-        volume: args.volume.clone(),
-        servers: args.endpoints.clone(),
+        policy: args.policy,
+        ..any_node(
+            args.name.clone(),
+            &args.volume,
+            args.endpoints.clone(),
+            &args.node,
+        )
+    }
+}
+
+/// Builds the settings of the node of `mount`.
+pub(crate) fn mount_node(args: &MountArgs) -> NodeConfig {
+    let default = || Servers::parse(DEFAULT_ENDPOINT).expect("the default is an address");
+    let servers = args.endpoints.clone().unwrap_or_else(default);
+    any_node(mount_name(args), &args.volume, servers, &args.node)
+}
+
+/// Returns the given name, or `HOST:PID`, which is unique and which the servers' access rules allow.
+pub(crate) fn mount_name(args: &MountArgs) -> String {
+    args.name.clone().unwrap_or_else(|| {
+        let system = rustix::system::uname();
+        // A name has 64 bytes, and a process id at most seven digits.
+        format!(
+            "{:.56}:{}",
+            system.nodename().to_string_lossy(),
+            std::process::id()
+        )
+    })
+}
+
+/// Builds a mount's options. Root's mounts are as open as those of any filesystem.
+pub(crate) fn mount_options(args: &NodeArgs, switches: &[Switch]) -> MountOptions {
+    let mut options = MountOptions::default();
+    let is_root = rustix::process::geteuid().is_root();
+    (options.allow_other, options.suid, options.devices) = (is_root, is_root, is_root);
+    options.hold = args.hold_ms.map_or(options.hold, Duration::from_millis);
+    for &switch in switches {
+        match switch {
+            Switch::Ro | Switch::Rw => options.read_only = switch == Switch::Ro,
+            Switch::Suid | Switch::Nosuid => options.suid = switch == Switch::Suid,
+            Switch::Dev | Switch::Nodev => options.devices = switch == Switch::Dev,
+            Switch::Exec | Switch::Noexec => options.exec = switch == Switch::Exec,
+            Switch::Relatime | Switch::Noatime => options.atime = switch == Switch::Relatime,
+        }
+    }
+    options
+}
+
+fn any_node(name: String, volume: &Path, servers: Servers, args: &NodeArgs) -> NodeConfig {
+    NodeConfig {
+        name,
+        volume: volume.into(),
+        servers,
         lockspace: args.lockspace.clone(),
         fenced: args.fenced,
-        policy: args.policy,
+        policy: Policy::Ordered,
         hold: args
             .hold_ms
             .map_or_else(HoldTime::default, |ms| HoldTime::fixed(ms * 1000)),
@@ -150,7 +201,7 @@ pub(crate) fn node(args: &RunArgs) -> NodeConfig {
 }
 
 /// Checks and builds the settings of a node that takes orders over gRPC.
-pub(crate) fn service(args: &RunArgs) -> Result<ServiceConfig, ConfigError> {
+pub(crate) fn service(mut node: NodeConfig, args: &NodeArgs) -> Result<ServiceConfig, ConfigError> {
     let listen = args.listen;
     let tls = tls(&args.tls)?;
     if tls.is_some() && args.tls.tls_cert.is_none() {
@@ -162,7 +213,6 @@ pub(crate) fn service(args: &RunArgs) -> Result<ServiceConfig, ConfigError> {
     if listen.ip().is_unspecified() && args.advertise.is_none() {
         return Err(ConfigError::Nowhere { listen });
     }
-    let mut node = node(args);
     if let Some(tls) = &tls {
         node.servers = node.servers.with_tls(tls.clone());
     }
@@ -172,6 +222,7 @@ pub(crate) fn service(args: &RunArgs) -> Result<ServiceConfig, ConfigError> {
         advertise: args.advertise.clone(),
         http_listen: args.http_listen,
         tls,
+        mount: None,
     })
 }
 
@@ -248,7 +299,7 @@ mod tests {
             let Command::Run(args) = Cli::try_parse_from(words).unwrap().command else {
                 panic!()
             };
-            service(&args).map(|config| config.advertise)
+            service(node(&args), &args.node).map(|config| config.advertise)
         };
         assert_eq!(service(&[]).unwrap(), None);
         for (flags, says) in [

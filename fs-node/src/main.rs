@@ -1,4 +1,4 @@
-//! The program: a node, its workloads, and the demo.
+//! The program: a node, its mount, its workloads, and the demo.
 //!
 //! Exit codes: 0 for success, 1 for a failure (with cause and remedy in one line on standard error), 2 for wrong usage,
 //! 130 after a signal.
@@ -7,6 +7,7 @@ mod bench;
 mod cli;
 mod config;
 mod demo;
+mod mounting;
 mod offline;
 mod service;
 mod spans;
@@ -17,18 +18,24 @@ use std::process::ExitCode;
 
 use clap::CommandFactory;
 use dlm_admin::terminal::Stderr;
+use fs_node::NodeConfig;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::bench::BenchArgs;
-use crate::cli::{Cli, Command, DemoArgs, RunArgs};
+use crate::cli::{Cli, Command, DemoArgs, MountArgs, NodeArgs, RunArgs};
 use crate::config::{ConfigError, DemoConfig};
 use crate::demo::DemoOutcome;
+use crate::mounting::background::Caller;
+use crate::service::{MountConfig, ServiceConfig};
 use crate::spans::Export;
 
+const EXIT_USAGE: u8 = 2;
 /// The exit code that shells use for Ctrl-C.
 const EXIT_INTERRUPTED: u8 = 130;
 
@@ -36,13 +43,18 @@ const EXIT_INTERRUPTED: u8 = 130;
 const LOG_DEFAULT: &str = "error,fs_node=warn";
 
 fn main() -> ExitCode {
-    let cli: Cli = dlm_admin::environment::parse();
+    let cli: Cli = match mounting::arguments::rewrite(std::env::args_os().collect()) {
+        Ok(words) => dlm_admin::environment::parse_from(words),
+        Err(error) => {
+            Stderr::line(format_args!("fs-node: {error}"));
+            return ExitCode::from(EXIT_USAGE);
+        }
+    };
     if std::env::temp_dir().as_os_str().is_empty() {
         // An empty TMPDIR counts as not set. Only a second call could fail.
         let _ = tempfile::env::override_temp_dir("/tmp".as_ref());
     }
-    let ended = start_tracing(&cli.command).and_then(|_exporting| run(cli.command));
-    match ended {
+    match run(cli.command) {
         Ok(code) => code,
         Err(error) => {
             Stderr::line(format_args!("fs-node: {error}"));
@@ -52,14 +64,32 @@ fn main() -> ExitCode {
 }
 
 /// Sets up logging and, if requested, exports spans until the result is dropped.
-fn start_tracing(command: &Command) -> anyhow::Result<Option<Export>> {
+fn start_tracing(command: &Command, to_syslog: bool) -> anyhow::Result<Option<Export>> {
     let export = match command {
-        Command::Run(args) => args.otlp_endpoint.as_deref().map(|at| (at, &args.name)),
+        Command::Run(args) => args
+            .node
+            .otlp_endpoint
+            .as_deref()
+            .map(|at| (at, args.name.clone())),
+        Command::Mount(args) => args
+            .node
+            .otlp_endpoint
+            .as_deref()
+            .map(|at| (at, config::mount_name(args))),
         _ => None,
     };
-    let export = export.map(|(at, node)| Export::new(at, node)).transpose()?;
+    let export = export
+        .map(|(at, node)| Export::new(at, &node))
+        .transpose()?;
+    // Syslog adds the time itself, and takes the first word as the program's name.
+    let opening: fn(&mut Writer<'_>) -> std::fmt::Result = if to_syslog {
+        |line| line.write_str("fs-node:")
+    } else {
+        |line| SystemTime.format_time(line)
+    };
     let log = tracing_subscriber::fmt::layer()
-        .with_ansi(std::io::stderr().is_terminal())
+        .with_timer(opening)
+        .with_ansi(!to_syslog && std::io::stderr().is_terminal())
         .with_writer(Stderr::default)
         .with_filter(log_filter());
     // Export only our own spans. Those of dependencies are not about locks, and the exporter's would feed back into it.
@@ -89,6 +119,9 @@ fn log_filter() -> EnvFilter {
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
+    let detaches = matches!(&command, Command::Mount(args) if !args.foreground && !args.fake);
+    let caller = detaches.then(Caller::fork).transpose()?;
+    let _exporting = start_tracing(&command, detaches)?;
     glockwork_net::files::raise_limit();
     match command {
         Command::Demo(args) => demo(*args),
@@ -97,9 +130,12 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Inspect(args) => offline::inspect(&args),
         Command::Replay(args) => offline::replay(&args),
         Command::Quotacheck(args) => offline::quotacheck(&args),
+        Command::Mount(args) => mount(*args, caller),
+        Command::Umount(args) => mounting::commands::umount(&args),
         Command::Run(args) => node(&args),
         #[cfg(feature = "laboratory")]
         Command::Workload(args) => workload(&args),
+        Command::Sentinel => Ok(mounting::sentinel::run().map(|()| ExitCode::SUCCESS)?),
         Command::LockServer(args) => {
             demo::child::serve_locks(args.listen)?;
             Ok(ExitCode::SUCCESS)
@@ -138,6 +174,35 @@ fn node(args: &RunArgs) -> anyhow::Result<ExitCode> {
         demo::child::serve_orders(config::node(args))?;
         return Ok(ExitCode::SUCCESS);
     }
+    offline::refuse_during_demo(&args.volume)?;
+    let mut config = service_config(config::node(args), &args.node)?;
+    if let Some(directory) = &args.mount {
+        let options = config::mount_options(&args.node, &[]);
+        config.mount = Some(MountConfig::new(&args.volume, directory, options)?);
+    }
+    service::serve(config)
+}
+
+fn mount(mut args: MountArgs, caller: Option<Caller>) -> anyhow::Result<ExitCode> {
+    // The daemon reloads these files after it has left the caller's directory.
+    let tls = &mut args.node.tls;
+    for path in [&mut tls.tls_ca, &mut tls.tls_cert, &mut tls.tls_key]
+        .into_iter()
+        .flatten()
+    {
+        *path = std::path::absolute(&path)?;
+    }
+    let config = service_config(config::mount_node(&args), &args.node)?;
+    if args.fake {
+        offline::warn(
+            "-f only checks the options, as in mount(8); --foreground stays in the foreground",
+        );
+        return Ok(ExitCode::SUCCESS);
+    }
+    mounting::commands::mount(&args, config, caller)
+}
+
+fn service_config(node: NodeConfig, args: &NodeArgs) -> anyhow::Result<ServiceConfig> {
     let set = std::env::vars_os().filter(|(_, value)| !value.is_empty());
     let set: Vec<String> = set
         .filter_map(|(name, _)| name.into_string().ok())
@@ -145,9 +210,8 @@ fn node(args: &RunArgs) -> anyhow::Result<ExitCode> {
     for (name, meant) in cli::misspelt_variables(&set) {
         tracing::warn!("a node does not read {name}; did you mean {meant}?");
     }
-    offline::refuse_during_demo(&args.volume)?;
-    match config::service(args) {
-        Ok(config) => service::serve(config),
+    match config::service(node, args) {
+        Ok(config) => Ok(config),
         Err(error @ ConfigError::Tls(_)) => Err(error.into()),
         Err(error) => misused(&error),
     }

@@ -4,6 +4,7 @@
 //! and compose files pass unset variables on as empty ones.
 
 use std::env;
+use std::ffi::OsString;
 
 use clap::{Command, Parser};
 
@@ -13,8 +14,15 @@ use clap::{Command, Parser};
 /// Ends the process after a usage error, `--help` or `--version`.
 #[must_use]
 pub fn parse<T: Parser>() -> T {
+    parse_from(env::args_os().collect())
+}
+
+/// Parses `words` as [`parse`] parses the command line. The first is the program's name.
+#[must_use]
+pub fn parse_from<T: Parser>(words: Vec<OsString>) -> T {
     let mut command = without_empty_variables(T::command());
-    let mut matches = command.get_matches_mut();
+    let matches = command.try_get_matches_from_mut(words);
+    let mut matches = matches.unwrap_or_else(|error| error.exit());
     T::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut command).exit())
 }
 

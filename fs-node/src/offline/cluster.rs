@@ -15,7 +15,7 @@ use dlm_locks::{
     Client, ConnectOptions, DEFAULT_ENDPOINT, GlockName, GlockType, Servers, SessionId,
 };
 use fs_node::gfs2::journal::{self, Journal};
-use fs_node::store::writer_name;
+use fs_node::store::{is_lone_session, writer_name};
 use glockwork_volume::{Access, Device};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
@@ -88,10 +88,18 @@ impl Inquiry {
         users.ok()?.ok()?
     }
 
-    /// Checks that the volume is unused, and reserves it. Warns and returns `None` if no server can be reached.
-    pub(super) fn reserve(self) -> anyhow::Result<Option<Reservation>> {
+    /// Checks that the volume is unused, and reserves it. Warns and returns `None` if no server can be reached, but
+    /// fails then if it `is_strict` and a journal names a node.
+    pub(super) fn reserve(self, is_strict: bool) -> anyhow::Result<Option<Reservation>> {
         let reached = self.runtime.block_on(inspect::cluster(&self.servers));
         if let Err(InspectError::Connect(error)) = reached {
+            ensure!(
+                !is_strict || self.journals.is_empty(),
+                "{}: a node of a cluster has it mounted or has crashed, and no lock server answers at {}; give the \
+                 cluster's --endpoints, or --no-cluster-check if you know that all its nodes are down",
+                self.path.display(),
+                self.servers
+            );
             let what =
                 format!("going on without knowing whether another machine has it mounted: {error}");
             warn(about(&self.path, what));
@@ -193,7 +201,8 @@ fn owned_journals(device: &Device) -> BTreeMap<u64, u64> {
     let journals = journals.into_iter().flatten().zip(0..);
     let owned = journals.filter_map(|(files, number)| {
         let head = journal::look(device, &Journal::find(device, files).ok()?).ok()?;
-        (!head.is_clean() && head.session != 0).then_some((head.session, number))
+        let names_node = head.session != 0 && !is_lone_session(head.session);
+        (!head.is_clean() && names_node).then_some((head.session, number))
     });
     owned.collect()
 }
@@ -232,6 +241,6 @@ pub(super) fn about(path: &Path, what: impl Display) -> anyhow::Error {
     anyhow::anyhow!("{}: {what}", path.display())
 }
 
-pub(super) fn warn(what: impl Display) {
+pub(crate) fn warn(what: impl Display) {
     Stderr::line(format_args!("fs-node: warning: {what}"));
 }

@@ -12,8 +12,10 @@ use glockwork_volume::quotacheck::Quotacheck;
 use glockwork_volume::replay::Replay;
 use glockwork_volume::{Usage, Use};
 
-use self::cluster::{Inquiry, Reservation, about, warn};
+use self::cluster::{Inquiry, about};
+pub(crate) use self::cluster::{Reservation, warn};
 use crate::cli::{ClusterArgs, Offline};
+use crate::mounting::daemons::await_unmounted;
 
 pub(crate) fn mkfs(Offline { cluster, command }: &Offline<Mkfs>) -> anyhow::Result<ExitCode> {
     // Without -O, mkfs never overwrites a volume.
@@ -48,8 +50,22 @@ pub(crate) fn keep_for_demo(
     path: &Path,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<(Usage, Option<Reservation>)> {
+    await_unmounted(path);
     let usage = Usage::begin(path, Use::Demo).map_err(|error| about(path, error))?;
     Ok((usage, reserve_in_cluster(path, cluster)?))
+}
+
+/// Checks that the volume is unused before `mount --alone`, and says what no check can rule out.
+pub(crate) fn keep_for_alone(
+    path: &Path,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<Option<Reservation>> {
+    refuse_if_used_here(path)?;
+    let reserved =
+        Inquiry::new(path, cluster)?.map_or(Ok(None), |inquiry| inquiry.reserve(true))?;
+    let risk = "--alone takes no locks; if another machine mounts the volume at the same time, the two destroy it";
+    warn(about(path, risk));
+    Ok(reserved)
 }
 
 /// Refuses a node that is not the demo's own.
@@ -75,9 +91,7 @@ fn reserve_unless(
 /// Checks that the volume is unused, and keeps the nodes of other machines out. The command itself keeps out those of
 /// this machine, and reports a path that cannot be opened.
 fn reserve(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
-    if let Ok(Some(_)) = Usage::find(path) {
-        Usage::begin(path, Use::Write).map_err(|error| about(path, error))?;
-    }
+    refuse_if_used_here(path)?;
     let reserved = reserve_in_cluster(path, cluster)?;
     if let Some(reserved) = &reserved {
         reserved.defer_first_signal()?;
@@ -85,13 +99,24 @@ fn reserve(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservat
     Ok(reserved)
 }
 
-fn reserve_in_cluster(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
-    Inquiry::new(path, cluster)?.map_or(Ok(None), Inquiry::reserve)
+fn refuse_if_used_here(path: &Path) -> anyhow::Result<()> {
+    await_unmounted(path);
+    if let Ok(Some(_)) = Usage::find(path) {
+        Usage::begin(path, Use::Write).map_err(|error| about(path, error))?;
+    }
+    Ok(())
 }
 
-fn warn_if_used(path: &Path, cluster: &ClusterArgs) {
+fn reserve_in_cluster(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
+    Inquiry::new(path, cluster)?.map_or(Ok(None), |inquiry| inquiry.reserve(false))
+}
+
+pub(crate) fn warn_if_used(path: &Path, cluster: &ClusterArgs) {
+    await_unmounted(path);
     let who = match Usage::find(path) {
-        Ok(Some(Use::Write)) => Some("another command is writing it".to_owned()),
+        Ok(Some(Use::Write)) => {
+            Some("another command is writing it, or has mounted it without lock servers".to_owned())
+        }
         Ok(Some(_)) => Some("a node has it mounted".to_owned()),
         _ => Inquiry::new(path, cluster)
             .ok()

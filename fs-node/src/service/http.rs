@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fs_node::Node;
+use fs_node::mount::Mount;
 use glockwork_net::{Listener, Port};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -19,7 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::metrics::Metrics;
-use super::watch::stall;
+use super::watch::{failure, stall};
 
 /// The most connections at once; Prometheus has one.
 const CONNECTIONS_MAX: usize = 32;
@@ -53,29 +54,29 @@ impl Http {
     }
 
     /// Answers whoever asks, until it is dropped.
-    pub(super) async fn serve(self, node: Node) -> Infallible {
-        let metrics = Metrics::of(node.clone());
+    pub(super) async fn serve(self, node: Node, mount: Option<Mount>) -> Infallible {
+        let metrics = Metrics::of(node.clone(), mount.clone());
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let mut listener = Listener::new(self.listener, Port::Http);
         loop {
             let place = Arc::clone(&places).acquire_owned().await;
             let place = place.expect("nobody closes it");
             let arrival = listener.accept().await;
-            let (node, metrics) = (node.clone(), metrics.clone());
+            let (node, mount, metrics) = (node.clone(), mount.clone(), metrics.clone());
             // A client that takes longer is cut off.
             tokio::spawn(timeout(CONNECTION_WAIT_MAX, async move {
                 let _place = place;
                 if let Some((stream, _file)) = arrival.http().await {
-                    connection(stream, node, metrics).await;
+                    connection(stream, node, mount, metrics).await;
                 }
             }));
         }
     }
 }
 
-async fn connection(stream: TcpStream, node: Node, metrics: Metrics) {
+async fn connection(stream: TcpStream, node: Node, mount: Option<Mount>, metrics: Metrics) {
     let service = service_fn(|request| {
-        let answered = answer(&request, &node, &metrics);
+        let answered = answer(&request, &node, mount.as_ref(), &metrics);
         async { Ok::<_, Infallible>(answered) }
     });
     let served = http1::Builder::new()
@@ -88,14 +89,18 @@ async fn connection(stream: TcpStream, node: Node, metrics: Metrics) {
     }
 }
 
-fn answer(request: &Request<Incoming>, node: &Node, metrics: &Metrics) -> Response<Full<Bytes>> {
+fn answer(
+    request: &Request<Incoming>,
+    node: &Node,
+    mount: Option<&Mount>,
+    metrics: &Metrics,
+) -> Response<Full<Bytes>> {
     let (status, kind, text) = match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/metrics") => {
             (StatusCode::OK, METRICS_TYPE, metrics.text())
         }
         (&Method::GET | &Method::HEAD, "/health") => {
-            let lost = node.lease().err().map(|lost| lost.to_string());
-            match lost.or_else(|| stall(node)) {
+            match failure(node, mount).or_else(|| stall(node)) {
                 None => (StatusCode::OK, TEXT_TYPE, "well\n".into()),
                 Some(why) => (
                     StatusCode::SERVICE_UNAVAILABLE,

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dlm_locks::glocks::GlockCounters;
+use fs_node::mount::Mount;
 use fs_node::{Node, NodeCounters};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeCounterValue, EncodeMetric};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
@@ -24,7 +26,7 @@ pub(super) struct Metrics {
 
 impl Metrics {
     /// Registers a node's metrics, which are read at each scrape.
-    pub(super) fn of(node: Node) -> Self {
+    pub(super) fn of(node: Node, mount: Option<Mount>) -> Self {
         let mut registry = Registry::default();
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
         let started = since_epoch.unwrap_or_default().as_secs_f64();
@@ -32,7 +34,7 @@ impl Metrics {
         let ours = registry.sub_registry_with_prefix(PREFIX);
         let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
         ours.register("build", "The program", version);
-        ours.register_collector(Box::new(Counted(node)));
+        ours.register_collector(Box::new(Counted(node, mount)));
         Self {
             registry: Arc::new(registry),
         }
@@ -64,7 +66,7 @@ impl Collector for Started {
     }
 }
 
-struct Counted(Node);
+struct Counted(Node, Option<Mount>);
 
 impl fmt::Debug for Counted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -100,8 +102,54 @@ impl Collector for Counted {
             let unit = Some(&Unit::Seconds);
             metric.encode(to.encode_descriptor(name, help, unit, metric.metric_type())?)?;
         }
-        Ok(())
+        encode_mount(&mut to, self.1.as_ref())
     }
+}
+
+/// Encodes the mount's metrics. Without a mount they have no samples.
+fn encode_mount(to: &mut DescriptorEncoder<'_>, mount: Option<&Mount>) -> fmt::Result {
+    let counters = mount.map(Mount::counters);
+    let requests = counters.iter().flat_map(|all| &all.requests);
+    by_kind(
+        to,
+        "mount_requests",
+        "Requests from the kernel",
+        requests.copied(),
+    )?;
+    let dropped = counters.iter().flat_map(|all| &all.invalidations);
+    by_kind(
+        to,
+        "mount_invalidations",
+        "Invalidations of the kernel's caches",
+        dropped.copied(),
+    )?;
+    let waits = counters.iter().flat_map(|all| &all.waits);
+    let counts = waits.clone().map(|&(kind, count, _)| (kind, count));
+    by_kind(to, "mount_waits", "Waits in the mount", counts)?;
+    let times = waits.map(|&(kind, _, time)| (kind, time.as_secs_f64()));
+    by_kind(to, "mount_wait_seconds", "Time spent in those waits", times)?;
+    let inodes = counters.map(|all| all.inodes.cast_signed());
+    let failed = mount.map(|mount| i64::from(mount.failure().is_some()));
+    for (name, help, value) in [
+        ("mount_inodes", "Inodes that the kernel knows", inodes),
+        ("mount_failed", "1 if the mount answers EIO", failed),
+    ] {
+        let to = to.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        value.map_or(Ok(()), |value| ConstGauge::new(value).encode(to))?;
+    }
+    Ok(())
+}
+
+fn by_kind(
+    to: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    mut counts: impl Iterator<Item = (&'static str, impl EncodeCounterValue)>,
+) -> fmt::Result {
+    let mut to = to.encode_descriptor(name, help, None, MetricType::Counter)?;
+    counts.try_for_each(|(kind, count)| {
+        ConstCounter::new(count).encode(to.encode_family(&[("kind", kind)])?)
+    })
 }
 
 /// A counter's name, help text and value.

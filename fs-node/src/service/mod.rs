@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `serve.rs` | startup and shutdown |
+//! | `mounted.rs` | the node's mount, if it has one |
 //! | `orders.rs` | carries out orders |
 //! | `runs.rs` | the current workload |
 //! | `space.rs` | how full the volume is, for the node's status |
@@ -11,10 +12,12 @@
 
 mod http;
 mod metrics;
+mod mounted;
 mod orders;
 mod runs;
 mod serve;
 mod space;
 mod watch;
 
+pub(crate) use mounted::MountConfig;
 pub(crate) use serve::{ServiceConfig, serve};

@@ -10,8 +10,10 @@ use dlm_admin::nodes::{
 };
 use dlm_admin::terminal::Stderr;
 use fs_node::gfs2::quota::QuotaId;
+use fs_node::mount::Mount;
 use fs_node::{Node, Policy, QuotaMode, StoreFault};
 
+use super::mounted::Mounted;
 use super::runs::Runs;
 use super::space::LastSpace;
 
@@ -20,6 +22,8 @@ const FAREWELL: Duration = Duration::from_millis(200);
 
 pub(super) struct OrderHandler {
     node: Node,
+    mount: Option<Mount>,
+    is_dedicated: bool,
     runs: Runs,
     name: Name,
     volume: String,
@@ -29,9 +33,17 @@ pub(super) struct OrderHandler {
 }
 
 impl OrderHandler {
-    pub(super) fn new(node: Node, runs: Runs, name: Name, volume: String) -> Self {
+    pub(super) fn new(
+        node: Node,
+        mounted: Option<&Mounted>,
+        runs: Runs,
+        name: Name,
+        volume: String,
+    ) -> Self {
         Self {
             node,
+            mount: mounted.map(|mounted| mounted.mount.clone()),
+            is_dedicated: mounted.is_some_and(|mounted| mounted.config.is_dedicated),
             runs,
             name,
             volume,
@@ -85,6 +97,10 @@ impl Orders for OrderHandler {
     }
 
     fn prepare(&self, workload: Workload) -> Result<Errors, OrderError> {
+        if self.is_dedicated {
+            let why = "it only serves a mount; choose others with --nodes, or start it with fs-node run --mount";
+            return Err(OrderError::Unfit(why.into()));
+        }
         self.runs.prepare(workload)
     }
 
@@ -152,10 +168,14 @@ impl Orders for OrderHandler {
 
     fn withdraw(&self, why: &str) {
         let why = format!("told to withdraw: {why}");
-        let node = self.node.clone();
+        let (node, mount) = (self.node.clone(), self.mount.clone());
         std::thread::spawn(move || {
             std::thread::sleep(FAREWELL);
-            withdraw(&why, Some(&node));
+            match mount {
+                // An exit would leave the kernel's pages mapped.
+                Some(mount) => mount.fail(&why),
+                None => withdraw(&why, Some(&node)),
+            }
         });
     }
 

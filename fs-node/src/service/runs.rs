@@ -5,6 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use dlm_admin::nodes::{self, Errors, OrderError, Phase, Workload, WorkloadResult};
+use fs_node::mount::Mount;
 use fs_node::{Node, NodeError, Policy};
 
 use crate::workload::Plan;
@@ -21,6 +22,7 @@ const TICK: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub(super) struct Runs {
     node: Node,
+    mount: Option<Mount>,
     state: Arc<Mutex<State>>,
 }
 
@@ -67,9 +69,16 @@ impl State {
 }
 
 impl Runs {
-    pub(super) fn new(node: Node) -> Self {
+    pub(super) fn new(node: Node, mount: Option<Mount>) -> Self {
         let state = Arc::new(Mutex::new(State::Idle));
-        Self { node, state }
+        Self { node, mount, state }
+    }
+
+    /// Shows the tasks' changes in the mount. They share its glocks, so no demotion drops the kernel's caches.
+    fn refresh(&self) {
+        if let Some(mount) = &self.mount {
+            mount.refresh();
+        }
     }
 
     /// Returns the current phase and run number.
@@ -92,6 +101,7 @@ impl Runs {
         }
         self.node.set_policy(policy);
         let prepared = Crew::prepare(&self.node, plan, Vec::new());
+        self.refresh();
         let mut state = self.state();
         match prepared {
             Ok((crew, found)) => {
@@ -131,6 +141,7 @@ impl Runs {
         let spawned = waiting.spawn(move || {
             let length = Duration::from_micros(length_us.unwrap_or(workload.length_us));
             let result = crew.run(Some(length), TICK, |_| {});
+            runs.refresh();
             let result = result.map(|result| Box::new(summed(result, &progress)));
             *runs.state() = State::Ended {
                 workload,
@@ -251,6 +262,7 @@ impl Runs {
             OrderError::Unfit("these ledgers are of another workload's files".into())
         })?;
         let found = verify(&self.node, &plan, &ledgers);
+        self.refresh();
         found.map_err(|error| OrderError::Failed(error.to_string()))
     }
 

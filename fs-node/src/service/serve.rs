@@ -1,21 +1,24 @@
 //! Runs the service from startup to shutdown.
 
+use std::cell::Cell;
+use std::future::pending;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dlm_admin::nodes::{Door, Name};
 use dlm_admin::terminal::Stderr;
-use dlm_locks::Tls;
-use fs_node::node::Cancel;
-use fs_node::{Node, NodeConfig, OnWithdraw, Presence};
+use dlm_locks::{ConnectError, Tls};
+use fs_node::node::{Cancel, Sharing};
+use fs_node::{Node, NodeConfig, NodeError, OnWithdraw, Presence};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::http::Http;
+use super::mounted::{MountConfig, Mounted};
 use super::orders::{OrderHandler, withdraw};
 use super::runs::Runs;
 use super::watch;
@@ -29,6 +32,9 @@ const QUIET_MAX: Duration = Duration::from_secs(1);
 /// How long a cancelled start may take to leave the cluster. It may be finishing a replay or waiting for the volume.
 const LEAVING_MAX: Duration = Duration::from_secs(10);
 
+/// The pause between two attempts to reach the lock servers.
+const RETRY: Duration = Duration::from_millis(500);
+
 /// The settings of a node that takes orders.
 pub(crate) struct ServiceConfig {
     pub(crate) node: NodeConfig,
@@ -40,86 +46,163 @@ pub(crate) struct ServiceConfig {
     pub(crate) http_listen: Option<SocketAddr>,
     /// `None` means plain text.
     pub(crate) tls: Option<Tls>,
+    pub(crate) mount: Option<MountConfig>,
 }
 
-/// Joins the cluster and takes orders until SIGINT, SIGTERM or the end of the session.
+/// Joins the cluster and takes orders until SIGINT, SIGTERM, an unmount or the end of the session.
 pub(crate) fn serve(mut config: ServiceConfig) -> anyhow::Result<ExitCode> {
     watch::end_on_panic();
-    config.node.on_withdraw = OnWithdraw::new(|why| withdraw(why, None));
+    let record = config.mount.as_ref().map(|mount| mount.record);
+    // A mount has to take the kernel's pages back before the process ends.
+    if config.mount.is_none() {
+        config.node.on_withdraw = OnWithdraw::new(|why| withdraw(why, None));
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .thread_name("orders")
         .enable_all()
         .build()?;
-    let ended = runtime.block_on(until_end(config));
+    let ended = runtime.block_on(until_end(&mut config));
     // Abandon calls that still wait for a task or a lock.
     runtime.shutdown_background();
+    if let Some(record) = record {
+        record.ended(ended.as_ref().err());
+    }
     ended
 }
 
-async fn until_end(config: ServiceConfig) -> anyhow::Result<ExitCode> {
+async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
     let mut told_to_end = pin!(told_to_end()?);
     glockwork_net::log::redirect(|line| Stderr::line(line));
     // Also without TLS, so that a hang-up does not end the node.
     tokio::spawn(Tls::renew_on_hangup(config.tls.as_ref())?);
-    let door = Door::bind(config.listen).await?;
+    let door = match &config.mount {
+        // Without lock servers, nobody could find the node or check a caller's rights.
+        Some(mount) if mount.sharing != Sharing::Cluster => None,
+        _ => Some(Door::bind(config.listen).await?),
+    };
     let http = match config.http_listen {
         Some(addr) => Some(Http::bind(addr).await?),
         None => None,
     };
-    let address = config
-        .advertise
-        .unwrap_or_else(|| glockwork_net::address::text(door.addr()));
-    let (name, servers) = (config.node.name.clone(), config.node.servers.clone());
-    let volume = config.node.volume.display().to_string();
-
-    let cancel = Cancel::default();
-    let mut joining = pin!(join(config.node, address.clone(), cancel.clone()));
-    let (node, presence) = tokio::select! {
-        joined = &mut joining => joined?,
-        code = &mut told_to_end => {
-            cancel.cancel();
-            return give_up(joining).await.map(|()| code);
+    let address = door.as_ref().map(|door| {
+        let bound = || glockwork_net::address::text(door.addr());
+        config.advertise.clone().unwrap_or_else(bound)
+    });
+    let (node, presence) = {
+        let (cancel, gave_up) = (Cancel::default(), Cell::new(false));
+        let mut joining = pin!(join(config, address.clone(), cancel.clone(), &gave_up));
+        tokio::select! {
+            joined = &mut joining => joined?,
+            code = &mut told_to_end => {
+                cancel.cancel();
+                gave_up.set(true);
+                return give_up(joining).await.map(|()| code);
+            }
         }
     };
-    Stderr::line(format_args!(
-        "{name} has joined the cluster at {servers} and takes orders at {address}; Ctrl-C ends it"
-    ));
-    if let Some(http) = &http {
+    let is_quiet = config
+        .mount
+        .as_ref()
+        .is_some_and(|mount| mount.caller.is_some());
+    let mounted = match config.mount.take() {
+        Some(mount) => match Mounted::start(&node, mount).await {
+            Ok(mounted) => Some(mounted),
+            Err(error) => return leave(node, presence).await.and(Err(error)),
+        },
+        None => None,
+    };
+    if let Some(address) = address.filter(|_| !is_quiet) {
+        let NodeConfig { name, servers, .. } = &config.node;
+        Stderr::line(format_args!(
+            "{name} has joined the cluster at {servers} and takes orders at {address}; Ctrl-C ends it"
+        ));
+    }
+    if let Some(http) = http {
         Stderr::line(format_args!(
             "metrics are at http://{}/metrics",
             http.addr()
         ));
+        let mount = mounted.as_ref().map(|mounted| mounted.mount.clone());
+        tokio::spawn(http.serve(node.clone(), mount));
     }
-    let looked_at = node.clone();
-    let http = async {
-        match http {
-            Some(http) => http.serve(looked_at).await,
-            None => std::future::pending().await,
-        }
+    let ended = work(config, &node, mounted, door, told_to_end).await?;
+    leave(node, presence).await?;
+    ended.map(|()| ExitCode::SUCCESS)
+}
+
+/// Serves, and then ends the workload and the mount. After an outer error the node is lost and must not write.
+async fn work(
+    config: &ServiceConfig,
+    node: &Node,
+    mut mounted: Option<Mounted>,
+    door: Option<Door>,
+    mut told_to_end: impl Future + Unpin,
+) -> anyhow::Result<anyhow::Result<()>> {
+    let ready = mounted.as_mut().map_or(Ok(()), Mounted::report_ready);
+    let mounted = mounted.as_ref();
+    let mount = mounted.map(|mounted| &mounted.mount);
+    let runs = Runs::new(node.clone(), mount.cloned());
+    let (name, volume) = (
+        Name::lossy(&config.node.name),
+        config.node.volume.display().to_string(),
+    );
+    let orders = OrderHandler::new(node.clone(), mounted, runs.clone(), name, volume);
+    let taking_orders = async {
+        ready?;
+        let door = or_never(door)
+            .await
+            .guarded_by(&config.node.servers, node.lockspace());
+        door.serve(Arc::new(orders), config.tls.as_ref()).await?;
+        anyhow::bail!("nobody can give orders any more")
     };
-    let door = door.guarded_by(&servers, node.lockspace());
-    let runs = Runs::new(node.clone());
-    let orders = OrderHandler::new(node.clone(), runs.clone(), Name::lossy(&name), volume);
+    // Data cached under the locks is stale, and tasks get errors. Only a new process can recover.
+    let lost = |why| match mounted {
+        Some(mounted) if mounted.config.is_dedicated => {
+            anyhow::anyhow!("the mount had failed: {why}; changes that were not synced are lost")
+        }
+        _ => anyhow::anyhow!("{why}; this node's mappings and caches are void, start it again"),
+    };
+    let mut taking_orders = pin!(taking_orders);
     let ended = tokio::select! {
-        _ = told_to_end => Ok(ExitCode::SUCCESS),
-        never = http => match never {},
-        why = watch::until_lost(&node) => {
-            // Data cached under the locks is stale, and tasks get errors. Only a new process can recover.
-            anyhow::bail!("{why}; this node's mappings and caches are void, start it again");
+        _ = &mut told_to_end => Ok(()),
+        _ = async { or_never(mounted).await.unmounted().await } => Ok(()),
+        broken = &mut taking_orders => broken,
+        why = watch::until_lost(node, mount) => {
+            if let Some(mounted) = mounted {
+                // The node is listed until it is fenced, so it goes on giving its status.
+                let ending = async {
+                    tokio::select! {
+                        _ = told_to_end => {}
+                        _ = taking_orders => {}
+                    }
+                };
+                mounted.fail(&why, &config.node, ending).await;
+            }
+            return Err(lost(why));
         }
-        broken = door.serve(Arc::new(orders), config.tls.as_ref()) => match broken {
-            Ok(()) => Err(anyhow::anyhow!("nobody can give orders any more")),
-            Err(error) => Err(error.into()),
-        },
     };
-    spawn_blocking(move || {
-        runs.end(TASKS_END_MAX);
-        drop(presence);
-        node.stop()
-    })
-    .await??;
-    ended
+    spawn_blocking(move || runs.end(TASKS_END_MAX)).await?;
+    let Some(mounted) = mounted else {
+        return Ok(ended);
+    };
+    let unmounted = mounted.unmount().await;
+    match watch::failure(node, mount) {
+        Some(why) => Err(lost(why)),
+        None => Ok(ended.and(unmounted)),
+    }
+}
+
+async fn or_never<T>(value: Option<T>) -> T {
+    match value {
+        Some(value) => value,
+        None => pending().await,
+    }
+}
+
+async fn leave(node: Node, presence: Option<Presence>) -> anyhow::Result<()> {
+    drop(presence);
+    Ok(spawn_blocking(move || node.stop()).await??)
 }
 
 /// Catches SIGINT and SIGTERM from now on. The future gives the exit code of a start that the signal cuts short.
@@ -134,15 +217,54 @@ fn told_to_end() -> std::io::Result<impl Future<Output = ExitCode>> {
     })
 }
 
-/// Starts the node and announces it. After an error it has left the cluster.
+/// Starts the node. That of a mount tries again while no lock server answers, until its patience ends or `gave_up`.
+async fn start(
+    config: &ServiceConfig,
+    cancel: &Cancel,
+    gave_up: &Cell<bool>,
+) -> anyhow::Result<Node> {
+    let mount = config.mount.as_ref();
+    let until = Instant::now() + mount.map_or(Duration::ZERO, |mount| mount.patience);
+    // Workloads need a userfaultfd, which only `start_unless` insists on.
+    let sharing = mount
+        .filter(|mount| mount.is_dedicated)
+        .map(|mount| mount.sharing);
+    let mut is_first = true;
+    loop {
+        let (config, cancel) = (config.node.clone(), cancel.clone());
+        // A node's calls block their thread.
+        let starting = spawn_blocking(move || match sharing {
+            Some(sharing) => Node::start_for_mount(config, sharing, &cancel),
+            None => Node::start_unless(config, &cancel),
+        });
+        match starting.await? {
+            Err(NodeError::Connect(
+                error @ (ConnectError::Unreachable { .. } | ConnectError::Silent { .. }),
+            )) if Instant::now() < until && !gave_up.get() => {
+                if std::mem::take(&mut is_first) {
+                    Stderr::line(format_args!(
+                        "fs-node: waiting for the lock servers: {error}"
+                    ));
+                }
+                sleep(RETRY).await;
+            }
+            started => return Ok(started?),
+        }
+    }
+}
+
+/// Starts the node, and announces it if it has an address. After an error it has left the cluster.
 async fn join(
-    config: NodeConfig,
-    address: String,
+    config: &ServiceConfig,
+    address: Option<String>,
     cancel: Cancel,
-) -> anyhow::Result<(Node, Presence)> {
-    let (name, starting) = (config.name.clone(), cancel.clone());
-    // A node's calls block their thread.
-    let node = spawn_blocking(move || Node::start_unless(config, &starting)).await??;
+    gave_up: &Cell<bool>,
+) -> anyhow::Result<(Node, Option<Presence>)> {
+    let node = start(config, &cancel, gave_up).await?;
+    let Some(address) = address else {
+        return Ok((node, None));
+    };
+    let name = &config.node.name;
     let (announcing, called) = (node.clone(), name.clone());
     let mut announced =
         spawn_blocking(move || announcing.announce_unless(&called, &address, &cancel));
@@ -156,23 +278,19 @@ async fn join(
         }
     };
     match announced {
-        Ok(presence) => Ok((node, presence)),
-        Err(error) => {
-            spawn_blocking(move || node.stop()).await??;
-            Err(error.into())
-        }
+        Ok(presence) => Ok((node, Some(presence))),
+        Err(error) => leave(node, None).await.and(Err(error.into())),
     }
 }
 
 /// Waits until a start that was cancelled has left the cluster.
 async fn give_up(
-    joining: impl Future<Output = anyhow::Result<(Node, Presence)>>,
+    joining: impl Future<Output = anyhow::Result<(Node, Option<Presence>)>>,
 ) -> anyhow::Result<()> {
     let leaving = async {
         // The start may have been past its last wait.
         if let Ok((node, presence)) = joining.await {
-            drop(presence);
-            spawn_blocking(move || node.stop()).await??;
+            leave(node, presence).await?;
         }
         Ok(())
     };

@@ -4,8 +4,8 @@ use std::time::Duration;
 use std::{panic, process, thread};
 
 use dlm_admin::terminal::Stderr;
-use dlm_locks::SessionLost;
 use fs_node::Node;
+use fs_node::mount::Mount;
 use tokio::time::timeout;
 
 /// A background job counts as stalled after this long, which is Linux's timeout for a SCSI command.
@@ -35,17 +35,25 @@ pub(super) fn stall(node: &Node) -> Option<String> {
     ))
 }
 
-/// Reports stalls until the session ends. A stalled node keeps running: a hung volume often recovers, and exiting would
-/// lose dirty data.
-pub(super) async fn until_lost(node: &Node) -> SessionLost {
+/// Says why the node cannot go on, if so.
+pub(super) fn failure(node: &Node, mount: Option<&Mount>) -> Option<String> {
+    // If the session's thread hangs, only the clock shows that the lease has expired.
+    let lost = || node.lease().err().map(|lost| lost.to_string());
+    mount.and_then(Mount::failure).or_else(lost)
+}
+
+/// Reports stalls until the session ends or the mount fails. A stalled node keeps running: a hung volume often recovers,
+/// and exiting would lose dirty data.
+pub(super) async fn until_lost(node: &Node, mount: Option<&Mount>) -> String {
     let mut was_stalled = false;
     loop {
         if let Ok(lost) = timeout(LOOK, node.lost()).await {
-            return lost;
+            return mount
+                .and_then(Mount::failure)
+                .unwrap_or_else(|| lost.to_string());
         }
-        // If the session's thread hangs, only the clock shows that the lease has expired.
-        if let Err(lost) = node.lease() {
-            return lost;
+        if let Some(why) = failure(node, mount) {
+            return why;
         }
         let stall = stall(node);
         match (&stall, was_stalled) {

@@ -6,6 +6,7 @@
 mod error;
 mod find;
 mod handle;
+mod mounts;
 mod service;
 
 pub use error::{NodeServiceError, OrderError};
@@ -19,6 +20,7 @@ pub use glockwork_proto::node::{
     Workload, WorkloadLedger, WorkloadPhase, WorkloadResult, nodes_lockspace,
 };
 pub use handle::{NodeCallError, NodeHandle, Reports};
+pub use mounts::{FoundMount, announce_mount, find_mounts};
 pub use service::{NodeService, Orders};
 #[doc(hidden)]
 pub use {error::NodeServiceError as DoorError, service::NodeService as Door};

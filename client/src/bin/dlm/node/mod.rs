@@ -2,13 +2,12 @@
 
 mod quotas;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use dlm_admin::nodes::{
-    FoundNode, NodeHandle, NodeStatus, QuotaLimits, STORE_DELAY_US_MAX, StoreFailure, StoreFault,
-    find, only_volume,
+    FoundMount, FoundNode, NodeHandle, NodeStatus, QuotaLimits, STORE_DELAY_US_MAX, StoreFailure,
+    StoreFault, find, find_mounts, only_volume,
 };
 use dlm_admin::rights::{self, Right};
 use dlm_locks::Servers;
@@ -30,7 +29,7 @@ pub(crate) struct NodeArguments {
 
 #[derive(Debug, Subcommand)]
 enum NodeCommand {
-    /// List the nodes: where they take orders, what they do, how well their caches serve them.
+    /// List the nodes: where they take orders, what they do, how well their caches serve them, and their mounts.
     List {
         /// As one JSON document.
         #[arg(long)]
@@ -106,6 +105,12 @@ fn delay(text: &str) -> Result<Duration, String> {
     Ok(delay)
 }
 
+#[derive(Debug, Serialize)]
+struct Listing {
+    nodes: Vec<Listed>,
+    mounts: Vec<FoundMount>,
+}
+
 /// One node in the output of `dlm node list`.
 #[derive(Debug, Serialize)]
 struct Listed {
@@ -167,11 +172,8 @@ impl From<NodeStatus> for Status {
     }
 }
 
-/// Finds the nodes of the volume, if we have the right that the command needs there.
-async fn nodes(
-    servers: &Servers,
-    arguments: &NodeArguments,
-) -> Result<Vec<FoundNode>, CommandError> {
+/// Finds the volume's lockspace, if we have the right that the command needs there.
+async fn lockspace(servers: &Servers, arguments: &NodeArguments) -> Result<String, CommandError> {
     let right = match arguments.command {
         NodeCommand::List { .. } | NodeCommand::Glocks { .. } | NodeCommand::Quotas { .. } => {
             Right::Look
@@ -187,18 +189,20 @@ async fn nodes(
         }
     };
     rights::require(servers, right, &lockspace).await?;
-    Ok(find(servers, &lockspace).await?)
+    Ok(lockspace)
 }
 
 pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<(), CommandError> {
-    let found = nodes(servers, arguments).await?;
+    let lockspace = lockspace(servers, arguments).await?;
+    let found = find(servers, &lockspace).await?;
     let said = match &arguments.command {
         NodeCommand::List { json } => {
             let nodes = listed(servers, found).await?;
+            let mounts = find_mounts(servers, &lockspace).await?;
             if *json {
-                output::json(&BTreeMap::from([("nodes", nodes)]))
+                output::json(&Listing { nodes, mounts })
             } else {
-                table(&nodes)
+                table(&nodes) + &mount_table(&mounts, &nodes)
             }
         }
         NodeCommand::Glocks { node } => handle(servers, &found, node)?.glocks().await?,
@@ -324,6 +328,27 @@ fn table(nodes: &[Listed]) -> String {
         ]);
     }
     table.to_string()
+}
+
+fn mount_table(mounts: &[FoundMount], nodes: &[Listed]) -> String {
+    if mounts.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(&[">NODE", ">MOUNTED ON", ">FAILURE"]);
+    for mount in mounts {
+        let node = nodes
+            .iter()
+            .find(|node| node.found.session == mount.session);
+        let status = node.and_then(|node| node.status.as_ref());
+        let failure = match (&mount.failure, status.map(|status| status.lease_left_us)) {
+            (Some(why), _) => why,
+            (None, Some(None)) => "its session is over, and waits for its fence",
+            (None, Some(Some(_))) => "none",
+            (None, None) => "-",
+        };
+        table.row([mount.name.clone(), mount.directory.clone(), failure.into()]);
+    }
+    format!("\n{table}")
 }
 
 fn share(part: u64, whole: u64) -> String {

@@ -1,0 +1,122 @@
+//! Rewrites the command lines of mount(8)'s and umount(8)'s helpers, and the lists after `-o`, into plain flags.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use clap::{Args, ValueEnum};
+
+use crate::cli::{MountArgs, Switch};
+
+/// Options that are meant for mount(8) or systemd, or that ask for what always holds.
+const IGNORED: [&str; 17] = [
+    "",
+    "defaults",
+    "auto",
+    "noauto",
+    "_netdev",
+    "nofail",
+    "user",
+    "nouser",
+    "users",
+    "owner",
+    "group",
+    "comment",
+    "async",
+    "acl",
+    "nodiratime",
+    "default_permissions",
+    "user_xattr",
+];
+
+/// Returns the command line for clap, or a usage error.
+pub(crate) fn rewrite(mut words: Vec<OsString>) -> Result<Vec<OsString>, String> {
+    let program = words
+        .first()
+        .and_then(|path| Path::new(path).file_name()?.to_str());
+    let command: &[&str] = match program {
+        Some("mount.fuse.glockwork") => &["fs-node", "mount"],
+        Some("umount.fuse.glockwork") => &["fs-node", "umount", "--lenient"],
+        _ => &[],
+    };
+    if !command.is_empty() {
+        words.splice(..1, command.iter().map(OsString::from));
+    }
+    if words.get(1).is_none_or(|command| command != "mount") {
+        return Ok(words);
+    }
+    let is_sloppy = words.iter().any(|word| word == "-s");
+    let (mut words, mut plain) = (words.into_iter(), Vec::new());
+    while let Some(word) = words.next() {
+        let list = match word.to_str().and_then(|word| word.strip_prefix("-o")) {
+            Some("") => words.next().and_then(|list| list.into_string().ok()),
+            Some(list) => Some(list.to_owned()),
+            None => {
+                plain.push(word);
+                continue;
+            }
+        };
+        for option in split(&list.ok_or("-o needs options, such as -o ro,noatime")?) {
+            plain.extend(flag(&option, is_sloppy)?.map(OsString::from));
+        }
+    }
+    Ok(plain)
+}
+
+/// Splits a list at its commas, except those between the addresses of `endpoints`.
+fn split(list: &str) -> Vec<String> {
+    let mut options: Vec<String> = Vec::new();
+    for piece in list.replace('"', "").split(',') {
+        let is_address = piece.contains(':') && !piece.contains('=');
+        match options.last_mut() {
+            Some(last) if is_address && last.starts_with("endpoints=") => last.extend([",", piece]),
+            _ => options.push(piece.to_owned()),
+        }
+    }
+    options
+}
+
+fn flag(option: &str, is_sloppy: bool) -> Result<Option<String>, String> {
+    let (key, value) = option.split_at(option.find('=').unwrap_or(option.len()));
+    let long = key.replace('_', "-");
+    let command = MountArgs::augment_args(clap::Command::new("mount"));
+    if Switch::from_str(option, false).is_ok() {
+        Ok(Some(format!("-o{option}")))
+    } else if command
+        .get_arguments()
+        .any(|flag| flag.get_long() == Some(&long))
+    {
+        Ok(Some(format!("--{long}{value}")))
+    } else if key == "remount" {
+        Err("a mount cannot change its options; unmount it, and mount it again".into())
+    } else if is_sloppy || IGNORED.contains(&key) || key.to_lowercase().starts_with("x-") {
+        Ok(None)
+    } else {
+        Err(format!(
+            "there is no mount option {option}; fs-node mount --help lists them"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rewritten(line: &str) -> Result<OsString, String> {
+        let words = rewrite(line.split(' ').map(OsString::from).collect())?;
+        Ok(words.join(" ".as_ref()))
+    }
+
+    #[test]
+    fn options_become_flags() {
+        let line = "/sbin/mount.fuse.glockwork v d -o ro,_netdev,endpoints=a:1,[::1]:2,x-a=b:c,allow_other -ohold_ms=3";
+        assert_eq!(
+            rewritten(line).unwrap(),
+            "fs-node mount v d -oro --endpoints=a:1,[::1]:2 --allow-other --hold-ms=3"
+        );
+        for line in ["fs-node mkfs -o align=0", "fs-node"] {
+            assert_eq!(rewritten(line).unwrap(), line);
+        }
+        assert!(rewritten("fs-node mount -o colour").is_err());
+        assert!(rewritten("fs-node mount -s -o colour").is_ok());
+    }
+}

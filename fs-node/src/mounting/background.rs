@@ -1,0 +1,81 @@
+//! Leaves the caller once the mount is usable.
+//!
+//! Until then the daemon shares the caller's terminal and process group, so its errors and Ctrl-C need no forwarding.
+
+use std::fs::File;
+use std::io::{self, PipeWriter, Read, Write};
+use std::os::fd::AsFd;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+use std::{env, process};
+
+use anyhow::{bail, ensure};
+use rustix::process::{
+    Signal, WaitOptions, getpid, getppid, set_parent_process_death_signal, setsid, waitpid,
+};
+
+use super::kernel;
+
+/// A line is dropped if syslog does not take it within this time. Its files may be on this mount.
+const SYSLOG_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// The process that the user waits for.
+pub(crate) struct Caller(PipeWriter);
+
+impl Caller {
+    /// Continues in a child process, while this one waits for its release or its end, and then exits. Call it before
+    /// the program starts a thread or opens a file.
+    pub(crate) fn fork() -> anyhow::Result<Self> {
+        kernel::close_inherited();
+        let (mut reader, writer) = io::pipe()?;
+        let parent = getpid();
+        let Some(child) = kernel::fork()? else {
+            set_parent_process_death_signal(Some(Signal::TERM))?;
+            ensure!(getppid() == Some(parent), "interrupted; nothing is mounted");
+            return Ok(Self(writer));
+        };
+        drop(writer);
+        if reader.read_exact(&mut [0]).is_ok() {
+            process::exit(0);
+        }
+        let ended = waitpid(Some(child), WaitOptions::empty())?;
+        match ended.and_then(|(_, status)| status.exit_status()) {
+            None | Some(0) => bail!("a signal ended the daemon before it had mounted; try again"),
+            Some(code) => process::exit(code),
+        }
+    }
+
+    /// Lets the caller succeed, and keeps nothing of it. Call it on the main thread, which has the death signal.
+    pub(crate) fn release(mut self) -> io::Result<()> {
+        setsid()?;
+        env::set_current_dir("/")?;
+        let null = File::options().read(true).write(true).open("/dev/null")?;
+        // Each write is one message, and "fs-node:" its tag. A thread that forwarded lines would lose the last ones.
+        let syslog = UnixDatagram::unbound()?;
+        syslog.set_write_timeout(Some(SYSLOG_WAIT_MAX))?;
+        let errors = match syslog.connect("/dev/log") {
+            Ok(()) => syslog.as_fd(),
+            Err(_) => null.as_fd(),
+        };
+        kernel::set_streams([null.as_fd(), null.as_fd(), errors])?;
+        set_parent_process_death_signal(None)?;
+        self.0.write_all(&[0])
+    }
+}
+
+/// Sends a state to systemd, as sd_notify(3) describes, if it has asked for that.
+pub(crate) fn notify(state: &str) {
+    let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
+        return;
+    };
+    let address = match socket.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name),
+        None => SocketAddr::from_pathname(&socket),
+    };
+    let sent = address.and_then(|to| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &to));
+    if let Err(error) = sent {
+        tracing::warn!(%error, "cannot notify systemd; check NOTIFY_SOCKET");
+    }
+}

@@ -1,0 +1,116 @@
+//! `fs-node mount` and `fs-node umount`.
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use fs_node::node::Sharing;
+use glockwork_volume::{Usage, Use};
+
+use super::background::Caller;
+use super::daemons::{self, Daemon, Field, WAIT_MAX};
+use super::directory;
+use crate::cli::{ClusterArgs, MountArgs, UmountArgs};
+use crate::config::mount_options;
+use crate::offline;
+use crate::service::{self, MountConfig, ServiceConfig};
+
+pub(crate) fn mount(
+    args: &MountArgs,
+    mut config: ServiceConfig,
+    caller: Option<Caller>,
+) -> anyhow::Result<ExitCode> {
+    let volume = &args.volume;
+    let mut options = mount_options(&args.node, &args.switches);
+    options.allow_other |= args.allow_other;
+    options.read_only |= args.read_only;
+    options.name_cache &= !args.no_name_cache;
+    let mount = config.mount.insert(MountConfig {
+        sharing: args.sharing(),
+        is_dedicated: true,
+        patience: Duration::from_secs(args.wait.into()),
+        caller,
+        ..MountConfig::new(volume, &args.directory, options)?
+    });
+    let mut cluster = ClusterArgs {
+        endpoints: args.endpoints.clone(),
+        lockspace: args.node.lockspace.clone(),
+        no_cluster_check: args.no_cluster_check,
+        tls: args.node.tls.clone(),
+    };
+    offline::refuse_during_demo(volume)?;
+    match args.sharing() {
+        Sharing::Alone => mount.reservation = offline::keep_for_alone(volume, &cluster)?,
+        Sharing::ReadOnly => {
+            cluster.no_cluster_check |= cluster.endpoints.is_none();
+            offline::warn_if_used(volume, &cluster);
+        }
+        // Another node of the cluster is not in the way, even if it is leaving.
+        _ if matches!(Usage::find(volume), Ok(None | Some(Use::Mount))) => {}
+        _ => daemons::await_unmounted(volume),
+    }
+    service::serve(config)
+}
+
+pub(crate) fn umount(args: &UmountArgs) -> anyhow::Result<ExitCode> {
+    let at = directory::resolve(&args.directory)?;
+    let identity = directory::mounted_on(&at);
+    let daemon = Daemon::all().find(|daemon| match (&identity, daemon.get(Field::Identity)) {
+        (Some(mounted), Some(served)) => *mounted == served,
+        // A daemon records the identity a moment after it has mounted.
+        (Some(_), None) => daemon.has(Field::Directory, &at),
+        (None, _) => daemon.has(Field::Directory, &at) && daemon.is_unmounted(),
+    });
+    ensure!(
+        identity.is_some() || daemon.is_some(),
+        "{}: no volume is mounted there; findmnt -t fuse.glockwork lists the mounts",
+        at.display()
+    );
+    let was_dead = daemon.is_none()
+        && identity
+            .as_ref()
+            .is_some_and(|identity| daemons::is_dead(&at, identity));
+    if identity.is_some() {
+        let table = directory::table("/proc/self".as_ref());
+        let is_bound = table
+            .iter()
+            .filter(|entry| entry.identity == identity)
+            .count()
+            > 1;
+        let lazy = if args.lazy { libc::MNT_DETACH } else { 0 };
+        let force = if args.force { libc::MNT_FORCE } else { 0 };
+        directory::unmount(&at, lazy | force)?;
+        if args.lazy || is_bound {
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
+    match await_end(&at, daemon, was_dead) {
+        Err(error) if args.lenient => offline::warn(error),
+        ended => ended?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Fails unless the daemon closes its journal.
+fn await_end(at: &Path, daemon: Option<Daemon>, was_dead: bool) -> anyhow::Result<()> {
+    let died = || "its daemon has died; another node or the next mount replays its journal".into();
+    let error = match daemon {
+        Some(daemon) if daemon.wait(Instant::now()) => {
+            daemon.get(Field::Error).unwrap_or_else(died)
+        }
+        Some(_) => format!(
+            "its daemon still runs after {} s; look for a copy of the mount in a container, and run this again",
+            WAIT_MAX.as_secs()
+        ),
+        None if was_dead => died(),
+        None => "its daemon is not visible from here; wait for its end before you check the volume"
+            .into(),
+    };
+    ensure!(
+        error.is_empty(),
+        "{} is unmounted, but {error}",
+        at.display()
+    );
+    Ok(())
+}

@@ -1,0 +1,203 @@
+//! Finds this machine's mount daemons, and waits for them: umount(2) returns before a daemon has closed its journal.
+//!
+//! A daemon keeps a *record* in a memory file, which others open through /proc and can still read after its end. So no
+//! user needs a writable directory, and a crash leaves nothing behind. The daemon locks the file for life, and appends
+//! four fields, each followed by a zero byte: the volume, the directory, the mount's identity, and its error or nothing.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use dlm_admin::terminal::Stderr;
+use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
+use rustix::io::Errno;
+
+use super::{directory, sentinel};
+
+const RECORD_NAME: &str = "glockwork-mount";
+const RECORD_BYTES_MAX: usize = 32 << 10;
+
+/// A daemon never ends while a lazy unmount or another mount namespace keeps its mount in use.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
+const QUIET_MAX: Duration = Duration::from_secs(2);
+/// A daemon that was just killed looks alive until it gets a processor.
+const DYING_MAX: Duration = Duration::from_secs(2);
+const LOOK: Duration = Duration::from_millis(10);
+
+/// This process's record.
+#[derive(Clone, Copy)]
+pub(crate) struct Record(&'static File);
+
+impl Record {
+    /// Publishes the record until the process ends. Call it on the main thread, with resolved paths.
+    pub(crate) fn new(volume: &Path, directory: &Path) -> io::Result<Self> {
+        // As mount(8)'s helper, the process has the name of a link.
+        rustix::thread::set_name(c"fs-node")?;
+        let file = File::from(memfd_create(RECORD_NAME, MemfdFlags::CLOEXEC)?);
+        flock(&file, FlockOperation::LockExclusive)?;
+        let record = Self(Box::leak(Box::new(file)));
+        record.append(&volume.to_string_lossy());
+        record.append(&directory.to_string_lossy());
+        Ok(record)
+    }
+
+    pub(crate) fn mounted(self, identity: &str) {
+        self.append(identity);
+    }
+
+    pub(crate) fn ended(self, error: Option<&anyhow::Error>) {
+        self.append(&error.map(ToString::to_string).unwrap_or_default());
+    }
+
+    fn append(mut self, field: &str) {
+        // A reader takes a record that is cut short for a crash.
+        let _ = self.0.write_all(format!("{field}\0").as_bytes());
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Field {
+    Volume,
+    Directory,
+    Identity,
+    Error,
+}
+
+/// Another process with a record.
+pub(super) struct Daemon {
+    process: PathBuf,
+    record: File,
+    /// Whether its main thread is gone. Another may hang in the kernel.
+    is_killed: bool,
+}
+
+impl Daemon {
+    /// Lists the daemons that this user may inspect.
+    pub(super) fn all() -> impl Iterator<Item = Self> {
+        let link = PathBuf::from(format!("/memfd:{RECORD_NAME} (deleted)"));
+        entries("/proc".into()).filter_map(move |process| {
+            fs::read(process.join("comm"))
+                .ok()
+                .filter(|name| name == b"fs-node\n")?;
+            let is_record = |file: &PathBuf| file.read_link().is_ok_and(|to| to == link);
+            let record_of = |thread: &Path| entries(thread.join("fd")).find(is_record);
+            let is_killed = process.join("exe").read_link().is_err();
+            let path = match is_killed {
+                true => entries(process.join("task")).find_map(|thread| record_of(&thread))?,
+                false => record_of(&process)?,
+            };
+            let record = File::options()
+                .read(true)
+                .custom_flags(libc::O_NONBLOCK)
+                .open(path)
+                .ok()?;
+            Some(Self {
+                process,
+                record,
+                is_killed,
+            })
+        })
+    }
+
+    /// Returns `None` until the daemon has written the field.
+    pub(super) fn get(&self, field: Field) -> Option<String> {
+        let mut bytes = vec![0; RECORD_BYTES_MAX];
+        let length = self.record.read_at(&mut bytes, 0).ok()?;
+        let text = String::from_utf8_lossy(&bytes[..length]);
+        text.split_terminator('\0')
+            .nth(field as usize)
+            .map(str::to_owned)
+    }
+
+    pub(super) fn has(&self, field: Field, path: &Path) -> bool {
+        self.get(field)
+            .is_some_and(|text| text == path.to_string_lossy())
+    }
+
+    pub(super) fn is_unmounted(&self) -> bool {
+        let identity = self.get(Field::Identity);
+        let mut entries = directory::table(&self.process).into_iter();
+        identity.is_some() && entries.all(|entry| entry.identity != identity)
+    }
+
+    /// Returns whether the daemon has ended within [`WAIT_MAX`] of `since`.
+    pub(super) fn wait(&self, since: Instant) -> bool {
+        let ends_within = |limit| loop {
+            let has_ended = flock(&self.record, FlockOperation::NonBlockingLockShared).is_ok();
+            if has_ended || since.elapsed() >= limit {
+                return has_ended;
+            }
+            sleep(LOOK);
+        };
+        ends_within(QUIET_MAX) || {
+            let directory = self.get(Field::Directory).unwrap_or_default();
+            Stderr::line(format_args!(
+                "fs-node: waiting for the daemon of {directory} to close the volume"
+            ));
+            ends_within(WAIT_MAX)
+        }
+    }
+}
+
+/// Waits for the daemons of `volume` that have been unmounted. The caller's own check reports any that remain.
+pub(crate) fn await_unmounted(volume: &Path) {
+    let Ok(volume) = volume.canonicalize() else {
+        return;
+    };
+    let since = Instant::now();
+    for daemon in Daemon::all().filter(|one| one.has(Field::Volume, &volume) && one.is_unmounted())
+    {
+        daemon.wait(since);
+    }
+}
+
+/// Clears the mounts of dead daemons from a resolved directory, and checks that a volume can be mounted there.
+pub(crate) fn vacate(at: &Path) -> anyhow::Result<()> {
+    let shown = at.display();
+    while let Some(identity) = directory::mounted_on(at) {
+        ensure!(
+            is_dead(at, &identity),
+            "{shown}: a volume is already mounted there; unmount it first with fs-node umount"
+        );
+        // The sentinel may have been killed, too. Only root can abort by force, but the mount's owner has this file.
+        let _ = sentinel::abort_file(&identity).and_then(|mut file| file.write(b"1"));
+        directory::unmount(at, libc::MNT_DETACH | libc::MNT_FORCE)?;
+        Stderr::line(format_args!(
+            "fs-node: {shown}: cleared the mount of a dead daemon"
+        ));
+    }
+    ensure!(
+        at.is_dir(),
+        "{shown} is not a usable directory; name another one"
+    );
+    Ok(())
+}
+
+/// Sends a request only if the daemon is not visible, because one that is stopped or hangs would never answer.
+pub(super) fn is_dead(at: &Path, identity: &str) -> bool {
+    let since = Instant::now();
+    loop {
+        match Daemon::all().find(|one| one.get(Field::Identity).as_deref() == Some(identity)) {
+            Some(daemon) if daemon.is_killed || since.elapsed() >= DYING_MAX => {
+                return daemon.is_killed;
+            }
+            Some(_) => sleep(10 * LOOK),
+            // The kernel may answer stat from its cache.
+            None => {
+                return matches!(
+                    rustix::fs::statfs(at),
+                    Err(Errno::NOTCONN | Errno::CONNABORTED)
+                );
+            }
+        }
+    }
+}
+
+fn entries(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
+}

@@ -1,0 +1,85 @@
+//! What is mounted on a directory, and unmounting it.
+
+use std::os::unix::ffi::OsStrExt;
+use std::path::{self, Path, PathBuf};
+use std::process::Command;
+use std::{fs, io};
+
+use anyhow::anyhow;
+
+use super::kernel;
+
+/// A line of a process's mount table.
+pub(super) struct Entry {
+    /// With the table's escapes.
+    directory: Vec<u8>,
+    /// The device number and the source, if the mount is of our type. Bind mounts share them. The number alone is
+    /// reused at once.
+    pub(super) identity: Option<String>,
+}
+
+/// Reads the mount table of a directory in /proc. A process that has ended has none.
+pub(super) fn table(process: &Path) -> Vec<Entry> {
+    let table = fs::read(process.join("mountinfo")).unwrap_or_default();
+    let entries = table.split(|&byte| byte == b'\n').filter_map(|line| {
+        let fields: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();
+        let [_, _, device, _, directory, .., kind, source, _] = fields[..] else {
+            return None;
+        };
+        let identity = || format!("{} {}", device.escape_ascii(), source.escape_ascii());
+        Some(Entry {
+            directory: directory.to_vec(),
+            identity: (kind == b"fuse.glockwork").then(identity),
+        })
+    });
+    entries.collect()
+}
+
+/// Returns the identity of the topmost mount on a resolved directory, if it is of our type.
+pub(crate) fn mounted_on(directory: &Path) -> Option<String> {
+    let bytes = directory.as_os_str().as_bytes().iter();
+    let escaped = bytes.flat_map(|&byte| match byte {
+        b' ' | b'\t' | b'\n' | b'\\' => format!("\\{byte:03o}").into_bytes(),
+        _ => vec![byte],
+    });
+    let escaped: Vec<u8> = escaped.collect();
+    let mut entries = table("/proc/self".as_ref()).into_iter();
+    entries.rfind(|entry| entry.directory == escaped)?.identity
+}
+
+/// Returns a directory's path as the mount table has it, also if the mount there does not answer.
+pub(crate) fn resolve(directory: &Path) -> anyhow::Result<PathBuf> {
+    // A trailing slash would make the C library look inside.
+    let plain = path::absolute(directory).map(|path| path.components().collect::<PathBuf>());
+    let resolved = plain.and_then(fs::canonicalize);
+    resolved.map_err(|error| {
+        anyhow!(
+            "{}: {error}; name a directory that exists",
+            directory.display()
+        )
+    })
+}
+
+/// Unmounts with the flags of umount2(2), through fusermount3 if this process lacks the right.
+pub(super) fn unmount(directory: &Path, flags: i32) -> anyhow::Result<()> {
+    let unmounted = kernel::umount(directory, flags).or_else(|error| match error.raw_os_error() {
+        Some(libc::EPERM) => fusermount(directory, flags & libc::MNT_DETACH != 0),
+        Some(libc::EBUSY) => Err(io::Error::other(
+            "it is busy; end the programs that use it (fuser -m lists them), or add --lazy",
+        )),
+        _ => Err(error),
+    });
+    unmounted.map_err(|error| anyhow!("cannot unmount {}: {error}", directory.display()))
+}
+
+fn fusermount(directory: &Path, is_lazy: bool) -> io::Result<()> {
+    let mut command = Command::new("fusermount3");
+    command
+        .arg(if is_lazy { "-uz" } else { "-u" })
+        .arg(directory);
+    Err(io::Error::other(match command.output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Err(error) => format!("fusermount3: {error}; install fuse3, or unmount as root"),
+    }))
+}

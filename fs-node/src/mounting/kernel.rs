@@ -1,0 +1,88 @@
+//! The system calls for daemons and mounts that std lacks.
+
+use std::ffi::CString;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+use std::{io, mem, ptr};
+
+use rustix::process::{Pid, Signal, set_parent_process_death_signal, setsid};
+
+/// Closes the inherited files other than the standard streams. The process must not have opened any itself.
+pub(super) fn close_inherited() {
+    // SAFETY: no value in this process owns these descriptors.
+    unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
+}
+
+/// Returns the child in the parent, and `None` in the child. The process must not have started a thread.
+pub(super) fn fork() -> io::Result<Option<Pid>> {
+    // SAFETY: with a single thread, the child inherits no lock that is held.
+    checked(unsafe { libc::fork() }).map(Pid::from_raw)
+}
+
+/// Replaces standard input, output and error.
+pub(super) fn set_streams(files: [BorrowedFd<'_>; 3]) -> io::Result<()> {
+    for (stream, file) in (0..).zip(files) {
+        // SAFETY: the stream's descriptor stays open throughout.
+        checked(unsafe { libc::dup2(file.as_raw_fd(), stream) })?;
+    }
+    Ok(())
+}
+
+pub(super) fn umount(directory: &Path, flags: i32) -> io::Result<()> {
+    let path = CString::new(directory.as_os_str().as_bytes())?;
+    // SAFETY: the kernel only reads the string.
+    checked(unsafe { libc::umount2(path.as_ptr(), flags | libc::UMOUNT_NOFOLLOW) }).map(drop)
+}
+
+/// Mounts FUSE's control filesystem nowhere, and returns its root.
+pub(super) fn private_fusectl() -> io::Result<OwnedFd> {
+    // FSOPEN_CLOEXEC, FSMOUNT_CLOEXEC and FSCONFIG_CMD_CREATE of linux/mount.h.
+    const CLOEXEC: u32 = 1;
+    const CREATE: u32 = 6;
+    let none = ptr::null::<u8>();
+    // SAFETY: the kernel only reads the name, and nobody else owns the two new descriptors.
+    unsafe {
+        let owned = |result| checked(result as i32).map(|fd| OwnedFd::from_raw_fd(fd));
+        let context = owned(libc::syscall(
+            libc::SYS_fsopen,
+            c"fusectl".as_ptr(),
+            CLOEXEC,
+        ))?;
+        let fd = context.as_raw_fd();
+        checked(libc::syscall(libc::SYS_fsconfig, fd, CREATE, none, none, 0) as i32)?;
+        owned(libc::syscall(libc::SYS_fsmount, fd, CLOEXEC, 0))
+    }
+}
+
+/// Gives a child its own session and blocks its signals, so that it can [`await_parents_end`].
+pub(super) fn outlive_this_thread(command: &mut Command) -> &mut Command {
+    // SAFETY: the closure neither allocates nor locks, and all zeros are a valid set of signals.
+    unsafe {
+        command.pre_exec(|| {
+            let mut all = mem::zeroed();
+            libc::sigfillset(&raw mut all);
+            libc::sigprocmask(libc::SIG_BLOCK, &raw const all, ptr::null_mut());
+            setsid()?;
+            Ok(set_parent_process_death_signal(Some(Signal::USR1))?)
+        })
+    }
+}
+
+pub(super) fn await_parents_end() {
+    // SAFETY: all zeros are the empty set of signals, and both values are ours.
+    unsafe {
+        let (mut set, mut signal) = (mem::zeroed(), 0);
+        libc::sigaddset(&raw mut set, libc::SIGUSR1);
+        libc::sigwait(&raw const set, &raw mut signal);
+    }
+}
+
+fn checked(result: i32) -> io::Result<i32> {
+    match result {
+        -1 => Err(io::Error::last_os_error()),
+        _ => Ok(result),
+    }
+}

@@ -1,0 +1,58 @@
+//! A process that aborts a mount's connection when its daemon ends.
+//!
+//! The kernel does that itself when the daemon's last thread is gone. But a thread that invalidates a page waits for
+//! that page's request, and no signal ends the wait. If the daemon is killed then, nobody answers the request, and both
+//! the thread and the mount would hang for ever.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+
+use rustix::fs::{CWD, Mode, OFlags, openat};
+
+use super::kernel;
+
+/// Not the program's name, so that `killall -9 fs-node` spares the sentinel.
+const NAME: &std::ffi::CStr = c"glockwork-abort";
+
+/// Starts the sentinel of a mount. It acts when the calling thread ends, so call this on the main thread.
+pub(crate) fn start(identity: &str) -> io::Result<()> {
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .arg0(&*NAME.to_string_lossy())
+        .arg("sentinel")
+        .current_dir("/");
+    command
+        .stdin(Stdio::null())
+        .stdout(abort_file(identity)?)
+        .stderr(Stdio::null());
+    kernel::outlive_this_thread(&mut command).spawn().map(drop)
+}
+
+/// Runs the sentinel, whose standard output is the abort file.
+pub(crate) fn run() -> io::Result<()> {
+    kernel::close_inherited();
+    rustix::thread::set_name(NAME)?;
+    kernel::await_parents_end();
+    rustix::io::write(io::stdout(), b"1")?;
+    Ok(())
+}
+
+/// Opens the file that aborts a mount's connection if it is written. It does not keep the mount busy, and never
+/// reaches a later connection with the same number.
+pub(super) fn abort_file(identity: &str) -> io::Result<File> {
+    let minor = identity.split([':', ' ']).nth(1).unwrap_or_default();
+    let (name, flags) = (format!("{minor}/abort"), OFlags::WRONLY | OFlags::CLOEXEC);
+    let file = match openat(
+        CWD,
+        format!("/sys/fs/fuse/connections/{name}"),
+        flags,
+        Mode::empty(),
+    ) {
+        Ok(file) => file,
+        // Containers do not have that directory.
+        Err(_) => openat(kernel::private_fusectl()?, name, flags, Mode::empty())?,
+    };
+    Ok(file.into())
+}

@@ -1,0 +1,320 @@
+//! The commands that mount and unmount, and the daemon's life.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::machine::{has, has_userfaultfd};
+use crate::stage::{Plan, Stage, free_addresses, is_mounted, program, run, until};
+
+/// Gives a script its own /dev and /sbin. The copies of other tests' mounts would keep their daemons from ending.
+const MACHINE: &str = r#"
+grep ' fuse.glockwork ' /proc/mounts | cut -d' ' -f2 | xargs -r umount -cinl || true
+mkdir dev bin sbin a b
+mount -nt tmpfs none dev
+mknod -m 666 dev/null c 1 3
+mknod -m 666 dev/fuse c 10 229
+ln -s "$PWD/syslog" dev/log
+mount -n --bind dev /dev
+mount -n --bind "$1" bin
+ln -s "$PWD/bin/fs-node" sbin/mount.fuse.glockwork
+ln -s "$PWD/bin/fs-node" sbin/umount.fuse.glockwork
+mount -nt overlay -o "lowerdir=$PWD/sbin:/sbin" none /sbin
+export PATH="$PWD/bin:$PATH" LIBMOUNT_UTAB="$PWD/utab" LIBMOUNT_FSTAB="$PWD/fstab"
+fails() {
+    status=$1 words=$2; shift 2
+    said=$("$@" 2>&1) && return 1 || test $? = "$status"
+    echo "$said" | grep -q -e "$words"
+}
+says() { until grep -qs "$2" "$1"; do sleep 0.1; done 2> /dev/null; }
+daemon() { grep -ls '^[0-9]* (fs-node) [^Z]' /proc/[0-9]*/stat | cut -d/ -f3; }
+set -x
+"#;
+
+/// Runs a script in namespaces that end with it, and with them its mounts and daemons.
+#[track_caller]
+fn script(stage: &Stage, script: &str) {
+    let mut command = stage.command("unshare");
+    command.args(["--mount-proc", "--pid", "--kill-child", "sh", "-ec"]);
+    command.args([&format!("{MACHINE}{script}"), "sh"]);
+    run(command.arg(program("fs-node").parent().unwrap()));
+}
+
+fn listen(stage: &Stage, name: &str) -> UnixDatagram {
+    let socket = UnixDatagram::bind(stage.path(name)).unwrap();
+    socket
+        .set_read_timeout(Some(Duration::from_secs(90)))
+        .unwrap();
+    socket
+}
+
+fn hear(socket: &UnixDatagram) -> String {
+    let mut bytes = [0; 1000];
+    let length = socket.recv(&mut bytes).unwrap();
+    String::from_utf8_lossy(&bytes[..length]).into()
+}
+
+fn get(address: &str, path: &str) -> String {
+    let (mut stream, mut text) = (TcpStream::connect(address).unwrap(), String::new());
+    stream
+        .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
+        .unwrap();
+    stream.read_to_string(&mut text).unwrap();
+    text
+}
+
+#[test]
+fn two_mounts_need_no_flags_and_keep_nothing_of_their_caller() {
+    let Some(stage) = Stage::new() else { return };
+    let syslog = listen(&stage, "syslog");
+    script(
+        &stage,
+        r#"
+        long="a name with spaces that is too long for the name of a single lock"
+        mkdir "$long"
+        said=$(fs-node mount volume a 2>&1 7>&1)
+        test "$(readlink /proc/$(daemon)/cwd)" = /
+        fs-node mount volume "$long"
+        echo shared > a/file
+        setpriv --reuid 65534 grep shared "$long/file"
+        dlm node list | grep "$PWD/$long  *none"
+        fails 1 'already mounted' fs-node mount volume a/
+        fails 1 'only serves a mount' dlm workload --seconds 1
+        fails 1 'busy' fs-node umount a < a/file
+        fs-node umount a
+        fs-node umount "$long"
+        fails 1 'no volume is mounted' fs-node umount b"#,
+    );
+    let line = hear(&syslog);
+    assert!(
+        line.starts_with("fs-node: ") && line.contains("is mounted on"),
+        "{line}"
+    );
+    stage.fsck();
+}
+
+#[test]
+fn mistakes_reach_the_caller() {
+    let Some(stage) = Stage::new() else { return };
+    script(
+        &stage,
+        "
+        fails 1 'cannot open the volume' fs-node mount nothing a
+        fails 1 'directory that exists' fs-node mount volume nothing
+        fails 1 'not a usable directory' fs-node mount volume volume
+        fails 2 'no mount option colour' fs-node mount -o colour volume a
+        fails 2 'cannot be used with' fs-node mount -o alone --read-only volume a
+        fails 2 --insecure fs-node mount --listen 0.0.0.0:0 volume a
+        rm /dev/fuse
+        fails 1 /dev/fuse fs-node mount volume a",
+    );
+    stage.fsck();
+}
+
+#[test]
+fn a_mount_waits_for_its_servers_until_a_signal() {
+    let Some(stage) = Stage::new() else { return };
+    let steps = r#"
+        fails 1 'cannot reach' fs-node mount volume a
+        fs-node mount --wait 900 volume a 2> first &
+        says first waiting
+        kill $!
+        while test "$(daemon)"; do sleep 0.1; done
+        fs-node mount --wait 900 volume a 2> second &
+        mounting=$!
+        says second waiting
+        STATE_DIRECTORY=$PWD/b dlm-server --listen $GLOCKWORK_ENDPOINTS --session-lease-ms 30000 &
+        wait $mounting
+        fs-node umount a"#;
+    script(
+        &stage,
+        &format!("GLOCKWORK_ENDPOINTS={}{steps}", free_addresses(1)[0]),
+    );
+}
+
+#[test]
+fn commands_wait_for_an_unmounted_daemon_and_clear_a_dead_one() {
+    let Some(stage) = Stage::new() else { return };
+    script(
+        &stage,
+        r#"
+        fs-node mount --alone volume a
+        echo kept > a/file
+        slow=$(daemon)
+        kill -STOP $slow
+        umount -ci "$PWD/a"
+        fs-node inspect volume 2> inspect &
+        fs-node mount --alone volume a 2> mount &
+        says inspect waiting
+        says mount waiting
+        kill -CONT $slow
+        wait $!
+        wait
+        grep kept a/file
+        kill -KILL $(daemon)
+        fs-node mount --alone volume a/ 2>&1 | grep cleared
+        grep kept a/file
+        kill -KILL $(daemon)
+        fails 1 'has died' fs-node umount a
+        fails 1 '' grep "$PWD/a " /proc/mounts"#,
+    );
+}
+
+#[test]
+fn fstab_works_through_the_helpers() {
+    let Some(stage) = Stage::new() else { return };
+    script(
+        &stage,
+        r#"
+        options=defaults,_netdev,nofail,noatime,nosuid,x-systemd.mount-timeout=5,name=tab
+        echo "$PWD/volume $PWD/a fuse.glockwork $options,endpoints=$GLOCKWORK_ENDPOINTS,$GLOCKWORK_ENDPOINTS" > fstab
+        mount -a
+        mount -a
+        grep "^$PWD/volume $PWD/a fuse.glockwork rw,nosuid,noatime" /proc/mounts
+        mount -v -t fuse.glockwork -o ro volume b
+        echo shared > a/file
+        grep shared b/file
+        fails 1 Read-only touch b/file
+        fails 2 'mount it again' mount -o remount,rw b
+        umount b
+        dlm node list | grep '^tab '
+        umount "$PWD/a"
+        mount -t fuse.glockwork -o read-only volume b
+        kill -KILL $(daemon)
+        umount "$PWD/b" 2>&1 | grep 'warning: .* has died'"#,
+    );
+    stage.fsck();
+}
+
+#[test]
+fn other_users_mount_through_fusermount() {
+    let is_setuid =
+        fs::metadata("/bin/fusermount3").is_ok_and(|file| file.mode() & libc::S_ISUID != 0);
+    let found = is_setuid
+        .then_some(())
+        .ok_or("no fusermount3 with the setuid bit");
+    let Some(stage) = has("fusermount", found).then(Stage::new).flatten() else {
+        return;
+    };
+    script(
+        &stage,
+        r#"
+        fs-node mount --alone volume a
+        chown 65534 volume a b
+        fs-node umount a
+        user="setpriv --reuid 65534 --regid 65534 --clear-groups"
+        $user fs-node mount --alone volume b
+        kill -KILL $(daemon)
+        $user fs-node mount --alone volume b
+        $user touch b/file
+        fails 2 denied ls b
+        $user fusermount3 -u b
+        $user fs-node mount volume b
+        $user rm b/file
+        $user fs-node umount b"#,
+    );
+    stage.fsck();
+}
+
+#[test]
+fn alone_refuses_what_a_cluster_may_have_mounted() {
+    let Some(stage) = Stage::new() else { return };
+    // To this machine, a copy looks like a volume that another machine has mounted.
+    let steps = "
+        fs-node mount --name elsewhere volume a
+        fails 1 'has it mounted' fs-node mount --alone volume b
+        cp --sparse=always volume copy
+        fails 1 'by elsewhere' fs-node mount --alone copy b
+        fails 1 'no lock server answers' fs-node mount --alone --endpoints $silent copy b
+        fs-node mount --alone --no-cluster-check copy b 2>&1 | grep destroy
+        fs-node umount b";
+    script(&stage, &format!("silent={}{steps}", free_addresses(1)[0]));
+}
+
+#[test]
+fn a_signal_saves_open_files() {
+    let Some(stage) = Stage::new() else { return };
+    for signal in [Signal::INT, Signal::TERM] {
+        let one = stage.mount("one", &[]);
+        let mut file = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(one.path("file"))
+            .unwrap();
+        file.write_all(b"kept ").unwrap();
+        one.signal(signal);
+        assert!(one.wait().success() && !is_mounted(&stage.path("one")));
+    }
+    let one = stage.mount("one", &[]);
+    assert_eq!(fs::read(one.path("file")).unwrap(), b"kept kept ");
+    stage.finish([one]);
+}
+
+#[test]
+fn a_failed_mount_stays_and_says_why() {
+    let plan = Plan {
+        session_lease_ms: 6000,
+        ..Plan::default()
+    };
+    let Some(stage) = Stage::with(plan) else {
+        return;
+    };
+    let (systemd, http) = (listen(&stage, "systemd"), &free_addresses(1)[0]);
+    let mut command = stage.fs_node(&[
+        "mount",
+        "--foreground",
+        "--name=one",
+        "--http-listen",
+        http,
+        "volume",
+        "one",
+    ]);
+    let one = stage.mount_by("one", command.env("NOTIFY_SOCKET", stage.path("systemd")));
+    assert_eq!(hear(&systemd), "READY=1");
+    fs::write(one.path("file"), "data").unwrap();
+    assert!(
+        get(http, "/metrics").contains("glockwork_node_mount_requests_total{kind=\"write\"} 1")
+    );
+
+    run(&mut stage.dlm(&["node", "withdraw", "one", "--why", "a drill"]));
+    assert!(hear(&systemd).contains("a drill"));
+    assert!(one.log().contains("fsid=glockwork: withdrawn: "));
+    assert_eq!(
+        fs::read(one.path("file")).unwrap_err().raw_os_error(),
+        Some(libc::EIO)
+    );
+    assert!(get(http, "/health").contains("a drill"));
+    assert!(get(http, "/metrics").contains("glockwork_node_mount_failed 1"));
+    until("the list says why", || {
+        run(&mut stage.dlm(&["node", "list"])).contains("a drill")
+    });
+
+    let said = stage.fs_node(&["umount", "one"]).output().unwrap().stderr;
+    assert!(String::from_utf8_lossy(&said).contains("a drill"));
+    assert_eq!(one.wait().code(), Some(1));
+    stage.finish([stage.mount("one", &[])]);
+}
+
+#[test]
+fn a_node_with_a_mount_runs_workloads_and_exits_if_it_is_lost() {
+    let Some(stage) = Stage::new().filter(|_| has_userfaultfd()) else {
+        return;
+    };
+    let [one, _other] = ["one", "other"].map(|name| {
+        stage.mount_by(
+            name,
+            &mut stage.fs_node(&["run", "--volume=volume", "--name", name, "--mount", name]),
+        )
+    });
+    assert_eq!(stage.sh(&one.dir, "ls -A"), "");
+    run(&mut stage.dlm(&["workload", "--seconds", "1"]));
+    assert_ne!(stage.sh(&one.dir, "ls -A"), "");
+    run(&mut stage.dlm(&["node", "withdraw", "one"]));
+    assert_eq!(one.wait().code(), Some(1));
+    assert!(!is_mounted(&stage.path("one")));
+}
