@@ -9,7 +9,7 @@ use fs_core::gfs2::journal::{self, Head, Journal, Replay};
 use fs_core::gfs2::{Blocks, Error, JournalFiles, System};
 
 use super::NodeError;
-use crate::store::{Overlay, Store};
+use crate::store::{Overlay, Store, VolumeError};
 use crate::volume::{Log, Uncached, Volume, now};
 
 /// Opens the volume as it would be after a replay of all journals.
@@ -18,12 +18,18 @@ pub(super) fn open(device: Arc<dyn Store>) -> Result<Volume, NodeError> {
     let overlay = replay_all(&Volume::open(Arc::clone(&device))?, device);
     let overlay = overlay.map_err(|source| NodeError::System { what, source })?;
     let volume = Volume::open(Arc::new(overlay))?;
-    if let Err(error) = volume.find_system() {
+    if let Err(error) = find_system(&volume) {
         tracing::warn!("{error}; going on without its system files");
         volume.do_without_system();
     }
     volume.set_log(idle_log(&volume));
     Ok(volume)
+}
+
+/// Also reads the statfs counts, because some programs give up if statfs(2) fails.
+fn find_system(volume: &Volume) -> Result<(), VolumeError> {
+    journal::numbers(volume, System::find(volume, volume.superblock())?.statfs)?;
+    volume.find_system()
 }
 
 fn replay_all(volume: &Volume, device: Arc<dyn Store>) -> io::Result<Overlay> {

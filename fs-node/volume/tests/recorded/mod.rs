@@ -35,7 +35,10 @@ const WINDOW_LOG: u32 = 27;
 const PIECE: usize = 64 << 10;
 
 fn path(volume: &str, file: &str) -> PathBuf {
-    let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/kernel-gfs2/images");
+    // Crates at different depths include this file.
+    let above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    let mut places = above.map(|dir| dir.join("tests/data/kernel-gfs2/images"));
+    let images = places.find(|dir| dir.is_dir()).expect("the recordings");
     images.join(volume).join(file)
 }
 

@@ -1,0 +1,185 @@
+//! Mounts without a lock server: `--alone` and `--read-only`.
+
+mod kernel;
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::process::Command;
+use std::thread;
+
+use fs_node::gfs2::System;
+use glockwork_volume::{Access, Device};
+use rustix::process::Signal;
+
+use crate::stage::{Mounted, Plan, Stage, has_program, program, run, umount};
+
+/// Mounts on `two`, prints the file `kept`, and unmounts.
+const VISIT: &str = r#"mkdir -p two; "$0" mount --alone volume two; cat two/kept; "$0" umount two"#;
+
+fn without_servers() -> Option<Stage> {
+    Stage::with(Plan {
+        servers: 0,
+        size: "64m",
+        ..Plan::default()
+    })
+}
+
+fn mount(stage: &Stage, way: &str) -> Mounted {
+    let mut command = stage.fs_node(&["mount", "--foreground", way, "volume", "one"]);
+    stage.mount_by("one", command.env_remove("GLOCKWORK_ENDPOINTS"))
+}
+
+/// Leaves a dirty journal with the file `kept`, and a file without a name.
+fn crash(stage: &Stage) {
+    let one = mount(stage, "--alone");
+    let _open = File::create(one.path("open")).unwrap();
+    stage.sh(
+        &one.dir,
+        "seq 9999 >open; rm open; echo safe >kept; sync kept .",
+    );
+    one.kill();
+}
+
+/// Prepares a script with its own mounts and host name. `$0` is `fs-node`.
+fn apart(stage: &Stage, script: &str) -> Command {
+    let mut command = stage.command("unshare");
+    command
+        .args(["-mu", "sh", "-ec", script])
+        .arg(program("fs-node"));
+    command
+}
+
+#[track_caller]
+fn refuses(command: &mut Command, why: &str) {
+    let output = command.output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{command:?}: {said}");
+    assert!(said.contains(why), "{command:?}: {said}");
+}
+
+#[test]
+fn a_killed_mount_is_rescued_and_then_replayed() {
+    let Some(stage) = without_servers() else {
+        return;
+    };
+    crash(&stage);
+    let image = fs::read(&stage.volume).unwrap();
+    let one = mount(&stage, "--read-only");
+    assert_eq!(
+        stage.sh(&one.dir, "ls; flock kept cat kept"),
+        "kept\nsafe\n"
+    );
+    // The node refuses even if the kernel does not.
+    for script in ["true", "mount -i -o remount,rw \"$PWD\""] {
+        stage.sh(&one.dir, script);
+        for name in ["new", "kept"] {
+            let error = fs::write(one.path(name), "x").unwrap_err();
+            assert_eq!(error.raw_os_error(), Some(libc::EROFS));
+        }
+    }
+    one.unmount();
+    assert!(fs::read(&stage.volume).unwrap() == image, "it was written");
+    let one = mount(&stage, "--alone");
+    assert_eq!(stage.sh(&one.dir, "ls; cat kept"), "kept\nsafe\n");
+    stage.finish([one]);
+}
+
+#[test]
+fn all_others_of_the_machine_are_kept_out() {
+    let Some(stage) = Stage::new() else { return };
+    fs::create_dir(stage.path("two")).unwrap();
+    let second = |way| stage.fs_node(&["mount", "--foreground", way, "volume", "two"]);
+    let all_refuse = |commands: Vec<Command>, why| {
+        for mut command in commands {
+            refuses(&mut command, why);
+        }
+    };
+    let one = stage.mount("one", &[]);
+    all_refuse(vec![second("--alone"), second("--read-only")], "mounted");
+    one.unmount();
+    for way in ["--alone", "--read-only"] {
+        let one = mount(&stage, way);
+        let replay = stage.fs_node(&["replay", "volume"]);
+        all_refuse(
+            vec![second("--alone"), second("-orw"), replay],
+            "unmount it first",
+        );
+        one.unmount();
+    }
+    stage.fsck();
+}
+
+#[test]
+fn only_its_own_machine_takes_a_mount_for_dead() {
+    const REBOOT: &str = "echo new >boot; mount --bind boot /proc/sys/kernel/random/boot_id";
+    const RENAME: &str = "hostname elsewhere";
+    let Some(stage) = Stage::new() else { return };
+    for change in [REBOOT, RENAME] {
+        crash(&stage);
+        umount(&stage.path("one"));
+        assert_eq!(
+            run(&mut apart(&stage, &format!("{change}; {VISIT}"))),
+            "safe\n"
+        );
+    }
+    crash(&stage);
+    umount(&stage.path("one"));
+    let elsewhere = |script: &str| apart(&stage, &format!("{REBOOT}; {RENAME}; {script}"));
+    for script in [VISIT, &VISIT.replace("--alone", "")] {
+        refuses(&mut elsewhere(script), "another machine has it mounted");
+    }
+    let replayed = format!("\"$0\" replay volume >&2; {VISIT}");
+    assert_eq!(run(&mut elsewhere(&replayed)), "safe\n");
+}
+
+#[test]
+fn a_pause_longer_than_a_lease_ends_nothing() {
+    let Some(stage) = without_servers() else {
+        return;
+    };
+    let one = mount(&stage, "--alone");
+    one.signal(Signal::STOP);
+    thread::sleep(std::time::Duration::from_secs(6));
+    one.signal(Signal::CONT);
+    stage.sh(&one.dir, "echo late >file; sync file");
+    stage.finish([one]);
+}
+
+#[test]
+fn a_rescue_needs_no_system_file() {
+    let Some(stage) = without_servers() else {
+        return;
+    };
+    let one = mount(&stage, "--alone");
+    stage.sh(&one.dir, "mkdir in; seq 9999 >in/kept");
+    one.unmount();
+    let device = Device::find(&stage.volume, Access::Read).unwrap();
+    let System {
+        journals,
+        statfs,
+        group_index,
+        journal_index,
+        ..
+    } = device.system().unwrap();
+    let volume = File::options().write(true).open(&stage.volume).unwrap();
+    for block in [journals[0].journal, group_index, statfs, journal_index] {
+        volume.write_all_at(&[0; 4096], block * 4096).unwrap();
+        let one = mount(&stage, "--read-only");
+        stage.sh(&one.dir, "seq 9999 | cmp - in/*");
+        assert!(one.log().contains("may be missing"), "{}", one.log());
+        one.unmount();
+    }
+}
+
+#[test]
+fn a_mount_needs_no_userfaultfd() {
+    const DENIED: &str = r#"[ ! -e /dev/userfaultfd ] || mount --bind /dev/null /dev/userfaultfd
+        strace -fo calls --seccomp-bpf -e trace=userfaultfd -e inject=userfaultfd:error=EPERM sh -ec "$1" "$0"
+        grep -q INJECTED calls"#;
+    let Some(stage) = Stage::new().filter(|_| has_program("strace", "strace")) else {
+        return;
+    };
+    let script = VISIT.replace("cat", "seq 9999 >two/kept; tail -1");
+    assert_eq!(run(apart(&stage, DENIED).arg(script)), "9999\n");
+    stage.fsck();
+}
