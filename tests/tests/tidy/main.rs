@@ -8,13 +8,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The files with `unsafe` in them, all of them at the border to the kernel.
-const UNSAFE: [&str; 8] = [
+const UNSAFE: &[&str] = &[
     "dlm-server/core/benches/lock_table.rs",
     "fs-node/src/cache/access.rs",
     "fs-node/src/cache/memfd.rs",
     "fs-node/src/cache/userfaultfd.rs",
     "fs-node/src/demo/child.rs",
+    "fs-node/src/mounting/kernel.rs",
     "fs-node/src/store/file.rs",
+    "fs-node/tests/mount/locks/program.rs",
+    "fs-node/tests/mount/page.rs",
     "fs-node/volume/src/usage/kernel.rs",
     "proto/clock/src/processor.rs",
 ];

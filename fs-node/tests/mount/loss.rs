@@ -1,0 +1,136 @@
+//! What programs see if a daemon is killed or loses its session.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread;
+
+use rustix::process::Signal;
+
+use crate::page::{PAGE_BYTES, Page};
+use crate::stage::{Mounted, Plan, Stage, run, umount, until};
+
+/// Shortens the lease, because the survivor waits for its end.
+fn stage() -> Option<Stage> {
+    Stage::with(Plan {
+        session_lease_ms: 5_000,
+        ..Plan::default()
+    })
+}
+
+fn content(number: usize) -> Vec<u8> {
+    vec![number as u8; 1 + number * 2_741 % 50_000]
+}
+
+/// Counts files that are durable, until the mount fails.
+fn save_files(mount: &Mounted, saved: &AtomicUsize) -> io::Result<()> {
+    loop {
+        let number = saved.load(SeqCst);
+        let mut file = File::create(mount.path("new"))?;
+        file.write_all(&content(number))?;
+        file.sync_all()?;
+        fs::rename(mount.path("new"), mount.path(number.to_string()))?;
+        File::open(&mount.dir)?.sync_all()?;
+        saved.fetch_add(1, SeqCst);
+    }
+}
+
+#[test]
+fn the_survivor_replays_what_a_killed_daemon_synced() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&[]);
+    let mut orphan = File::create(one.path("orphan")).unwrap();
+    orphan.write_all(&content(9)).unwrap();
+    fs::remove_file(one.path("orphan")).unwrap();
+    let saved = AtomicUsize::new(0);
+    thread::scope(|scope| {
+        let writer = scope.spawn(|| save_files(&one, &saved));
+        until("files are saved", || {
+            saved.load(SeqCst) >= 30 || writer.is_finished()
+        });
+        assert!(!writer.is_finished(), "{:?}", writer.join());
+        one.signal(Signal::KILL);
+    });
+    one.wait();
+    drop(orphan);
+    let check = |mount: &Mounted| {
+        for number in 0..saved.load(SeqCst) {
+            let found = fs::read(mount.path(number.to_string())).unwrap();
+            assert!(found == content(number), "file {number}");
+        }
+    };
+    check(&other);
+    // The command has to clear the dead mount first.
+    let one = stage.mount("one", &[]);
+    check(&one);
+    stage.finish([one, other]);
+}
+
+/// A node's open file, of which the kernel has one cached and one mapped page.
+struct Cached {
+    file: File,
+    page: Page,
+}
+
+impl Cached {
+    fn on(mount: &Mounted) -> Self {
+        let path = mount.path("file");
+        fs::write(&path, [1; 2 * PAGE_BYTES]).unwrap();
+        fs::read(&path).unwrap();
+        let file = File::options().read(true).write(true).open(&path).unwrap();
+        file.sync_all().unwrap();
+        let page = Page::map(&path);
+        page.word().store(2, SeqCst);
+        Self { file, page }
+    }
+
+    fn read(&self) -> io::Result<()> {
+        self.file.read_exact_at(&mut [0], PAGE_BYTES as u64)
+    }
+
+    fn check_that_all_fails(self, mount: Mounted) {
+        assert_eq!(self.page.signal_of_load(), Some(libc::SIGBUS));
+        for (call, result) in [
+            ("read", self.read()),
+            ("stat", fs::metadata(mount.path("file")).map(drop)),
+            ("write", self.file.write_all_at(&[4], 0)),
+            ("fsync", self.file.sync_all()),
+            ("mkdir", fs::create_dir(mount.path("new"))),
+        ] {
+            let errno = result.err().and_then(|error| error.raw_os_error());
+            assert_eq!(errno, Some(libc::EIO), "{call}");
+        }
+        until("the daemon says why", || mount.log().contains("EIO"));
+        drop(self);
+        umount(&mount.dir);
+        assert_eq!(mount.wait().code(), Some(1));
+    }
+}
+
+#[test]
+fn an_evicted_node_has_no_page_left_when_the_other_writes() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&[]);
+    let cached = Cached::on(&one);
+    run(&mut stage.dlm(&["evict", "one"]));
+    let file = File::options().write(true).open(other.path("file"));
+    file.unwrap().write_all(&[3; 2 * PAGE_BYTES]).unwrap();
+    cached.check_that_all_fails(one);
+    other.unmount();
+    let again = stage.mount("one", &[]);
+    assert!(fs::read(again.path("file")).unwrap() == [3; 2 * PAGE_BYTES]);
+    stage.finish([again]);
+}
+
+#[test]
+fn a_node_without_lock_servers_drops_its_pages_by_itself() {
+    let Some(stage) = stage() else { return };
+    let one = stage.mount("one", &[]);
+    let cached = Cached::on(&one);
+    stage.crash_server(0, || {
+        until("the pages are gone", || cached.read().is_err());
+        cached.check_that_all_fails(one);
+    });
+}

@@ -1,0 +1,18 @@
+//! Ordinary programs on mounts of one volume, with real daemons and lock servers.
+
+mod alone;
+mod command;
+mod contents;
+mod files;
+mod locks;
+mod loss;
+#[path = "../machine/mod.rs"]
+#[allow(dead_code, reason = "a mount needs no userfaultfd")]
+mod machine;
+mod names;
+mod page;
+mod posix;
+mod programs;
+mod shared;
+mod site;
+mod stage;

@@ -1,0 +1,108 @@
+//! Runs the workloads on two mounts: each alone, and all at once while lock servers die.
+
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use crate::site::{Site, together};
+use crate::stage::{Plan, Stage};
+use crate::{contents, names, programs};
+
+type Workload = fn(&Site<'_>);
+
+/// Without a hold time, glocks move as often as they can.
+const NO_HOLD: &[&str] = &["--hold-ms", "0"];
+
+fn run_alone(workload: Workload, flags: &[&str]) {
+    let Some(stage) = Stage::new() else { return };
+    let mounts = stage.pair(flags);
+    workload(&Site::new(&stage, &mounts, "site"));
+    stage.finish(mounts);
+}
+
+macro_rules! workloads {
+    ($($module:ident::$name:ident($flags:expr),)*) => {
+        const WORKLOADS: &[(&str, Workload)] = &[$((stringify!($name), $module::$name)),*];
+        $(
+            #[test]
+            fn $name() {
+                run_alone($module::$name, $flags);
+            }
+        )*
+    };
+}
+
+workloads! {
+    contents::atomic_additions_all_count(&[]),
+    contents::writes_and_stores_share_a_page(NO_HOLD),
+    contents::appended_records_stay_whole(NO_HOLD),
+    contents::readers_and_a_writer_take_turns(&[]),
+    contents::writers_take_turns(&[]),
+    contents::open_files_follow_the_other_node(&[]),
+    names::changes_show_at_once(&[]),
+    names::one_node_wins_each_name(NO_HOLD),
+    names::a_replaced_file_is_never_missing(&[]),
+    names::an_unlinked_file_stays_open_elsewhere(&[]),
+    programs::fio_crosses_with_psync(&[]),
+    programs::fio_crosses_with_libaio(&[]),
+    programs::fio_crosses_with_io_uring(&[]),
+    programs::sqlite_commits_with_a_journal(&[]),
+    programs::sqlite_commits_with_a_write_ahead_log(&[]),
+    programs::git_shares_a_repository(&[]),
+}
+
+#[test]
+fn changes_show_at_once_without_the_name_cache() {
+    run_alone(names::changes_show_at_once, &["--no-name-cache"]);
+}
+
+#[test]
+fn the_last_close_frees_an_unlinked_file() {
+    run_alone(names::the_last_close_frees_an_unlinked_file, &[]);
+}
+
+#[test]
+fn a_reused_inode_number_is_a_new_file() {
+    run_alone(names::a_reused_inode_number_is_a_new_file, &[]);
+}
+
+#[test]
+fn workloads_outlive_lock_servers() {
+    if env::var_os("GLOCKWORK_LONG").is_some() {
+        outlive_servers::<{ WORKLOADS.len() + 1 }>(30, Duration::from_secs(20));
+    } else {
+        outlive_servers::<4>(1, Duration::from_secs(2));
+    }
+}
+
+/// Repeats the first workloads, each on a thread, while the last thread kills one server in each period.
+fn outlive_servers<const THREADS: usize>(kills: usize, period: Duration) {
+    let plan = Plan {
+        servers: 3,
+        size: "1g",
+        watchdog_seconds: 300 + kills as u64 * period.as_secs(),
+        ..Plan::default()
+    };
+    let Some(stage) = Stage::with(plan) else {
+        return;
+    };
+    let mounts = stage.pair(&[]);
+    together::<THREADS, _>(|index, goes_on| {
+        let (start, mut rounds) = (Instant::now(), 0);
+        if index == THREADS - 1 {
+            while rounds < kills && goes_on(false) {
+                thread::sleep(period / 2);
+                stage.crash_server(rounds % 3, || thread::sleep(period / 2));
+                rounds += 1;
+            }
+            return println!("killed {rounds} servers in {:.0?}", start.elapsed());
+        }
+        let (name, workload) = WORKLOADS[index];
+        while goes_on(rounds > 0) {
+            workload(&Site::new(&stage, &mounts, name));
+            fs::remove_dir_all(mounts[rounds % 2].path(name)).unwrap();
+            rounds += 1;
+        }
+        println!("{name}: {rounds} rounds");
+    });
+    stage.finish(mounts);
+}

@@ -1,0 +1,67 @@
+//! One directory as two nodes see it, and threads that work in it at the same time.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::PathBuf;
+use std::sync::Barrier;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{array, fs, thread};
+
+use crate::stage::{Mounted, Stage};
+
+/// Even sides are on one node, odd sides on the other.
+pub(crate) struct Site<'a> {
+    pub(crate) stage: &'a Stage,
+    dirs: [PathBuf; 2],
+}
+
+impl<'a> Site<'a> {
+    pub(crate) fn new(stage: &'a Stage, mounts: &[Mounted; 2], name: &str) -> Self {
+        let dirs = mounts.each_ref().map(|mount| mount.path(name));
+        fs::create_dir(&dirs[0]).unwrap();
+        Self { stage, dirs }
+    }
+
+    pub(crate) fn path(&self, side: usize, name: &str) -> PathBuf {
+        self.dirs[side % 2].join(name)
+    }
+
+    #[track_caller]
+    pub(crate) fn sh(&self, side: usize, script: &str) -> String {
+        self.stage.sh(&self.dirs[side % 2], script)
+    }
+
+    /// Reads a file, on whose content both nodes must agree.
+    #[track_caller]
+    pub(crate) fn read(&self, name: &str) -> Vec<u8> {
+        let [one, other] = [0, 1].map(|side| fs::read(self.path(side, name)).unwrap());
+        assert!(one == other, "the nodes disagree about {name}");
+        one
+    }
+}
+
+/// Tells a thread whether to go on. The argument says whether it has done its own share.
+type GoesOn<'a> = &'a dyn Fn(bool) -> bool;
+
+/// Runs `work` for each side. Those that ask go on until all have done their share, so they really compete.
+pub(crate) fn together<const SIDES: usize, T: Send>(
+    work: impl Fn(usize, GoesOn<'_>) -> T + Sync,
+) -> [T; SIDES] {
+    let start = Barrier::new(SIDES);
+    let done = [const { AtomicBool::new(false) }; SIDES];
+    let run = |side: usize| {
+        let goes_on = |is_done| {
+            done[side].fetch_or(is_done, Ordering::Relaxed);
+            !done.iter().all(|flag| flag.load(Ordering::Relaxed))
+        };
+        start.wait();
+        let result = catch_unwind(AssertUnwindSafe(|| work(side, &goes_on)));
+        for (index, flag) in done.iter().enumerate() {
+            flag.fetch_or(index == side || result.is_err(), Ordering::Relaxed);
+        }
+        result.unwrap_or_else(|panic| resume_unwind(panic))
+    };
+    thread::scope(|scope| {
+        let threads = array::from_fn(|side| scope.spawn(move || run(side)));
+        threads.map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+    })
+}

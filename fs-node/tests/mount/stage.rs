@@ -1,0 +1,353 @@
+//! Lock servers, a volume and its mounts, each started by the command that a user would type.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{self, Child, Command, ExitStatus, Stdio};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::{Duration, Instant};
+use std::{env, thread};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use crate::machine::has;
+
+pub(crate) const LOCKSPACE: &str = "glockwork";
+
+/// Frees every task that waits for a mount, which no signal can do, and ends the stage's process group. It acts
+/// when its input closes or its time is over. A thread could not clean up after a test that crashed.
+const WATCHDOG: &str = r#"
+timeout --foreground "$1" cat || echo "the watchdog ends this test after $1 s" >&2
+cut -d' ' -f2 /proc/mounts | grep -F "$2/" | xargs -r umount -c -f -l
+kill -KILL 0"#;
+
+pub(crate) struct Plan {
+    pub(crate) servers: usize,
+    /// The volume's size, as `mkfs` takes it.
+    pub(crate) size: &'static str,
+    pub(crate) session_lease_ms: u32,
+    pub(crate) watchdog_seconds: u64,
+}
+
+impl Default for Plan {
+    fn default() -> Self {
+        Self {
+            servers: 1,
+            size: "256m",
+            // A busy machine must not cost a node its session.
+            session_lease_ms: 30_000,
+            watchdog_seconds: 240,
+        }
+    }
+}
+
+pub(crate) struct Stage {
+    pub(crate) volume: PathBuf,
+    plan: Plan,
+    addresses: Vec<String>,
+    servers: Mutex<Vec<Child>>,
+    watchdog: Child,
+    dir: TempDir,
+}
+
+impl Stage {
+    /// Starts one lock server and makes a volume. Returns `None` if this machine cannot mount.
+    pub(crate) fn new() -> Option<Self> {
+        Self::with(Plan::default())
+    }
+
+    pub(crate) fn with(plan: Plan) -> Option<Self> {
+        if !has("fuse", may_mount()) || !has_program("gfs2-utils", "fsck.gfs2") {
+            return None;
+        }
+        let dir = tempfile::tempdir().expect("a directory");
+        // Some tests act as other users.
+        fs::set_permissions(&dir, PermissionsExt::from_mode(0o755)).expect("a mode");
+        let watchdog = Command::new("sh")
+            .args(["-c", WATCHDOG, "sh", &plan.watchdog_seconds.to_string()])
+            .arg(dir.path())
+            .stdin(Stdio::piped())
+            .process_group(0)
+            .spawn();
+        let stage = Self {
+            volume: dir.path().join("volume"),
+            addresses: free_addresses(plan.servers),
+            servers: Mutex::default(),
+            watchdog: watchdog.expect("a shell"),
+            plan,
+            dir,
+        };
+        let servers = (0..stage.plan.servers).map(|index| stage.start_server(index));
+        stage.servers.lock().unwrap().extend(servers);
+        let mut mkfs = stage.fs_node(&["mkfs", "-q", "-j", "3", "-J", "8", "-r", "32", "-t"]);
+        mkfs.arg(format!("test:{LOCKSPACE}"));
+        run(mkfs.arg(&stage.volume).arg(stage.plan.size));
+        for address in &stage.addresses {
+            until("a lock server serves", || {
+                succeeds(&mut stage.dlm(&["health", address]))
+            });
+        }
+        Some(stage)
+    }
+
+    /// Returns a path outside the volume. The stage clears any mount that a test leaves there.
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub(crate) fn endpoints(&self) -> String {
+        self.addresses.join(",")
+    }
+
+    /// Prepares a process that knows the lock servers and ends with the stage.
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(program);
+        command
+            .env("GLOCKWORK_ENDPOINTS", self.endpoints())
+            .current_dir(&self.dir)
+            .stdin(Stdio::null())
+            .process_group(self.watchdog.id().cast_signed());
+        command
+    }
+
+    pub(crate) fn fs_node(&self, arguments: &[&str]) -> Command {
+        let mut command = self.command(program("fs-node"));
+        command.args(arguments);
+        command
+    }
+
+    pub(crate) fn dlm(&self, arguments: &[&str]) -> Command {
+        let mut command = self.command(program("dlm"));
+        command.args(arguments);
+        command
+    }
+
+    /// Runs a script in `dir`, stops it at the first error, and returns its output.
+    #[track_caller]
+    pub(crate) fn sh(&self, dir: &Path, script: &str) -> String {
+        run(self.command("sh").args(["-ec", script]).current_dir(dir))
+    }
+
+    /// Mounts the volume on `self.path(name)`, as the node of that name.
+    pub(crate) fn mount(&self, name: &str, flags: &[&str]) -> Mounted {
+        let mut command = self.fs_node(&["mount", "--foreground"]);
+        command.env("GLOCKWORK_NODE_NAME", name).args(flags);
+        self.mount_by(name, command.arg(&self.volume).arg(self.path(name)))
+    }
+
+    /// Starts a command that stays in the foreground, and waits until it serves `self.path(name)`.
+    pub(crate) fn mount_by(&self, name: &str, command: &mut Command) -> Mounted {
+        let dir = self.path(name);
+        if !is_mounted(&dir) {
+            fs::create_dir_all(&dir).expect("a mount point");
+        }
+        let log = self.path(&format!("{name}.log"));
+        let mut daemon = start(command, &log);
+        until("the volume is mounted", || {
+            assert_eq!(daemon.try_wait().expect("a child"), None, "{name} ended");
+            // The mount of a dead daemon may still be there, and may go at any moment.
+            rustix::fs::statfs(&dir).is_ok_and(|found| found.f_type == libc::FUSE_SUPER_MAGIC)
+        });
+        Mounted { dir, daemon, log }
+    }
+
+    /// Mounts the nodes `one` and `other`.
+    pub(crate) fn pair(&self, flags: &[&str]) -> [Mounted; 2] {
+        ["one", "other"].map(|name| self.mount(name, flags))
+    }
+
+    /// Unmounts and checks the volume.
+    pub(crate) fn finish(&self, mounts: impl IntoIterator<Item = Mounted>) {
+        mounts.into_iter().for_each(Mounted::unmount);
+        self.fsck();
+    }
+
+    /// Checks that `fsck.gfs2` reports nothing but its progress: some findings leave its status 0.
+    pub(crate) fn fsck(&self) {
+        let progress = [
+            "Initializing fsck",
+            "Validating resource group index",
+            "Level 1 resource group check",
+            "(level 1 passed)",
+            "Reconciling bitmaps",
+            "Starting ",
+            " completed in ",
+            " percent complete",
+            "fsck.gfs2 complete",
+        ];
+        let script = format!("fsck.gfs2 -n '{}' 2>&1", self.volume.display());
+        let said = self.sh(self.dir.path(), &script);
+        for line in said.split(['\r', '\n']).filter(|line| !line.is_empty()) {
+            assert!(progress.iter().any(|part| line.contains(part)), "{said}");
+        }
+    }
+
+    /// Kills a lock server, counted from 0, and starts it again after `meanwhile`.
+    pub(crate) fn crash_server(&self, index: usize, meanwhile: impl FnOnce()) {
+        let server = &mut self.servers.lock().unwrap()[index];
+        server.kill().expect("a child");
+        server.wait().expect("a child");
+        meanwhile();
+        *server = self.start_server(index);
+    }
+
+    fn start_server(&self, index: usize) -> Child {
+        let id = (index + 1).to_string();
+        let mut command = self.command(program("dlm-server"));
+        command
+            .args(["--listen", &self.addresses[index], "--session-lease-ms"])
+            .arg(self.plan.session_lease_ms.to_string())
+            .env("STATE_DIRECTORY", self.dir.path());
+        if self.addresses.len() > 1 {
+            command.args(["--id", &id, "--data"]);
+            command.arg(self.path(&format!("server{id}")));
+            for (peer, address) in (1..).zip(&self.addresses) {
+                command.arg(format!("--peer={peer}={address}"));
+            }
+        }
+        start(&mut command, &self.path(&format!("server{id}.log")))
+    }
+
+    fn show_logs(&self) {
+        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            if entry.path().extension().is_some_and(|end| end == "log") {
+                let log = fs::read_to_string(entry.path()).unwrap_or_default();
+                let lines: Vec<&str> = log.lines().collect();
+                let last = lines[lines.len().saturating_sub(30)..].join("\n");
+                eprintln!("--- {}\n{last}", entry.file_name().display());
+            }
+        }
+    }
+}
+
+impl Drop for Stage {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            self.show_logs();
+        }
+        // Waiting closes its input.
+        let _ = self.watchdog.wait();
+        for server in self.servers.get_mut().into_iter().flatten() {
+            let _ = server.wait();
+        }
+    }
+}
+
+/// A mount and its daemon.
+pub(crate) struct Mounted {
+    pub(crate) dir: PathBuf,
+    daemon: Child,
+    log: PathBuf,
+}
+
+impl Mounted {
+    pub(crate) fn path(&self, name: impl AsRef<Path>) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(&self.log).expect("a log")
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.daemon), signal).expect("a child");
+    }
+
+    /// Waits until the daemon has ended.
+    pub(crate) fn wait(mut self) -> ExitStatus {
+        self.daemon.wait().expect("a child")
+    }
+
+    /// Kills the daemon, and leaves its dead mount in place.
+    pub(crate) fn kill(self) {
+        self.signal(Signal::KILL);
+        self.wait();
+    }
+
+    /// Unmounts, and checks that the daemon ends well.
+    pub(crate) fn unmount(self) {
+        umount(&self.dir);
+        let status = self.wait();
+        assert!(status.success(), "the daemon ended with {status}");
+    }
+}
+
+/// Unmounts. A process that another test is starting holds our open files for a moment, so this retries.
+pub(crate) fn umount(dir: &Path) {
+    until("no file of the mount is open", || {
+        succeeds(Command::new("umount").arg("-c").arg(dir))
+    });
+}
+
+pub(crate) fn is_mounted(dir: &Path) -> bool {
+    let mounts = fs::read_to_string("/proc/mounts").expect("the mount table");
+    mounts.contains(&format!(" {} ", dir.display()))
+}
+
+/// Finds one of our programs: in the directory `GLOCKWORK_PROGRAMS`, or where cargo built it.
+pub(crate) fn program(name: &str) -> PathBuf {
+    let path = match env::var_os("GLOCKWORK_PROGRAMS") {
+        Some(dir) => Path::new(&dir).join(name),
+        None => Path::new(env!("CARGO_BIN_EXE_fs-node")).with_file_name(name),
+    };
+    let found = path.canonicalize();
+    found.unwrap_or_else(|_| panic!("{path:?} is missing: run cargo build --workspace --bins"))
+}
+
+pub(crate) fn has_program(feature: &str, name: &str) -> bool {
+    has(feature, Command::new(name).arg("--version").output())
+}
+
+/// Runs a command that must succeed, and returns its standard output.
+#[track_caller]
+pub(crate) fn run(command: &mut Command) -> String {
+    let output = command.output().expect("the program starts");
+    let [out, errors] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    let status = output.status;
+    assert!(status.success(), "{command:?}: {status}\n{out}{errors}");
+    out.into_owned()
+}
+
+#[track_caller]
+pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(90);
+    while !is_so() {
+        assert!(Instant::now() < deadline, "waited in vain until {what}");
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Finds free ports on a loopback address that no other test uses, so that they stay free.
+pub(crate) fn free_addresses(count: usize) -> Vec<String> {
+    static CALLS: AtomicU8 = AtomicU8::new(0);
+    let [.., high, low] = process::id().to_be_bytes();
+    let call = CALLS.fetch_add(1, Ordering::Relaxed);
+    let host = Ipv4Addr::new(127, 1 + call % 250, high, low);
+    let bind = |_| TcpListener::bind((host, 0)).expect("a port");
+    let listeners: Vec<TcpListener> = (0..count).map(bind).collect();
+    let address = |listener: &TcpListener| listener.local_addr().expect("a port").to_string();
+    listeners.iter().map(address).collect()
+}
+
+fn succeeds(command: &mut Command) -> bool {
+    command.output().is_ok_and(|output| output.status.success())
+}
+
+fn start(command: &mut Command, log: &Path) -> Child {
+    let open = || File::options().create(true).append(true).open(log);
+    command.stdout(open().expect("a log"));
+    command.stderr(open().expect("a log"));
+    command.spawn().expect("the program starts")
+}
+
+fn may_mount() -> Result<(), String> {
+    let device = File::options().read(true).write(true).open("/dev/fuse");
+    device.map_err(|error| format!("/dev/fuse: {error}"))?;
+    let may = succeeds(Command::new("unshare").args(["-m", "true"]));
+    may.then_some(()).ok_or_else(|| "no right to mount".into())
+}
