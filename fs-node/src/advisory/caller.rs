@@ -1,7 +1,10 @@
 //! The owner behind a request, and the events that end its waits.
 
+use std::time::Duration;
+
 use dlm_locks::{LockError, Owner};
 use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
 
 use crate::error::IoError;
 
@@ -17,15 +20,21 @@ pub(crate) struct Caller<'a> {
 }
 
 impl Caller<'_> {
+    /// Waits for an answer, and heeds interrupts only after `grace`.
     pub(super) async fn unless_interrupted<T>(
         &self,
+        grace: Duration,
         asking: impl Future<Output = Result<T, LockError>>,
     ) -> Result<T, IoError> {
-        let mut interrupted = self.interrupted.subscribe();
+        let interrupted = async {
+            sleep(grace).await;
+            // This cannot fail, since `self` borrows the sender.
+            let _ = self.interrupted.subscribe().wait_for(|&on| on).await;
+        };
         tokio::select! {
             biased;
             answer = asking => Ok(answer?),
-            _ = interrupted.wait_for(|&on| on) => Err(IoError::Interrupted),
+            () = interrupted => Err(IoError::Interrupted),
         }
     }
 
@@ -34,7 +43,7 @@ impl Caller<'_> {
         &self,
         asking: impl Future<Output = Result<T, LockError>>,
     ) -> Result<T, IoError> {
-        let waiting = self.unless_interrupted(asking);
+        let waiting = self.unless_interrupted(Duration::ZERO, asking);
         let Some(displaced) = self.displaced else {
             return waiting.await;
         };

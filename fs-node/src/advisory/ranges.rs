@@ -1,5 +1,7 @@
 //! The lockspace for a node's range locks, and the names and modes of the locks in it.
 
+use std::time::Duration;
+
 use dlm_locks::{Client, ClusterOptions, Guard, LockError, Lockspace, Mode, Owner, RequestFlags};
 use fs_core::ranges::{Access, Block};
 use tokio::runtime::Handle;
@@ -19,6 +21,10 @@ pub(super) const WAIT: RequestFlags = RequestFlags::NOORDER.union(RequestFlags::
 const RANGE_OPERATIONS_MAX: usize = 4096;
 
 pub(super) const DOOR: &str = " door";
+
+/// A door takes this long only in a recovery. If interrupts counted earlier, frequent signals would keep a program
+/// from a free range.
+const DOOR_GRACE: Duration = Duration::from_millis(500);
 
 /// The node's side of all locks on ranges.
 pub(crate) struct RangeLocks {
@@ -122,7 +128,7 @@ impl Asker<'_> {
             .lockspace
             .request(name, Mode::Ex, flags, self.caller.owner);
         match self.interruptible {
-            true => self.caller.unless_interrupted(asking).await,
+            true => self.caller.unless_interrupted(DOOR_GRACE, asking).await,
             false => Ok(asking.await?),
         }
     }

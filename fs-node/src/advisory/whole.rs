@@ -42,12 +42,13 @@ impl HeldFile {
         }
         let name = glock_of(inode).resource();
         let ask = |flags| volume.request(name.as_bytes(), mode, flags, caller.owner);
-        if if_held == IfHeld::Wait {
+        // A blocking request tries first too, so that no signal keeps it from a free lock.
+        let mut tried = ask(TRY | RequestFlags::NOQUEUEBAST).await;
+        if if_held == IfHeld::Wait && matches!(tried, Err(LockError::TryFailed)) {
             self.0 = Some(caller.wait(ask(WAIT)).await?);
             return Ok(());
         }
         // The retries also give another mount time to hear of a close, which its kernel reports late.
-        let mut tried = ask(TRY | RequestFlags::NOQUEUEBAST).await;
         for pause in TRIES_AFTER_MS {
             if !matches!(tried, Err(LockError::TryFailed)) {
                 break;
