@@ -41,7 +41,9 @@ pub(crate) fn mount(
     };
     offline::refuse_during_demo(volume)?;
     match args.sharing() {
-        Sharing::Alone => mount.reservation = offline::keep_for_alone(volume, &cluster)?,
+        Sharing::Alone => {
+            mount.reservation = Some(Box::new(offline::keep_for_alone(volume, &cluster)?))
+        }
         Sharing::ReadOnly => {
             cluster.no_cluster_check |= cluster.endpoints.is_none();
             offline::warn_if_used(volume, &cluster);

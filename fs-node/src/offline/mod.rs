@@ -12,8 +12,8 @@ use glockwork_volume::quotacheck::Quotacheck;
 use glockwork_volume::replay::Replay;
 use glockwork_volume::{Usage, Use};
 
-use self::cluster::{Inquiry, about};
-pub(crate) use self::cluster::{Reservation, warn};
+pub(crate) use self::cluster::warn;
+use self::cluster::{Inquiry, Reservation, about};
 use crate::cli::{ClusterArgs, Offline};
 use crate::mounting::daemons::await_unmounted;
 

@@ -19,7 +19,6 @@ use tokio::time::{sleep, timeout};
 use crate::mounting::background::{Caller, notify};
 use crate::mounting::daemons::{Record, vacate};
 use crate::mounting::{directory, sentinel};
-use crate::offline::Reservation;
 
 /// How long a failed node may take to unmount. Its threads may hang in the volume.
 const DETACHING_MAX: Duration = Duration::from_secs(10);
@@ -37,7 +36,7 @@ pub(crate) struct MountConfig {
     /// `None` in the foreground.
     pub(crate) caller: Option<Caller>,
     /// Keeps the cluster's nodes out until the journal of a lone node does.
-    pub(crate) reservation: Option<Reservation>,
+    pub(crate) reservation: Option<Box<dyn Send>>,
     pub(crate) record: Record,
 }
 
