@@ -31,6 +31,7 @@ impl Glock {
         };
         self.fail_waiters(Failure::Lost, |_| true, out);
         self.demand = None;
+        self.loan = None;
         self.timer = None;
         self.linked = false;
         self.forget = false;

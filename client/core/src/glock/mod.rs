@@ -16,6 +16,7 @@
 //! - A second holder from the same task is an error, whereas gfs2 crashes the kernel.
 //! - The sync hook runs only on leaving EX. gfs2 always calls it, and finds nothing dirty in other states.
 //! - Other nodes' conversions cannot starve a node's first request (`newcomer.rs`).
+//! - A glock can be lent to a cache outside the process, which suspends the fairness below until it returns (`loan.rs`).
 //!
 //! Fairness: a due demand precedes every local waiter. So only the holders at the time it becomes due, and the waiters
 //! whose reply is pending, can use the glock before the demotion. A delayed demand has a fixed deadline (`Due`). Local
@@ -30,6 +31,7 @@ pub mod event;
 pub mod flags;
 pub mod hold_time;
 pub mod holder;
+mod loan;
 pub mod lost;
 pub mod name;
 mod newcomer;
@@ -51,6 +53,7 @@ pub use event::{Failure, HolderId, Input, Message, Output, Release};
 pub use hold_time::HoldTime;
 pub use holder::Holder;
 use holder::Queue;
+use loan::Loan;
 pub use lost::Lost;
 use name::GlockName;
 pub use newcomer::Newcomer;
@@ -93,6 +96,7 @@ pub struct Glock {
     /// The time for which the timer was last armed for a demotion.
     pub(crate) timer: Option<Tick>,
     pub(crate) newcomer: Newcomer,
+    pub(crate) loan: Option<Loan>,
 }
 
 impl Glock {
@@ -117,6 +121,7 @@ impl Glock {
             in_use_until: Tick(0),
             timer: None,
             newcomer: Newcomer::No,
+            loan: None,
         }
     }
 
@@ -175,6 +180,9 @@ impl Glock {
             GlockPhase::Idle => {}
             GlockPhase::Lost(_) => return self.run_lost(out),
             _ => return,
+        }
+        if let Some(loan) = self.loan {
+            return self.run_lent(now, loan, out);
         }
         if self.run_demand(now, out) {
             return;

@@ -3,6 +3,7 @@
 mod demotion;
 mod failure;
 mod grants;
+mod loans;
 mod newcomer;
 mod quick;
 mod tries;

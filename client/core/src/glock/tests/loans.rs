@@ -1,0 +1,107 @@
+//! A glock that is lent to a cache outside the process.
+
+use super::*;
+
+impl Play {
+    fn lent(cached: State, loan: State) -> Self {
+        let mut play = Self::cached(cached);
+        play.enqueue(98, loan, PLAIN);
+        assert_eq!(play.lend(loan), []);
+        assert_eq!(play.release(98), []);
+        assert!(!play.glock.take_recall());
+        play
+    }
+
+    fn lend(&mut self, state: State) -> Vec<Output> {
+        self.glock.lend(state);
+        self.step(Input::Timer)
+    }
+}
+
+#[test]
+fn a_demand_recalls_once_and_lets_holders_pass_until_the_return() {
+    let wanted = Mode::Pr;
+    for demand in [Input::Callback { wanted }, Input::Demote, Input::Free] {
+        let mut play = Play::lent(State::Ex, State::Ex);
+        assert_eq!(play.step(demand), []);
+        assert!(play.glock.take_recall());
+        assert_eq!(play.enqueue(1, State::Ex, PLAIN), [granted(1)]);
+        assert_eq!(play.enqueue(2, State::Sh, PLAIN), []);
+        assert_eq!(play.release(1), [granted(2)]);
+        assert!(!play.glock.take_recall());
+        assert_eq!(play.lend(State::Un), []);
+        assert_eq!(play.enqueue(3, State::Sh, PLAIN), []);
+        assert_eq!(play.release(2), [Output::Sync]);
+    }
+}
+
+#[test]
+fn a_promotion_recalls_and_is_overtaken() {
+    let mut play = Play::lent(State::Sh, State::Sh);
+    assert_eq!(play.enqueue(1, State::Ex, PLAIN), []);
+    assert!(play.glock.take_recall());
+    assert_eq!(play.enqueue(2, State::Sh, PLAIN), [granted(2)]);
+    assert_eq!(play.release(2), []);
+    assert_eq!(play.lend(State::Un), [convert(Mode::Ex, QUECVT, 1)]);
+}
+
+#[test]
+fn a_demotion_to_the_lent_state_needs_no_recall() {
+    let mut play = Play::lent(State::Ex, State::Sh);
+    assert_eq!(play.callback(Mode::Pr), [Output::Sync]);
+    assert_eq!(play.hook_done(), [convert(Mode::Pr, NONE, 0)]);
+    assert_eq!(play.granted(Mode::Pr), []);
+    assert!(!play.glock.take_recall());
+}
+
+#[test]
+fn a_demand_during_that_demotion_recalls_after_it() {
+    let mut play = Play::lent(State::Ex, State::Ex);
+    play.callback(Mode::Pr);
+    assert_eq!(play.lend(State::Sh), [Output::Sync]);
+    assert_eq!(play.callback(Mode::Ex), []);
+    assert_eq!(play.hook_done(), [convert(Mode::Pr, NONE, 0)]);
+    assert_eq!(play.granted(Mode::Pr), []);
+    assert!(play.glock.take_recall());
+}
+
+#[test]
+fn a_loan_that_is_raised_past_a_demand_is_recalled() {
+    let mut play = Play::lent(State::Ex, State::Sh);
+    play.enqueue(1, State::Ex, PLAIN);
+    assert_eq!(play.callback(Mode::Pr), []);
+    assert!(!play.glock.take_recall());
+    assert_eq!(play.lend(State::Ex), []);
+    assert!(play.glock.take_recall());
+    assert_eq!(play.release(1), []);
+}
+
+#[test]
+fn a_delayed_demand_recalls_when_it_is_due() {
+    let mut play = Play::cached_with_hold(State::Ex, HoldTime::fixed(10));
+    play.enqueue(1, State::Ex, HolderFlags::FAULT);
+    play.lend(State::Ex);
+    play.release(1);
+    let at = play.now.plus(10);
+    assert_eq!(play.callback(Mode::Ex), [Output::ArmTimer { at }]);
+    assert!(!play.glock.take_recall());
+    assert_eq!(play.after(10).step(Input::Timer), []);
+    assert!(play.glock.take_recall());
+}
+
+#[test]
+fn a_try_for_more_fails_without_a_recall() {
+    let mut play = Play::lent(State::Sh, State::Sh);
+    let out = play.enqueue(1, State::Ex, HolderFlags::TRY);
+    assert_eq!(out, [failed(1, Failure::TryFailed)]);
+    assert!(!play.glock.take_recall());
+}
+
+#[test]
+fn a_lost_session_ends_the_loan_for_good() {
+    let mut play = Play::lent(State::Ex, State::Ex);
+    assert_eq!(play.step(Input::SessionLost), [invalidate(State::Un)]);
+    assert_eq!(play.lend(State::Ex), []);
+    play.hook_done();
+    assert!(play.glock.is_free() && play.glock.loan.is_none());
+}
