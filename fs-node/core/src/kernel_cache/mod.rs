@@ -1,0 +1,582 @@
+//! Keeps the kernel's pages of one file coherent with other nodes, under a FUSE mount.
+//!
+//! The kernel tells the daemon of no load or store, so the glock is lent to it for as long as it may have pages
+//! ([`glock_core::Glock::lend`]).
+//!
+//! | rule | without it |
+//! |---|---|
+//! | While a handle can write, the loan is EX or none. | Any cached page could be changed under SH. |
+//! | An open for writing waits for EX. | A request with a locked page would wait for EX, and the recall of SH for that page. |
+//! | Overlapping requests are served in their order. | An older write-back could undo a write. |
+//! | A recall invalidates in passes, until nothing was filled or written back during one. | A page filled behind a pass would stay. |
+//! | A recall parks new requests, and passes skip the pages of parked reads. | A busy reader could spoil every pass. |
+//! | A parked request that an invalidation may wait for is served after all. | The two would wait for each other. |
+//! | A write is suspect if its pages were read since an invalidation. They are dropped again, and patched until then. | The kernel copies a write into a page before it sends it. If that page is dropped and refilled in between, its write-back undoes the write. |
+//! | A write-back that ends before both its page and the file is repaired in the same way. | Since Linux 6.17 the kernel zeroes the page beyond the size that it knows, and with it what another node appended. |
+//!
+//! `tests/model/src/mount/` checks the rules against a model of the kernel.
+
+mod event;
+mod pages;
+mod patch;
+#[cfg(test)]
+mod tests;
+
+use alloc::vec::Vec;
+use core::mem::take;
+use core::ops::Range;
+
+use glock_core::State;
+pub use glock_core::Tick;
+
+pub use self::event::{Input, Kind, Output, Purpose, Request};
+use self::pages::{ALL, PAGE, PageSet, covered, overlap, touched};
+pub use self::patch::Patch;
+
+/// Delays in microseconds. They decide how soon a recall ends, and no delay can cause a deadlock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Timing {
+    /// How long a loan lasts at least, so that programs get to use their pages.
+    pub hold: u64,
+    /// How long a request stays parked if an invalidation may be waiting for it.
+    pub stall: u64,
+    /// The same for all others, in case the kernel waits for one in a way that we do not know of.
+    pub stall_max: u64,
+    /// The pause before the next pass after such a request. Its program's next read can then be parked in time.
+    pub settle: u64,
+    /// How long the answer to a write waits for its repair, if the writer may have one of the pages locked.
+    pub repair: u64,
+    /// How long a recall waits for the rest of an append that the kernel may have split at a page boundary.
+    pub append: u64,
+}
+
+impl Timing {
+    pub const DEFAULT: Self = Self {
+        hold: 10_000,
+        stall: 500,
+        stall_max: 200_000,
+        settle: 200,
+        repair: 20_000,
+        append: 50_000,
+    };
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Stage {
+    /// Waits for a loan, or is parked by a recall.
+    Waiting {
+        since: Tick,
+    },
+    /// Is served under this loan, after the requests that it overlaps.
+    Admitted,
+    Serving,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Invalidation {
+    purpose: Purpose,
+    pages: PageSet,
+    since: Tick,
+    patches: Vec<Patch>,
+    /// When the write of a repair is answered at the latest. `None` once it is answered.
+    answer_at: Option<Tick>,
+}
+
+const NEVER: Tick = Tick(u64::MAX);
+
+/// The state of one file's pages in the kernel. The module's documentation has the rules.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct KernelCache {
+    timing: Timing,
+    loan: State,
+    acquiring: Option<State>,
+    is_recalled: bool,
+    /// Until then the loan ignores a recall.
+    held_until: Tick,
+    /// Until then the rest of an append may follow.
+    appending_until: Tick,
+    next_pass: Tick,
+    has_passed: bool,
+    writers: u32,
+    /// In the order of arrival.
+    requests: Vec<(Request, Stage)>,
+    invalidations: Vec<Invalidation>,
+    /// The patches of ended repairs, for write-backs that had arrived by then and are not yet served.
+    late_patches: Vec<Patch>,
+    /// Pages that the kernel may have, apart from those of running invalidations.
+    filled: PageSet,
+    /// If an invalidation ran since the last write was answered: the pages read since. The kernel sends one write of a
+    /// file at a time, so only the next one can have lost its pages.
+    refilled: Option<PageSet>,
+    timer: Tick,
+    is_lost: bool,
+}
+
+impl KernelCache {
+    #[must_use]
+    pub fn new(timing: Timing) -> Self {
+        Self {
+            timing,
+            loan: State::Un,
+            acquiring: None,
+            is_recalled: false,
+            held_until: Tick(0),
+            appending_until: Tick(0),
+            next_pass: Tick(0),
+            has_passed: false,
+            writers: 0,
+            requests: Vec::new(),
+            invalidations: Vec::new(),
+            late_patches: Vec::new(),
+            filled: PageSet::default(),
+            refilled: None,
+            timer: NEVER,
+            is_lost: false,
+        }
+    }
+
+    #[must_use]
+    pub const fn loan(&self) -> State {
+        self.loan
+    }
+
+    /// Returns whether the machine has no loan and expects no input. It still counts the open handles.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.loan == State::Un
+            && self.acquiring.is_none()
+            && self.requests.is_empty()
+            && self.invalidations.is_empty()
+    }
+
+    /// Handles one input. Each request gets one [`Output::Serve`] or [`Output::Fail`].
+    pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
+        match input {
+            Input::Arrived(request) => self.arrive(now, request),
+            Input::Granted => self.granted(now, out),
+            Input::Refused => {
+                self.acquiring = None;
+                self.fail(|stage| matches!(stage, Stage::Waiting { .. }), out);
+            }
+            Input::Served(id) => self.requests.retain(|(request, _)| request.id != id),
+            Input::Written { id, patches } => self.written(now, id, patches, out),
+            Input::Closed => self.writers = self.writers.saturating_sub(1),
+            Input::Recalled => self.is_recalled = self.loan != State::Un,
+            Input::Invalidated(purpose) => self.invalidated(now, purpose, out),
+            Input::Evicted => {
+                self.filled = PageSet::default();
+                self.recall_now();
+            }
+            Input::Timer => {}
+            Input::Lost => {
+                self.is_lost = true;
+                self.recall_now();
+            }
+        }
+        if self.is_lost {
+            self.fail(|stage| stage != Stage::Serving, out);
+        }
+        let due = self.end_patience(now, out).min(self.recall(now, out));
+        let due = due.min(self.admit(now));
+        self.serve(out);
+        self.adjust_loan(out);
+        if self.timer <= now {
+            self.timer = NEVER;
+        }
+        if due < self.timer {
+            self.timer = due;
+            out.push(Output::ArmTimer(due));
+        }
+    }
+
+    /// Moves every time that the machine has stored, so that a model checker can compare states from different times.
+    pub fn rebase(&mut self, shift: impl Fn(Tick) -> Tick) {
+        let own = [
+            &mut self.held_until,
+            &mut self.appending_until,
+            &mut self.next_pass,
+            &mut self.timer,
+        ];
+        let mut times = Vec::from(own);
+        for (_, stage) in &mut self.requests {
+            if let Stage::Waiting { since } = stage {
+                times.push(since);
+            }
+        }
+        for one in &mut self.invalidations {
+            times.push(&mut one.since);
+            times.extend(&mut one.answer_at);
+        }
+        for at in times.into_iter().filter(|at| **at != NEVER) {
+            *at = shift(*at);
+        }
+    }
+
+    fn arrive(&mut self, now: Tick, request: Request) {
+        if request.kind == Kind::WriteBack && self.loan == State::Ex {
+            // The page may already carry a parked write, which must not land a second time under a later loan.
+            for (earlier, stage) in &mut self.requests {
+                let is_write = matches!(earlier.kind, Kind::Write { cached: true, .. });
+                if is_write && *stage != Stage::Serving && conflict(earlier, &request) {
+                    *stage = Stage::Admitted;
+                }
+            }
+        }
+        self.requests.push((request, Stage::Waiting { since: now }));
+    }
+
+    fn granted(&mut self, now: Tick, out: &mut Vec<Output>) {
+        let Some(state) = self.acquiring.take().filter(|_| !self.is_lost) else {
+            return;
+        };
+        out.push(Output::Lend(state));
+        self.loan = state;
+        if !self.is_recalled {
+            self.held_until = now.plus(self.timing.hold);
+        }
+    }
+
+    fn recall_now(&mut self) {
+        self.is_recalled = self.loan != State::Un;
+        (self.held_until, self.appending_until) = (Tick(0), Tick(0));
+    }
+
+    fn fail(&mut self, which: impl Fn(Stage) -> bool, out: &mut Vec<Output>) {
+        let failed = self.requests.extract_if(.., |(_, stage)| which(*stage));
+        out.extend(failed.map(|(request, _)| Output::Fail(request.id)));
+    }
+
+    /// Answers an applied write, or first repairs the pages that may lack it.
+    fn written(&mut self, now: Tick, id: u64, patches: Vec<Patch>, out: &mut Vec<Output>) {
+        let Some(at) = self.requests.iter().position(|(one, _)| one.id == id) else {
+            return;
+        };
+        let (write, _) = self.requests.remove(at);
+        let pages = self.pages_of_repair(&write, &patches);
+        let answer_at = if write.kind == Kind::WriteBack {
+            // Its repair waits for this answer.
+            out.push(Output::Answer(id));
+            None
+        } else {
+            self.appending_until = match may_continue(&write) {
+                true => now.plus(self.timing.append),
+                false => Tick(0),
+            };
+            Some(match locked(&write) {
+                _ if pages.is_empty() => return self.answer(id, out),
+                last if last.is_empty() => NEVER,
+                last if pages.overlaps(&last) => now.plus(self.timing.repair),
+                _ => now.plus(self.timing.stall_max),
+            })
+        };
+        if !pages.is_empty() {
+            let repair = Invalidation {
+                purpose: Purpose::Repair(id),
+                pages,
+                since: now,
+                patches,
+                answer_at,
+            };
+            self.invalidate(repair, out);
+        }
+    }
+
+    fn pages_of_repair(&mut self, write: &Request, patches: &[Patch]) -> PageSet {
+        let mut pages = PageSet::default();
+        let places = patches.iter().map(|patch| touched(&patch.bytes()));
+        for place in places.filter(|place| self.may_have(place)) {
+            pages.add(place);
+        }
+        // A last page that the kernel does not have is locked for certain, and would only stall the repair.
+        if !self.may_have(&locked(write)) {
+            pages.remove(&locked(write));
+        }
+        pages.0.iter().for_each(|run| self.filled.remove(run));
+        pages
+    }
+
+    /// Returns whether any of `pages` may be cached, or wait in a write-back, which outlives its page before Linux 6.16.
+    fn may_have(&self, pages: &Range<u64>) -> bool {
+        let saves = |(request, _): &(Request, Stage)| {
+            request.kind == Kind::WriteBack && overlap(&touched(&request.bytes), pages)
+        };
+        let mut running = self.invalidations.iter();
+        self.filled.overlaps(pages)
+            || running.any(|one| one.pages.overlaps(pages))
+            || self.requests.iter().any(saves)
+    }
+
+    fn answer(&mut self, id: u64, out: &mut Vec<Output>) {
+        self.refilled = (!self.invalidations.is_empty()).then(PageSet::default);
+        out.push(Output::Answer(id));
+    }
+
+    fn invalidate(&mut self, invalidation: Invalidation, out: &mut Vec<Output>) {
+        let pages = invalidation.pages.0.clone();
+        out.push(Output::Invalidate(invalidation.purpose, pages));
+        self.refilled.get_or_insert_default();
+        self.invalidations.push(invalidation);
+    }
+
+    fn invalidated(&mut self, now: Tick, purpose: Purpose, out: &mut Vec<Output>) {
+        let mut running = self.invalidations.iter();
+        let Some(at) = running.position(|one| one.purpose == purpose) else {
+            return;
+        };
+        let ended = self.invalidations.remove(at);
+        self.late_patches.extend(ended.patches);
+        match (purpose, ended.answer_at) {
+            (Purpose::Repair(id), Some(_)) => self.answer(id, out),
+            (Purpose::Pass, _) if self.next_pass == NEVER => {
+                self.next_pass = now.plus(self.timing.settle);
+            }
+            _ => {}
+        }
+    }
+
+    /// Answers a write whose repair seems to wait for the writer. Returns when to look again.
+    fn end_patience(&mut self, now: Tick, out: &mut Vec<Output>) -> Tick {
+        let mut running = self.invalidations.iter_mut();
+        let Some(repair) = running.find(|one| one.answer_at.is_some()) else {
+            return NEVER;
+        };
+        if let Purpose::Repair(id) = repair.purpose
+            && repair.answer_at.take_if(|at| *at <= now).is_some()
+        {
+            self.answer(id, out);
+            return NEVER;
+        }
+        repair.answer_at.unwrap_or(NEVER)
+    }
+
+    fn is_passing(&self) -> bool {
+        let mut running = self.invalidations.iter();
+        running.any(|one| one.purpose == Purpose::Pass)
+    }
+
+    /// Starts the next pass of a recall, or returns the loan. Returns when to look again.
+    fn recall(&mut self, now: Tick, out: &mut Vec<Output>) -> Tick {
+        if !self.is_recalled || self.is_passing() {
+            return NEVER;
+        }
+        let not_before = self.held_until.max(self.next_pass);
+        if now < not_before {
+            return not_before;
+        }
+        let pages = self.pages_of_pass();
+        if !pages.is_empty() {
+            let pass = Invalidation {
+                purpose: Purpose::Pass,
+                pages,
+                since: now,
+                patches: Vec::new(),
+                answer_at: None,
+            };
+            self.invalidate(pass, out);
+            return NEVER;
+        }
+        if now < self.appending_until {
+            return self.appending_until;
+        }
+        let can_wait = |(request, stage): &(Request, Stage)| {
+            matches!(stage, Stage::Waiting { .. }) && request.kind != Kind::WriteBack
+        };
+        if self.invalidations.is_empty() && self.requests.iter().all(can_wait) {
+            (self.loan, self.is_recalled, self.has_passed) = (State::Un, false, false);
+            self.refilled = self.refilled.take().map(|_| PageSet::default());
+            out.push(Output::Lend(State::Un));
+        }
+        NEVER
+    }
+
+    fn pages_of_pass(&mut self) -> PageSet {
+        let mut pages = take(&mut self.filled);
+        if !pages.is_empty() && !self.has_passed {
+            // The kernel can fill a page beyond the end of the file without asking.
+            pages.add(ALL);
+            self.has_passed = true;
+        }
+        for (request, stage) in &self.requests {
+            if request.kind == Kind::Read && *stage != Stage::Serving {
+                pages.remove(&locked(request));
+            }
+        }
+        pages
+    }
+
+    /// Decides which waiting requests are served under this loan. Returns when to look again.
+    fn admit(&mut self, now: Tick) -> Tick {
+        let mut due = NEVER;
+        for at in 0..self.requests.len() {
+            let (request, Stage::Waiting { since }) = &self.requests[at] else {
+                continue;
+            };
+            let from = self.admission(now, request, *since);
+            if now < from {
+                due = due.min(from);
+                continue;
+            }
+            if self.is_passing() && !fills(request).is_empty() {
+                // The pause begins when this pass ends.
+                self.next_pass = NEVER;
+            }
+            self.requests[at].1 = Stage::Admitted;
+        }
+        due
+    }
+
+    /// Returns the time from which a waiting request may be served.
+    fn admission(&self, now: Tick, request: &Request, since: Tick) -> Tick {
+        if self.loan != State::Ex && self.loan != self.needs(request) {
+            return NEVER;
+        }
+        let continues = request.kind == CACHED_APPEND
+            && request.bytes.start.is_multiple_of(PAGE)
+            && now < self.appending_until;
+        let is_parking = self.is_recalled && self.held_until <= now;
+        if !is_parking || continues || request.kind == Kind::WriteBack {
+            return now;
+        }
+        let stalled = self.invalidations.iter().map(|one| {
+            let is_in_the_way =
+                request.kind == Kind::Resize || one.pages.overlaps(&locked(request));
+            let delay = match is_in_the_way {
+                true if fills(request).is_empty() => 0,
+                true => self.timing.stall,
+                false => self.timing.stall_max,
+            };
+            since.max(one.since).plus(delay)
+        });
+        stalled.min().unwrap_or(NEVER)
+    }
+
+    fn needs(&self, request: &Request) -> State {
+        match request.kind == Kind::Read && self.writers == 0 {
+            true => State::Sh,
+            false => State::Ex,
+        }
+    }
+
+    /// Serves each admitted request that overlaps none in service and none admitted before it.
+    fn serve(&mut self, out: &mut Vec<Output>) {
+        for at in 0..self.requests.len() {
+            let (request, Stage::Admitted) = self.requests[at].clone() else {
+                continue;
+            };
+            let blocks = |(index, (other, stage)): (usize, &(Request, Stage))| {
+                let is_ahead =
+                    *stage == Stage::Serving || (*stage == Stage::Admitted && index < at);
+                is_ahead && conflict(other, &request)
+            };
+            if !self.requests.iter().enumerate().any(blocks) {
+                self.requests[at].1 = Stage::Serving;
+                out.push(self.begin(&request));
+            }
+        }
+        let is_late = |(request, stage): &(Request, Stage)| {
+            request.kind == Kind::WriteBack && *stage != Stage::Serving
+        };
+        if !self.requests.iter().any(is_late) {
+            self.late_patches.clear();
+        }
+    }
+
+    fn begin(&mut self, request: &Request) -> Output {
+        let pages = touched(&request.bytes);
+        let (mut suspect, mut patches) = (false, Vec::new());
+        let running = self.invalidations.iter_mut();
+        let late = self.late_patches.iter_mut();
+        let pending = late.chain(running.flat_map(|one| &mut one.patches));
+        match request.kind {
+            Kind::Open => self.writers += 1,
+            Kind::Resize | Kind::Write { cached: false, .. } => {}
+            Kind::Read => {
+                pending.for_each(|patch| patch.forget(&request.bytes));
+                if let Some(refilled) = &mut self.refilled {
+                    refilled.add(pages);
+                }
+            }
+            Kind::Write { cached: true, .. } => {
+                pending.for_each(|patch| patch.forget(&request.bytes));
+                suspect = self.refilled.iter().any(|read| read.overlaps(&pages));
+            }
+            Kind::WriteBack => {
+                let pending = pending.filter(|patch| overlap(&patch.bytes(), &request.bytes));
+                patches.extend(pending.map(|patch| patch.clone()));
+                // A kernel that writes back before it unmaps keeps a page that was dirtied in between.
+                self.filled.add(pages);
+            }
+        }
+        self.filled.add(fills(request));
+        Output::Serve {
+            id: request.id,
+            suspect,
+            patches,
+        }
+    }
+
+    /// Asks for the state that the requests need. Lowers a loan that nobody can write under, so that other nodes can
+    /// read without a recall.
+    fn adjust_loan(&mut self, out: &mut Vec<Output>) {
+        let mut needs = self.requests.iter().map(|(request, _)| self.needs(request));
+        let needs_ex = needs.any(|state| state == State::Ex);
+        let wanted = match self.loan {
+            State::Ex if !needs_ex && self.writers == 0 && self.invalidations.is_empty() => {
+                self.loan = State::Sh;
+                return out.push(Output::Lend(State::Sh));
+            }
+            State::Un | State::Sh if needs_ex => State::Ex,
+            State::Un if !self.requests.is_empty() => State::Sh,
+            _ => return,
+        };
+        if self.acquiring.is_none() {
+            self.acquiring = Some(wanted);
+            // The node's own promotion recalls a loan of SH, and should not wait out its hold time.
+            self.held_until = Tick(0);
+            out.push(Output::Acquire(wanted));
+        }
+    }
+}
+
+const CACHED_APPEND: Kind = Kind::Write {
+    cached: true,
+    append: true,
+};
+
+/// Returns whether the rest of an append may follow. The kernel ends a request after a partial page that it does not
+/// have.
+fn may_continue(write: &Request) -> bool {
+    write.kind == CACHED_APPEND
+        && write.bytes.end.is_multiple_of(PAGE)
+        && covered(&write.bytes).is_empty()
+}
+
+/// Returns the pages that a request makes valid in the kernel.
+fn fills(request: &Request) -> Range<u64> {
+    match request.kind {
+        Kind::Read => touched(&request.bytes),
+        Kind::Write { cached: true, .. } => covered(&request.bytes),
+        _ => 0..0,
+    }
+}
+
+/// Returns the pages that the kernel may keep locked until a request is answered.
+fn locked(request: &Request) -> Range<u64> {
+    let pages = touched(&request.bytes);
+    let last = pages.end.saturating_sub(1);
+    match request.kind {
+        Kind::Read => pages,
+        Kind::Write { cached: true, .. } if !covered(&request.bytes).contains(&last) => {
+            last..pages.end
+        }
+        _ => 0..0,
+    }
+}
+
+fn conflict(one: &Request, other: &Request) -> bool {
+    let reach = |request: &Request| match request.kind {
+        Kind::Resize | Kind::Write { append: true, .. } => ALL,
+        _ => touched(&request.bytes),
+    };
+    (one.kind, other.kind) != (Kind::Read, Kind::Read) && overlap(&reach(one), &reach(other))
+}

@@ -1,0 +1,53 @@
+//! Keeps the write-back of a stale page from undoing a write.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+/// Bytes that a page in the kernel may have, and the bytes that belong there.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Patch {
+    offset: u64,
+    stale: Vec<u8>,
+    fresh: Vec<u8>,
+}
+
+impl Patch {
+    /// Pads the shorter side with zeros, as the kernel pads a page at the end of a file.
+    #[must_use]
+    pub fn new(offset: u64, mut stale: Vec<u8>, mut fresh: Vec<u8>) -> Self {
+        let len = stale.len().max(fresh.len());
+        stale.resize(len, 0);
+        fresh.resize(len, 0);
+        Self {
+            offset,
+            stale,
+            fresh,
+        }
+    }
+
+    /// Replaces the stale bytes in `data`, which begins at `offset`. Any other byte is a later store, and stays.
+    pub fn apply(&self, offset: u64, data: &mut [u8]) {
+        for at in self.within(&(offset..offset + data.len() as u64)) {
+            let byte = &mut data[(self.offset + at as u64 - offset) as usize];
+            if *byte == self.stale[at] {
+                *byte = self.fresh[at];
+            }
+        }
+    }
+
+    pub(super) fn bytes(&self) -> Range<u64> {
+        self.offset..self.offset + self.stale.len() as u64
+    }
+
+    /// Stops patching `bytes`, of which the kernel now has a newer copy.
+    pub(super) fn forget(&mut self, bytes: &Range<u64>) {
+        let part = self.within(bytes);
+        self.stale[part.clone()].copy_from_slice(&self.fresh[part]);
+    }
+
+    fn within(&self, bytes: &Range<u64>) -> Range<usize> {
+        let own = self.bytes();
+        let index = |byte: u64| (byte.clamp(own.start, own.end) - own.start) as usize;
+        index(bytes.start)..index(bytes.end)
+    }
+}

@@ -1,0 +1,181 @@
+//! Page sets, patches, and delays, which the model check does not measure.
+
+use alloc::vec;
+
+use super::*;
+
+#[test]
+fn a_page_set_agrees_with_a_bitmap() {
+    let ranges = || (0..6_u64).flat_map(|start| (start..7).map(move |end| start..end));
+    let bits = |run: &Range<u64>| (1_u64 << run.end) - (1 << run.start);
+    for (one, other) in ranges().flat_map(|one| ranges().map(move |other| (one.clone(), other))) {
+        for gone in ranges() {
+            let (mut set, both) = (PageSet::default(), bits(&one) | bits(&other));
+            set.add(one.clone());
+            set.add(other.clone());
+            assert!(set.0.is_sorted_by(|low, high| low.end < high.start));
+            assert_eq!(set.overlaps(&gone), both & bits(&gone) != 0);
+            set.remove(&gone);
+            assert_eq!(set.0.iter().map(bits).sum::<u64>(), both & !bits(&gone));
+            assert_eq!(set.is_empty(), both & !bits(&gone) == 0);
+        }
+    }
+}
+
+#[test]
+fn a_page_set_stays_small_and_loses_no_page() {
+    let pages = (0..100)
+        .map(|at| at * 37 % 101 * 2)
+        .map(|page| page..page + 1);
+    let mut set = PageSet::default();
+    for (count, page) in pages.clone().enumerate() {
+        set.add(page);
+        assert!(set.0.len() <= 16);
+        assert!(
+            pages
+                .clone()
+                .take(count + 1)
+                .all(|page| set.overlaps(&page))
+        );
+    }
+    set.add(ALL);
+    set.remove(&(3..5));
+    assert_eq!(set.0, [0..3, 5..u64::MAX]);
+}
+
+#[test]
+fn only_whole_pages_are_covered() {
+    assert_eq!(touched(&(1..2 * PAGE + 1)), 0..3);
+    assert_eq!(covered(&(1..2 * PAGE + 1)), 1..2);
+    assert!(covered(&(1..2)).is_empty());
+}
+
+fn patched(patch: &Patch, offset: u64, data: &[u8]) -> Vec<u8> {
+    let mut data = data.to_vec();
+    patch.apply(offset, &mut data);
+    data
+}
+
+#[test]
+fn a_patch_replaces_only_its_stale_bytes() {
+    let mut patch = Patch::new(10, b"abcd".to_vec(), b"ABCD".to_vec());
+    assert_eq!(patched(&patch, 9, b"aaxcdd"), b"aAxCDd");
+    assert_eq!(patched(&patch, 11, b"bc"), b"BC");
+    assert_eq!(patched(&patch, 6, b"abcd"), b"abcd");
+    assert_eq!(patched(&patch, 20, b"abcd"), b"abcd");
+    patch.forget(&(0..12));
+    assert_eq!(patched(&patch, 10, b"abcd"), b"abCD");
+}
+
+#[test]
+fn a_patch_has_zeros_beyond_the_end() {
+    assert_eq!(
+        patched(&Patch::new(0, vec![1], vec![2, 3]), 0, &[1, 0]),
+        [2, 3]
+    );
+    assert_eq!(
+        patched(&Patch::new(0, vec![2, 3], vec![1]), 0, &[2, 3]),
+        [1, 0]
+    );
+}
+
+fn arrived(id: u64, kind: Kind, bytes: Range<u64>) -> Input {
+    Input::Arrived(Request { id, kind, bytes })
+}
+
+/// Returns the outputs of the last input. No time passes.
+fn play(cache: &mut KernelCache, inputs: impl IntoIterator<Item = Input>) -> Vec<Output> {
+    let mut out = Vec::new();
+    for input in inputs {
+        out.clear();
+        cache.step(Tick(0), input, &mut out);
+    }
+    out
+}
+
+fn with_first_page() -> KernelCache {
+    let mut cache = KernelCache::new(Timing::DEFAULT);
+    play(
+        &mut cache,
+        [
+            arrived(1, Kind::Read, 0..PAGE),
+            Input::Granted,
+            Input::Served(1),
+        ],
+    );
+    cache
+}
+
+#[test]
+fn the_hold_time_delays_only_other_nodes() {
+    let out = play(&mut with_first_page(), [Input::Recalled]);
+    assert_eq!(out, [Output::ArmTimer(Tick(Timing::DEFAULT.hold))]);
+    let out = play(
+        &mut with_first_page(),
+        [arrived(2, Kind::Open, 0..0), Input::Recalled],
+    );
+    assert_eq!(out, [Output::Invalidate(Purpose::Pass, vec![ALL])]);
+}
+
+#[test]
+fn a_misplaced_append_waits_for_no_page_that_the_kernel_lacks() {
+    let append = |id, bytes: Range<u64>| {
+        let copied = vec![1; (bytes.end - bytes.start) as usize];
+        let patches = vec![Patch::new(bytes.start, copied, Vec::new())];
+        [
+            arrived(id, CACHED_APPEND, bytes),
+            Input::Written { id, patches },
+        ]
+    };
+    let repair = |id, page| Output::Invalidate(Purpose::Repair(id), vec![page]);
+    let cache = &mut with_first_page();
+    play(
+        cache,
+        [
+            arrived(2, Kind::Open, 0..0),
+            Input::Granted,
+            Input::Served(2),
+        ],
+    );
+    assert_eq!(play(cache, append(3, 1..2))[0], repair(3, 0..1));
+    assert_eq!(
+        play(cache, [Input::Invalidated(Purpose::Repair(3))]),
+        [Output::Answer(3)]
+    );
+    assert_eq!(play(cache, append(4, 2..PAGE)), [Output::Answer(4)]);
+    assert_eq!(
+        play(cache, append(5, PAGE..2 * PAGE + 1))[0],
+        repair(5, 1..2)
+    );
+}
+
+#[test]
+fn a_write_back_that_is_served_after_a_repair_is_still_patched() {
+    let (cache, patches) = (
+        &mut with_first_page(),
+        vec![Patch::new(0, vec![0], vec![1])],
+    );
+    let inputs = [
+        arrived(2, Kind::Open, 0..0),
+        Input::Granted,
+        Input::Served(2),
+        arrived(3, CACHED_APPEND, 0..1),
+        Input::Written {
+            id: 3,
+            patches: patches.clone(),
+        },
+        arrived(4, Kind::Read, PAGE..2 * PAGE),
+        arrived(5, Kind::WriteBack, 0..2 * PAGE),
+        Input::Invalidated(Purpose::Repair(3)),
+        Input::Served(4),
+    ];
+    let (id, suspect) = (5, false);
+    assert_eq!(
+        play(cache, inputs),
+        [Output::Serve {
+            id,
+            suspect,
+            patches
+        }]
+    );
+}
