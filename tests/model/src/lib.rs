@@ -17,6 +17,8 @@
 //! actions. `task.rs` defines a task's steps, and `turn.rs` executes them. `io.rs` and `bounce.rs` model the node's
 //! direct I/O. `site.rs` is a node's side of a lock, and `master.rs` the lock manager's. [`trace`] prints executions.
 //!
+//! [`mount`] is a second model, of the kernel's page cache above a FUSE mount.
+//!
 //! # Abstractions
 //!
 //! A state omits everything that cannot affect future behaviour: tokens, operation numbers, positions in the lock
@@ -35,6 +37,7 @@ pub mod endless;
 mod graph;
 mod io;
 mod master;
+pub mod mount;
 pub mod properties;
 mod round;
 pub mod sabotage;

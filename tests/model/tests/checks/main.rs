@@ -1,9 +1,11 @@
 //! The model checker's tests. `GLOCKWORK_LONG=1` checks many more worlds, which takes about an hour.
 
 mod families;
+mod mount;
 mod ordered;
 mod policies;
 mod sabotage;
+mod simulated;
 
 use fs_core::direct_io::Policy;
 use glockwork_model::catalogue;

@@ -1,6 +1,7 @@
 //! A client of the cluster: one real [`Session`] after the other, and an actor that uses it.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use dlm_core::call::{CallAnswer, CallId};
 use dlm_core::cluster::{Name, ReplayOrder, Versions};
@@ -18,7 +19,7 @@ use super::coverage::{CoveragePoint, Reply, Said};
 use super::glocks::{Around, Glocks};
 use super::sabotage::AtClient;
 use super::setup::{In, Out};
-use super::{Message, Moved, Order, Setup, TIMING, Tally, endpoint, place_at};
+use super::{Borrowers, Message, Moved, Order, Setup, TIMING, Tally, endpoint, place_at};
 use crate::checkers::{ClientId, Fact, Lock, Ticket};
 
 /// The longest pause between two sessions.
@@ -40,6 +41,7 @@ pub struct Client {
     book: Book,
     actor: Actor,
     glocks: Glocks,
+    borrowers: Option<Rc<dyn Borrowers>>,
     /// The journals that it replays, and when each is done.
     replays: Vec<(Tick, ReplayOrder)>,
     /// When the next session begins.
@@ -68,6 +70,7 @@ impl Client {
             tally,
             actor: Actor::new(now, setup.taste),
             glocks: Glocks::default(),
+            borrowers: setup.borrowers.clone(),
             replays: Vec::new(),
             begins: now,
             streams: BTreeMap::new(),
@@ -246,6 +249,9 @@ impl Client {
         self.replays.clear();
         self.book = Book::new(self.id(), self.tally.clone());
         self.actor.begins(now);
+        if let Some(borrowers) = &self.borrowers {
+            self.glocks = Glocks::lent_to(borrowers.begin(Random::new(self.random.draw())));
+        }
         let mut facts = Vec::new();
         self.book.called("joins".to_owned(), &mut facts);
         out.extend(facts.into_iter().map(Output::Fact));

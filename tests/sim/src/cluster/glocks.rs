@@ -16,11 +16,15 @@ use glock_core::session::{Completion, Input as SessionInput, Ticket as SessionTi
 
 use super::super::Random;
 use super::book::Book;
+use super::borrower::Borrower;
 use super::coverage::{CoveragePoint, Tally};
 use crate::checkers::{Fact, Resource, Ticket};
 
 /// Few, so that glocks move between clients.
 const GLOCKS: u64 = 3;
+
+/// The glock that a borrower gets.
+const LENT: u64 = 0;
 
 /// The most holders of a client.
 const HOLDERS_MAX: usize = 6;
@@ -53,6 +57,9 @@ pub(super) struct Glocks {
     cancels: BTreeMap<SessionTicket, (LockId, u64)>,
     cancelling: BTreeMap<LockId, VecDeque<OperationKind>>,
     next_holder: u64,
+    borrower: Option<Box<dyn Borrower>>,
+    /// Holders below this number are the borrower's.
+    first_holder: u64,
 }
 
 #[derive(Debug)]
@@ -75,13 +82,23 @@ struct Holding {
 }
 
 impl Glocks {
+    pub(super) fn lent_to(borrower: Box<dyn Borrower>) -> Self {
+        Self {
+            borrower: Some(borrower),
+            first_holder: 1 << 32,
+            next_holder: 1 << 32,
+            ..Self::default()
+        }
+    }
+
     /// Returns the next deadline of a hook, timer or holder.
     pub(super) fn next(&self) -> Option<Tick> {
         let cached = self.all.values();
         let hooks = cached.clone().filter_map(|one| Some(one.hook?.0));
         let timers = cached.filter_map(|one| one.timer);
         let holders = self.holders.values().filter_map(|one| one.until);
-        hooks.chain(timers).chain(holders).min()
+        let borrower = self.borrower.as_ref().and_then(|one| one.next());
+        hooks.chain(timers).chain(holders).chain(borrower).min()
     }
 
     /// Handles the hooks, timers and holders that are due.
@@ -104,6 +121,12 @@ impl Glocks {
         for (holder, one) in due.map(|(&id, &one)| (id, one)).collect::<Vec<_>>() {
             self.ends(holder, one, around);
         }
+        if let Some(borrower) = &mut self.borrower
+            && borrower.next().is_some_and(|at| at <= now)
+        {
+            borrower.wake(now);
+            self.step(LENT, Input::Timer, around);
+        }
     }
 
     /// Releases a holder's glock, or cancels its wait.
@@ -125,6 +148,13 @@ impl Glocks {
 
     /// Starts a task that requests a glock, or demotes or frees an unused glock.
     pub(super) fn act(&mut self, around: &mut Around<'_>) {
+        if let Some(borrower) = &mut self.borrower {
+            borrower.act(around.now);
+            // Tasks hold for so long that they would leave the borrower little time.
+            if around.random.per_mille(700) {
+                return;
+            }
+        }
         let number = around.random.below(GLOCKS);
         let held = self.holders.values().any(|one| one.glock == number);
         if !held && self.all.contains_key(&number) && around.random.per_mille(80) {
@@ -204,6 +234,7 @@ impl Glocks {
 
     /// Reports the loss of the session to every glock, which fails all waiters.
     pub(super) fn lost(&mut self, around: &mut Around<'_>) {
+        self.borrower = None;
         for number in self.all.keys().copied().collect::<Vec<_>>() {
             self.step(number, Input::SessionLost, around);
         }
@@ -231,6 +262,12 @@ impl Glocks {
         for output in said {
             self.heed(number, output, around);
         }
+        if let (LENT, Some(borrower), Some(one)) =
+            (number, &mut self.borrower, self.all.get_mut(&number))
+            && let Some(input) = borrower.call(around.now, &mut one.glock)
+        {
+            return self.step(number, input, around);
+        }
         if self.all.get(&number).is_some_and(|one| one.glock.is_free()) {
             self.all.remove(&number);
         }
@@ -246,6 +283,13 @@ impl Glocks {
             one.hook = Some((ends, done));
         };
         match output {
+            Output::Granted { holder, .. } if holder.0 < self.first_holder => {
+                let borrower = self.borrower.as_mut().expect("it waits");
+                borrower.granted(around.now, holder);
+            }
+            Output::Failed { holder, why } if holder.0 < self.first_holder => {
+                assert!(self.borrower.is_none(), "the borrower failed: {why}");
+            }
             Output::Granted { holder, token } => {
                 let holding = self.holders.get_mut(&holder).expect("it waits");
                 let held_us = around.random.between(HOLD_US.0, HOLD_US.1);

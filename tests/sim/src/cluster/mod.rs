@@ -11,6 +11,7 @@
 //! | `book.rs` | tracks a client's locks and records facts for the checkers |
 //! | `actor.rs` | what a client does next |
 //! | `glocks.rs` | a client's glocks, and the tasks that hold them |
+//! | `borrower.rs` | caches that borrow a glock, such as the model of a mount |
 //! | `coverage.rs` | counts the situations that runs reach |
 //! | `plan/` | targeted fault plans |
 //! | `sabotage.rs` | deliberate bugs that the checkers must find |
@@ -19,6 +20,7 @@
 mod actor;
 mod addresses;
 mod book;
+mod borrower;
 mod client;
 mod coverage;
 mod glocks;
@@ -33,13 +35,14 @@ mod setup;
 
 pub use actor::Taste;
 pub use addresses::{Moved, endpoint, place_at};
+pub use borrower::{Borrower, Borrowers};
 pub use client::Client;
 pub use coverage::{CoveragePoint, Covered, Tally};
 pub use hoarder::Hoarder;
 pub use message::Message;
 pub use part::Part;
 pub use plan::Course;
-pub use run::{Outcome, Scenario, run, world};
+pub use run::{Outcome, Scenario, run, run_borrowers, world};
 pub use sabotage::Sabotage;
 pub use server::Server;
 pub use setup::{Ending, Order, Role, Setup, TIMING};

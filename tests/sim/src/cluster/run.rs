@@ -1,6 +1,7 @@
 //! Runs one seed: starts servers and clients, injects faults, heals them, and checks the result.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use dlm_core::SessionId;
 use dlm_core::cluster::ClusterState;
@@ -13,8 +14,8 @@ use super::super::network::Traffic;
 use super::super::{Faults, ProcessId, World, report};
 use super::coverage::Covered;
 use super::{
-    Client, Course, CoveragePoint, Ending, Moved, Order, Part, Role, Sabotage, Server, Setup,
-    TIMING, Tally, Taste, plan,
+    Borrowers, Client, Course, CoveragePoint, Ending, Moved, Order, Part, Role, Sabotage, Server,
+    Setup, TIMING, Tally, Taste, plan,
 };
 use crate::checkers::{Fact, Violation, check_safety, faultless, forgotten, progress, replays};
 
@@ -63,9 +64,20 @@ pub struct Outcome {
     pub replayed: usize,
 }
 
+type Verdict = Result<Outcome, (Violation, Box<World<Part>>)>;
+
 /// Starts the servers and clients of a seed.
 #[must_use]
 pub fn world(seed: u64, scenario: Scenario, tally: &Tally) -> World<Part> {
+    world_with(seed, scenario, tally, None)
+}
+
+fn world_with(
+    seed: u64,
+    scenario: Scenario,
+    tally: &Tally,
+    borrowers: Option<&Rc<dyn Borrowers>>,
+) -> World<Part> {
     let identity = |place: ProcessId| Identity {
         cluster: ClusterId(1),
         server: server_at(place),
@@ -89,6 +101,7 @@ pub fn world(seed: u64, scenario: Scenario, tally: &Tally) -> World<Part> {
         taste: scenario.taste.unwrap_or_else(|| Taste::of(seed)),
         tally: tally.clone(),
         sabotage: scenario.sabotage,
+        borrowers: borrowers.cloned(),
     };
     let mut world = World::new(seed);
     world.loud = report::loud();
@@ -112,9 +125,22 @@ pub fn world(seed: u64, scenario: Scenario, tally: &Tally) -> World<Part> {
 }
 
 /// Runs a seed. On a violation, also returns the world for the report.
-pub fn run(seed: u64, scenario: Scenario) -> Result<Outcome, (Violation, Box<World<Part>>)> {
+pub fn run(seed: u64, scenario: Scenario) -> Verdict {
+    run_with(seed, scenario, None)
+}
+
+/// Runs a seed whose clients hold glocks, and lend one of them.
+pub fn run_borrowers(seed: u64, borrowers: Rc<dyn Borrowers>) -> Verdict {
+    let scenario = Scenario {
+        taste: Some(Taste::Glocks),
+        ..Scenario::default()
+    };
+    run_with(seed, scenario, Some(&borrowers))
+}
+
+fn run_with(seed: u64, scenario: Scenario, borrowers: Option<&Rc<dyn Borrowers>>) -> Verdict {
     let tally = Tally::default();
-    let mut world = world(seed, scenario, &tally);
+    let mut world = world_with(seed, scenario, &tally, borrowers);
     let (servers, clients) = world.ids().partition(|id| id.0 < SERVERS);
     let faults = Faults {
         servers,
@@ -135,8 +161,14 @@ pub fn run(seed: u64, scenario: Scenario) -> Result<Outcome, (Violation, Box<Wor
     world.run(PHASE_US + HEALED_US);
     read_tables(&mut world);
     let covered = tally.counts(&world.history);
-    let kept = match course {
-        Course::Large => leases(&world, &covered),
+    let kept = match (course, borrowers) {
+        (Course::Large, _) => leases(&world, &covered),
+        (_, Some(borrowers)) => borrowers.check().map_err(|text| Violation {
+            property: "loans",
+            at: world.now(),
+            resource: None,
+            text,
+        }),
         _ => Ok(()),
     };
     match kept.and_then(|()| check(&world, scenario.taste == Some(Taste::Journals))) {

@@ -1,11 +1,13 @@
 //! The settings of the cluster's processes, and the types of their inputs and outputs.
 
+use std::rc::Rc;
+
 use dlm_core::cluster::Timing;
 use dlm_server::storage::Identity;
 
 use super::super::log::Batch;
 use super::super::{Input, Output};
-use super::{Message, Moved, Sabotage, Tally, Taste};
+use super::{Borrowers, Message, Moved, Sabotage, Tally, Taste};
 
 pub(super) type In = Input<Message, Order>;
 pub(super) type Effect = Output<Message, Batch>;
@@ -40,6 +42,7 @@ pub struct Setup {
     pub moved: Moved,
     /// A deliberate bug that the checkers must find.
     pub sabotage: Option<Sabotage>,
+    pub borrowers: Option<Rc<dyn Borrowers>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,0 +1,505 @@
+//! One node's mount: the kernel, its programs, and a driver of the real machine as in `fs-node/src/mount/pages.rs`.
+
+use std::ops::Range;
+
+use fs_core::kernel_cache::{Input, KernelCache, Kind, Output, Patch, Purpose, Request, Timing};
+use glock_core::glock::GlockPhase;
+use glock_core::{Glock, HolderFlags, HolderId, Release, State, Tick};
+
+use super::file::{Broken, CELLS, Cells, File, PAGES, cells_of};
+use super::kernel::{Invalidation, Kernel, Linux, Sent, only_if};
+use super::program::{Asks, Op, Program};
+
+const CELL_BYTES: usize = fs_core::limits::PAGE_BYTES / 2;
+
+/// A deliberate bug in the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Sabotage {
+    NoTimer,
+    NoLoan,
+    /// Reports a pass without running it.
+    NoPass,
+    /// Reports an invalidation while write-backs are still in the kernel's queue.
+    NoBarrier,
+    /// Reports no patch.
+    NoRepair,
+    /// Applies no patch.
+    NoPatch,
+    /// Reports a handle as closed right after its open.
+    EarlyClose,
+    /// Hides from the machine that a write appends.
+    HiddenAppend,
+    /// Reports a resize as a request that no invalidation waits for.
+    HiddenResize,
+}
+
+/// What can happen next in a mount, apart from its timer. The numbers are positions in lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Step {
+    Program(u8),
+    Receive(u8),
+    Work(u8),
+    Invalidate(u8),
+    Recall,
+    NoticeLoss,
+    Flush(u8),
+}
+
+/// What the mount wants of its glock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Call {
+    Hold(HolderId, State),
+    Release(HolderId),
+    Lend(State),
+}
+
+impl Call {
+    /// Begins the call, and returns the input with which to step the glock.
+    pub fn begin(self, glock: &mut Glock) -> glock_core::Input {
+        match self {
+            Self::Hold(holder, state) => glock_core::Input::Enqueue {
+                holder,
+                state,
+                flags: HolderFlags::empty(),
+                owner: dlm_core::Owner(0),
+            },
+            Self::Release(holder) => glock_core::Input::Dequeue {
+                holder,
+                release: Release::Normal,
+            },
+            Self::Lend(state) => {
+                glock.lend(state);
+                glock_core::Input::Timer
+            }
+        }
+    }
+}
+
+/// Work that needs a holder. Without a request it gets the size for its program, or else the loan.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Job {
+    id: u64,
+    sent: Option<Sent>,
+    program: Option<usize>,
+    is_suspect: bool,
+    /// Whether the glock has granted or failed its holder.
+    is_ready: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Mount {
+    pub(super) cache: KernelCache,
+    pub(super) kernel: Kernel,
+    programs: Vec<Program>,
+    jobs: Vec<Job>,
+    calls: Vec<Call>,
+    pub(super) timer: Option<Tick>,
+    /// How many pages the programs use.
+    pub(super) pages: usize,
+    /// Whether a load may see anything while the node repairs a page.
+    pub(super) is_lenient: bool,
+    sabotage: Option<Sabotage>,
+    is_recall_due: bool,
+    is_lost: bool,
+    knows_loss: bool,
+}
+
+impl Mount {
+    #[must_use]
+    pub fn new(file: &File, linux: Linux, timing: Timing, sabotage: Option<Sabotage>) -> Self {
+        Self {
+            cache: KernelCache::new(timing),
+            kernel: Kernel {
+                linux,
+                size: file.size,
+                ..Kernel::default()
+            },
+            programs: Vec::new(),
+            jobs: Vec::new(),
+            calls: Vec::new(),
+            timer: None,
+            pages: PAGES,
+            is_lenient: true,
+            sabotage,
+            is_recall_due: false,
+            is_lost: false,
+            knows_loss: false,
+        }
+    }
+
+    pub fn spawn(&mut self, ops: &[Op]) {
+        match self.programs.iter_mut().find(|one| one.op().is_none()) {
+            Some(ended) => *ended = Program::new(ops),
+            None => self.programs.push(Program::new(ops)),
+        }
+    }
+
+    /// Counts the programs that have not ended.
+    #[must_use]
+    pub fn running(&self) -> usize {
+        self.programs.iter().filter_map(Program::op).count()
+    }
+
+    #[must_use]
+    pub const fn loan(&self) -> State {
+        self.cache.loan()
+    }
+
+    #[must_use]
+    pub const fn timer(&self) -> Option<Tick> {
+        self.timer
+    }
+
+    /// Returns the next call that the caller has to make. Drain them after each step.
+    pub fn take_call(&mut self) -> Option<Call> {
+        (!self.calls.is_empty()).then(|| self.calls.remove(0))
+    }
+
+    /// Notes that the glock has granted a holder, or has failed it after a loss.
+    pub fn wake(&mut self, holder: HolderId) {
+        let at = self.position(holder.0);
+        self.jobs[at].is_ready = true;
+    }
+
+    pub const fn recall(&mut self) {
+        self.is_recall_due = true;
+    }
+
+    /// Cuts the node off from the file. The machine hears of it in a later step.
+    pub fn lose(&mut self, file: &mut File) {
+        if std::mem::replace(&mut self.is_lost, true) {
+            return;
+        }
+        for (index, page) in self.kernel.pages.iter().enumerate() {
+            if page.is_dirty || page.is_saving {
+                cells_of(index).for_each(|cell| file.forgive(cell));
+            }
+        }
+        for cell in self.programs.iter().flat_map(Program::writing) {
+            file.forgive(cell);
+            file.end_write(cell);
+        }
+    }
+
+    /// Checks what must hold after every step.
+    pub fn check(&self, glock: &Glock, file: &mut File) {
+        let loan = self.loan();
+        let coming = match glock.phase() {
+            GlockPhase::Syncing(change) | GlockPhase::Invalidating(change) => change.to,
+            GlockPhase::Asking(asking) => asking.change.to,
+            _ => glock.state(),
+        };
+        let is_covered = glock.state().covers(loan) && coming.covers(loan);
+        file.require(is_covered || self.is_lost, Broken::LoanWithoutLock);
+        for page in self.kernel.pages.iter().filter(|page| !page.is_unasked) {
+            file.require(!page.is_valid || loan != State::Un, Broken::PageWithoutLoan);
+            let is_clean = self.is_lost || !(page.is_dirty || page.is_saving);
+            file.require(is_clean || loan == State::Ex, Broken::DirtyWithoutEx);
+        }
+    }
+
+    /// Checks a mount in which nothing more will happen.
+    pub fn check_end(&self, file: &mut File) {
+        let is_quiet = self.jobs.is_empty() && self.kernel.invalidations.is_empty();
+        let keeps_loan = self.is_lost && self.loan() != State::Un;
+        file.require(
+            is_quiet && self.running() == 0 && !keeps_loan,
+            Broken::Deadlock,
+        );
+    }
+
+    /// Lists the steps that may be possible.
+    #[must_use]
+    pub fn steps(&self) -> Vec<Step> {
+        fn places<T>(list: &[T], which: fn(&T) -> bool) -> impl Iterator<Item = u8> {
+            (0..list.len() as u8).filter(move |&at| which(&list[usize::from(at)]))
+        }
+        let mut steps = Vec::with_capacity(16);
+        steps.extend(places(&self.programs, Program::is_runnable).map(Step::Program));
+        steps.extend(places(&self.kernel.queue, |_| true).map(Step::Receive));
+        steps.extend(places(&self.jobs, |job| job.is_ready).map(Step::Work));
+        steps.extend(places(&self.kernel.invalidations, |_| true).map(Step::Invalidate));
+        steps.extend(self.is_recall_due.then_some(Step::Recall));
+        steps.extend((self.is_lost && !self.knows_loss).then_some(Step::NoticeLoss));
+        steps.extend(places(&self.kernel.pages, |page| page.is_dirty).map(Step::Flush));
+        steps
+    }
+
+    /// Takes one of [`Self::steps`]. Returns `None`, with nothing changed, if it has to wait.
+    pub fn step(&mut self, now: Tick, step: Step, file: &mut File) -> Option<()> {
+        let input = match step {
+            Step::Program(at) => return self.run(now, at.into(), file),
+            Step::Flush(page) => return self.kernel.flush(page.into()),
+            Step::Receive(at) => {
+                let sent = self.kernel.receive(at.into())?;
+                self.arrive(sent, None)
+            }
+            Step::Work(at) => {
+                self.work(now, at.into(), file);
+                return Some(());
+            }
+            Step::Invalidate(at) if self.kernel.invalidations[usize::from(at)].pages != 0 => {
+                return self.kernel.invalidate(at.into());
+            }
+            Step::Invalidate(at) => {
+                let drains = self.kernel.linux == Linux::V6_1 && !self.has(Sabotage::NoBarrier);
+                let mut queue = self.kernel.queue.iter();
+                only_if(!drains || queue.all(|sent| sent.kind != Kind::WriteBack))?;
+                Input::Invalidated(self.kernel.invalidations.remove(at.into()).purpose)
+            }
+            Step::Recall => {
+                self.is_recall_due = false;
+                Input::Recalled
+            }
+            Step::NoticeLoss => {
+                self.knows_loss = true;
+                Input::Lost
+            }
+        };
+        self.tell(now, input, file);
+        Some(())
+    }
+
+    pub fn fire_timer(&mut self, now: Tick, file: &mut File) {
+        self.timer = None;
+        self.tell(now, Input::Timer, file);
+    }
+
+    /// Describes what a step is about to do.
+    pub(super) fn describe(&self, step: Step) -> String {
+        match step {
+            Step::Program(at) => format!("runs {:?}", self.programs[usize::from(at)]),
+            Step::Receive(at) => format!("receives {:?}", self.kernel.queue[usize::from(at)]),
+            Step::Work(at) => format!("does {:?}", self.jobs[usize::from(at)]),
+            Step::Invalidate(at) => format!("{:?}", self.kernel.invalidations[usize::from(at)]),
+            _ => format!("{step:?}"),
+        }
+    }
+
+    fn has(&self, sabotage: Sabotage) -> bool {
+        self.sabotage == Some(sabotage)
+    }
+
+    fn run(&mut self, now: Tick, at: usize, file: &mut File) -> Option<()> {
+        let mut running = self.kernel.invalidations.iter();
+        let is_zeroing = self.kernel.linux == Linux::V6_17
+            && self.kernel.pages.iter().any(|page| page.is_saving);
+        let is_excused = self.is_lenient
+            && matches!(self.programs[at].op()?, Op::Load(_) | Op::LoadAhead(_))
+            && (is_zeroing || running.any(|one| one.purpose != Purpose::Pass));
+        let judge = (!self.is_lost && !is_excused).then_some(&mut *file);
+        let input = match self.programs[at].step(&mut self.kernel, judge)? {
+            Asks::Nothing => return Some(()),
+            Asks::Request(sent) => self.arrive(sent, Some(at)),
+            Asks::Release => Input::Closed,
+            Asks::Forget => Input::Evicted,
+            Asks::Size => {
+                let id = self.add_job(None, Some(at));
+                self.calls.push(Call::Hold(HolderId(id), State::Sh));
+                return Some(());
+            }
+        };
+        self.tell(now, input, file);
+        Some(())
+    }
+
+    /// Numbers a job by its source, so that equal states have equal numbers.
+    fn add_job(&mut self, sent: Option<Sent>, program: Option<usize>) -> u64 {
+        let mut id = 100
+            * match (program, &sent) {
+                (Some(program), _) => 1 + CELLS + program,
+                (None, Some(sent)) => 1 + sent.cells.start + usize::from(sent.kind == Kind::Read),
+                (None, None) => 0,
+            } as u64;
+        let running = &self.kernel.invalidations;
+        while self.jobs.iter().any(|job| job.id == id)
+            || running.iter().any(|one| one.purpose == Purpose::Repair(id))
+        {
+            id += 1;
+        }
+        self.jobs.push(Job {
+            id,
+            sent,
+            program,
+            is_suspect: false,
+            is_ready: false,
+        });
+        self.jobs.sort_by_key(|job| job.id);
+        id
+    }
+
+    fn position(&self, id: u64) -> usize {
+        let at = self.jobs.iter().position(|job| job.id == id);
+        at.expect("a request is answered only once")
+    }
+
+    fn arrive(&mut self, sent: Sent, program: Option<usize>) -> Input {
+        let bytes = offset(sent.cells.start)..offset(sent.cells.end);
+        let write = |cached| Kind::Write {
+            cached,
+            append: false,
+        };
+        let (kind, bytes) = match sent.kind {
+            Kind::Resize if self.has(Sabotage::HiddenResize) => (write(false), 0..0),
+            Kind::Resize => (Kind::Resize, 0..0),
+            Kind::Write { .. } if self.has(Sabotage::HiddenAppend) => (write(true), bytes),
+            kind => (kind, bytes),
+        };
+        let id = self.add_job(Some(sent), program);
+        Input::Arrived(Request { id, kind, bytes })
+    }
+
+    fn tell(&mut self, now: Tick, input: Input, file: &mut File) {
+        let mut outputs = Vec::new();
+        self.cache.step(now, input, &mut outputs);
+        for output in outputs {
+            match output {
+                Output::Acquire(state) => {
+                    let id = self.add_job(None, None);
+                    self.calls.push(Call::Hold(HolderId(id), state));
+                }
+                Output::Lend(_) if self.has(Sabotage::NoLoan) => {}
+                Output::Lend(state) => self.calls.push(Call::Lend(state)),
+                Output::Serve {
+                    id,
+                    suspect,
+                    patches,
+                } => self.serve(id, suspect, &patches),
+                Output::Answer(id) => self.answer(id, file),
+                Output::Fail(id) => {
+                    assert!(self.is_lost, "only a lost node fails a request");
+                    self.answer(id, file);
+                }
+                Output::Invalidate(purpose, runs) => {
+                    let is_named = |page: &u64| runs.iter().any(|run| run.contains(page));
+                    let skips = purpose == Purpose::Pass && self.has(Sabotage::NoPass);
+                    let pages = (0..self.pages as u64).filter(|page| is_named(page) && !skips);
+                    self.kernel.invalidations.push(Invalidation {
+                        purpose,
+                        pages: pages.map(|page| 1 << page).sum(),
+                        launders: false,
+                    });
+                }
+                Output::ArmTimer(_) if self.has(Sabotage::NoTimer) => {}
+                Output::ArmTimer(at) => self.timer = Some(at),
+            }
+        }
+    }
+
+    fn serve(&mut self, id: u64, is_suspect: bool, patches: &[Patch]) {
+        let (at, applies) = (self.position(id), !self.has(Sabotage::NoPatch));
+        let job = &mut self.jobs[at];
+        job.is_suspect = is_suspect;
+        let sent = job.sent.as_mut().expect("the machine knows only requests");
+        for patch in patches.iter().filter(|_| applies) {
+            for cell in sent.cells.clone() {
+                patch.apply(offset(cell), &mut sent.data[cell..=cell]);
+            }
+        }
+        let state = match sent.kind {
+            Kind::Read | Kind::Open => State::Sh,
+            _ => State::Ex,
+        };
+        self.calls.push(Call::Hold(HolderId(id), state));
+    }
+
+    fn work(&mut self, now: Tick, at: usize, file: &mut File) {
+        self.jobs[at].is_ready = false;
+        let job = self.jobs[at].clone();
+        let (id, release) = (job.id, Call::Release(HolderId(job.id)));
+        let Some(sent) = job.sent else {
+            match (job.program, self.is_lost) {
+                (None, false) => self.tell(now, Input::Granted, file),
+                (None, true) => self.tell(now, Input::Refused, file),
+                (_, false) if !self.kernel.is_inode_locked => self.kernel.size = file.size,
+                _ => {}
+            }
+            self.calls.push(release);
+            return self.answer(id, file);
+        };
+        self.calls.push(release);
+        let mut patches = match self.is_lost {
+            true => Vec::new(),
+            false => apply(&sent, job.is_suspect, file),
+        };
+        if self.has(Sabotage::NoRepair) {
+            patches.clear();
+        }
+        if matches!(sent.kind, Kind::Write { .. } | Kind::WriteBack) {
+            return self.tell(now, Input::Written { id, patches }, file);
+        }
+        self.answer(id, file);
+        self.tell(now, Input::Served(id), file);
+        if sent.kind == Kind::Open && self.has(Sabotage::EarlyClose) {
+            self.tell(now, Input::Closed, file);
+        }
+    }
+
+    /// Ends a job. A lost node answers with an error.
+    fn answer(&mut self, id: u64, file: &mut File) {
+        let (job, is_ok) = (self.jobs.remove(self.position(id)), !self.is_lost);
+        match (job.program, job.sent) {
+            (Some(at), _) => {
+                self.programs[at].answered(is_ok, &mut self.kernel, is_ok.then_some(file))
+            }
+            (None, Some(sent)) if sent.kind == Kind::WriteBack => self.kernel.saved(&sent.cells),
+            (None, Some(sent)) => {
+                self.kernel
+                    .fill(&sent.cells, is_ok.then_some((&file.cells, file.size)));
+                if !is_ok {
+                    self.programs.iter_mut().for_each(Program::kill);
+                }
+            }
+            (None, None) => {}
+        }
+    }
+}
+
+/// Changes the stored file. Returns the places where the kernel's pages may differ from it.
+fn apply(sent: &Sent, is_suspect: bool, file: &mut File) -> Vec<Patch> {
+    let (cells, old) = (sent.cells.clone(), file.cells);
+    let mut patches = Vec::new();
+    match sent.kind {
+        Kind::Open | Kind::Read => {}
+        Kind::Resize => {
+            file.size = cells.start;
+            file.cells[cells.clone()].fill(0);
+            cells.for_each(|cell| file.stored(cell, 0));
+        }
+        Kind::WriteBack => {
+            for cell in cells.start..cells.end.min(file.size) {
+                file.cells[cell] = sent.data[cell];
+            }
+            let tail = cells.end..cells.end.next_multiple_of(2).min(file.size);
+            patches.extend((!tail.is_empty()).then(|| patch(tail, &[0; CELLS], &old)));
+        }
+        Kind::Write { append, .. } => {
+            let start = if append { file.size } else { cells.start };
+            let landed = start..start + cells.len();
+            file.cells[landed.clone()].copy_from_slice(&sent.data[cells.clone()]);
+            file.size = file.size.max(landed.end);
+            if append {
+                let value = sent.data[cells.start];
+                let is_whole = !old.contains(&value) || old[..start].ends_with(&[value]);
+                file.require(is_whole, Broken::TornAppend);
+                landed.clone().for_each(|cell| file.stored(cell, value));
+            }
+            if landed != cells {
+                patches.push(patch(cells.clone(), &sent.data, &file.cells));
+            }
+            if landed != cells || is_suspect {
+                patches.push(patch(landed, &old, &file.cells));
+            }
+        }
+    }
+    patches
+}
+
+fn patch(cells: Range<usize>, stale: &Cells, fresh: &Cells) -> Patch {
+    let bytes = |all: &Cells| all.map(|cell| [cell; CELL_BYTES])[cells.clone()].concat();
+    Patch::new(offset(cells.start), bytes(stale), bytes(fresh))
+}
+
+const fn offset(cell: usize) -> u64 {
+    (cell * CELL_BYTES) as u64
+}

@@ -1,0 +1,123 @@
+//! The stored file, and the judge of what programs see in it.
+
+use std::ops::Range;
+
+pub(super) const PAGES: usize = 3;
+pub const CELLS: usize = 2 * PAGES;
+
+/// The contents of a whole file. Values are below 64.
+pub(super) type Cells = [u8; CELLS];
+
+pub(super) const fn cells_of(page: usize) -> Range<usize> {
+    2 * page..2 * page + 2
+}
+
+pub(super) const fn pages_of(cells: &Range<usize>) -> Range<usize> {
+    cells.start / 2..cells.end.div_ceil(2)
+}
+
+/// A violated property.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Broken {
+    /// A program or a recall waits, and nothing can happen.
+    Deadlock,
+    /// Steps remain possible, but none leads to an end.
+    Livelock,
+    PageWithoutLoan,
+    DirtyWithoutEx,
+    /// The glock has given up what it lent.
+    LoanWithoutLock,
+    /// A program or the stored file has a value that a finished store or write had replaced.
+    StaleValue,
+    /// Another record lies between the parts of an append.
+    TornAppend,
+    Glock(&'static str),
+}
+
+/// The values that a cell may have, as sets of bits. Stores and writes during a write may take effect in any order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Allowed {
+    settled: u64,
+    racing: u64,
+    writes: u8,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct File {
+    pub(super) cells: Cells,
+    pub(super) size: usize,
+    allowed: [Allowed; CELLS],
+    /// The first violation.
+    pub broken: Option<Broken>,
+}
+
+impl File {
+    /// Creates a file of `size` cells with zeros.
+    #[must_use]
+    pub const fn new(size: usize) -> Self {
+        let zero = Allowed {
+            settled: 1,
+            racing: 0,
+            writes: 0,
+        };
+        Self {
+            cells: [0; CELLS],
+            size,
+            allowed: [zero; CELLS],
+            broken: None,
+        }
+    }
+
+    /// Checks the stored values. Call it once all pages are clean.
+    pub fn check_stored(&mut self) {
+        for cell in 0..CELLS {
+            self.loaded(cell, self.cells[cell]);
+        }
+    }
+
+    pub(super) fn require(&mut self, holds: bool, otherwise: Broken) {
+        if !holds {
+            self.broken.get_or_insert(otherwise);
+        }
+    }
+
+    /// Checks a load. The first one after a race decides its outcome for all later ones.
+    pub(super) fn loaded(&mut self, cell: usize, value: u8) {
+        let allowed = self.allowed[cell];
+        let is_allowed = (allowed.settled | allowed.racing) & (1 << value) != 0;
+        self.require(is_allowed, Broken::StaleValue);
+        if allowed.writes == 0 {
+            self.stored(cell, value);
+        }
+    }
+
+    pub(super) const fn stored(&mut self, cell: usize, value: u8) {
+        let allowed = &mut self.allowed[cell];
+        match allowed.writes {
+            0 => allowed.settled = 1 << value,
+            _ => allowed.racing |= 1 << value,
+        }
+    }
+
+    pub(super) const fn begin_write(&mut self, cell: usize, value: u8) {
+        self.allowed[cell].writes += 1;
+        self.stored(cell, value);
+    }
+
+    pub(super) fn end_write(&mut self, cell: usize) {
+        let allowed = &mut self.allowed[cell];
+        allowed.writes -= 1;
+        if allowed.writes == 0 {
+            allowed.settled = std::mem::take(&mut allowed.racing);
+        }
+    }
+
+    /// Allows the older values again, because a lost node takes its unsaved change with it.
+    pub(super) const fn forgive(&mut self, cell: usize) {
+        let allowed = &mut self.allowed[cell];
+        allowed.settled |= 1 << self.cells[cell];
+        if allowed.writes > 0 {
+            allowed.racing |= allowed.settled;
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! The kernel's side of one FUSE file without the writeback cache: pages, their locks, write-back and invalidation.
+//!
+//! A function that returns `None` has to wait, and has changed nothing.
+
+use std::ops::Range;
+
+use fs_core::kernel_cache::{Kind, Purpose};
+
+use super::file::{CELLS, Cells, PAGES, cells_of, pages_of};
+
+/// The kernels differ in how they write a page back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Linux {
+    /// Sends a copy. An invalidation waits only for the write-back that it starts itself.
+    V6_1,
+    /// Sends the page itself, and every invalidation waits for the answer.
+    #[default]
+    V6_16,
+    /// Also zeroes the page beyond the size that it knows.
+    V6_17,
+}
+
+/// A request to the daemon.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Sent {
+    pub(super) kind: Kind,
+    /// For a resize: from the new size on.
+    pub(super) cells: Range<usize>,
+    pub(super) data: Cells,
+}
+
+impl Sent {
+    pub(super) const fn new(kind: Kind, cells: Range<usize>) -> Self {
+        let data = [0; CELLS];
+        Self { kind, cells, data }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Page {
+    pub(super) is_valid: bool,
+    pub(super) is_dirty: bool,
+    pub(super) is_locked: bool,
+    /// From the start of a write-back until its answer.
+    pub(super) is_saving: bool,
+    /// The running write has copied into this very page, and will send what the page holds by then.
+    pub(super) carries_write: bool,
+    /// The running write waits for the write-back that it found.
+    pub(super) delays_write: bool,
+    /// The running write has made the page valid without asking the daemon.
+    pub(super) is_unasked: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Invalidation {
+    pub(super) purpose: Purpose,
+    /// One bit for each page that is left.
+    pub(super) pages: u8,
+    /// Whether it has locked the first of them, and waits for its write-back.
+    pub(super) launders: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Kernel {
+    pub(super) linux: Linux,
+    pub(super) cells: Cells,
+    pub(super) pages: [Page; PAGES],
+    pub(super) size: usize,
+    /// Reads and write-backs that the daemon has not received.
+    pub(super) queue: Vec<Sent>,
+    /// The write-backs that a running truncation holds back.
+    pub(super) held: Option<Vec<Sent>>,
+    /// The request that a write is building.
+    pub(super) write: Option<Sent>,
+    pub(super) is_inode_locked: bool,
+    pub(super) invalidations: Vec<Invalidation>,
+}
+
+pub(super) fn only_if(condition: bool) -> Option<()> {
+    condition.then_some(())
+}
+
+impl Kernel {
+    /// Locks a missing page, and up to `ahead` missing ones after it, and asks for them.
+    pub(super) fn read(&mut self, first: usize, ahead: usize) -> Option<()> {
+        let pages = self.pages[first..].iter_mut().take(1 + ahead);
+        let mut end = first;
+        for page in pages.take_while(|page| !page.is_valid && !page.is_locked) {
+            page.is_locked = true;
+            end += 1;
+        }
+        only_if(end > first)?;
+        self.send(Sent::new(Kind::Read, 2 * first..2 * end));
+        Some(())
+    }
+
+    /// Ends a read with the file's contents and size, or with an error.
+    pub(super) fn fill(&mut self, cells: &Range<usize>, file: Option<(&Cells, usize)>) {
+        for page in &mut self.pages[pages_of(cells)] {
+            (page.is_locked, page.is_valid) = (false, file.is_some());
+        }
+        if let Some((data, size)) = file {
+            self.cells[cells.clone()].copy_from_slice(&data[cells.clone()]);
+            if size < cells.end && !self.is_inode_locked {
+                self.size = self.size.min(size.max(cells.start));
+            }
+        }
+    }
+
+    pub(super) fn store(&mut self, cell: usize, value: u8) {
+        let page = &mut self.pages[cell / 2];
+        (self.cells[cell], page.is_dirty) = (value, true);
+        if let Some(write) = &mut self.write
+            && page.carries_write
+            && write.cells.contains(&cell)
+        {
+            write.data[cell] = value;
+        }
+    }
+
+    /// Copies a write's cells of one page. Returns whether the page stays locked until the answer.
+    pub(super) fn copy(&mut self, kind: Kind, cells: Range<usize>, value: u8) -> Option<bool> {
+        let page = &mut self.pages[cells.start / 2];
+        only_if(!page.is_locked)?;
+        page.is_unasked = !page.is_valid && cells.len() == 2;
+        page.is_valid |= page.is_unasked;
+        page.is_locked = !page.is_valid;
+        (page.carries_write, page.delays_write) = (true, page.is_saving);
+        if page.is_valid {
+            self.cells[cells.clone()].fill(value);
+        }
+        let new = || Sent::new(kind, cells.clone());
+        let write = self.write.get_or_insert_with(new);
+        write.cells.end = cells.end;
+        write.data[cells].fill(value);
+        Some(page.is_locked)
+    }
+
+    pub(super) fn send_write(&mut self) -> Option<Sent> {
+        only_if(self.pages.iter().all(|page| !page.delays_write))?;
+        self.write.take()
+    }
+
+    pub(super) fn end_write(&mut self, locked: Option<usize>, is_ok: bool) {
+        for (index, page) in self.pages.iter_mut().enumerate() {
+            page.is_valid &= is_ok || !page.carries_write;
+            page.is_locked &= locked != Some(index);
+            (page.carries_write, page.is_unasked) = (false, false);
+        }
+    }
+
+    /// Starts the write-back of a dirty page.
+    pub(super) fn flush(&mut self, index: usize) -> Option<()> {
+        let page = &mut self.pages[index];
+        only_if(page.is_dirty && !page.is_locked)?;
+        (page.is_dirty, page.is_saving) = (false, true);
+        let mut sent = Sent::new(Kind::WriteBack, cells_of(index));
+        for cell in cells_of(index) {
+            if self.linux == Linux::V6_17 && cell >= self.size {
+                self.cells[cell] = 0;
+            }
+            sent.data[cell] = self.cells[cell];
+        }
+        self.write_back(sent);
+        Some(())
+    }
+
+    pub(super) fn write_back(&mut self, mut sent: Sent) {
+        sent.cells.end = sent.cells.end.min(self.size);
+        match &mut self.held {
+            Some(held) => held.push(sent),
+            None if sent.cells.is_empty() => self.saved(&sent.cells),
+            None => self.send(sent),
+        }
+    }
+
+    pub(super) const fn saved(&mut self, cells: &Range<usize>) {
+        let page = &mut self.pages[cells.start / 2];
+        (page.is_saving, page.delays_write) = (false, false);
+    }
+
+    /// Queues a request. The order means nothing, so sorting merges equal states.
+    fn send(&mut self, sent: Sent) {
+        self.queue.push(sent);
+        self.queue.sort_by_key(|sent| sent.cells.start);
+    }
+
+    /// Hands a queued request to the daemon.
+    pub(super) fn receive(&mut self, at: usize) -> Option<Sent> {
+        let sent = &self.queue[at];
+        let mut pages = self.pages[pages_of(&sent.cells)].iter();
+        only_if(sent.kind != Kind::Read || pages.all(|page| !page.is_saving))?;
+        let mut sent = self.queue.remove(at);
+        if sent.kind == Kind::WriteBack && self.linux != Linux::V6_1 {
+            sent.data[sent.cells.clone()].copy_from_slice(&self.cells[sent.cells.clone()]);
+        }
+        Some(sent)
+    }
+
+    /// Takes an invalidation one step further with its next page.
+    pub(super) fn invalidate(&mut self, at: usize) -> Option<()> {
+        let index = self.invalidations[at].pages.trailing_zeros() as usize;
+        let page = self.pages[index];
+        let launders = self.invalidations[at].launders;
+        only_if(if launders {
+            !page.is_saving
+        } else {
+            !page.is_locked
+        })?;
+        let waits = self.flush(index).is_some() || (page.is_saving && self.linux != Linux::V6_1);
+        self.invalidations[at].launders = waits;
+        self.pages[index].is_locked = waits;
+        if !waits {
+            self.invalidations[at].pages &= !(1 << index);
+            self.drop_page(index);
+        }
+        Some(())
+    }
+
+    /// Drops what lies beyond the size.
+    pub(super) fn truncate(&mut self) -> Option<()> {
+        let mut pages = self.pages[self.size / 2..].iter();
+        only_if(pages.all(|page| !page.is_locked && !page.is_saving))?;
+        self.cells[self.size..].fill(0);
+        (self.size.div_ceil(2)..PAGES).for_each(|index| self.drop_page(index));
+        Some(())
+    }
+
+    pub(super) fn drop_page(&mut self, index: usize) {
+        let page = &mut self.pages[index];
+        (page.is_valid, page.is_dirty, page.carries_write) = (false, false, false);
+        page.is_unasked &= page.is_saving;
+        self.cells[cells_of(index)].fill(0);
+    }
+}

@@ -1,0 +1,244 @@
+//! Programs on a mount, and the steps that the kernel takes for them.
+
+use std::ops::Range;
+
+use fs_core::kernel_cache::Kind;
+
+use super::file::{CELLS, File, PAGES};
+use super::kernel::{Kernel, Sent, only_if};
+
+/// One thing that a program does. Places and lengths count cells. A load or store beyond the end does nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Op {
+    /// Opens the file for writing.
+    Open,
+    Close,
+    Load(usize),
+    /// Loads a cell, and on a fault also reads the next page.
+    LoadAhead(usize),
+    Store(usize, u8),
+    /// Increments a cell atomically.
+    Add(usize),
+    /// Fills the cells from the first place up to the second.
+    Write(usize, usize, u8),
+    /// Appends a record of this length. Its value must be unique.
+    Append(usize, u8),
+    Truncate(usize),
+    Stat,
+    /// Evicts the inode. No other program of the node may be running.
+    Evict,
+}
+
+/// What a step asks of the daemon.
+pub(super) enum Asks {
+    Nothing,
+    Request(Sent),
+    Size,
+    Release,
+    Forget,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum Stage {
+    #[default]
+    Begins,
+    Copies,
+    Sends,
+    Waits,
+    Truncates,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Program {
+    /// What is left, last to first.
+    ops: Vec<Op>,
+    stage: Stage,
+    /// The cells that a write has yet to copy, and the page that it keeps locked.
+    rest: Range<usize>,
+    locked: Option<usize>,
+}
+
+impl Program {
+    pub(super) fn new(ops: &[Op]) -> Self {
+        Self {
+            ops: ops.iter().rev().copied().collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn op(&self) -> Option<Op> {
+        self.ops.last().copied()
+    }
+
+    pub(super) fn is_runnable(&self) -> bool {
+        !self.ops.is_empty() && self.stage != Stage::Waits
+    }
+
+    /// Returns the cells of a running write with a fixed place.
+    pub(super) fn writing(&self) -> Range<usize> {
+        match self.op() {
+            Some(Op::Write(from, to, _)) if self.stage != Stage::Begins => from..to,
+            _ => 0..0,
+        }
+    }
+
+    /// Takes the next step, or returns `None` if it has to wait. Without a `judge`, nobody checks or expects a value.
+    pub(super) fn step(&mut self, kernel: &mut Kernel, judge: Option<&mut File>) -> Option<Asks> {
+        match self.op()? {
+            Op::Open => Some(self.ask(Asks::Request(Sent::new(Kind::Open, 0..0)))),
+            Op::Stat => Some(self.ask(Asks::Size)),
+            Op::Close => {
+                let mut pages = kernel.pages.iter();
+                only_if(pages.all(|page| !page.is_dirty && !page.is_saving))?;
+                Some(self.finish(Asks::Release))
+            }
+            Op::Evict => {
+                only_if(kernel.pages.iter().all(|page| !page.is_locked))?;
+                (0..PAGES).for_each(|page| kernel.drop_page(page));
+                Some(self.finish(Asks::Forget))
+            }
+            Op::Load(cell) | Op::LoadAhead(cell) | Op::Store(cell, _) | Op::Add(cell) => {
+                self.touch(cell, kernel, judge)
+            }
+            Op::Write(from, to, value) => self.write(from..to, value, kernel, judge),
+            Op::Append(len, value) => {
+                self.write(kernel.size..kernel.size + len, value, kernel, None)
+            }
+            Op::Truncate(size) => self.truncate(size, kernel),
+        }
+    }
+
+    fn touch(
+        &mut self,
+        cell: usize,
+        kernel: &mut Kernel,
+        judge: Option<&mut File>,
+    ) -> Option<Asks> {
+        let (op, page, old) = (self.op()?, kernel.pages[cell / 2], kernel.cells[cell]);
+        if cell >= kernel.size {
+            return Some(self.finish(Asks::Nothing));
+        }
+        if !page.is_valid {
+            kernel.read(cell / 2, usize::from(op == Op::LoadAhead(cell)))?;
+            return Some(Asks::Nothing);
+        }
+        let new = match op {
+            Op::Store(_, value) => Some(value),
+            Op::Add(_) => Some((old + 1) % 64),
+            _ => None,
+        };
+        only_if(!page.is_locked && (new.is_none() || !page.is_saving))?;
+        if let Some(new) = new {
+            kernel.store(cell, new);
+        }
+        if let Some(file) = judge.filter(|file| cell < file.size) {
+            if !matches!(op, Op::Store(..)) {
+                file.loaded(cell, old);
+            }
+            if let Some(new) = new {
+                file.stored(cell, new);
+            }
+        }
+        Some(self.finish(Asks::Nothing))
+    }
+
+    fn write(
+        &mut self,
+        cells: Range<usize>,
+        value: u8,
+        kernel: &mut Kernel,
+        judge: Option<&mut File>,
+    ) -> Option<Asks> {
+        let rest = match self.stage {
+            Stage::Sends => return Some(self.ask(Asks::Request(kernel.send_write()?))),
+            Stage::Begins if kernel.is_inode_locked => return None,
+            Stage::Begins => cells.clone(),
+            _ => self.rest.clone(),
+        };
+        let (cached, append) = (true, matches!(self.op()?, Op::Append(..)));
+        let page = rest.start / 2;
+        let end = rest.end.min(2 * page + 2);
+        let is_locked = kernel.copy(Kind::Write { cached, append }, rest.start..end, value)?;
+        if let (Stage::Begins, Some(file)) = (self.stage, judge) {
+            cells.for_each(|cell| file.begin_write(cell, value));
+        }
+        kernel.is_inode_locked = true;
+        (self.rest, self.locked) = (end..rest.end, is_locked.then_some(page));
+        self.stage = match is_locked || self.rest.is_empty() {
+            true => Stage::Sends,
+            false => Stage::Copies,
+        };
+        Some(Asks::Nothing)
+    }
+
+    fn truncate(&mut self, size: usize, kernel: &mut Kernel) -> Option<Asks> {
+        match (self.stage, &kernel.held) {
+            (Stage::Begins, _) => {
+                only_if(!kernel.is_inode_locked)?;
+                (kernel.is_inode_locked, kernel.held) = (true, Some(Vec::new()));
+                self.stage = Stage::Sends;
+            }
+            (Stage::Sends, Some(held)) => {
+                only_if(kernel.pages.iter().filter(|page| page.is_saving).count() == held.len())?;
+                return Some(self.ask(Asks::Request(Sent::new(Kind::Resize, size..CELLS))));
+            }
+            (_, Some(_)) => {
+                for sent in kernel.held.take()? {
+                    kernel.write_back(sent);
+                }
+            }
+            (_, None) => {
+                kernel.truncate()?;
+                kernel.is_inode_locked = false;
+                return Some(self.finish(Asks::Nothing));
+            }
+        }
+        Some(Asks::Nothing)
+    }
+
+    /// Continues after the daemon's answer.
+    pub(super) fn answered(&mut self, is_ok: bool, kernel: &mut Kernel, judge: Option<&mut File>) {
+        match self.op() {
+            Some(Op::Truncate(size)) => {
+                kernel.size = if is_ok { size } else { kernel.size };
+                self.stage = Stage::Truncates;
+                return;
+            }
+            Some(Op::Write(..) | Op::Append(..)) => {
+                kernel.end_write(self.locked.take(), is_ok);
+                if is_ok && !self.rest.is_empty() {
+                    self.stage = Stage::Copies;
+                    return;
+                }
+                kernel.is_inode_locked = false;
+                if let Some(file) = judge {
+                    kernel.size = kernel.size.max(self.rest.end);
+                    self.writing().for_each(|cell| file.end_write(cell));
+                }
+            }
+            _ => {}
+        }
+        self.finish(Asks::Nothing);
+        if !is_ok {
+            self.kill();
+        }
+    }
+
+    /// Ends the program unless it is in a system call.
+    pub(super) fn kill(&mut self) {
+        if self.stage == Stage::Begins {
+            self.ops.clear();
+        }
+    }
+
+    const fn ask(&mut self, asks: Asks) -> Asks {
+        self.stage = Stage::Waits;
+        asks
+    }
+
+    fn finish(&mut self, asks: Asks) -> Asks {
+        self.ops.pop();
+        (self.stage, self.rest) = (Stage::Begins, 0..0);
+        asks
+    }
+}

@@ -1,0 +1,313 @@
+//! Explores every state that the programs of two mounts can reach.
+//!
+//! The clock stands at zero, and a timer is short or long. A short one expires at any moment, a long one only if
+//! nothing else can happen on its node. `Timing::stall_max` never expires, which shows that no known wait needs it.
+//! A glock's hooks and its messages to the lock table take no time.
+
+use std::cell::Cell;
+use std::fmt::Write;
+
+use fs_core::kernel_cache::Timing;
+use glock_core::{GlockName, Input, Message, Tick};
+use stateright::Model;
+
+use super::daemon::{Mount, Sabotage, Step};
+use super::file::{Broken, File};
+use super::kernel::{Linux, only_if};
+use super::program::Op;
+use crate::check::STATES_MAX;
+use crate::graph::Graph;
+use crate::master::{Master, Masters};
+use crate::shared::Shared;
+use crate::site::{HolderResult, Site};
+
+const NOW: Tick = Tick(0);
+const SHORT: u64 = 1;
+const LONG: u64 = 100;
+
+/// The programs of two nodes, and their circumstances.
+#[derive(Clone, Debug, Default)]
+pub struct Scene {
+    /// The file's size at the start, in cells.
+    pub size: usize,
+    /// Programs that run one after the other before the search, each with its node.
+    pub before: Vec<(usize, Vec<Op>)>,
+    pub programs: Vec<(usize, Vec<Op>)>,
+    pub linux: Linux,
+    /// Whether a loan has a hold time, and passes a pause between them.
+    pub pauses: bool,
+    /// Whether replies and callbacks take time to reach the glock. From there to the machine they always do.
+    pub is_remote: bool,
+    /// Whether a repair or the rest of an append can take longer than the machine waits for it.
+    pub is_slow: bool,
+    /// Whether a load may see anything while its node repairs a page.
+    pub is_lenient: bool,
+    /// Whether node 0 can lose its session.
+    pub loses: bool,
+    pub sabotage: Option<Sabotage>,
+}
+
+/// A violation, and the shortest way to it.
+#[derive(Clone, Debug)]
+pub struct Counterexample {
+    pub broken: Broken,
+    pub trace: String,
+}
+
+/// Checks every state of a scene, and that an end can be reached from each. Returns the number of states.
+///
+/// # Panics
+/// If there are more than [`STATES_MAX`].
+pub fn check(scene: &Scene) -> Result<usize, Counterexample> {
+    let search = Search {
+        scene,
+        masters: Masters::new(),
+        found: Cell::new(None),
+    };
+    let graph = Graph::explore(&search, STATES_MAX).expect("the scene is small");
+    let is_trap = |states: &&Vec<u32>| {
+        let mut edges = states.iter().flat_map(|&state| graph.edges_of(state));
+        edges.all(|(_, to)| states.binary_search(to).is_ok())
+    };
+    let components = graph.components(&vec![true; graph.states()]);
+    match components.iter().find(is_trap) {
+        None => Ok(graph.states()),
+        Some(trap) => Err(Counterexample {
+            broken: search.found.get().unwrap_or(Broken::Livelock),
+            trace: search.trace(&graph.path_to(trap[0])),
+        }),
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Action {
+    Mount(Step),
+    Hear,
+    Timer,
+    Lose,
+    /// Loops in a state with a violation, so that one search for traps finds it as well as a livelock.
+    Stay,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Pair {
+    mounts: [Shared<Mount>; 2],
+    sites: [Shared<Site>; 2],
+    master: Master,
+    file: File,
+}
+
+struct Search<'a> {
+    scene: &'a Scene,
+    masters: Masters,
+    found: Cell<Option<Broken>>,
+}
+
+impl Search<'_> {
+    fn mount(&self, file: &File) -> Mount {
+        let scene = self.scene;
+        let pause = if scene.pauses { SHORT } else { 0 };
+        let patience = if scene.is_slow { SHORT } else { LONG };
+        let timing = Timing {
+            hold: pause,
+            stall: SHORT,
+            stall_max: u64::MAX,
+            settle: pause,
+            repair: patience,
+            append: patience,
+        };
+        let programs = scene.before.iter().chain(&scene.programs);
+        let ops = programs.flat_map(|(_, ops)| ops);
+        let size_max = ops.fold(scene.size, |size, op| match *op {
+            Op::Append(len, _) => size + len,
+            Op::Write(_, end, _) | Op::Truncate(end) => size.max(end),
+            _ => size,
+        });
+        let mut mount = Mount::new(file, scene.linux, timing, scene.sabotage);
+        (mount.pages, mount.is_lenient) = (size_max.div_ceil(2), scene.is_lenient);
+        mount
+    }
+
+    /// Steps a node's glock, and passes on what follows from it.
+    fn at_glock(
+        &self,
+        pair: &mut Pair,
+        node: usize,
+        step: impl FnOnce(&mut Site, &mut Vec<HolderResult>),
+    ) {
+        let (site, mut answers) = (pair.sites[node].edit(), Vec::new());
+        step(site, &mut answers);
+        while site.syncing().or_else(|| site.invalidating()).is_some() {
+            site.step(Input::HookDone, &mut answers);
+        }
+        for (holder, _) in answers {
+            pair.mounts[node].edit().wake(holder);
+        }
+        if site.glock.take_recall() {
+            pair.mounts[node].edit().recall();
+        }
+        if let Some(invariant) = site.violation {
+            pair.file.require(false, Broken::Glock(invariant));
+        }
+        for message in std::mem::take(&mut site.up) {
+            let (master, news) = self.masters.step(pair.master, node, message);
+            pair.master = master;
+            for (to, news) in news {
+                if !pair.sites[to].glock.is_lost() {
+                    pair.sites[to].edit().down.push_back(news);
+                }
+            }
+        }
+        if !self.scene.is_remote
+            && let Some(to) = pair.sites.iter().position(|site| !site.down.is_empty())
+        {
+            self.at_glock(pair, to, Site::hear);
+        }
+    }
+
+    /// Takes the first action that is possible.
+    fn advance(&self, pair: &Pair, actions: &[(u8, Action)]) -> Option<Pair> {
+        actions.iter().find_map(|&one| self.next_state(pair, one))
+    }
+
+    fn trace(&self, path: &[(u8, Action)]) -> String {
+        let (mut pair, mut text) = (self.init_states().remove(0), String::new());
+        for &(node, action) in path {
+            let at = usize::from(node);
+            let what = match action {
+                Action::Mount(step) => pair.mounts[at].describe(step),
+                Action::Hear => format!("hears {:?}", pair.sites[at].down[0]),
+                _ => format!("{action:?}"),
+            };
+            pair = self
+                .advance(&pair, &[(node, action)])
+                .expect("it was possible");
+            let (mount, stored) = (&pair.mounts[at], pair.file.cells);
+            let (loan, cached) = (mount.loan(), mount.kernel.cells);
+            let _ = writeln!(
+                text,
+                "node {node}: {what} -> {loan}, cached {cached:?}, stored {stored:?}"
+            );
+        }
+        text
+    }
+}
+
+/// Lists the actions that may be possible, other than a loss.
+fn candidates(pair: &Pair) -> Vec<(u8, Action)> {
+    let mut all = Vec::with_capacity(16);
+    for (node, (mount, site)) in (0..).zip(pair.mounts.iter().zip(&pair.sites)) {
+        all.extend((!site.down.is_empty()).then_some((node, Action::Hear)));
+        all.extend(
+            mount
+                .steps()
+                .into_iter()
+                .map(|step| (node, Action::Mount(step))),
+        );
+        all.extend(mount.timer.map(|_| (node, Action::Timer)));
+    }
+    all
+}
+
+/// Fires a mount's timer, and turns its clock back to zero.
+fn fire(mount: &mut Mount, file: &mut File) -> Option<()> {
+    let then = mount.timer?;
+    if then.0 == LONG {
+        let mut steps = mount.steps().into_iter();
+        only_if(steps.all(|step| mount.step(NOW, step, file).is_none()))?;
+    }
+    mount.fire_timer(then, file);
+    let shift = |at: Tick| match at.since(then) {
+        left @ 0..=SHORT => Tick(left),
+        _ => Tick(LONG),
+    };
+    mount.cache.rebase(shift);
+    mount.timer = mount.timer.map(shift);
+    Some(())
+}
+
+impl Model for Search<'_> {
+    type State = Pair;
+    type Action = (u8, Action);
+
+    fn init_states(&self) -> Vec<Pair> {
+        let file = File::new(self.scene.size);
+        let mut pair = Pair {
+            mounts: [(); 2].map(|()| Shared::new(self.mount(&file))),
+            sites: [(); 2].map(|()| Shared::new(Site::new(GlockName::inode(1), false))),
+            master: Master::NEW,
+            file,
+        };
+        for (node, ops) in &self.scene.before {
+            pair.mounts[*node].edit().spawn(ops);
+            while pair.mounts[*node].running() > 0
+                && let Some(next) = self.advance(&pair, &candidates(&pair))
+            {
+                pair = next;
+            }
+        }
+        for (node, ops) in &self.scene.programs {
+            pair.mounts[*node].edit().spawn(ops);
+        }
+        pair.mounts.iter_mut().for_each(Shared::seal);
+        vec![pair]
+    }
+
+    fn actions(&self, pair: &Pair, actions: &mut Vec<Self::Action>) {
+        if self.found.get().is_some() {
+            return;
+        }
+        *actions = candidates(pair);
+        let mut file = pair.file.clone();
+        let never_waits = |(_, action): &Self::Action| {
+            matches!(
+                action,
+                Action::Hear | Action::Mount(Step::Work(_) | Step::Recall)
+            )
+        };
+        if !actions.iter().any(never_waits) && self.advance(pair, actions).is_none() {
+            for (mount, site) in pair.mounts.iter().zip(&pair.sites) {
+                mount.check_end(&mut file);
+                file.require(site.glock.demand().is_none(), Broken::Deadlock);
+            }
+            file.check_stored();
+        }
+        self.found.set(file.broken);
+        if file.broken.is_some() {
+            *actions = vec![(0, Action::Stay)];
+        } else if self.scene.loses && !pair.sites[0].glock.is_lost() {
+            actions.push((0, Action::Lose));
+        }
+    }
+
+    fn next_state(&self, pair: &Pair, (node, action): Self::Action) -> Option<Pair> {
+        let (mut pair, node) = (pair.clone(), usize::from(node));
+        let mount = pair.mounts[node].edit();
+        match action {
+            Action::Mount(step) => mount.step(NOW, step, &mut pair.file)?,
+            Action::Timer => fire(mount, &mut pair.file)?,
+            Action::Hear => self.at_glock(&mut pair, node, Site::hear),
+            Action::Lose => {
+                mount.lose(&mut pair.file);
+                self.at_glock(&mut pair, node, |site, answers| {
+                    site.step(Input::SessionLost, answers);
+                    site.down.clear();
+                    site.up.extend([Message::Cancel, Message::Unlock]);
+                });
+            }
+            Action::Stay => {}
+        }
+        while let Some(call) = pair.mounts[node].edit().take_call() {
+            self.at_glock(&mut pair, node, |site, answers| {
+                let input = call.begin(&mut site.glock);
+                site.step(input, answers);
+            });
+        }
+        for (mount, site) in pair.mounts.iter().zip(&pair.sites) {
+            mount.check(&site.glock, &mut pair.file);
+        }
+        pair.mounts.iter_mut().for_each(Shared::seal);
+        pair.sites.iter_mut().for_each(Shared::seal);
+        Some(pair)
+    }
+}

@@ -1,0 +1,241 @@
+//! Two mounts of one file. Cells 0 and 1 make up its first page.
+
+use glockwork_model::mount::Op::{
+    Add, Append, Close, Evict, Load, LoadAhead, Open, Stat, Store, Truncate, Write,
+};
+use glockwork_model::mount::{Broken, Linux, Op, Sabotage, Scene, check};
+
+use super::long;
+
+/// Makes a scene in which both nodes have the file open for writing, and node 0 has its first page.
+fn scene(size: usize, here: &[&[Op]], there: &[Op]) -> Scene {
+    let here = here.iter().map(|ops| (0, ops.to_vec()));
+    Scene {
+        size,
+        before: vec![(1, vec![Open]), (0, vec![Open, Load(0)])],
+        programs: here.chain([(1, there.to_vec())]).collect(),
+        ..Scene::default()
+    }
+}
+
+fn with(mut scene: Scene, change: impl FnOnce(&mut Scene)) -> Scene {
+    change(&mut scene);
+    scene
+}
+
+fn on(linux: Linux, scene: Scene) -> Scene {
+    Scene { linux, ..scene }
+}
+
+fn counters() -> Scene {
+    scene(4, &[&[Add(0), Add(0)], &[Add(2)]], &[Add(0), Load(2)])
+}
+
+fn opens() -> Scene {
+    let program = &[Load(0), Open, Add(0), Close, Load(0)];
+    with(scene(2, &[program, &[Stat, Load(0)]], program), |it| {
+        it.before.clear()
+    })
+}
+
+fn partial_write() -> Scene {
+    scene(
+        2,
+        &[&[Write(1, 2, 7), Load(1)], &[Add(0), Add(0)]],
+        &[Add(0), Load(1)],
+    )
+}
+
+fn split_appends() -> Scene {
+    scene(
+        1,
+        &[&[Append(2, 7), Load(1)]],
+        &[Append(2, 8), Stat, Load(3)],
+    )
+}
+
+fn truncation() -> Scene {
+    scene(4, &[&[Truncate(1)], &[Add(0), Store(2, 7)]], &[Add(0)])
+}
+
+fn zeroed_tail() -> Scene {
+    let scene = scene(1, &[&[Add(0), Stat, Add(0), Load(1)]], &[Append(1, 7)]);
+    on(Linux::V6_17, scene)
+}
+
+#[track_caller]
+fn assert_clean(scene: &Scene) {
+    match check(scene) {
+        Ok(states) => println!("{states} states: {scene:?}"),
+        Err(found) => panic!("{:?} in {scene:?}\n{}", found.broken, found.trace),
+    }
+}
+
+/// Checks a scene. A long run adds the old kernel, pauses, and messages that take time.
+#[track_caller]
+fn assert_always_clean(scene: &Scene) {
+    assert_clean(scene);
+    for linux in [Linux::V6_16, Linux::V6_1].into_iter().filter(|_| long()) {
+        let scene = on(linux, scene.clone());
+        assert_clean(&with(scene, |it| (it.pauses, it.is_remote) = (true, true)));
+    }
+}
+
+#[track_caller]
+fn assert_finds(scene: &Scene, broken: Broken) {
+    let Err(found) = check(scene) else {
+        panic!("no {broken:?} in {scene:?}");
+    };
+    println!("{:?} in {scene:?}\n{}", found.broken, found.trace);
+    assert_eq!(found.broken, broken);
+}
+
+#[test]
+fn no_atomic_addition_is_lost() {
+    assert_always_clean(&counters());
+    let small = scene(2, &[&[Add(0), Add(0)]], &[Add(0), Add(0)]);
+    assert_clean(&with(small, |it| (it.pauses, it.is_remote) = (true, true)));
+}
+
+#[test]
+fn readers_become_writers_and_readers_again() {
+    assert_always_clean(&opens());
+    assert_always_clean(&scene(
+        4,
+        &[&[Add(0), Close, Evict, LoadAhead(0), Load(2)]],
+        &[Add(2), Close, Load(0)],
+    ));
+}
+
+#[test]
+fn a_write_survives_stores_to_its_page() {
+    assert_always_clean(&partial_write());
+    assert_clean(&on(Linux::V6_1, partial_write()));
+    assert_always_clean(&scene(
+        2,
+        &[&[Write(1, 2, 7), Write(1, 2, 0), Store(1, 7)], &[Add(0)]],
+        &[Load(1)],
+    ));
+}
+
+#[test]
+fn a_write_survives_a_slow_repair() {
+    let twice = scene(
+        2,
+        &[&[Write(1, 2, 7), Write(1, 2, 0)], &[Add(0)]],
+        &[Load(1)],
+    );
+    let appends = scene(2, &[&[Write(1, 2, 7), Append(1, 8)], &[Add(0)]], &[Load(1)]);
+    for scene in [partial_write(), twice, appends] {
+        assert_always_clean(&with(scene, |it| {
+            (it.is_slow, it.is_lenient) = (true, true)
+        }));
+    }
+}
+
+#[test]
+fn writes_of_whole_pages_leave_all_caches_equal() {
+    assert_always_clean(&scene(
+        2,
+        &[&[Write(0, 2, 7), Load(0)], &[Store(0, 8), Load(1)]],
+        &[Write(0, 2, 9), Load(0)],
+    ));
+}
+
+#[test]
+fn a_write_of_several_pages_survives() {
+    assert_always_clean(&scene(
+        4,
+        &[&[Write(0, 3, 7), Load(0)], &[LoadAhead(0), Add(3)]],
+        &[Load(2)],
+    ));
+    if long() {
+        assert_always_clean(&scene(
+            4,
+            &[&[Write(1, 4, 7), Load(2)], &[Add(0), Load(3)]],
+            &[Add(0)],
+        ));
+    }
+}
+
+#[test]
+fn appended_records_stay_whole() {
+    assert_always_clean(&split_appends());
+    assert_always_clean(&scene(
+        1,
+        &[&[Append(1, 7), Load(1)], &[Add(0), Add(0)]],
+        &[Append(1, 8)],
+    ));
+    assert_always_clean(&scene(
+        2,
+        &[&[Append(3, 7), Load(2)], &[Stat, Load(2)]],
+        &[Append(1, 8)],
+    ));
+}
+
+#[test]
+fn an_append_survives_a_kernel_that_zeroes_it() {
+    assert_clean(&with(zeroed_tail(), |it| it.is_lenient = true));
+}
+
+#[test]
+fn a_truncation_blocks_no_recall() {
+    assert_clean(&truncation());
+    assert_clean(&scene(
+        2,
+        &[&[Close, Truncate(1), Truncate(2)], &[Load(0)]],
+        &[Add(1), Stat, Load(1)],
+    ));
+}
+
+#[test]
+fn a_lost_node_drops_its_pages_and_answers_everything() {
+    let whole = scene(2, &[&[Write(0, 2, 7)], &[Store(0, 8)]], &[Load(0)]);
+    let partial = scene(2, &[&[Write(1, 2, 7)], &[Add(0)]], &[Load(1)]);
+    let count = if long() { 3 } else { 1 };
+    for scene in [partial, whole, partial_write()].into_iter().take(count) {
+        assert_clean(&with(scene, |it| it.loses = true));
+    }
+}
+
+#[test]
+fn every_sabotage_is_found() {
+    let lenient = |scene| with(scene, |it| it.is_lenient = true);
+    for (sabotage, scene, broken) in [
+        (Sabotage::NoTimer, counters(), Broken::Deadlock),
+        (Sabotage::NoLoan, opens(), Broken::LoanWithoutLock),
+        (Sabotage::NoPass, counters(), Broken::PageWithoutLoan),
+        (
+            Sabotage::NoBarrier,
+            on(Linux::V6_1, counters()),
+            Broken::DirtyWithoutEx,
+        ),
+        (Sabotage::NoRepair, partial_write(), Broken::StaleValue),
+        (Sabotage::NoPatch, partial_write(), Broken::StaleValue),
+        (
+            Sabotage::NoPatch,
+            lenient(zeroed_tail()),
+            Broken::StaleValue,
+        ),
+        (Sabotage::EarlyClose, opens(), Broken::DirtyWithoutEx),
+        (Sabotage::HiddenAppend, split_appends(), Broken::TornAppend),
+        (Sabotage::HiddenResize, truncation(), Broken::Deadlock),
+    ] {
+        assert_finds(&with(scene, |it| it.sabotage = Some(sabotage)), broken);
+    }
+}
+
+/// Shows what the mount does not promise. `--nocapture` prints how each case comes about.
+#[test]
+fn the_known_anomalies_exist() {
+    let slow = |scene| with(scene, |it| it.is_slow = true);
+    // The write returns before its repair ends. A load misses it, and a store of the old value is patched away.
+    assert_finds(&slow(partial_write()), Broken::StaleValue);
+    let restores = scene(2, &[&[Write(1, 2, 7), Store(1, 0)], &[Load(0)]], &[Load(0)]);
+    assert_finds(&slow(restores), Broken::StaleValue);
+    assert_finds(&slow(split_appends()), Broken::TornAppend);
+    // A load sees the kernel's zeros until the repair.
+    assert_finds(&zeroed_tail(), Broken::StaleValue);
+    // No invalidation waits for a copy that a truncation holds back.
+    assert_finds(&on(Linux::V6_1, truncation()), Broken::DirtyWithoutEx);
+}
