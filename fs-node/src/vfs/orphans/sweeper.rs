@@ -102,6 +102,8 @@ impl Sweeper {
         if !is_due && self.freed.len() < FREED_MAX {
             return;
         }
+        // Otherwise each release would occupy a thread until this flush ends. A failure withdraws the node.
+        let _ = filesystem.commit();
         for (_, number) in self.freed.drain(..) {
             // The block may hold a new file by now.
             if filesystem.cache.cached(number).is_none() {
