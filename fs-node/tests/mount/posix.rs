@@ -1,10 +1,23 @@
-//! The POSIX suite pjdfstest, whole. `pjdfstest.toml` explains what it skips.
+//! The POSIX suite pjdfstest, version 0.2.2.
+//!
+//! It skips one of its 398 cases, `link::link_count_max`: the C library derives `LINK_MAX` from the filesystem's type,
+//! and knows none for FUSE.
 
-use std::env;
+use std::collections::BTreeSet;
+use std::{env, fs};
 
 use crate::stage::{Stage, has_program, run};
 
-const SETTINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mount/pjdfstest.toml");
+/// Names users that every Debian has. The nap, in seconds, separates changes whose times must differ.
+const SETTINGS: &str = r#"
+features = { posix_fallocate = {}, rename_ctime = {}, utime_now = {}, utimensat = {} }
+dummy_auth.entries = [["daemon", "daemon"], ["bin", "bin"]]
+settings.naptime = 0.02
+"#;
+
+/// Makes a `mount` that leaves a remount to the kernel instead of FUSE's mount program.
+const MOUNT: &str =
+    r#"printf '#!/bin/sh\nexec %s -i "$@"' $(command -v mount) >mount; chmod +x mount"#;
 
 #[test]
 fn pjdfstest_passes() {
@@ -13,18 +26,25 @@ fn pjdfstest_passes() {
     }
     let Some(stage) = Stage::new() else { return };
     let mount = stage.mount("one", &["--allow-other", "-o", "suid,dev"]);
-    // The cases for EROFS remount. FUSE's mount program cannot do that, so `-i` leaves it to the kernel.
-    let script =
-        r#"printf '#!/bin/sh\nexec %s -i "$@"' $(command -v mount) >mount; chmod +x mount"#;
     let outside = stage.path("");
-    stage.sh(&outside, script);
+    stage.sh(&outside, MOUNT);
     let path = format!("{}:{}", outside.display(), env::var("PATH").unwrap());
-    let mut suite = stage.command("pjdfstest");
-    suite.env("NO_COLOR", "1").args(["-c", SETTINGS]);
-    suite.env("PATH", path).arg("--secondary-fs").arg(outside);
-    let report = run(suite.arg("--path").arg(&mount.dir));
-    println!("{report}");
-    let passed = report.lines().filter(|line| line.ends_with(" ok")).count();
-    assert!(passed >= 397, "only {passed} cases ran");
+    let mut passed = BTreeSet::new();
+    // The cases that remount run apart, because others leave files open.
+    for (cases, remounts) in [("erofs", true), ("", false)] {
+        let settings = format!("{SETTINGS}settings.allow_remount = {remounts}");
+        fs::write(stage.path("settings"), settings).unwrap();
+        let mut suite = stage.command("pjdfstest");
+        suite.env("NO_COLOR", "1").env("PATH", &path);
+        suite.args([cases, "-c", "settings", "--secondary-fs"]);
+        let report = run(suite.arg(&outside).arg("--path").arg(&mount.dir));
+        passed.extend(
+            report
+                .lines()
+                .filter(|line| line.ends_with(" ok"))
+                .map(String::from),
+        );
+    }
+    assert!(passed.len() >= 397, "only {} cases ran", passed.len());
     stage.finish([mount]);
 }
