@@ -8,6 +8,7 @@ use std::sync::Arc;
 use dlm_locks::{Owner, State};
 use fs_core::gfs2::directory::{self, Listed};
 use fs_core::gfs2::disk::{Dinode, Inum};
+use fs_core::gfs2::limits::NAME_BYTES_MAX;
 use fs_core::gfs2::namespace::{New, RenameMode};
 use fs_core::kernel_cache::Input;
 
@@ -45,6 +46,9 @@ impl Call {
     }
 
     pub(super) fn look_up(&self, name: &[u8]) -> Result<Entry, Errno> {
+        if name.len() > NAME_BYTES_MAX {
+            return Err(Errno(libc::ENAMETOOLONG));
+        }
         let (daemon, filesystem) = (&self.daemon, self.filesystem());
         self.entry(|| {
             let (_parent, parent) = self.look()?;

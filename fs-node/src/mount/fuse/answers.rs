@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fs_core::gfs2::directory::Listed;
 use fs_core::gfs2::disk::{Dinode, FileType, StatfsChange, Time};
+use fs_core::gfs2::limits::NAME_BYTES_MAX;
 use fs_core::limits::PAGE_BYTES;
 use fuser::{
     FileAttr, FileHandle, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyData,
@@ -19,7 +20,6 @@ use crate::mount::names::Entry;
 
 /// Glocks end all caching, so this only has to be long.
 const CACHED: Duration = Duration::from_secs(24 * 60 * 60);
-const NAME_BYTES_MAX: u32 = 255;
 const SECTOR_SHIFT: u32 = 9;
 const NANOS: i128 = 1_000_000_000;
 
@@ -76,7 +76,7 @@ answers! {
     ReplyStatfs, StatfsChange, |reply, counts, shift| {
         let [total, free, used] = [counts.total, counts.free, counts.dinodes].map(|n| n.max(0).cast_unsigned());
         // Any free block can become an inode.
-        reply.statfs(total, free, free, used + free, free, 1 << shift, NAME_BYTES_MAX, 1 << shift);
+        reply.statfs(total, free, free, used + free, free, 1 << shift, NAME_BYTES_MAX as u32, 1 << shift);
     };
     ReplyLock, Option<(LockKind, u64, u64, u32)>, |reply, found, _| match found {
         Some((LockKind::Shared, first, last, pid)) => reply.locked(first, last, libc::F_RDLCK, pid),
