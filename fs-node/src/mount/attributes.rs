@@ -1,18 +1,16 @@
 //! Requests about an inode's attributes, extended attributes and flags.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Instant;
 
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
 
 use super::daemon::{Call, Daemon};
-use super::inodes::Errno;
+use super::inodes::{Errno, Job, Reply};
 use crate::vfs::SetAttributes;
-
-/// How long the kernel gets to apply an answer.
-const SETTLED: Duration = Duration::from_millis(100);
 
 const ACLS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
 
@@ -71,8 +69,7 @@ impl Call {
     /// that answer had another node's new size, a read would stop at the old end. So the first answers are not cached.
     pub(super) fn attributes(&self) -> Result<(Dinode, bool), Errno> {
         let mut state = self.inode.state();
-        let is_settled = state.refreshed_at.is_some_and(|at| at.elapsed() > SETTLED);
-        let may_cache = state.revoked_at.is_none() || is_settled;
+        let may_cache = state.is_settled();
         state.has_attributes |= may_cache;
         drop(state);
         let (_holder, dinode) = self.look()?;
@@ -81,6 +78,20 @@ impl Call {
             .refreshed_at
             .get_or_insert_with(Instant::now);
         Ok((self.daemon.with_times(dinode), may_cache))
+    }
+
+    /// Returns whether an answer with the size has to be ordered with the reads of the file.
+    pub(super) fn size_needs_loan(&self) -> bool {
+        let state = self.inode.state();
+        state.handles > 0 && !state.is_settled()
+    }
+
+    pub(super) fn attributes_under_loan(self, reply: Reply<(Dinode, bool)>) {
+        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
+        let job = Job::ReadSize(Box::new(move |owner| {
+            reply(owner.and_then(|owner| Self { owner, ..self }.attributes()));
+        }));
+        daemon.submit(number, job);
     }
 
     pub(super) fn set_attributes(

@@ -44,7 +44,11 @@ impl Call {
         let handle = self.daemon.new_id() << 1 | u64::from(can_write(flags));
         let inode = Arc::clone(&self.inode);
         let opened = move |result: Result<(), Errno>| {
-            inode.state().pins.extend(result.is_ok().then_some(pin));
+            if result.is_ok() {
+                let mut state = inode.state();
+                state.pins.push(pin);
+                state.handles += 1;
+            }
             reply(result.map(|()| handle));
         };
         match can_write(flags) {
@@ -137,9 +141,11 @@ impl Daemon {
         let Some(inode) = self.inodes.get(number) else {
             return;
         };
-        inode.state().pins.pop();
+        let mut state = inode.state();
+        state.pins.pop();
+        state.handles = state.handles.saturating_sub(1);
         if handle & WRITES != 0 {
-            self.step(&inode, Input::Closed);
+            self.step_locked(&inode, state, Input::Closed);
         }
     }
 }

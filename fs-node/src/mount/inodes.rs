@@ -21,7 +21,10 @@ const LINGER: Duration = Duration::from_secs(1);
 const LINGERING_MAX: usize = 256;
 
 /// How long an inode counts as contended after the node gave up its glock.
-pub(super) const CONTENDED: Duration = Duration::from_secs(5);
+const CONTENDED: Duration = Duration::from_secs(5);
+
+/// How long the kernel gets to apply an answer with attributes.
+const SETTLED: Duration = Duration::from_millis(100);
 
 /// The error of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +48,8 @@ pub(super) enum Job {
     Open(Reply<()>),
     /// Does the work as the given task, and answers.
     Resize(Reply<Owner>),
+    /// The same for an answer that has the size.
+    ReadSize(Reply<Owner>),
     Read(Range<u64>, DataReply),
     Write(Write, Reply<u32>),
     /// A write that was applied.
@@ -56,7 +61,7 @@ impl Job {
     pub(super) fn end(self) {
         match self {
             Self::Open(reply) => reply(Err(EIO)),
-            Self::Resize(reply) => reply(Err(EIO)),
+            Self::Resize(reply) | Self::ReadSize(reply) => reply(Err(EIO)),
             Self::Read(_, reply) => reply(Err(EIO)),
             Self::Write(_, reply) => reply(Err(EIO)),
             Self::Answer(result, reply) => reply(result),
@@ -83,6 +88,7 @@ pub(super) struct InodeState {
     pub(super) formal: u64,
     /// Answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
+    pub(super) handles: u32,
     /// One for each open handle or lingering lookup. They keep all nodes from freeing the inode.
     pub(super) pins: Vec<Arc<CachedInode>>,
     /// Whether this node removed the last name, and frees the inode once the kernel forgets it.
@@ -98,6 +104,17 @@ pub(super) struct InodeState {
     pub(super) refreshed_at: Option<Instant>,
     pub(super) pages: KernelCache,
     pub(super) jobs: HashMap<u64, Job>,
+}
+
+impl InodeState {
+    pub(super) fn is_contended(&self) -> bool {
+        self.revoked_at.is_some_and(|at| at.elapsed() < CONTENDED)
+    }
+
+    /// Returns whether the kernel knows all changes that other nodes have made to the attributes.
+    pub(super) fn is_settled(&self) -> bool {
+        self.revoked_at.is_none() || self.refreshed_at.is_some_and(|at| at.elapsed() > SETTLED)
+    }
 }
 
 impl Inode {
@@ -146,6 +163,7 @@ impl Inodes {
                 state: Mutex::new(InodeState {
                     formal: inum.formal,
                     lookups: 0,
+                    handles: 0,
                     pins: Vec::new(),
                     is_nameless: false,
                     has_attributes: false,

@@ -13,7 +13,7 @@ use fs_core::gfs2::namespace::{New, RenameMode};
 use fs_core::kernel_cache::Input;
 
 use super::daemon::{Call, Daemon, WOULD_WAIT};
-use super::inodes::{CONTENDED, Errno, locked};
+use super::inodes::{Errno, Reply, locked};
 
 /// The answer to a request for a name.
 pub(super) struct Entry {
@@ -26,8 +26,7 @@ pub(super) struct Entry {
 
 impl Call {
     fn is_contended(&self) -> bool {
-        let revoked_at = self.inode.state().revoked_at;
-        revoked_at.is_some_and(|at| at.elapsed() < CONTENDED)
+        self.inode.state().is_contended()
     }
 
     /// Runs an operation that finds or makes a name in this directory.
@@ -150,6 +149,23 @@ impl Call {
 }
 
 impl Daemon {
+    /// Answers a lookup, with attributes that are read again if their size needs the loan.
+    pub(super) fn answer_lookup(
+        self: &Arc<Self>,
+        found: Result<Entry, Errno>,
+        reply: Reply<Entry>,
+    ) {
+        let dinode = found.as_ref().ok().and_then(|entry| entry.dinode.as_ref());
+        let file = dinode.and_then(|dinode| self.call(dinode.inum.address).ok());
+        match (found, file.filter(Call::size_needs_loan)) {
+            (Ok(mut entry), Some(file)) => file.attributes_under_loan(Box::new(|read| {
+                entry.dinode = read.ok().map(|(dinode, _)| dinode).or(entry.dinode);
+                reply(Ok(entry));
+            })),
+            (found, _) => reply(found),
+        }
+    }
+
     fn caches_names(&self) -> bool {
         self.options.name_cache && (!self.is_shared || self.kernel().can_drop_names())
     }

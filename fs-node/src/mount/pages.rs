@@ -19,6 +19,7 @@ impl Daemon {
         let (kind, bytes) = match &job {
             Job::Open(_) => (Kind::Open, 0..0),
             Job::Resize(_) => (Kind::Resize, 0..0),
+            Job::ReadSize(_) => (Kind::Read, 0..0),
             Job::Read(bytes, _) => (Kind::Read, bytes.clone()),
             Job::Write(write, _) => {
                 let (cached, append) = (write.cached, write.append);
@@ -124,7 +125,10 @@ impl Daemon {
     }
 
     fn acquire(self: &Arc<Self>, inode: Arc<Inode>, state: State) {
-        let is_access = state == State::Sh && self.options.atime;
+        let is_access = state == State::Sh && self.options.atime && {
+            let known = inode.state();
+            !known.is_contended() && known.jobs.values().any(|job| matches!(job, Job::Read(..)))
+        };
         if !is_access && let Ok(_holder) = self.hold(Owner(0), inode.number, state) {
             return self.step(&inode, Input::Granted);
         }

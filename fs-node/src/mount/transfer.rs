@@ -24,7 +24,7 @@ impl Daemon {
     ) {
         let file = inode.state().pins.last().cloned().ok_or(EIO);
         match job {
-            Job::Resize(run) => run(Ok(owner)),
+            Job::Resize(run) | Job::ReadSize(run) => run(Ok(owner)),
             Job::Read(bytes, reply) => match file {
                 Ok(file) => self.read(owner, &file, bytes, reply),
                 Err(errno) => reply(Err(errno)),

@@ -43,8 +43,10 @@ fn crash(stage: &Stage) {
 /// Prepares a script with its own mounts and host name. `$0` is `fs-node`.
 fn apart(stage: &Stage, script: &str) -> Command {
     let mut command = stage.command("unshare");
+    // A copy of another test's mount would keep its daemon from ending.
+    let script = format!("umount -acil -t fuse.glockwork || true\n{script}");
     command
-        .args(["-mu", "sh", "-ec", script])
+        .args(["-mu", "sh", "-ec", &script])
         .arg(program("fs-node"));
     command
 }

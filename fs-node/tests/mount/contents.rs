@@ -163,3 +163,27 @@ pub(crate) fn open_files_follow_the_other_node(site: &Site<'_>) {
         }
     }
 }
+
+pub(crate) fn followers_of_a_log_read_no_zeros(site: &Site<'_>) {
+    fs::write(site.path(0, "log"), "").unwrap();
+    together::<4, _>(|side, goes_on| {
+        let path = site.path(side.min(1), "log");
+        let mut file = File::options()
+            .read(side > 0)
+            .append(side == 0)
+            .open(&path)
+            .unwrap();
+        let (mut size, mut turns, mut tail) = (0, 0, [0; 3000]);
+        while goes_on(side == 0 || turns >= 40) {
+            thread::sleep(Duration::from_micros(300));
+            if side == 0 {
+                file.write_all(b"record\n").unwrap();
+                continue;
+            }
+            let before = std::mem::replace(&mut size, fs::metadata(&path).unwrap().len());
+            let count = file.read_at(&mut tail, size.saturating_sub(3000)).unwrap();
+            assert!(!tail[..count].contains(&0), "zeros before byte {size}");
+            turns += u32::from(size > before);
+        }
+    });
+}

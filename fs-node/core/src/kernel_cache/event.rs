@@ -22,7 +22,7 @@ pub enum Kind {
     Open,
     /// Truncates, allocates or punches. The kernel may hold write-back until the answer.
     Resize,
-    /// Fills pages, which the kernel keeps locked until the answer.
+    /// Fills pages, which the kernel keeps locked until the answer. Without bytes, it reads the file's size.
     Read,
     /// Comes from `write(2)`. If `cached`, the kernel has already copied the bytes into its pages, and may keep a
     /// partial last page locked until the answer.

@@ -15,6 +15,7 @@
 //! | A write-back that ends before both its page and the file is repaired in the same way. | Since Linux 6.17 the kernel zeroes the page beyond the size that it knows, and with it what another node appended. |
 //!
 //! `tests/model/src/mount/` checks the rules against a model of the kernel.
+//! | A size that another node may have changed is read under the loan, which then lasts a little longer. | The kernel zeroes the last page past a new size, and waits for a parked read to do so. By then another node may have appended there. |
 
 mod event;
 mod pages;
@@ -81,6 +82,9 @@ struct Invalidation {
     /// When the write of a repair is answered at the latest. `None` once it is answered.
     answer_at: Option<Tick>,
 }
+
+/// How many microseconds the kernel gets to apply a size, before a recall parks reads.
+const SIZE_MARGIN: u64 = 5_000;
 
 const NEVER: Tick = Tick(u64::MAX);
 
@@ -158,7 +162,7 @@ impl KernelCache {
                 self.acquiring = None;
                 self.fail(|stage| matches!(stage, Stage::Waiting { .. }), out);
             }
-            Input::Served(id) => self.requests.retain(|(request, _)| request.id != id),
+            Input::Served(id) => self.served(now, id),
             Input::Written { id, patches } => self.written(now, id, patches, out),
             Input::Closed => self.writers = self.writers.saturating_sub(1),
             Input::Recalled => self.is_recalled = self.loan != State::Un,
@@ -233,6 +237,14 @@ impl KernelCache {
         self.loan = state;
         if !self.is_recalled {
             self.held_until = now.plus(self.timing.hold);
+        }
+    }
+
+    fn served(&mut self, now: Tick, id: u64) {
+        for (request, _) in self.requests.extract_if(.., |(one, _)| one.id == id) {
+            if reads_size(&request) && !self.is_lost {
+                self.held_until = self.held_until.max(now.plus(SIZE_MARGIN));
+            }
         }
     }
 
@@ -433,7 +445,8 @@ impl KernelCache {
         let continues = request.kind == CACHED_APPEND
             && request.bytes.start.is_multiple_of(PAGE)
             && now < self.appending_until;
-        let is_parking = self.is_recalled && self.held_until <= now;
+        let margin = if reads_size(request) { SIZE_MARGIN } else { 0 };
+        let is_parking = self.is_recalled && self.held_until <= now.plus(margin);
         if !is_parking || continues || request.kind == Kind::WriteBack {
             return now;
         }
@@ -549,6 +562,10 @@ fn may_continue(write: &Request) -> bool {
     write.kind == CACHED_APPEND
         && write.bytes.end.is_multiple_of(PAGE)
         && covered(&write.bytes).is_empty()
+}
+
+fn reads_size(request: &Request) -> bool {
+    request.kind == Kind::Read && request.bytes.is_empty()
 }
 
 /// Returns the pages that a request makes valid in the kernel.

@@ -90,14 +90,17 @@ impl Requests {
     /// Serves a request on this thread if its glocks are cached, which saves waking another.
     fn serve_cached<T: 'static>(
         &self,
-        kind: &'static str,
         node: INodeNo,
-        reply: impl Answer<T>,
+        reply: Reply<T>,
         work: impl Fn(&Call) -> Result<T, Errno> + Send + 'static,
     ) {
-        match self.0.call(self.number(node)).and_then(|call| work(&call)) {
-            Err(WOULD_WAIT) => self.serve(kind, node, reply, work),
-            result => self.accept(kind, reply)(result),
+        match self
+            .0
+            .call(self.number(node))
+            .map(|call| (work(&call), call))
+        {
+            Ok((Err(WOULD_WAIT), call)) => call.spawn(move |call| reply(work(&call))),
+            tried => reply(tried.and_then(|(result, _)| result)),
         }
     }
 
@@ -190,7 +193,9 @@ impl fuser::Filesystem for Requests {
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = owned(name);
-        self.serve_cached("lookup", parent, reply, move |call| call.look_up(&name));
+        let (daemon, reply) = (Arc::clone(&self.0), self.accept("lookup", reply));
+        let reply: Reply<_> = Box::new(move |found| daemon.answer_lookup(found, reply));
+        self.serve_cached(parent, reply, move |call| call.look_up(&name));
     }
 
     fn forget(&self, _: &Request, node: INodeNo, lookups: u64) {
@@ -198,7 +203,11 @@ impl fuser::Filesystem for Requests {
     }
 
     fn getattr(&self, _: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.serve_cached("getattr", node, reply, Call::attributes);
+        let reply = self.accept("getattr", reply);
+        match self.0.call(self.number(node)) {
+            Ok(call) if call.size_needs_loan() => call.attributes_under_loan(reply),
+            _ => self.serve_cached(node, reply, Call::attributes),
+        }
     }
 
     fn setattr(
@@ -518,7 +527,7 @@ impl fuser::Filesystem for Requests {
 
     fn getxattr(&self, _: &Request, node: INodeNo, name: &OsStr, room: u32, reply: ReplyXattr) {
         let name = owned(name);
-        self.serve_cached("getxattr", node, reply, move |call| {
+        self.serve_cached(node, self.accept("getxattr", reply), move |call| {
             Ok((call.extended(&name)?, room))
         });
     }
