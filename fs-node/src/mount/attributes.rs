@@ -1,13 +1,14 @@
 //! Requests about an inode's attributes, extended attributes and flags.
 
-use std::fs;
 use std::sync::Arc;
 use std::time::Instant;
 
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
+use fs_core::limits::PAGE_BYTES;
 
+use super::caller::Caller;
 use super::daemon::{Call, Daemon};
 use super::inodes::{Errno, Job, Reply};
 use crate::vfs::SetAttributes;
@@ -21,36 +22,6 @@ const FS_IOC_FSGETXATTR: u32 = 0x801c_581f;
 const FSXATTR_BYTES: usize = 28;
 /// Pairs of an `FS_*_FL` bit and its `FS_XFLAG_*` bit: sync, immutable, append, noatime.
 const XFLAGS: [(u32, u32); 4] = [(0x8, 0x20), (0x10, 0x8), (0x20, 0x10), (0x80, 0x40)];
-
-/// The process behind a request.
-#[derive(Clone, Copy)]
-pub(super) struct Caller {
-    pub(super) uid: Option<u32>,
-    pub(super) gid: Option<u32>,
-    pub(super) pid: u32,
-}
-
-impl Caller {
-    pub(super) fn is_root(self) -> bool {
-        self.uid == Some(0)
-    }
-
-    fn is_in(self, group: u32) -> bool {
-        // A request does not carry the supplementary groups.
-        let listed = || {
-            let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
-            let groups = status
-                .lines()
-                .find_map(|line| line.strip_prefix("Groups:"))?;
-            Some(
-                groups
-                    .split_whitespace()
-                    .any(|one| one.parse() == Ok(group)),
-            )
-        };
-        self.gid == Some(group) || listed() == Some(true)
-    }
-}
 
 impl Daemon {
     /// Adds the modification time that is not written yet. The caller holds the glock.
@@ -83,13 +54,19 @@ impl Call {
     /// Returns whether an answer with the size has to be ordered with the reads of the file.
     pub(super) fn size_needs_loan(&self) -> bool {
         let state = self.inode.state();
-        state.handles > 0 && !state.is_settled()
+        state.handles > 0 && (state.is_contended() || !state.is_settled())
     }
 
-    pub(super) fn attributes_under_loan(self, reply: Reply<(Dinode, bool)>) {
+    /// Answers with the attributes, and keeps the file on this node until the kernel has zeroed the rest of its last page.
+    pub(super) fn attributes_under_loan(self, caller: Caller, reply: Reply<(Dinode, bool)>) {
         let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
         let job = Job::ReadSize(Box::new(move |owner| {
-            reply(owner.and_then(|owner| Self { owner, ..self }.attributes()));
+            let read = owner.and_then(|owner| Self { owner, ..self }.attributes());
+            let size = read.as_ref().map_or(0, |(dinode, _)| dinode.size);
+            reply(read);
+            if !size.is_multiple_of(PAGE_BYTES as u64) {
+                caller.await_applied();
+            }
         }));
         daemon.submit(number, job);
     }
@@ -97,12 +74,17 @@ impl Call {
     pub(super) fn set_attributes(
         &self,
         set: &SetAttributes,
+        names_a_time: bool,
         drops_privileges: bool,
     ) -> Result<Dinode, Errno> {
         self.change(|filesystem, owner, number| {
-            // The kernel does not know the inode's flags.
-            let flags = filesystem.attributes(owner, number)?.flags;
-            if flags.contains(DinodeFlags::APPEND_ONLY) && *set != SetAttributes::default() {
+            // The kernel does not know the inode's flags. An append-only file may only be touched.
+            if names_a_time
+                && filesystem
+                    .attributes(owner, number)?
+                    .flags
+                    .contains(DinodeFlags::APPEND_ONLY)
+            {
                 return Err(Error::NotPermitted.into());
             }
             if drops_privileges {
@@ -113,8 +95,21 @@ impl Call {
     }
 
     /// Clears the set-ID bits for a request whose answer has no attributes.
-    pub(super) fn drop_privileges(&self) -> Result<(), Errno> {
-        if self.change(|filesystem, owner, number| filesystem.drop_privileges(owner, number))? {
+    pub(super) fn drop_privileges(&self, caller: Caller) -> Result<(), Errno> {
+        let has_changed = self.change(|filesystem, owner, number| {
+            let has_changed = filesystem.drop_privileges(owner, number)?;
+            let Dinode { mode, gid, .. } = filesystem.attributes(owner, number)?;
+            // Only the group's members keep the bit on a file that the group cannot run.
+            if mode & libc::S_ISGID == 0 || caller.is_in(gid) {
+                return Ok(has_changed);
+            }
+            let set = SetAttributes {
+                permissions: Some(mode & !libc::S_ISGID),
+                ..SetAttributes::default()
+            };
+            filesystem.set_attributes(owner, number, &set).map(|_| true)
+        })?;
+        if has_changed {
             self.daemon.kernel().drop_attributes(self.inode.number);
         }
         Ok(())

@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
 use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
@@ -270,5 +270,12 @@ impl Call {
         let result = operation(self.filesystem(), self.owner, self.inode.number);
         self.look()?;
         Ok(result?)
+    }
+}
+
+/// Polls, for waits that are too rare to deserve a signal.
+pub(super) fn until(mut is_done: impl FnMut() -> bool) {
+    while !is_done() {
+        std::thread::sleep(Duration::from_millis(2));
     }
 }

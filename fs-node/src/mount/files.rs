@@ -3,11 +3,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use dlm_locks::State;
 use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::namespace::New;
 use fs_core::kernel_cache::Input;
 
-use super::daemon::{Call, Daemon, WOULD_WAIT};
+use super::daemon::{Call, Daemon, WOULD_WAIT, until};
 use super::inodes::{ESTALE, Errno, Job, Reply};
 use super::names::Entry;
 use crate::cache::CachedInode;
@@ -125,11 +126,29 @@ impl Call {
         }
     }
 
+    /// Waits until stores into mappings have their blocks, and returns whether there could be any. The kernel does not
+    /// write them back before a seek, so `cp` would skip them as holes.
+    fn collect_stores(&self) -> bool {
+        let state = self.inode.state();
+        let first_read = state.first_read;
+        if first_read.is_none() || state.pages.loan() != State::Ex {
+            return false;
+        }
+        self.daemon.step_locked(&self.inode, state, Input::Recalled);
+        until(|| self.inode.state().first_read != first_read);
+        true
+    }
+
     pub(super) fn seek(&self, offset: i64, hole: bool) -> Result<i64, Errno> {
         let beyond = Errno(libc::ENXIO);
         let offset = u64::try_from(offset).map_err(|_| beyond)?;
-        let found =
-            self.read(|filesystem, owner, number| filesystem.seek(owner, number, offset, hole))?;
+        let seek =
+            || self.read(|filesystem, owner, number| filesystem.seek(owner, number, offset, hole));
+        let (mut found, size) = (seek()?, self.look()?.1.size);
+        let without_holes = (offset < size).then_some(if hole { size } else { offset });
+        if found != without_holes && self.collect_stores() {
+            found = seek()?;
+        }
         found.map(u64::cast_signed).ok_or(beyond)
     }
 }

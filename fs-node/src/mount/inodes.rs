@@ -102,6 +102,8 @@ pub(super) struct InodeState {
     pub(super) revoked_at: Option<Instant>,
     /// When the kernel first got the attributes after that.
     pub(super) refreshed_at: Option<Instant>,
+    /// The first read under the present loan. Without one, the kernel has no page of a hole.
+    pub(super) first_read: Option<u64>,
     pub(super) pages: KernelCache,
     pub(super) jobs: HashMap<u64, Job>,
 }
@@ -170,6 +172,7 @@ impl Inodes {
                     has_listing: false,
                     has_names: false,
                     refreshed_at: None,
+                    first_read: None,
                     revoked_at: locked(&self.revoked).remove(&inum.address),
                     pages: KernelCache::new(self.timing),
                     jobs: HashMap::new(),

@@ -11,6 +11,7 @@
 //! | `locks.rs` | `flock` and `fcntl` |
 
 mod attributes;
+mod caller;
 mod counters;
 mod daemon;
 mod files;
@@ -32,7 +33,7 @@ use fs_core::kernel_cache::Input;
 use tokio::time::timeout;
 
 pub use self::counters::MountCounters;
-use self::daemon::Daemon;
+use self::daemon::{Daemon, until};
 use self::fuse::session::{self, Unmounter};
 pub use self::options::MountOptions;
 use crate::node::Node;
@@ -166,11 +167,5 @@ impl Mount {
         };
         let thread = thread::Builder::new().name("mount-watch".into());
         thread.spawn(watch).map(drop)
-    }
-}
-
-fn until(mut is_done: impl FnMut() -> bool) {
-    while !is_done() {
-        thread::sleep(Duration::from_millis(2));
     }
 }

@@ -12,6 +12,7 @@ use fs_core::gfs2::limits::NAME_BYTES_MAX;
 use fs_core::gfs2::namespace::{New, RenameMode};
 use fs_core::kernel_cache::Input;
 
+use super::caller::Caller;
 use super::daemon::{Call, Daemon, WOULD_WAIT};
 use super::inodes::{Errno, Reply, locked};
 
@@ -152,16 +153,20 @@ impl Daemon {
     /// Answers a lookup, with attributes that are read again if their size needs the loan.
     pub(super) fn answer_lookup(
         self: &Arc<Self>,
+        caller: Caller,
         found: Result<Entry, Errno>,
         reply: Reply<Entry>,
     ) {
         let dinode = found.as_ref().ok().and_then(|entry| entry.dinode.as_ref());
         let file = dinode.and_then(|dinode| self.call(dinode.inum.address).ok());
         match (found, file.filter(Call::size_needs_loan)) {
-            (Ok(mut entry), Some(file)) => file.attributes_under_loan(Box::new(|read| {
-                entry.dinode = read.ok().map(|(dinode, _)| dinode).or(entry.dinode);
-                reply(Ok(entry));
-            })),
+            (Ok(mut entry), Some(file)) => file.attributes_under_loan(
+                caller,
+                Box::new(|read| {
+                    entry.dinode = read.ok().map(|(dinode, _)| dinode).or(entry.dinode);
+                    reply(Ok(entry));
+                }),
+            ),
             (found, _) => reply(found),
         }
     }

@@ -66,6 +66,7 @@ impl Daemon {
         // Loans change under the inode's mutex, so that the glock sees them in the machine's order.
         for output in &outputs {
             if let Output::Lend(loan) = *output {
+                state.first_read.take_if(|_| loan == State::Un);
                 self.filesystem
                     .glocks
                     .lend(GlockName::inode(inode.number), loan);

@@ -23,6 +23,9 @@ impl Daemon {
         patches: &[Patch],
     ) {
         let file = inode.state().pins.last().cloned().ok_or(EIO);
+        if let Job::Read(..) = job {
+            inode.state().first_read.get_or_insert(id);
+        }
         match job {
             Job::Resize(run) | Job::ReadSize(run) => run(Ok(owner)),
             Job::Read(bytes, reply) => match file {

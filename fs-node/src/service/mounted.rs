@@ -158,18 +158,17 @@ impl Mounted {
             Stderr::line(format_args!("fs-node: {line}"));
             notify(&format!("STATUS={}", line.replace('\n', " ")));
             let reporting = async {
-                while self.config.sharing == Sharing::Cluster {
+                loop {
                     if let Err(error) = self.report_failure(why, node, &mut reporter).await {
                         tracing::debug!(%error, "cannot report the mount's failure yet");
                     }
                     sleep(REPORT_EVERY).await;
                 }
-                pending().await
             };
             tokio::select! {
                 _ = self.unmounted() => {}
                 _ = told_to_end => {}
-                () = reporting => {}
+                () = reporting, if self.config.sharing == Sharing::Cluster => {}
             }
         }
         let _ = timeout(DETACHING_MAX, self.unmount()).await;

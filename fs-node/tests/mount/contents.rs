@@ -187,3 +187,14 @@ pub(crate) fn followers_of_a_log_read_no_zeros(site: &Site<'_>) {
         }
     });
 }
+
+pub(crate) fn a_seek_finds_a_store_into_a_hole(site: &Site<'_>) {
+    let file = File::create(site.path(0, "file")).unwrap();
+    file.set_len(4 * PAGE_BYTES as u64).unwrap();
+    let page = Page::map(&site.path(0, "file"));
+    page.word().store(1, SeqCst);
+    assert_eq!(
+        rustix::fs::seek(&file, rustix::fs::SeekFrom::Data(0)),
+        Ok(0)
+    );
+}

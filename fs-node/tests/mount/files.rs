@@ -491,3 +491,13 @@ fn random_changes_give_the_same_bytes_as_on_the_hosts_filesystem() {
         stage.finish(mounts);
     }
 }
+
+#[test]
+fn rules_that_the_kernel_leaves_to_the_daemon_hold() {
+    let Some(stage) = Stage::new() else { return };
+    let one = stage.mount("one", &[]);
+    let script = "touch log grant; chattr +a log; touch log; touch -d 2001-01-01 log && exit 1
+        chmod 6666 grant; setpriv --reuid 7 --regid 7 --clear-groups fallocate -l 9000 grant; stat -c %a grant";
+    assert_eq!(stage.sh(&one.dir, script).trim(), "666");
+    stage.finish([one]);
+}

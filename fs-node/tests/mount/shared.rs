@@ -39,6 +39,7 @@ workloads! {
     contents::writers_take_turns(&[]),
     contents::open_files_follow_the_other_node(&[]),
     contents::followers_of_a_log_read_no_zeros(&[]),
+    contents::a_seek_finds_a_store_into_a_hole(&[]),
     names::changes_show_at_once(&[]),
     names::one_node_wins_each_name(NO_HOLD),
     names::a_replaced_file_is_never_missing(&[]),

@@ -15,7 +15,7 @@
 //! | A write-back that ends before both its page and the file is repaired in the same way. | Since Linux 6.17 the kernel zeroes the page beyond the size that it knows, and with it what another node appended. |
 //!
 //! `tests/model/src/mount/` checks the rules against a model of the kernel.
-//! | A size that another node may have changed is read under the loan, which then lasts a little longer. | The kernel zeroes the last page past a new size, and waits for a parked read to do so. By then another node may have appended there. |
+//! | A size that another node may have changed is read under the loan, which lasts until the kernel has applied it. | The kernel zeroes the last page past a new size, and waits for a parked read to do so. By then another node may have appended there. |
 
 mod event;
 mod pages;
@@ -83,7 +83,7 @@ struct Invalidation {
     answer_at: Option<Tick>,
 }
 
-/// How many microseconds the kernel gets to apply a size, before a recall parks reads.
+/// How many microseconds the kernel gets to apply a size, in case the driver cannot see that it has.
 const SIZE_MARGIN: u64 = 5_000;
 
 const NEVER: Tick = Tick(u64::MAX);
@@ -361,6 +361,12 @@ impl KernelCache {
         repair.answer_at.unwrap_or(NEVER)
     }
 
+    fn is_telling_size(&self) -> bool {
+        let mut requests = self.requests.iter();
+        !self.is_lost
+            && requests.any(|(request, stage)| reads_size(request) && *stage == Stage::Serving)
+    }
+
     fn is_passing(&self) -> bool {
         let mut running = self.invalidations.iter();
         running.any(|one| one.purpose == Purpose::Pass)
@@ -368,7 +374,7 @@ impl KernelCache {
 
     /// Starts the next pass of a recall, or returns the loan. Returns when to look again.
     fn recall(&mut self, now: Tick, out: &mut Vec<Output>) -> Tick {
-        if !self.is_recalled || self.is_passing() {
+        if !self.is_recalled || self.is_passing() || self.is_telling_size() {
             return NEVER;
         }
         let not_before = self.held_until.max(self.next_pass);
@@ -445,8 +451,11 @@ impl KernelCache {
         let continues = request.kind == CACHED_APPEND
             && request.bytes.start.is_multiple_of(PAGE)
             && now < self.appending_until;
-        let margin = if reads_size(request) { SIZE_MARGIN } else { 0 };
-        let is_parking = self.is_recalled && self.held_until <= now.plus(margin);
+        let is_parking = self.is_recalled
+            && match reads_size(request) {
+                true => self.held_until <= now.plus(SIZE_MARGIN),
+                false => self.held_until <= now && !self.is_telling_size(),
+            };
         if !is_parking || continues || request.kind == Kind::WriteBack {
             return now;
         }

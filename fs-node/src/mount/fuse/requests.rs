@@ -21,7 +21,7 @@ use fuser::{
 
 use super::answers::{Answer, volume_time};
 use crate::advisory::LockKind;
-use crate::mount::attributes::Caller;
+use crate::mount::caller::Caller;
 use crate::mount::daemon::{Call, Daemon, WOULD_WAIT};
 use crate::mount::inodes::{Errno, Job, Reply, Write};
 use crate::mount::locks::LockRequest;
@@ -191,10 +191,11 @@ impl fuser::Filesystem for Requests {
         Ok(())
     }
 
-    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = owned(name);
+        let caller = caller(request);
         let (daemon, reply) = (Arc::clone(&self.0), self.accept("lookup", reply));
-        let reply: Reply<_> = Box::new(move |found| daemon.answer_lookup(found, reply));
+        let reply: Reply<_> = Box::new(move |found| daemon.answer_lookup(caller, found, reply));
         self.serve_cached(parent, reply, move |call| call.look_up(&name));
     }
 
@@ -202,12 +203,20 @@ impl fuser::Filesystem for Requests {
         self.0.forget(self.number(node), lookups);
     }
 
-    fn getattr(&self, _: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let reply = self.accept("getattr", reply);
-        match self.0.call(self.number(node)) {
-            Ok(call) if call.size_needs_loan() => call.attributes_under_loan(reply),
-            _ => self.serve_cached(node, reply, Call::attributes),
-        }
+        let caller = caller(request);
+        let call = match self.0.call(self.number(node)) {
+            Ok(call) if call.size_needs_loan() => return call.attributes_under_loan(caller, reply),
+            Ok(call) => call,
+            Err(errno) => return reply(Err(errno)),
+        };
+        // The file may go to another node while this request waits.
+        let reply: Reply<_> = Box::new(move |read| match call.size_needs_loan() {
+            true => call.attributes_under_loan(caller, reply),
+            false => reply(read),
+        });
+        self.serve_cached(node, reply, Call::attributes);
     }
 
     fn setattr(
@@ -229,6 +238,9 @@ impl fuser::Filesystem for Requests {
         drops_privileges: bool,
         reply: ReplyAttr,
     ) {
+        let names_a_time = [accessed, modified]
+            .iter()
+            .any(|time| matches!(time, Some(TimeOrNow::SpecificTime(_))));
         let now = crate::volume::now();
         let [accessed, modified] = [accessed, modified].map(|time| Some(volume_time(time?, now)));
         let set = SetAttributes {
@@ -242,7 +254,7 @@ impl fuser::Filesystem for Requests {
         // The kernel applies this answer even after an invalidation, so it must not be cached on a shared volume.
         let work = move |call: &Call| {
             Ok((
-                call.set_attributes(&set, drops_privileges)?,
+                call.set_attributes(&set, names_a_time, drops_privileges)?,
                 !call.daemon.is_shared,
             ))
         };
@@ -648,7 +660,7 @@ impl fuser::Filesystem for Requests {
         let caller = caller(request);
         let work = move |call: &Call| {
             if !caller.is_root() {
-                call.drop_privileges()?;
+                call.drop_privileges(caller)?;
             }
             call.fallocate(offset..offset + len, mode)
         };
