@@ -20,6 +20,8 @@ const SERVER: [&str; 8] = [
 const NODE: [&str; 1] = ["node.proto"];
 /// What a fence agent serves.
 const FENCE: [&str; 1] = ["fence.proto"];
+/// What a machine's agent serves.
+const AGENT: [&str; 1] = ["hold.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
@@ -29,6 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         ("server.bin", &SERVER[..]),
         ("node.bin", &NODE),
         ("fence.bin", &FENCE),
+        ("agent.bin", &AGENT),
     ] {
         let described = protox::compile(files, ["proto"])?;
         fs::write(out.join(name), prost::Message::encode_to_vec(&described))?;
@@ -38,7 +41,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .compile_fds(protox::compile(
-            SERVER.iter().chain(&NODE).chain(&FENCE),
+            SERVER.iter().chain(&NODE).chain(&FENCE).chain(&AGENT),
             ["proto"],
         )?)?;
     compile_link();

@@ -9,6 +9,7 @@ use glockwork_net::tls::renew_on_hangup;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{error, info};
 
+use crate::runtime::batching;
 use crate::stall;
 use crate::tls::Tls;
 use crate::vital::Vital;
@@ -20,7 +21,8 @@ pub use crate::settings::{Settings, log_filter};
 /// Serves until the process gets SIGINT or SIGTERM. `ready` is called once, with the address, as soon as
 /// clients can connect: at once where the server is alone, and otherwise when its cluster knows it.
 ///
-/// SIGHUP reloads the certificates. The process's soft limit on open files is raised to the hard one.
+/// SIGHUP reloads the certificates. The process's soft limit on open files is raised to the hard one. Under heavy load
+/// the calling thread runs with the policy `SCHED_BATCH`.
 ///
 /// It makes its own runtime with one thread: the loop is one task anyhow, and a message that does not
 /// change threads costs a fifth of one that does.
@@ -42,6 +44,7 @@ pub fn run_watched(
     stalled: Option<fn(Duration)>,
 ) -> Result<(), ServeError> {
     files::raise_limit();
+    batching::allow();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

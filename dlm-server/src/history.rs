@@ -14,6 +14,7 @@ mod names;
 mod resources;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
 
 use dlm_core::{Epoch, LockId, LockspaceId, Mode, ResourceName, SessionId, SlotId, Tick};
 use foldhash::fast::RandomState;
@@ -35,6 +36,7 @@ pub struct LockHistory {
     /// The number of the next event.
     next: u64,
     last: VecDeque<Entry>,
+    watching: Watching,
     resources: Resources,
     /// The start of each current wait. Nothing depends on the order of iteration.
     waits: HashMap<(SessionId, LockId), Wait, RandomState>,
@@ -42,6 +44,10 @@ pub struct LockHistory {
     services: BTreeMap<SlotId, Entry>,
     names: NamesKnown,
 }
+
+/// While a clone of this exists, the history keeps the events that a watcher has yet to read.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Watching(Arc<()>);
 
 /// A wait that has not ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +74,7 @@ impl Default for LockHistory {
         Self {
             next: 1,
             last: VecDeque::new(),
+            watching: Watching::default(),
             resources: Resources::default(),
             waits: HashMap::default(),
             services: BTreeMap::new(),
@@ -90,6 +97,18 @@ impl LockHistory {
             self.resources.write(&entry);
         }
         self.last.push_back(entry);
+    }
+
+    pub(crate) fn watch(&self) -> Watching {
+        self.watching.clone()
+    }
+
+    /// Empties the ring unless somebody watches. A full ring fills most of a processor's cache, and a new watcher
+    /// starts with the next event anyway. The resources keep their events.
+    pub(crate) fn drop_unwatched(&mut self) {
+        if Arc::strong_count(&self.watching.0) == 1 {
+            self.last.clear();
+        }
     }
 
     /// Counts events that get no entry. Readers see them as missed.

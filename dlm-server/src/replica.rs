@@ -21,6 +21,7 @@
 //!    from the disk only at startup.
 //! 6. `replica/election.rs`: election timeouts, Raft's only randomness, from our own seeded generator.
 //! 7. `replica/slow_disk.rs`: a server whose disk hangs steps aside.
+//! 8. `replica/last_round.rs`: what a new leader knows about the leases of earlier ones.
 //!
 //! This file and `slow_disk.rs` import each other: that file holds one field of [`Replica`] together with the
 //! methods of `Replica` that act on it.
@@ -34,6 +35,7 @@ mod config;
 mod drain;
 mod election;
 mod envelope;
+mod last_round;
 mod log_view;
 mod propose;
 mod slow_disk;
@@ -56,6 +58,7 @@ use crate::storage::{Identity, Stored};
 use action::Sending;
 use election::Election;
 use envelope::Envelope;
+use last_round::LastRound;
 use log_view::LogView;
 use slow_disk::DiskLag;
 
@@ -86,6 +89,7 @@ pub struct Replica {
     /// The term that is known to be on the disk.
     term_on_disk: u64,
     disk_lag: DiskLag,
+    last_round: LastRound,
     proposals: BTreeMap<u64, (u64, Context)>,
     reads: BTreeMap<u64, Context>,
     /// The number of the last read.
@@ -153,6 +157,8 @@ impl Replica {
             written: 0,
             term_on_disk,
             disk_lag: DiskLag::default(),
+            // The previous process may have taken part in one until now.
+            last_round: LastRound(now),
             proposals: BTreeMap::new(),
             reads: BTreeMap::new(),
             read: 0,
@@ -209,23 +215,26 @@ impl Replica {
     ) {
         self.tick(now);
         for event in events {
-            self.take(event, out);
+            self.take(now, event, out);
         }
         self.settle();
         self.drain(now, out);
     }
 
-    fn take(&mut self, event: Event, out: &mut Vec<Action>) {
+    fn take(&mut self, now: Tick, event: Event, out: &mut Vec<Action>) {
         match event {
             Event::Tick => {}
             Event::Message { from, bytes } => {
-                if let Err(why) = self.message(from, &bytes) {
+                if let Err(why) = self.message(now, from, &bytes) {
                     out.push(Action::MessageRefused { from, why });
                 }
             }
             Event::Persisted { number } => self.persisted(number, out),
             Event::Propose { context, bytes } => self.propose(context, bytes, out),
-            Event::Read { context } => self.read(context, out),
+            Event::Read { context } => {
+                self.last_round = LastRound(now);
+                self.read(context, out);
+            }
             Event::Change { context, change } => self.change(context, change, out),
             Event::TransferLeader { to } => self.transfer(to),
             Event::SnapshotMade { index, bytes } => self.snapshot_made(index, bytes, out),
@@ -268,6 +277,48 @@ impl Replica {
         Some(last.saturating_sub(progress.matched))
     }
 
+    /// Returns a time after which no earlier leader has begun a quorum round that it could finish. This holds from the
+    /// moment at which this server wins an election.
+    pub(crate) const fn last_round(&self) -> Tick {
+        self.last_round.0
+    }
+
+    /// Returns whether the cluster has no other member, not even a learner.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.members().iter().count() == 1
+    }
+
+    /// Returns whether this server leads and has sent a heartbeat in the current tick of `raft`'s clock.
+    pub(crate) fn has_just_beaten(&self) -> bool {
+        let raft = &self.raw.raft;
+        raft.state == StateRole::Leader && raft.heartbeat_elapsed() == 0 && !self.is_alone()
+    }
+
+    /// Returns when the next timer is due, or `None` if the replica needs every tick.
+    pub(crate) fn rests_until(&self) -> Option<Tick> {
+        let raft = &self.raw.raft;
+        if !self.persisting.is_empty() || !self.snapshots_out.is_empty() {
+            return None;
+        }
+        let ticks = match raft.state {
+            StateRole::Leader if self.is_alone() => return Some(Tick(u64::MAX)),
+            StateRole::Leader => {
+                (self.config.heartbeat_ticks).saturating_sub(raft.heartbeat_elapsed())
+            }
+            StateRole::Follower => self
+                .election
+                .ticks_left(raft)
+                .min(self.catch_up_ticks_max()),
+            StateRole::Candidate | StateRole::PreCandidate => return None,
+        };
+        Some(self.ticked.plus(ticks as u64 * self.config.tick_us))
+    }
+
+    /// Returns a little more than a heartbeat's interval, so that the next heartbeat wakes a resting follower first.
+    const fn catch_up_ticks_max(&self) -> usize {
+        self.config.heartbeat_ticks + 3
+    }
+
     /// Advances `raft`'s coarse clock to `now`. After a process pause it catches up by only a few ticks, so that the
     /// server reads its queued messages before it concludes that the leader is gone.
     fn tick(&mut self, now: Tick) {
@@ -277,7 +328,7 @@ impl Replica {
             return;
         }
         self.ticked = self.ticked.plus(due * period);
-        for _ in 0..due.min(self.config.heartbeat_ticks as u64) {
+        for _ in 0..due.min(self.catch_up_ticks_max() as u64) {
             self.watch_disk();
             // A server with pending writes does not campaign, because it could win with entries that are not yet
             // durable.
@@ -309,8 +360,9 @@ impl Replica {
         });
     }
 
-    fn message(&mut self, from: ServerId, bytes: &[u8]) -> Result<(), MessageRefusal> {
+    fn message(&mut self, now: Tick, from: ServerId, bytes: &[u8]) -> Result<(), MessageRefusal> {
         let message = Envelope::open(self.identity, self.members(), from, bytes)?;
+        self.last_round.received(now, &message);
         let elects = message.get_msg_type() == MessageType::MsgTimeoutNow;
         if elects && !self.persisting.is_empty() {
             return Ok(());

@@ -14,6 +14,7 @@
 //! | `in_memory.rs` | restarts without a data directory |
 //! | `server_loop.rs` | the loop: wait, step the machine, act |
 //! | `handle.rs` | commands to the loop |
+//! | `batching.rs` | the thread's scheduling policy under load |
 //! | `sessions.rs` | the outboxes of clients' streams |
 //! | `peers.rs`, `dial.rs`, `channel.rs` | the connections to other servers |
 //! | `disk.rs` | the disk thread |
@@ -22,6 +23,7 @@
 //! | `following.rs`, `spans.rs` | metrics, logs and spans of locks, read from the history |
 //! | `force.rs` | recovery from a lost majority |
 
+pub(crate) mod batching;
 mod channel;
 mod clock;
 mod cluster;
@@ -30,7 +32,9 @@ mod crowding;
 mod dial;
 mod disk;
 mod following;
+#[cfg(feature = "full")]
 mod force;
+#[cfg(feature = "full")]
 mod found;
 mod handle;
 mod http;
@@ -45,12 +49,12 @@ mod standing;
 
 pub use crate::error::EngineError;
 pub use cluster::Cluster;
+#[cfg(feature = "full")]
 pub use force::force_single;
 pub use server::Server;
 
 pub(crate) use crate::error::Stopping;
-pub(crate) use channel::{Channels, reason};
-pub(crate) use found::introduce;
+pub(crate) use channel::{Channels, introduce, reason};
 pub(crate) use handle::Handle;
 pub(crate) use peers::Others;
 pub(crate) use sessions::{SessionOutbox, SessionQueue};

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// How long the thread may be blocked. It waits for nothing by design, and this is two default leases of a session.
 const BLOCKED_MAX: Duration = Duration::from_secs(10);

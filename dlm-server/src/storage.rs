@@ -27,21 +27,27 @@
 //! [`force_single_member`] turns a stopped server's storage into that of a one-member cluster.
 
 pub mod draft;
+#[cfg(feature = "full")]
 pub mod engine;
 mod error;
+#[cfg(feature = "full")]
 mod files;
+#[cfg(feature = "full")]
 mod force;
 mod format;
 pub mod identity;
 pub(crate) mod last_run;
+#[cfg(feature = "full")]
 mod mark;
 pub mod memory;
 mod summary;
 mod write;
 
 pub use draft::Draft;
+#[cfg(feature = "full")]
 pub use engine::EngineStorage;
 pub use error::StorageError;
+#[cfg(feature = "full")]
 pub use force::{Forced, force_single_member};
 pub use identity::{ClusterId, Identity, cluster_of};
 pub use memory::{Fault, MemoryStorage};

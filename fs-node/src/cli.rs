@@ -167,6 +167,9 @@ pub(crate) struct MountArgs {
     /// that only reads, give -o ro
     #[arg(long)]
     pub(crate) read_only: bool,
+    /// Change ro, nosuid, nodev and noexec of the mount on DIR to what -o says, and nothing else
+    #[arg(long)]
+    pub(crate) remount: bool,
     /// Stay until the volume is unmounted, and log to standard error instead of syslog
     #[arg(long)]
     pub(crate) foreground: bool,

@@ -119,7 +119,8 @@ fn log_filter() -> EnvFilter {
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let detaches = matches!(&command, Command::Mount(args) if !args.foreground && !args.fake);
+    let detaches =
+        matches!(&command, Command::Mount(args) if !args.foreground && !args.fake && !args.remount);
     let caller = detaches.then(Caller::fork).transpose()?;
     let _exporting = start_tracing(&command, detaches)?;
     glockwork_net::files::raise_limit();
@@ -130,6 +131,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Inspect(args) => offline::inspect(&args),
         Command::Replay(args) => offline::replay(&args),
         Command::Quotacheck(args) => offline::quotacheck(&args),
+        Command::Mount(args) if args.remount && !args.fake => mounting::commands::remount(&args),
         Command::Mount(args) => mount(*args, caller),
         Command::Umount(args) => mounting::commands::umount(&args),
         Command::Run(args) => node(&args),

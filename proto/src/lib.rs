@@ -30,6 +30,7 @@ pub mod name;
 pub mod node;
 pub mod outbox;
 pub mod peer;
+pub mod plain;
 pub mod render;
 pub mod spare;
 #[cfg(test)]
@@ -50,7 +51,7 @@ pub mod wire {
     tonic::include_proto!("glockwork.v1");
 }
 
-pub use descriptor::{FENCE_DESCRIPTORS, NODE_DESCRIPTORS, SERVER_DESCRIPTORS};
+pub use descriptor::{AGENT_DESCRIPTORS, FENCE_DESCRIPTORS, NODE_DESCRIPTORS, SERVER_DESCRIPTORS};
 pub use error::WireError;
 #[doc(hidden)]
 pub use fault_injection as fault;

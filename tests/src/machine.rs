@@ -155,6 +155,17 @@ impl Drop for SmallDisk {
     }
 }
 
+/// Returns whether the shell command `probe` succeeds. A test that gets `false` returns.
+///
+/// # Panics
+/// If it fails and `GLOCKWORK_REQUIRE` names `feature`.
+#[must_use]
+pub fn has_program(feature: &str, probe: &str) -> bool {
+    let output = Command::new("sh").args(["-c", probe]).output();
+    output.is_ok_and(|output| output.status.success())
+        || missing(feature, &format!("`{probe}` fails"))
+}
+
 /// Says that `what` is missing; fails where it is required.
 fn missing(what: &str, why: &str) -> bool {
     let required = std::env::var("GLOCKWORK_REQUIRE").unwrap_or_default();

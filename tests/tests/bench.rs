@@ -52,6 +52,7 @@ async fn everything_that_can_be_measured_is() {
         "seq",
         "conc",
         "waited",
+        "spread",
         "pipelined",
         "cached",
         "threads",

@@ -9,13 +9,12 @@
 mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 
 use dlm_core::{Input, Limits, Output, RequestFlags, Tick};
 use model::table::Model;
 use tests::oracle::desk::{Desk, LOCKSPACE, Locks, SESSION};
 use tests::oracle::random::{Random, scenario};
-use tests::oracle::{Answer, Kernel, Operation, Outcome, Server, Table, read, replay};
+use tests::oracle::{Answer, Kernel, Operation, Outcome, Server, Table, read, recordings, replay};
 
 /// The model behind the desk.
 struct Slow {
@@ -49,24 +48,6 @@ impl Locks for Slow {
     }
 }
 
-/// Every recording but those of a node's death, which is no matter of one lock manager.
-fn recordings() -> Vec<PathBuf> {
-    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/kernel-dlm");
-    let files = data.read_dir().expect("the recordings");
-    let files = files.map(|file| file.expect("a file").path());
-    let is_recording = |path: &PathBuf| {
-        let name = path
-            .file_name()
-            .expect("a name")
-            .to_string_lossy()
-            .into_owned();
-        name.ends_with(".jsonl") && !name.starts_with("node_death")
-    };
-    let mut recordings: Vec<PathBuf> = files.filter(is_recording).collect();
-    recordings.sort();
-    recordings
-}
-
 fn assert_all_pass<K: Kernel>(fresh: impl Fn() -> K) {
     let mut passed = 0;
     for path in recordings() {
@@ -90,7 +71,7 @@ fn so_does_the_model() {
 }
 
 #[test]
-fn so_does_a_server_over_grpc() {
+fn so_does_a_server() {
     let server = Server::start().expect("a server");
     assert_all_pass(|| server.desk());
 }

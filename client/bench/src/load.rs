@@ -15,7 +15,7 @@ use crate::threads;
 
 /// The number of concurrent tasks in [`Load::hold`].
 const ASKING: usize = 1000;
-/// Locks per client in the failover scenario: enough that every server masters some.
+/// Locks per client in the `spread` and `failover` scenarios: enough that every server masters some.
 const NAMES: usize = 64;
 
 /// Clients, each with a session of its own.
@@ -52,19 +52,18 @@ impl Load {
         let clients = scenario.clients(self.spaces.len());
         for (number, space) in self.spaces.iter().take(clients).cloned().enumerate() {
             let own = format!("lock {number}");
+            let many = || (0..NAMES).map(|name| format!("{own}, {name}")).collect();
             match scenario {
                 Scenario::Seq | Scenario::Waited => tasks.spawn(waited(space, vec![own], until)),
-                Scenario::Failover => {
-                    let names = (0..NAMES).map(|name| format!("{own}, {name}"));
-                    tasks.spawn(waited(space, names.collect(), until))
-                }
+                Scenario::Failover => tasks.spawn(waited(space, many(), until)),
+                Scenario::Spread => tasks.spawn(dropped(space, many(), until)),
                 Scenario::Pipelined => tasks.spawn(pipelined::again(space, until)),
                 Scenario::Cached => tasks.spawn(threads::cached(space, 1, until)),
                 Scenario::Threads => tasks.spawn(threads::cached(space, threads::count(), until)),
                 Scenario::Handoff => tasks.spawn(handoffs(space, number, last.clone(), until)),
                 Scenario::Shared => tasks.spawn(shared(space, number, until)),
                 Scenario::Convert => tasks.spawn(converts(space, own, until)),
-                _ => tasks.spawn(dropped(space, own, until)),
+                _ => tasks.spawn(dropped(space, vec![own], until)),
             };
         }
         let mut all = Tally::default();
@@ -125,19 +124,19 @@ async fn waited(space: Lockspace, names: Vec<String>, until: Instant) -> Result<
 }
 
 /// Unlocks by dropping the guard, as programs do, so that the unlock travels with the next request. Waits only for the
-/// last unlock, which confirms all earlier ones.
-async fn dropped(space: Lockspace, name: String, until: Instant) -> Result<Tally, LockError> {
+/// last unlock, which confirms all earlier ones at that server.
+async fn dropped(space: Lockspace, names: Vec<String>, until: Instant) -> Result<Tally, LockError> {
     let mut tally = Tally::default();
-    loop {
+    for name in names.iter().cycle() {
         let began = Instant::now();
-        let guard = space.lock(&name, Mode::Ex).await?;
+        let guard = space.lock(name, Mode::Ex).await?;
         tally.took(began);
         if Instant::now() >= until {
             guard.unlock().await?;
-            return Ok(tally);
+            break;
         }
-        drop(guard);
     }
+    Ok(tally)
 }
 
 async fn converts(space: Lockspace, name: String, until: Instant) -> Result<Tally, LockError> {

@@ -16,6 +16,8 @@ pub enum Scenario {
     Conc,
     /// The same, and each unlock is waited for
     Waited,
+    /// One client moves from lock to lock, and so from server to server; the unlock is not waited for
+    Spread,
     /// One client with 500 requests in flight; with --start, on a processor of its own
     Pipelined,
     /// One thread takes a cached lock repeatedly, which needs no message
@@ -59,7 +61,7 @@ impl Scenario {
     /// Returns how many of `all` clients the scenario uses.
     pub(crate) fn clients(self, all: usize) -> usize {
         match self {
-            Self::Seq | Self::Pipelined | Self::Cached | Self::Threads => 1,
+            Self::Seq | Self::Spread | Self::Pipelined | Self::Cached | Self::Threads => 1,
             Self::Handoff => HANDOFF.min(all),
             _ => all,
         }
@@ -80,8 +82,12 @@ impl Scenario {
         matches!(self, Self::Seq | Self::Waited)
     }
 
-    /// Returns whether other lock services can run the scenario. None of them converts or caches locks.
+    /// Returns whether other lock services can run the scenario. None of them converts or caches locks, or
+    /// divides them among servers.
     pub(crate) const fn is_common(self) -> bool {
-        !matches!(self, Self::Cached | Self::Threads | Self::Convert)
+        !matches!(
+            self,
+            Self::Cached | Self::Threads | Self::Convert | Self::Spread
+        )
     }
 }

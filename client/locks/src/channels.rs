@@ -3,12 +3,15 @@
 //! A session has one connection per server. It connects on first use and again after a failure.
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicU32;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{env, io};
 
 use dlm_core::Tick;
 use dlm_core::cluster::Endpoint;
 use glock_core::session::call::{Call, CallAnswer};
+use glockwork_net::{Dialer, Io};
 use glockwork_proto::cluster::Answer;
 use glockwork_proto::wire::call_asked::Kind;
 use glockwork_proto::wire::cluster_client::ClusterClient;
@@ -39,6 +42,38 @@ enum Health {
 pub(crate) struct Connection {
     pub(crate) channel: Channel,
     keepalives: Keepalives,
+    dialer: Dialer,
+    /// Attempts at a plain link since the last one that got an answer or a refusal.
+    silent_links: AtomicU32,
+}
+
+/// After this many silent attempts at a plain link, the next stream tries gRPC: a proxy may swallow the preface.
+const SILENT_LINKS_MAX: u32 = 2;
+
+/// Set this variable to `grpc` to use no plain link.
+const LINK_VARIABLE: &str = "GLOCKWORK_LINK";
+
+impl Connection {
+    /// Opens a plain link to the server. Returns `None` if the stream has to use gRPC.
+    pub(crate) async fn link(&self) -> io::Result<Option<impl Io>> {
+        if env::var_os(LINK_VARIABLE).is_some_and(|link| link.eq_ignore_ascii_case("grpc")) {
+            return Ok(None);
+        }
+        // The session drops this future if it takes too long.
+        if self.silent_links.fetch_add(1, Ordering::Relaxed) >= SILENT_LINKS_MAX {
+            self.silent_links.store(0, Ordering::Relaxed);
+            return Ok(None);
+        }
+        let opened = self.dialer.link().await;
+        if opened
+            .as_ref()
+            .err()
+            .is_none_or(|error| error.kind() != io::ErrorKind::TimedOut)
+        {
+            self.silent_links.store(0, Ordering::Relaxed);
+        }
+        opened
+    }
 }
 
 pub(crate) struct Channels {
@@ -63,9 +98,12 @@ impl Channels {
             return Ok(Arc::clone(connection));
         }
         let dialer = endpoints::transport(endpoint, self.tls.as_ref())?;
+        let dialer = dialer.probed_by_tcp(SESSION_SILENCE_MAX);
         let connection = Arc::new(Connection {
-            channel: dialer.probed_by_tcp(SESSION_SILENCE_MAX).connect_lazy(),
+            channel: dialer.connect_lazy(),
             keepalives: Keepalives::default(),
+            dialer,
+            silent_links: AtomicU32::new(0),
         });
         if self.kept.len() >= CHANNELS_MAX {
             // Streams and calls in progress keep their connections alive.

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use dlm_core::cluster::{Name, Timing, Versions};
+use dlm_core::cluster::{Attest, Name, Timing, Versions};
 use dlm_core::link::EverywhereKind;
 use dlm_core::{Owner, SessionId};
-use glock_core::session::{Config, SessionMachine};
+use glock_core::session::{Config, SavedSession, SessionMachine};
 use glockwork_proto::VersionRange;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::alone::{LocalLock, LocalTable};
 use crate::channels::Channels;
 use crate::clock::{self, Alarm};
-use crate::command::Command;
+use crate::command::{Command, Report};
 use crate::driver::{Driver, DriverParts};
 use crate::endpoints::Servers;
 use crate::error::{ConnectError, LockError, SessionLost};
@@ -28,6 +28,15 @@ pub struct ConnectOptions {
     pub servers: Servers,
     /// The client's name in listings and logs, usually the node's name: 1 to 64 bytes.
     pub name: String,
+}
+
+/// How a session begins.
+#[derive(Clone, Debug)]
+pub enum Beginning {
+    /// Joins, and may vouch for an earlier session that cannot have written anything.
+    Join(Option<Attest>),
+    /// Continues a session.
+    Resume(Box<SavedSession>),
 }
 
 /// A session with a cluster of lock servers. Clones share the session.
@@ -75,6 +84,14 @@ impl Client {
     /// # Panics
     /// Outside of a tokio runtime, or in one without I/O and time.
     pub async fn connect(options: ConnectOptions) -> Result<Self, ConnectError> {
+        Self::begin(options, Beginning::Join(None), None).await
+    }
+
+    pub(crate) async fn begin(
+        options: ConnectOptions,
+        beginning: Beginning,
+        reports: Option<mpsc::UnboundedSender<Report>>,
+    ) -> Result<Self, ConnectError> {
         let name = Name::new(options.name).map_err(ConnectError::Name)?;
         let servers = options.servers;
         let system = |error: std::io::Error| ConnectError::System {
@@ -104,9 +121,14 @@ impl Client {
         let (caller, mut joined) = oneshot::channel();
         let channels = Channels::new(servers.tls().cloned());
         let connect_us = u64::try_from(CONNECT_MAX.as_micros()).unwrap_or(u64::MAX);
+        let machine = match beginning {
+            Beginning::Join(attests) => SessionMachine::new(now, Config { attests, ..config }),
+            Beginning::Resume(saved) => SessionMachine::resume(now, config, *saved),
+        };
         let driver = Driver::new(DriverParts {
             shared: Arc::clone(&session.shared),
-            machine: SessionMachine::new(now, config),
+            machine,
+            reports,
             timing,
             alarm,
             channels,

@@ -18,6 +18,7 @@ use tokio::net::unix::pipe;
 const SLEEP_US_MAX: u64 = 200_000;
 
 /// Returns the time, in microseconds since the machine was started.
+#[inline]
 pub(crate) fn now() -> Tick {
     Tick(glockwork_clock::holder_us())
 }

@@ -10,7 +10,8 @@ use dlm_core::cluster::ClusterOptions;
 use dlm_core::link::OperationKind;
 use dlm_core::{LockId, LockspaceId, Mode, SessionId};
 use glock_core::GlockName;
-use glock_core::session::{Action, Completion, Failure, LockNotice, Outcome, Request, Tag};
+use glock_core::session::{Action, Completion, Failure, Grant, Identity, LockNotice};
+use glock_core::session::{Outcome, Request, Tag};
 use tokio::sync::oneshot;
 
 use crate::asts::{Ast, AstQueue, Ticket};
@@ -70,7 +71,27 @@ pub(crate) enum ReplyTo {
     Purged(oneshot::Sender<Result<u32, LockError>>),
     Replayed(oneshot::Sender<Result<(), LockError>>),
     Lock(Listener),
+    /// The driver sends a [`Report`] with this ticket.
+    Report(u64),
     Ignore,
+}
+
+/// An event of a session whose owner keeps its own record of the locks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the variants explain their fields")]
+pub enum Report {
+    /// The first report.
+    Joined(Identity),
+    /// A request has ended. `grant` is the state of its lock afterwards.
+    Answer {
+        ticket: u64,
+        outcome: Outcome,
+        grant: Option<Box<Grant>>,
+    },
+    /// The lock blocks a request for `mode`.
+    Blocking { lock: LockId, mode: Mode },
+    /// An operator has purged this orphan.
+    Purged(LockId),
 }
 
 #[derive(Clone, Debug)]
@@ -129,7 +150,7 @@ impl ReplyTo {
                 Self::Opened(caller) => _ = caller.send(Err(LockError::LockspaceRefused(why))),
                 Self::Purged(caller) => _ = caller.send(Err(LockError::LockspaceRefused(why))),
                 Self::Replayed(caller) => _ = caller.send(Err(LockError::ReplayRefused(why))),
-                Self::Lock(_) | Self::Ignore => {}
+                Self::Lock(_) | Self::Report(_) | Self::Ignore => {}
             },
             (caller, Outcome::Failed(failure)) => {
                 caller.lost();

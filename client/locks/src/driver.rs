@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_core::cluster::{CommandRefusal, Endpoint, Timing};
-use dlm_core::link::{Event, FromServer, Hello, RequestId};
+use dlm_core::link::{Event, FromServer, Hello, OperationKind, RequestId, ToServer};
 use dlm_core::{LockId, OpId, Tick};
 use glock_core::numbered::IdMap;
 use glock_core::session::call::{Call, CallAnswer, CallId};
@@ -20,17 +20,20 @@ use glock_core::session::{
     SessionPhase, StreamId,
 };
 use glockwork_proto::spare;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::channels::{self, CallFailure, Channels};
 use crate::clock::{self, Alarm};
-use crate::command::{Command, Listener, ReplyTo};
+use crate::command::{Command, Listener, ReplyTo, Report};
 use crate::joining::Joining;
 use crate::limits::{LATE_ANSWER_MAX, STEPS_AT_ONCE_MAX, UNLOCKS_MAX};
 use crate::mailbox::{Batch, CallResult, Mailbox, StreamEvent, TaskSender};
 use crate::session::{AtomicCounters, Shared};
 use crate::stream::Stream;
+use sharing::Sharing;
 
+mod sharing;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -49,6 +52,7 @@ pub(crate) struct Driver {
     alarm: Alarm,
     channels: Channels,
     streams: IdMap<StreamId, Stream>,
+    sharing: Sharing,
     mailbox: Mailbox,
     sender: TaskSender,
     taken: Batch,
@@ -77,6 +81,8 @@ pub(crate) struct Driver {
     close_by: Option<Tick>,
     end_announced: bool,
     actions: Vec<Action<ReplyTo>>,
+    /// Present if the session's owner keeps its own record of the locks.
+    reports: Option<mpsc::UnboundedSender<Report>>,
 }
 
 pub(crate) struct DriverParts {
@@ -87,6 +93,7 @@ pub(crate) struct DriverParts {
     pub(crate) channels: Channels,
     pub(crate) mailbox: Mailbox,
     pub(crate) joining: Joining,
+    pub(crate) reports: Option<mpsc::UnboundedSender<Report>>,
 }
 
 impl Driver {
@@ -98,6 +105,7 @@ impl Driver {
             alarm: parts.alarm,
             channels: parts.channels,
             streams: IdMap::default(),
+            sharing: Sharing::default(),
             sender: parts.mailbox.sender(),
             mailbox: parts.mailbox,
             taken: Batch::default(),
@@ -114,6 +122,7 @@ impl Driver {
             close_by: None,
             end_announced: false,
             actions: Vec::new(),
+            reports: parts.reports,
         }
     }
 
@@ -177,11 +186,16 @@ impl Driver {
                     tracing::trace!(target: "dlm_client::driver", request, ?message, "sent");
                 }
                 if let Some(stream) = self.streams.get_mut(&stream) {
+                    stream.is_urgent = stream.is_urgent || !may_wait(&message, &self.machine);
+                    self.sharing.queued(stream.is_urgent);
                     stream.send(message);
                 }
             }
             Action::Close { stream } => drop(self.streams.remove(&stream)),
             Action::Joined { session, .. } => {
+                if let Some(identity) = self.machine.identity() {
+                    self.report(Report::Joined(identity));
+                }
                 if let Some(joining) = self.joining.take() {
                     joining.joined(session);
                 }
@@ -192,9 +206,12 @@ impl Driver {
                 lock,
                 notice,
             } => {
-                if let LockNotice::Blocking(_) = notice {
+                if let LockNotice::Blocking(mode) = notice {
+                    self.sharing.hurry();
                     AtomicCounters::add(&self.shared.counters.callbacks_received, 1);
-                    if listener.is_none() {
+                    if self.reports.is_some() {
+                        self.report(Report::Blocking { lock, mode });
+                    } else if listener.is_none() {
                         tracing::debug!(target: "dlm_client::routes", ?lock, "a callback for a lock that is gone");
                     }
                 }
@@ -225,10 +242,34 @@ impl Driver {
         {
             self.follow_ups.extend(commands);
         }
+        if let ReplyTo::Report(ticket) = reply_to {
+            self.report_answer(ticket, outcome);
+            return Ok(());
+        }
         reply_to.deliver(outcome, |unlock| {
             self.shared.submitted(1);
             self.follow_ups.push_back(unlock);
         })
+    }
+
+    #[inline(never)]
+    fn report_answer(&self, ticket: u64, outcome: Outcome) {
+        let grant = match &outcome {
+            Outcome::Lock(done) => self.machine.grant(done.lock).map(Box::new),
+            _ => None,
+        };
+        self.report(Report::Answer {
+            ticket,
+            outcome,
+            grant,
+        });
+    }
+
+    fn report(&self, report: Report) {
+        if let Some(reports) = &self.reports {
+            // Without a receiver, the session is about to end.
+            let _ = reports.send(report);
+        }
     }
 
     /// Returns the operation's name in the servers' logs.
@@ -240,9 +281,9 @@ impl Driver {
     // `open` and `call` build large futures on the stack. Inlining them would enlarge the hot path's stack frame.
     #[inline(never)]
     fn open(&mut self, stream: StreamId, endpoint: &Endpoint, hello: Hello) {
-        let channel = self.channels.to(endpoint).map(|to| to.channel.clone());
+        let connection = self.channels.to(endpoint);
         let (shared, sender) = (Arc::clone(&self.shared), self.sender.clone());
-        let opened = Stream::open(stream, channel, hello, shared, sender);
+        let opened = Stream::open(stream, connection, hello, shared, sender);
         self.streams.insert(stream, opened);
     }
 
@@ -343,7 +384,18 @@ impl Driver {
                     self.shared.traces.ends(op);
                 }
             }
+            let purged = match &message {
+                FromServer::Event {
+                    event: Event::OrphanPurged { lock },
+                    ..
+                } => Some(*lock),
+                _ => None,
+            };
             self.step(Incoming::Received { stream, message });
+            // The machine ignores the event if it has claimed the orphan at a newer master.
+            if let Some(lock) = purged.filter(|&lock| self.machine.grant(lock).is_none()) {
+                self.report(Report::Purged(lock));
+            }
         }
     }
 
@@ -475,6 +527,20 @@ impl Driver {
         tracing::debug!(target: "dlm_client::driver", servers = self.shared.servers, why, "session over");
         self.close_by = None;
         self.shared.lose(why);
+    }
+}
+
+/// Returns whether no caller, and no other session as far as this one knows, waits for a message.
+fn may_wait(message: &ToServer, machine: &SessionMachine<ReplyTo>) -> bool {
+    match message {
+        ToServer::Acknowledge { .. } => true,
+        ToServer::Operation {
+            kind: OperationKind::Unlock {
+                lock, quiet: true, ..
+            },
+            ..
+        } => !machine.is_wanted(*lock),
+        _ => false,
     }
 }
 

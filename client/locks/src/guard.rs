@@ -20,7 +20,8 @@ use crate::error::LockError;
 use crate::raw::{Busy, CallbackReader, RawLock, Value};
 use crate::session::Session;
 
-/// A lock that is held. Dropping it unlocks, without waiting for the answer.
+/// A lock that is held. Dropping it unlocks, without waiting for the answer. A busy session may delay that unlock by a
+/// millisecond if no other session has asked for the lock; [`Guard::unlock`] does not.
 pub struct Guard {
     session: Arc<Session>,
     raw: Arc<RawLock>,

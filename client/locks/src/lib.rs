@@ -55,6 +55,7 @@ mod driver;
 mod endpoints;
 mod guard;
 mod joining;
+mod line;
 mod lockspace;
 mod mailbox;
 mod raw;
@@ -81,12 +82,14 @@ pub use raw::Value;
 pub use session::{Counters, Lease, ReplayOrder};
 pub use tls::Tls;
 
-/// Shared with `dlm-admin`, `fs-node` and the laboratory. May change in any version.
+/// Shared with `dlm-admin`, `dlm-agent`, `fs-node` and the laboratory. May change in any version.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::alone::LocalLock;
-    pub use crate::client::{alone, local_locks};
+    pub use crate::client::{Beginning, alone, local_locks};
+    pub use crate::command::Report;
     pub use crate::endpoints::transport;
     pub use crate::joining::{Drawn, draw};
+    pub use crate::line::Line;
     pub use crate::tls::listen;
 }

@@ -252,11 +252,17 @@ impl Shared {
         self.lost_at(clock::now())
     }
 
+    #[inline]
     pub(crate) fn lost_at(&self, now: Tick) -> Option<&SessionLost> {
         if self.lost.get().is_none() && now.0 >= self.lease_ends.load(Ordering::Acquire) {
-            self.mark_lost(Loss::Lease.to_string());
+            self.mark_lease_lost();
         }
         self.lost.get()
+    }
+
+    #[cold]
+    fn mark_lease_lost(&self) {
+        self.mark_lost(Loss::Lease.to_string());
     }
 
     fn mark_lost(&self, why: String) {

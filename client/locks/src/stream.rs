@@ -1,7 +1,6 @@
-//! The stream to one server.
+//! The stream to one server: over a plain link if the server offers one, and otherwise over gRPC.
 //!
-//! Messages that queue while the transport is busy share the next frame; none is delayed to fill a frame. `reports.rs`
-//! answers the server's queries.
+//! Messages that queue while the transport is busy share the next frame. `reports.rs` answers the server's queries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,13 +11,15 @@ use glockwork_proto::FRAME_BYTES_MAX;
 use glockwork_proto::frames::link_client::LinkClient;
 use glockwork_proto::link::{FromServerFrame, ToServerFrame};
 use glockwork_proto::outbox::{Outbox, OutboxStream, Queue};
+use glockwork_proto::plain::{Link, Probes};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio_stream::StreamExt;
-use tonic::transport::Channel;
+use tonic::Status;
 
+use crate::channels::Connection;
 use crate::error::{ConnectError, denial, rpc_failure};
-use crate::limits::GLOCKS_QUERIES_MAX;
+use crate::limits::{GLOCKS_QUERIES_MAX, SESSION_SILENCE_MAX, SIGN_OF_LIFE_MAX};
 use crate::mailbox::{StreamEvent, TaskSender};
 use crate::reports::{self, Query};
 use crate::session::{AtomicCounters, Shared};
@@ -26,12 +27,19 @@ use crate::session::{AtomicCounters, Shared};
 /// A longer batch is flushed early, so that the transport can start on it.
 const BATCH_MAX: usize = 64;
 
+const PROBES: Probes = Probes {
+    silence: SESSION_SILENCE_MAX,
+    answer: SIGN_OF_LIFE_MAX,
+};
+
 /// The driver's end of a stream. Dropping it closes the stream and discards unsent messages.
 pub(crate) struct Stream {
     outbox: Arc<Outbox<Outgoing>>,
     reader: AbortHandle,
     /// Messages that are not in the outbox yet.
     batch: VecDeque<ToServer>,
+    /// Whether one of them must go with the next flush.
+    pub(crate) is_urgent: bool,
 }
 
 #[derive(Default)]
@@ -58,7 +66,7 @@ impl Stream {
     /// Starts opening a stream. A failure arrives as [`StreamEvent::Closed`].
     pub(crate) fn open(
         stream: StreamId,
-        channel: Result<Channel, ConnectError>,
+        connection: Result<Arc<Connection>, ConnectError>,
         hello: Hello,
         shared: Arc<Shared>,
         sender: TaskSender,
@@ -74,12 +82,13 @@ impl Stream {
             stream,
             sender,
         };
-        let reader = tokio::spawn(reader.run(channel, frames)).abort_handle();
+        let reader = tokio::spawn(reader.run(connection, frames)).abort_handle();
         let batch = VecDeque::new();
         Self {
             outbox,
             reader,
             batch,
+            is_urgent: false,
         }
     }
 
@@ -91,8 +100,13 @@ impl Stream {
         }
     }
 
+    pub(crate) fn has_batch(&self) -> bool {
+        !self.batch.is_empty()
+    }
+
     /// Hands the batch to the transport. If the stream has ended, its reader reports that.
     pub(crate) fn flush(&mut self) {
+        self.is_urgent = false;
         if self.batch.is_empty() {
             return;
         }
@@ -124,12 +138,19 @@ struct Reader {
 }
 
 impl Reader {
-    async fn run(self, channel: Result<Channel, ConnectError>, frames: OutboxStream<Outgoing>) {
-        let ended = match channel {
-            Ok(channel) => self.read(channel, frames).await,
-            Err(error) => Err(error.to_string()),
+    async fn run(
+        self,
+        connection: Result<Arc<Connection>, ConnectError>,
+        frames: OutboxStream<Outgoing>,
+    ) {
+        let ended = match connection {
+            Ok(connection) => self.read(&connection, frames).await,
+            Err(error) => Err(Status::unavailable(error.to_string())),
         };
-        let why = ended.err();
+        if let Some(why) = ended.as_ref().err().and_then(denial) {
+            self.sender.stream_event(StreamEvent::Denied(why)).await;
+        }
+        let why = ended.err().map(|status| rpc_failure(&status));
         let why = why.as_deref().unwrap_or("the server ended it");
         tracing::debug!(target: "dlm_client::stream", stream = self.stream.0, why, "a stream has ended");
         let stream = self.stream;
@@ -139,36 +160,53 @@ impl Reader {
             .await;
     }
 
-    async fn read(&self, channel: Channel, frames: OutboxStream<Outgoing>) -> Result<(), String> {
+    async fn read(
+        &self,
+        connection: &Connection,
+        frames: OutboxStream<Outgoing>,
+    ) -> Result<(), Status> {
         let shared = Arc::clone(&self.shared);
         let sender = self.sender.clone();
         let frames = frames.map(move |next| {
-            // A task of the transport runs this. If it panics, it drops `sender`, which ends the session.
+            // With gRPC, a task of the transport runs this. If it panics, it drops `sender`, which ends the session.
             let _sender = &sender;
             frame(&shared, next)
         });
-        let mut client = LinkClient::new(channel).max_decoding_message_size(FRAME_BYTES_MAX);
-        let answer = client.stream(frames).await;
-        if let Some(why) = answer.as_ref().err().and_then(denial) {
-            self.sender.stream_event(StreamEvent::Denied(why)).await;
+        let link = connection.link().await;
+        if let Some(io) = link.map_err(|error| Status::unavailable(error.to_string()))? {
+            let mut link = Link::new(io, frames.map(Ok), PROBES);
+            let mut reporter = None;
+            while self.deliver(link.message().await?, &mut reporter).await {}
+            return Ok(());
         }
-        let mut inbound = answer.map_err(|status| rpc_failure(&status))?.into_inner();
-        let failed = |status| rpc_failure(&status);
-        let mut reporter = None;
-        while let Some(frame) = inbound.message().await.map_err(failed)? {
-            let Some(messages) = self.receive(frame, &mut reporter) else {
-                continue;
-            };
-            let stream = self.stream;
-            if !self
-                .sender
-                .stream_event(StreamEvent::Frame { stream, messages })
-                .await
-            {
-                break;
-            }
-        }
-        Ok(())
+        // Its large future would otherwise be part of every stream's task.
+        Box::pin(async {
+            let client = LinkClient::new(connection.channel.clone());
+            let answer = client
+                .max_decoding_message_size(FRAME_BYTES_MAX)
+                .stream(frames)
+                .await;
+            let (mut inbound, mut reporter) = (answer?.into_inner(), None);
+            while self.deliver(inbound.message().await?, &mut reporter).await {}
+            Ok(())
+        })
+        .await
+    }
+
+    /// Passes a frame on. Returns false if the stream or the session has ended.
+    async fn deliver(
+        &self,
+        frame: Option<FromServerFrame>,
+        reporter: &mut Option<mpsc::Sender<Query>>,
+    ) -> bool {
+        let Some(frame) = frame else { return false };
+        let Some(messages) = self.receive(frame, reporter) else {
+            return true;
+        };
+        let stream = self.stream;
+        self.sender
+            .stream_event(StreamEvent::Frame { stream, messages })
+            .await
     }
 
     /// Passes a frame's queries to the reporter and returns its messages, if it has any.

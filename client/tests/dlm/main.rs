@@ -5,6 +5,7 @@ mod dump;
 mod engine;
 mod fault;
 mod fence;
+mod finding;
 mod graph;
 mod graph_parts;
 mod history;

@@ -74,7 +74,8 @@ impl RequestFlags {
     }
 
     /// Returns whether they are valid for a new lock (fs/dlm's `set_lock_args`).
-    pub(crate) fn fit_request(self, mode: Mode) -> bool {
+    #[must_use]
+    pub fn fit_request(self, mode: Mode) -> bool {
         let expedites = self.contains(Self::EXPEDITE);
         !self.intersects(Self::CANCEL | Self::QUECVT | Self::CONVDEADLK)
             && !(expedites && (self.contains(Self::NOQUEUE) || mode != Mode::Nl))
@@ -82,7 +83,8 @@ impl RequestFlags {
 
     /// Returns whether they are valid for a conversion between these modes. Only a conversion that may
     /// have to wait can ask for a place in the queue (fs/dlm's `__quecvt_compat_matrix`).
-    pub(crate) const fn fit_order(self, from: Mode, to: Mode) -> bool {
+    #[must_use]
+    pub const fn fit_order(self, from: Mode, to: Mode) -> bool {
         !(self.contains(Self::QUECVT) && from.is_down_to(to))
     }
 }

@@ -41,8 +41,8 @@ macro_rules! key {
 }
 pub(crate) use key;
 
-/// Places per chunk: about 11 KiB of locks. A server has up to 256 tables, and each wastes half a chunk on average.
-const CHUNK_PLACES: usize = 1 << 7;
+/// Places per chunk: about 3 KiB of locks. A server has up to 256 tables, and each wastes half a chunk on average.
+const CHUNK_PLACES: usize = 1 << 5;
 
 type Chunk<T> = Box<[SlabEntry<T>; CHUNK_PLACES]>;
 

@@ -185,3 +185,20 @@ fn a_resource_remembers_all_of_an_event() {
     history.write(written.clone());
     assert_eq!(history.of_resource(LOCKSPACE, &name).entries, [written]);
 }
+
+#[test]
+fn the_ring_keeps_events_only_for_watchers() {
+    let mut history = LockHistory::default();
+    let step = |history: &mut LockHistory| {
+        history.write(entry(0, 0));
+        history.drop_unwatched();
+        numbers(&history.read(1, 10).entries)
+    };
+    assert_eq!(step(&mut history), [0; 0]);
+    let watching = history.watch();
+    assert_eq!(step(&mut history), [2]);
+    assert_eq!(step(&mut history), [2, 3]);
+    drop(watching);
+    assert_eq!(step(&mut history), [0; 0]);
+    assert_eq!(history.of_resource(LOCKSPACE, &name(0)).entries.len(), 4);
+}

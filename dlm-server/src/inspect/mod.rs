@@ -30,6 +30,7 @@ mod history;
 mod locks;
 mod operate;
 mod pieces;
+mod programs;
 mod room;
 mod search;
 mod service;

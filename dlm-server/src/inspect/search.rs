@@ -17,7 +17,7 @@ use crate::aside::compute;
 use crate::error::LookError;
 use crate::limits::{REPORT_WAIT_MAX, SEARCH_PAUSE_FACTOR, SECOND_LOOK_AFTER, WAIT_SEARCHED_AFTER};
 use crate::machine::{Input, Ordered, ServerMachine};
-use crate::view::graph::breaking;
+use crate::view::graph::searches;
 
 /// The longest pause between two searches.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -50,10 +50,7 @@ pub async fn break_deadlocks<L: Look>(look: L) {
 /// Searches for deadlocks once, if this server leads and there is a long wait in a lockspace with deadlock breaking.
 /// Returns the number of waits ended, or `None` if it did not search.
 pub async fn break_once<L: Look>(look: &L) -> Result<Option<usize>, LookError> {
-    let wanted = look.look(|machine, _| {
-        let leads = machine.leader() == Some(machine.server());
-        leads && !breaking(machine).is_empty()
-    });
+    let wanted = look.look(|machine, _| searches(machine));
     if !wanted.await? || !somebody_waits_somewhere(look, WAIT_SEARCHED_AFTER, false).await? {
         return Ok(None);
     }

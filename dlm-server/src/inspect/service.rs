@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 use super::ask::others;
 use super::cycles::Cycles;
 use super::graph::Scope;
+use super::programs;
 use super::room::{Reader, Rooms};
 use super::{Look, caches, glocks, graph, history, locks, pieces, watch};
 use crate::access::{Access, Caller};
@@ -227,6 +228,17 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         let mut caches = caches::collect(&self.look, request).await?;
         caches.caches.retain(|one| caller.sees(&one.lockspace));
         Ok(Response::new(render::caches_reply(caches)))
+    }
+
+    async fn programs(
+        &self,
+        request: Request<wire::ProgramsRequest>,
+    ) -> Result<Response<wire::ProgramsReply>, Status> {
+        let (caller, request) = (self.caller(&request)?, request.into_inner());
+        caller.look_at("")?;
+        let _place = self.rooms(&caller, false).graphs.enter().await?;
+        let programs = programs::collect(&self.look, request.sessions).await?;
+        Ok(Response::new(programs))
     }
 
     async fn watch(

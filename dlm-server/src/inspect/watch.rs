@@ -50,7 +50,8 @@ pub(super) async fn begin<L: Look>(
     room: impl Send + 'static,
 ) -> Result<Stream, LookError> {
     let filter = Arc::new(Filter::read(&request)?);
-    let from = look.look(|machine, _| machine.history().next()).await?;
+    let begun = look.look(|machine, _| (machine.history().next(), machine.history().watch()));
+    let (from, watching) = begun.await?;
     let (replies, stream) = mpsc::channel(REPLIES_QUEUED_MAX);
     tokio::spawn(async move {
         let ours = Ours {
@@ -71,7 +72,7 @@ pub(super) async fn begin<L: Look>(
             // The watcher may be gone by now.
             let _ = replies.send(Err(why.into())).await;
         }
-        drop(room);
+        drop((room, watching));
     });
     Ok(ReceiverStream::new(stream))
 }

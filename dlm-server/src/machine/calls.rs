@@ -54,11 +54,14 @@ impl ServerMachine {
             let reply = from;
             return match &mut self.coordinator {
                 Some(coordinator) if coordinator.waiting() < CALLS_MAX => {
-                    coordinator.renew(Renewal::Session {
-                        session,
-                        nonce,
-                        reply,
-                    });
+                    coordinator.renew(
+                        self.now,
+                        Renewal::Session {
+                            session,
+                            nonce,
+                            reply,
+                        },
+                    );
                 }
                 _ => self.answer(from, CallAnswer::NotLeader(None), out),
             };

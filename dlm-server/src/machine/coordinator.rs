@@ -2,11 +2,11 @@
 //!
 //! The leader acknowledges a renewal, even its own, only after a quorum round that began after the renewal
 //! arrived. So a deposed leader, or one that resumes after a pause, renews nothing. A round covers all renewals
-//! since the previous one began. A server's renewal starts a round at the next tick. A session's has more time
-//! and waits for that round: a round costs every server two messages, and a thousand sessions would cause one at
-//! each tick.
+//! since the previous one began. Rounds travel with Raft's heartbeats, because every frame wakes a server. Only a
+//! server's first or repeated renewal starts one at the next tick.
 //!
-//! Deadlines are local to this leader: a full lease from its election or its last acknowledgement. They count
+//! Deadlines are local to this leader: a full lease from its election or the last renewal. The
+//! previous leader gets only the rest of its old lease, unless it asks for a renewal in time. Deadlines count
 //! only time in which this process ran and could have read a renewal. So **a stopped or starved leader declares
 //! no server or session lost over renewals that it did not read**, least of all itself. A longer lease is
 //! harmless, and every tick counts some time, so all leases end however slow the leader is.
@@ -29,8 +29,11 @@ use crate::replica::Context;
 /// The time after which a proposal that was not applied is repeated.
 const PROPOSE_AGAIN_US: u64 = 500_000;
 
-/// A gap between two readings of the clock counts as at most this many ticks.
-const COUNTED_TICKS_MAX: u64 = 5;
+/// The leader reads the clock after at most this many ticks. A longer gap counts as only one tick more.
+const SLEEP_TICKS_MAX: u64 = 5;
+
+/// The same if it is the only server, and so sends no heartbeats.
+const SLEEP_TICKS_ALONE_MAX: u64 = 21;
 
 /// How many sessions the leader declares dead in a tick, and how many fenced. Every server applies a tick's entries in
 /// one step, which has to stay short if thousands die at once.
@@ -76,11 +79,15 @@ pub(super) struct Coordinator<R> {
     timing: Timing,
     /// The last reading of the clock.
     looked: Option<Tick>,
+    /// How long after it the leader may be asleep on purpose.
+    sleep_us_max: u64,
     /// The time that was counted until then, from 0.
     counted: Tick,
     /// Whether a fence command is configured on this server.
     fences: bool,
     servers: BTreeMap<Incarnation, Tick>,
+    /// The previous leader, until it asks for a renewal.
+    suspect: Option<Incarnation>,
     sessions: BTreeMap<SessionId, Tick>,
     /// No session's lease runs out before this time.
     sessions_safe_until: Tick,
@@ -90,6 +97,10 @@ pub(super) struct Coordinator<R> {
     pub(super) map_index: LogIndex,
     ages: Ages,
     arrived: Vec<Renewal<R>>,
+    /// When each server's last renewal arrived.
+    asked: BTreeMap<Incarnation, Tick>,
+    /// Whether the next tick starts a round for the renewals that have arrived.
+    hurries: bool,
     /// When the last round began.
     began: Tick,
     rounds: BTreeMap<Context, Vec<Renewal<R>>>,
@@ -123,15 +134,19 @@ impl<R: Copy> Coordinator<R> {
         Self {
             timing,
             looked: None,
+            sleep_us_max: SLEEP_TICKS_MAX * timing.tick_us,
             counted: Tick(0),
             fences,
             servers: BTreeMap::new(),
+            suspect: None,
             sessions: BTreeMap::new(),
             sessions_safe_until: Tick(0),
             changed: Vec::new(),
             map_index: LogIndex(0),
             ages: Ages::new(),
             arrived: Vec::new(),
+            asked: BTreeMap::new(),
+            hurries: false,
             began: Tick(0),
             rounds: BTreeMap::new(),
             proposed: BTreeMap::new(),
@@ -158,8 +173,56 @@ impl<R: Copy> Coordinator<R> {
         }
     }
 
-    pub(super) fn renew(&mut self, renewal: Renewal<R>) {
+    /// Gives the previous leader only the rest of its lease, if no round has begun for `quiet_us`. It still gets a
+    /// heartbeat's time to show that it lives.
+    pub(super) fn suspect(&mut self, incarnation: Incarnation, quiet_us: u64) {
+        let left_us = self.timing.server_lease_us.saturating_sub(quiet_us);
+        let until = self.counted.plus(left_us.max(self.timing.heartbeat_us));
+        self.servers.insert(incarnation, until);
+        self.suspect = Some(incarnation);
+    }
+
+    pub(super) fn renew(&mut self, now: Tick, renewal: Renewal<R>) {
         self.arrived.push(renewal);
+        let Renewal::Server { incarnation, .. } = renewal else {
+            return;
+        };
+        let now = self.time(now);
+        let before = self.asked.insert(incarnation, now);
+        // A lease that is shorter than the default has no time to wait for a heartbeat.
+        self.hurries |= before.is_none_or(|before| before > self.began)
+            || self.timing.server_renewal_us < Timing::DEFAULT.server_renewal_us;
+        // A new leader's first round waits for the disks, which may take longer than a suspect has.
+        let was_suspect = self.suspect.take_if(|one| *one == incarnation).is_some();
+        if was_suspect && !self.ran_out(self.counted, &renewal) {
+            let until = self.timing.server_expires(now);
+            self.servers.insert(incarnation, until);
+        }
+    }
+
+    /// Lets the next tick start a round, if any renewal waits for one.
+    pub(super) const fn hurry(&mut self) {
+        self.hurries = true;
+    }
+
+    /// Returns the time at which the first lease ends, or `None` if a duty is pending.
+    pub(super) fn rests_until(&self, state: &ClusterState) -> Option<Tick> {
+        let rests = self.rests
+            && self.scanned == Some(state.applied())
+            && self.proposed.is_empty()
+            && !self.round_is_due(self.counted);
+        let sessions = (!self.sessions.is_empty()).then_some(self.sessions_safe_until);
+        let first = self.servers.values().copied().chain(sessions).min()?;
+        let looked = self.looked.filter(|_| rests)?;
+        Some(looked.plus(self.sleep_us_max.min(first.since(self.counted) + 1)))
+    }
+
+    /// Allows longer sleeps if the server is alone, but never so long that one gap could end its own lease.
+    pub(super) fn set_alone(&mut self, is_alone: bool) {
+        let usual_us = SLEEP_TICKS_MAX * self.timing.tick_us;
+        let alone_us = SLEEP_TICKS_ALONE_MAX * self.timing.tick_us;
+        let alone_us = alone_us.min(3 * self.timing.server_renewal_us);
+        self.sleep_us_max = if is_alone { alone_us } else { usual_us };
     }
 
     /// Returns how many renewals wait for an answer.
@@ -191,6 +254,7 @@ impl<R: Copy> Coordinator<R> {
     pub(super) fn round_dropped(&mut self, context: Context) {
         if let Some(renewals) = self.rounds.remove(&context) {
             self.arrived.splice(0..0, renewals);
+            self.hurry();
         }
     }
 
@@ -219,8 +283,10 @@ impl<R: Copy> Coordinator<R> {
                 }
                 Renewal::Server { incarnation, .. } => {
                     state.server_of(incarnation).is_some() && {
-                        self.servers
-                            .insert(incarnation, self.timing.server_expires(now));
+                        // The server counts from when it sent the renewal, which is earlier still.
+                        let asked = self.asked.get(&incarnation).copied().unwrap_or(now);
+                        let until = self.servers.entry(incarnation).or_default();
+                        *until = self.timing.server_expires(asked).max(*until);
                         true
                     }
                 }
@@ -277,6 +343,7 @@ impl<R: Copy> Coordinator<R> {
             self.rounds.insert(round, std::mem::take(&mut self.arrived));
             duties.push(Duty::Round(round));
         }
+        self.hurries = false;
         self.proposed.retain(|_, again| *again > now);
         if self.scanned.is_none() {
             self.changed.extend(state.sessions().keys());
@@ -298,16 +365,15 @@ impl<R: Copy> Coordinator<R> {
     }
 
     fn round_is_due(&self, now: Tick) -> bool {
-        let of_server = |one: &Renewal<R>| matches!(one, Renewal::Server { .. });
-        // If no server renews within its usual interval, a session does not wait any longer.
+        // A busy leader may send its heartbeats between ticks.
         let has_waited = now.since(self.began) >= self.timing.server_renewal_us;
-        !self.arrived.is_empty() && (has_waited || self.arrived.iter().any(of_server))
+        !self.arrived.is_empty() && (has_waited || self.hurries)
     }
 
     /// Returns the counted time, to which all deadlines here refer.
     fn time(&self, now: Tick) -> Tick {
         let passed_us = self.looked.map_or(0, |looked| now.since(looked));
-        let counted_us_max = COUNTED_TICKS_MAX * self.timing.tick_us;
+        let counted_us_max = self.sleep_us_max + self.timing.tick_us;
         self.counted.plus(passed_us.min(counted_us_max))
     }
 
@@ -329,6 +395,7 @@ impl<R: Copy> Coordinator<R> {
     fn track_leases(&mut self, now: Tick, state: &ClusterState) {
         let running: BTreeSet<Incarnation> = state.running().map(|one| one.incarnation).collect();
         self.servers.retain(|known, _| running.contains(known));
+        self.asked.retain(|known, _| running.contains(known));
         let fresh = self.timing.server_expires(now);
         for incarnation in running {
             self.servers.entry(incarnation).or_insert(fresh);
@@ -494,246 +561,4 @@ impl<R: Copy> Coordinator<R> {
 }
 
 #[cfg(test)]
-mod tests {
-    use dlm_core::LogIndex;
-    use dlm_core::cluster::{Endpoint, Join, Name, Role, ServerStarted, Versions};
-
-    use super::*;
-
-    const TIMING: Timing = Timing::DEFAULT;
-    const SESSION: SessionId = SessionId(1);
-    const PROCESS: Incarnation = Incarnation(2);
-
-    fn state() -> ClusterState {
-        let server = dlm_core::ServerId(1);
-        let endpoint = Endpoint::new("here").expect("an address");
-        let versions = Versions { min: 1, max: 1 };
-        let commands = [
-            Command::ServerAdded {
-                server,
-                peer_endpoint: endpoint.clone(),
-                role: Role::Voter,
-            },
-            Command::ServerStarted(ServerStarted {
-                server,
-                nonce: 1,
-                endpoint: endpoint.clone(),
-                peer_endpoint: endpoint,
-                versions,
-            }),
-            Command::Join(Join {
-                nonce: 2,
-                name: Name::new("client").expect("a name"),
-                versions,
-                attests: None,
-            }),
-        ];
-        let mut state = ClusterState::new();
-        for (at, command) in (1..).zip(commands) {
-            state.apply(LogIndex(at), command, &mut Vec::new());
-        }
-        state
-    }
-
-    /// Ticks until `until`, and returns the resulting duties.
-    fn run(coordinator: &mut Coordinator<()>, from: u64, until: u64) -> Vec<Duty<()>> {
-        let mut duties = Vec::new();
-        for now in (from..=until).step_by(10_000) {
-            coordinator.tick(Tick(now), Context(now), &state(), &mut duties);
-        }
-        duties
-    }
-
-    fn renewal() -> Renewal<()> {
-        Renewal::Session {
-            session: SESSION,
-            nonce: 2,
-            reply: (),
-        }
-    }
-
-    fn is_expire(duty: &Duty<()>) -> bool {
-        matches!(duty, Duty::Propose(Command::Expire { session, .. }) if *session == SESSION)
-    }
-
-    #[test]
-    fn a_renewal_is_acknowledged_by_the_round_that_began_after_it() {
-        let mut coordinator = Coordinator::new(TIMING, false);
-        let renewal = Renewal::Server {
-            incarnation: PROCESS,
-            reply: (),
-        };
-        assert_eq!(run(&mut coordinator, 0, 0), []);
-        coordinator.renew(renewal);
-        let round = Context(10_000);
-        assert_eq!(run(&mut coordinator, 10_000, 10_000), [Duty::Round(round)]);
-        coordinator.renew(renewal);
-        let mut duties = Vec::new();
-        coordinator.round_over(Tick(11_000), round, &state(), &mut duties);
-        assert_eq!(duties, [Duty::Acknowledge(renewal)]);
-        // The second one came after that round began, and waits for the next one.
-        assert_eq!(coordinator.waiting(), 1);
-        coordinator.round_over(Tick(12_000), round, &state(), &mut duties);
-        assert_eq!(duties.len(), 1);
-    }
-
-    #[test]
-    fn sessions_wait_until_a_server_renews_but_not_for_long() {
-        let mut coordinator = Coordinator::new(TIMING, false);
-        run(&mut coordinator, 0, 100_000);
-        let server = Renewal::Server {
-            incarnation: PROCESS,
-            reply: (),
-        };
-        let period_us = TIMING.server_renewal_us;
-        for (at, comes) in [(110_000, Some(server)), (200_000, None)] {
-            coordinator.renew(server);
-            run(&mut coordinator, at, at);
-            coordinator.renew(renewal());
-            assert_eq!(run(&mut coordinator, at + 10_000, at + 30_000), []);
-            if let Some(one) = comes {
-                coordinator.renew(one);
-            }
-            let wait_us = if comes.is_some() { 40_000 } else { period_us };
-            let duties = run(&mut coordinator, at + 40_000, at + wait_us);
-            assert_eq!(duties, [Duty::Round(Context(at + wait_us))]);
-            assert_eq!(coordinator.arrived, []);
-        }
-    }
-
-    #[test]
-    fn a_session_that_was_declared_dead_is_not_renewed_before_the_log_says_so() {
-        let mut coordinator = Coordinator::new(TIMING, false);
-        let duties = run(&mut coordinator, 0, TIMING.session_lease_us + 10_000);
-        assert!(duties.iter().any(is_expire));
-        let now = TIMING.session_lease_us + 20_000;
-        coordinator.renew(renewal());
-        let round = Context(now);
-        assert!(run(&mut coordinator, now, now).contains(&Duty::Round(round)));
-        let mut duties = Vec::new();
-        coordinator.round_over(Tick(now), Context(now), &state(), &mut duties);
-        assert_eq!(duties, []);
-    }
-
-    #[test]
-    fn a_leader_that_was_stopped_counts_on_from_there() {
-        let mut coordinator = Coordinator::new(TIMING, false);
-        run(&mut coordinator, 0, 100_000);
-        let woken = 100_000 + TIMING.session_lease_us;
-        let counted_us = 100_000 + COUNTED_TICKS_MAX * TIMING.tick_us;
-        let before = woken + TIMING.server_lease_us - counted_us;
-        assert_eq!(run(&mut coordinator, woken, before), []);
-        let duties = run(
-            &mut coordinator,
-            before + 10_000,
-            woken + TIMING.session_lease_us,
-        );
-        assert!(duties.iter().any(is_expire));
-    }
-
-    /// The fence's result takes a while to reach the log.
-    #[test]
-    fn a_fence_command_that_succeeded_is_not_run_again() {
-        let mut state = state();
-        let mut apply = |at, command| state.apply(LogIndex(at), command, &mut Vec::new());
-        let name = Name::new("locks").expect("a name");
-        let (session, options, why) = (SESSION, None, Death::Evicted);
-        let open = Command::OpenLockspace {
-            session,
-            name,
-            options,
-        };
-        apply(4, open);
-        apply(5, Command::Expire { session, why });
-        let mut coordinator: Coordinator<()> = Coordinator::new(TIMING, true);
-        let mut duties = Vec::new();
-        coordinator.tick(Tick(0), Context(0), &state, &mut duties);
-        let fences =
-            |duties: &[Duty<()>]| duties.iter().any(|duty| matches!(duty, Duty::Fence(..)));
-        assert!(fences(&duties));
-        duties.clear();
-        let done = FenceOutcome::Done(Fenced::Command);
-        coordinator.fence_ended(Tick(5_000), session, done.clone(), &mut duties);
-        for now in (10_000..2 * PROPOSE_AGAIN_US).step_by(10_000) {
-            coordinator.tick(Tick(now), Context(now), &state, &mut duties);
-        }
-        let fenced = Duty::Propose(Command::FenceResult {
-            session,
-            outcome: done,
-        });
-        assert!(!fences(&duties));
-        assert_eq!(duties.iter().filter(|duty| **duty == fenced).count(), 2);
-    }
-
-    #[test]
-    fn few_fence_commands_run_at_once_and_those_that_fail_hold_up_no_other() {
-        let mut state = state();
-        for number in 2..=1000 {
-            let (session, name) = (SessionId(number), Name::lossy("many"));
-            let join = Join {
-                nonce: u128::from(number) + 1,
-                name: name.clone(),
-                versions: Versions { min: 1, max: 1 },
-                attests: None,
-            };
-            let (options, why) = (None, Death::Evicted);
-            for command in [
-                Command::Join(join),
-                Command::OpenLockspace {
-                    session,
-                    name,
-                    options,
-                },
-                Command::Expire { session, why },
-            ] {
-                state.apply(LogIndex(state.applied().0 + 1), command, &mut Vec::new());
-            }
-        }
-        let mut coordinator: Coordinator<()> = Coordinator::new(TIMING, true);
-        let mut tried = BTreeSet::new();
-        for tick in 0..1000 {
-            let (now, before) = (Tick(tick * TIMING.tick_us), coordinator.fencing.len());
-            coordinator.tick(now, Context(tick), &state, &mut Vec::new());
-            assert!(coordinator.fencing.len() <= FENCES_MAX.min(before + FENCES_PER_TICK_MAX));
-            if tick % 100 == 99 {
-                for session in coordinator.fencing.clone() {
-                    let failed = FenceOutcome::Failed(dlm_core::cluster::Reason::lossy("no"));
-                    coordinator.fence_ended(now, session, failed, &mut Vec::new());
-                    tried.insert(session);
-                }
-            }
-        }
-        assert_eq!(tried.len(), 999);
-    }
-
-    /// Models a single server on a busy host: its own renewal waits until it runs again.
-    #[test]
-    fn a_leader_that_hardly_runs_does_not_give_itself_up() {
-        let mut coordinator = Coordinator::new(TIMING, false);
-        let slow_us = 2 * TIMING.server_lease_us;
-        for look in 0..100 {
-            let now = Tick(look * slow_us);
-            let mut duties = Vec::new();
-            coordinator.tick(now, Context(look), &state(), &mut duties);
-            coordinator.round_over(now, Context(look), &state(), &mut duties);
-            let lost = |duty: &Duty<()>| matches!(duty, Duty::Propose(Command::ServerLost { .. }));
-            assert!(!duties.iter().any(lost), "look {look}");
-            coordinator.renew(Renewal::Server {
-                incarnation: PROCESS,
-                reply: (),
-            });
-        }
-    }
-
-    #[test]
-    fn leases_end_however_slow_the_leader_is() {
-        let mut coordinator = Coordinator::new(TIMING, false);
-        let looks = TIMING.session_lease_us / (COUNTED_TICKS_MAX * TIMING.tick_us);
-        let mut duties = Vec::new();
-        for look in 0..looks + 2 {
-            let now = Tick(look * TIMING.session_lease_us);
-            coordinator.tick(now, Context(look), &state(), &mut duties);
-        }
-        assert!(duties.iter().any(is_expire));
-    }
-}
+mod tests;

@@ -23,8 +23,7 @@ impl ServerMachine {
     ) {
         if role == replica::Role::Leader {
             if self.coordinator.is_none() {
-                let (timing, fences) = (self.config.timing, self.config.fence_command);
-                self.coordinator = Some(Coordinator::new(timing, fences));
+                self.coordinator = Some(self.new_coordinator());
                 out.push(Output::Log(Notice::Leads { term }));
             }
         } else if let Some(coordinator) = self.coordinator.take() {
@@ -38,16 +37,28 @@ impl ServerMachine {
         }
         if leader != self.leader {
             self.leader = leader;
+            self.last_leader = leader.or(self.last_leader);
             self.give_up_relayed(true, out);
             self.lease.hurry();
             self.proposals.forget();
         }
     }
 
+    /// Makes the coordinator of a server that has just won an election, which the last leader's silence has caused.
+    fn new_coordinator(&self) -> Coordinator<ReplyTo> {
+        let mut coordinator = Coordinator::new(self.config.timing, self.config.fence_command);
+        let silent = self.last_leader.filter(|&last| last != self.config.server);
+        if let Some(process) = silent.and_then(|last| self.state.servers().get(&last)?.process()) {
+            let quiet_us = self.now.since(self.replica.last_round());
+            coordinator.suspect(process.incarnation, quiet_us);
+        }
+        coordinator
+    }
+
     /// Queues a renewal for the next quorum round.
     pub(super) fn renew(&mut self, renewal: Renewal<ReplyTo>) {
         if let Some(coordinator) = &mut self.coordinator {
-            coordinator.renew(renewal);
+            coordinator.renew(self.now, renewal);
         }
     }
 
@@ -84,7 +95,11 @@ impl ServerMachine {
         let Some(coordinator) = &mut self.coordinator else {
             return;
         };
+        if self.replica.has_just_beaten() || self.replica.is_alone() {
+            coordinator.hurry();
+        }
         coordinator.tick(self.now, round, &self.state, &mut duties);
+        coordinator.set_alone(self.replica.is_alone());
         self.carry_out(duties, out);
         if self.change_members_at <= self.now {
             self.change_members_at = self.now.plus(ASK_AGAIN_US);

@@ -14,7 +14,7 @@ pub(super) struct Lease {
     until: Option<Tick>,
     /// The lease does not hold before this time, even if it is renewed.
     pub(super) from: Tick,
-    renew_at: Tick,
+    pub(super) renew_at: Tick,
     /// The state at the last call of [`Lease::ran_out`].
     held: bool,
 }
@@ -59,6 +59,13 @@ impl Lease {
         };
         self.renew_at = now.plus(period_us);
         true
+    }
+
+    /// Makes a renewal due with this heartbeat if it would be due before the next, so that both share a frame.
+    pub(super) fn heartbeat(&mut self, now: Tick) {
+        if self.renew_at < now.plus(self.timing.heartbeat_us) {
+            self.renew_at = self.renew_at.min(now);
+        }
     }
 
     /// Makes a renewal due, after a change of leader or incarnation.

@@ -94,6 +94,11 @@ impl Work {
 }
 
 impl Masters {
+    /// Returns whether a master was in an initial phase at the last tick, or has begun since.
+    pub(super) fn any_begins(&self) -> bool {
+        !self.begun.is_empty()
+    }
+
     /// Returns the masters in an initial phase. No master returns to such a phase.
     pub(super) fn beginning(&mut self, phase: PhaseName) -> Vec<Key> {
         let (all, begun) = (&self.all, &mut self.begun);

@@ -28,6 +28,7 @@
 //! | `coordinator.rs`, `leading.rs`, `ages.rs` | the leader's duties: leases, fences, moves |
 //! | `membership.rs` | adding and removing servers |
 //! | `operator.rs` | ending a deadlocked wait, purging orphans |
+//! | `pace.rs` | when the next tick is due |
 //! | `status.rs` | read-only access |
 
 mod ages;
@@ -46,6 +47,7 @@ mod moves;
 mod nonces;
 mod notice;
 mod operator;
+mod pace;
 mod per_slot;
 mod proposals;
 mod recording;
@@ -96,6 +98,8 @@ pub struct ServerMachine {
     config: MachineConfig,
     started: Tick,
     now: Tick,
+    /// The time of the last tick.
+    ticked: Tick,
     replica: Replica,
     state: ClusterState,
     /// Identifies this process in its announcement.
@@ -104,6 +108,8 @@ pub struct ServerMachine {
     incarnation: Option<Incarnation>,
     lease: Lease,
     leader: Option<ServerId>,
+    /// The same, but kept during an election.
+    last_leader: Option<ServerId>,
     coordinator: Option<Coordinator<ReplyTo>>,
     /// When the leader next compares Raft's members with the state's servers.
     change_members_at: Tick,
@@ -149,6 +155,7 @@ impl ServerMachine {
         let mut machine = Self {
             started: now,
             now,
+            ticked: now,
             replica,
             state: ClusterState::new(),
             nonce: config.nonce,
@@ -156,6 +163,7 @@ impl ServerMachine {
             incarnation: None,
             lease: Lease::new(config.timing),
             leader: None,
+            last_leader: None,
             coordinator: None,
             change_members_at: now,
             asked: BTreeMap::new(),
@@ -305,8 +313,12 @@ impl ServerMachine {
     }
 
     fn tick(&mut self, out: &mut Vec<Output>) {
+        self.ticked = self.now;
         self.events.push_back(Event::Tick);
         self.drive(out);
+        if self.replica.has_just_beaten() {
+            self.lease.heartbeat(self.now);
+        }
         self.renew_lease(out);
         self.lead(out);
         self.give_up_relayed(false, out);
@@ -330,7 +342,13 @@ impl ServerMachine {
         // A master that cannot apply the log serves no new session: its slots are better off elsewhere.
         if !self.replica.disk_lags() && self.lease.due(self.now) {
             let sent = self.now;
-            self.send(leader, PeerMessage::Renew { incarnation, sent }, out);
+            let renew = PeerMessage::Renew { incarnation, sent };
+            if leader == self.config.server {
+                // Its round starts in this very tick, which saves an idle leader a wakeup.
+                self.peer(leader, renew, out);
+            } else {
+                self.send(leader, renew, out);
+            }
         }
     }
 
@@ -398,6 +416,9 @@ impl ServerMachine {
             let mut actions = Vec::new();
             self.replica.step_all(self.now, events, &mut actions);
             self.act(actions, out);
+            if self.coordinator.is_none() && self.replica.last_round() == self.now {
+                self.lease.heartbeat(self.now);
+            }
         }
     }
 

@@ -30,6 +30,11 @@ impl PendingProposals {
         self.hurried = true;
     }
 
+    /// Returns whether no proposal waits to be sent or to be applied.
+    pub(super) const fn are_settled(&self) -> bool {
+        !self.hurried && self.last.is_empty()
+    }
+
     /// Treats all proposals as unsent.
     pub(super) fn forget(&mut self) {
         self.last.clear();

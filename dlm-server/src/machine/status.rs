@@ -21,6 +21,10 @@ impl ServerMachine {
         &self.history
     }
 
+    pub(crate) fn drop_unwatched_events(&mut self) {
+        self.history.drop_unwatched();
+    }
+
     #[doc(hidden)]
     #[must_use]
     pub const fn journal(&self) -> &LockHistory {

@@ -225,6 +225,11 @@ impl Streams {
         }
     }
 
+    /// Returns whether some streams have not been sent the map's changes yet.
+    pub(super) const fn spreads_map(&self) -> bool {
+        self.untold.is_some()
+    }
+
     /// Sends the map's changes to the next streams. It goes round robin, so constant changes starve no stream.
     pub(super) fn spread_map(&mut self, out: &mut Vec<Output>) {
         let Some(from) = self.untold.take() else {

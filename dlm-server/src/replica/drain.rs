@@ -152,7 +152,8 @@ impl Replica {
 
     fn close(&mut self, now: Tick, messages: Vec<raft::eraftpb::Message>) -> Vec<Sending> {
         let mut sent = Vec::with_capacity(messages.len());
-        for message in messages {
+        for mut message in messages {
+            self.last_round.sending(now, &mut message);
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 self.snapshots_out.insert(message.to, now);
             }

@@ -47,6 +47,11 @@ impl Election {
         }
     }
 
+    /// Returns how many more ticks without a leader start an election.
+    pub(super) fn ticks_left(&self, raft: &Raft<LogView>) -> usize {
+        self.timeout.saturating_sub(raft.election_elapsed)
+    }
+
     /// Puts our timeout in the place of `raft`'s.
     pub(super) fn settle(&mut self, raft: &mut Raft<LogView>) {
         let seen = Some((raft.state, raft.term));

@@ -1,27 +1,37 @@
-//! Session streams. One task reads the client's frames, and the outbox's stream writes the server's.
+//! Session streams, over gRPC or a plain link. One task reads the client's frames; the outbox has the server's.
 
 use std::error::Error;
 use std::sync::Arc;
 
 use dlm_core::link::ToServer;
-use glockwork_net::{Paced, Turns};
+use glockwork_net::{Accepted, Paced, Turns};
 use glockwork_proto::WireError;
 use glockwork_proto::frames::link_server::Link;
 use glockwork_proto::link::ToServerFrame;
 use glockwork_proto::outbox::{Outbox, OutboxStream};
+use glockwork_proto::plain::{self, Probes};
 use tokio::time::timeout;
+use tonic::transport::server::Connected;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::context::ServiceContext;
 use crate::access::Caller;
 use crate::error::LinkError;
 use crate::gate;
-use crate::limits::HELLO_WAIT_MAX;
+use crate::limits::{HELLO_WAIT_MAX, PROBE_INTERVAL, PROBE_WAIT_MAX};
 use crate::machine::StreamId;
 use crate::runtime::{Handle, SessionOutbox, SessionQueue};
 
-/// `glockwork.v1.Link`.
-#[derive(Debug)]
+const PROBES: Probes = Probes {
+    silence: PROBE_INTERVAL,
+    answer: PROBE_WAIT_MAX,
+};
+
+type Outgoing = Paced<OutboxStream<SessionQueue>>;
+type PlainLink = plain::Link<Accepted<gate::Caller>, ToServerFrame, Outgoing>;
+
+/// `glockwork.v1.Link`, and the plain link.
+#[derive(Clone, Debug)]
 pub(crate) struct LinkService {
     context: Arc<ServiceContext>,
     turns: Turns,
@@ -32,38 +42,77 @@ impl LinkService {
         let turns = Turns::default();
         Self { context, turns }
     }
+
+    fn outbox(&self) -> (Arc<SessionOutbox>, Outgoing) {
+        let sent = self.context.metrics.frames.sent.clone();
+        let (outbox, stream) = Outbox::new(SessionQueue::new(sent));
+        (outbox, self.turns.pace(stream))
+    }
+
+    /// Checks the caller. Its rights in a lockspace are checked when its session opens that.
+    fn reader<T>(
+        &self,
+        request: &Request<T>,
+        outbox: Arc<SessionOutbox>,
+    ) -> Result<Reader, Status> {
+        Ok(Reader {
+            caller: self.context.member(request)?,
+            handle: self.context.handle()?,
+            sender: gate::Caller::of(request),
+            context: Arc::clone(&self.context),
+            outbox,
+        })
+    }
+
+    /// Serves a plain link until it has ended.
+    pub(crate) async fn serve_plain(self, connection: Accepted<gate::Caller>) {
+        let mut request = Request::new(());
+        request.extensions_mut().insert(connection.connect_info());
+        let (outbox, outgoing) = self.outbox();
+        let mut link = PlainLink::new(connection, outgoing, PROBES);
+        match self.reader(&request, Arc::clone(&outbox)) {
+            Ok(reader) => reader.run(&mut link).await,
+            Err(refusal) => outbox.put(|queue| queue.fail(refusal)),
+        }
+        link.close().await;
+    }
 }
 
 #[tonic::async_trait]
 impl Link for LinkService {
-    type StreamStream = Paced<OutboxStream<SessionQueue>>;
+    type StreamStream = Outgoing;
 
     async fn stream(
         &self,
         request: Request<Streaming<ToServerFrame>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
-        // Lockspace rights are checked when the session opens a lockspace.
-        let caller = self.context.member(&request)?;
-        let handle = self.context.handle()?;
-        let sender = gate::Caller::of(&request);
-        let (outbox, stream) =
-            Outbox::new(SessionQueue::new(self.context.metrics.frames.sent.clone()));
-        let reader = Reader {
-            frames: request.into_inner(),
-            context: Arc::clone(&self.context),
-            handle,
-            caller,
-            sender,
-            outbox,
-        };
+        let (outbox, outgoing) = self.outbox();
+        let reader = self.reader(&request, outbox)?;
+        let mut frames = request.into_inner();
         // Send the response headers without waiting for the hello, because a client may wait for them first.
-        tokio::spawn(reader.run());
-        Ok(Response::new(self.turns.pace(stream)))
+        tokio::spawn(async move { reader.run(&mut frames).await });
+        Ok(Response::new(outgoing))
+    }
+}
+
+/// The client's frames, over either transport.
+trait Frames: Send {
+    fn next(&mut self) -> impl Future<Output = Result<Option<ToServerFrame>, Status>> + Send;
+}
+
+impl Frames for Streaming<ToServerFrame> {
+    async fn next(&mut self) -> Result<Option<ToServerFrame>, Status> {
+        self.message().await
+    }
+}
+
+impl Frames for PlainLink {
+    async fn next(&mut self) -> Result<Option<ToServerFrame>, Status> {
+        self.message().await
     }
 }
 
 struct Reader {
-    frames: Streaming<ToServerFrame>,
     context: Arc<ServiceContext>,
     handle: Handle,
     caller: Caller,
@@ -79,10 +128,10 @@ impl Drop for Reader {
 }
 
 impl Reader {
-    async fn run(mut self) {
-        let ended = match self.open().await {
+    async fn run(self, frames: &mut impl Frames) {
+        let ended = match self.open(frames).await {
             Ok(stream) => {
-                let ended = self.read(stream).await;
+                let ended = self.read(stream, frames).await;
                 // This fails only if the loop has ended, and all streams with it.
                 let _ = self.handle.closed(stream).await;
                 ended
@@ -94,8 +143,8 @@ impl Reader {
         }
     }
 
-    async fn open(&mut self) -> Result<StreamId, LinkError> {
-        let first = timeout(HELLO_WAIT_MAX, self.frames.message()).await;
+    async fn open(&self, frames: &mut impl Frames) -> Result<StreamId, LinkError> {
+        let first = timeout(HELLO_WAIT_MAX, frames.next()).await;
         let first = first.map_err(|_| LinkError::HelloLate)?;
         let first = first.map_err(unreadable)?.unwrap_or_default();
         let mut messages = first.messages;
@@ -110,10 +159,10 @@ impl Reader {
     }
 
     /// Passes frames to the loop until the client or the loop ends the stream.
-    async fn read(&mut self, stream: StreamId) -> Result<(), LinkError> {
+    async fn read(&self, stream: StreamId, frames: &mut impl Frames) -> Result<(), LinkError> {
         loop {
             let frame = tokio::select! {
-                frame = self.frames.message() => frame.map_err(unreadable)?,
+                frame = frames.next() => frame.map_err(unreadable)?,
                 () = self.outbox.ended() => return Ok(()),
             };
             let Some(frame) = frame else {

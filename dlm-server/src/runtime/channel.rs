@@ -5,8 +5,12 @@ use std::time::Duration;
 use dlm_core::ServerId;
 use dlm_core::cluster::Endpoint;
 use glockwork_net::Dialer;
+use glockwork_proto::wire::founding_client::FoundingClient;
+use glockwork_proto::{convert, render};
+use tokio::time::timeout;
 use tonic::transport::Channel;
 
+use crate::founding::Introduction;
 use crate::gate::Gates;
 use crate::tls::Tls;
 
@@ -81,4 +85,23 @@ pub(crate) fn reason(error: &dyn std::error::Error) -> String {
         last = source;
     }
     last.to_string()
+}
+
+/// Exchanges introductions with the server at `endpoint`.
+pub(crate) async fn introduce(
+    ours: Introduction,
+    channels: &Channels,
+    endpoint: &Endpoint,
+) -> Result<Introduction, String> {
+    let ask = async {
+        let mut client = FoundingClient::new(channels.connect_to_any(endpoint).await?);
+        let reply = client.introduce(render::introduction(&ours.into())).await;
+        let reply = reply.map_err(|status| status.message().to_owned())?;
+        let theirs = convert::introduction(reply.into_inner());
+        theirs
+            .map(Introduction::from)
+            .map_err(|error| error.to_string())
+    };
+    let answered = timeout(CONNECT_WAIT_MAX, ask).await;
+    answered.unwrap_or_else(|_| Err("it does not answer".into()))
 }

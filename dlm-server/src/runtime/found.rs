@@ -6,18 +6,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use dlm_core::ServerId;
-use dlm_core::cluster::Endpoint;
-use glockwork_proto::wire::founding_client::FoundingClient;
-use glockwork_proto::{convert, render};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
-use super::channel::{CONNECT_WAIT_MAX, Channels};
+use super::channel::introduce;
 use super::disk::{Found, Medium};
 use super::{in_memory, random};
 use crate::error::ServeError;
-use crate::founding::{Decision, Founder, FoundingError, Introduction, Plan, Waiting};
+use crate::founding::{Decision, Founder, FoundingError, Plan, Waiting};
 use crate::members::Members;
 use crate::rpc::ServiceContext;
 use crate::settings::Settings;
@@ -143,23 +140,4 @@ async fn ask_all(
         }
     }
     Ok(all)
-}
-
-/// Exchanges introductions with the server at `endpoint`.
-pub(crate) async fn introduce(
-    ours: Introduction,
-    channels: &Channels,
-    endpoint: &Endpoint,
-) -> Result<Introduction, String> {
-    let ask = async {
-        let mut client = FoundingClient::new(channels.connect_to_any(endpoint).await?);
-        let reply = client.introduce(render::introduction(&ours.into())).await;
-        let reply = reply.map_err(|status| status.message().to_owned())?;
-        let theirs = convert::introduction(reply.into_inner());
-        theirs
-            .map(Introduction::from)
-            .map_err(|error| error.to_string())
-    };
-    let answered = timeout(CONNECT_WAIT_MAX, ask).await;
-    answered.unwrap_or_else(|_| Err("it does not answer".into()))
 }

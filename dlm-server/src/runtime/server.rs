@@ -19,8 +19,8 @@ use glockwork_proto::wire::lock_server::LockServer;
 use glockwork_proto::wire::peer_server::PeerServer;
 use glockwork_proto::wire::rights_server::RightsServer;
 use glockwork_proto::{FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX, SERVER_DESCRIPTORS, VersionRange};
-use tokio::net::TcpListener;
-use tokio::sync::{oneshot, watch};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 use tonic::transport::server::Router;
@@ -31,7 +31,6 @@ use tracing::warn;
 use super::channel::Channels;
 use super::dial::Dial;
 use super::disk::{Disk, Found};
-use super::found;
 use super::handle::Handle;
 use super::peers::Peers;
 use super::server_loop::{Begin, ServerLoop};
@@ -39,7 +38,7 @@ use super::spans::{Export, Spans};
 use super::{clock, http, random};
 use crate::aside::{self, Aside};
 use crate::error::ServeError;
-use crate::gate::Gates;
+use crate::gate::{Gated, Gates};
 use crate::inspect::{InspectService, break_deadlocks};
 use crate::limits::{PROBE_INTERVAL, PROBE_WAIT_MAX, STOP_WAIT_MAX};
 use crate::machine::{MachineConfig, ServerMachine};
@@ -101,16 +100,12 @@ impl Server {
         aside::start().map_err(ServeError::Runtime)?;
         let mut vital = Vital::default();
         let context = service_context(settings, &mut vital);
-        let gates = context.channels.gates.clone();
-        let incoming = Incoming::new(
-            Listener::new(listener, Port::Locks),
-            settings.tls.as_ref().map(Tls::credentials),
-            move |socket| gates.accepted(socket),
-        );
+        let links = LinkService::new(Arc::clone(&context));
+        let (incoming, mut links_open) = incoming(listener, settings, &context, links.clone());
         let export = Export::new(settings)?;
         let (announce, mut announced) = watch::channel(false);
         let (runs, running) = watch::channel(false);
-        let (health, router) = router(&context, running.clone()).await;
+        let (health, router) = router(&context, links, running.clone()).await;
         let (stop, stopped) = oneshot::channel();
         let life = Life {
             bound: addr,
@@ -140,7 +135,10 @@ impl Server {
             }
             // Connections close when their streams have ended, and those end with the loop.
             drop(close);
-            let _ = timeout(STOP_WAIT_MAX, serving).await;
+            let _ = timeout(STOP_WAIT_MAX, async {
+                tokio::join!(serving, links_open.recv())
+            })
+            .await;
             if let Some(export) = export {
                 export.end().await;
             }
@@ -228,6 +226,16 @@ async fn once_true(mut flag: watch::Receiver<bool>) {
     }
 }
 
+/// Runs the search only while it is wanted, because it polls.
+async fn break_deadlocks_while(mut wanted: watch::Receiver<bool>, context: Arc<ServiceContext>) {
+    while wanted.wait_for(|wanted| *wanted).await.is_ok() {
+        tokio::select! {
+            () = break_deadlocks(Arc::clone(&context)) => return,
+            _ = wanted.wait_for(|wanted| !wanted) => {}
+        }
+    }
+}
+
 fn service_context(settings: &Settings, vital: &mut Vital) -> Arc<ServiceContext> {
     for endpoint in settings.peers.values() {
         address::note_zone(endpoint.as_str());
@@ -248,13 +256,36 @@ fn service_context(settings: &Settings, vital: &mut Vital) -> Arc<ServiceContext
     ))
 }
 
+/// Returns the port's gRPC connections, and serves its plain links. The channel ends when the last of those has.
+fn incoming(
+    listener: TcpListener,
+    settings: &Settings,
+    context: &ServiceContext,
+    links: LinkService,
+) -> (Incoming<Gated<TcpStream>>, mpsc::Receiver<()>) {
+    let (gates, (open, all_open)) = (context.channels.gates.clone(), mpsc::channel(1));
+    let incoming = Incoming::new(
+        Listener::new(listener, Port::Locks),
+        settings.tls.as_ref().map(Tls::credentials),
+        move |socket| gates.accepted(socket),
+    );
+    let incoming = incoming.with_links(move |connection| {
+        let (links, open) = (links.clone(), open.clone());
+        tokio::spawn(async move {
+            links.serve_plain(connection).await;
+            drop(open);
+        });
+    });
+    (incoming, all_open)
+}
+
 async fn router(
     context: &Arc<ServiceContext>,
+    links: LinkService,
     running: watch::Receiver<bool>,
 ) -> (HealthReporter, Router) {
     let lease = LeaseServer::new(LeaseService::new(Arc::clone(context), running));
-    let link = LinkServer::new(LinkService::new(Arc::clone(context)))
-        .max_decoding_message_size(FRAME_BYTES_MAX);
+    let link = LinkServer::new(links).max_decoding_message_size(FRAME_BYTES_MAX);
     let peer = PeerServer::new(PeerService::new(Arc::clone(context)))
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
@@ -319,20 +350,21 @@ impl Life {
     ) -> Result<(), ServeError> {
         let mut stopped = stopped;
         let found = tokio::select! {
-            found = found::storage(&self.settings, self.bound, &self.context) => found?,
+            found = self.storage() => found?,
             failure = vital.failure() => return Err(failure),
             _ = &mut stopped => return Ok(()),
         };
         let identity = found.stored.identity;
         let (handle, receiver) = Handle::new();
-        let server_loop = self.server_loop(found, handle.clone())?;
+        let (searches, wanted) = watch::channel(false);
+        let server_loop = self.server_loop(found, handle.clone(), searches)?;
         self.context.runs(Running {
             identity,
             handle: handle.clone(),
         });
         report(&self.health, ServingStatus::Serving).await;
         self.runs.send_replace(true);
-        let search = break_deadlocks(Arc::clone(&self.context));
+        let search = break_deadlocks_while(wanted, Arc::clone(&self.context));
         vital.spawn("breaks deadlocks", aside::run(search));
         if self.settings.tls.is_some() {
             vital.spawn(
@@ -356,7 +388,22 @@ impl Life {
         failed.try_recv().map_or(Ok(()), Err)
     }
 
-    fn server_loop(&mut self, found: Found, handle: Handle) -> Result<ServerLoop, ServeError> {
+    #[cfg(feature = "full")]
+    async fn storage(&self) -> Result<Found, ServeError> {
+        super::found::storage(&self.settings, self.bound, &self.context).await
+    }
+
+    #[cfg(not(feature = "full"))]
+    async fn storage(&self) -> Result<Found, ServeError> {
+        Ok(super::in_memory::found(&self.settings, self.bound)?)
+    }
+
+    fn server_loop(
+        &mut self,
+        found: Found,
+        handle: Handle,
+        searches: watch::Sender<bool>,
+    ) -> Result<ServerLoop, ServeError> {
         let Self {
             settings,
             endpoint,
@@ -414,7 +461,8 @@ impl Life {
             handle,
             others: context.others.clone(),
             announced: announce.clone(),
-            tick: std::time::Duration::from_micros(settings.timing.tick_us),
+            searches,
+            alarm: clock::Alarm::new().map_err(ServeError::Runtime)?,
         }))
     }
 }

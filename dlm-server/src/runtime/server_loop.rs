@@ -12,23 +12,22 @@ use std::future::poll_fn;
 use std::iter;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
 use std::vec::Drain;
 
 use dlm_core::call::{CallAnswer, CallId};
 use dlm_core::cluster::{FenceOutcome, Reason};
 use dlm_core::link::{Event, FromServer, Hello, RequestId, ToServer};
-use dlm_core::{LogIndex, Tick};
+use dlm_core::{LogIndex, ServerId, Tick};
 use glockwork_proto::link::ToServerFrame;
 use glockwork_proto::loop_cell::Inline;
 use glockwork_proto::spare;
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{coop, yield_now};
-use tokio::time::{Interval, MissedTickBehavior, interval};
 use tracing::{info, trace, warn};
 
-use super::clock;
+use super::batching::Batching;
+use super::clock::{self, Alarm};
 use super::counting::Counting;
 use super::crowding::Crowding;
 use super::disk::Disk;
@@ -85,9 +84,16 @@ pub(super) struct ServerLoop {
     others: watch::Sender<Others>,
     /// Whether this process is known to its cluster and serves.
     announced: watch::Sender<bool>,
-    ticks: Interval,
+    /// Whether this server leads and a lockspace wants its deadlocks broken.
+    searches: watch::Sender<bool>,
+    /// The log index and the leader that `searches` was derived from.
+    searches_at: (LogIndex, Option<ServerId>),
+    /// Rings for the next tick.
+    alarm: Alarm,
+    tick_us: u64,
     out: Vec<Output>,
     crowding: Crowding,
+    batching: Batching,
     steps: Histogram,
     /// Time worked since the last yield.
     worked_us: u64,
@@ -109,15 +115,14 @@ pub(super) struct Begin {
     pub(super) handle: Handle,
     pub(super) others: watch::Sender<Others>,
     pub(super) announced: watch::Sender<bool>,
-    pub(super) tick: Duration,
+    pub(super) searches: watch::Sender<bool>,
+    pub(super) alarm: Alarm,
 }
 
 impl ServerLoop {
     pub(super) fn new(begin: Begin) -> Self {
-        let mut ticks = interval(begin.tick);
-        // Missed ticks need no replay, because every step gets the current time.
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
+            tick_us: begin.machine.timing().tick_us,
             machine: begin.machine,
             disk: begin.disk,
             failure: None,
@@ -127,6 +132,7 @@ impl ServerLoop {
             following: Following::new(begin.metrics.locks.clone()),
             steps: begin.metrics.steps.clone(),
             crowding: Crowding::default(),
+            batching: Batching::new(clock::now()),
             worked_us: 0,
             waker: Waker::noop().clone(),
             counting: Counting::new(begin.metrics),
@@ -142,7 +148,9 @@ impl ServerLoop {
             peers_index: LogIndex(0),
             others: begin.others,
             announced: begin.announced,
-            ticks,
+            searches: begin.searches,
+            searches_at: (LogIndex(0), None),
+            alarm: begin.alarm,
             out: begin.first,
         }
     }
@@ -181,14 +189,11 @@ impl ServerLoop {
                     self.step(Input::Persisted { number });
                 }
                 Next::Peer(received) => self.peer(received),
-                Next::Tick => {
-                    self.step(Input::Tick);
-                    self.sessions.flush_lazy();
-                    self.sweep()?;
-                }
+                Next::Tick => self.tick(began)?,
                 Next::Command(Command::Stop) => return Poll::Ready(Some(Ok(()))),
                 Next::Command(command) => self.command(command),
             }
+            self.alarm.ring_by(self.tick_due(began));
             gives_way = self.worked(began);
         }
         while self.machine.is_behind() {
@@ -204,6 +209,24 @@ impl ServerLoop {
         } else {
             Poll::Pending
         }
+    }
+
+    fn tick(&mut self, now: Tick) -> Result<(), StorageError> {
+        self.step(Input::Tick);
+        self.sessions.flush_lazy();
+        self.batching.tick(now);
+        self.sweep()?;
+        self.alarm.set(self.tick_due(now));
+        Ok(())
+    }
+
+    /// Returns when the machine or the loop next needs a tick.
+    fn tick_due(&self, now: Tick) -> Tick {
+        let due = self.machine.tick_due();
+        if self.sessions.has_lazy() || self.failure.is_some() {
+            return due.min(now.plus(self.tick_us));
+        }
+        due
     }
 
     /// Counts a step that ends now. Returns whether the turn is over.
@@ -225,8 +248,14 @@ impl ServerLoop {
         frame: ToServerFrame,
     ) -> Inline<ToServerFrame> {
         let (began, was_behind) = (clock::now(), self.machine.is_behind());
+        if began.since(self.alarm.at()) > self.tick_us {
+            // The loop takes the late tick first, which may have to renew the lease.
+            return Inline::Queue(frame);
+        }
         self.frame(stream, frame);
-        if self.machine.is_behind() && !was_behind {
+        // Asking the machine would cost every lock more than a tick that may be needless.
+        let is_sooner = self.alarm.ring_by(began.plus(self.tick_us));
+        if is_sooner || self.machine.is_behind() && !was_behind {
             self.waker.wake_by_ref();
         }
         if self.worked(began) {
@@ -242,7 +271,7 @@ impl ServerLoop {
         let turn = ready!(coop::poll_proceed(context));
         let next = match receiver.urgent() {
             Some(urgent) => urgent,
-            None if self.ticks.poll_tick(context).is_ready() => Next::Tick,
+            None if self.alarm.poll_rings(context).is_ready() => Next::Tick,
             None => ready!(receiver.poll_next(context)),
         };
         turn.made_progress();
@@ -320,6 +349,7 @@ impl ServerLoop {
     fn frame(&mut self, stream: StreamId, frame: ToServerFrame) {
         self.spans.begin(self.sessions.of(stream), &frame.traces);
         self.counting.frame(&frame.messages);
+        self.batching.frame(stream);
         self.operations(stream, frame.messages);
         self.sessions.reported(frame.holders, frame.glocks);
     }
@@ -349,6 +379,7 @@ impl ServerLoop {
         let now = clock::now();
         self.counting.tick(&self.machine, now);
         self.announce(now);
+        self.publish_searches();
         self.standing.report(
             now,
             &self.machine,
@@ -377,6 +408,15 @@ impl ServerLoop {
         let mut slots = self.machine.state().slots();
         if self.machine.holds_lease(now) && slots.all(|(_, slot)| slot.serving) {
             self.announced.send_replace(true);
+        }
+    }
+
+    fn publish_searches(&mut self) {
+        let at = (self.machine.state().applied(), self.machine.leader());
+        if std::mem::replace(&mut self.searches_at, at) != at {
+            let wanted = view::graph::searches(&self.machine);
+            self.searches
+                .send_if_modified(|was| std::mem::replace(was, wanted) != wanted);
         }
     }
 
@@ -413,6 +453,7 @@ impl ServerLoop {
             return self.out.clear();
         }
         self.following.follow(&self.machine, &mut self.spans);
+        self.machine.drop_unwatched_events();
         self.act();
         if self.machine.state().applied() != self.peers_index {
             self.peers_index = self.machine.state().applied();

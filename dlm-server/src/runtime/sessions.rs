@@ -160,6 +160,10 @@ impl Sessions {
         })
     }
 
+    pub(super) const fn has_lazy(&self) -> bool {
+        !self.lazy.is_empty()
+    }
+
     /// Sends the lazy messages that no later message has taken along.
     pub(super) fn flush_lazy(&mut self) {
         self.lazy.retain(|stream| {

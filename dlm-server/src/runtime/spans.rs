@@ -40,6 +40,10 @@ impl Export {
     /// # Errors
     /// Where the endpoint is none.
     pub(super) fn new(settings: &Settings) -> Result<Option<Self>, ExporterBuildError> {
+        if cfg!(not(feature = "full")) {
+            // The demo asks for none, and the compiler can skip the rest.
+            return Ok(None);
+        }
         let Some(endpoint) = &settings.otlp_endpoint else {
             return Ok(None);
         };

@@ -9,13 +9,13 @@ use dlm_core::ServerId;
 use dlm_core::cluster::limits::SERVERS_MAX;
 use dlm_core::cluster::{Endpoint, Timing};
 use glockwork_net::address;
+use glockwork_proto::DEFAULT_ENDPOINT;
 
 use super::durations::{checked, with_server_lease, with_session_lease};
 use super::file::{self, FileContents};
 use super::layer::{self, CONFIG_VARIABLE, Environment, Layer};
 use super::mistake::{Mistake, Mistakes, Source};
 use super::{Effective, Flags, Key, Settings, doubts, log_filter, value};
-use crate::DEFAULT_ENDPOINT;
 use crate::fence::FenceCommand;
 
 #[derive(Clone, Debug)]

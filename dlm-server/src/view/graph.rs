@@ -81,3 +81,8 @@ pub fn somebody_waits(machine: &ServerMachine, now: Tick, us: u64, any: bool) ->
             since.is_some_and(|since| now.since(since) >= us)
         })
 }
+
+/// Returns whether this server has to search for deadlocks: it leads, and a lockspace wants them broken.
+pub(crate) fn searches(machine: &ServerMachine) -> bool {
+    machine.leader() == Some(machine.server()) && !breaking(machine).is_empty()
+}

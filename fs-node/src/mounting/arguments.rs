@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use crate::cli::{MountArgs, Switch};
 
 /// Options that are meant for mount(8) or systemd, or that ask for what always holds.
-const IGNORED: [&str; 17] = [
+const IGNORED: [&str; 20] = [
     "",
     "defaults",
     "auto",
@@ -26,6 +26,10 @@ const IGNORED: [&str; 17] = [
     "nodiratime",
     "default_permissions",
     "user_xattr",
+    // A remount gets the kernel's list of the mount's options.
+    "user_id",
+    "group_id",
+    "max_read",
 ];
 
 /// Returns the command line for clap, or a usage error.
@@ -86,8 +90,6 @@ fn flag(option: &str, is_sloppy: bool) -> Result<Option<String>, String> {
         .any(|flag| flag.get_long() == Some(&long))
     {
         Ok(Some(format!("--{long}{value}")))
-    } else if key == "remount" {
-        Err("a mount cannot change its options; unmount it, and mount it again".into())
     } else if is_sloppy || IGNORED.contains(&key) || key.to_lowercase().starts_with("x-") {
         Ok(None)
     } else {

@@ -5,9 +5,7 @@
 use std::fs::File;
 use std::io::{self, PipeWriter, Read, Write};
 use std::os::fd::AsFd;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 use std::{env, process};
 
@@ -62,20 +60,5 @@ impl Caller {
         kernel::set_streams([null.as_fd(), null.as_fd(), errors])?;
         set_parent_process_death_signal(None)?;
         self.0.write_all(&[0])
-    }
-}
-
-/// Sends a state to systemd, as sd_notify(3) describes, if it has asked for that.
-pub(crate) fn notify(state: &str) {
-    let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
-        return;
-    };
-    let address = match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name),
-        None => SocketAddr::from_pathname(&socket),
-    };
-    let sent = address.and_then(|to| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &to));
-    if let Err(error) = sent {
-        tracing::warn!(%error, "cannot notify systemd; check NOTIFY_SOCKET");
     }
 }

@@ -4,9 +4,11 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use fs_node::node::Sharing;
 use glockwork_volume::{Usage, Use};
+use rustix::io::Errno;
+use rustix::mount::{MountFlags, mount_remount};
 
 use super::background::Caller;
 use super::daemons::{self, Daemon, Field, WAIT_MAX};
@@ -53,6 +55,27 @@ pub(crate) fn mount(
         _ => daemons::await_unmounted(volume),
     }
     service::serve(config)
+}
+
+/// Changes the flags that the kernel enforces. The daemon is not involved.
+pub(crate) fn remount(args: &MountArgs) -> anyhow::Result<ExitCode> {
+    let at = directory::resolve(&args.directory)?;
+    let shown = at.display();
+    ensure!(
+        directory::mounted_on(&at).is_some(),
+        "{shown}: no volume is mounted there; findmnt -t fuse.glockwork lists the mounts"
+    );
+    let options = mount_options(&args.node, &args.switches);
+    let mut flags = MountFlags::empty();
+    flags.set(MountFlags::RDONLY, options.read_only || args.read_only);
+    flags.set(MountFlags::NOSUID, !options.suid);
+    flags.set(MountFlags::NODEV, !options.devices);
+    flags.set(MountFlags::NOEXEC, !options.exec);
+    mount_remount(&at, flags, "").map_err(|errno| match errno {
+        Errno::BUSY => anyhow!("{shown}: files are open for writing; close them first"),
+        errno => anyhow!("{shown}: cannot remount: {errno}; unmount it, and mount it again"),
+    })?;
+    Ok(ExitCode::SUCCESS)
 }
 
 pub(crate) fn umount(args: &UmountArgs) -> anyhow::Result<ExitCode> {

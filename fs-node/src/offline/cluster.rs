@@ -180,15 +180,14 @@ impl Inquiry {
         };
         let kind = GlockType::Journal;
         let glock = GlockName { kind, number }.resource();
+        let is_held = |resource: &inspect::Resource| {
+            let mut locks = resource.locks.iter();
+            resource.object.name == glock && locks.any(|lock| lock.session == session.session)
+        };
         for lockspace in &session.lockspaces {
-            let mut listed = inspect::locks(&self.servers, Some(lockspace)).await?;
-            while let Some(resource) = listed.next_part().await? {
-                let mut locks = resource.locks.iter();
-                if resource.object.name == glock
-                    && locks.any(|lock| lock.session == session.session)
-                {
-                    return Ok(true);
-                }
+            let held = inspect::search(&self.servers, lockspace, is_held).await?;
+            if !held.is_empty() {
+                return Ok(true);
             }
         }
         Ok(false)

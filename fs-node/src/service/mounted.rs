@@ -12,11 +12,12 @@ use dlm_locks::{Client, ConnectOptions, Guard};
 use fs_node::mount::{Mount, MountOptions};
 use fs_node::node::Sharing;
 use fs_node::{Node, NodeConfig};
+use glockwork_net::systemd::notify;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use crate::mounting::background::{Caller, notify};
+use crate::mounting::background::Caller;
 use crate::mounting::daemons::{Record, vacate};
 use crate::mounting::{directory, sentinel};
 

@@ -180,7 +180,11 @@ fn fstab_works_through_the_helpers() {
         echo shared > a/file
         grep shared b/file
         fails 1 Read-only touch b/file
-        fails 2 'mount it again' mount -o remount,rw b
+        mount -o remount,rw b
+        touch b/file
+        mount -o remount,ro b
+        fails 1 Read-only touch b/file
+        fails 1 'no volume is mounted' fs-node mount --remount volume .
         umount b
         dlm node list | grep '^tab '
         umount "$PWD/a"

@@ -11,9 +11,14 @@ mod counter;
 mod processor;
 mod rtc;
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use rustix::time::{ClockId, clock_gettime};
 
 const US_PER_S: u64 = 1_000_000;
+
+/// Set once both watches have started, if that of the counter has nothing to do.
+static ONLY_RTC: AtomicBool = AtomicBool::new(false);
 
 /// Reads boot time, which the kernel's timers and other processes go by.
 #[must_use]
@@ -45,6 +50,20 @@ pub fn holder_us() -> u64 {
 #[must_use]
 #[inline]
 pub fn holder_paused_us() -> u64 {
+    // A cached lock reads this clock, and takes only a hundred nanoseconds.
+    if ONLY_RTC.load(Ordering::Relaxed) {
+        rtc::paused_us()
+    } else {
+        both_paused_us()
+    }
+}
+
+#[inline(never)]
+fn both_paused_us() -> u64 {
+    rtc::is_watched();
+    if !counter::is_watched() {
+        ONLY_RTC.store(true, Ordering::Relaxed);
+    }
     counter::paused_us() + rtc::paused_us()
 }
 

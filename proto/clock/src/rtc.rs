@@ -23,13 +23,10 @@ static IS_WATCHED: LazyLock<bool> = LazyLock::new(|| processor::is_virtual() && 
 
 #[inline]
 pub(crate) fn paused_us() -> u64 {
-    match is_watched() {
-        true => PAUSED_US.load(Ordering::Relaxed),
-        false => 0,
-    }
+    PAUSED_US.load(Ordering::Relaxed)
 }
 
-#[inline]
+/// Starts the watch at the first call, and returns whether there is one.
 pub(crate) fn is_watched() -> bool {
     *IS_WATCHED
 }

@@ -21,6 +21,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::address;
 use crate::greeting::{self, ACK, GOAWAY, HEADER_BYTES, OVERLOADED, PREFACE, Protocol, SETTINGS};
+use crate::greeting::{LINK_ALPN, LINK_PREFACE};
 use crate::socket::{Io, Socket};
 use crate::tls::{Credentials, cause};
 
@@ -173,14 +174,52 @@ impl Dialer {
         timeout(self.connect_max, (self.open)(self.host.clone(), self.port)).await?
     }
 
-    async fn greet(&self, mut io: Box<dyn Io>) -> Result<Socket, String> {
-        if let Some((tls, name)) = &self.tls {
-            let connector = TlsConnector::from(Arc::clone(&tls.fresh().await.client));
-            let handshake = connector.connect(name.clone(), Socket::new(io, ()));
-            let secured = handshake.into_fallible().await;
-            io = Box::new(secured.map_err(|(error, plain)| why(&error, &plain, Protocol::Tls))?);
+    /// Opens a plain link. Returns `None` if the other side answers in any other way, for gRPC to try and to explain.
+    ///
+    /// # Errors
+    /// Nothing listens there, or it does not answer in time.
+    pub fn link(&self) -> Pin<Box<dyn Future<Output = io::Result<Option<Socket>>> + Send + '_>> {
+        Box::pin(async move {
+            let io = self.socket().await?;
+            let greeting = async {
+                let mut socket = self.secure(io, true).await.ok()?;
+                socket.write_all(LINK_PREFACE).await.ok()?;
+                socket.flush().await.ok()?;
+                // Another protocol may send less than a preface, and then wait.
+                let (mut answer, mut length) = ([0; LINK_PREFACE.len()], 0);
+                while length < answer.len() {
+                    let more = socket.read(&mut answer[length..]).await.ok()?;
+                    length += more;
+                    (more > 0 && LINK_PREFACE.starts_with(&answer[..length])).then_some(())?;
+                }
+                Some(socket)
+            };
+            Ok(timeout(self.answer_max, greeting).await?)
+        })
+    }
+
+    /// Adds TLS if it is set up, for a plain link or for HTTP/2.
+    async fn secure(&self, io: Box<dyn Io>, is_link: bool) -> Result<Socket, String> {
+        let Some((tls, name)) = &self.tls else {
+            return Ok(Socket::new(io, ()));
+        };
+        let mut config = Arc::clone(&tls.fresh().await.client);
+        if is_link {
+            Arc::make_mut(&mut config)
+                .alpn_protocols
+                .insert(0, LINK_ALPN.into());
         }
-        let mut socket = Socket::new(io, ());
+        let handshake = TlsConnector::from(config).connect(name.clone(), Socket::new(io, ()));
+        let secured = handshake.into_fallible().await;
+        let secured = secured.map_err(|(error, plain)| why(&error, &plain, Protocol::Tls))?;
+        if is_link && secured.get_ref().1.alpn_protocol() != Some(LINK_ALPN) {
+            return Err("it offers no plain link".into());
+        }
+        Ok(Socket::new(Box::new(secured), ()))
+    }
+
+    async fn greet(&self, io: Box<dyn Io>) -> Result<Socket, String> {
+        let mut socket = self.secure(io, false).await?;
         // If the other side has closed already, what it sent before says more than the failed write.
         let _ = socket.write_all(&greeting::opening(self.from_server)).await;
         let _ = socket.flush().await;

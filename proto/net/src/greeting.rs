@@ -3,6 +3,13 @@
 /// What every client of HTTP/2 sends first.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
+/// What both ends of a plain link send first. It starts like HTTP/2's, so that an older server closes the
+/// connection without a warning in its log.
+pub(crate) const LINK_PREFACE: &[u8] = b"PRI * GLOCKWORK-LINK/1\r\n";
+
+/// The plain link's name in TLS (ALPN).
+pub(crate) const LINK_ALPN: &[u8] = b"glockwork-link/1";
+
 /// A frame's header: three bytes of length, the type, the flags, and four bytes of stream.
 pub(crate) const HEADER_BYTES: usize = 9;
 pub(crate) const SETTINGS: u8 = 4;

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -16,7 +16,7 @@ use tokio_stream::Stream;
 use tonic::transport::server::Connected;
 
 use crate::files::{self, Permit, Share};
-use crate::greeting::{self, Protocol};
+use crate::greeting::{self, LINK_PREFACE, Protocol};
 use crate::listener::{Arrival, Listener, OPENING_MAX, Port};
 use crate::socket::{Io, Socket, dismiss};
 use crate::tls::{Credentials, cause};
@@ -48,11 +48,15 @@ impl<T: Clone + Send + Sync + 'static> Connected for Accepted<T> {
     }
 }
 
+type Links<T> = Arc<dyn Fn(Accepted<T>) + Send + Sync>;
+
 /// An endless stream of connections for tonic's `serve_with_incoming`.
 pub struct Incoming<S: Connected> {
     listener: Listener,
     tls: Option<Credentials>,
     wrap: Box<dyn Fn(TcpStream) -> S + Send>,
+    /// Takes the connections that open a plain link. Without it, they fail as bad HTTP/2.
+    links: Option<Links<S::ConnectInfo>>,
     opening: JoinSet<Option<Accepted<S::ConnectInfo>>>,
     openings: Turns,
     reads: Turns,
@@ -69,14 +73,25 @@ impl<S: Connected> Incoming<S> {
             listener,
             tls,
             wrap: Box::new(wrap),
+            links: None,
             opening: JoinSet::new(),
             openings: Turns::new(OPENINGS_AT_ONCE),
             reads: Turns::default(),
         }
     }
+
+    /// Passes connections that open a plain link to `serve`, after the preface, instead of returning them.
+    #[must_use]
+    pub fn with_links(
+        mut self,
+        serve: impl Fn(Accepted<S::ConnectInfo>) + Send + Sync + 'static,
+    ) -> Self {
+        self.links = Some(Arc::new(serve));
+        self
+    }
 }
 
-impl<S: Connected + Io> Incoming<S> {
+impl<S: Connected<ConnectInfo: Unpin> + Io> Incoming<S> {
     fn begin(&mut self, arrival: Arrival) {
         let Arrival {
             socket,
@@ -87,6 +102,7 @@ impl<S: Connected + Io> Incoming<S> {
         } = arrival;
         let (socket, tls) = ((self.wrap)(socket), self.tls.clone());
         let (openings, reads) = (self.openings.clone(), self.reads.clone());
+        let links = self.links.clone();
         self.opening.spawn(async move {
             // A handshake costs much, and comes before the caller says whether it is a server.
             if tls.is_some() {
@@ -104,6 +120,12 @@ impl<S: Connected + Io> Incoming<S> {
                     if read_ahead != greeting::opening(true) {
                         openings.wait().await;
                         accepted.paced = Some(reads.pace(()));
+                    }
+                    if let Some(serve) = links.filter(|_| read_ahead == LINK_PREFACE) {
+                        accepted.write_all(LINK_PREFACE).await.ok()?;
+                        accepted.flush().await.ok()?;
+                        serve(accepted);
+                        return None;
                     }
                     accepted.read_ahead = read_ahead;
                     return Some(accepted);
@@ -124,7 +146,7 @@ impl<S: Connected + Io> Incoming<S> {
     }
 }
 
-impl<S: Connected + Io> Stream for Incoming<S> {
+impl<S: Connected<ConnectInfo: Unpin> + Io> Stream for Incoming<S> {
     type Item = Result<Accepted<S::ConnectInfo>, Infallible>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -181,8 +203,13 @@ async fn open<S: Connected + Io>(
     }
     let (mut io, mut read) = expect(io, Protocol::Http2).await?;
     let of_server = greeting::opening(true);
-    while read.len() < of_server.len() && of_server.starts_with(&read) {
-        let mut more = vec![0; of_server.len() - read.len()];
+    // The shorter one comes first, so that no byte of a link's first record is read here.
+    let openings = [LINK_PREFACE, &of_server];
+    while let Some(opening) = openings
+        .iter()
+        .find(|it| it.len() > read.len() && it.starts_with(&read))
+    {
+        let mut more = vec![0; opening.len() - read.len()];
         match io.read(&mut more).await {
             Ok(0) | Err(_) => return Err(Failure::Left),
             Ok(bytes) => read.extend(&more[..bytes]),

@@ -10,6 +10,7 @@ pub mod log;
 #[cfg(feature = "log-filter")]
 pub mod log_filter;
 pub mod size;
+pub mod systemd;
 pub mod tls;
 
 mod dialer;

@@ -12,6 +12,10 @@ pub(super) struct Writer {
 #[derive(Clone, Copy)]
 pub(super) struct End(usize);
 
+const WORD_BYTES: usize = 8;
+/// The bit that says of each byte of a number that another follows.
+const CONTINUED: u64 = 0x8080_8080_8080_8080;
+
 const VARINT: u8 = 0;
 const LENGTH: u8 = 2;
 
@@ -77,15 +81,42 @@ impl Writer {
         self.long_varint(value);
     }
 
+    /// Writes eight bytes at once. Those before the number are free, and are overwritten next.
     #[inline(never)]
-    fn long_varint(&mut self, mut value: u64) {
+    fn long_varint(&mut self, value: u64) {
         let groups = (u64::BITS - value.leading_zeros()).div_ceil(7) as usize;
-        self.at -= groups;
-        let places = &mut self.bytes[self.at..self.at + groups];
-        for place in places.iter_mut() {
-            *place = value as u8 | 0x80;
-            value >>= 7;
+        if groups > WORD_BYTES {
+            self.varint(value >> (7 * WORD_BYTES));
+            self.bytes[self.at - WORD_BYTES..self.at]
+                .copy_from_slice(&(spread(value) | CONTINUED).to_le_bytes());
+            self.at -= WORD_BYTES;
+            return;
         }
-        places[groups - 1] &= 0x7f;
+        let word = spread(value) << (8 * (WORD_BYTES - groups)) | CONTINUED >> 8;
+        self.bytes[self.at - WORD_BYTES..self.at].copy_from_slice(&word.to_le_bytes());
+        self.at -= groups;
+    }
+}
+
+/// Puts each group of 7 of the lowest 56 bits into a byte of its own.
+const fn spread(value: u64) -> u64 {
+    let halves = value & 0x0fff_ffff | (value << 4) & 0x0fff_ffff_0000_0000;
+    let quarters = halves & 0x0000_3fff_0000_3fff | (halves << 2) & 0x3fff_0000_3fff_0000;
+    quarters & 0x007f_007f_007f_007f | (quarters << 1) & 0x7f00_7f00_7f00_7f00
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_of_every_length_are_written_as_prost_writes_them() {
+        let patterns = [u64::MAX, 1 << 63, 0x8123_4567_89ab_cdef];
+        for value in (0..64).flat_map(|shift| patterns.map(|bits| bits >> shift)) {
+            let (mut writer, mut expected) = (Writer::new(), Vec::new());
+            writer.varint(value);
+            prost::encoding::encode_varint(value, &mut expected);
+            assert_eq!(writer.take(), expected, "{value:x}");
+        }
     }
 }

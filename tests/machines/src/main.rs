@@ -60,6 +60,8 @@ fn main() -> ExitCode {
     if let Some(&[work, turns]) = cli.run.as_deref() {
         let mut turn = (ALL[work as usize].begin)();
         (0..turns).for_each(|_| turn());
+        // Freeing the machines is no part of a turn, and its cost jumps with the allocator's state.
+        std::mem::forget(turn);
         return ExitCode::SUCCESS;
     }
     match run(&cli) {

@@ -20,6 +20,8 @@ pub mod random;
 pub mod recording;
 pub mod table;
 
+use std::path::{Path, PathBuf};
+
 #[doc(hidden)]
 pub use compare::ComparedReply as Answer;
 pub use compare::{ComparedReply, Disagreement, Outcome, replay};
@@ -27,6 +29,28 @@ pub use grpc::Server;
 pub use language::Operation;
 pub use recording::{ReadError, Scenario, read};
 pub use table::Table;
+
+/// Lists the kernel's recordings, except those of a node's death, which need several lock managers.
+///
+/// # Panics
+/// If their folder cannot be read.
+#[must_use]
+pub fn recordings() -> Vec<PathBuf> {
+    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/kernel-dlm");
+    let files = data.read_dir().expect("the recordings");
+    let files = files.map(|file| file.expect("a file").path());
+    let is_recording = |path: &PathBuf| {
+        let name = path
+            .file_name()
+            .expect("a name")
+            .to_string_lossy()
+            .into_owned();
+        name.ends_with(".jsonl") && !name.starts_with("node_death")
+    };
+    let mut recordings: Vec<PathBuf> = files.filter(is_recording).collect();
+    recordings.sort();
+    recordings
+}
 
 /// A call's return value: `lkid` (accepted, with a new lock id), `0`, or an errno such as `-EINVAL`.
 pub type Ret = &'static str;

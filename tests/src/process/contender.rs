@@ -87,6 +87,10 @@ impl Contender {
             .args(["--hold-ms", &with.hold_ms.to_string()])
             .args(["--tasks", &with.tasks.max(1).to_string()])
             .args(["--keep", &with.keep.to_string()]);
+        // Every failure then meets clients of both links.
+        if name.ends_with(['0', '2', '4', '6', '8']) {
+            command.env("GLOCKWORK_LINK", "grpc");
+        }
         if !with.locks.is_empty() {
             command.args(["--locks", &with.locks.join(",")]);
         }

@@ -69,6 +69,16 @@ impl Servers {
             servers.run(number);
         }
         servers.ready().await;
+        // A leader is elected before the slowest server has joined, and until then that server's number is unknown.
+        let count = servers.addresses.len();
+        let knows_all = |status: &Value| {
+            status["cluster"]["servers"]
+                .as_array()
+                .is_some_and(|all| all.len() == count)
+        };
+        for number in servers.numbers().filter(|_| count > 1) {
+            servers.until(number, "knows all servers", knows_all).await;
+        }
         servers
     }
 

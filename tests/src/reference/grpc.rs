@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use glockwork_proto::{FENCE_DESCRIPTORS, NODE_DESCRIPTORS, SERVER_DESCRIPTORS};
+use glockwork_proto::{AGENT_DESCRIPTORS, FENCE_DESCRIPTORS, NODE_DESCRIPTORS, SERVER_DESCRIPTORS};
 
 use super::prose::{cell, paragraphs, slug};
 use super::schema::{Call, Content, Field, FieldKind, File, Payload, Service, Type, files};
@@ -20,7 +20,7 @@ struct Known {
 const LOCK_SERVER: &str = "lock server";
 
 /// Every service. The page has them in this order.
-const SERVICES: [Known; 11] = [
+const SERVICES: [Known; 12] = [
     known("Cluster", LOCK_SERVER, "clients, and operators by `dlm`"),
     known("Lease", LOCK_SERVER, "clients"),
     known("Link", LOCK_SERVER, "clients that hold locks"),
@@ -42,6 +42,7 @@ const SERVICES: [Known; 11] = [
         "whoever gives nodes orders: `dlm node`, `dlm workload`",
     ),
     known("Fence", "fence agent", "lock servers, by `dlm fence call`"),
+    known("Agent", "`dlm agent`", "programs that hold a lock"),
     internal("Peer"),
     internal("Founding"),
 ];
@@ -83,7 +84,12 @@ pub(super) fn page() -> Result<Page, ReferenceError> {
 /// Returns all files, in the order of `SERVICES`.
 fn sorted() -> Result<Vec<File>, ReferenceError> {
     let mut all = Vec::new();
-    for encoded in [SERVER_DESCRIPTORS, NODE_DESCRIPTORS, FENCE_DESCRIPTORS] {
+    for encoded in [
+        SERVER_DESCRIPTORS,
+        NODE_DESCRIPTORS,
+        FENCE_DESCRIPTORS,
+        AGENT_DESCRIPTORS,
+    ] {
         all.extend(files(encoded)?);
     }
     let mut keyed = Vec::new();

@@ -4,6 +4,7 @@ mod certificates;
 mod files;
 mod health;
 mod looking;
+mod plain_link;
 mod rights;
 mod rights_table;
 mod site;

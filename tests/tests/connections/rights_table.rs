@@ -326,6 +326,9 @@ fn arguments(command: &str) -> &'static str {
         "fault partition" | "fault drop" | "fault stall" => "1,nobody",
         "fault delay" => "1,nobody 1ms",
         "completions" => "bash",
+        "agent" => "--directory agent-KIND",
+        "agent status" => "--directory none",
+        "agent leave" => "--directory none vol1",
         _ => "",
     }
 }
@@ -343,8 +346,9 @@ async fn every_command_needs_the_right_that_the_manual_says() {
         let expected = holders(right, more.contains("vol1"));
         for kind in KINDS {
             let line = format!("dlm --endpoints {at} {} {command} {more}", shows(kind));
-            let runs_on =
-                ["watch", "top", "bench"].contains(&&*command) && expected.0.contains(&kind);
+            let line = line.replace("KIND", kind);
+            let runs_on = ["watch", "top", "bench", "agent"].contains(&&*command)
+                && expected.0.contains(&kind);
             let limit = if runs_on {
                 Duration::from_millis(300)
             } else {

@@ -330,8 +330,9 @@ async fn links_between_servers_are_cut_in_every_direction() {
 async fn links_between_a_client_and_a_server_are_cut_in_every_direction() {
     alone(2 * LIMIT, "cut links of a client", async {
         let (mut stage, clients) = stage().await;
-        for server in 1..=3 {
-            let (there, back) = (format!("c1,{server}"), format!("{server},c1"));
+        // c1 has plain links, and c2 uses gRPC.
+        for (client, server) in [("c1", 1), ("c1", 2), ("c1", 3), ("c2", 1)] {
+            let (there, back) = (format!("{client},{server}"), format!("{server},{client}"));
             cut(&mut stage, &[&there]).await;
             cut(&mut stage, &[&there, "--one-way"]).await;
             cut(&mut stage, &[&back, "--one-way"]).await;

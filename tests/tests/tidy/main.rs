@@ -7,9 +7,14 @@ mod packages;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The files with `unsafe` in them, all of them at the border to the kernel.
+/// The files with `unsafe` in them, all of them at the border to the kernel or to C.
 const UNSAFE: &[&str] = &[
+    "client/libdlm/src/lib.rs",
+    "client/libdlm/src/lockspace.rs",
+    "client/libdlm/src/status_block.rs",
+    "client/libdlm/src/thread.rs",
     "dlm-server/core/benches/lock_table.rs",
+    "dlm-server/src/runtime/batching.rs",
     "fs-node/src/cache/access.rs",
     "fs-node/src/cache/memfd.rs",
     "fs-node/src/cache/userfaultfd.rs",

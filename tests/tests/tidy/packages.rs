@@ -119,8 +119,11 @@ fn the_product_builds_without_its_laboratory() {
         ("dlm-locks", beyond_locks),
         ("dlm-client --no-default-features", beyond_locks),
         ("dlm-admin", "clap raft"),
+        ("dlm-agent", "clap raft"),
         ("dlm-server", "dlm-locks"),
-        ("fs-node --no-default-features", "dlm-server raft"),
+        ("dlm-server --no-default-features", "clap raft-engine"),
+        ("fs-node --no-default-features", "dlm-server-demo raft"),
+        ("dlm-server-demo", "raft-engine"),
     ] {
         let tree = cargo(&format!("tree -e normal --prefix none -p {package}"));
         let names: BTreeSet<&str> = tree

@@ -1,16 +1,24 @@
 //! Streams a listing of all locks.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use dlm_core::deadlock::Queue;
 use dlm_core::{Mode, RequestFlags, StatusFlags};
 use dlm_locks::Servers;
 use glockwork_proto::{convert, listing, wire};
 use serde::{Serialize, Serializer};
+use tokio::time::{Instant, sleep};
 use tonic::Streaming;
 
-use super::{Coverage, InspectError, answer, connect, next, unreadable};
+use super::{Coverage, InspectError, SLOTS, answer, connect, next, unreadable};
 use crate::graph::{Object, json};
+
+/// How long [`search`] waits for slots that recover or move. A failover takes about a tenth of this.
+const SLOTS_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The pause between two listings of a search.
+const SEARCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// A resource with all or some of its locks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -124,6 +132,41 @@ pub async fn locks(servers: &Servers, lockspace: Option<&str>) -> Result<Locks, 
         uptime_us: 0,
         coverage: Coverage::default(),
     })
+}
+
+/// Returns the resources of a lockspace that `wanted` accepts. A listing skips the slots that recover or move, so this
+/// repeats it until it covers all: a resource that is missing from the result does not exist.
+///
+/// # Errors
+/// [`InspectError::Refused`] if slots are still missing after 5 s; otherwise as [`locks`].
+pub async fn search(
+    servers: &Servers,
+    lockspace: &str,
+    wanted: impl Fn(&Resource) -> bool,
+) -> Result<Vec<Resource>, InspectError> {
+    let until = Instant::now() + SLOTS_WAIT_MAX;
+    loop {
+        let mut listed = match locks(servers, Some(lockspace)).await {
+            // A lockspace does not exist until a session opens it.
+            Err(InspectError::NotFound { .. }) => return Ok(Vec::new()),
+            listed => listed?,
+        };
+        let mut found = Vec::new();
+        while let Some(resource) = listed.next_whole().await? {
+            found.extend(Some(resource).filter(&wanted));
+        }
+        if listed.coverage.slots == SLOTS {
+            return Ok(found);
+        }
+        if Instant::now() >= until {
+            let gaps = listed.coverage.complaints().join("; ");
+            return Err(InspectError::Refused {
+                endpoint: listed.endpoint,
+                why: format!("{gaps}; dlm status shows which server is missing"),
+            });
+        }
+        sleep(SEARCH_PAUSE).await;
+    }
 }
 
 impl Locks {

@@ -8,6 +8,7 @@ mod glocks;
 mod locks;
 mod lockspaces;
 mod operate;
+mod programs;
 mod request;
 mod watch;
 
@@ -24,11 +25,12 @@ pub use glockwork_views::{
     Blocked, ClusterServer, ClusterSession, ClusterStatus, Coverage, Named, Report, SLOTS, Slots,
     Unreachable,
 };
-pub use locks::{ListedLock, Lock, Locks, Resource, locks};
+pub use locks::{ListedLock, Lock, Locks, Resource, locks, search};
 pub use lockspaces::{
     LockspaceSession, LockspaceStatus, Purged, lockspaces, lockspaces_seen, purge,
 };
 pub use operate::{add_server, confirm_fence, evict, remove_server};
+pub use programs::{Program, programs};
 pub use request::{ANSWER_WAIT_MAX, InspectError};
 pub use watch::{Heard, Missed, News, WATCH_SILENCE_MAX, Watch, WatchFilter, history, watch};
 

@@ -7,7 +7,7 @@ use dlm_locks::Servers;
 use glockwork_proto::node::{NODE_AT, nodes_lockspace};
 use serde::Serialize;
 
-use crate::inspect::{InspectError, locks, lockspaces};
+use crate::inspect::{InspectError, lockspaces, search};
 
 /// A node that the cluster considers alive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -25,13 +25,8 @@ pub struct FoundNode {
 /// # Errors
 /// [`InspectError`].
 pub async fn find(servers: &Servers, lockspace: &str) -> Result<Vec<FoundNode>, InspectError> {
-    let mut listed = match locks(servers, Some(&nodes_lockspace(lockspace))).await {
-        // The lockspace does not exist until the first node opens it.
-        Err(InspectError::NotFound { .. }) => return Ok(Vec::new()),
-        listed => listed?,
-    };
     let mut found = BTreeMap::new();
-    while let Some(resource) = listed.next_whole().await? {
+    for resource in search(servers, &nodes_lockspace(lockspace), |_| true).await? {
         let Ok(name) = std::str::from_utf8(resource.object.name.as_bytes()) else {
             continue;
         };

@@ -8,7 +8,7 @@ use dlm_locks::{Client, Guard, LockError, Mode, Servers};
 use glockwork_proto::node::nodes_lockspace;
 use serde::Serialize;
 
-use crate::inspect::{InspectError, locks};
+use crate::inspect::{InspectError, search};
 
 const ON: &[u8] = b"on ";
 const FAILED: &[u8] = b"failed ";
@@ -59,12 +59,8 @@ pub async fn find_mounts(
     servers: &Servers,
     lockspace: &str,
 ) -> Result<Vec<FoundMount>, InspectError> {
-    let mut listed = match locks(servers, Some(&nodes_lockspace(lockspace))).await {
-        Err(InspectError::NotFound { .. }) => return Ok(Vec::new()),
-        listed => listed?,
-    };
     let mut sessions = BTreeMap::<_, Vec<_>>::new();
-    while let Some(resource) = listed.next_whole().await? {
+    for resource in search(servers, &nodes_lockspace(lockspace), |_| true).await? {
         for lock in resource.locks {
             let held = sessions.entry((lock.session, lock.session_name));
             held.or_default()

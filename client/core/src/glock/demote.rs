@@ -8,6 +8,10 @@ use super::state::State;
 use super::transition::{GlockPhase, Why};
 use super::{Glock, Outputs};
 
+/// How often glocks that are kept together and stay in use get more time. Passing them on costs about 3 ms, mostly for
+/// reading the cache again, which is a twentieth of four turns.
+const EXTENSIONS_MAX: u8 = 4;
+
 /// A pending request to demote the glock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Demand {
@@ -20,7 +24,7 @@ pub struct Demand {
 }
 
 /// When a demand must run. The time is fixed on arrival, so a stream of local holders cannot starve other nodes. Only
-/// `Glock::keep` can postpone it, at most once per state change.
+/// `Glock::keep` can postpone it, a few times per state change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Due {
     /// From this moment on.
@@ -72,11 +76,11 @@ impl Glock {
     }
 
     /// Returns the time until which an operation on several glocks can count on this one: the demand's deadline if the
-    /// glock is already kept, otherwise `hold.together` from now.
+    /// glock is already kept and gets no extension, otherwise `hold.together` from now.
     #[must_use]
     pub fn useful_until(&self, now: Tick) -> Tick {
         match (self.kept, self.demand) {
-            (Some(_), Some(demand)) => match demand.due {
+            (Some(_), Some(demand)) if !self.may_extend(now) => match demand.due {
                 Due::At(at) => at,
                 Due::AfterReply => now,
             },
@@ -84,17 +88,26 @@ impl Glock {
         }
     }
 
+    /// Returns whether a kept glock is in the last quarter of its time, and has an extension left.
+    fn may_extend(&self, now: Tick) -> bool {
+        let ends_soon = |demand: Demand| matches!(demand.due, Due::At(at) if (1..=self.hold.together / 4).contains(&at.since(now)));
+        self.extensions < EXTENSIONS_MAX && self.demand.is_some_and(ends_soon)
+    }
+
     /// Keeps the glock for an operation that now holds all of its glocks, until the first of them must be demoted.
     ///
     /// A demand that arrived while the operation waited for the others is treated as if it arrived now, so that this
-    /// operation and later ones can use the set. That happens only once per state change, which bounds the delay.
-    pub(super) fn keep(&mut self, until: Tick) {
+    /// operation and later ones can use the set. That happens only once per state change. With the extensions,
+    /// other nodes wait for five times `hold.together` at most.
+    pub(super) fn keep(&mut self, now: Tick, until: Tick) {
         if !self.queue.any_granted() {
             return;
         }
-        if self.kept.is_none()
-            && let Some(demand) = &mut self.demand
+        let extends = self.kept.is_some() && self.may_extend(now);
+        if let Some(demand) = &mut self.demand
+            && (self.kept.is_none() || extends && demand.due < Due::At(until))
         {
+            self.extensions += u8::from(extends);
             demand.due = Due::At(until);
         }
         self.kept = Some(until);

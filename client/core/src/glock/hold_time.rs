@@ -21,9 +21,8 @@ pub struct HoldTime {
     /// How long several glocks are kept that an operation needs together ([`super::Glock::useful_until`]).
     /// It does not adapt: what one of them went through says nothing of the others. To move several takes as
     /// many rounds of messages, write-backs and reads of what was cached, so that they have to stay for longer
-    /// to be worth it; whoever comes meanwhile waits. Two nodes that write directly out of mappings of each
-    /// other's file did 5,600 writes a second with 10 ms, 6,900 with 20 and 8,100 with 40, and the longest
-    /// write took 16, 26 and 47 ms.
+    /// to be worth it; whoever comes meanwhile waits. If they are still in use near the end of this time, it
+    /// starts again, up to four times.
     pub together: u64,
 }
 

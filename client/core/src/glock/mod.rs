@@ -8,7 +8,8 @@
 //!   callback arrives, and releases do not extend it.
 //! - If serving a fault takes longer than the hold time, its thread gets a new one. A due demand still blocks new
 //!   grants meanwhile.
-//! - The glocks of an operation that needs several are kept together for a time (`Input::Keep`).
+//! - The glocks of an operation that needs several are kept together for a time (`Input::Keep`), and longer if they
+//!   stay in use.
 //! - A holder that yields ([`Release::Yield`]) ends these delays.
 //! - A demotion never waits at the master: between SH and DF it is a try that falls back to UN (`plan.rs`).
 //! - A try waits for hooks and immediate replies, but never for another task. So it also fails while a due demotion
@@ -91,6 +92,8 @@ pub struct Glock {
     pub(crate) fault_served: bool,
     /// The time until which the glock is kept for operations on several glocks. A state change clears it.
     pub(crate) kept: Option<Tick>,
+    /// How often that time was extended while another node waited.
+    pub(crate) extensions: u8,
     /// The time until which a thread may use its page after a slow fault.
     pub(crate) in_use_until: Tick,
     /// The time for which the timer was last armed for a demotion.
@@ -118,6 +121,7 @@ impl Glock {
             changed_at: Tick(0),
             fault_served: false,
             kept: None,
+            extensions: 0,
             in_use_until: Tick(0),
             timer: None,
             newcomer: Newcomer::No,
@@ -158,7 +162,7 @@ impl Glock {
                 self.run(now, out);
             }
             Input::Keep { until } => {
-                self.keep(until);
+                self.keep(now, until);
                 self.run(now, out);
             }
             Input::Demote => {

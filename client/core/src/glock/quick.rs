@@ -70,7 +70,11 @@ impl Glock {
         let at = holders.position(|holder| holder.id == id && !holder.flags.intersects(lasts));
         at.is_some_and(|at| {
             self.queue.granted -= 1;
-            self.queue.holders.remove(at).is_some()
+            if at + 1 == self.queue.holders.len() {
+                self.queue.holders.pop_back().is_some()
+            } else {
+                self.queue.holders.remove(at).is_some()
+            }
         })
     }
 }

@@ -207,7 +207,7 @@ impl Glock {
             self.state = state;
             self.changed_at = now;
             self.fault_served = false;
-            self.kept = None;
+            (self.kept, self.extensions) = (None, 0);
         }
         if status == Status::Granted {
             self.token = token;

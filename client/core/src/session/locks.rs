@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use dlm_core::{LockId, LockspaceId, Mode, OpId, Owner, RequestFlags, ResourceName, SlotId};
-use dlm_core::{Status, StatusFlags, Token};
+use dlm_core::{Refusal, Status, StatusFlags, Token};
 
 use super::by_slot::BySlot;
 use super::link::{Done, OperationKind};
@@ -29,6 +29,8 @@ pub(super) struct Lock {
     pub(super) granted: Option<Mode>,
     /// The mode in the last answer. A claim may have weakened `granted` since.
     pub(super) told: Option<Mode>,
+    /// Whether a blocking callback has arrived.
+    pub(super) wanted: bool,
     pub(super) token: Token,
     pub(super) orphan: bool,
     /// A request or conversion that was accepted came with `VALBLK`: values can be stored through it.
@@ -107,7 +109,8 @@ impl Lock {
                 }
             }
             OperationKind::Unlock { .. } => {
-                if done.status == Status::Unlocked {
+                // A resumed session may repeat an unlock that the master has applied.
+                if let Status::Unlocked | Status::Refused(Refusal::NoSuchLock) = done.status {
                     self.granted = None;
                 }
             }

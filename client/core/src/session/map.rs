@@ -37,7 +37,7 @@ pub(super) struct Map {
     /// The log index of the newest map received.
     pub(super) index: LogIndex,
     /// The log entry of the join. Older maps are ignored.
-    joined: LogIndex,
+    pub(super) joined: LogIndex,
 }
 
 /// A slot that has a new epoch.
@@ -101,7 +101,8 @@ impl Map {
         let lost = place.origin == PlaceOrigin::Lost;
         // A session that joined after the epoch began owes no claims. A planned move leaves claims owed for an earlier
         // epoch unchanged: a slot moves with its table only while it is served.
-        let asked = place.since > self.joined;
+        // If the first map shows the slot served, an earlier process of this session has claimed.
+        let asked = place.since > self.joined && !(is_first && place.serving);
         if lost {
             slot.claims = if asked { Claims::Owed } else { Claims::None };
         }

@@ -12,6 +12,7 @@
 //! | `operations.rs`, `bulk.rs` | unanswered operations on one lock and on many |
 //! | `reassert.rs` | claims after the loss of a master |
 //! | `replays.rs` | orders to replay dead sessions' journals |
+//! | `resume.rs` | continuing a session in another process |
 //! | `invariants.rs` | the invariants |
 //!
 //! This file, `operations.rs`, `bulk.rs` and `replays.rs` import each other: [`SessionMachine`] stores the record that
@@ -46,6 +47,7 @@ mod map;
 mod operations;
 mod reassert;
 mod replays;
+mod resume;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -66,6 +68,7 @@ pub use event::{
 pub use locks::LOCKS_MAX;
 pub use operations::OPERATIONS_MAX;
 pub use reassert::{CLAIMED_SLOTS_MAX, CLAIMS_PER_MESSAGE_MAX};
+pub use resume::{Grant, Identity, SavedLock, SavedSession};
 
 #[doc(hidden)]
 pub use self::{Outcome as Answer, SessionPhase as Phase};

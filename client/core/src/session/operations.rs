@@ -80,6 +80,12 @@ impl<T: Tag> SessionMachine<T> {
         self.op_counts.cancels > 0 && self.book.get(lock).is_some_and(has_cancel)
     }
 
+    /// Returns whether a lock has had a blocking callback.
+    #[must_use]
+    pub fn is_wanted(&self, lock: LockId) -> bool {
+        self.book.get(lock).is_some_and(|lock| lock.wanted)
+    }
+
     pub(super) fn operate(&mut self, tag: T, mut kind: OperationKind, out: &mut Vec<Action<T>>) {
         // With invalid flags it stays an unlock, so that the master refuses it.
         if let OperationKind::Unlock { lock, flags, .. } = kind
@@ -333,9 +339,10 @@ impl<T: Tag> SessionMachine<T> {
     }
 
     pub(super) fn blocking(&mut self, lock: LockId, mode: Mode, out: &mut Vec<Action<T>>) {
-        let Some(entry) = self.book.get(lock) else {
+        let Some(entry) = self.book.get_mut(lock) else {
             return;
         };
+        entry.wanted = true;
         if let Some(op) = entry.pending.main.and_then(|op| self.ops.get_mut(&op))
             && op.moved
         {
@@ -390,6 +397,7 @@ fn new_lock(
         told: None,
         token: Token(0),
         orphan: false,
+        wanted: false,
         uses_values: false,
         asked_values: false,
         value_sequence: 0,

@@ -9,6 +9,9 @@ use dlm_core::{Incarnation, LogIndex, SlotId, Tick};
 use super::event::{Action, StreamId, Tag};
 use super::link::{ToServer, Welcome};
 
+/// Each process of a session numbers its streams and operations from its run, shifted by this many bits.
+pub(super) const RUN_SHIFT: u32 = 40;
+
 /// Events are acknowledged in batches, at most this long after they arrive. The server keeps them until then.
 pub(super) const ACKNOWLEDGE_US_MAX: u64 = 50_000;
 
@@ -39,6 +42,8 @@ pub(super) struct Stream {
     pub(super) map_index: LogIndex,
     /// Slots whose claims were sent and not taken yet.
     pub(super) claiming: BTreeSet<SlotId>,
+    /// An earlier process of the session may have received the first events.
+    continues: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +87,7 @@ impl Stream {
             acknowledge_at: None,
             map_index: LogIndex(0),
             claiming: BTreeSet::new(),
+            continues: false,
         }
     }
 
@@ -109,8 +115,12 @@ impl Stream {
     ) -> Result<(), Miscounted> {
         if self.incarnation != Some(welcome.incarnation) {
             // A new process knows nothing of the messages to the previous one.
+            // The first one that a resumed session meets may know those of its predecessor.
+            let continues = self.incarnation.is_none() && stream.0 >> RUN_SHIFT > 0;
             *self = Self {
                 incarnation: Some(welcome.incarnation),
+                number: if continues { welcome.last_number } else { 0 },
+                continues,
                 ..Self::new(self.endpoint.clone(), Tick(0))
             };
         }
@@ -188,7 +198,10 @@ impl Stream {
             return Sequence::Repeated;
         }
         if sequence > self.after + 1 {
-            return Sequence::Gap;
+            if !self.continues || self.after > 0 {
+                return Sequence::Gap;
+            }
+            self.acknowledged = sequence - 1;
         }
         self.after = sequence;
         if self.acknowledge_at.is_none() {

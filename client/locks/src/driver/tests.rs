@@ -47,6 +47,7 @@ fn driver() -> (Driver, CallId, Session) {
     let call = asked(&outputs, |call| matches!(call, Call::KeepAlive { .. }));
     let (session, mailbox) = Session::new(servers.to_string());
     let driver = Driver::new(DriverParts {
+        reports: None,
         shared: Arc::clone(&session.shared),
         machine,
         timing,
@@ -157,8 +158,8 @@ async fn a_long_queue_of_commands_is_asked_in_pieces() {
     assert!(driver.taken.commands.is_empty());
 }
 
-const fn unlock(lock: u64) -> dlm_core::link::OperationKind {
-    dlm_core::link::OperationKind::Unlock {
+const fn unlock(lock: u64) -> OperationKind {
+    OperationKind::Unlock {
         lock: LockId(lock),
         flags: dlm_core::RequestFlags::empty(),
         value: None,
@@ -196,4 +197,46 @@ async fn a_stream_or_call_that_panics_ends_the_session() {
     .unwrap_err();
     driver.run().await;
     assert!(session.shared.lost_error().why.contains("panicked"));
+}
+
+#[tokio::test]
+async fn an_unlock_that_is_held_back_goes_when_its_time_is_up() {
+    let (mut driver, _, _session) = driver();
+    let (left, used) = (StreamId(1), StreamId(2));
+    for stream in [left, used] {
+        let hello = Hello {
+            versions: Versions { min: 1, max: 1 },
+            session: SessionId(5),
+            nonce: 7,
+            generation: stream.0,
+            incarnation: None,
+            after: 0,
+        };
+        driver.open(stream, &Endpoint::lossy("127.0.0.1:1"), hello);
+    }
+    let send = |driver: &mut Driver, stream, quiet| {
+        let message = ToServer::Operation {
+            number: 1,
+            op: OpId(1),
+            slot: dlm_core::SlotId::all().next().unwrap(),
+            epoch: dlm_core::Epoch(1),
+            kind: OperationKind::Unlock {
+                lock: LockId(1),
+                flags: dlm_core::RequestFlags::empty(),
+                value: None,
+                quiet,
+            },
+        };
+        driver.act(Action::Send { stream, message }).unwrap();
+    };
+    for is_busy in [false, true] {
+        send(&mut driver, left, true);
+        send(&mut driver, used, false);
+        driver.flush_streams();
+        assert_eq!(driver.streams[&left].has_batch(), is_busy);
+        assert!(!driver.streams[&used].has_batch());
+    }
+    driver.now = driver.sharing.due().expect("a deadline");
+    driver.flush_streams();
+    assert!(!driver.streams[&left].has_batch());
 }

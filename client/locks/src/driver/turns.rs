@@ -72,10 +72,15 @@ impl Driver {
         Poll::Ready(true)
     }
 
-    fn flush_streams(&mut self) {
+    pub(super) fn flush_streams(&mut self) {
+        let (may_delay, mut has_left) = (self.sharing.may_delay(self.now), false);
         for stream in self.streams.values_mut() {
-            stream.flush();
+            if stream.is_urgent || !may_delay {
+                stream.flush();
+            }
+            has_left |= stream.has_batch();
         }
+        self.sharing.flushed(self.now, has_left);
     }
 
     fn handle_batch(&mut self) {
@@ -90,7 +95,12 @@ impl Driver {
             self.on_stream_event(event);
         }
         if std::mem::take(&mut self.taken.handles_dropped) {
-            self.close();
+            if self.reports.is_some() {
+                // Other programs still use the locks, so a goodbye would give away what is not ours.
+                self.fail("its owner has stopped".to_owned());
+            } else {
+                self.close();
+            }
         }
         self.read();
         self.run_commands();
@@ -106,6 +116,7 @@ impl Driver {
         self.due = self.machine.wake_at();
         let times = [
             self.due,
+            self.sharing.due(),
             self.close_by,
             self.joining.as_ref().map(|joining| joining.until),
         ];

@@ -88,6 +88,7 @@ impl Shard {
     }
 
     /// Grants a cached, uncontended glock on the fast path. Returns `None` if the holder must be enqueued.
+    #[inline]
     pub(super) fn hold_at_once(
         &mut self,
         now: Tick,
@@ -97,7 +98,9 @@ impl Shard {
         let entry = self.glocks.get_mut(&request.name)?;
         let asked = (request.state, request.flags, request.owner);
         let token = entry.glock.hold_at_once(now, id, asked)?;
-        entry.slots.push(HolderSlot::new(id, request.role));
+        // `push` would build the slot on the stack first, and reading it back stalls the processor.
+        let slot = || HolderSlot::new(id, request.role);
+        entry.slots.resize_with(entry.slots.len() + 1, slot);
         entry.last_holder = id;
         self.counters.requests += 1;
         self.counters.granted += 1;

@@ -8,6 +8,7 @@ use dlm_locks::{ConnectError, DEFAULT_ENDPOINT, Servers, Tls};
 use glockwork_bench::BenchArguments;
 use glockwork_workload::WorkloadArguments;
 
+use crate::agent::{self, AgentArguments};
 use crate::caches::{self, CachesArguments};
 use crate::dump::{self, DumpArguments};
 use crate::evict::EvictArguments;
@@ -69,6 +70,12 @@ pub(crate) enum Command {
     /// SIGKILL two seconds later, but in any case before the cluster may give the lock to others.
     #[command(after_long_help = lock::HELP)]
     Lock(LockArguments),
+    /// Keep one session for this machine, through which its programs take locks.
+    ///
+    /// Programs use libdlm, as lvmlockd does, or the gRPC stream Hold. Their locks outlast a restart of the
+    /// agent if the next one starts within the lease.
+    #[command(after_long_help = agent::HELP)]
+    Agent(AgentArguments),
     /// Show who holds, who waits, and who waits for each other, down to the task.
     ///
     /// A deadlock is shown only if it is still there, edge for edge, when looked at again.
@@ -242,6 +249,19 @@ mod tests {
         ] {
             let error = Cli::try_parse_from([&["dlm"], bad].concat()).unwrap_err();
             assert_eq!(error.exit_code(), 2, "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn mistakes_of_the_agent_are_usage_errors() {
+        for [flag, value] in [
+            ["--allow", "root"],
+            ["--allow", "no such user=jobs"],
+            ["--cluster-name", "a b"],
+            ["--name", ""],
+        ] {
+            let error = Cli::try_parse_from(["dlm", "agent", flag, value]).unwrap_err();
+            assert_eq!(error.exit_code(), 2, "{flag} {value}");
         }
     }
 

@@ -35,6 +35,10 @@ pub(crate) enum CommandError {
     )]
     PlainAgent { listen: SocketAddr },
     #[error(transparent)]
+    Machine(#[from] dlm_agent::AgentError),
+    #[error("{0}")]
+    LocalAgent(String),
+    #[error(transparent)]
     Fence(#[from] AskError),
     #[error(transparent)]
     Health(#[from] HealthError),

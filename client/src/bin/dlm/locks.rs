@@ -1,5 +1,6 @@
 //! `dlm locks`.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use clap::Args;
@@ -10,7 +11,7 @@ use dlm_locks::{Mode, Servers};
 
 use crate::error::CommandError;
 use crate::output::{Elements, Output};
-use crate::warning;
+use crate::{status, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct LocksArguments {
@@ -38,11 +39,12 @@ Columns:
   MODE      EX is held, PR>EX is held and converts, >EX waits
   TIME      since when that is so
   TOKEN     the fencing token of the last grant
-  TASK      the number of the task in its session; 0 is nobody in particular
+  TASK      the number of the task in its session; 0 is nobody in particular.
+            On a machine with dlm agent, it ends in the program's process id
   SESSION   its name and number
   RESOURCE  lockspace and name; bytes that are not visible UTF-8 text as \\xNN.
             Behind it: whether the lock is an orphan, and whether the resource
-            has a value block, and a valid one
+            has a value block, and a valid one; and the program, if it is known
 
 Example: the locks that wait for jobs
   dlm locks --waiting --lockspace default --name 'job*'";
@@ -54,6 +56,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
     let mut output = Output::open(None)?;
     let mut elements = Elements::begin();
     let (mut text, mut any) = (String::new(), false);
+    let mut programs: Option<Programs> = None;
     if arguments.json {
         text.push_str("{\"locks\": [");
     }
@@ -76,7 +79,14 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
                 text.push_str(HEADER);
             }
             for lock in &part.locks {
+                if programs.is_none() && lock.owner != 0 {
+                    programs = Some(all_programs(servers).await);
+                }
                 write_line(&part, lock, &mut text).expect("writing to a string");
+                let known = programs.as_ref().filter(|_| !lock.orphan);
+                if let Some(name) = known.and_then(|all| all.get(&(lock.session, lock.owner))) {
+                    text.insert_str(text.len() - 1, &format!(", for {name}"));
+                }
             }
         }
         any = true;
@@ -93,6 +103,21 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
     output.finish()?;
     warning::incomplete(locks.coverage());
     Ok(())
+}
+
+/// Names by session and owner.
+type Programs = BTreeMap<(u64, u64), String>;
+
+async fn all_programs(servers: &Servers) -> Programs {
+    let status = inspect::status(servers).await;
+    let sessions = status.map(|status| status.sessions).unwrap_or_default();
+    let locking = sessions.iter().filter(|one| one.locks + one.waiting > 0);
+    let programs = status::programs(servers, locking.map(|one| one.session).collect()).await;
+    let named = programs.into_iter().map(|one| {
+        let name = dlm_core::visible(&one.name).into_owned();
+        ((one.session, one.owner), name)
+    });
+    named.collect()
 }
 
 impl LocksArguments {

@@ -11,6 +11,7 @@ use crate::cli::{Cli, Command};
 use crate::error::CommandError;
 use crate::watchdog::terminal;
 
+mod agent;
 mod bench;
 mod caches;
 mod cli;
@@ -78,7 +79,10 @@ fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
         .enable_all()
         .build()
         .map_err(CommandError::Runtime)?;
-    if matches!(cli.command, Command::Lock(_) | Command::Watch(_)) {
+    if matches!(
+        cli.command,
+        Command::Lock(_) | Command::Watch(_) | Command::Agent(_)
+    ) {
         // These commands run long enough to have to report an unusable renewed certificate.
         glockwork_net::log::redirect(|line| warning::say(line));
     }
@@ -91,6 +95,7 @@ fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
         let servers = cli.servers()?;
         match &cli.command {
             Command::Lock(_) => unreachable!("it has run above"),
+            Command::Agent(arguments) => agent::run(servers, arguments).await?,
             Command::Graph(arguments) => return graph::run(&servers, arguments).await,
             Command::Top(arguments) => return top::run(&servers, arguments).await,
             Command::Watch(arguments) => return watch::run(&servers, arguments).await,

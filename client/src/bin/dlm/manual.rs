@@ -58,6 +58,10 @@ const SECTIONS: [Section; 3] = [
                 "the lock servers, where --endpoints does not name them",
             ),
             (
+                "GLOCKWORK_LINK",
+                "grpc makes sessions use gRPC for their streams, instead of the plain link",
+            ),
+            (
                 "GLOCKWORK_LOCKSPACE, GLOCKWORK_LOCK, GLOCKWORK_MODE, GLOCKWORK_TOKEN, GLOCKWORK_VALUE, GLOCKWORK_VALUE_VALID",
                 "set by dlm lock for the command that it runs; see dlm-lock(1)",
             ),

@@ -1,11 +1,14 @@
 //! `dlm status`.
 
 use std::fmt::{Display, Write};
+use std::time::Duration;
 
 use clap::Args;
-use dlm_admin::inspect::{self, ClusterServer, ClusterStatus, InspectError, SLOTS, ServerStatus};
+use dlm_admin::inspect::{self, ClusterServer, ClusterStatus, InspectError, Program};
+use dlm_admin::inspect::{SLOTS, ServerStatus};
 use dlm_locks::Servers;
 use serde::Serialize;
+use tokio::time::timeout;
 
 use crate::error::CommandError;
 use crate::server::state;
@@ -25,6 +28,20 @@ struct Document<'a> {
     #[serde(flatten)]
     status: &'a ServerStatus,
     cluster: Option<&'a ClusterStatus>,
+    #[serde(skip_serializing_if = "<[Program]>::is_empty")]
+    programs: &'a [Program],
+}
+
+/// How long a listing waits for the names of programs. It is useful without them.
+const PROGRAMS_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Asks the agents among `sessions` for their programs. Returns none if the server is too old or too busy.
+pub(crate) async fn programs(servers: &Servers, sessions: Vec<u64>) -> Vec<Program> {
+    if sessions.is_empty() {
+        return Vec::new();
+    }
+    let asked = timeout(PROGRAMS_WAIT_MAX, inspect::programs(servers, sessions)).await;
+    asked.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 pub(crate) async fn run(
@@ -38,13 +55,17 @@ pub(crate) async fn run(
         Err(InspectError::Unknown { .. }) => None,
         Err(error) => return Err(error.into()),
     };
+    let live = status.sessions.iter().filter(|one| !one.dead);
+    let locking = live.filter(|one| one.locks + one.waiting > 0);
+    let programs = programs(servers, locking.map(|one| one.session).collect()).await;
     let rendered = if arguments.json {
         output::json(&Document {
             status: &status,
             cluster: cluster.as_ref(),
+            programs: &programs,
         })
     } else {
-        text(&servers.to_string(), &status, cluster.as_ref())
+        text(&servers.to_string(), &status, cluster.as_ref()) + &machines(&status, &programs)
     };
     output::write(None, &rendered)?;
     warning::incomplete(&status.coverage);
@@ -210,6 +231,20 @@ fn sessions(status: &ServerStatus) -> Table {
         ]);
     }
     table
+}
+
+fn machines(status: &ServerStatus, programs: &[Program]) -> String {
+    if programs.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(&[">MACHINE", "<TASK", ">PROGRAM"]);
+    for program in programs {
+        let mut sessions = status.sessions.iter();
+        let machine = sessions.find(|one| one.session == program.session);
+        let machine = machine.map(|one| one.name.clone()).unwrap_or_default();
+        table.row([machine, program.owner.to_string(), program.name.clone()]);
+    }
+    format!("\n{table}")
 }
 
 #[cfg(test)]

@@ -2,13 +2,13 @@
 //!
 //! **Leases.** The leader acknowledges a renewal only after a majority round that began after the renewal arrived. The
 //! holder counts from when it *sent* the renewal, and subtracts a margin and the clock drift. The leader counts the
-//! full lease from when it *acknowledged* it. So the holder stops at least the margin before the leader continues
-//! without it, however long the messages took. A new leader restarts all leases; leaders never compare clocks.
+//! full lease from when it *received* a server's renewal, or *acknowledged* a session's. So the holder stops at least
+//! the margin before the leader continues without it, however long the messages took. Leaders never compare clocks.
 //!
 //! **A server fails, but no client does.** The goal is to serve all its slots again within a second. For a follower,
 //! counted from its death:
 //!
-//! - its last renewal was acknowledged at most a round later: 10 ms;
+//! - its last renewal reached the leader at most a round later: 10 ms;
 //! - then its lease runs out at the leader: 350 ms, seen at the next tick: 10 ms;
 //! - one log round reassigns the slots: 10 ms;
 //! - clients get the new map and send their claims, and the masters rebuild their tables: 100 ms.
@@ -17,12 +17,13 @@
 //!
 //! - the followers wait for the longest election timeout: 500 ms, seen at the next tick: 10 ms;
 //! - two rounds (pre-vote and vote) elect a new leader: 20 ms;
-//! - it restarts all leases, including the dead server's: 350 ms and a tick, 10 ms;
+//! - it restarts all leases. The dead leader gets what the votes show to be left of its own, but at least a heartbeat:
+//!   50 ms. If a voter is too old to tell, it gets the whole 350 ms. Then a tick: 10 ms;
 //! - one log round, and the claims: 110 ms.
 //!
-//! That is 1000 ms in the worst case and 840 ms on average, because the first of two followers times out after 333 ms
-//! on average. After a split vote, each candidate retries after a random 50 to 150 ms. The 250 ms spread of the
-//! timeouts makes that rare, and the sum leaves it out.
+//! That is 700 ms in the worst case, or 1000 ms with an old voter, which the rules below allow for. The first of two
+//! followers times out after 333 ms on average. After a split vote, each candidate retries after a random 50 to
+//! 150 ms. The 250 ms spread of the timeouts makes that rare, and the sum leaves it out.
 //!
 //! `failover` measures both cases and other faults; see docs/performance.md. It also measures how often a healthy
 //! server loses its lease to overload: not once in 20 s on two cores shared with eight busy processes.
@@ -49,7 +50,7 @@ pub const FAILOVER_US_MAX: u64 = 1_000_000;
 /// All durations, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// How often a server checks its clock.
+    /// How often a server checks its clock while it has work.
     pub tick_us: u64,
     /// The Raft leader's heartbeat interval.
     pub heartbeat_us: u64,
@@ -59,7 +60,7 @@ pub struct Timing {
     pub election_us_max: u64,
     /// How long a server serves without another renewal.
     pub server_lease_us: u64,
-    /// How often a server renews its lease.
+    /// The longest time between a server's renewals, unless it has no peers.
     pub server_renewal_us: u64,
     /// How long before its lease expires a server stops serving. It checks the time once per tick.
     pub server_margin_us: u64,
@@ -135,8 +136,8 @@ impl Timing {
         sent.plus(held_us(self.server_lease_us, self.server_margin_us))
     }
 
-    /// Returns when the leader may continue without a server, on the leader's clock. Counts from when it acknowledged
-    /// the renewal or became leader.
+    /// Returns when the leader may continue without a server, on the leader's clock. Counts from when it received
+    /// the renewal or became leader, or from any later time.
     #[must_use]
     pub const fn server_expires(&self, acknowledged: Tick) -> Tick {
         acknowledged.plus(self.server_lease_us)

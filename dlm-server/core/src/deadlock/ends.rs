@@ -29,7 +29,10 @@ impl<'a> Reported<'a> {
             queues: BTreeMap::new(),
         };
         for report in reports {
-            reported.sessions.insert(report.session);
+            // An agent names owner 0. It caches no locks, so their owners are the tasks.
+            if report.tasks.iter().all(|(owner, _)| owner.0 != 0) {
+                reported.sessions.insert(report.session);
+            }
             for glock in &report.glocks {
                 let nodes = reported
                     .queues

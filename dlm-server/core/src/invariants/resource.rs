@@ -164,7 +164,7 @@ fn no_conversion_deadlock(table: &LockTable, resource: &Resource) -> Checked {
 fn value_in_shape(table: &LockTable, resource: &Resource) -> Checked {
     let options = table.lockspaces.get(&resource.lockspace);
     let length = options.copied().unwrap_or_default().value_length.bytes();
-    match &resource.value {
+    match resource.value() {
         Some(stored) if stored.value.as_bytes().len() != length => {
             let detail = format!("{:?} has not {length} bytes", stored.value);
             broken("value-in-shape", resource, detail)

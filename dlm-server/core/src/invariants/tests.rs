@@ -11,7 +11,6 @@ use crate::resource::value::Stored;
 use crate::resource::{Lock, Resource};
 use crate::table::LockTable;
 use crate::value::ValueBlock;
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 const SESSION: SessionId = SessionId(1);
@@ -238,10 +237,10 @@ fn what_is_broken_ends_the_step_that_sees_it() {
 fn a_value_that_does_not_fit_is_seen() {
     let value = ValueBlock::new(b"short").expect("a value");
     let mut table1 = table(&[Mode::Pr]);
-    resource(&mut table1).value = Some(Box::new(Stored {
+    resource(&mut table1).set_value(Stored {
         sequence: 1,
         value: value.clone(),
-    }));
+    });
     assert_broken(&table1, "value-in-shape");
 
     let mut table2 = table(&[Mode::Pr]);

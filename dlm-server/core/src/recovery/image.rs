@@ -235,7 +235,7 @@ pub fn entries(table: &LockTable, now: Tick) -> Vec<ImageEntry> {
 
 fn resource_of(table: &LockTable, place: ResourceKey) -> ImageResource {
     let resource = &table.resources[place];
-    let stored = resource.value.as_deref();
+    let stored = resource.value();
     ImageResource {
         lockspace: resource.lockspace,
         name: resource.name.to_name(),

@@ -170,6 +170,7 @@ impl Queues {
         self.converting.list.is_empty()
             && self.waiting.list.is_empty()
             && self.holder_index.is_none()
+            && self.value.is_none()
     }
 }
 

@@ -51,7 +51,6 @@ use crate::value::ValueBlock;
 use blocking::Callbacks;
 use name::Name;
 use queue::{FewCounts, List, ModeSet, Queued, Queues};
-use value::Stored;
 
 key!(
     /// A lock's index in the table.
@@ -247,7 +246,7 @@ pub(crate) struct Resource {
     pub(crate) lockspace: LockspaceId,
     pub(crate) name: Name,
     pub(crate) granted: List,
-    /// Allocated only if locks queue, or if many are granted.
+    /// Allocated only if locks queue, if many are granted, or if there is a value.
     pub(crate) queues: Option<Box<Queues>>,
     /// The modes of granted and converting locks. The holder index counts any overflow.
     pub(crate) held: FewCounts,
@@ -256,12 +255,10 @@ pub(crate) struct Resource {
     /// The modes granted under `token`.
     pub(crate) token_modes: ModeSet,
     pub(crate) flags: ResourceFlags,
-    /// The value, from the first time it is stored.
-    pub(crate) value: Option<Box<Stored>>,
 }
 
 // Part of the same budget as `Lock`.
-const _: () = assert!(size_of::<Resource>() <= 80);
+const _: () = assert!(size_of::<Resource>() <= 72);
 
 impl Resource {
     pub(crate) fn new(lockspace: LockspaceId, name: &ResourceName) -> Self {
@@ -274,7 +271,6 @@ impl Resource {
             token: Token::default(),
             token_modes: ModeSet::default(),
             flags: ResourceFlags::empty(),
-            value: None,
         }
     }
 

@@ -7,6 +7,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
 use super::holder_index::HolderIndex;
+use super::value::Stored;
 use super::{LockKey, Locks};
 use crate::mode::Mode;
 
@@ -195,6 +196,8 @@ pub(crate) struct Queues {
     pub(crate) passers: BTreeMap<WantedModes, BTreeMap<i64, LockKey>>,
     /// An index of the granted locks, if there are many.
     pub(crate) holder_index: Option<Box<HolderIndex>>,
+    /// The value, from the first time it is stored.
+    pub(crate) value: Option<Box<Stored>>,
 }
 
 impl Queued {
@@ -214,6 +217,7 @@ impl Queues {
         waiting: Queued::new(),
         passers: BTreeMap::new(),
         holder_index: None,
+        value: None,
     };
 }
 

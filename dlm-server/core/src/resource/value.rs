@@ -33,6 +33,14 @@ impl Lock {
 }
 
 impl Resource {
+    pub(crate) fn value(&self) -> Option<&Stored> {
+        self.queues.as_ref()?.value.as_deref()
+    }
+
+    pub(crate) fn set_value(&mut self, stored: Stored) {
+        self.queues.get_or_insert_default().value = Some(Box::new(stored));
+    }
+
     /// Reads or stores the value for a grant of `to`, and returns any value read. `given` is the operation's value.
     pub(super) fn transfer_value(
         &mut self,
@@ -44,7 +52,7 @@ impl Resource {
         match Transfer::of(lock.granted, to) {
             Transfer::Nothing => {}
             Transfer::Read if lock.carries_value() => {
-                read = Some(self.value.as_deref()?.value.clone());
+                read = Some(self.value()?.value.clone());
             }
             Transfer::Read => return None,
             Transfer::Write if lock.flags.contains(RequestFlags::IVVALBLK) => {
@@ -74,13 +82,13 @@ impl Resource {
 
     fn store(&mut self, value: ValueBlock) {
         let sequence = self.value_sequence().saturating_add(1);
-        self.value = Some(Box::new(Stored { sequence, value }));
+        self.set_value(Stored { sequence, value });
         self.flags.remove(ResourceFlags::VALUE_INVALID);
     }
 
     fn invalidate(&mut self) {
         self.flags.insert(ResourceFlags::VALUE_INVALID);
-        if let Some(stored) = &mut self.value {
+        if let Some(stored) = self.queues.as_mut().and_then(|it| it.value.as_mut()) {
             stored.sequence = stored.sequence.saturating_add(1);
         }
     }
@@ -88,13 +96,13 @@ impl Resource {
     /// Replaces a value that may have been lost with zeros, marked invalid.
     pub(crate) fn lose_value(&mut self, length: ValueLength) {
         let value = ValueBlock::zeros(length);
-        self.value = Some(Box::new(Stored { sequence: 1, value }));
+        self.set_value(Stored { sequence: 1, value });
         self.flags.insert(ResourceFlags::VALUE_INVALID);
     }
 
     /// Returns the value's sequence number, or zero if none was stored.
     pub(crate) fn value_sequence(&self) -> u64 {
-        self.value.as_deref().map_or(0, |stored| stored.sequence)
+        self.value().map_or(0, |stored| stored.sequence)
     }
 }
 

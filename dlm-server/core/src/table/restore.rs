@@ -73,11 +73,11 @@ impl LockTable {
             .flags
             .set(ResourceFlags::VALUE_INVALID, value_invalid);
         let length = self.value_length(lockspace);
-        let stored = value.and_then(|Stored { sequence, value }| {
-            let value = value.fitted(length)?;
-            Some(Stored { sequence, value }.into())
-        });
-        resource.value = stored;
+        if let Some(Stored { sequence, value }) = value
+            && let Some(value) = value.fitted(length)
+        {
+            resource.set_value(Stored { sequence, value });
+        }
         let place = self.resources.insert(resource);
         self.index.insert_resource(&self.resources, place, hash);
         place

@@ -138,3 +138,57 @@ fn a_server_that_missed_so_much_that_it_gets_a_snapshot_begins_again() {
         world.until_status(0, gone, Status::Unlocked);
     });
 }
+
+/// One follower loses the leader earlier than the other, and so knows nothing of the last renewals.
+#[test]
+fn a_leader_is_given_up_soon_after_its_lease_but_never_before() {
+    let timing = Timing::DEFAULT;
+    seeds(|seed| {
+        for earlier_us in [0, 30_000, 120_000, 1_000_000] {
+            let mut world = World::with_clients(seed, 0, ClusterOptions::default());
+            let (old, early) = (world.leader().expect("a leader"), world.follower());
+            let incarnation = world.machine(old).incarnation().expect("it serves");
+            world.cuts.extend([(old, early), (early, old)]);
+            world.run(earlier_us);
+            world.cut(old);
+            let mut held = world.now;
+            let mut elected = None;
+            let is_lost = |world: &World| {
+                let mut states = world.runs().map(|server| world.machine(server).state());
+                states.any(|state| state.server_of(incarnation).is_none())
+            };
+            while !is_lost(&world) {
+                world.run(1_000);
+                if world.machine(old).holds_lease(world.now) {
+                    held = world.now;
+                }
+                if world.leader().is_some_and(|leader| leader != old) {
+                    elected.get_or_insert(world.now);
+                }
+            }
+            assert!(world.now.since(held) >= timing.server_margin_us);
+            let elected = elected.expect("a leader has given it up");
+            assert!(world.now.since(elected) < timing.server_lease_us / 2);
+        }
+    });
+}
+
+#[test]
+fn idle_servers_tick_once_a_heartbeat_and_keep_their_leases() {
+    const HEARTBEATS: u64 = 100;
+    seeds(|seed| {
+        let mut world = World::with_clients(seed, 2, ClusterOptions::default());
+        world.run(1_000_000);
+        let before = world.ticks;
+        for _ in 0..HEARTBEATS * Timing::DEFAULT.heartbeat_us / 1_000 {
+            world.run(1_000);
+            assert!(
+                world
+                    .runs()
+                    .all(|it| world.machine(it).holds_lease(world.now))
+            );
+        }
+        let ticks = world.ticks - before;
+        assert!(ticks < 3 * HEARTBEATS * 3 / 2, "{ticks}");
+    });
+}

@@ -35,6 +35,7 @@ struct Server {
 struct Life {
     machine: ServerMachine,
     writes: VecDeque<Write>,
+    ticks_at: Tick,
 }
 
 enum Due {
@@ -96,7 +97,10 @@ pub(super) struct World {
     due: BTreeMap<(Tick, u64), Due>,
     sequence: u64,
     stream: u64,
-    cuts: BTreeSet<(usize, usize)>,
+    /// The pairs of sender and recipient whose messages are lost.
+    pub(super) cuts: BTreeSet<(usize, usize)>,
+    /// How many ticks all servers have had.
+    pub(super) ticks: u64,
     /// The percentage of messages between servers that are lost.
     pub(super) loss: u64,
     wires: BTreeMap<StreamId, Wire>,
@@ -159,6 +163,7 @@ impl World {
             sequence: 0,
             stream: seed,
             cuts: BTreeSet::new(),
+            ticks: 0,
             loss: 0,
             wires: BTreeMap::new(),
             calls: BTreeMap::new(),
@@ -245,6 +250,7 @@ impl World {
         one.life = Some(Life {
             machine,
             writes: VecDeque::new(),
+            ticks_at: self.now,
         });
         self.act(server, out);
         self.later(0, Due::Tick { server, life });
@@ -354,9 +360,12 @@ impl World {
     fn happen(&mut self, due: Due) {
         match due {
             Due::Tick { server, life } if self.is(server, life) => {
-                self.input(server, Input::Tick);
-                let period = 9_500 + self.chance(1_000);
-                self.later(period, Due::Tick { server, life });
+                let life = self.servers[server].life.as_mut().expect("it lives");
+                if life.ticks_at <= self.now {
+                    life.ticks_at = Tick(u64::MAX);
+                    self.ticks += 1;
+                    self.input(server, Input::Tick);
+                }
             }
             Due::Disk { server, life } if self.is(server, life) => {
                 let one = &mut self.servers[server];
@@ -428,6 +437,12 @@ impl World {
                 panic!("only a reply can be lazy");
             };
             self.lazy.extend(event.op());
+        }
+        let due = life.machine.tick_due();
+        if due < life.ticks_at {
+            life.ticks_at = due;
+            let life = self.servers[server].lives;
+            self.later(due.since(now), Due::Tick { server, life });
         }
         self.act(server, out);
     }

@@ -92,7 +92,7 @@ impl Material {
                 .expect(SUPPORTED)
                 .with_client_cert_verifier(verifier.build().expect("parse found an authority"))
                 .with_cert_resolver(identity);
-            server.alpn_protocols = vec![b"h2".into()];
+            server.alpn_protocols = vec![crate::greeting::LINK_ALPN.into(), b"h2".into()];
             server.session_storage = Arc::new(NoServerSessionStorage {});
             server.send_tls13_tickets = 0;
             Arc::new(server)

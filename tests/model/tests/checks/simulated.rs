@@ -222,7 +222,10 @@ impl Drop for Node {
 fn mounts_stay_coherent_under_faults() {
     const TEST: &str = "-p glockwork-model simulated::mounts_stay_coherent_under_faults";
     let (mut recalls, mut lost_loans) = (0, 0);
-    for seed in seeds(if long() { 300 } else { 3 }) {
+    // Few seeds lose a session that has a loan. If timing changes, the printed count finds others.
+    let losing = [23, 58].into_iter();
+    let losing = losing.filter(|_| std::env::var_os(SEED).is_none());
+    for seed in seeds(if long() { 300 } else { 3 }).chain(losing) {
         let mounts = Mounts::new(None);
         if let Err((violation, world)) = attempt(seed, TEST, || run_borrowers(seed, mounts.clone()))
         {

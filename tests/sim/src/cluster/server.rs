@@ -155,8 +155,9 @@ impl Server {
         let before = self.node.work_done();
         self.work = 0;
         let is_woken = matches!(input, Input::Wake);
-        if is_woken && std::mem::take(&mut self.hurries) && now < self.ticks_at {
-            out.push(Output::WakeAt(self.ticks_at));
+        let resumes = is_woken && std::mem::take(&mut self.hurries) && now < self.ticks_at;
+        let ticks = is_woken && !resumes;
+        if resumes {
             self.resume(now, out);
         } else {
             for input in self.inputs(now, input, out) {
@@ -166,8 +167,12 @@ impl Server {
         while self.sabotage.is(Sabotage::LongStep) && self.node.is_behind() {
             self.resume(now, out);
         }
+        let (ticks_at, due) = (self.ticks_at, self.node.tick_due());
+        self.ticks_at = if ticks { due } else { due.min(ticks_at) };
         if self.node.is_behind() && !std::mem::replace(&mut self.hurries, true) {
             out.push(Output::WakeAt(now));
+        } else if !self.hurries && (is_woken || self.ticks_at != ticks_at) {
+            out.push(Output::WakeAt(self.ticks_at.max(now)));
         }
         self.work += self.node.work_done() - before;
         if self.large && is_woken && self.lists_at <= now {
@@ -216,8 +221,6 @@ impl Server {
     fn inputs(&mut self, now: Tick, input: In, out: &mut Out) -> Vec<ServerInput> {
         match input {
             Input::Wake => {
-                self.ticks_at = now.plus(TIMING.tick_us);
-                out.push(Output::WakeAt(self.ticks_at));
                 self.greet(now, out);
                 let mut inputs = self.sabotage.tick(now, &self.node, self.id);
                 inputs.push(ServerInput::Tick);

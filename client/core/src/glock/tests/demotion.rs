@@ -286,12 +286,31 @@ fn what_is_needed_together_is_kept_from_when_all_of_it_is_there() {
         vec![granted(2)]
     );
 
-    // That was its time: nothing makes it any longer.
+    // It is too early for an extension.
     assert_eq!(play.glock.useful_until(play.now), until);
     let later = play.now.plus(HOLD);
     play.step(Input::Keep { until: later });
     assert_eq!(play.after(40).enqueue(3, State::Df, PLAIN), vec![]);
     assert_eq!(play.release(2), vec![invalidate(State::Un)]);
+}
+
+#[test]
+fn what_stays_in_use_is_kept_longer_but_not_for_ever() {
+    let mut play = Play::cached_with_hold(State::Sh, HoldTime::fixed(100));
+    let operate = |play: &mut Play, id| {
+        let is_granted = play.enqueue(id, State::Sh, PLAIN) == vec![granted(id)];
+        if is_granted {
+            let until = play.glock.useful_until(play.now);
+            play.step(Input::Keep { until });
+            play.release(id);
+        }
+        is_granted
+    };
+    assert!(operate(&mut play, 1));
+    play.callback(Mode::Ex);
+    let operations = (2..100).take_while(|&id| operate(play.after(10), id));
+    // Four extensions, each after 80, and then the whole 100.
+    assert_eq!(operations.count(), 41);
 }
 
 #[test]

@@ -9,6 +9,16 @@ const SEEDS_MAX: u64 = 1000;
 /// The properties that a doubly granted or forgotten lock may violate.
 const HELD: [&str; 2] = ["exclusion", "tokens"];
 
+/// Returns the seed to try first, which saves a minute for each rare bug. A stale one only costs that minute again.
+const fn likely_seed(sabotage: Sabotage) -> u64 {
+    match sabotage {
+        Sabotage::NoFloor => 82,
+        Sabotage::OldFrame => 97,
+        Sabotage::OldMode => 93,
+        _ => 0,
+    }
+}
+
 /// Searches for a seed on which the sabotage violates one of `properties`. The same seed must pass without the
 /// sabotage, or the violation proves nothing.
 fn found(sabotage: Sabotage, course: Course, taste: Taste, properties: &[&str]) {
@@ -21,7 +31,9 @@ fn found(sabotage: Sabotage, course: Course, taste: Taste, properties: &[&str]) 
         sabotage: Some(sabotage),
         ..honest
     };
-    for seed in seeds(SEEDS_MAX) {
+    let mut candidates: Vec<u64> = seeds(SEEDS_MAX).collect();
+    candidates.sort_by_key(|&seed| seed != likely_seed(sabotage));
+    for seed in candidates {
         let Err((violation, _)) = run(seed, broken) else {
             continue;
         };

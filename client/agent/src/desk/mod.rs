@@ -1,0 +1,316 @@
+//! The desk between a machine's programs and its session, as a pure machine. It does what the kernel's device does.
+//!
+//! | file | topic |
+//! |---|---|
+//! | `spaces.rs` | lockspaces and handles: creating, opening, closing, releasing |
+//! | `locks.rs` | operations on locks, and their completions |
+//! | `restart.rs` | continuing after another agent, and after a lost session |
+//! | `table.rs` | the locks and their indexes |
+//!
+//! This file and the first three import each other: each has methods of [`Desk`] that need all of its state.
+//!
+//! The desk knows every lock of the machine, so it refuses a wrong call at once, without the servers. A call that
+//! cannot be decided yet is *parked*, and tried again after each report of the session.
+
+mod locks;
+mod restart;
+mod spaces;
+mod table;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::take;
+
+use dlm_core::Tick;
+use dlm_core::cluster::ClusterOptions;
+use dlm_locks::internal::Report;
+use dlm_socket::{Call, Event, Kind, Reply};
+use glock_core::session::Request;
+use rustix::io::Errno;
+
+use crate::options::Policy;
+use crate::records::{Change, EventFor, Handle, Machine, ReplyTo, Space};
+use table::Table;
+
+/// How long a call may stay parked. Creating a lockspace must end even if no server answers.
+const PARKED_US_MAX: u64 = 10_000_000;
+
+/// The process behind a call.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Caller {
+    pub(crate) process: u32,
+    pub(crate) user: u32,
+    pub(crate) group: u32,
+    /// It is root, or the agent's own user.
+    pub(crate) is_trusted: bool,
+    /// It is a `Hold` stream.
+    pub(crate) is_hold: bool,
+    /// For a call that opens a handle: the program's name, and a random secret.
+    pub(crate) program: String,
+    pub(crate) secret: u64,
+}
+
+#[derive(Debug)]
+pub(crate) enum Input {
+    Call(Box<Call>, Caller),
+    /// No process has this handle open any more.
+    Closed(u64),
+    Session(Report),
+    SessionLost,
+    Clock,
+}
+
+/// What the loop does after it has journaled a step's [`Change`], besides sending its replies and events.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Action {
+    Submit(u64, Request),
+    /// A handle is new, or gone.
+    Handle(u64),
+    Log(String),
+    /// Logs the server's words about the right that the certificate lacks.
+    LogDenial,
+}
+
+/// What a ticket's answer is about.
+#[derive(Debug)]
+enum Awaited {
+    Open(u64),
+    Leave(u64),
+    OwnerEnd(u64),
+    Ask(u64),
+    Unlock(u64),
+    /// The removal of a request that an earlier agent may have sent.
+    Undo(u64),
+    Adoption(Box<Call>),
+    Nothing,
+}
+
+/// The state of a call that was not refused.
+enum Progress {
+    Replied(Reply),
+    /// An answer of the session will bring the reply.
+    Submitted,
+    Parked,
+}
+
+type Outcome = Result<Progress, Errno>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Desk {
+    policy: Policy,
+    now: Tick,
+    machine: Machine,
+    /// `machine` as the journal has it.
+    journaled: Machine,
+    is_joined: bool,
+    handles: BTreeMap<u64, Handle>,
+    changed_handles: BTreeSet<u64>,
+    table: Table,
+    serial: u64,
+    /// The last serial number that an earlier agent gave out.
+    inherited: u64,
+    tickets: u64,
+    awaited: BTreeMap<u64, Awaited>,
+    /// Lockspaces that are being opened, with the options asked for.
+    opening: BTreeMap<u64, ClusterOptions>,
+    /// Lockspaces that could not be opened, until the parked calls have heard of it.
+    refused: BTreeMap<String, Errno>,
+    /// When each lockspace of `Hold` streams was last in use.
+    used: BTreeMap<u64, Tick>,
+    /// Locks that await an [`Awaited::Undo`].
+    undoing: BTreeSet<u64>,
+    parked: VecDeque<(Tick, Call, Caller)>,
+    /// The deadlines of waits, with their locks.
+    timeouts: BTreeSet<(Tick, u64)>,
+    /// `Hold` streams of an earlier agent, and until when their clients may believe in their locks.
+    detached: BTreeMap<u64, Tick>,
+    replies: Vec<ReplyTo>,
+    events: Vec<EventFor>,
+    actions: Vec<Action>,
+}
+
+impl Desk {
+    pub(crate) fn step(&mut self, now: Tick, input: Input) {
+        self.now = now;
+        match input {
+            Input::Call(call, caller) => self.try_call(now.plus(PARKED_US_MAX), *call, caller),
+            Input::Closed(owner) => self.close(owner),
+            Input::Session(Report::Joined(identity)) => self.joined(identity),
+            Input::Session(Report::Blocking { lock, mode }) => self.blocking(lock.0, mode),
+            Input::Session(Report::Purged(lock)) => self.purged(lock.0),
+            Input::Session(Report::Answer {
+                ticket,
+                outcome,
+                grant,
+            }) => {
+                let grant = grant.map(|grant| (*grant).into());
+                match self.awaited.remove(&ticket) {
+                    Some(Awaited::Open(space)) => self.opened(space, outcome),
+                    Some(Awaited::Leave(space)) => self.forget_space(space),
+                    Some(Awaited::OwnerEnd(owner)) => self.owner_ended(owner),
+                    Some(Awaited::Ask(lock)) => self.asked(lock, outcome, grant),
+                    Some(Awaited::Unlock(lock)) => self.unlocked(lock, outcome, grant),
+                    Some(Awaited::Undo(lock)) => self.undone(lock),
+                    Some(Awaited::Adoption(call)) => self.adopted(&call, outcome, grant),
+                    Some(Awaited::Nothing) | None => {}
+                }
+            }
+            Input::SessionLost => self.lose(),
+            Input::Clock => {
+                self.time_out();
+                self.leave_idle();
+                let over = self.detached.iter().filter(|(_, until)| **until <= now);
+                for owner in Vec::from_iter(over.map(|(&owner, _)| owner)) {
+                    self.close(owner);
+                }
+            }
+        }
+    }
+
+    /// Ends a series of steps. Returns what to journal, and what to do after that.
+    pub(crate) fn finish(&mut self) -> (Change, Vec<Action>) {
+        for (deadline, call, caller) in take(&mut self.parked) {
+            self.try_call(deadline, call, caller);
+        }
+        self.refused.clear();
+        let mut change = Change {
+            serial: self.serial,
+            replies: take(&mut self.replies),
+            events: take(&mut self.events),
+            ..Change::default()
+        };
+        if self.machine != self.journaled {
+            self.journaled = self.machine.clone();
+            change.machine = Some(self.machine.clone());
+        }
+        for owner in take(&mut self.changed_handles) {
+            self.actions.push(Action::Handle(owner));
+            match self.handles.get(&owner) {
+                Some(handle) => change.handles.push(handle.clone()),
+                None => change.handles_gone.push(owner),
+            }
+        }
+        for id in self.table.take_changed() {
+            match self.table.get(id) {
+                Some(lock) => change.locks.push(lock.clone()),
+                None => change.locks_gone.push(id),
+            }
+        }
+        (change, take(&mut self.actions))
+    }
+
+    /// Returns the whole state as changes. The caller completes the last one.
+    pub(crate) fn snapshot(&self) -> (impl Iterator<Item = Change>, Change) {
+        let locks = self.table.iter().map(|lock| Change {
+            locks: vec![lock.clone()],
+            ..Change::default()
+        });
+        let last = Change {
+            machine: Some(self.machine.clone()),
+            handles: self.handles.values().cloned().collect(),
+            serial: self.serial,
+            ..Change::default()
+        };
+        (locks, last)
+    }
+
+    /// Returns when the next wait times out. All other timers can wait for a regular [`Input::Clock`].
+    pub(crate) fn wake_at(&self) -> Option<Tick> {
+        self.timeouts.first().map(|&(at, _)| at)
+    }
+
+    pub(crate) fn handles(&self) -> &BTreeMap<u64, Handle> {
+        &self.handles
+    }
+
+    pub(crate) fn session(&self) -> Option<u64> {
+        self.machine.session.map(|session| session.id)
+    }
+
+    pub(crate) fn spaces(&self) -> &[Space] {
+        &self.machine.spaces
+    }
+
+    /// Returns whether storage may depend on a lock of this machine.
+    pub(crate) const fn guards_storage(&self) -> bool {
+        self.table.has_guarded()
+    }
+
+    fn try_call(&mut self, deadline: Tick, call: Call, caller: Caller) {
+        let outcome = match Kind::try_from(call.kind) {
+            Ok(Kind::Ping) => Ok(Progress::Replied(Reply::default())),
+            Ok(Kind::Create) => self.create(&call, &caller),
+            Ok(Kind::Open) if caller.is_hold => self.open_for_hold(&call, &caller),
+            Ok(Kind::Open) => self.open(&call, &caller),
+            Ok(Kind::Release) => self.release(&call, &caller),
+            Ok(Kind::Describe) => Ok(self.describe(call.lock as usize, &caller)),
+            Ok(Kind::Close) => Ok(self.await_close(&call)),
+            Ok(kind) => self.operate(kind, &call, &caller),
+            Err(_) => Err(Errno::NOSYS),
+        };
+        match outcome {
+            Ok(Progress::Replied(reply)) => self.reply(call.id, reply),
+            Ok(Progress::Submitted) => {}
+            Ok(Progress::Parked) if self.now < deadline => {
+                self.parked.push_back((deadline, call, caller));
+            }
+            Ok(Progress::Parked) => self.refuse(call.id, Errno::TIMEDOUT),
+            Err(errno) => self.refuse(call.id, errno),
+        }
+    }
+
+    fn reply(&mut self, call: u64, reply: Reply) {
+        self.replies.push(ReplyTo {
+            call,
+            reply,
+            is_unclaimed: false,
+        });
+    }
+
+    fn refuse(&mut self, call: u64, errno: Errno) {
+        let reply = Reply {
+            errno: errno.raw_os_error(),
+            ..Reply::default()
+        };
+        self.reply(call, reply);
+    }
+
+    fn tell(&mut self, handle: u64, event: Event) {
+        if self.handles.get(&handle).is_some_and(|it| !it.is_closing) {
+            let sequence = self.next_serial();
+            let event = Event { sequence, ..event };
+            self.events.push(EventFor { handle, event });
+        }
+    }
+
+    fn submit(&mut self, awaited: Awaited, request: Request) {
+        self.tickets += 1;
+        self.awaited.insert(self.tickets, awaited);
+        self.actions.push(Action::Submit(self.tickets, request));
+    }
+
+    fn log(&mut self, line: String) {
+        self.actions.push(Action::Log(line));
+    }
+
+    const fn next_serial(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    fn space(&self, key: u64) -> Option<&Space> {
+        self.machine.spaces.iter().find(|space| space.key == key)
+    }
+
+    fn space_mut(&mut self, key: u64) -> Option<&mut Space> {
+        self.machine
+            .spaces
+            .iter_mut()
+            .find(|space| space.key == key)
+    }
+
+    /// Returns the handle that a call proves to have.
+    pub(crate) fn handle_of(&self, call: &Call) -> Option<&Handle> {
+        let handle = self.handles.get(&call.handle);
+        handle.filter(|handle| handle.secret == call.secret)
+    }
+}

@@ -1,0 +1,239 @@
+//! Continuing after another agent, and after the loss of the session.
+//!
+//! The journal says which operations were under way, but not whether their masters applied them. So each is repeated
+//! in a form that is right in both cases:
+//!
+//! | under way | the session claims meanwhile | repeated as |
+//! |---|---|---|
+//! | a request | NL | an unlock, then the request |
+//! | a conversion | the mode that it holds in any case | a cancel, then the conversion |
+//! | an unlock, or the end of its owner | NL | itself |
+//!
+//! A waiting lock loses its place in the queue that way.
+
+use dlm_core::cluster::Attest;
+use dlm_core::recovery::surely_held;
+use dlm_core::{LockId, LockspaceId, Mode, Owner, RequestFlags, ResourceName, Tick, ValueLength};
+use dlm_socket::Reply;
+use glock_core::session::{self, Identity, SavedLock, SavedSession};
+use rustix::io::Errno;
+
+use super::{Awaited, Desk};
+use crate::options::Policy;
+use crate::records::{self, Handle, Lock, Machine, ReplyTo, Session};
+
+impl Desk {
+    /// Continues with an earlier agent's records, which may be empty.
+    pub(crate) fn restore(
+        now: Tick,
+        policy: Policy,
+        mut machine: Machine,
+        handles: impl Iterator<Item = Handle>,
+        locks: impl Iterator<Item = Box<Lock>>,
+        serial: u64,
+    ) -> Self {
+        let lease_us = machine.session.map_or(0, |session| session.lease_us);
+        machine
+            .session
+            .iter_mut()
+            .for_each(|session| session.run += 1);
+        let mut desk = Self {
+            policy,
+            now,
+            machine,
+            handles: handles.map(|handle| (handle.owner, handle)).collect(),
+            serial,
+            inherited: serial,
+            ..Self::default()
+        };
+        for mut lock in locks {
+            lock.asking.iter_mut().for_each(|op| op.is_repeated = true);
+            desk.table.put(lock);
+        }
+        desk.table.take_changed();
+        let holds = desk
+            .handles
+            .values()
+            .filter(|it| it.is_hold && !it.is_closing);
+        for owner in Vec::from_iter(holds.map(|handle| handle.owner)) {
+            let mut locks = desk
+                .table
+                .owned_by(owner)
+                .filter_map(|id| desk.table.get(id));
+            let is_held = locks.any(|lock| lock.grant.is_some() && lock.unlocking.is_none());
+            // No agent has promised its client more than one lease.
+            let until = now.plus(if is_held { lease_us } else { 0 });
+            desk.detached.insert(owner, until);
+        }
+        desk
+    }
+
+    /// Returns the first replies to the calls whose operations are under way, for callers that repeat them.
+    pub(crate) fn accepted(&self) -> impl Iterator<Item = ReplyTo> {
+        self.table.iter().flat_map(|lock| {
+            let ops = lock.asking.iter().chain(&lock.unlocking);
+            let calls = ops.flat_map(|op| op.canceller.into_iter().chain([op.call]));
+            calls.map(|call| ReplyTo {
+                call,
+                reply: Reply {
+                    lock: lock.number,
+                    ..Reply::default()
+                },
+                is_unclaimed: true,
+            })
+        })
+    }
+
+    /// Returns the session to continue, if there is one.
+    pub(crate) fn saved_session(&self) -> Option<SavedSession> {
+        let session = self.machine.session?;
+        let lockspaces = self.machine.spaces.iter().filter_map(|space| {
+            let length = ValueLength::new(space.value_bytes as usize).ok()?;
+            Some((LockspaceId(space.id?), length))
+        });
+        Some(SavedSession {
+            identity: session.identity(),
+            run: session.run,
+            lockspaces: lockspaces.collect(),
+            locks: self
+                .table
+                .iter()
+                .filter_map(|lock| self.saved_lock(lock))
+                .collect(),
+        })
+    }
+
+    fn saved_lock(&self, lock: &Lock) -> Option<SavedLock> {
+        let mut grant = session::Grant::from(&lock.grant.clone().unwrap_or_default());
+        let held = grant.mode;
+        let owner_ends = !lock.is_orphan
+            && self
+                .handles
+                .get(&lock.owner)
+                .is_some_and(|it| it.is_closing);
+        let goes = lock.unlocking.is_some() || (owner_ends && !lock.persists());
+        let mut may_store = goes;
+        if let Some(op) = lock.asking.as_ref().filter(|_| lock.grant.is_some()) {
+            let (wanted, flags) = (records::mode(op.mode)?, records::flags(op.flags));
+            grant.mode = surely_held(held, wanted, flags);
+            may_store |= held.is_down_to(wanted)
+                && flags.intersects(RequestFlags::VALBLK | RequestFlags::IVVALBLK);
+        }
+        if goes {
+            grant.mode = Mode::Nl;
+        }
+        // If the master is lost before the operation is repeated, the value becomes invalid instead of stale.
+        grant.value_sequence += u64::from(may_store && held >= Mode::Pw);
+        Some(SavedLock {
+            lock: LockId(lock.id),
+            lockspace: LockspaceId(self.space(lock.space)?.id?),
+            name: ResourceName::new(&lock.name).ok()?,
+            owner: Owner(lock.owner),
+            orphan: lock.is_orphan || (owner_ends && lock.persists()),
+            grant,
+        })
+    }
+
+    pub(super) fn joined(&mut self, identity: Identity) {
+        self.is_joined = true;
+        self.machine
+            .session
+            .get_or_insert_with(|| Session::of(identity));
+        let is_busy = |lock: &&Lock| lock.asking.is_some() || lock.unlocking.is_some();
+        for lock in Vec::from_iter(self.table.iter().filter(is_busy).cloned()) {
+            self.repeat(&lock);
+        }
+        let closing = self.handles.values().filter(|handle| handle.is_closing);
+        for owner in Vec::from_iter(closing.map(|handle| handle.owner)) {
+            self.end_owner(owner);
+        }
+        for space in self.machine.spaces.clone() {
+            if space.is_leaving {
+                self.leave(space.key);
+            } else if space.id.is_none() && !space.is_lost {
+                self.start_opening(space.key, None);
+            }
+        }
+    }
+
+    fn repeat(&mut self, lock: &Lock) {
+        if let Some(op) = &lock.unlocking {
+            self.submit_unlock(lock, op.flags, Awaited::Unlock(lock.id));
+        } else if lock.grant.is_some() {
+            self.submit_cancel(lock.id);
+            self.submit_asking(lock, Awaited::Ask(lock.id));
+        } else {
+            self.undoing.insert(lock.id);
+            self.submit_unlock(lock, 0, Awaited::Undo(lock.id));
+        }
+    }
+
+    pub(super) fn undone(&mut self, id: u64) {
+        self.undoing.remove(&id);
+        let Some(lock) = self.table.take(id) else {
+            return;
+        };
+        if !lock.is_orphan
+            && self
+                .handles
+                .get(&lock.owner)
+                .is_some_and(|it| !it.is_closing)
+        {
+            self.submit_asking(&lock, Awaited::Ask(id));
+            self.keep(lock);
+        }
+    }
+
+    /// Returns the session, if no program can have relied on it. The next one may then stand in for its fence.
+    pub(crate) fn harmless_session(&self) -> Option<Attest> {
+        let Identity { session, nonce, .. } = self.machine.session?.identity();
+        let is_harmless = !self.table.iter().any(Lock::excludes);
+        is_harmless.then_some(Attest { session, nonce })
+    }
+
+    /// Returns whether the session can end without taking a lock from a program, or dropping an orphan that keeps
+    /// others out.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.table
+            .iter()
+            .all(|lock| lock.is_orphan && !lock.excludes())
+    }
+
+    /// Gives up the session. A lockspace in which libdlm's programs had locks refuses them from now on, until it is
+    /// released. The others continue in the next session.
+    pub(super) fn lose(&mut self) {
+        self.is_joined = false;
+        self.machine.session = None;
+        self.opening.clear();
+        for awaited in std::mem::take(&mut self.awaited).into_values() {
+            if let Awaited::Adoption(call) = awaited {
+                self.refuse(call.id, Errno::NOTCONN);
+            }
+        }
+        for mut space in std::mem::take(&mut self.machine.spaces) {
+            for lock in self.table.in_space(space.key) {
+                let is_hold = self.handles.get(&lock.owner).is_some_and(|it| it.is_hold);
+                space.is_lost |= if lock.is_orphan {
+                    lock.excludes()
+                } else {
+                    !is_hold
+                };
+                space.is_alarming |= lock.is_guarded;
+            }
+            self.drop_locks(space.key, Errno::NOTCONN);
+            space.id = None;
+            if space.creations > 0 {
+                self.machine.spaces.push(space);
+            }
+        }
+        self.used.clear();
+        self.detached.clear();
+        let ended = self
+            .handles
+            .values()
+            .filter(|it| it.is_hold || it.is_closing);
+        for owner in Vec::from_iter(ended.map(|handle| handle.owner)) {
+            self.owner_ended(owner);
+        }
+    }
+}

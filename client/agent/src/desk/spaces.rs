@@ -1,0 +1,419 @@
+//! The machine's lockspaces, and the handles through which programs use them.
+
+use dlm_core::cluster::limits::LOCKSPACES_OF_SESSION_MAX;
+use dlm_core::cluster::{ClusterOptions, CommandRefusal, Name};
+use dlm_core::link::EverywhereKind;
+use dlm_core::{LockspaceId, Owner};
+use dlm_socket::{ALL, Call, Description, Event, FORCE, NEW_EXCLUSIVE, Reply, VALUE_BYTES};
+use glock_core::session::{self, Failure, Request};
+use rustix::io::Errno;
+
+use super::{Action, Awaited, Caller, Desk, Outcome, Progress};
+use crate::records::{Handle, Space};
+
+/// The most open lockspaces and `Hold` streams of all programs. Each takes a file descriptor. Users that are not
+/// trusted get only the first half.
+pub(crate) const HANDLES_MAX: usize = 8192;
+
+/// An owner is its process id, plus a multiple of this if that is taken. Linux's process ids are below 2^22.
+pub(super) const OWNER_STEP: u64 = 10_000_000;
+
+/// How long the machine stays in a lockspace after its last `Hold` stream. Joining costs an entry in the cluster's log.
+const IDLE_US_MAX: u64 = 10_000_000;
+
+fn name_of(call: &Call) -> Result<Name, Errno> {
+    let text = str::from_utf8(&call.name).map_err(|_| Errno::INVAL)?;
+    Name::new(text).map_err(|_| Errno::INVAL)
+}
+
+fn done() -> Progress {
+    Progress::Replied(Reply::default())
+}
+
+impl Desk {
+    fn named(&self, name: &Name) -> Option<&Space> {
+        let mut spaces = self.machine.spaces.iter();
+        spaces.find(|space| space.name == name.as_str())
+    }
+
+    fn may_manage(&self, caller: &Caller, name: &Name) -> bool {
+        caller.is_trusted || self.policy.allows(caller.user, name.as_str())
+    }
+
+    /// Applies the permissions of the kernel's device, which a program opens for reading and writing.
+    fn may_open(&self, caller: &Caller, name: &Name) -> bool {
+        let by_permissions = |space: &Space| {
+            let shift = match caller {
+                Caller { user, .. } if *user == space.user => 6,
+                Caller { group, .. } if *group == space.group => 3,
+                _ => 0,
+            };
+            space.creations > 0 && (space.permissions >> shift) & 0o6 == 0o6
+        };
+        self.may_manage(caller, name) || self.named(name).is_some_and(by_permissions)
+    }
+
+    /// Returns the lockspace's key if the session has it open. Otherwise starts to open it.
+    fn join(&mut self, name: &Name, fenced: bool) -> Result<Option<u64>, Errno> {
+        if let Some(&errno) = self.refused.get(name.as_str()) {
+            return Err(errno);
+        }
+        if let Some(space) = self.named(name) {
+            if space.is_lost {
+                return Err(Errno::NOTCONN);
+            }
+            let is_open = self.is_joined && space.id.is_some() && !space.is_leaving;
+            return Ok(is_open.then_some(space.key));
+        }
+        if self.machine.spaces.len() >= LOCKSPACES_OF_SESSION_MAX {
+            // A lockspace that nothing uses makes room.
+            self.used.clear();
+            self.leave_idle();
+            let makes_room = self.machine.spaces.iter().any(|space| space.is_leaving);
+            return makes_room.then_some(None).ok_or(Errno::NOSPC);
+        }
+        if self.is_joined {
+            let key = self.next_serial();
+            self.machine.spaces.push(Space {
+                key,
+                name: name.as_str().to_owned(),
+                is_fenced: fenced,
+                ..Space::default()
+            });
+            self.start_opening(key, None);
+        }
+        Ok(None)
+    }
+
+    /// Opens a lockspace in the cluster. It always names options, so that it never joins one that has journals.
+    pub(super) fn start_opening(&mut self, key: u64, options: Option<ClusterOptions>) {
+        let Some(space) = self.space(key) else { return };
+        let options = options.unwrap_or_else(|| ClusterOptions {
+            fenced: space.is_fenced,
+            ..ClusterOptions::default()
+        });
+        let request = Request::Open {
+            name: Name::lossy(&space.name),
+            options: Some(options),
+        };
+        self.opening.insert(key, options);
+        self.submit(Awaited::Open(key), request);
+    }
+
+    pub(super) fn opened(&mut self, key: u64, outcome: session::Outcome) {
+        let (Some(asked), now) = (self.opening.remove(&key), self.now) else {
+            return;
+        };
+        let Some(space) = self.space_mut(key) else {
+            return;
+        };
+        let (errno, why) = match outcome {
+            session::Outcome::Opened {
+                lockspace, options, ..
+            } => {
+                space.id = Some(lockspace.0);
+                space.is_fenced = options.fenced;
+                space.value_bytes = options.locks.value_length.bytes() as u32;
+                self.used.insert(key, now);
+                return;
+            }
+            session::Outcome::Failed(Failure::Refused(why)) => match why {
+                CommandRefusal::Options(actual) if actual.replayed => (
+                    Errno::INVAL,
+                    "it belongs to a volume; choose another name".to_owned(),
+                ),
+                CommandRefusal::Options(actual) if asked.fenced && !actual.fenced => {
+                    (Errno::INVAL, NOT_FENCED.to_owned())
+                }
+                CommandRefusal::Options(actual) => return self.start_opening(key, Some(actual)),
+                // The session reports a denial this way.
+                CommandRefusal::LockspaceNotOpen => (
+                    Errno::ACCESS,
+                    "this machine's certificate lacks a right".to_owned(),
+                ),
+                why => (Errno::NOSPC, why.to_string()),
+            },
+            _ => (Errno::NOTCONN, "the session has ended".to_owned()),
+        };
+        let name = space.name.clone();
+        if space.creations > 0 {
+            space.is_lost = true;
+        } else {
+            self.forget_space(key);
+        }
+        self.log(format!("cannot join the lockspace {name}: {why}"));
+        self.actions
+            .extend((errno == Errno::ACCESS).then_some(Action::LogDenial));
+        self.refused.insert(name, errno);
+    }
+
+    pub(super) fn create(&mut self, call: &Call, caller: &Caller) -> Outcome {
+        let name = name_of(call)?;
+        if !self.may_manage(caller, &name) {
+            return Err(Errno::PERM);
+        }
+        let is_joined = self.named(&name).is_some_and(|space| space.creations > 0);
+        if is_joined && call.flags & NEW_EXCLUSIVE != 0 {
+            return Err(Errno::EXIST);
+        }
+        let fenced = self.policy.fences(name.as_str());
+        let Some(key) = self.join(&name, fenced)? else {
+            return Ok(Progress::Parked);
+        };
+        let space = self.space(key).ok_or(Errno::NOENT)?;
+        let unfit = match space {
+            Space {
+                is_fenced: false, ..
+            } if fenced => Some(NOT_FENCED),
+            _ if space.value_bytes as usize != VALUE_BYTES => {
+                Some("its values do not have libdlm's 32 bytes")
+            }
+            _ => None,
+        };
+        if let Some(why) = unfit {
+            self.log(format!("cannot join the lockspace {name}: {why}"));
+            return Err(Errno::INVAL);
+        }
+        let opened = self.new_handle(key, caller)?;
+        let space = self.space_mut(key).ok_or(Errno::NOENT)?;
+        if space.creations == 0 {
+            (space.user, space.group) = (caller.user, caller.group);
+        }
+        space.creations = space.creations.saturating_add(1);
+        space.permissions = call.mode;
+        Ok(opened)
+    }
+
+    pub(super) fn open(&mut self, call: &Call, caller: &Caller) -> Outcome {
+        let name = name_of(call)?;
+        let space = self.named(&name).filter(|space| space.creations > 0);
+        let key = space.ok_or(Errno::NOENT)?.key;
+        if !self.may_open(caller, &name) {
+            return Err(Errno::ACCESS);
+        }
+        self.new_handle(key, caller)
+    }
+
+    /// Opens a lockspace for a `Hold` stream, or gives it the handle of a stream that broke with an earlier agent.
+    pub(super) fn open_for_hold(&mut self, call: &Call, caller: &Caller) -> Outcome {
+        if call.handle != 0 {
+            return self.reattach(call);
+        }
+        let name = name_of(call)?;
+        if !self.may_open(caller, &name) {
+            return Err(Errno::ACCESS);
+        }
+        match self.join(&name, false)? {
+            Some(key) => self.new_handle(key, caller),
+            None => Ok(Progress::Parked),
+        }
+    }
+
+    fn reattach(&mut self, call: &Call) -> Outcome {
+        if self.handle_of(call).is_none() || !self.detached.contains_key(&call.handle) {
+            return Err(Errno::STALE);
+        }
+        if !self.is_joined {
+            return Ok(Progress::Parked);
+        }
+        let id = self.table.owned_by(call.handle).next();
+        let lock = id.and_then(|id| self.table.get(id)).ok_or(Errno::STALE)?;
+        let grant = Event {
+            lock: lock.number,
+            token: lock.grant.as_ref().map_or(0, |grant| grant.token),
+            ..Event::default()
+        };
+        self.detached.remove(&call.handle);
+        Ok(Progress::Replied(Reply {
+            handle: call.handle,
+            secret: call.secret,
+            completion: Some(grant),
+            ..Reply::default()
+        }))
+    }
+
+    fn new_handle(&mut self, space: u64, caller: &Caller) -> Outcome {
+        if self.handles.len() >= HANDLES_MAX >> u8::from(!caller.is_trusted) {
+            return Err(Errno::NFILE);
+        }
+        let mut owner = u64::from(caller.process);
+        while owner == 0
+            || self.handles.contains_key(&owner)
+            || self.changed_handles.contains(&owner)
+        {
+            owner += OWNER_STEP;
+        }
+        let handle = Handle {
+            owner,
+            secret: caller.secret,
+            space,
+            program: format!("{}[{}]", caller.program, caller.process),
+            is_hold: caller.is_hold,
+            is_closing: false,
+        };
+        self.handles.insert(owner, handle);
+        self.changed_handles.insert(owner);
+        Ok(Progress::Replied(Reply {
+            handle: owner,
+            secret: caller.secret,
+            ..Reply::default()
+        }))
+    }
+
+    pub(super) fn await_close(&self, call: &Call) -> Progress {
+        match self.handle_of(call) {
+            Some(handle) if handle.is_closing => Progress::Parked,
+            _ => done(),
+        }
+    }
+
+    /// Ends a handle's owner: the servers release its locks, and keep the persistent ones as orphans.
+    pub(super) fn close(&mut self, owner: u64) {
+        self.detached.remove(&owner);
+        let Some(handle) = self.handles.get_mut(&owner).filter(|it| !it.is_closing) else {
+            return;
+        };
+        handle.is_closing = true;
+        self.changed_handles.insert(owner);
+        if self.is_joined {
+            self.end_owner(owner);
+        }
+    }
+
+    pub(super) fn end_owner(&mut self, owner: u64) {
+        let adopts =
+            |awaited: &Awaited| matches!(awaited, Awaited::Adoption(call) if call.handle == owner);
+        if self.table.owned_by(owner).next().is_none() && !self.awaited.values().any(adopts) {
+            return self.owner_ended(owner);
+        }
+        let kind = EverywhereKind::OwnerEnded {
+            owner: Owner(owner),
+        };
+        self.submit(Awaited::OwnerEnd(owner), Request::Bulk(kind));
+    }
+
+    pub(super) fn owner_ended(&mut self, owner: u64) {
+        for id in Vec::from_iter(self.table.owned_by(owner)) {
+            let Some(mut lock) = self.table.take(id) else {
+                continue;
+            };
+            if !lock.persists() {
+                lock.grant = None;
+            }
+            lock.is_orphan = true;
+            self.keep(lock);
+        }
+        if let Some(handle) = self.handles.remove(&owner) {
+            self.changed_handles.insert(owner);
+            if self.space(handle.space).is_some() {
+                self.used.insert(handle.space, self.now);
+            }
+        }
+    }
+
+    pub(super) fn release(&mut self, call: &Call, caller: &Caller) -> Outcome {
+        let name = name_of(call)?;
+        if !self.may_manage(caller, &name) {
+            return Err(Errno::PERM);
+        }
+        let Some(space) = self.named(&name) else {
+            return Ok(done());
+        };
+        let most = if call.flags & ALL == 0 { u32::MAX } else { 1 };
+        let (key, creations) = (space.key, space.creations.min(most));
+        if space.is_leaving || (!space.is_lost && (!self.is_joined || space.id.is_none())) {
+            return Ok(Progress::Parked);
+        }
+        let is_busy = self.table.in_space(key).next().is_some();
+        if creations == 1 && is_busy && call.flags & FORCE == 0 {
+            return Err(Errno::BUSY);
+        }
+        // A `Hold` stream's client believes in its lock by the clock, so the lock cannot be taken away.
+        let is_held = self
+            .handles
+            .values()
+            .any(|it| it.space == key && it.is_hold);
+        if creations == 1 && is_held {
+            return Err(Errno::BUSY);
+        }
+        let space = self.space_mut(key).ok_or(Errno::NOENT)?;
+        space.creations = creations.saturating_sub(1);
+        if creations == 1 || space.is_lost {
+            self.leave(key);
+            if self.space(key).is_some() {
+                return Ok(Progress::Parked);
+            }
+        }
+        Ok(done())
+    }
+
+    /// Describes one of the lockspaces that the caller may open.
+    pub(super) fn describe(&self, index: usize, caller: &Caller) -> Progress {
+        let is_visible = |space: &&Space| self.may_open(caller, &Name::lossy(&space.name));
+        let space = self.machine.spaces.iter().filter(is_visible).nth(index);
+        let lockspace = space.map(|space| {
+            let locks = || self.table.in_space(space.key);
+            Description {
+                name: space.name.clone(),
+                is_fenced: space.is_fenced,
+                is_lost: space.is_lost,
+                handles: self
+                    .handles
+                    .values()
+                    .filter(|it| it.space == space.key)
+                    .count() as u64,
+                locks: locks().count() as u64,
+                orphans: locks().filter(|lock| lock.is_orphan).count() as u64,
+            }
+        });
+        let session = self.machine.session.filter(|_| self.is_joined);
+        Progress::Replied(Reply {
+            handle: session.map_or(0, |session| session.id),
+            lockspace,
+            ..Reply::default()
+        })
+    }
+
+    /// Leaves the lockspaces that only `Hold` streams used, and none has for a while.
+    pub(super) fn leave_idle(&mut self) {
+        let is_idle = |space: &&Space| {
+            let is_stale = self
+                .used
+                .get(&space.key)
+                .is_none_or(|&at| self.now.since(at) > IDLE_US_MAX);
+            let is_open = self.is_joined && space.id.is_some() && !space.is_leaving;
+            is_open
+                && space.creations == 0
+                && is_stale
+                && self.handles.values().all(|it| it.space != space.key)
+        };
+        let idle = self.machine.spaces.iter().filter(is_idle);
+        for key in Vec::from_iter(idle.map(|space| space.key)) {
+            self.leave(key);
+        }
+    }
+
+    /// Leaves a lockspace, which releases all its locks and orphans.
+    pub(super) fn leave(&mut self, key: u64) {
+        self.drop_locks(key, Errno::NOENT);
+        let Some(space) = self.space_mut(key) else {
+            return;
+        };
+        space.is_leaving = true;
+        match space.id.map(LockspaceId) {
+            Some(lockspace) => {
+                let kind = EverywhereKind::LeaveLockspace { lockspace };
+                self.submit(Awaited::Leave(key), Request::Bulk(kind));
+            }
+            None => self.forget_space(key),
+        }
+    }
+
+    pub(super) fn forget_space(&mut self, key: u64) {
+        self.machine.spaces.retain(|space| space.key != key);
+        self.used.remove(&key);
+    }
+}
+
+const NOT_FENCED: &str =
+    "it is in use without fencing; stop its users, or allow that with --unfenced";

@@ -1,0 +1,320 @@
+//! The gRPC stream `Hold`. Each stream is a task that uses the desk as a program would: it opens a handle, takes one
+//! lock, and closes the handle.
+
+use std::time::Duration;
+
+use dlm_core::{Mode, RequestFlags, StatusFlags};
+use dlm_locks::Client;
+use dlm_socket::{Addresses, Call, Event, Kind, Reply};
+use glockwork_proto::wire::agent_server::{Agent, AgentServer};
+use glockwork_proto::wire::{HoldReply, HoldRequest};
+use rustix::io::Errno;
+use tokio::net::UnixListener;
+use tokio::net::unix::UCred;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
+use tonic::transport::server::UdsConnectInfo;
+use tonic::{Request, Response, Status, Streaming};
+
+/// How often a stream looks for a renewal of the lease.
+const RENEWAL_PERIOD: Duration = Duration::from_millis(100);
+
+/// A stream's call of the desk.
+pub(crate) struct HoldCall {
+    pub(crate) call: Call,
+    pub(crate) credentials: UCred,
+    pub(crate) caller: HoldCaller,
+}
+
+pub(crate) struct HoldCaller {
+    /// Gets the last reply, and the session that it belongs to.
+    pub(crate) reply: oneshot::Sender<(Reply, Option<Client>)>,
+    /// Gets the events of the handle that the call opens, and is dropped when that is gone.
+    pub(crate) events: Option<mpsc::UnboundedSender<Event>>,
+}
+
+pub(crate) async fn serve(listener: UnixListener, desk: mpsc::Sender<HoldCall>) {
+    let reflection = || {
+        let builder = tonic_reflection::server::Builder::configure();
+        builder.register_encoded_file_descriptor_set(glockwork_proto::AGENT_DESCRIPTORS)
+    };
+    let served = tonic::transport::Server::builder()
+        .add_service(AgentServer::new(Service(desk)).max_decoding_message_size(4096))
+        .add_optional_service(reflection().build_v1().ok())
+        .add_optional_service(reflection().build_v1alpha().ok())
+        .serve_with_incoming(UnixListenerStream::new(listener));
+    if let Err(error) = served.await {
+        glockwork_net::log::warn(&format!(
+            "Hold is no longer served: {error}; restart the agent"
+        ));
+    }
+}
+
+struct Service(mpsc::Sender<HoldCall>);
+
+#[tonic::async_trait]
+impl Agent for Service {
+    type HoldStream = ReceiverStream<Result<HoldReply, Status>>;
+
+    async fn hold(
+        &self,
+        request: Request<Streaming<HoldRequest>>,
+    ) -> Result<Response<Self::HoldStream>, Status> {
+        let peer = request.extensions().get::<UdsConnectInfo>();
+        let credentials = peer.and_then(|peer| peer.peer_cred);
+        let (replies, stream) = mpsc::channel(2);
+        let mut hold = Hold {
+            desk: self.0.clone(),
+            credentials: credentials
+                .ok_or_else(|| Status::unauthenticated("the caller's user is unknown"))?,
+            began: Duration::from_micros(glockwork_clock::boot_us()),
+            requests: request.into_inner(),
+            replies,
+            opened: Reply::default(),
+            state: HoldReply::default(),
+            sent: None,
+            value: None,
+        };
+        tokio::spawn(async move {
+            let ended = hold.run().await;
+            if hold.opened.handle != 0 {
+                let _ = hold.call(Call::of(Kind::Close), None).await;
+            }
+            if let Err(status) = ended {
+                let _ = hold.replies.send(Err(status)).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+}
+
+struct Hold {
+    desk: mpsc::Sender<HoldCall>,
+    credentials: UCred,
+    /// In boot time. The client started its call earlier, so a time counted from here ends earlier there.
+    began: Duration,
+    requests: Streaming<HoldRequest>,
+    replies: mpsc::Sender<Result<HoldReply, Status>>,
+    /// The handle, and the lock's number once it has one.
+    opened: Reply,
+    state: HoldReply,
+    sent: Option<HoldReply>,
+    value: Option<prost::bytes::Bytes>,
+}
+
+fn lost() -> Status {
+    Status::aborted("the lock is lost with the agent's session; see the agent's log")
+}
+
+fn status(errno: i32) -> Status {
+    match Errno::from_raw_os_error(errno) {
+        Errno::AGAIN => {
+            Status::already_exists("the lock is held by others; try again later, or wait longer")
+        }
+        Errno::TIMEDOUT => {
+            Status::unavailable("no lock server has answered the agent; see dlm status")
+        }
+        Errno::DEADLK => Status::aborted(
+            "the request was chosen to break a deadlock; give back other locks first",
+        ),
+        Errno::STALE => Status::aborted("the lock is lost: the agent has no lock with this ticket"),
+        Errno::NOTCONN | Errno::NOENT => lost(),
+        Errno::ACCESS | Errno::PERM => Status::permission_denied(
+            "this user may not use the lockspace; start the agent with --allow USER=LOCKSPACE, or see its log",
+        ),
+        Errno::INVAL => Status::invalid_argument(
+            "the lockspace needs a name of 1 to 64 bytes that is no volume's, and the value must fit its value blocks",
+        ),
+        errno => Status::resource_exhausted(format!(
+            "the agent has reached a limit ({errno}); see its log"
+        )),
+    }
+}
+
+impl Hold {
+    async fn call(
+        &mut self,
+        call: Call,
+        events: Option<mpsc::UnboundedSender<Event>>,
+    ) -> Result<(Reply, Option<Client>), Status> {
+        let (reply, replied) = oneshot::channel();
+        let call = HoldCall {
+            call: Call {
+                handle: self.opened.handle,
+                secret: self.opened.secret,
+                lock: self.opened.lock,
+                ..call
+            },
+            credentials: self.credentials,
+            caller: HoldCaller { reply, events },
+        };
+        let stopping = || Status::unavailable("the agent is stopping");
+        self.desk.send(call).await.map_err(|_| stopping())?;
+        match replied.await.map_err(|_| stopping())? {
+            (
+                Reply {
+                    errno: errno @ 1.., ..
+                },
+                _,
+            ) => Err(status(errno)),
+            replied => Ok(replied),
+        }
+    }
+
+    async fn run(&mut self) -> Result<(), Status> {
+        let Some(first) = self.requests.message().await? else {
+            return Err(Status::invalid_argument(
+                "the first message must name a lock",
+            ));
+        };
+        let (session, mut events) = self.open(&first).await?;
+        self.value.clone_from(&first.value);
+        let mut waits = first.limit_ms != Some(0);
+        if !self.state.granted {
+            // Only a failed try tells that the request is going to wait.
+            self.request(&first, RequestFlags::NOQUEUE).await?;
+        }
+        let mut renewals = interval(RENEWAL_PERIOD);
+        renewals.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut is_known = self.state.granted;
+        loop {
+            if is_known {
+                self.tell(&session)?;
+            }
+            tokio::select! {
+                biased;
+                message = self.requests.message() => match message? {
+                    Some(message) => self.value = message.value.or_else(|| self.value.take()),
+                    None => return self.give_back().await,
+                },
+                () = self.replies.closed() => return Ok(()),
+                event = events.recv() => {
+                    let event = event.ok_or_else(lost)?;
+                    if event.status == Errno::AGAIN.raw_os_error() && std::mem::take(&mut waits) {
+                        self.request(&first, RequestFlags::TIMEOUT).await?;
+                    } else {
+                        self.hear(event)?;
+                    }
+                    is_known = true;
+                }
+                _ = renewals.tick(), if self.state.granted || self.sent.is_none() => {}
+            }
+        }
+    }
+
+    async fn open(
+        &mut self,
+        first: &HoldRequest,
+    ) -> Result<(Client, mpsc::UnboundedReceiver<Event>), Status> {
+        if let Ok(ticket) = <[u8; 16]>::try_from(&first.ticket[..]) {
+            let ticket = u128::from_le_bytes(ticket);
+            (self.opened.handle, self.opened.secret) = (ticket as u64, (ticket >> 64) as u64);
+        } else if !first.ticket.is_empty() {
+            return Err(Status::invalid_argument(
+                "the ticket is not one of this agent's",
+            ));
+        } else if !(1..=64).contains(&first.name.len()) {
+            return Err(Status::invalid_argument(
+                "the lock needs a name of 1 to 64 bytes",
+            ));
+        } else if !(1..=Mode::ALL.len() as i32).contains(&first.mode) {
+            return Err(Status::invalid_argument(
+                "the lock needs a mode, such as EX or PR",
+            ));
+        }
+        let name = if first.lockspace.is_empty() {
+            "default"
+        } else {
+            &first.lockspace
+        };
+        let opening = Call {
+            name: name.into(),
+            ..Call::of(Kind::Open)
+        };
+        let (sender, events) = mpsc::unbounded_channel();
+        let opened = self.call(opening, Some(sender)).await;
+        // A handle that the desk has not given to this stream is not its to close.
+        self.opened = Reply::default();
+        let (opened, session) = opened?;
+        self.opened = opened.clone();
+        let ticket = u128::from(opened.secret) << 64 | u128::from(opened.handle);
+        self.state.ticket = ticket.to_le_bytes().to_vec().into();
+        if let Some(grant) = opened.completion {
+            self.opened.lock = grant.lock;
+            (self.state.granted, self.state.token) = (true, grant.token);
+        }
+        Ok((session.ok_or_else(lost)?, events))
+    }
+
+    async fn request(&mut self, first: &HoldRequest, flags: RequestFlags) -> Result<(), Status> {
+        let call = Call {
+            name: first.name.to_vec(),
+            mode: first.mode.unsigned_abs() - 1,
+            flags: (flags | RequestFlags::VALBLK).bits(),
+            // The desk only checks its length.
+            value: self.value.as_deref().map(<[u8]>::to_vec),
+            timeout_ms: first.limit_ms.unwrap_or(0),
+            // Any address asks for the event.
+            addresses: Addresses {
+                completion: 1,
+                blocking: 1,
+                ..Addresses::default()
+            },
+            ..Call::of(Kind::Lock)
+        };
+        self.opened.lock = self.call(call, None).await?.0.lock;
+        Ok(())
+    }
+
+    fn hear(&mut self, event: Event) -> Result<(), Status> {
+        if let Some(mode) = event.blocked_mode {
+            self.state.wanted = self.state.wanted.max(mode.cast_signed() + 1);
+            return Ok(());
+        }
+        match event.status {
+            0 => {}
+            errno if errno == Errno::TIMEDOUT.raw_os_error() => {
+                return Err(status(Errno::AGAIN.raw_os_error()));
+            }
+            errno @ 1..4096 => return Err(status(errno)),
+            _ => return Err(lost()),
+        }
+        (self.state.granted, self.state.token) = (true, event.token);
+        self.state.value = event.value.unwrap_or_default().into();
+        self.state.value_valid = event.flags & u32::from(StatusFlags::VALNOTVALID.bits()) == 0;
+        Ok(())
+    }
+
+    /// Sends the state if it has changed. A client that does not read gets the newest one later.
+    fn tell(&mut self, session: &Client) -> Result<(), Status> {
+        if self.state.granted {
+            let left = session
+                .lease()
+                .map_err(|_| lost())?
+                .ends
+                .saturating_sub(self.began);
+            self.state.believe_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+        }
+        if self.sent.as_ref() != Some(&self.state)
+            && self.replies.try_send(Ok(self.state.clone())).is_ok()
+        {
+            self.sent = Some(self.state.clone());
+        }
+        Ok(())
+    }
+
+    async fn give_back(&mut self) -> Result<(), Status> {
+        if !self.state.granted {
+            return Ok(());
+        }
+        let unlock = Call {
+            value: self.value.as_deref().map(<[u8]>::to_vec),
+            waits: true,
+            ..Call::of(Kind::Unlock)
+        };
+        let completion = self.call(unlock, None).await?.0.completion;
+        let is_unlocked = completion.is_some_and(|it| it.status == dlm_socket::EUNLOCK);
+        is_unlocked.then_some(()).ok_or_else(lost)
+    }
+}

@@ -1,0 +1,24 @@
+//! `dlm agent`: one session for a machine, through which its programs take locks.
+//!
+//! | file | topic |
+//! |---|---|
+//! | `desk/` | the pure machine: lockspaces, handles and locks, with the rules of the kernel's device |
+//! | `records.rs`, `journal.rs` | the machine's state, and the file from which the next agent continues |
+//! | `serve.rs` | the loop around the machine |
+//! | `sockets.rs` | calls and pipes of libdlm's programs |
+//! | `hold.rs` | the gRPC stream for one lock |
+//! | `guard.rs` | what stops this machine's writing after a lost session |
+//! | `tree.rs` | the files that lvmlockd reads |
+
+mod desk;
+mod guard;
+mod hold;
+mod journal;
+mod options;
+mod records;
+mod serve;
+mod sockets;
+mod tree;
+
+pub use options::{AgentError, Options, Policy};
+pub use serve::serve;

@@ -1,0 +1,583 @@
+//! The loop around the desk. Each turn steps it with what has arrived, journals its changes, and only then acts.
+
+use std::collections::HashMap;
+use std::fs::{self, DirBuilder, File};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::pin::{Pin, pin};
+use std::time::Duration;
+
+use dlm_core::cluster::Attest;
+use dlm_core::{Owner, Tick};
+use dlm_locks::internal::{Beginning, Line, Report, draw};
+use dlm_locks::{ConnectError, ConnectOptions};
+use dlm_socket::{Call, Event, Kind, Reply, SOCKET};
+use glock_core::session::SavedSession;
+use glockwork_net::log::warn;
+use rustix::fs::{FlockOperation, Mode, flock};
+use rustix::io::Errno;
+use rustix::net::SocketType;
+use tokio::sync::mpsc;
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+use crate::desk::{Action, Caller, Desk, Input};
+use crate::guard::Guard;
+use crate::hold::{self, HoldCall, HoldCaller};
+use crate::journal::Journal;
+use crate::options::{AgentError, Options, at};
+use crate::records::{Change, EventFor, ReplyTo};
+use crate::sockets::{self, Arrival, Sockets};
+use crate::tree::Tree;
+
+const TICK: Duration = Duration::from_millis(250);
+const JOIN_PAUSE: Duration = Duration::from_millis(200);
+const HOLD_SOCKET: &str = "hold";
+
+/// The most calls that wait for replies. Each takes a file descriptor. Users that are not trusted get the first half.
+const CALLS_MAX: usize = 8192;
+
+/// How long a reply is kept for a caller that has not connected again. The library gives up much earlier.
+const UNCLAIMED_US_MAX: u64 = 600_000_000;
+
+const REPORTS_AT_ONCE_MAX: usize = 1024;
+
+/// A call that waits for a reply.
+struct Waiting {
+    waits_for_completion: bool,
+    opens: bool,
+    by: By,
+}
+
+enum By {
+    Socket(OwnedFd),
+    Hold(HoldCaller),
+}
+
+/// Ends with the session, or with why an earlier agent's session cannot be continued.
+type Joining = Pin<Box<dyn Future<Output = Result<Result<Line, String>, ConnectError>>>>;
+
+struct Agent {
+    options: Options,
+    desk: Desk,
+    journal: Journal,
+    sockets: Sockets,
+    guard: Guard,
+    tree: Tree,
+    line: Option<Line>,
+    joining: Option<Joining>,
+    waiting: HashMap<u64, Waiting>,
+    /// Replies to calls that began with an earlier agent, until they are repeated.
+    unclaimed: HashMap<u64, (Reply, Tick)>,
+    holds: HashMap<u64, mpsc::UnboundedSender<Event>>,
+    has_warned: bool,
+}
+
+fn now() -> Tick {
+    Tick(glockwork_clock::boot_us())
+}
+
+/// Serves until `stop` ends, and calls `ready` as soon as programs can call.
+///
+/// # Errors
+/// If the agent cannot start, or cannot keep its journal or feed its watchdog. It then leaves the session to a
+/// successor.
+pub async fn serve(
+    options: Options,
+    ready: impl FnOnce(),
+    stop: impl Future,
+) -> Result<(), AgentError> {
+    let directory = options.directory.clone();
+    let _only_agent = claim(&directory)?;
+    let mut agent = Agent::start(options)?;
+    let path = directory.join(HOLD_SOCKET);
+    let listener = sockets::listen(&path, SocketType::STREAM)
+        .and_then(|listener| tokio::net::UnixListener::from_std(listener.into()));
+    let (sender, mut hold_calls) = mpsc::channel(64);
+    tokio::spawn(hold::serve(listener.map_err(at(&path))?, sender));
+    ready();
+    let mut stop = pin!(stop);
+    let mut ticks = interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        agent.finish_turn()?;
+        let due = agent
+            .desk
+            .wake_at()
+            .map(|at| Duration::from_micros(at.since(now())));
+        tokio::select! {
+            _ = &mut stop => return agent.stop().await,
+            arrivals = agent.sockets.next() => agent.arrived(arrivals.map_err(at(&directory))?),
+            Some(call) = hold_calls.recv() => agent.called_by_hold(call),
+            news = session_news(&mut agent.line, &mut agent.joining) => agent.heard(news?),
+            _ = ticks.tick() => agent.tick()?,
+            () = async { sleep(due.unwrap_or_default()).await }, if due.is_some() => agent.desk.step(now(), Input::Clock),
+        }
+    }
+}
+
+/// Makes the directory, and locks it against a second agent.
+fn claim(directory: &Path) -> Result<File, AgentError> {
+    // Other users must reach the sockets, whatever the agent's umask is.
+    rustix::process::umask(Mode::WGRP | Mode::WOTH);
+    fs::create_dir_all(directory).map_err(at(directory))?;
+    let state = directory.join("state");
+    // It has the session's password.
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(&state);
+    let lock = made.and_then(|()| File::open(&state)).map_err(at(&state))?;
+    match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+        Err(Errno::WOULDBLOCK) => Err(AgentError::Running {
+            directory: directory.to_owned(),
+        }),
+        locked => locked.map(|()| lock).map_err(at(&state)),
+    }
+}
+
+enum News {
+    Joined(Line),
+    Report(Report),
+    Lost(String),
+}
+
+async fn session_news(
+    line: &mut Option<Line>,
+    joining: &mut Option<Joining>,
+) -> Result<News, AgentError> {
+    match (line, joining) {
+        (Some(line), _) => {
+            let report = line.reports.recv().await;
+            // After the process was stopped, a queued grant may be older than the lease.
+            Ok(match (report, line.client.lease()) {
+                (Some(report), Ok(_)) => News::Report(report),
+                (_, lease) => News::Lost(lease.err().map(|lost| lost.why).unwrap_or_default()),
+            })
+        }
+        (None, Some(joining)) => {
+            let joined = joining.await.map_err(AgentError::Connect)?;
+            Ok(joined.map_or_else(News::Lost, News::Joined))
+        }
+        (None, None) => std::future::pending().await,
+    }
+}
+
+/// Continues a session. No server can have kept it for longer than a lease without hearing from it.
+async fn resume(
+    options: ConnectOptions,
+    saved: SavedSession,
+) -> Result<Result<Line, String>, ConnectError> {
+    let lease = Duration::from_micros(saved.identity.lease_us);
+    let trying = async {
+        loop {
+            let beginning = Beginning::Resume(Box::new(saved.clone()));
+            match Line::connect(options.clone(), beginning).await {
+                Ok(line) => return Ok(Ok(line)),
+                Err(ConnectError::Refused { .. }) => {
+                    return Ok(Err("no agent ran for longer than its lease".to_owned()));
+                }
+                Err(error @ ConnectError::Name(_)) => return Err(error),
+                Err(_) => sleep(JOIN_PAUSE).await,
+            }
+        }
+    };
+    let silent = "no lock server has answered within its lease".to_owned();
+    timeout(lease, trying).await.unwrap_or(Ok(Err(silent)))
+}
+
+/// Joins, however long the servers take. A first start fails on an error that waiting cannot cure.
+async fn join(
+    options: ConnectOptions,
+    mut attests: Option<Attest>,
+    is_first: bool,
+) -> Result<Result<Line, String>, ConnectError> {
+    let mut has_warned = false;
+    loop {
+        let error = match Line::connect(options.clone(), Beginning::Join(attests)).await {
+            Ok(line) => return Ok(Ok(line)),
+            Err(error @ (ConnectError::Name(_) | ConnectError::Tls { .. })) if is_first => {
+                return Err(error);
+            }
+            Err(error) => error,
+        };
+        if matches!(error, ConnectError::Refused { .. }) {
+            attests = None;
+        }
+        if !std::mem::replace(&mut has_warned, true) {
+            warn(&format!("{error}; the agent keeps trying"));
+        }
+        sleep(JOIN_PAUSE).await;
+    }
+}
+
+impl Agent {
+    fn start(options: Options) -> Result<Self, AgentError> {
+        let (directory, guard) = (&options.directory, Guard::new(&options)?);
+        let boot = Path::new("/proc/sys/kernel/random/boot_id");
+        let boot = fs::read_to_string(boot).map_err(at(boot))?;
+        let (journal, saved) = Journal::read(directory.join("state/journal"), &boot)?;
+        let (handles, locks) = (saved.handles.into_values(), saved.locks.into_values());
+        let desk = Desk::restore(
+            now(),
+            options.policy.clone(),
+            saved.machine,
+            handles,
+            locks,
+            saved.serial,
+        );
+        let replies = desk.accepted().chain(saved.replies);
+        let (socket, configfs) = (directory.join(SOCKET), directory.join("configfs"));
+        let mut agent = Self {
+            unclaimed: replies.map(|it| (it.call, (it.reply, now()))).collect(),
+            tree: Tree::new(&configfs, &options.cluster_name, options.servers.clone())
+                .map_err(at(&configfs))?,
+            sockets: Sockets::new(&socket, directory.join("state/pipes")).map_err(at(&socket))?,
+            desk,
+            journal,
+            guard,
+            options,
+            line: None,
+            joining: None,
+            waiting: HashMap::new(),
+            holds: HashMap::new(),
+            has_warned: false,
+        };
+        let with_pipes = agent.desk.handles().values().filter(|it| !it.is_hold);
+        for owner in Vec::from_iter(with_pipes.map(|handle| handle.owner)) {
+            match agent.sockets.reopen_pipe(owner) {
+                Err(Errno::NXIO | Errno::NOENT) => agent.desk.step(now(), Input::Closed(owner)),
+                // Any other error says nothing about the program.
+                reopened => reopened.map_err(at(&agent.options.directory))?,
+            }
+        }
+        for EventFor { handle, event } in saved.events {
+            agent.sockets.tell(
+                handle,
+                Event {
+                    repeated: true,
+                    ..event
+                },
+            );
+        }
+        agent.rewrite_journal()?;
+        let connecting = agent.connect_options();
+        agent.joining = Some(match agent.desk.saved_session() {
+            Some(saved) => Box::pin(resume(connecting, saved)),
+            None => Box::pin(join(connecting, None, agent.desk.spaces().is_empty())),
+        });
+        Ok(agent)
+    }
+
+    fn connect_options(&self) -> ConnectOptions {
+        ConnectOptions {
+            servers: self.options.servers.clone(),
+            name: self.options.name.clone(),
+        }
+    }
+
+    fn heard(&mut self, news: News) {
+        match news {
+            News::Joined(line) => {
+                let (session, name) = (line.client.id().0, &self.options.name);
+                let verb = if self.desk.session().is_some() {
+                    "continues"
+                } else {
+                    "has"
+                };
+                warn(&format!("the agent of {name} {verb} session {session}"));
+                for handle in self.desk.handles().values() {
+                    line.name(Owner(handle.owner), Some(&handle.program));
+                }
+                (self.line, self.joining) = (Some(line), None);
+            }
+            News::Report(report) => {
+                let now = now();
+                self.desk.step(now, Input::Session(report));
+                let Some(line) = &mut self.line else { return };
+                let queued = std::iter::from_fn(|| line.reports.try_recv().ok());
+                for report in queued.take(REPORTS_AT_ONCE_MAX) {
+                    self.desk.step(now, Input::Session(report));
+                }
+            }
+            News::Lost(why) => {
+                warn(&format!("the session is lost: {why}"));
+                self.line = None;
+                let joining = join(self.connect_options(), self.desk.harmless_session(), false);
+                self.joining = Some(Box::pin(joining));
+                self.desk.step(now(), Input::SessionLost);
+            }
+        }
+    }
+
+    fn arrived(&mut self, arrivals: Vec<Arrival>) {
+        for arrival in arrivals {
+            match arrival {
+                Arrival::Closed(owner) => self.desk.step(now(), Input::Closed(owner)),
+                Arrival::Call(call, credentials, socket) => {
+                    let caller = Caller {
+                        process: credentials.pid().unsigned_abs(),
+                        user: credentials.uid(),
+                        group: credentials.gid(),
+                        ..Caller::default()
+                    };
+                    self.called(call, caller, By::Socket(socket));
+                }
+            }
+        }
+    }
+
+    fn called_by_hold(
+        &mut self,
+        HoldCall {
+            mut call,
+            credentials,
+            caller,
+        }: HoldCall,
+    ) {
+        call.id = draw().map_or_else(|_| now().0, |drawn| drawn.seed);
+        if call.kind() == Kind::Close && self.desk.handle_of(&call).is_some() {
+            self.desk.step(now(), Input::Closed(call.handle));
+        }
+        let who = Caller {
+            process: credentials.pid().unwrap_or(0).unsigned_abs(),
+            user: credentials.uid(),
+            group: credentials.gid(),
+            is_hold: true,
+            ..Caller::default()
+        };
+        self.called(Box::new(call), who, By::Hold(caller));
+    }
+
+    fn called(&mut self, mut call: Box<Call>, mut caller: Caller, by: By) {
+        caller.is_trusted = [0, rustix::process::geteuid().as_raw()].contains(&caller.user);
+        let waiting = Waiting {
+            waits_for_completion: call.waits,
+            opens: matches!(call.kind(), Kind::Create | Kind::Open),
+            by,
+        };
+        match self.unclaimed.remove(&call.id) {
+            // The pipe that came with the reply has gone with the earlier agent.
+            Some((reply, _)) if waiting.opens && reply.errno == 0 => call.set_kind(Kind::Open),
+            Some((reply, _)) => return self.answer(call.id, waiting, reply),
+            None => {}
+        }
+        let is_crowded = self.waiting.len() >= CALLS_MAX >> u8::from(!caller.is_trusted);
+        let adds_work = waiting.opens || call.kind() == Kind::Lock;
+        let is_refused = if caller.is_trusted || caller.is_hold {
+            adds_work && is_crowded
+        } else {
+            is_crowded
+        };
+        if is_refused
+            || (adds_work && self.sockets.is_overwhelmed(call.handle))
+            || self.waiting.contains_key(&call.id)
+        {
+            return self.answer(call.id, waiting, refusal(Errno::NOMEM));
+        }
+        if waiting.opens {
+            let Ok(drawn) = draw() else {
+                return self.answer(call.id, waiting, refusal(Errno::IO));
+            };
+            let name = fs::read_to_string(format!("/proc/{}/comm", caller.process));
+            (caller.program, caller.secret) = (
+                name.unwrap_or_default().trim().to_owned(),
+                drawn.nonce as u64,
+            );
+        }
+        self.waiting.insert(call.id, waiting);
+        self.desk.step(now(), Input::Call(call, caller));
+    }
+
+    fn answer(&mut self, call: u64, waiting: Waiting, mut reply: Reply) {
+        let has_opened = waiting.opens && reply.errno == 0;
+        let goes_on =
+            waiting.waits_for_completion && reply.errno == 0 && reply.completion.is_none();
+        match waiting.by {
+            By::Socket(ref socket) => {
+                let pipe = has_opened
+                    .then(|| self.sockets.new_pipe(reply.handle))
+                    .transpose();
+                if let Err(errno) = pipe {
+                    self.desk.step(now(), Input::Closed(reply.handle));
+                    reply = refusal(errno);
+                }
+                sockets::send(socket, &reply, pipe.ok().flatten().as_ref());
+            }
+            By::Hold(_) if goes_on => {}
+            By::Hold(caller) => {
+                if let Some(events) = caller.events.filter(|_| has_opened) {
+                    self.holds.insert(reply.handle, events);
+                }
+                let session = self.line.as_ref().map(|line| line.client.clone());
+                let _ = caller.reply.send((reply, session));
+                return;
+            }
+        }
+        if goes_on {
+            self.waiting.insert(call, waiting);
+        }
+    }
+
+    fn finish_turn(&mut self) -> Result<(), AgentError> {
+        let (mut change, actions) = self.desk.finish();
+        for one in &mut change.replies {
+            one.is_unclaimed = !self.waiting.contains_key(&one.call);
+        }
+        let first = change.events.first().map(|one| one.event.sequence);
+        change.unsent_from = self.sockets.first_unsent().or(first).unwrap_or(u64::MAX);
+        let nothing = Change {
+            serial: change.serial,
+            unsent_from: change.unsent_from,
+            ..Change::default()
+        };
+        if change != nothing {
+            self.journal.append(&change)?;
+        }
+        self.protect(change.machine.is_some())?;
+        for EventFor { handle, event } in change.events {
+            match self.holds.get(&handle) {
+                Some(hold) => _ = hold.send(event),
+                None => self.sockets.tell(handle, event),
+            }
+        }
+        for ReplyTo { call, reply, .. } in change.replies {
+            match self.waiting.remove(&call) {
+                Some(waiting) => self.answer(call, waiting, reply),
+                None => _ = self.unclaimed.insert(call, (reply, now())),
+            }
+        }
+        actions.into_iter().for_each(|action| self.act(action));
+        if self.journal.is_long() {
+            self.rewrite_journal()?;
+        }
+        Ok(())
+    }
+
+    fn act(&mut self, action: Action) {
+        match action {
+            Action::Submit(ticket, request) => {
+                if let Some(line) = &self.line {
+                    line.submit(ticket, request);
+                }
+            }
+            Action::Handle(owner) => {
+                let program = self.desk.handles().get(&owner).map(|it| &*it.program);
+                if let Some(line) = &self.line {
+                    line.name(Owner(owner), program);
+                }
+                if program.is_none() {
+                    self.holds.remove(&owner);
+                    self.sockets.remove_pipe(owner);
+                }
+            }
+            Action::Log(line) => warn(&line),
+            Action::LogDenial => {
+                if let Some(denial) = self.line.as_ref().and_then(|line| line.client.denial()) {
+                    warn(&denial.to_string());
+                }
+            }
+        }
+    }
+
+    /// Raises or ends the alarm, and starts the watchdog before a program hears of its first lock.
+    fn protect(&mut self, spaces_changed: bool) -> Result<(), AgentError> {
+        if spaces_changed {
+            let spaces = self.desk.spaces().iter();
+            let lost = Vec::from_iter(
+                spaces
+                    .clone()
+                    .filter(|it| it.is_alarming)
+                    .map(|it| &*it.name),
+            );
+            if lost.is_empty() {
+                self.guard.end_alarm();
+            } else {
+                self.guard.raise_alarm(lost.join(" "));
+            }
+            let session = self.desk.session().unwrap_or(0);
+            let joined = spaces.filter(|it| it.creations > 0).map(|it| &*it.name);
+            self.tree
+                .update(session, joined)
+                .map_err(at(&self.options.directory))?;
+        }
+        if self.desk.guards_storage() {
+            if !self.guard.stops_anything() && !std::mem::replace(&mut self.has_warned, true) {
+                warn(UNGUARDED);
+            }
+            if self.guard.is_unarmed() && self.has_lease() {
+                self.guard.feed()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn has_lease(&self) -> bool {
+        self.line
+            .as_ref()
+            .is_some_and(|line| line.client.lease().is_ok())
+    }
+
+    fn tend_watchdog(&mut self) -> Result<(), AgentError> {
+        let is_alarmed = self.desk.spaces().iter().any(|space| space.is_alarming);
+        match (self.desk.guards_storage(), is_alarmed) {
+            (false, false) => self.guard.rest(),
+            (true, false) if self.has_lease() => self.guard.feed(),
+            _ => Ok(()),
+        }
+    }
+
+    fn tick(&mut self) -> Result<(), AgentError> {
+        let now = now();
+        self.desk.step(now, Input::Clock);
+        self.sockets.tend();
+        self.tend_watchdog()
+    }
+
+    fn rewrite_journal(&mut self) -> Result<(), AgentError> {
+        let now = now();
+        self.unclaimed
+            .retain(|_, (_, since)| now.since(*since) < UNCLAIMED_US_MAX);
+        let (locks, mut last) = self.desk.snapshot();
+        last.events = self.sockets.unsent();
+        last.replies
+            .extend(self.unclaimed.iter().map(|(&call, (reply, _))| ReplyTo {
+                call,
+                reply: reply.clone(),
+                is_unclaimed: true,
+            }));
+        self.journal.rewrite(locks.chain([last]))
+    }
+
+    /// Ends the session if no program has a lock. Otherwise leaves it to the next agent.
+    async fn stop(mut self) -> Result<(), AgentError> {
+        let line = self.line.take_if(|_| self.desk.is_unused());
+        if line.is_some() {
+            self.desk.step(now(), Input::SessionLost);
+        }
+        self.finish_turn()?;
+        self.rewrite_journal()?;
+        self.tend_watchdog()?;
+        if let Some(line) = line {
+            line.client.close().await;
+        }
+        if self.desk.session().is_some() {
+            warn(
+                "the session stays for the next agent: unless one starts within the lease, this machine's locks are lost and it is fenced",
+            );
+        } else {
+            for name in [SOCKET, HOLD_SOCKET] {
+                let _ = fs::remove_file(self.options.directory.join(name));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn refusal(errno: Errno) -> Reply {
+    Reply {
+        errno: errno.raw_os_error(),
+        ..Reply::default()
+    }
+}
+
+const UNGUARDED: &str = "NOT SAFE FOR SHARED STORAGE: if this machine loses its session, nothing here stops its writing, \
+    and its locks stay until the cluster's fence command or dlm fence confirm vouches for it; start the agent with \
+    --watchdog or --stop-command, unless that fence command powers this machine off";

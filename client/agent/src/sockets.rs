@@ -1,0 +1,269 @@
+//! The descriptors of libdlm's programs: one connection for each call, and one pipe for each handle. They share one
+//! epoll, which the loop waits for.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::fs::{self, Permissions};
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use dlm_socket::{Call, Event, MESSAGE_BYTES_MAX, Reply};
+use nix::sys::socket::sockopt::PeerCredentials;
+use nix::sys::socket::{UnixCredentials, getsockopt};
+use prost::Message;
+use rustix::buffer::spare_capacity;
+use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
+use rustix::fs::{CWD, Mode, OFlags, mkfifoat, open};
+use rustix::io::{Errno, write};
+use rustix::net::{self, AddressFamily, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage};
+use rustix::net::{SendFlags, SocketAddrUnix, SocketFlags, SocketType};
+use tokio::net::unix::pipe;
+
+use crate::records::EventFor;
+
+/// The most connections that have not sent their call, and how long each may take to.
+const SILENT_MAX: usize = 1024;
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// The most events that wait for room in one pipe. A program that has so many unread gets no more blocking
+/// callbacks, and its requests are refused.
+const BACKLOG_MAX: usize = 1 << 16;
+
+const ARRIVALS_AT_ONCE_MAX: usize = 256;
+
+/// In epoll's data, this bit marks a pipe's owner. Otherwise it has a descriptor.
+const PIPE: u64 = 1 << 63;
+
+pub(crate) enum Arrival {
+    Call(Box<Call>, UnixCredentials, OwnedFd),
+    /// The last copy of this handle's pipe was closed.
+    Closed(u64),
+}
+
+struct Pipe {
+    writer: OwnedFd,
+    backlog: VecDeque<Event>,
+}
+
+pub(crate) struct Sockets {
+    /// An epoll can be polled like a pipe.
+    epoll: pipe::Receiver,
+    listener: OwnedFd,
+    is_listening: bool,
+    silent: HashMap<RawFd, (OwnedFd, Instant)>,
+    folder: PathBuf,
+    pipes: HashMap<u64, Pipe>,
+    /// The first sequence number of each backlog, with its owner.
+    backlogs: BTreeMap<u64, u64>,
+}
+
+/// Makes a listening socket that replaces `path` at once, so that a program finds a socket there at all times.
+pub(crate) fn listen(path: &Path, kind: SocketType) -> io::Result<OwnedFd> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let listener = net::socket_with(AddressFamily::UNIX, kind, flags, None)?;
+    let new = path.with_extension("new");
+    let _ = fs::remove_file(&new);
+    net::bind(&listener, &SocketAddrUnix::new(&new)?)?;
+    net::listen(&listener, 4096)?;
+    // The agent checks each caller by its user.
+    fs::set_permissions(&new, Permissions::from_mode(0o666))?;
+    fs::rename(&new, path)?;
+    Ok(listener)
+}
+
+/// Sends a reply. A caller that has gone needs none.
+pub(crate) fn send(socket: &OwnedFd, reply: &Reply, pipe: Option<&OwnedFd>) {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    let passed = pipe.map(AsFd::as_fd);
+    if passed.is_some() {
+        control.push(SendAncillaryMessage::ScmRights(passed.as_slice()));
+    }
+    let bytes = reply.encode_length_delimited_to_vec();
+    let _ = net::sendmsg(
+        socket,
+        &[IoSlice::new(&bytes)],
+        &mut control,
+        SendFlags::NOSIGNAL,
+    );
+}
+
+impl Sockets {
+    /// Listens at `path`, and keeps the pipes in `folder`.
+    pub(crate) fn new(path: &Path, folder: PathBuf) -> io::Result<Self> {
+        fs::create_dir_all(&folder)?;
+        let epoll = epoll::create(CreateFlags::CLOEXEC)?;
+        let mut sockets = Self {
+            epoll: pipe::Receiver::from_owned_fd_unchecked(epoll)?,
+            listener: listen(path, SocketType::SEQPACKET)?,
+            is_listening: false,
+            silent: HashMap::new(),
+            folder,
+            pipes: HashMap::new(),
+            backlogs: BTreeMap::new(),
+        };
+        sockets.tend();
+        Ok(sockets)
+    }
+
+    fn watch(&self, fd: &OwnedFd) -> Result<(), Errno> {
+        let data = EventData::new_u64(fd.as_raw_fd().unsigned_abs().into());
+        epoll::add(&self.epoll, fd, data, EventFlags::IN)
+    }
+
+    /// Drops silent connections, and listens again after a lack of descriptors.
+    pub(crate) fn tend(&mut self) {
+        self.silent
+            .retain(|_, (_, since)| since.elapsed() < SILENCE_MAX);
+        self.is_listening = self.is_listening || self.watch(&self.listener).is_ok();
+    }
+
+    /// Waits for calls and closed pipes. Dropping the future loses none.
+    pub(crate) async fn next(&mut self) -> io::Result<Vec<Arrival>> {
+        let mut ready = Vec::with_capacity(ARRIVALS_AT_ONCE_MAX);
+        while ready.is_empty() {
+            self.epoll.readable().await?;
+            let at_once = rustix::time::Timespec::default();
+            // If nothing is ready, this makes the runtime wait again.
+            let _ = self.epoll.try_io(|| {
+                let count = epoll::wait(&self.epoll, spare_capacity(&mut ready), Some(&at_once))?;
+                (count > 0)
+                    .then_some(())
+                    .ok_or_else(|| io::ErrorKind::WouldBlock.into())
+            });
+        }
+        // A program's locks go before the calls of one that was started after it had ended.
+        ready.sort_by_key(|event| event.data.u64() & PIPE == 0);
+        let mut arrivals = Vec::new();
+        for event in ready {
+            let (data, flags) = (event.data.u64(), event.flags);
+            if data & PIPE == 0 {
+                self.receive(data as RawFd, &mut arrivals);
+            } else if flags.contains(EventFlags::ERR) {
+                self.remove_pipe(data & !PIPE);
+                arrivals.push(Arrival::Closed(data & !PIPE));
+            } else {
+                self.flush(data & !PIPE);
+            }
+        }
+        Ok(arrivals)
+    }
+
+    fn receive(&mut self, fd: RawFd, arrivals: &mut Vec<Arrival>) {
+        if let Some((socket, _)) = self.silent.remove(&fd) {
+            let _ = epoll::delete(&self.epoll, &socket);
+            return self.read_call(socket, arrivals);
+        }
+        for _ in 0..ARRIVALS_AT_ONCE_MAX {
+            match net::accept_with(&self.listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK) {
+                Ok(socket) => self.read_call(socket, arrivals),
+                Err(Errno::AGAIN | Errno::CONNABORTED) => return,
+                Err(_) => {
+                    let _ = epoll::delete(&self.epoll, &self.listener);
+                    self.is_listening = false;
+                    return;
+                }
+            }
+        }
+    }
+
+    fn read_call(&mut self, socket: OwnedFd, arrivals: &mut Vec<Arrival>) {
+        let mut bytes = [0; MESSAGE_BYTES_MAX];
+        match net::recv(&socket, &mut bytes, RecvFlags::empty()) {
+            Ok((length @ 1.., _)) => {
+                // rustix cannot return process 0, which a caller in another PID namespace has.
+                let credentials = getsockopt(socket.as_raw_fd(), PeerCredentials);
+                if let (Ok(call), Ok(credentials)) = (Call::decode(&bytes[..length]), credentials) {
+                    arrivals.push(Arrival::Call(Box::new(call), credentials, socket));
+                }
+            }
+            Err(Errno::AGAIN) if self.silent.len() < SILENT_MAX && self.watch(&socket).is_ok() => {
+                self.silent
+                    .insert(socket.as_raw_fd(), (socket, Instant::now()));
+            }
+            _ => {}
+        }
+    }
+
+    /// Makes a handle's pipe, and returns the program's end.
+    pub(crate) fn new_pipe(&mut self, owner: u64) -> Result<OwnedFd, Errno> {
+        let path = self.folder.join(owner.to_string());
+        let _ = fs::remove_file(&path);
+        mkfifoat(CWD, &path, Mode::RUSR | Mode::WUSR)?;
+        // As a writer too, the program sees no end of file while no agent runs.
+        let programs = open(&path, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
+        self.reopen_pipe(owner)?;
+        Ok(programs)
+    }
+
+    /// Opens the agent's end of a pipe. Fails with `ENXIO` if no program has the other.
+    pub(crate) fn reopen_pipe(&mut self, owner: u64) -> Result<(), Errno> {
+        let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let writer = open(self.folder.join(owner.to_string()), flags, Mode::empty())?;
+        let data = EventData::new_u64(owner | PIPE);
+        epoll::add(&self.epoll, &writer, data, EventFlags::OUT | EventFlags::ET)?;
+        let backlog = VecDeque::new();
+        self.pipes.insert(owner, Pipe { writer, backlog });
+        Ok(())
+    }
+
+    pub(crate) fn remove_pipe(&mut self, owner: u64) {
+        if let Some(pipe) = self.pipes.remove(&owner) {
+            let _ = epoll::delete(&self.epoll, &pipe.writer);
+            pipe.backlog
+                .front()
+                .map(|first| self.backlogs.remove(&first.sequence));
+        }
+        let _ = fs::remove_file(self.folder.join(owner.to_string()));
+    }
+
+    pub(crate) fn is_overwhelmed(&self, owner: u64) -> bool {
+        let pipe = self.pipes.get(&owner);
+        pipe.is_some_and(|pipe| pipe.backlog.len() >= BACKLOG_MAX)
+    }
+
+    pub(crate) fn tell(&mut self, owner: u64, event: Event) {
+        if event.blocked_mode.is_some() && self.is_overwhelmed(owner) {
+            return;
+        }
+        if let Some(pipe) = self.pipes.get_mut(&owner) {
+            pipe.backlog.push_back(event);
+            if pipe.backlog.len() == 1 {
+                self.flush(owner);
+            }
+        }
+    }
+
+    fn flush(&mut self, owner: u64) {
+        let Some(pipe) = self.pipes.get_mut(&owner) else {
+            return;
+        };
+        while let Some(event) = pipe.backlog.front() {
+            self.backlogs.remove(&event.sequence);
+            if write(&pipe.writer, &event.record()).is_err() {
+                self.backlogs.insert(event.sequence, owner);
+                return;
+            }
+            pipe.backlog.pop_front();
+        }
+    }
+
+    /// Returns the smallest sequence number that waits for room in its pipe.
+    pub(crate) fn first_unsent(&self) -> Option<u64> {
+        self.backlogs.keys().next().copied()
+    }
+
+    /// Returns all events that wait for room in their pipes, in order.
+    pub(crate) fn unsent(&self) -> Vec<EventFor> {
+        let backlogs = self.backlogs.values().flat_map(|&handle| {
+            let events = self.pipes[&handle].backlog.iter().cloned();
+            events.map(move |event| EventFor { handle, event })
+        });
+        let mut events = Vec::from_iter(backlogs);
+        events.sort_by_key(|one| one.event.sequence);
+        events
+    }
+}

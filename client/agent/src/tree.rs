@@ -1,0 +1,127 @@
+//! The files that lvmlockd reads in place of the kernel's `/sys/kernel/config/dlm`.
+//!
+//! | file | lvmlockd's question |
+//! |---|---|
+//! | `cluster_name` | is there a lock manager, and is it the volume group's |
+//! | `comms/1/` | which node is this |
+//! | `spaces/NAME/` | which lockspaces can it adopt |
+//! | `spaces/NAME/nodes/` | does another machine use the volume group that is to be removed |
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use dlm_admin::inspect;
+use dlm_locks::Servers;
+use glockwork_net::log::warn;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How often the servers are asked who has the lockspaces open.
+const REFRESH: Duration = Duration::from_secs(1);
+
+/// Each machine is node 1 to itself. Node 0 stands for machines that may be there, while no server says.
+const THIS_NODE: &str = "1";
+const UNKNOWN_NODE: &str = "0";
+
+/// The session, and the lockspaces of the machine that are lvmlockd's.
+type Joined = (u64, BTreeSet<String>);
+
+pub(crate) struct Tree {
+    spaces: PathBuf,
+    joined: watch::Sender<Joined>,
+}
+
+/// Makes `folder` have exactly these subfolders. The folders themselves stay, because they may be bind-mounted.
+fn mirror(folder: &Path, names: &BTreeSet<String>) -> io::Result<()> {
+    for name in names {
+        fs::create_dir_all(folder.join(name))?;
+    }
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if !entry
+            .file_name()
+            .to_str()
+            .is_some_and(|name| names.contains(name))
+        {
+            fs::remove_dir_all(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+impl Tree {
+    pub(crate) fn new(root: &Path, cluster_name: &str, servers: Servers) -> io::Result<Self> {
+        let cluster = root.join("dlm/cluster");
+        let (spaces, node) = (
+            cluster.join("spaces"),
+            cluster.join("comms").join(THIS_NODE),
+        );
+        fs::create_dir_all(&spaces)?;
+        fs::create_dir_all(&node)?;
+        fs::write(cluster.join("cluster_name"), format!("{cluster_name}\n"))?;
+        fs::write(node.join("local"), "1\n")?;
+        fs::write(node.join("nodeid"), format!("{THIS_NODE}\n"))?;
+        let (joined, changes) = watch::channel(Joined::default());
+        tokio::spawn(list_nodes(spaces.clone(), servers, changes));
+        Ok(Self { spaces, joined })
+    }
+
+    pub(crate) fn update<'a>(
+        &self,
+        session: u64,
+        lockspaces: impl Iterator<Item = &'a str>,
+    ) -> io::Result<()> {
+        let lvms = lockspaces.filter(|name| name.starts_with("lvm_") && !name.contains('/'));
+        let names = BTreeSet::from_iter(lvms.map(str::to_owned));
+        for name in &names {
+            let nodes = self.spaces.join(name).join("nodes");
+            if !nodes.exists() {
+                mirror(&nodes, &[THIS_NODE, UNKNOWN_NODE].map(String::from).into())?;
+            }
+        }
+        mirror(&self.spaces, &names)?;
+        self.joined.send_replace((session, names));
+        Ok(())
+    }
+}
+
+async fn list_nodes(spaces: PathBuf, servers: Servers, mut joined: watch::Receiver<Joined>) {
+    let mut has_warned = false;
+    while joined
+        .wait_for(|(_, names)| !names.is_empty())
+        .await
+        .is_ok()
+    {
+        let listed = inspect::lockspaces(&servers).await;
+        match &listed {
+            Err(error) if !has_warned => {
+                warn(&format!(
+                    "cannot list the machines of lockspaces, so vgremove refuses: {error}"
+                ));
+            }
+            _ => {}
+        }
+        has_warned = listed.is_err();
+        let listed = listed.unwrap_or_default();
+        let (session, names) = joined.borrow().clone();
+        for name in names {
+            let mut nodes = BTreeSet::from([THIS_NODE.to_owned()]);
+            match listed.iter().find(|lockspace| lockspace.name == name) {
+                Some(lockspace) => {
+                    let others = lockspace.sessions.iter().filter(|it| it.session != session);
+                    nodes.extend(others.map(|other| (other.session + 1).to_string()));
+                }
+                None => _ = nodes.insert(UNKNOWN_NODE.to_owned()),
+            }
+            if let Err(error) = mirror(&spaces.join(&name).join("nodes"), &nodes) {
+                warn(&format!(
+                    "cannot list the machines of {name} in {}: {error}",
+                    spaces.display()
+                ));
+            }
+        }
+        let _ = timeout(REFRESH, joined.changed()).await;
+    }
+}

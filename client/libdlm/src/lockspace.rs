@@ -1,0 +1,116 @@
+//! A program's handle of a lockspace, and the two ways to wait for an operation.
+
+use std::ffi::c_int;
+use std::ptr;
+use std::sync::atomic::{AtomicPtr, Ordering};
+
+use dlm_socket::{Call, EINPROG, Handle, Kind};
+use rustix::io::{Errno, Result};
+
+use crate::status_block::{self, StatusBlock};
+
+pub(crate) const CONVERT: u32 = 0x4;
+
+/// What `dlm_lshandle_t` points to.
+pub struct Lockspace {
+    pub(crate) handle: Handle,
+    #[cfg(feature = "threads")]
+    pub(crate) thread: crate::thread::Dispatcher,
+}
+
+impl Lockspace {
+    pub(crate) fn open(kind: Kind, name: Vec<u8>, mode: u32, flags: u32) -> Result<Box<Self>> {
+        let call = Call {
+            name,
+            mode,
+            flags,
+            ..Call::of(kind)
+        };
+        Ok(Box::new(Self {
+            handle: Handle::open(&dlm_socket::directory(), call)?,
+            #[cfg(feature = "threads")]
+            thread: crate::thread::Dispatcher::default(),
+        }))
+    }
+
+    pub(crate) fn close(self) {
+        #[cfg(feature = "threads")]
+        self.thread.stop();
+        self.handle.close();
+    }
+
+    pub(crate) fn call(&self, call: Call) -> Result<c_int> {
+        self.handle.call(call, &mut |_| {}, None).map(|_| 0)
+    }
+
+    /// Starts an operation, and waits for it if the call says so. As in the original libraries, a wait that fails
+    /// returns an error without threads; with threads, only the status block has it.
+    ///
+    /// # Safety
+    /// The block is valid, and so are the addresses of the lockspace's other locks.
+    pub(crate) unsafe fn operate(&self, call: Call, block: StatusBlock) -> Result<c_int> {
+        let is_new = call.kind() == Kind::Lock && call.flags & CONVERT == 0;
+        // SAFETY: the block is valid.
+        unsafe { block.set_status(EINPROG) };
+        let mut accepted = |lock| {
+            if is_new {
+                // SAFETY: the block is valid.
+                unsafe { block.set_lock(lock) };
+            }
+        };
+        // Without threads, callbacks run during a wait: one of them may have to release what it waits for.
+        // SAFETY: the addresses are valid.
+        let mut dispatch = || _ = unsafe { status_block::dispatch(self.handle.events()) };
+        let dispatches = call.waits && !cfg!(feature = "threads");
+        let meanwhile = dispatches.then_some(&mut dispatch as &mut dyn FnMut());
+        let Some(completion) = self.handle.call(call, &mut accepted, meanwhile)?.completion else {
+            return Ok(0);
+        };
+        // Earlier events of this lock come first: the program may free its memory once this call returns.
+        if dispatches {
+            dispatch();
+        }
+        #[cfg(feature = "threads")]
+        self.thread.catch_up(self.handle.events());
+        // SAFETY: the block is valid.
+        unsafe { block.complete(&completion) };
+        Ok(status_block::outcome(if dispatches {
+            completion.status
+        } else {
+            0
+        }))
+    }
+}
+
+static DEFAULT: AtomicPtr<Lockspace> = AtomicPtr::new(ptr::null_mut());
+
+pub(crate) fn default_if_open() -> *mut Lockspace {
+    DEFAULT.load(Ordering::Acquire)
+}
+
+#[cfg(feature = "threads")]
+pub(crate) fn take_default() -> *mut Lockspace {
+    DEFAULT.swap(ptr::null_mut(), Ordering::AcqRel)
+}
+
+/// Returns the lockspace "default", which it opens or creates at first use.
+pub(crate) fn default() -> Result<*mut Lockspace> {
+    let known = default_if_open();
+    if !known.is_null() {
+        return Ok(known);
+    }
+    let open = |kind| Lockspace::open(kind, b"default".to_vec(), 0o600, 0);
+    let new = Box::into_raw(match open(Kind::Open) {
+        Err(Errno::NOENT) => open(Kind::Create)?,
+        opened => opened?,
+    });
+    let set = DEFAULT.compare_exchange(known, new, Ordering::AcqRel, Ordering::Acquire);
+    Ok(set.map_or_else(
+        |of_another_thread| {
+            // SAFETY: the box was made above and not shared.
+            unsafe { Box::from_raw(new) }.close();
+            of_another_thread
+        },
+        |_| new,
+    ))
+}

@@ -1,0 +1,111 @@
+//! Lets an unlock wait for the next frame to its server.
+//!
+//! With one server, the unlock of a dropped guard shares a frame with the next request. With three, that request
+//! usually goes elsewhere, and a frame for the unlock alone costs both ends as much as a request. So a session that
+//! sends requests in quick succession holds such an unlock back, unless another session is known to want the lock.
+
+use dlm_core::Tick;
+
+/// Requests at shorter intervals promise a frame to each server soon.
+const BUSY_US: u64 = 250;
+
+/// The longest delay of an unlock.
+const DELAY_US_MAX: u64 = 1_000;
+
+/// What the driver has queued since the last flush.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Queued {
+    #[default]
+    Nothing,
+    Delayable,
+    Urgent,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sharing {
+    queued: Queued,
+    last_urgent: Tick,
+    /// When the messages that are held back must go.
+    due: Option<Tick>,
+}
+
+impl Sharing {
+    pub(super) fn queued(&mut self, is_urgent: bool) {
+        let queued = if is_urgent {
+            Queued::Urgent
+        } else {
+            Queued::Delayable
+        };
+        self.queued = self.queued.max(queued);
+    }
+
+    /// Ends the delay, because another session wants a lock.
+    pub(super) fn hurry(&mut self) {
+        self.due = self.due.and(Some(Tick(0)));
+    }
+
+    /// Returns whether this flush may skip the streams that have nothing urgent.
+    pub(super) fn may_delay(&mut self, now: Tick) -> bool {
+        let goes_on = match std::mem::take(&mut self.queued) {
+            Queued::Nothing => true,
+            Queued::Delayable => false,
+            Queued::Urgent => now.since(std::mem::replace(&mut self.last_urgent, now)) < BUSY_US,
+        };
+        goes_on && self.due.is_none_or(|due| now < due)
+    }
+
+    /// Notes whether the flush has left any message behind.
+    pub(super) fn flushed(&mut self, now: Tick, has_left: bool) {
+        self.due = has_left.then(|| self.due.unwrap_or_else(|| now.plus(DELAY_US_MAX)));
+    }
+
+    pub(super) const fn due(&self) -> Option<Tick> {
+        self.due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Queues an unlock for one server and perhaps a request for another. Returns whether the unlock stays behind.
+    fn unlock(sharing: &mut Sharing, at_us: u64, requests: bool) -> bool {
+        sharing.queued(false);
+        sharing.queued(requests);
+        let delays = sharing.may_delay(Tick(at_us));
+        sharing.flushed(Tick(at_us), delays);
+        delays
+    }
+
+    fn delaying() -> Sharing {
+        let mut sharing = Sharing::default();
+        assert!(!unlock(&mut sharing, 10_000, true), "no earlier request");
+        assert!(unlock(&mut sharing, 10_100, true));
+        sharing
+    }
+
+    #[test]
+    fn a_busy_session_delays_an_unlock_for_a_millisecond_at_most() {
+        let mut sharing = delaying();
+        assert_eq!(sharing.due(), Some(Tick(11_100)));
+        let times = (10_200..).step_by(100);
+        assert_eq!(
+            times
+                .take_while(|&at| unlock(&mut sharing, at, true))
+                .count(),
+            9
+        );
+        assert_eq!(sharing.due(), None);
+        assert!(delaying().may_delay(Tick(11_099)));
+        assert!(!delaying().may_delay(Tick(11_100)));
+    }
+
+    #[test]
+    fn a_last_unlock_a_pause_or_a_callback_ends_the_delay() {
+        assert!(!unlock(&mut delaying(), 10_101, false));
+        assert!(!unlock(&mut delaying(), 10_100 + BUSY_US, true));
+        let mut sharing = delaying();
+        sharing.hurry();
+        assert!(!sharing.may_delay(Tick(10_101)));
+    }
+}

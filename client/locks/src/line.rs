@@ -1,0 +1,57 @@
+//! A session whose owner keeps its own record of every lock, so that another process can continue it.
+//!
+//! Unlike a [`Client`], it sends no goodbye if it is dropped: its locks belong to other programs.
+
+use std::collections::BTreeMap;
+
+use dlm_core::Owner;
+use glock_core::session::Request;
+use glockwork_proto::Name;
+use tokio::sync::mpsc;
+
+use crate::client::{Beginning, Client, ConnectOptions};
+use crate::command::{Command, ReplyTo, Report};
+use crate::error::ConnectError;
+use crate::limits::TASK_NAMES_MAX;
+
+/// The session, and its reports.
+pub struct Line {
+    /// Gives the lease, and closes the session.
+    pub client: Client,
+    /// Ends with the session. Each request and each lock adds few reports, which bounds the queue.
+    pub reports: mpsc::UnboundedReceiver<Report>,
+}
+
+impl Line {
+    /// Begins the session, like [`Client::connect`].
+    ///
+    /// # Errors
+    /// [`ConnectError::Refused`] if the session to continue is dead, and as [`Client::connect`].
+    pub async fn connect(
+        options: ConnectOptions,
+        beginning: Beginning,
+    ) -> Result<Self, ConnectError> {
+        let (sender, reports) = mpsc::unbounded_channel();
+        let client = Client::begin(options, beginning, Some(sender)).await?;
+        // A name for owner 0 tells the lock graph that each lock is its owner's, and not a cached one.
+        let tasks = BTreeMap::from([(Owner(0), Name::lossy("agent"))]);
+        *client.session.shared.tasks() = tasks;
+        Ok(Self { client, reports })
+    }
+
+    /// Starts a request. The caller keeps within [`crate::limits::OPERATIONS_IN_FLIGHT_MAX`].
+    pub fn submit(&self, ticket: u64, request: Request) {
+        let reply_to = ReplyTo::Report(ticket);
+        let command = Command::Submit { request, reply_to };
+        self.client.session.send(command);
+    }
+
+    /// Sets or removes an owner's name in listings.
+    pub fn name(&self, owner: Owner, name: Option<&str>) {
+        let mut tasks = self.client.session.shared.tasks();
+        match name {
+            Some(name) if tasks.len() < TASK_NAMES_MAX => tasks.insert(owner, Name::lossy(name)),
+            _ => tasks.remove(&owner),
+        };
+    }
+}

@@ -1,0 +1,1 @@
+"""Cluster-wide locks through Glockwork's agent: see glockwork.locks."""

@@ -1,0 +1,120 @@
+//! `dlm agent status` and `dlm agent leave`, which ask this machine's agent.
+
+use std::path::Path;
+
+use clap::Subcommand;
+use dlm_socket::{ALL, Call, Description, FORCE, Kind, Reply};
+use rustix::io::Errno;
+use serde_json::json;
+
+use crate::error::CommandError;
+use crate::output;
+use crate::table::Table;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Action {
+    /// Show this machine's session and lockspaces. Fails if the agent has no session, or has lost locks.
+    Status {
+        /// As one JSON document.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Make this machine leave a lockspace that a program has left behind, or whose locks are lost.
+    Leave {
+        /// The lockspace.
+        #[arg(value_name = "NAME")]
+        lockspace: String,
+
+        /// Also release its locks and orphans. First make sure that nothing on this machine depends on them.
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+fn ask(directory: &Path, call: Call) -> Result<Reply, CommandError> {
+    let answer = dlm_socket::call_once(directory, call).map_err(|errno| match errno {
+        Errno::BUSY => {
+            "the lockspace has locks; stop their programs, or give --force for those of libdlm"
+                .into()
+        }
+        Errno::PERM => "this user may not release the lockspace; ask root".into(),
+        Errno::TIMEDOUT => "no lock server has answered the agent; see dlm status".into(),
+        errno => format!(
+            "no agent answers in {} ({errno}); start dlm agent, or name its --directory",
+            directory.display()
+        ),
+    });
+    Ok(answer.map_err(CommandError::LocalAgent)?.reply)
+}
+
+/// Returns the agent's session, if it has one, and its lockspaces.
+fn describe(directory: &Path) -> Result<(Option<u64>, Vec<Description>), CommandError> {
+    let mut lockspaces = Vec::new();
+    loop {
+        let call = Call {
+            lock: lockspaces.len() as u32,
+            ..Call::of(Kind::Describe)
+        };
+        let reply = ask(directory, call)?;
+        match reply.lockspace {
+            Some(lockspace) => lockspaces.push(lockspace),
+            None => return Ok(((reply.handle != 0).then_some(reply.handle), lockspaces)),
+        }
+    }
+}
+
+pub(super) fn run(directory: &Path, action: &Action) -> Result<(), CommandError> {
+    let (session, lockspaces) = describe(directory)?;
+    let complaint = match action {
+        Action::Status { json } => {
+            let render = if *json { document } else { text };
+            output::write(None, &render(session, &lockspaces))?;
+            match (session, lockspaces.iter().any(|it| it.is_lost)) {
+                (_, true) => "locks are lost; stop what used them, then run dlm agent leave",
+                (None, _) => "the agent has no session yet; see its log, and dlm status",
+                _ => return Ok(()),
+            }
+        }
+        Action::Leave { lockspace, force } if lockspaces.iter().any(|it| it.name == *lockspace) => {
+            let call = Call {
+                name: lockspace.clone().into(),
+                flags: if *force { ALL | FORCE } else { ALL },
+                ..Call::of(Kind::Release)
+            };
+            return ask(directory, call).map(drop);
+        }
+        Action::Leave { .. } => {
+            "this machine has no such lockspace; dlm agent status lists those that it has"
+        }
+    };
+    Err(CommandError::LocalAgent(complaint.into()))
+}
+
+fn document(session: Option<u64>, lockspaces: &[Description]) -> String {
+    let lockspaces = Vec::from_iter(lockspaces.iter().map(|it| {
+        json!({
+            "name": it.name, "fenced": it.is_fenced, "lost": it.is_lost,
+            "handles": it.handles, "locks": it.locks, "orphans": it.orphans,
+        })
+    }));
+    output::json(&json!({ "session": session, "lockspaces": lockspaces }))
+}
+
+fn text(session: Option<u64>, lockspaces: &[Description]) -> String {
+    let session = session.map_or_else(|| "none".into(), |session| session.to_string());
+    if lockspaces.is_empty() {
+        return format!("session     {session}\nlockspaces  none\n");
+    }
+    let mut table = Table::new(&[">LOCKSPACE", ">STATE", "<HANDLES", "<LOCKS", "<ORPHANS"]);
+    for it in lockspaces {
+        let state = match (it.is_lost, it.is_fenced) {
+            (true, _) => "LOST",
+            (_, true) => "fenced",
+            _ => "leased",
+        };
+        let [handles, locks, orphans] =
+            [it.handles, it.locks, it.orphans].map(|count| count.to_string());
+        table.row([it.name.clone(), state.into(), handles, locks, orphans]);
+    }
+    format!("session     {session}\n\n{table}")
+}

@@ -1,0 +1,126 @@
+//! `dlm agent`.
+
+mod local;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use dlm_agent::{Options, Policy};
+use dlm_core::cluster::Name;
+use dlm_locks::{Servers, Tls};
+use dlm_socket::{DIRECTORY_DEFAULT, DIRECTORY_VARIABLE};
+use nix::unistd::User;
+use rustix::process::Signal;
+
+use crate::error::CommandError;
+use crate::signals::Signals;
+
+#[derive(Debug, Args)]
+pub(crate) struct AgentArguments {
+    #[command(subcommand)]
+    action: Option<local::Action>,
+
+    /// The session's name, by which the fence command knows this machine. The default is the host's name.
+    #[arg(long, value_name = "NAME", value_parser = session_name)]
+    name: Option<String>,
+
+    /// Where the agent keeps its sockets and its state. Programs find it through the same variable.
+    #[arg(long, global = true, value_name = "DIR", env = DIRECTORY_VARIABLE, default_value = DIRECTORY_DEFAULT)]
+    directory: PathBuf,
+
+    /// Let a user (a name, a number, or * for all) create and use lockspaces with names like this. May be
+    /// repeated. Root and the agent's own user may use all.
+    #[arg(long, value_name = "USER=PATTERN", value_parser = allowance)]
+    allow: Vec<(Option<u32>, String)>,
+
+    /// Run this watchdog while libdlm's programs have locks, and feed it only while the session lives.
+    #[arg(long, value_name = "DEVICE")]
+    watchdog: Option<PathBuf>,
+
+    /// Run this shell command, until it succeeds, if libdlm's programs lose their locks. It finds the
+    /// lockspaces in GLOCKWORK_LOCKSPACES.
+    #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
+    stop_command: Option<String>,
+
+    /// No storage depends on libdlm's lockspaces with names like this, so the end of the lease is fence
+    /// enough. May be repeated.
+    #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
+    unfenced: Vec<String>,
+
+    /// The name that LVM records in shared volume groups. It must be the same on all machines, for ever.
+    #[arg(long, value_name = "NAME", default_value = "glockwork", value_parser = cluster_name)]
+    cluster_name: String,
+}
+
+pub(crate) const HELP: &str = "\
+Examples:
+  dlm agent --allow 'backup=jobs*'
+  dlm agent --endpoints dlm1:7170,dlm2:7170,dlm3:7170 --watchdog /dev/watchdog
+
+SIGTERM and Ctrl-C end the session only if no program has a lock.";
+
+fn session_name(text: &str) -> Result<String, String> {
+    Name::new(text)
+        .map(String::from)
+        .map_err(|why| why.to_string())
+}
+
+fn cluster_name(text: &str) -> Result<String, &'static str> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    // LVM has 64 bytes for the name and a version.
+    let fits = (1..=48).contains(&text.len()) && text.chars().all(is_plain);
+    fits.then(|| text.to_owned())
+        .ok_or("give 1 to 48 letters, digits, '-', '_' or '.'")
+}
+
+fn allowance(text: &str) -> Result<(Option<u32>, String), String> {
+    let parts = text
+        .split_once('=')
+        .filter(|(_, pattern)| !pattern.is_empty());
+    let (user, pattern) =
+        parts.ok_or("give a user and lockspaces, such as backup=jobs or '*=*'")?;
+    let user = match user.parse() {
+        _ if user == "*" => None,
+        Ok(number) => Some(number),
+        Err(_) => {
+            let found = User::from_name(user).ok().flatten();
+            Some(
+                found
+                    .ok_or_else(|| format!("there is no user \"{user}\""))?
+                    .uid
+                    .as_raw(),
+            )
+        }
+    };
+    Ok((user, pattern.to_owned()))
+}
+
+pub(crate) async fn run(servers: Servers, arguments: &AgentArguments) -> Result<(), CommandError> {
+    if let Some(action) = &arguments.action {
+        return local::run(&arguments.directory, action);
+    }
+    let host = || {
+        rustix::system::uname()
+            .nodename()
+            .to_string_lossy()
+            .into_owned()
+    };
+    let options = Options {
+        servers,
+        name: arguments.name.clone().unwrap_or_else(host),
+        directory: arguments.directory.clone(),
+        cluster_name: arguments.cluster_name.clone(),
+        policy: Policy {
+            allowed: arguments.allow.clone(),
+            unfenced: arguments.unfenced.clone(),
+        },
+        stop_command: arguments.stop_command.clone(),
+        watchdog: arguments.watchdog.clone(),
+    };
+    let ending = [Signal::INT, Signal::TERM];
+    let mut signals = Signals::listen(&ending).map_err(CommandError::Runtime)?;
+    tokio::spawn(Tls::renew_on_hangup(options.servers.tls()).map_err(CommandError::Runtime)?);
+    let ready = || glockwork_net::systemd::notify("READY=1");
+    Ok(dlm_agent::serve(options, ready, signals.next()).await?)
+}

@@ -1,0 +1,278 @@
+//! The leader's duties, with a scripted clock.
+
+use dlm_core::LogIndex;
+use dlm_core::cluster::{Endpoint, Join, Name, Role, ServerStarted, Versions};
+
+use super::*;
+
+const TIMING: Timing = Timing::DEFAULT;
+const GAP_US_MAX: u64 = (SLEEP_TICKS_MAX + 1) * TIMING.tick_us;
+const SESSION: SessionId = SessionId(1);
+const PROCESS: Incarnation = Incarnation(2);
+
+fn state() -> ClusterState {
+    let server = dlm_core::ServerId(1);
+    let endpoint = Endpoint::new("here").expect("an address");
+    let versions = Versions { min: 1, max: 1 };
+    let commands = [
+        Command::ServerAdded {
+            server,
+            peer_endpoint: endpoint.clone(),
+            role: Role::Voter,
+        },
+        Command::ServerStarted(ServerStarted {
+            server,
+            nonce: 1,
+            endpoint: endpoint.clone(),
+            peer_endpoint: endpoint,
+            versions,
+        }),
+        Command::Join(Join {
+            nonce: 2,
+            name: Name::new("client").expect("a name"),
+            versions,
+            attests: None,
+        }),
+    ];
+    let mut state = ClusterState::new();
+    for (at, command) in (1..).zip(commands) {
+        state.apply(LogIndex(at), command, &mut Vec::new());
+    }
+    state
+}
+
+/// Ticks until `until`, and returns the resulting duties.
+fn run(coordinator: &mut Coordinator<()>, from: u64, until: u64) -> Vec<Duty<()>> {
+    let mut duties = Vec::new();
+    for now in (from..=until).step_by(10_000) {
+        coordinator.tick(Tick(now), Context(now), &state(), &mut duties);
+    }
+    duties
+}
+
+fn renewal() -> Renewal<()> {
+    Renewal::Session {
+        session: SESSION,
+        nonce: 2,
+        reply: (),
+    }
+}
+
+fn is_expire(duty: &Duty<()>) -> bool {
+    matches!(duty, Duty::Propose(Command::Expire { session, .. }) if *session == SESSION)
+}
+
+#[test]
+fn a_renewal_is_acknowledged_by_the_round_that_began_after_it() {
+    let mut coordinator = Coordinator::new(TIMING, false);
+    let renewal = Renewal::Server {
+        incarnation: PROCESS,
+        reply: (),
+    };
+    assert_eq!(run(&mut coordinator, 0, 0), []);
+    coordinator.renew(Tick(1), renewal);
+    let round = Context(10_000);
+    assert_eq!(run(&mut coordinator, 10_000, 10_000), [Duty::Round(round)]);
+    coordinator.renew(Tick(10_500), renewal);
+    let mut duties = Vec::new();
+    coordinator.round_over(Tick(11_000), round, &state(), &mut duties);
+    assert_eq!(duties, [Duty::Acknowledge(renewal)]);
+    // The second one came after that round began, and waits for the next one.
+    assert_eq!(coordinator.waiting(), 1);
+    coordinator.round_over(Tick(12_000), round, &state(), &mut duties);
+    assert_eq!(duties.len(), 1);
+}
+
+#[test]
+fn a_round_waits_for_a_heartbeat_unless_a_server_asks_for_the_first_time_or_again() {
+    let server = Renewal::Server {
+        incarnation: PROCESS,
+        reply: (),
+    };
+    let mut coordinator = Coordinator::new(TIMING, false);
+    run(&mut coordinator, 0, 0);
+    coordinator.renew(Tick(1), server);
+    let mut last = 10_000;
+    assert_eq!(run(&mut coordinator, last, last).len(), 1);
+    type Cause = fn(&mut Coordinator<()>, Tick, Renewal<()>);
+    let causes: [(Cause, u64); 3] = [
+        (|coordinator, _, _| coordinator.hurry(), 40_000),
+        (Coordinator::renew, 40_000),
+        (|_, _, _| {}, TIMING.server_renewal_us),
+    ];
+    for (cause, after_us) in causes {
+        coordinator.renew(Tick(last + 1), server);
+        coordinator.renew(Tick(last + 1), renewal());
+        assert_eq!(run(&mut coordinator, last + 10_000, last + 30_000), []);
+        cause(&mut coordinator, Tick(last + 30_001), server);
+        let duties = run(&mut coordinator, last + 40_000, last + after_us);
+        last += after_us;
+        assert_eq!(duties, [Duty::Round(Context(last))]);
+        assert_eq!(coordinator.arrived, []);
+    }
+}
+
+#[test]
+fn a_session_that_was_declared_dead_is_not_renewed_before_the_log_says_so() {
+    let mut coordinator = Coordinator::new(TIMING, false);
+    let duties = run(&mut coordinator, 0, TIMING.session_lease_us + 10_000);
+    assert!(duties.iter().any(is_expire));
+    let now = TIMING.session_lease_us + 20_000;
+    coordinator.renew(Tick(now), renewal());
+    let round = Context(now);
+    assert!(run(&mut coordinator, now, now).contains(&Duty::Round(round)));
+    let mut duties = Vec::new();
+    coordinator.round_over(Tick(now), Context(now), &state(), &mut duties);
+    assert_eq!(duties, []);
+}
+
+#[test]
+fn a_leader_that_was_stopped_counts_on_from_there() {
+    let mut coordinator = Coordinator::new(TIMING, false);
+    run(&mut coordinator, 0, 100_000);
+    let woken = 100_000 + TIMING.session_lease_us;
+    let counted_us = 100_000 + GAP_US_MAX;
+    let before = woken + TIMING.server_lease_us - counted_us;
+    assert_eq!(run(&mut coordinator, woken, before), []);
+    let duties = run(
+        &mut coordinator,
+        before + 10_000,
+        woken + TIMING.session_lease_us,
+    );
+    assert!(duties.iter().any(is_expire));
+}
+
+#[test]
+fn the_previous_leader_gets_the_rest_of_its_lease_unless_it_asks_for_more() {
+    let (lease_us, grace_us) = (TIMING.server_lease_us, TIMING.heartbeat_us);
+    let renewal = Renewal::Server {
+        incarnation: PROCESS,
+        reply: (),
+    };
+    let lost = |duty: &Duty<()>| matches!(duty, Duty::Propose(Command::ServerLost { .. }));
+    for (quiet_us, asks, left_us) in [
+        (0, false, lease_us),
+        (250_000, false, lease_us - 250_000),
+        (2 * lease_us, false, grace_us),
+        (2 * lease_us, true, lease_us),
+    ] {
+        let mut coordinator = Coordinator::new(TIMING, false);
+        coordinator.suspect(PROCESS, quiet_us);
+        if asks {
+            coordinator.renew(Tick(0), renewal);
+        }
+        assert!(!run(&mut coordinator, 0, left_us).iter().any(lost));
+        let next = left_us + TIMING.tick_us;
+        assert!(run(&mut coordinator, next, next).iter().any(lost));
+        coordinator.renew(Tick(next), renewal);
+        assert!(coordinator.ran_out(Tick(next), &renewal));
+    }
+}
+
+/// The fence's result takes a while to reach the log.
+#[test]
+fn a_fence_command_that_succeeded_is_not_run_again() {
+    let mut state = state();
+    let mut apply = |at, command| state.apply(LogIndex(at), command, &mut Vec::new());
+    let name = Name::new("locks").expect("a name");
+    let (session, options, why) = (SESSION, None, Death::Evicted);
+    let open = Command::OpenLockspace {
+        session,
+        name,
+        options,
+    };
+    apply(4, open);
+    apply(5, Command::Expire { session, why });
+    let mut coordinator: Coordinator<()> = Coordinator::new(TIMING, true);
+    let mut duties = Vec::new();
+    coordinator.tick(Tick(0), Context(0), &state, &mut duties);
+    let fences = |duties: &[Duty<()>]| duties.iter().any(|duty| matches!(duty, Duty::Fence(..)));
+    assert!(fences(&duties));
+    duties.clear();
+    let done = FenceOutcome::Done(Fenced::Command);
+    coordinator.fence_ended(Tick(5_000), session, done.clone(), &mut duties);
+    for now in (10_000..2 * PROPOSE_AGAIN_US).step_by(10_000) {
+        coordinator.tick(Tick(now), Context(now), &state, &mut duties);
+    }
+    let fenced = Duty::Propose(Command::FenceResult {
+        session,
+        outcome: done,
+    });
+    assert!(!fences(&duties));
+    assert_eq!(duties.iter().filter(|duty| **duty == fenced).count(), 2);
+}
+
+#[test]
+fn few_fence_commands_run_at_once_and_those_that_fail_hold_up_no_other() {
+    let mut state = state();
+    for number in 2..=1000 {
+        let (session, name) = (SessionId(number), Name::lossy("many"));
+        let join = Join {
+            nonce: u128::from(number) + 1,
+            name: name.clone(),
+            versions: Versions { min: 1, max: 1 },
+            attests: None,
+        };
+        let (options, why) = (None, Death::Evicted);
+        for command in [
+            Command::Join(join),
+            Command::OpenLockspace {
+                session,
+                name,
+                options,
+            },
+            Command::Expire { session, why },
+        ] {
+            state.apply(LogIndex(state.applied().0 + 1), command, &mut Vec::new());
+        }
+    }
+    let mut coordinator: Coordinator<()> = Coordinator::new(TIMING, true);
+    let mut tried = BTreeSet::new();
+    for tick in 0..1000 {
+        let (now, before) = (Tick(tick * TIMING.tick_us), coordinator.fencing.len());
+        coordinator.tick(now, Context(tick), &state, &mut Vec::new());
+        assert!(coordinator.fencing.len() <= FENCES_MAX.min(before + FENCES_PER_TICK_MAX));
+        if tick % 100 == 99 {
+            for session in coordinator.fencing.clone() {
+                let failed = FenceOutcome::Failed(dlm_core::cluster::Reason::lossy("no"));
+                coordinator.fence_ended(now, session, failed, &mut Vec::new());
+                tried.insert(session);
+            }
+        }
+    }
+    assert_eq!(tried.len(), 999);
+}
+
+/// Models a single server on a busy host: its own renewal waits until it runs again.
+#[test]
+fn a_leader_that_hardly_runs_does_not_give_itself_up() {
+    let mut coordinator = Coordinator::new(TIMING, false);
+    let slow_us = 2 * TIMING.server_lease_us;
+    for look in 0..100 {
+        let now = Tick(look * slow_us);
+        let mut duties = Vec::new();
+        coordinator.tick(now, Context(look), &state(), &mut duties);
+        coordinator.round_over(now, Context(look), &state(), &mut duties);
+        let lost = |duty: &Duty<()>| matches!(duty, Duty::Propose(Command::ServerLost { .. }));
+        assert!(!duties.iter().any(lost), "look {look}");
+        coordinator.renew(
+            now,
+            Renewal::Server {
+                incarnation: PROCESS,
+                reply: (),
+            },
+        );
+    }
+}
+
+#[test]
+fn leases_end_however_slow_the_leader_is() {
+    let mut coordinator = Coordinator::new(TIMING, false);
+    let looks = TIMING.session_lease_us / GAP_US_MAX;
+    let mut duties = Vec::new();
+    for look in 0..looks + 2 {
+        let now = Tick(look * TIMING.session_lease_us);
+        coordinator.tick(now, Context(look), &state(), &mut duties);
+    }
+    assert!(duties.iter().any(is_expire));
+}

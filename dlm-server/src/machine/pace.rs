@@ -1,0 +1,39 @@
+//! When the machine needs its next tick, so that an idle server can sleep.
+//!
+//! While anything is under way, a tick is due every period. At rest only the deadlines remain: the server's own
+//! renewal, Raft's timers, and the leases that the leader counts. No sleep lasts longer than a few heartbeats, so work
+//! that this file overlooked would only be late. A tick that comes early does no harm.
+
+use dlm_core::Tick;
+
+use super::ServerMachine;
+
+impl ServerMachine {
+    /// Returns when the next [`Input::Tick`](super::Input::Tick) is due. Any input can bring that forward.
+    #[must_use]
+    pub fn tick_due(&self) -> Tick {
+        let soonest = self.ticked.plus(self.config.timing.tick_us);
+        self.rests_until().map_or(soonest, |at| at.max(soonest))
+    }
+
+    /// Returns the earliest deadline, or `None` if anything is under way.
+    fn rests_until(&self) -> Option<Tick> {
+        let rests = self.leader.is_some()
+            && self.lease.holds(self.now)
+            && !self.backlog.any
+            && self.relayed.is_empty()
+            && self.asked.is_empty()
+            && self.proposals.are_settled()
+            && !self.masters.any_begins()
+            && !self.streams.spreads_map();
+        let own = self.replica.rests_until().filter(|_| rests)?;
+        // A server without peers loses no renewal, so it can sleep through the two that its lease allows for that.
+        let spare = if self.replica.is_alone() { 2 } else { 0 };
+        let spare_us = spare * self.config.timing.server_renewal_us;
+        let own = own.min(self.lease.renew_at.plus(spare_us));
+        match &self.coordinator {
+            Some(coordinator) => Some(own.min(coordinator.rests_until(&self.state)?)),
+            None => Some(own),
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! When the last quorum round of any earlier leader began, as far as a new leader can prove it.
+//!
+//! Every lease was acknowledged after a round, and a majority took part in that round. One of them has voted for the
+//! new leader, and has taken part in no older round since. So each vote says how long ago its sender last took part,
+//! and **no earlier leader has acknowledged a renewal that was sent after the latest of those times**. The wait for a
+//! dead leader's lease then overlaps the election instead of following it.
+//!
+//! The age is in the `context` of Raft's reply, which Raft itself leaves empty. A vote without it counts as age zero.
+
+use dlm_core::Tick;
+use raft::eraftpb::{Message, MessageType};
+
+/// No round that this server or one of its voters took part in began after this time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LastRound(pub(super) Tick);
+
+impl LastRound {
+    /// Notes a message from another server.
+    pub(super) fn received(&mut self, now: Tick, message: &Message) {
+        let age_us = match message.get_msg_type() {
+            MessageType::MsgHeartbeat => 0,
+            MessageType::MsgRequestVoteResponse if !message.reject => {
+                message.context[..].try_into().map_or(0, u64::from_le_bytes)
+            }
+            _ => return,
+        };
+        self.0 = self.0.max(Tick(now.0.saturating_sub(age_us)));
+    }
+
+    /// Adds the age to an outgoing vote.
+    pub(super) fn sending(self, now: Tick, message: &mut Message) {
+        if message.get_msg_type() == MessageType::MsgRequestVoteResponse {
+            message.context = now.since(self.0).to_le_bytes().to_vec().into();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(kind: MessageType) -> Message {
+        let mut message = Message::default();
+        message.set_msg_type(kind);
+        message
+    }
+
+    #[test]
+    fn the_voter_that_heard_a_leader_last_decides() {
+        let (mut voter, mut candidate) = (LastRound(Tick(0)), LastRound(Tick(5_100)));
+        voter.received(Tick(200), &message(MessageType::MsgHeartbeat));
+        let mut vote = message(MessageType::MsgRequestVoteResponse);
+        voter.sending(Tick(500), &mut vote);
+        candidate.received(Tick(5_500), &vote);
+        assert_eq!(candidate.0, Tick(5_200));
+        candidate.received(Tick(5_300), &vote);
+        assert_eq!(candidate.0, Tick(5_200));
+    }
+
+    #[test]
+    fn an_older_server_may_have_heard_a_leader_just_now() {
+        let mut candidate = LastRound(Tick(0));
+        candidate.received(Tick(500), &message(MessageType::MsgRequestVoteResponse));
+        assert_eq!(candidate.0, Tick(500));
+    }
+}

@@ -1,0 +1,9 @@
+//! Programs on machines with agents: C programs on our libdlm, lvmlockd, Python and Go.
+
+mod conformance;
+mod holds;
+mod loss;
+mod lvm;
+mod programs;
+mod recordings;
+mod stage;
