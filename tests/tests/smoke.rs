@@ -36,6 +36,43 @@ fn a_cluster_in_containers_comes_up_is_broken_and_goes() {
     assert!(status.success(), "{status}");
 }
 
+/// An engine on which node2 waits for its restart policy and node3 was stopped. It records what it restarts.
+const ENGINE: &str = r#"#!/bin/sh
+case $* in
+    restart*) echo "$*" >>"$0.restarted" ;;
+    *State.Status*node2) echo restarting ;;
+    *State.Status*node3) echo exited ;;
+    *State.Status*) echo running ;;
+    *Networks*) echo yes ;;
+esac
+"#;
+
+#[test]
+fn heal_starts_only_the_members_that_wait_for_their_restart() {
+    let programs = tempfile::tempdir().expect("a directory");
+    let engine = programs.path().join("docker");
+    // A child writes it: a file that this process has open for writing while another test forks cannot be run.
+    let written = Command::new("sh")
+        .args(["-c", r#"printf %s "$1" >"$0" && chmod +x "$0""#])
+        .arg(&engine)
+        .arg(ENGINE)
+        .status();
+    assert!(written.expect("a shell").success());
+    let path = std::env::var("PATH").expect("a path");
+    let healed = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/cluster"))
+        .arg("heal")
+        .env("PATH", format!("{}:{path}", programs.path().display()))
+        .env("GLOCKWORK_CLUSTER", "made-up")
+        .output()
+        .expect("deploy/cluster");
+    assert!(healed.status.success(), "{healed:?}");
+    let restarted = std::fs::read_to_string(engine.with_extension("restarted"));
+    assert_eq!(
+        restarted.expect("a restart"),
+        "restart --time 5 made-up-node2\n"
+    );
+}
+
 /// It is told to end where it runs on, and removes what it made.
 struct Ended(Child);
 
