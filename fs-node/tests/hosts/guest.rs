@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::mpsc;
+use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 use std::{env, fs, thread};
 
@@ -14,12 +14,16 @@ use dlm_locks::Mode;
 use crate::machine::has;
 use crate::stage::{FS_NODE, INSIDE, Running, Stage, ends};
 
+const BOOTED: &str = "the guest has booted";
 const PAUSE_NOW: &str = "the guest holds a lock";
 const PASSED: &str = "the guest has passed";
 
 /// Longer than a lease.
 const PAUSE: Duration = Duration::from_secs(7);
 const SILENCE_MAX: Duration = Duration::from_secs(180);
+/// With two emulated processors, the kernel sometimes hangs before it starts any program.
+const BOOTS_MAX: usize = 3;
+const BOOT_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 #[test]
 fn nodes_work_on_linux_6_1_and_a_pause_ends_a_lease() {
@@ -58,11 +62,9 @@ fn nodes_work_on_linux_6_1_and_a_pause_ends_a_lease() {
         .arg(kernel.canonicalize().expect("the kernel"));
     qemu.arg("-append")
         .arg(format!("{boot} init={} -- sh /init", busybox.display()));
-    let guest = qemu.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
-    follow(
-        Running(guest.expect("qemu starts")),
-        &directory.path().join("monitor"),
-    );
+    let booted = (0..BOOTS_MAX).find_map(|_| start(&mut qemu));
+    let (_guest, console) = booted.expect("the kernel boots");
+    follow(&console, &directory.path().join("monitor"));
 }
 
 fn program(name: &str) -> Result<PathBuf, String> {
@@ -91,6 +93,7 @@ fn fill_root(root: &Path, busybox: &Path) {
     let (busybox, tests) = (busybox.display(), tests.display());
     let init = format!(
         "set -ex -o pipefail
+        echo {BOOTED}
         {busybox} mkdir -p /proc /sys /dev /tmp /applets
         {busybox} mount -t proc proc /proc
         {busybox} --install -s /applets
@@ -109,20 +112,34 @@ fn fill_root(root: &Path, busybox: &Path) {
     fs::write(root.join("init"), init).expect("the script");
 }
 
-/// Reads the guest's console until the guest has passed, and pauses it when it asks.
-fn follow(mut guest: Running, monitor: &Path) {
-    let console = BufReader::new(guest.0.stdout.take().expect("piped"));
-    let (sender, lines) = mpsc::channel();
+/// Starts the guest, and returns it with its console's lines. Returns `None` if the kernel does not reach our script.
+fn start(qemu: &mut Command) -> Option<(Running, Receiver<String>)> {
+    let guest = qemu.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
+    let mut guest = Running(guest.expect("qemu starts"));
+    let output = BufReader::new(guest.0.stdout.take().expect("piped"));
+    let (sender, console) = mpsc::channel();
     thread::spawn(move || {
-        console
+        output
             .split(b'\n')
             .map_while(Result::ok)
-            .try_for_each(|line| sender.send(line))
+            .try_for_each(|line| sender.send(String::from_utf8_lossy(&line).into_owned()))
     });
+    loop {
+        let line = console.recv_timeout(BOOT_SILENCE_MAX).ok()?;
+        println!("{line}");
+        if line.contains(BOOTED) {
+            return Some((guest, console));
+        }
+    }
+}
+
+/// Reads the guest's console until the guest has passed, and pauses it when it asks.
+fn follow(console: &Receiver<String>, monitor: &Path) {
     let mut paused_by = None;
     loop {
-        let line = lines.recv_timeout(SILENCE_MAX).expect("the guest goes on");
-        let line = String::from_utf8_lossy(&line);
+        let line = console
+            .recv_timeout(SILENCE_MAX)
+            .expect("the guest goes on");
         println!("{line}");
         if line.contains(PAUSE_NOW) {
             let monitor = paused_by.insert(UnixStream::connect(monitor).expect("qemu's monitor"));
