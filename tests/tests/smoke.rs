@@ -36,19 +36,21 @@ fn a_cluster_in_containers_comes_up_is_broken_and_goes() {
     assert!(status.success(), "{status}");
 }
 
-/// An engine on which node2 waits for its restart policy and node3 was stopped. It records what it restarts.
+/// An engine on which node1 and node2 wait for their restart policy, node3 was stopped, and all but node1 are off the
+/// network. It records what it does to the nodes.
 const ENGINE: &str = r#"#!/bin/sh
+for last; do :; done
 case $* in
-    restart*) echo "$*" >>"$0.restarted" ;;
-    *State.Status*node2) echo restarting ;;
+    restart*node? | "network connect"*node?) echo "$1 $last" >>"$0.done" ;;
+    *State.Status*node[12]) echo restarting ;;
     *State.Status*node3) echo exited ;;
     *State.Status*) echo running ;;
-    *Networks*) echo yes ;;
+    *Networks*node1) echo yes ;;
 esac
 "#;
 
 #[test]
-fn heal_starts_only_the_members_that_wait_for_their_restart() {
+fn heal_restarts_only_a_member_that_waits_and_has_no_network_yet() {
     let programs = tempfile::tempdir().expect("a directory");
     let engine = programs.path().join("docker");
     // A child writes it: a file that this process has open for writing while another test forks cannot be run.
@@ -66,10 +68,10 @@ fn heal_starts_only_the_members_that_wait_for_their_restart() {
         .output()
         .expect("deploy/cluster");
     assert!(healed.status.success(), "{healed:?}");
-    let restarted = std::fs::read_to_string(engine.with_extension("restarted"));
+    let done = std::fs::read_to_string(engine.with_extension("done"));
     assert_eq!(
-        restarted.expect("a restart"),
-        "restart --time 5 made-up-node2\n"
+        done.expect("a record"),
+        "restart made-up-node2\nnetwork made-up-node2\nnetwork made-up-node3\nnetwork made-up-node4\n"
     );
 }
 
