@@ -8,10 +8,9 @@
 #![cfg(not(test))]
 #![allow(
     dead_code,
-    unexpected_cfgs,
     unreachable_pub,
     unused_imports,
-    reason = "`dlm-server` uses them, with its feature `full`"
+    reason = "`dlm-server` uses them"
 )]
 #![allow(clippy::enum_variant_names, reason = "`dlm-server` exports the enum")]
 
@@ -20,24 +19,25 @@ mod aside;
 mod embedded;
 mod error;
 mod fence;
-mod founding;
 mod gate;
-mod history;
 mod inspect;
-mod limits;
-mod machine;
-mod members;
 mod metrics;
-mod replica;
 mod rpc;
 mod runtime;
 mod settings;
 mod stall;
-mod storage;
+mod storage {
+    pub mod draft;
+    pub mod last_run;
+
+    pub use dlm_machine::storage::*;
+}
 mod tls;
 mod view;
 mod vital;
 mod web;
+
+use dlm_machine::{founding, history, limits, machine, members, replica};
 
 pub use embedded::run_alone;
 pub use error::ServeError;

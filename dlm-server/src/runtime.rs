@@ -32,9 +32,9 @@ mod crowding;
 mod dial;
 mod disk;
 mod following;
-#[cfg(feature = "full")]
+#[cfg(not(demo))]
 mod force;
-#[cfg(feature = "full")]
+#[cfg(not(demo))]
 mod found;
 mod handle;
 mod http;
@@ -49,7 +49,7 @@ mod standing;
 
 pub use crate::error::EngineError;
 pub use cluster::Cluster;
-#[cfg(feature = "full")]
+#[cfg(not(demo))]
 pub use force::force_single;
 pub use server::Server;
 

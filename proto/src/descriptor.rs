@@ -2,13 +2,13 @@
 //! `google.protobuf.FileDescriptorSet`.
 
 /// What a lock server serves.
-pub const SERVER_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/server.bin"));
+pub const SERVER_DESCRIPTORS: &[u8] = include_bytes!("../generated/server.bin");
 
 /// What a fence agent serves.
-pub const FENCE_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/fence.bin"));
+pub const FENCE_DESCRIPTORS: &[u8] = include_bytes!("../generated/fence.bin");
 
 /// What a filesystem node serves.
-pub const NODE_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/node.bin"));
+pub const NODE_DESCRIPTORS: &[u8] = include_bytes!("../generated/node.bin");
 
 /// What a machine's agent serves.
-pub const AGENT_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/agent.bin"));
+pub const AGENT_DESCRIPTORS: &[u8] = include_bytes!("../generated/agent.bin");

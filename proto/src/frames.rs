@@ -12,6 +12,7 @@
 //! | `writer.rs`, `reader.rs` | the fields of a protobuf message |
 //! | `codec.rs` | how tonic is told of it |
 
+#[cfg(feature = "grpc")]
 mod codec;
 mod from_server;
 mod reader;
@@ -24,6 +25,7 @@ use prost::bytes::BufMut;
 use prost::{DecodeError, Message};
 use thiserror::Error;
 
+#[cfg(feature = "grpc")]
 pub use codec::FrameCodec;
 
 use crate::error::WireError;
@@ -32,10 +34,12 @@ use crate::{convert, render, spare, wire};
 
 /// The client and the server of `glockwork.v1.Link` with these frames. Those in [`wire`] have the generated ones.
 #[allow(missing_docs, unused_qualifications, clippy::all)]
+#[cfg(feature = "grpc")]
 mod service {
-    tonic::include_proto!("glockwork.v1.Link");
+    include!("../generated/glockwork.v1.Link.rs");
 }
 
+#[cfg(feature = "grpc")]
 pub use service::{link_client, link_server};
 
 /// What one end of a session's stream sends at once.

@@ -25,11 +25,14 @@ pub mod lent;
 pub mod limits;
 pub mod link;
 pub mod listing;
+#[cfg(feature = "grpc")]
 pub mod loop_cell;
 pub mod name;
 pub mod node;
+#[cfg(feature = "grpc")]
 pub mod outbox;
 pub mod peer;
+#[cfg(feature = "grpc")]
 pub mod plain;
 pub mod render;
 pub mod spare;
@@ -48,7 +51,7 @@ pub mod version;
     clippy::too_many_lines
 )]
 pub mod wire {
-    tonic::include_proto!("glockwork.v1");
+    include!("../generated/glockwork.v1.rs");
 }
 
 pub use descriptor::{AGENT_DESCRIPTORS, FENCE_DESCRIPTORS, NODE_DESCRIPTORS, SERVER_DESCRIPTORS};

@@ -35,6 +35,8 @@ mod room;
 mod search;
 mod service;
 mod summary;
+#[cfg(test)]
+mod tests;
 mod watch;
 
 use std::time::Duration;

@@ -19,7 +19,7 @@ pub(super) async fn serve(
     context: &Arc<ServiceContext>,
     vital: &mut Vital,
 ) -> Result<Option<SocketAddr>, ServeError> {
-    if cfg!(not(feature = "full")) {
+    if cfg!(demo) {
         // The demo asks for none, and the compiler can skip the rest.
         return Ok(None);
     }

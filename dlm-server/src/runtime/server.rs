@@ -388,12 +388,12 @@ impl Life {
         failed.try_recv().map_or(Ok(()), Err)
     }
 
-    #[cfg(feature = "full")]
+    #[cfg(not(demo))]
     async fn storage(&self) -> Result<Found, ServeError> {
         super::found::storage(&self.settings, self.bound, &self.context).await
     }
 
-    #[cfg(not(feature = "full"))]
+    #[cfg(demo)]
     async fn storage(&self) -> Result<Found, ServeError> {
         Ok(super::in_memory::found(&self.settings, self.bound)?)
     }

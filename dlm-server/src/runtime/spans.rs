@@ -40,7 +40,7 @@ impl Export {
     /// # Errors
     /// Where the endpoint is none.
     pub(super) fn new(settings: &Settings) -> Result<Option<Self>, ExporterBuildError> {
-        if cfg!(not(feature = "full")) {
+        if cfg!(demo) {
             // The demo asks for none, and the compiler can skip the rest.
             return Ok(None);
         }

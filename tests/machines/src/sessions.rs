@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use dlm_core::cluster::{Endpoint, Name, Timing, Versions};
 use dlm_core::link::OperationKind;
 use dlm_core::{Limits, LockId, LockspaceId, Mode, Owner, RequestFlags, ServerId, Tick};
-use dlm_server::machine::{self, MachineConfig, ServerMachine};
-use dlm_server::members::ServerIdentity;
-use dlm_server::replica::{self, Replica};
-use dlm_server::storage::{ClusterId, Founding, Identity, MemoryStorage, Storage};
+use dlm_machine::machine::{self, MachineConfig, ServerMachine};
+use dlm_machine::members::ServerIdentity;
+use dlm_machine::replica::{self, Replica};
+use dlm_machine::storage::{ClusterId, Founding, Identity, MemoryStorage, Storage};
 use glock_core::GlockName;
 use glock_core::session::{self, Outcome, Request, SessionMachine, Tag};
 

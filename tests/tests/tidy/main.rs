@@ -57,7 +57,8 @@ fn files(folder: &str, extension: &str) -> Vec<String> {
 
 fn sources() -> Vec<String> {
     let folders = ["proto", "dlm-server", "client", "fs-node", "tests"];
-    let sources = folders.map(|folder| files(folder, ".rs")).concat();
+    let mut sources = folders.map(|folder| files(folder, ".rs")).concat();
+    sources.retain(|path| !path.starts_with("proto/generated/"));
     assert!(sources.len() > 50, "the walk found the sources");
     sources
 }

@@ -114,18 +114,18 @@ fn imports_point_one_way() {
 #[test]
 fn the_product_builds_without_its_laboratory() {
     let laboratory = "glockwork-bench glockwork-runs glockwork-workload plotters tiny-skia ratatui";
-    let beyond_locks = "clap dlm-admin glockwork-views opentelemetry raft tonic-reflection";
+    let beyond_locks = "clap dlm-admin glockwork-views opentelemetry protox raft tonic-reflection";
     for (package, unwanted) in [
         ("dlm-locks", beyond_locks),
         ("dlm-client --no-default-features", beyond_locks),
         ("dlm-admin", "clap raft"),
         ("dlm-agent", "clap raft"),
         ("dlm-server", "dlm-locks"),
-        ("dlm-server --no-default-features", "clap raft-engine"),
+        ("dlm-machine", "clap raft-engine tokio"),
         ("fs-node --no-default-features", "dlm-server-demo raft"),
         ("dlm-server-demo", "raft-engine"),
     ] {
-        let tree = cargo(&format!("tree -e normal --prefix none -p {package}"));
+        let tree = cargo(&format!("tree -e no-dev --prefix none -p {package}"));
         let names: BTreeSet<&str> = tree
             .lines()
             .filter_map(|line| line.split(' ').next())
@@ -133,6 +133,21 @@ fn the_product_builds_without_its_laboratory() {
         assert!(names.contains("dlm-core"), "{tree}");
         for name in laboratory.split(' ').chain(unwanted.split(' ')) {
             assert!(!names.contains(name), "{package} depends on {name}");
+        }
+    }
+}
+
+/// With `--no-default-features`, cargo silently skips a program that requires one of them.
+#[test]
+fn the_images_enable_the_features_that_their_programs_require() {
+    for recipe in ["deploy/Dockerfile", "deploy/image"] {
+        for name in ["dlm-server", "dlm-client", "fs-node"] {
+            let manifest = read(&format!("{}Cargo.toml", table()[name].folder));
+            assert!(
+                !manifest.contains("required-features")
+                    || read(recipe).contains(&format!("{name}/default")),
+                "{recipe} does not build the program of {name}"
+            );
         }
     }
 }

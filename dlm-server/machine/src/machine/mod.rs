@@ -194,7 +194,7 @@ impl ServerMachine {
     }
 
     /// Grants nothing before this time. Sessions can join, and their requests wait.
-    pub(crate) const fn serve_from(&mut self, time: Tick) {
+    pub const fn serve_from(&mut self, time: Tick) {
         self.lease.from = time;
     }
 
@@ -227,7 +227,7 @@ impl ServerMachine {
     }
 
     /// Returns the positions in `out`, in ascending order, of the last step's replies that no client waits for.
-    pub(crate) fn lazy_replies(&self) -> &[usize] {
+    pub fn lazy_replies(&self) -> &[usize] {
         &self.lazy_replies
     }
 

@@ -1,10 +1,10 @@
 //! The parts of the on-disk format that several files of the storage share.
 
 /// The draft's file name. Reading the identity checks for it too.
-pub(super) const DRAFT_FILE: &str = "founding";
+pub const DRAFT_FILE: &str = "founding";
 
 /// Continues an FNV-1a digest from `before`, eight bytes at a time. It detects accidents, not tampering.
-pub(super) fn digest(before: u64, bytes: &[u8]) -> u64 {
+pub fn digest(before: u64, bytes: &[u8]) -> u64 {
     let mut hash = before ^ 0xcbf2_9ce4_8422_2325;
     let mut put = |number: u64| {
         hash = (hash ^ number).wrapping_mul(0x0100_0000_01b3);

@@ -8,10 +8,10 @@ use dlm_core::link::{FromServer, Hello, ToServer};
 use dlm_core::recovery::PhaseName;
 use dlm_core::{Limits, ServerId, SessionId, SlotId, Tick};
 
-use super::super::{
+use super::client::Client;
+use crate::machine::{
     Input, MachineConfig, Notice, OrderId, Ordered, Output, PeerMessage, ServerMachine, StreamId,
 };
-use super::client::Client;
 use crate::members::{Member, Members, ServerIdentity};
 use crate::replica::{Config, Replica, Role};
 use crate::storage::{ClusterId, Founding, Identity, MemoryStorage, Storage, Write};

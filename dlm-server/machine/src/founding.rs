@@ -1,6 +1,6 @@
 //! How servers with empty disks become one cluster.
 //!
-//! Each new server generates and persists a storage identity ([`Draft`](crate::storage::Draft)). It then repeatedly
+//! Each new server generates and persists a storage identity (`Draft` in `dlm-server`). It then repeatedly
 //! exchanges introductions with every server in its peer list. An introduction lists the identities that its sender
 //! knows. [`Founder`] receives the introductions and decides. There is no leader: once a server knows all identities,
 //! and all peers have reported the same ones, it creates its storage with them as the first members. The cluster id is

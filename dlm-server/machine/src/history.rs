@@ -47,7 +47,7 @@ pub struct LockHistory {
 
 /// While a clone of this exists, the history keeps the events that a watcher has yet to read.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Watching(Arc<()>);
+pub struct Watching(Arc<()>);
 
 /// A wait that has not ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ impl LockHistory {
         self.last.push_back(entry);
     }
 
-    pub(crate) fn watch(&self) -> Watching {
+    pub fn watch(&self) -> Watching {
         self.watching.clone()
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::call::{Call, CallAnswer, CallId};
-use dlm_core::cluster::{CommandRefusal, Name, ReplayOrder, Versions};
+use dlm_core::cluster::{ClusterOptions, CommandRefusal, Name, ReplayOrder, Versions};
 use dlm_core::link::{
     BulkOperation, Done, Event, FromServer, Hello, OperationKind, PlaceOrigin, SlotMap, SlotPlace,
     StreamRefusal, ToServer,
@@ -15,8 +15,8 @@ use dlm_core::recovery::{Claim, ClaimedState};
 use dlm_core::{Epoch, Incarnation, LockId, LockspaceId, LogIndex, Mode, OpId, Owner};
 use dlm_core::{Refusal, RequestFlags, ResourceName, SessionId, SlotId, Status, Tick, Token};
 
-use super::super::StreamId;
 use super::world::{World, endpoint};
+use crate::machine::StreamId;
 
 const KEEPALIVE_US: u64 = 1_000_000;
 const CALL_US: u64 = 500_000;
@@ -570,5 +570,39 @@ impl Client {
             });
         }
         claims
+    }
+}
+
+impl World {
+    /// Makes a cluster of three, with clients that have the lockspace open.
+    pub(super) fn with_clients(seed: u64, clients: usize, options: ClusterOptions) -> Self {
+        let mut world = Self::new(seed, &[0, 1, 2]);
+        world.settle();
+        world.open_space(clients, options);
+        world
+    }
+
+    pub(super) fn open_space(&mut self, clients: usize, options: ClusterOptions) {
+        for _ in 0..clients {
+            let client = self.client();
+            let session = self.clients[client].session().expect("it joined");
+            let space = Name::new("space").expect("a name");
+            let nonce = self.clients[client].nonce;
+            self.clients[client].ask(Call::OpenLockspace {
+                session,
+                nonce,
+                name: space.clone(),
+                options: Some(options),
+            });
+            self.until("the lockspace opens", |world| {
+                world.clients[client].spaces.get(&space) == Some(&SPACE)
+            });
+        }
+    }
+
+    pub(super) fn until_status(&mut self, client: usize, op: OpId, status: Status) {
+        let name = format!("client {client}: {op:?} is {status:?}");
+        self.until(&name, |world| world.clients[client].answer(op).is_some());
+        assert_eq!(self.clients[client].status(op), Some(status), "{name}");
     }
 }

@@ -88,7 +88,7 @@ pub enum StorageError {
 
 impl StorageError {
     /// Distinguishes a full disk from a broken one, because the remedies differ.
-    pub(super) fn of_disk(dir: &Path, what: &str, source: io::Error) -> Self {
+    pub fn of_disk(dir: &Path, what: &str, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full {
                 dir: dir.to_owned(),
@@ -97,7 +97,7 @@ impl StorageError {
         }
     }
 
-    pub(crate) fn io(what: impl Into<String>, source: io::Error) -> Self {
+    pub fn io(what: impl Into<String>, source: io::Error) -> Self {
         let what = what.into();
         Self::Io { what, source }
     }

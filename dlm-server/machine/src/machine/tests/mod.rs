@@ -6,7 +6,6 @@ mod client;
 mod crowd;
 mod failover;
 mod leases;
-mod looking;
 mod membership;
 mod moves;
 mod operator;

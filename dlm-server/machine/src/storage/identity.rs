@@ -14,10 +14,10 @@ use crate::members::ServerIdentity;
 /// The newest format of a server's directory.
 pub const FORMAT: u32 = 1;
 
-pub(super) const FILE: &str = "identity";
+pub const FILE: &str = "identity";
 
 /// The temporary name while the file is written.
-pub(super) const NEW: &str = "identity.new";
+pub const NEW: &str = "identity.new";
 
 /// The id that a cluster gets at its founding: a random number, or [`cluster_of`] its first servers' random identities.
 /// Servers ignore messages from other clusters.
@@ -73,7 +73,7 @@ impl Identity {
     }
 
     /// Writes the file atomically.
-    pub(super) fn save(&self, dir: &Path) -> Result<(), StorageError> {
+    pub fn save(&self, dir: &Path) -> Result<(), StorageError> {
         let (new, file) = (dir.join(NEW), dir.join(FILE));
         let save = || -> io::Result<()> {
             let mut writer = File::create(&new)?;
@@ -86,7 +86,7 @@ impl Identity {
             .map_err(|source| StorageError::io(format!("cannot write {}", file.display()), source))
     }
 
-    pub(super) fn load(dir: &Path) -> Result<Self, StorageError> {
+    pub fn load(dir: &Path) -> Result<Self, StorageError> {
         let file = dir.join(FILE);
         let text = match fs::read_to_string(&file) {
             Ok(text) => text,

@@ -1,6 +1,6 @@
 //! Replicas against each other, in one thread, under a seed.
 //!
-//! `GLOCKWORK_SEED=N cargo test -p dlm-server --lib replica::` runs that seed only.
+//! `GLOCKWORK_SEED=N cargo test -p dlm-machine --lib replica::` runs that seed only.
 
 mod world;
 

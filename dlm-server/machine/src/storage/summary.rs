@@ -16,12 +16,12 @@ use crate::members::ServerIdentity;
 
 /// The record as it is on the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Record {
+pub struct Record {
     /// How many batches were written, this one included.
-    pub(super) batches: u64,
+    pub batches: u64,
     /// The identity of the server that owns the storage.
-    pub(super) identity: u128,
-    pub(super) hard: HardState,
+    pub identity: u128,
+    pub hard: HardState,
     snapshot: Base,
     snapshot_digest: u64,
     base: Base,
@@ -34,14 +34,14 @@ const RECORD_BYTES: usize = 8 + 16 + 12 * 8;
 
 /// The record, and the state needed to update it when entries are replaced or dropped.
 #[derive(Clone, Debug)]
-pub(super) struct LogSummary {
+pub struct LogSummary {
     record: Record,
     /// The term of each entry after the base, and the digest of the log up to it.
     entries: VecDeque<(u64, u64)>,
 }
 
 impl Record {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(RECORD_BYTES + 8);
         out.extend(self.batches.to_le_bytes());
         out.extend(self.identity.to_le_bytes());
@@ -52,7 +52,7 @@ impl Record {
         out
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, check) = bytes.split_at_checked(RECORD_BYTES)?;
         if digest(0, body).to_le_bytes() != *check {
             return None;
@@ -107,14 +107,14 @@ impl Record {
     }
 
     /// Returns the indices of the log's entries.
-    pub(super) fn log(&self) -> std::ops::RangeInclusive<u64> {
+    pub fn log(&self) -> std::ops::RangeInclusive<u64> {
         self.base.index + 1..=self.last.index
     }
 }
 
 impl LogSummary {
     /// Creates the summary of an empty storage.
-    pub(super) fn new(identity: ServerIdentity) -> Self {
+    pub fn new(identity: ServerIdentity) -> Self {
         let record = Record {
             identity: identity.0,
             ..Record::default()
@@ -126,7 +126,7 @@ impl LogSummary {
     }
 
     /// Returns the record for the latest batch.
-    pub(super) fn record(&self) -> &Record {
+    pub fn record(&self) -> &Record {
         &self.record
     }
 
@@ -134,7 +134,7 @@ impl LogSummary {
     ///
     /// # Panics
     /// If the entries would leave a gap in the log.
-    pub(super) fn take(&mut self, write: &Write) {
+    pub fn take(&mut self, write: &Write) {
         let record = &mut self.record;
         record.batches += 1;
         if let Some(hard) = write.hard {
@@ -176,7 +176,7 @@ impl LogSummary {
     ///
     /// # Errors
     /// A description of the difference.
-    pub(super) fn check(
+    pub fn check(
         record: Record,
         identity: Identity,
         snapshot: Option<Snapshot>,

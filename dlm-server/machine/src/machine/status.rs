@@ -21,7 +21,7 @@ impl ServerMachine {
         &self.history
     }
 
-    pub(crate) fn drop_unwatched_events(&mut self) {
+    pub fn drop_unwatched_events(&mut self) {
         self.history.drop_unwatched();
     }
 

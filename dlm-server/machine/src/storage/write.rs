@@ -36,7 +36,7 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Encodes the snapshot for [`decode`](Self::decode).
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.data.len() + 64);
         out.extend(self.index.to_le_bytes());
         out.extend(self.term.to_le_bytes());
@@ -46,7 +46,7 @@ impl Snapshot {
     }
 
     /// Decodes the index, the term and the members. The remaining bytes are the data.
-    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let (index, rest) = bytes.split_first_chunk()?;
         let (term, rest) = rest.split_first_chunk()?;
         bytes = rest;
@@ -67,15 +67,15 @@ pub struct Write {
     pub number: u64,
     /// Whether it must be on the disk before it is acknowledged.
     pub sync: bool,
-    pub(crate) hard: Option<HardState>,
+    pub hard: Option<HardState>,
     /// A new snapshot, which replaces the older one.
-    pub(crate) snapshot: Option<Snapshot>,
+    pub snapshot: Option<Snapshot>,
     /// Empties the log, which then continues after this entry.
-    pub(crate) restart: Option<Base>,
+    pub restart: Option<Base>,
     /// The log's entries up to this one are dropped.
-    pub(crate) compact: Option<Base>,
+    pub compact: Option<Base>,
     /// Consecutive new entries. They replace the log from the first one's index on.
-    pub(crate) entries: Vec<Entry>,
+    pub entries: Vec<Entry>,
 }
 
 impl Write {

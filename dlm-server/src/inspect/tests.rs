@@ -2,6 +2,13 @@
 //!
 //! The world advances only when a test runs it. The services run in real time.
 
+#[allow(dead_code, reason = "`dlm-machine`'s tests use the rest")]
+#[path = "../../machine/src/machine/tests/client.rs"]
+mod client;
+#[allow(dead_code, reason = "`dlm-machine`'s tests use the rest")]
+#[path = "../../machine/src/machine/tests/world.rs"]
+mod world;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,12 +26,12 @@ use tonic::transport::server::TcpIncoming;
 use wire::inspect_client::InspectClient;
 use wire::inspect_server::InspectServer;
 
-use super::super::{Input, OrderId, Ordered, ServerMachine};
-use super::client::{SPACE, name};
-use super::world::{World, endpoint};
 use crate::access::{Access, AccessError, Caller};
 use crate::error::LookError;
 use crate::inspect::{InspectService, Look, break_once, cluster_status, purge};
+use crate::machine::{Input, OrderId, Ordered, ServerMachine};
+use client::{SPACE, name};
+use world::{World, endpoint};
 
 /// Implements `Look` for one simulated server.
 #[derive(Clone)]

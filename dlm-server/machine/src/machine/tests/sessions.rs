@@ -12,40 +12,6 @@ use super::seeds;
 use super::world::World;
 use dlm_core::SlotId;
 
-impl World {
-    /// Makes a cluster of three, with clients that have the lockspace open.
-    pub(super) fn with_clients(seed: u64, clients: usize, options: ClusterOptions) -> Self {
-        let mut world = Self::new(seed, &[0, 1, 2]);
-        world.settle();
-        world.open_space(clients, options);
-        world
-    }
-
-    pub(super) fn open_space(&mut self, clients: usize, options: ClusterOptions) {
-        for _ in 0..clients {
-            let client = self.client();
-            let session = self.clients[client].session().expect("it joined");
-            let space = Name::new("space").expect("a name");
-            let nonce = self.clients[client].nonce;
-            self.clients[client].ask(Call::OpenLockspace {
-                session,
-                nonce,
-                name: space.clone(),
-                options: Some(options),
-            });
-            self.until("the lockspace opens", |world| {
-                world.clients[client].spaces.get(&space) == Some(&SPACE)
-            });
-        }
-    }
-
-    pub(super) fn until_status(&mut self, client: usize, op: dlm_core::OpId, status: Status) {
-        let name = format!("client {client}: {op:?} is {status:?}");
-        self.until(&name, |world| world.clients[client].answer(op).is_some());
-        assert_eq!(self.clients[client].status(op), Some(status), "{name}");
-    }
-}
-
 /// A server that lags behind the log keeps serving while its lease holds.
 #[test]
 fn who_opened_a_lockspace_is_not_refused_by_a_server_that_has_yet_to_hear_of_it() {

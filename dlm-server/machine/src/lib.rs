@@ -1,0 +1,15 @@
+//! The lock server's state machines. They take the time and their inputs as arguments, and return what to do.
+//!
+//! Read [`machine`] first: it serves sessions from the lock tables of [`dlm_core`], and keeps the cluster's state in a
+//! [`replica`] of the Raft log. Before that, [`founding`] forms a new cluster.
+//!
+//! `dlm-server` puts sockets, a disk and a clock around them, and re-exports these modules. The simulator runs them
+//! without it.
+
+pub mod founding;
+pub mod history;
+pub mod limits;
+pub mod machine;
+pub mod members;
+pub mod replica;
+pub mod storage;
