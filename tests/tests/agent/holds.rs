@@ -26,9 +26,10 @@ async fn go(stage: &Stage) -> Option<Vec<PathBuf>> {
     if !has_program("go", probe) {
         return None;
     }
+    // Flags that also applied to the standard library would have Go compile it again.
     let build = "mkdir src; to=Mhold.proto=hold/\\;hold
         protoc -I \"$1\" --go_out=$to:src --go-grpc_out=$to:src hold.proto
-        GO111MODULE=off CGO_ENABLED=0 GOPATH=$PWD:/usr/share/gocode go build -gcflags='all=-N -l' -o hold \"$2\"";
+        GOGC=800 GO111MODULE=off GOPATH=$PWD:/usr/share/gocode go build -gcflags='google.golang.org/...=-N -l' -o hold \"$2\"";
     let sources = [
         repository("proto/proto"),
         repository("client/examples/hold.go"),
