@@ -3,8 +3,8 @@
 //! Read [`machine`] first: it serves sessions from the lock tables of [`dlm_core`], and keeps the cluster's state in a
 //! [`replica`] of the Raft log. Before that, [`founding`] forms a new cluster.
 //!
-//! `dlm-server` puts sockets, a disk and a clock around them, and re-exports these modules. The simulator runs them
-//! without it.
+//! `dlm-server` puts sockets, a disk and a clock around them, and re-exports these modules. The simulator runs them in
+//! virtual time.
 
 pub mod founding;
 pub mod history;
