@@ -33,6 +33,12 @@ const FENCE: [&str; 1] = ["fence.proto"];
 const AGENT: [&str; 1] = ["hold.proto"];
 
 fn main() -> ExitCode {
+    if std::env::args_os().len() > 1 {
+        eprintln!(
+            "glockwork-codegen: run it without arguments to compile proto/proto into proto/generated"
+        );
+        return ExitCode::from(2);
+    }
     match generate(Path::new(GENERATED)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
