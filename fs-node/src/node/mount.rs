@@ -13,6 +13,7 @@ use dlm_locks::{
     Client, ClusterOptions, GlockName, GlockType, HolderFlags, LockError, Lockspace, Owner, Role,
     SessionId, State,
 };
+use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::journal;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -44,6 +45,8 @@ pub(super) struct Mounted {
     holders: Mutex<Option<Holders>>,
     /// Journals that were dirty and unowned at mount.
     found_dirty: u64,
+    /// Whether an unowned journal had unpublished statfs changes at mount: the node that replayed it left too soon.
+    found_counts: bool,
 }
 
 /// The glocks that a journal's owner holds while the volume is mounted.
@@ -154,7 +157,7 @@ fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, N
     let journals = volume.system().journals.len();
     let until = Instant::now() + JOURNAL_WAIT_MAX;
     let mut own: Option<Mounted> = None;
-    let mut found_dirty = 0;
+    let (mut found_dirty, mut found_counts) = (0, false);
     loop {
         for number in 0..journals {
             let flags = HolderFlags::TRY | HolderFlags::NOCACHE;
@@ -164,8 +167,11 @@ fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, N
                 Err(error) => return Err(IoError::from(error).into()),
             };
             found_dirty += u64::from(super::recover::replay(volume, number)?);
-            if own.is_none() {
-                let files = volume.system().journals[number];
+            let files = volume.system().journals[number];
+            if own.is_some() {
+                let left = journal::numbers(&Uncached::new(volume), files.statfs);
+                found_counts |= left.is_ok_and(|left| left != StatfsChange::default());
+            } else {
                 let hold = |file| {
                     let holder = lock(glocks, GlockName::inode(file), HolderFlags::empty(), cancel);
                     holder.map_err(IoError::from)
@@ -178,12 +184,18 @@ fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, N
                 own = Some(Mounted {
                     number,
                     holders: Mutex::new(Some(holders)),
-                    found_dirty: 0,
+                    ..Mounted::default()
                 });
             }
         }
         match own {
-            Some(own) => return Ok(Mounted { found_dirty, ..own }),
+            Some(own) => {
+                return Ok(Mounted {
+                    found_dirty,
+                    found_counts,
+                    ..own
+                });
+            }
             None if Instant::now() < until => {
                 Handle::current().block_on(cancel.or(sleep(JOURNAL_WAIT)))?;
             }
@@ -212,6 +224,11 @@ impl Mounted {
     /// Returns how many journals were dirty and unowned at mount.
     pub(super) const fn found_dirty(&self) -> u64 {
         self.found_dirty
+    }
+
+    /// Returns whether an unowned journal showed at mount that a dead node's work is unfinished.
+    pub(super) const fn found_unfinished(&self) -> bool {
+        self.found_dirty > 0 || self.found_counts
     }
 
     /// Writes everything back, publishes the node's quota and statfs changes, and leaves a clean journal.

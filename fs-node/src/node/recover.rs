@@ -60,11 +60,11 @@ impl Recovery {
     }
 
     /// Records that the volume is mounted, so that later replays also complete the dead node's unfinished work. Starts
-    /// that now for earlier replays, including the `found_dirty` ones.
-    pub(super) fn mounted(&self, filesystem: &Arc<Filesystem>, found_dirty: u64) {
+    /// that now if this node has replayed a journal, or the mount has `found_unfinished` work.
+    pub(super) fn mounted(&self, filesystem: &Arc<Filesystem>, found_unfinished: bool) {
         let first = self.filesystem.set(Arc::downgrade(filesystem));
         assert!(first.is_ok(), "a node mounts once");
-        if found_dirty + self.replayed() > 0 {
+        if found_unfinished || self.replayed() > 0 {
             filesystem.after_replay();
         }
     }

@@ -170,7 +170,7 @@ fn join(
             let _ = mounted.leave(&filesystem);
             recovery.stop(runtime);
         })?;
-    recovery.mounted(&filesystem, mounted.found_dirty());
+    recovery.mounted(&filesystem, mounted.found_unfinished());
     Ok(Inner {
         ranges: RangeLocks::new(client, lockspace.name(), config.fenced, runtime.handle()),
         filesystem,

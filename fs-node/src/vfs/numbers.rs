@@ -56,38 +56,33 @@ impl Filesystem {
         Ok(true)
     }
 
-    /// Publishes the statfs and quota changes left with unowned journals.
-    pub(crate) fn publish_left(&self) -> Result<(), IoError> {
-        for number in 0..self.volume.system().journals.len() {
-            let journal = self.glocks.lock(HolderRequest {
-                name: GlockName {
-                    kind: GlockType::Journal,
-                    number: number as u64,
-                },
-                state: State::Ex,
-                flags: HolderFlags::TRY | HolderFlags::NOCACHE,
-                owner: Owner(0),
-                role: Role::Operation,
-            });
-            let _journal = match journal {
-                Ok(journal) => journal,
-                // The journal's owner publishes its own changes.
-                Err(GlockError::TryFailed | GlockError::Recursion { .. }) => continue,
-                Err(error) => return Err(error.into()),
-            };
-            self.publish_left_quotas(number)?;
-            let (all, own) = self.number_files(number);
-            let _all = self.hold(Owner(0), all, State::Ex)?;
-            let _own = self.hold(Owner(0), own, State::Ex)?;
-            let left = journal::numbers(&*self.volume, own);
-            let left = left.map_err(|error| self.broken(error))?;
-            if left != StatfsChange::default() {
-                self.change(Owner(0), all, |transaction| {
-                    journal::publish(transaction, all, own, left)
-                })?;
-            }
+    /// Publishes the statfs and quota changes left with journal `number`. Returns false if its glock is held.
+    pub(super) fn publish_left(&self, number: usize) -> Result<bool, IoError> {
+        let journal = self.glocks.lock(HolderRequest {
+            name: GlockName {
+                kind: GlockType::Journal,
+                number: number as u64,
+            },
+            state: State::Ex,
+            flags: HolderFlags::TRY | HolderFlags::NOCACHE,
+            owner: Owner(0),
+            role: Role::Operation,
+        });
+        let _journal = match journal {
+            Err(GlockError::TryFailed) => return Ok(false),
+            held => held?,
+        };
+        self.publish_left_quotas(number)?;
+        let (all, own) = self.number_files(number);
+        let _all = self.hold(Owner(0), all, State::Ex)?;
+        let _own = self.hold(Owner(0), own, State::Ex)?;
+        let left = journal::numbers(&*self.volume, own).map_err(|error| self.broken(error))?;
+        if left != StatfsChange::default() {
+            self.change(Owner(0), all, |transaction| {
+                journal::publish(transaction, all, own, left)
+            })?;
         }
-        Ok(())
+        Ok(true)
     }
 
     fn number_files(&self, number: usize) -> (u64, u64) {

@@ -6,6 +6,7 @@
 
 mod awaited;
 mod free;
+mod inheritance;
 mod queues;
 mod sweeper;
 

@@ -1,6 +1,7 @@
 //! Nodes on a real volume: what one does the others see, and `fsck.gfs2` is content when they are gone.
 
 mod alerts;
+mod inheritance;
 mod many_files;
 mod orphans;
 mod outside;

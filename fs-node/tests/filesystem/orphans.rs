@@ -89,7 +89,7 @@ fn what_was_written_before_an_unlink_is_read_by_a_node_that_has_the_file_open() 
     stage.end(nodes);
 }
 
-struct Nothing;
+pub(crate) struct Nothing;
 
 impl Objects for Nothing {
     fn sync(&self, _: GlockName) {}

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use dlm_locks::{GlockName, Owner};
 
 use super::free::Attempt;
+use super::inheritance::Inheritance;
 use super::queues::{USERS_LOOK, Work, next};
 use crate::error::IoError;
 use crate::vfs::Filesystem;
@@ -46,16 +47,18 @@ pub(super) struct Sweeper {
     due: BTreeSet<(Instant, u64)>,
     /// Freed inodes whose glocks are still cached, each with the time to release it.
     freed: Vec<(Instant, u64)>,
+    inheritance: Inheritance,
     is_leaving: bool,
 }
 
 impl Sweeper {
-    pub(super) const fn new(owner: Owner) -> Self {
+    pub(super) fn new(owner: Owner) -> Self {
         Self {
             owner,
             orphans: BTreeMap::new(),
             due: BTreeSet::new(),
             freed: Vec::new(),
+            inheritance: Inheritance::new(0),
             is_leaving: false,
         }
     }
@@ -89,6 +92,7 @@ impl Sweeper {
                 Work::Look => {}
                 Work::End => return self.leave(&filesystem),
             }
+            self.inheritance.publish(&filesystem);
             self.retry(&filesystem);
             self.release_freed(&filesystem);
         }
@@ -115,7 +119,8 @@ impl Sweeper {
     fn pause(&self) -> Option<Duration> {
         // A node that leaves releases all its glocks anyway.
         let freed = self.freed.first().filter(|_| !self.is_leaving);
-        let (at, _) = self.due.first().into_iter().chain(freed).min()?;
+        let inodes = self.due.first().into_iter().chain(freed).map(|&(at, _)| at);
+        let at = inodes.chain(self.inheritance.due()).min()?;
         Some(at.saturating_duration_since(Instant::now()))
     }
 
@@ -195,9 +200,8 @@ impl Sweeper {
     }
 
     fn inherit(&mut self, filesystem: &Filesystem) {
-        if let Err(error) = filesystem.publish_left() {
-            tracing::warn!(%error, "what a lost node had counted is not in the volume's numbers yet");
-        }
+        self.inheritance = Inheritance::new(filesystem.volume.system().journals.len());
+        self.inheritance.publish(filesystem);
         filesystem.orphans.doubt();
         self.search(filesystem);
     }
@@ -214,6 +218,7 @@ impl Sweeper {
     }
 
     fn leave(mut self, filesystem: &Filesystem) {
+        self.inheritance.finish(filesystem);
         self.is_leaving = true;
         self.due.clear();
         for number in std::mem::take(&mut self.orphans).into_keys() {

@@ -1,0 +1,108 @@
+//! A dead node's counts of blocks and files reach the other nodes, even if its journal's glock is not free right after
+//! the replay. A lock master may purge the dead session late, and a mounting node holds each free journal for a while.
+
+use std::sync::Arc;
+use std::thread;
+
+use dlm_locks::glocks::{GlockConfig, Glocks, Holder, HolderRequest};
+use dlm_locks::{
+    Client, ClusterOptions, ConnectOptions, GlockName, GlockType, HolderFlags, Owner, Role, State,
+};
+use fs_node::{Node, Space, StoreFault, UserBuf};
+
+use super::orphans::Nothing;
+use super::outside::until;
+use super::stage::Stage;
+
+/// A volume on which the owner of journal 1 has died with unpublished counts.
+struct Death {
+    survivor: Node,
+    /// What the dead node last reported.
+    space: Space,
+    /// The dead node's journal, in the hands of a session that does nothing with it.
+    journal: Holder,
+    stranger: Client,
+}
+
+impl Death {
+    fn new(stage: &Stage) -> Self {
+        let (survivor, victim) = (stage.node("survivor"), stage.node("victim"));
+        let task = victim.task("writes");
+        let file = task.create_file(task.root(), "file").expect("a file");
+        task.write(file, 0, &[UserBuf::of(&mut vec![7; 1 << 16])])
+            .expect("written");
+        drop(task);
+        victim.sync().expect("durable");
+        let space = victim.space().expect("numbers");
+
+        let (stranger, glocks) = stage.block_on(join(stage, survivor.lockspace()));
+        let journal = thread::scope(|threads| {
+            // The request is queued, so it beats the survivor's try.
+            let waits = threads.spawn(|| glocks.lock(journal_request(1)));
+            until("the stranger waits", || stage.status().waiting == 1);
+            let fails = victim.fail_store(StoreFault::Fail, None);
+            fails.expect("faults are allowed");
+            victim.stop().expect_err("it cannot write");
+            waits.join().expect("no panic").expect("the journal")
+        });
+        until("the survivor has tried both journals", || {
+            survivor.glock_counters().try_failed >= 2
+        });
+        assert_ne!(survivor.space().expect("numbers"), space);
+        Self {
+            survivor,
+            space,
+            journal,
+            stranger,
+        }
+    }
+}
+
+async fn join(stage: &Stage, lockspace: &str) -> (Client, Glocks) {
+    let (servers, name) = (stage.servers(), "stranger".to_owned());
+    let client = Client::connect(ConnectOptions { servers, name }).await;
+    let client = client.expect("a session");
+    let options = ClusterOptions {
+        replayed: true,
+        ..ClusterOptions::default()
+    };
+    let lockspace = client.lockspace_with(lockspace, options).await;
+    let config = GlockConfig::default();
+    let glocks = Glocks::new(&lockspace.expect("opened"), Arc::new(Nothing), config);
+    (client, glocks)
+}
+
+fn journal_request(number: u64) -> HolderRequest {
+    HolderRequest {
+        name: GlockName {
+            kind: GlockType::Journal,
+            number,
+        },
+        state: State::Ex,
+        flags: HolderFlags::NOCACHE,
+        owner: Owner(0),
+        role: Role::Operation,
+    }
+}
+
+#[test]
+fn a_survivor_publishes_a_dead_nodes_counts_when_the_journal_becomes_free() {
+    let Some(stage) = Stage::new(2) else { return };
+    let death = Death::new(&stage);
+    drop(death.journal);
+    stage.block_on(death.stranger.close());
+    until("the survivor knows", || {
+        death.survivor.space().expect("numbers") == death.space
+    });
+    stage.end(vec![death.survivor]);
+}
+
+#[test]
+fn the_next_node_publishes_a_dead_nodes_counts_if_the_survivor_has_left() {
+    let Some(stage) = Stage::new(2) else { return };
+    let death = Death::new(&stage);
+    death.survivor.stop().expect("stopped");
+    drop(death.journal);
+    stage.block_on(death.stranger.close());
+    stage.end(vec![stage.node("next")]);
+}
