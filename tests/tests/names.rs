@@ -4,6 +4,7 @@
 use std::process::Output;
 use std::time::Duration;
 
+use glockwork_proto::node::WorkloadPhase;
 use serde_json::Value;
 use tests::process::{Binaries, Nodes, PATIENCE, Servers, ServersOptions, within};
 use tests::{machine, volume};
@@ -79,10 +80,16 @@ async fn a_node_that_is_killed_takes_nothing_along_that_others_have_seen() {
     within(PATIENCE * 3, "the workload", async {
         let servers = Servers::start(ServersOptions::default()).await;
         let mut nodes = Nodes::start(&servers, NODES, MIB, &[]).await;
-        nodes.found(NODES, &[]).await;
+        let handles = nodes.handles(NODES).await;
         let mut command = workload(&servers, "everything", "12");
         let killed = async {
-            sleep(Duration::from_secs(3)).await;
+            // If a node dies during the preparation, there is no run.
+            for handle in &handles {
+                while handle.status().await.expect("a status").phase != WorkloadPhase::Running {
+                    sleep(Duration::from_millis(50)).await;
+                }
+            }
+            sleep(Duration::from_secs(1)).await;
             nodes.process(2).kill().await;
             nodes.start_again(2);
         };
