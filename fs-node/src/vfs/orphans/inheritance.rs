@@ -13,7 +13,7 @@ use crate::vfs::Filesystem;
 /// the next node to mount the volume publishes what is left.
 const PAUSE_FIRST: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_secs(40);
-/// A node that leaves waits no longer for an attempt.
+/// The longest pause of a node that is leaving.
 const PAUSE_MAX_LEAVING: Duration = Duration::from_millis(256);
 
 /// The journals that this node has not obtained since the last replay.
