@@ -25,7 +25,10 @@ pub use names::NamesKnown;
 use resources::Resources;
 pub use resources::{OfResource, Remembered};
 
-use crate::limits::{EVENTS_MAX, WAITS_TIMED_MAX};
+use crate::limits::{EVENTS_MAX, EVENTS_SHOWN_MAX, WAITS_TIMED_MAX};
+
+/// An unwatched ring is cut back once it is longer than this, so that few steps pay for the copy.
+const UNWATCHED_MAX: usize = 4 * EVENTS_SHOWN_MAX;
 
 #[doc(hidden)]
 pub use LockHistory as Journal;
@@ -103,11 +106,14 @@ impl LockHistory {
         self.watching.clone()
     }
 
-    /// Empties the ring unless somebody watches. A full ring fills most of a processor's cache, and a new watcher
-    /// starts with the next event anyway. The resources keep their events.
+    /// Cuts the ring back to what a newly opened page shows, unless somebody watches. A full ring fills most of a
+    /// processor's cache. The resources keep their events.
     pub(crate) fn drop_unwatched(&mut self) {
-        if Arc::strong_count(&self.watching.0) == 1 {
+        if self.last.len() > UNWATCHED_MAX && Arc::strong_count(&self.watching.0) == 1 {
+            let shown = self.last.split_off(self.last.len() - EVENTS_SHOWN_MAX);
+            // Unlike draining, clearing rewinds the ring to the start of its buffer, which is still cached.
             self.last.clear();
+            self.last.extend(shown);
         }
     }
 

@@ -78,6 +78,9 @@ pub const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 /// watches, which is enough for eighty thousand events a second.
 pub const EVENTS_MAX: usize = 4096;
 
+/// The last events that the page shows. A server remembers these even if nobody watches.
+pub const EVENTS_SHOWN_MAX: usize = 50;
+
 /// The last events that it remembers of one resource.
 pub const EVENTS_PER_RESOURCE_MAX: usize = 16;
 

@@ -19,10 +19,8 @@ use tonic::{Code, Request, Status};
 use crate::aside::compute;
 use crate::error::LookError;
 use crate::inspect::{InspectService, Look, cluster_status};
-use crate::view::journal::read;
-
-/// The most events that the page shows.
-pub(super) const EVENTS_SHOWN_MAX: usize = 50;
+use crate::limits::EVENTS_SHOWN_MAX;
+use crate::view::history::read;
 
 /// The time limit for the server's loop to answer a health check.
 const HEALTH_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -126,10 +124,10 @@ impl<L: Look> PageData<L> {
 
     /// Fetches this server's latest events.
     pub(super) async fn recent(&self) -> Result<Vec<Event>, PageError> {
-        let found = self.look.look(|node, now| {
-            let next = node.journal().next();
+        let found = self.look.look(|machine, now| {
+            let next = machine.history().next();
             let from = next.saturating_sub(EVENTS_SHOWN_MAX as u64).max(1);
-            read(node, now, from, EVENTS_SHOWN_MAX)
+            read(machine, now, from, EVENTS_SHOWN_MAX)
         });
         Ok(found.await?.into_events())
     }

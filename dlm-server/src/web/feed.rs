@@ -26,9 +26,8 @@ impl<L: Look> EventFeed<L> {
         if self.watched.is_none() {
             // If this fails, the next call tries again.
             self.watched = data.watch().await.ok();
-            // Start with earlier events. The watch may repeat some of them.
             let before = data.recent().await.unwrap_or_default();
-            before.into_iter().for_each(|event| self.recent.push(event));
+            self.recent.catch_up(before);
         }
         while let Some(watched) = &mut self.watched {
             match timeout_at(until, watched.next()).await {

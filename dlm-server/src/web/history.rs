@@ -8,8 +8,9 @@ use glockwork_views::events::{Event, History, clock, date, object, what};
 use glockwork_views::graph::Object;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
-use super::data::{EVENTS_SHOWN_MAX, PageError};
+use super::data::PageError;
 use super::tables::{Cell, paragraph, table};
+use crate::limits::EVENTS_SHOWN_MAX;
 
 /// An event with its time by this machine's clock.
 #[derive(Clone, Debug)]
@@ -30,22 +31,32 @@ impl Dated {
 #[derive(Debug, Default)]
 pub(super) struct Recent {
     last: VecDeque<Dated>,
-    /// Each server's latest sequence number. A new watch repeats some events.
+    /// Each server's latest sequence number.
     read: BTreeMap<ServerId, u64>,
+    /// The page's server. Only its events can come twice; another server's numbers repeat if it restarts.
+    own: Option<ServerId>,
     missed: u64,
 }
 
 impl Recent {
     pub(super) fn of(events: Vec<Event>) -> Self {
         let mut recent = Self::default();
-        events.into_iter().for_each(|event| recent.push(event));
+        recent.catch_up(events);
         recent
+    }
+
+    /// Adds the events that the page's server remembers. A watch may have delivered some, or may repeat them.
+    pub(super) fn catch_up(&mut self, events: Vec<Event>) {
+        for event in events {
+            self.own = Some(event.server);
+            self.push(event);
+        }
     }
 
     /// Adds an event unless it is a duplicate.
     pub(super) fn push(&mut self, event: Event) {
         let read = self.read.entry(event.server).or_default();
-        if event.sequence <= *read {
+        if self.own == Some(event.server) && event.sequence <= *read {
             return;
         }
         *read = event.sequence;
@@ -179,18 +190,32 @@ mod tests {
 
     #[test]
     fn the_newest_come_first_and_each_once() {
-        let mut recent = Recent::default();
-        for sequence in [1, 2, 2, 1, 3] {
-            recent.push(event(sequence, EventKind::Granted));
+        let granted = |sequence| event(sequence, EventKind::Granted);
+        let mut recent = Recent::of([1, 2].map(granted).into());
+        for sequence in [2, 3] {
+            recent.push(granted(sequence));
         }
-        assert_eq!(recent.last.len(), 3);
-        for sequence in 4..200 {
+        recent.catch_up([1, 2, 3, 4].map(granted).into());
+        assert_eq!(recent.last.len(), 4);
+        for sequence in 5..200 {
             recent.push(event(sequence, EventKind::Waits));
         }
         recent.miss(7);
         let html = recent.html();
         assert_eq!(html.matches("<tr>").count(), 1 + EVENTS_SHOWN_MAX);
         assert!(html.contains("7 events came too fast"));
+    }
+
+    #[test]
+    fn the_events_of_a_restarted_server_are_shown() {
+        let mut recent = Recent::of(vec![event(1, EventKind::Granted)]);
+        for sequence in [900, 1, 2] {
+            recent.push(Event {
+                server: ServerId(2),
+                ..event(sequence, EventKind::Granted)
+            });
+        }
+        assert_eq!(recent.last.len(), 4);
     }
 
     #[test]

@@ -305,6 +305,21 @@ async fn those_who_listen_are_told_what_changes() {
 }
 
 #[tokio::test]
+async fn a_newly_opened_page_has_the_events_from_before() {
+    let (server, at) = with_page().await;
+    let mut session = Raw::join(&server, "a").await;
+    for lock in 1..=500 {
+        session.hold(lock, &format!("r{lock}"), Mode::Ex).await;
+    }
+    // Nothing waits, so only an event can name a resource.
+    let page = get(at, "/").await;
+    let shown = (1..=500).filter(|lock| page.contains(&format!("name=r{lock}\"")));
+    assert!(shown.eq(451..=500), "{page}");
+    Listener::new(at).await.until("name=r500").await;
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn so_many_may_listen_and_one_more_is_told_so() {
     let (server, at) = with_page().await;
     let mut there = Vec::new();

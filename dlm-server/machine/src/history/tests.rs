@@ -187,18 +187,24 @@ fn a_resource_remembers_all_of_an_event() {
 }
 
 #[test]
-fn the_ring_keeps_events_only_for_watchers() {
+fn the_ring_keeps_the_pages_events_and_more_only_for_watchers() {
     let mut history = LockHistory::default();
     let step = |history: &mut LockHistory| {
         history.write(entry(0, 0));
         history.drop_unwatched();
-        numbers(&history.read(1, 10).entries)
+        numbers(&history.read(1, EVENTS_MAX).entries)
     };
-    assert_eq!(step(&mut history), [0; 0]);
+    for written in 1..=1_000 {
+        let kept = step(&mut history);
+        let shown: Vec<u64> = (1..=written).rev().take(EVENTS_SHOWN_MAX).collect();
+        assert!(kept.iter().rev().take(EVENTS_SHOWN_MAX).eq(&shown));
+        assert!(kept.len() <= UNWATCHED_MAX);
+    }
     let watching = history.watch();
-    assert_eq!(step(&mut history), [2]);
-    assert_eq!(step(&mut history), [2, 3]);
+    for _ in 0..1_000 {
+        step(&mut history);
+    }
+    assert_eq!(history.read(1_001, EVENTS_MAX).missed, 0);
     drop(watching);
-    assert_eq!(step(&mut history), [0; 0]);
-    assert_eq!(history.of_resource(LOCKSPACE, &name(0)).entries.len(), 4);
+    assert_eq!(step(&mut history).len(), EVENTS_SHOWN_MAX);
 }
