@@ -1,16 +1,15 @@
-//! The frames of sessions' streams, between bytes and what they mean in one step.
+//! Encodes and decodes the frames of a session's stream.
 //!
-//! What a lock takes is a few numbers and a name. To make the generated message of each operation first, with its
-//! oneofs and its buffers, takes four times the instructions. So operations, acknowledgements, and the events that answer them are
-//! written and read here; a frame with anything else in it goes the way of all other messages, through [`render`],
-//! prost and [`convert`]. Whoever reads cannot tell which way a frame was written, and what this way does not
-//! understand it leaves to the other: that one says what is wrong with it.
+//! A lock operation is a few numbers and a name. Building its generated message first takes four times the
+//! instructions, so this module codes operations, acknowledgements and their replies directly. Any other frame goes
+//! through [`render`], prost and [`convert`]. The receiver cannot tell which encoder wrote a frame. If the fast decoder
+//! gives up, the general one reads the frame or reports the error.
 //!
 //! | file | what |
 //! |---|---|
 //! | `to_server.rs`, `from_server.rs` | the two kinds of frames |
 //! | `writer.rs`, `reader.rs` | the fields of a protobuf message |
-//! | `codec.rs` | how tonic is told of it |
+//! | `codec.rs` | the adapter for tonic |
 
 #[cfg(feature = "grpc")]
 mod codec;
@@ -42,29 +41,28 @@ mod service {
 #[cfg(feature = "grpc")]
 pub use service::{link_client, link_server};
 
-/// What one end of a session's stream sends at once.
+/// A batch of messages on a session's stream.
 pub trait Frame: Sized + Send + 'static {
-    /// Writes its bytes.
+    /// Encodes the frame.
     ///
     /// # Panics
-    /// Where it has more messages than fit: whoever makes frames of a queue splits them
-    /// ([`ToServerFrame::of_queue`]).
+    /// If it has too many messages. [`ToServerFrame::of_queue`] splits a queue into frames that fit.
     fn write(self, to: &mut impl BufMut);
 
-    /// The frame that the bytes are.
+    /// Decodes a frame, with the fast decoder if possible.
     ///
     /// # Errors
-    /// [`FrameError`].
+    /// If the bytes are not a valid frame.
     fn read(bytes: &[u8]) -> Result<Self, FrameError>;
 }
 
-/// Why bytes are no frame.
+/// Why a frame could not be decoded.
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum FrameError {
-    /// They are no such message.
+    /// The bytes are not a protobuf message of this type.
     #[error(transparent)]
     Garbled(#[from] DecodeError),
-    /// They are one, and it means nothing.
+    /// The message has a missing or invalid field.
     #[error(transparent)]
     Meaningless(#[from] WireError),
 }

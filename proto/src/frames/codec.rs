@@ -65,8 +65,8 @@ impl<W: Frame, R: Frame> Decoder for FrameCodec<W, R> {
     }
 }
 
-/// What is garbled has no source, as where prost reads for tonic; what means nothing has the
-/// [`WireError`](crate::WireError).
+/// Reports garbled bytes as tonic's own codec does. An invalid field keeps its [`WireError`](crate::WireError) as the
+/// status's source.
 impl From<FrameError> for Status {
     fn from(error: FrameError) -> Self {
         match error {

@@ -1,15 +1,16 @@
-//! Reads a message whose fields stand in the order of their numbers, as everybody writes them.
+//! Decodes a message whose fields are in the order of their numbers, as common encoders write them.
 //!
-//! `None` is that it is not as expected. That need not be wrong: a field may stand somewhere else, or twice.
+//! A method returns `None` if the bytes are unexpected. They may still be valid: protobuf allows fields in any order,
+//! and repeated.
 
-/// What is left of a message.
+/// The unread part of a message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reader<'a>(&'a [u8]);
 
 const VARINT: u8 = 0;
 const LENGTH: u8 = 2;
 
-/// So many bytes has the largest number.
+/// The length of the longest varint, in bytes.
 const LONGEST: usize = 10;
 
 impl<'a> Reader<'a> {
@@ -17,28 +18,28 @@ impl<'a> Reader<'a> {
         Self(bytes)
     }
 
-    /// Nothing is left.
+    /// Succeeds if all bytes were read.
     pub(super) fn end(self) -> Option<()> {
         self.0.is_empty().then_some(())
     }
 
-    /// The field that comes next, where it has a length.
+    /// Returns the next field's number, if that field has a length prefix.
     pub(super) fn next(&self) -> Option<u8> {
         let &key = self.0.first()?;
         (key & 0x87 == LENGTH).then_some(key >> 3)
     }
 
-    /// A number; 0 where it was left out.
+    /// Reads a number, which is 0 if the field is absent.
     pub(super) fn number(&mut self, field: u8) -> Option<u64> {
         Some(self.optional(field)?.unwrap_or(0))
     }
 
-    /// A number of 32 bits; 0 where it was left out.
+    /// Reads a 32-bit number, which is 0 if the field is absent.
     pub(super) fn small(&mut self, field: u8) -> Option<u32> {
         self.number(field)?.try_into().ok()
     }
 
-    /// A number that may not be there.
+    /// Reads an optional number.
     pub(super) fn optional(&mut self, field: u8) -> Option<Option<u64>> {
         match self.is(field << 3 | VARINT) {
             true => self.varint().map(Some),
@@ -46,7 +47,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Bytes that may not be there.
+    /// Reads optional bytes.
     pub(super) fn bytes(&mut self, field: u8) -> Option<Option<&'a [u8]>> {
         if !self.is(field << 3 | LENGTH) {
             return Some(None);
@@ -57,7 +58,7 @@ impl<'a> Reader<'a> {
         Some(Some(bytes))
     }
 
-    /// A message that may not be there.
+    /// Reads an optional nested message.
     pub(super) fn message(&mut self, field: u8) -> Option<Option<Self>> {
         Some(self.bytes(field)?.map(Self))
     }
@@ -85,14 +86,14 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A number of several bytes, and how many; 0 where it has no end or is too large. A reader that is called with its own
-/// place in memory is read from there again after each field, which takes longer than the field.
+/// Decodes a varint, and returns it with its length. The length is 0 if the varint is truncated or too large.
+/// This is not a method: passing the reader's address would force it out of registers for every field.
 fn long(bytes: &[u8]) -> (u64, usize) {
     let mut value = 0;
     for (at, &byte) in bytes.iter().take(LONGEST).enumerate() {
         value |= u64::from(byte & 0x7f) << (7 * at);
         if byte < 0x80 {
-            // Of the last byte there is room for one bit.
+            // Only one bit of the tenth byte fits into 64 bits.
             let fits = at + 1 < LONGEST || byte < 2;
             return (value, if fits { at + 1 } else { 0 });
         }
