@@ -1,10 +1,10 @@
-//! The client's two pure machines: the glock, a cluster lock that a node caches and hands out to local
-//! holders, and the session, by which a client is a member of a cluster of lock servers ([`session`]).
+//! The client's two pure state machines: the glock, a cluster lock that a node caches and grants to local holders, and
+//! the session ([`session`]), which is a client's membership in a cluster of lock servers.
 //!
-//! Like every pure crate of the project it has no clock, no I/O and no threads. Of glocks read [`glock`]
-//! (the rules, and where they differ from gfs2's), then [`glock::event`] (the interface),
-//! [`glock::transition`] (a change of state) and [`glock::demote`] (who makes room, and when).
-//! [`invariants`] says what is always true.
+//! Like every pure crate of the project, it has no clock, no I/O and no threads. To learn about glocks, read [`glock`]
+//! (the rules, and how they differ from gfs2's), then [`glock::event`] (the interface), [`glock::transition`] (state
+//! changes) and [`glock::demote`] (demotion requests and their deadlines). [`invariants`] lists the conditions that
+//! always hold.
 #![no_std]
 
 extern crate alloc;

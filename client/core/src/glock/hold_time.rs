@@ -1,34 +1,32 @@
-//! The minimum hold time: how long a page that was faulted in may be used before its lock goes.
+//! The minimum hold time: how long a page that was faulted in may be used before its lock is given up.
 
 /// Minimum hold time of a glock and how it adapts; everything in microseconds.
 ///
-/// Its purpose is gfs2's of 2007: without it, nodes that store to one shared mapping fault the page,
-/// lose the lock before the store is tried again, and no store ever happens.
+/// It has the same purpose as the one that gfs2 added in 2007. Without it, nodes that store to one shared mapping each
+/// fault the page in and lose the lock before the store is retried, so no store ever completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct HoldTime {
-    /// The time in force.
+    /// The current hold time.
     pub now: u64,
-    /// It never gets shorter than this.
+    /// The lower bound of `now`.
     pub min: u64,
-    /// It never gets longer than this.
+    /// The upper bound of `now`.
     pub max: u64,
-    /// Added when a local holder waited for long ([`crate::limits::WAIT_LONG_US`]): the lock is
-    /// contended, and moving it more rarely costs less.
+    /// Added when a local holder had a long wait ([`crate::limits::WAIT_LONG_US`]): the lock is contended, and moving
+    /// it less often is cheaper.
     pub increase: u64,
-    /// Taken off when the lock manager answers with another state than was asked for: somebody else
-    /// is in the way, and holding on makes it worse.
+    /// Subtracted when the lock manager replies with a state other than the requested one: another node has a
+    /// conflicting lock, and keeping ours longer makes the conflict worse.
     pub decrease: u64,
-    /// How long several glocks are kept that an operation needs together ([`super::Glock::useful_until`]).
-    /// It does not adapt: what one of them went through says nothing of the others. To move several takes as
-    /// many rounds of messages, write-backs and reads of what was cached, so that they have to stay for longer
-    /// to be worth it; whoever comes meanwhile waits. If they are still in use near the end of this time, it
-    /// starts again, up to four times.
+    /// How long to keep glocks that one operation needs together ([`super::Glock::useful_until`]). It does not adapt,
+    /// because the contention on one of them is no guide to the others. Each glock that moves costs a round of
+    /// messages, a write-back and a refill of the cache, so a set must stay longer to be worth moving; other nodes wait
+    /// meanwhile. If the glocks are still in use near the end of this time, it restarts, up to four times.
     pub together: u64,
 }
 
 impl HoldTime {
-    /// gfs2's: a fifth of a second, at most that, at least ten jiffies (of 4 ms), steps of +1/20 and
-    /// -1/40 of a second.
+    /// gfs2's values: 1/5 s initially and at most, ten jiffies (of 4 ms) at least, in steps of +1/20 s and -1/40 s.
     pub const GFS2: Self = Self {
         now: 200_000,
         min: 40_000,
@@ -38,11 +36,11 @@ impl HoldTime {
         together: 200_000,
     };
 
-    /// Ours. A thread whose fault was served runs again some 60 microseconds later, also on another
-    /// processor, so a hundredth of gfs2's time is many times what it needs; the ratios of the steps to
-    /// the time are gfs2's. Cross rings on three nodes of one machine with two processors: 90 operations a
-    /// second at 50 ms, 280 at 10 ms, 560 at 2 ms, 750 with none, for half as many messages again as at
-    /// 2 ms.
+    /// Glockwork's values. A thread runs again about 60 microseconds after its fault is served, even on another
+    /// processor, so a hundredth of gfs2's time is ample. The ratios of the steps to the time are gfs2's.
+    ///
+    /// Measured with rings of the `cross` workload, on three nodes of one machine with two processors: 90 operations a
+    /// second at 50 ms, 280 at 10 ms, 560 at 2 ms, and 750 with no hold time, which takes 50% more messages than 2 ms.
     pub const GLOCKWORK: Self = Self {
         now: 2_000,
         min: 1_000,
@@ -52,7 +50,7 @@ impl HoldTime {
         together: 20_000,
     };
 
-    /// None at all, for glocks that no page is faulted under.
+    /// No hold time, for glocks that cover no page faults.
     pub const NONE: Self = Self {
         now: 0,
         min: 0,
@@ -62,7 +60,7 @@ impl HoldTime {
         together: 0,
     };
 
-    /// Always `micros`, whatever happens.
+    /// Returns a hold time of `micros` that never adapts.
     #[must_use]
     pub const fn fixed(micros: u64) -> Self {
         Self {
@@ -75,12 +73,12 @@ impl HoldTime {
         }
     }
 
-    /// After a local holder waited for long.
+    /// Lengthens the time after a local holder had a long wait.
     pub(crate) fn lengthen(&mut self) {
         self.now = self.now.saturating_add(self.increase).min(self.max);
     }
 
-    /// After an answer that was not what was asked for.
+    /// Shortens the time after a reply with a state other than the requested one.
     pub(crate) fn shorten(&mut self) {
         self.now = self.now.saturating_sub(self.decrease).max(self.min);
     }

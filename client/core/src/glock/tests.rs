@@ -1,4 +1,4 @@
-//! Scripted scenarios: one glock, its caller and the lock manager played by hand.
+//! Scripted scenarios for one glock. The test acts as both its caller and the lock manager.
 
 mod demotion;
 mod failure;
@@ -17,13 +17,13 @@ use dlm_core::{Mode, Owner, RequestFlags, Status, Tick, Token};
 use super::*;
 use crate::{GlockType, HolderFlags, invariants};
 
-/// Plays one glock, and checks the invariants after every step.
+/// Drives one glock, and checks the invariants after every step.
 struct Play {
     glock: Glock,
     now: Tick,
 }
 
-/// One without a value; `values.rs` has those that have one.
+/// A glock without a value; `values.rs` tests glocks that have one.
 const NAME: GlockName = GlockName {
     kind: GlockType::Meta,
     number: 1,
@@ -45,7 +45,7 @@ impl Play {
         }
     }
 
-    /// A glock that is cached in `state` and held by nobody.
+    /// Returns a glock that is cached in `state` and has no holders.
     fn cached(state: State) -> Self {
         Self::cached_with_hold(state, HoldTime::NONE)
     }
@@ -68,7 +68,7 @@ impl Play {
         let mut out = Vec::new();
         self.glock.step(self.now, input, &mut out);
         assert_eq!(invariants::check(&self.glock), Ok(()), "{:#?}", self.glock);
-        // That a new lock is not waited for for ever is the matter of `newcomer.rs` only.
+        // Drop the timer that limits the wait for a new lock: only `newcomer.rs` tests it.
         let patience = self.glock.patience_ends();
         out.retain(|output| !matches!(output, Output::ArmTimer { at } if Some(*at) == patience));
         out
@@ -101,7 +101,7 @@ impl Play {
         self.step(Input::Callback { wanted })
     }
 
-    /// The lock manager grants what was asked for.
+    /// Delivers the lock manager's grant of `mode`.
     fn granted(&mut self, mode: Mode) -> Vec<Output> {
         self.reply(Status::Granted, Some(mode))
     }

@@ -12,7 +12,7 @@ use crate::session::NoRoom;
 /// Why a holder was not granted. The caller then holds nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum GlockError {
-    /// A try would have had to wait.
+    /// A try request would have had to wait.
     #[error("somebody else holds the glock; release what you hold, or wait for it")]
     TryFailed,
     /// The glock was not granted within the given time.
@@ -50,7 +50,7 @@ pub enum GlockError {
     /// A limit of this client is reached.
     #[error("there are {max} {what} already; release some, or try again later")]
     Limit {
-        /// The name of the limited things.
+        /// A description of the items that the limit counts.
         what: &'static str,
         /// The limit.
         max: usize,

@@ -1,4 +1,4 @@
-//! What stands in the files of a directory.
+//! The contents of the files in a run's directory.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ const REPORT: &str = "report.txt";
 const CONFIG: &str = "config.toml";
 const SCENARIO: &str = "scenario.toml";
 
-/// What [`COMPARISON`] says.
+/// The contents of [`COMPARISON`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Parts {
     pub(super) format: u32,
@@ -24,7 +24,7 @@ pub(super) struct Parts {
     pub(super) runs: Vec<String>,
 }
 
-/// A file: what it is called, and what is in it.
+/// A file's name and contents.
 type Named = (String, Vec<u8>);
 
 fn text((name, text): (&str, String)) -> Named {
@@ -74,7 +74,7 @@ pub(super) fn of_comparison(runs: &[Run], parts: &[String]) -> Vec<Named> {
         .collect()
 }
 
-/// A scenario that is this run again; what is not in it stands in comments.
+/// Returns a scenario that repeats this run. Details that a scenario cannot express are written as comments.
 fn config(config: &Config, scenario: Option<&Scenario>) -> String {
     let actions = scenario.map_or(&[][..], |scenario| &scenario.actions);
     let mut text = format!(
@@ -91,7 +91,7 @@ fn config(config: &Config, scenario: Option<&Scenario>) -> String {
     text + "\n" + &Scenario::of_run(config, actions).to_toml()
 }
 
-/// In one line: an interval on each would be a book.
+/// Serializes to a single line: with a line for each interval the file would be far too long.
 fn json(document: &impl Serialize) -> String {
     serde_json::to_string(document).expect("numbers, texts and lists are JSON") + "\n"
 }

@@ -1,4 +1,4 @@
-//! Runs that were kept.
+//! Loads saved runs.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -13,11 +13,10 @@ use crate::exec::ExecRun;
 use crate::limits::DOCUMENT_BYTES_MAX;
 use crate::run::{FORMAT, Run};
 
-/// Reads what was written into a directory: one run, or those of a comparison in their order. The document itself may
-/// be given as well.
+/// Reads a saved directory: one run, or the runs of a comparison in order. `path` may also be a run's document.
 ///
 /// # Errors
-/// [`DirectoryError`]: it is not there, or no such document.
+/// [`DirectoryError`] if the document is missing or unreadable, or is not a valid run document.
 pub fn load(path: &Path) -> Result<Vec<Run>, DirectoryError> {
     let metadata = fs::metadata(path).map_err(|why| unread(path, why))?;
     if metadata.is_file() {
@@ -63,7 +62,7 @@ pub fn load_exec(path: &Path) -> Result<Option<ExecRun>, DirectoryError> {
 
 fn document<T: DeserializeOwned>(path: &Path) -> Result<T, DirectoryError> {
     let text = text(path)?;
-    /// What stands in all formats.
+    /// The field that every format version has.
     #[derive(Deserialize)]
     struct Format {
         format: u64,
@@ -85,7 +84,7 @@ fn text(path: &Path) -> Result<String, DirectoryError> {
             return Ok(Err(bytes));
         }
         let mut text = String::new();
-        // It may grow meanwhile.
+        // The file may have grown since the size check.
         file.take(DOCUMENT_BYTES_MAX).read_to_string(&mut text)?;
         Ok(Ok(text))
     };

@@ -1,4 +1,4 @@
-//! Where runs are kept: a directory for each.
+//! Saves and loads runs. Each run has its own directory.
 //!
 //! ```text
 //! runs/20261201-053000-ordered-cross-seed1/
@@ -16,8 +16,8 @@
 //!   report.txt and scenario.toml, as above
 //! ```
 //!
-//! It is written under another name, which begins with a dot, and gets its own when all of it is there: whoever
-//! interrupts that leaves no half document behind. A name that exists gets a number.
+//! A directory is written under a temporary name that begins with a dot, and renamed when it is complete, so an
+//! interruption leaves no partial document. If the final name is taken, a number is appended.
 
 mod error;
 mod files;
@@ -37,11 +37,11 @@ use crate::run::Run;
 use crate::scenario::Scenario;
 use unfinished::Unfinished;
 
-/// Writes a run into a new directory in `parent`, which is made where it is not there, and says which. `scenario` is
-/// what drove the run.
+/// Writes a run into a new directory in `parent`, and returns its path. Creates `parent` if it is missing. `scenario`
+/// is the scenario that drove the run.
 ///
 /// # Errors
-/// [`DirectoryError`]: something cannot be written. There is no new directory then.
+/// [`DirectoryError`] if a file or directory cannot be written. There is no new directory then.
 pub fn save(
     parent: &Path,
     run: &Run,
@@ -54,11 +54,11 @@ pub fn save(
     unfinished.finish(&names::of_run(run))
 }
 
-/// Writes runs that differ in their policy into one new directory in `parent`, each in its own, with a report of all
-/// of them, and says which. `scenario` is what drove each of them.
+/// Writes runs that differ in their policy into one new directory in `parent`, and returns its path. Each run gets a
+/// subdirectory, and one report compares them all. `scenario` is the scenario that drove each run.
 ///
 /// # Errors
-/// [`DirectoryError`]: there are none, or something cannot be written. There is no new directory then.
+/// [`DirectoryError`] if `runs` is empty, or a file or directory cannot be written. There is no new directory then.
 pub fn save_comparison(
     parent: &Path,
     runs: &[Run],

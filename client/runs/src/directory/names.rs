@@ -1,16 +1,16 @@
-//! What directories of runs are called.
+//! The names of run directories.
 
 use time::OffsetDateTime;
 
 use crate::config::Config;
 use crate::run::Run;
 
-/// `20261201-053000-ordered-cross-seed1`.
+/// Returns a name like `20261201-053000-ordered-cross-seed1`.
 pub(super) fn of_run(run: &Run) -> String {
     named(&run.config, run.config.policy.name())
 }
 
-/// `20261201-053000-compare-cross-seed1`.
+/// Returns a name like `20261201-053000-compare-cross-seed1`.
 pub(super) fn of_comparison(first: &Run) -> String {
     named(&first.config, "compare")
 }
@@ -24,7 +24,7 @@ fn named(config: &Config, what: &str) -> String {
     )
 }
 
-/// The policies, with a number where there are several of one.
+/// Returns the subdirectory name of each run: its policy, plus a number if an earlier run has the same policy.
 pub(super) fn of_parts(runs: &[Run]) -> Vec<String> {
     let mut parts: Vec<String> = Vec::new();
     for run in runs {
@@ -43,7 +43,7 @@ pub(super) fn stamp(unix_s: u64) -> String {
     let date = i64::try_from(unix_s)
         .ok()
         .and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());
-    // What no calendar has is a clock that was never set.
+    // Treat a time that is out of range like a clock that was never set.
     let date = date.unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let (hour, minute, second) = date.to_hms();
     let (year, month, day) = (date.year(), u8::from(date.month()), date.day());

@@ -1,4 +1,4 @@
-//! The file, as TOML says it, before anything in it has been looked at.
+//! The TOML structure of a scenario file, before its values are validated.
 
 use glockwork_proto::text_file;
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ pub(super) struct Timed {
     pub(super) delay: Text,
 }
 
-/// Reads it. What is no TOML, or has unknown keys, is among the mistakes.
+/// Parses the file. Adds a mistake and returns `None` if it is not valid TOML or has unknown keys.
 pub(super) fn parse(mistakes: &mut Mistakes<'_>) -> Option<File> {
     match toml::from_str(mistakes.text) {
         Ok(file) => Some(file),
@@ -77,7 +77,7 @@ pub(super) fn parse(mistakes: &mut Mistakes<'_>) -> Option<File> {
     }
 }
 
-/// The same, to be written.
+/// The counterpart of `File` for serializing.
 #[derive(Debug, Serialize)]
 pub(super) struct Written<'s> {
     pub(super) workload: WrittenWorkload,

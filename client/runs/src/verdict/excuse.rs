@@ -1,4 +1,4 @@
-//! What explains that a node lost something: what was done to it, and the loss of most servers.
+//! Decides whether a node's loss is excused: by a fault injected into the node, or by a lost majority of servers.
 
 use std::cmp::Reverse;
 
@@ -8,7 +8,7 @@ use crate::node::NodeRun;
 use crate::run::Run;
 use crate::trouble::{Member, Trouble, troubles};
 
-/// What was done in a run, and to whom.
+/// The faults injected during a run, and their targets.
 pub(crate) struct Excuses<'r> {
     config: &'r Config,
     events: &'r [Event],
@@ -16,7 +16,7 @@ pub(crate) struct Excuses<'r> {
     troubles: Vec<Trouble>,
 }
 
-/// When a session ended at the earliest, and when that was seen.
+/// The earliest time at which a session may have ended, and the time at which its end was observed.
 type Lost = (u64, u64);
 
 impl<'r> Excuses<'r> {
@@ -51,22 +51,22 @@ impl<'r> Excuses<'r> {
         ends.filter(|&to_us| to_us <= until_us).max()
     }
 
-    /// Whether an event touched the node, or a loss of servers its session.
+    /// Returns whether the node had a fault injected, or lost a session because the servers had no majority.
     pub(super) fn is_hurt(&self, node: &str) -> bool {
         let mut losses = self.events.iter().filter(|event| is_loss(event, node));
         self.done_to(node).next().is_some()
             || losses.any(|event| self.had_no_servers(self.when_lost(node, event.at_us)))
     }
 
-    /// Whether what was done explains that the node's session was seen to be over at that time.
+    /// Returns whether an injected fault explains the loss of the node's session that was observed at `seen_us`.
     pub(crate) fn explains(&self, node: &str, seen_us: u64) -> bool {
         let lost = self.when_lost(node, seen_us);
         let mut done = self.done_to(node).filter(|one| ends_sessions(one.kind));
         done.any(|one| self.reaches(one.from_us, one.to_us, lost)) || self.had_no_servers(lost)
     }
 
-    /// When a session ended that was seen to be over at that time: not before the node was last heard of. It may be
-    /// seen only when the node is back with another one.
+    /// Returns the period in which a session ended, given that its end was observed at `seen_us`. The period begins at
+    /// the node's last report, because the end may be observed only when the node returns with a new session.
     fn when_lost(&self, node: &str, seen_us: u64) -> Lost {
         let nodes = self.nodes.iter().filter(|one| one.name == node);
         let lives = nodes.flat_map(|one| &one.lives);
@@ -75,7 +75,7 @@ impl<'r> Excuses<'r> {
         (heard_us.unwrap_or(seen_us), seen_us)
     }
 
-    /// Whether what was done to the node, and not undone, keeps it from coming back.
+    /// Returns whether a fault of the node that was never undone prevents it from rejoining.
     pub(crate) fn keeps_away(&self, node: &str) -> bool {
         let mut done = self.done_to(node);
         done.any(|one| one.to_us.is_none() && ends_sessions(one.kind))
@@ -86,17 +86,17 @@ impl<'r> Excuses<'r> {
         self.troubles.iter().filter(move |one| is_it(&one.member))
     }
 
-    /// Whether what went on from one time to another explains a loss.
+    /// Returns whether a fault from `from_us` to `to_us`, plus its aftermath, overlaps the period of a loss.
     fn reaches(&self, from_us: u64, to_us: Option<u64>, (heard_us, seen_us): Lost) -> bool {
         let aftermath_us = self.config.bounds.aftermath_us;
         let over_us = to_us.map_or(u64::MAX, |to_us| to_us.saturating_add(aftermath_us));
         from_us <= seen_us && heard_us <= over_us
     }
 
-    /// Whether there was no majority of servers then, or not long before.
+    /// Returns whether the servers had no majority during the period of the loss, or shortly before it.
     fn had_no_servers(&self, lost: Lost) -> bool {
         let down: Vec<&Trouble> = self.troubles.iter().filter(|one| is_down(one)).collect();
-        // Their number grows only when another one goes.
+        // The number of servers that are down grows only when a fault begins, so check only those times.
         let mut times = down.iter().map(|last| last.from_us);
         times.any(|from_us| {
             let most_away = self.most_away(&down, from_us);
@@ -104,18 +104,19 @@ impl<'r> Excuses<'r> {
         })
     }
 
-    /// Where at that time there is no majority: until when; `Some(None)`: to the end.
+    /// Returns when the majority is restored, if there is none at `at_us`. `Some(None)` means that it is never
+    /// restored.
     fn most_away(&self, down: &[&Trouble], at_us: u64) -> Option<Option<u64>> {
         let is_away =
             |one: &&&Trouble| one.from_us <= at_us && one.to_us.is_none_or(|to_us| to_us >= at_us);
         let ends = down.iter().filter(is_away);
         let ends = ends.map(|one| (&one.member, one.to_us.unwrap_or(u64::MAX)));
         let mut ends: Vec<(&Member, u64)> = ends.collect();
-        // Of each member the last.
+        // Keep only the latest end for each member.
         ends.sort_by_key(|&(member, to_us)| (member, Reverse(to_us)));
         ends.dedup_by_key(|(member, _)| *member);
         ends.sort_by_key(|&(_, to_us)| Reverse(to_us));
-        // Of three servers two, of four two: when that many are away the others are no majority.
+        // With this many servers down, the rest are no majority: two of three, or two of four.
         let many = self.config.servers.div_ceil(2).max(1);
         let (_, to_us) = ends.get(many - 1)?;
         Some(Some(*to_us).filter(|&to_us| to_us < u64::MAX))
@@ -126,7 +127,7 @@ fn is_loss(event: &Event, node: &str) -> bool {
     event.kind == EventKind::LostSession && event.nodes.iter().any(|name| name == node)
 }
 
-/// Whether it may end a node's session. What only makes it slow must not.
+/// Returns whether this kind of fault may end a node's session. A fault that only slows the node must not.
 const fn ends_sessions(kind: EventKind) -> bool {
     kind.hurts() && !matches!(kind, EventKind::Slow | EventKind::SlowStore)
 }

@@ -105,7 +105,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &LocksArguments) -> Result
     Ok(())
 }
 
-/// Names by session and owner.
+/// Program names by session and owner.
 type Programs = BTreeMap<(u64, u64), String>;
 
 async fn all_programs(servers: &Servers) -> Programs {

@@ -1,4 +1,4 @@
-//! Where a command's result goes.
+//! Writes a command's result to a file or to standard output.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -9,22 +9,22 @@ use serde::Serialize;
 
 use crate::error::CommandError;
 
-/// Writes to the file, or to standard output where none is named. A broken pipe comes back as an error
-/// like any other; `main` is quiet about it.
+/// Writes to the file, or to standard output if `to` is `None`. A broken pipe is returned like any other error; `main`
+/// does not print it.
 pub(crate) fn write(to: Option<&Path>, text: &str) -> Result<(), CommandError> {
     let mut output = Output::open(to)?;
     output.text(text)?;
     output.finish()
 }
 
-/// As [`write()`], so that whoever reads the file sees all of the old text or all of the new.
+/// Writes like [`write()`], but atomically: a reader of the file sees all of the old text or all of the new.
 pub(crate) fn replace(path: &Path, text: &str) -> Result<(), CommandError> {
     let text = &*visible(text);
     let failed = |source| CommandError::File {
         path: path.into(),
         source,
     };
-    // A device is written, and not replaced by a file.
+    // Write to a device directly; a rename would replace it with a regular file.
     if fs::metadata(path).is_ok_and(|there| !there.is_file()) {
         return fs::write(path, text).map_err(failed);
     }
@@ -38,20 +38,20 @@ pub(crate) fn replace(path: &Path, text: &str) -> Result<(), CommandError> {
     })
 }
 
-/// As one JSON document.
+/// Formats `document` as pretty-printed JSON with a final newline.
 pub(crate) fn json(document: &impl Serialize) -> String {
     let text = serde_json::to_string_pretty(document);
     text.expect("numbers and strings are always JSON") + "\n"
 }
 
-/// A result that is written as it comes: a listing may be longer than memory is large.
+/// A result that is written incrementally, because a listing may not fit in memory.
 pub(crate) struct Output {
     to: BufWriter<Box<dyn Write>>,
     path: Option<PathBuf>,
 }
 
 impl Output {
-    /// The file, made anew, or standard output where none is named.
+    /// Creates or truncates the file, or uses standard output if `path` is `None`.
     pub(crate) fn open(path: Option<&Path>) -> Result<Self, CommandError> {
         let path = path.map(Path::to_owned);
         let to: Box<dyn Write> = match &path {
@@ -65,19 +65,19 @@ impl Output {
         Ok(Self { to, path })
     }
 
-    /// More of it.
+    /// Appends `text` to the output.
     pub(crate) fn text(&mut self, text: &str) -> Result<(), CommandError> {
         let written = self.to.write_all(visible(text).as_bytes());
         written.map_err(|error| self.failed(error))
     }
 
-    /// What was said so far is there for whoever reads.
+    /// Makes the text written so far available to readers.
     pub(crate) fn flush(&mut self) -> Result<(), CommandError> {
         let flushed = self.to.flush();
         flushed.map_err(|error| self.failed(error))
     }
 
-    /// The rest.
+    /// Writes the text that is still buffered.
     pub(crate) fn finish(mut self) -> Result<(), CommandError> {
         self.flush()
     }
@@ -93,7 +93,7 @@ impl Output {
     }
 }
 
-/// The elements of a JSON array, one a line, as they come.
+/// Formats the elements of a JSON array incrementally, one per line.
 pub(crate) struct Elements {
     first: bool,
 }
@@ -103,7 +103,6 @@ impl Elements {
         Self { first: true }
     }
 
-    /// Appends one.
     pub(crate) fn push(&mut self, element: &impl Serialize, to: &mut String) {
         to.push_str(if self.first { "\n" } else { ",\n" });
         self.first = false;
@@ -111,7 +110,7 @@ impl Elements {
         to.push_str(&element.expect("numbers and strings are always JSON"));
     }
 
-    /// Appends what stands before the bracket.
+    /// Appends the newline before the closing bracket, unless the array is empty.
     pub(crate) fn end(&self, to: &mut String) {
         if !self.first {
             to.push('\n');

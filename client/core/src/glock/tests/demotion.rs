@@ -215,8 +215,8 @@ fn the_node_can_take_its_cache_back_at_once() {
     );
 }
 
-/// The page came from a slow device, say. Two nodes that store to it would take it from each other for ever,
-/// each before the other one's thread has run again.
+/// For example, the page came from a slow device. Without the delay, two nodes that store to it would take it from each
+/// other for ever, each before the faulting thread on the other node has run again.
 #[test]
 fn a_fault_that_took_longer_than_the_hold_time_delays_what_is_due() {
     let mut play = Play::with_hold(HoldTime::fixed(100));
@@ -267,15 +267,15 @@ fn by_another_clock_it_goes_on_as_by_its_own() {
     assert_eq!(other.after(1).step(Input::Timer), vec![Output::Sync]);
 }
 
-/// What a node needs together goes together: the first of two that was taken waits for the second, whoever wants it
-/// meanwhile.
+/// Glocks that a node needs together are kept together: the first of two is kept until the second arrives, even if
+/// another node requests it meanwhile.
 #[test]
 fn what_is_needed_together_is_kept_from_when_all_of_it_is_there() {
     const HOLD: u64 = 100;
     let mut play = Play::cached_with_hold(State::Df, HoldTime::fixed(HOLD));
     play.enqueue(1, State::Df, PLAIN);
     play.after(50).callback(Mode::Ex);
-    // The other one comes late; it could be kept for a hold time, and this one was never used.
+    // The second glock arrives late. It can be kept for a full hold time, and this one has not been used yet.
     play.after(1000);
     let until = play.glock.useful_until(play.now);
     assert_eq!(until, play.now.plus(HOLD));
@@ -309,7 +309,7 @@ fn what_stays_in_use_is_kept_longer_but_not_for_ever() {
     assert!(operate(&mut play, 1));
     play.callback(Mode::Ex);
     let operations = (2..100).take_while(|&id| operate(play.after(10), id));
-    // Four extensions, each after 80, and then the whole 100.
+    // Four extensions, each after 80 microseconds, and then the full 100.
     assert_eq!(operations.count(), 41);
 }
 
@@ -333,7 +333,7 @@ fn what_nobody_wants_is_kept_from_its_last_use() {
     );
 }
 
-/// Where nobody holds it there is nothing to keep it for.
+/// If the glock has no holder, no operation needs it to be kept.
 #[test]
 fn what_nobody_holds_is_not_kept() {
     let mut play = Play::cached_with_hold(State::Sh, HoldTime::fixed(100));
