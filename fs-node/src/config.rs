@@ -131,7 +131,7 @@ fn layout(
     })
 }
 
-/// Builds the settings of the node of `run`.
+/// Builds the node's settings for the `run` command.
 pub(crate) fn node(args: &RunArgs) -> NodeConfig {
     NodeConfig {
         policy: args.policy,
@@ -144,7 +144,7 @@ pub(crate) fn node(args: &RunArgs) -> NodeConfig {
     }
 }
 
-/// Builds the settings of the node of `mount`.
+/// Builds the node's settings for the `mount` command.
 pub(crate) fn mount_node(args: &MountArgs) -> NodeConfig {
     let default = || Servers::parse(DEFAULT_ENDPOINT).expect("the default is an address");
     let servers = args.endpoints.clone().unwrap_or_else(default);
@@ -155,7 +155,7 @@ pub(crate) fn mount_node(args: &MountArgs) -> NodeConfig {
 pub(crate) fn mount_name(args: &MountArgs) -> String {
     args.name.clone().unwrap_or_else(|| {
         let system = rustix::system::uname();
-        // A name has 64 bytes, and a process id at most seven digits.
+        // A name has at most 64 bytes, and a process id at most seven digits.
         format!(
             "{:.56}:{}",
             system.nodename().to_string_lossy(),
@@ -164,7 +164,7 @@ pub(crate) fn mount_name(args: &MountArgs) -> String {
     })
 }
 
-/// Builds a mount's options. Root's mounts are as open as those of any filesystem.
+/// Builds a mount's options. As with any filesystem, root's mounts allow other users, setuid and devices by default.
 pub(crate) fn mount_options(args: &NodeArgs, switches: &[Switch]) -> MountOptions {
     let mut options = MountOptions::default();
     let is_root = rustix::process::geteuid().is_root();

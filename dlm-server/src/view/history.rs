@@ -54,7 +54,7 @@ impl Found {
         found
     }
 
-    /// Builds the events. If there are many, call it outside the loop.
+    /// Builds the events. If there are many, call this outside the server's event loop.
     #[must_use]
     pub fn into_events(self) -> Vec<Event> {
         let session = |session| self.sessions.get(&session).cloned().unwrap_or_default();
@@ -92,7 +92,7 @@ impl Found {
     }
 }
 
-/// Returns the name of a session, even after its end.
+/// Returns the name of a session, even if it has ended.
 pub(crate) fn session_name(machine: &ServerMachine, session: SessionId) -> String {
     let known = machine.state().sessions().get(&session);
     let name = known.map(|known| &known.name);
@@ -103,7 +103,7 @@ pub(crate) fn session_name(machine: &ServerMachine, session: SessionId) -> Strin
     )
 }
 
-/// Returns the name of a lockspace, even after its end.
+/// Returns the name of a lockspace, even if it has ended.
 pub(crate) fn lockspace_name(machine: &ServerMachine, lockspace: LockspaceId) -> String {
     let known = machine.state().lockspaces().get(&lockspace);
     let name = known.map(|known| &known.name);
@@ -116,7 +116,7 @@ pub(crate) fn lockspace_name(machine: &ServerMachine, lockspace: LockspaceId) ->
     )
 }
 
-/// Reads a limited number of events, starting at a sequence number.
+/// Reads up to `max` events, starting at the sequence number `from`.
 #[must_use]
 pub fn read(machine: &ServerMachine, now: Tick, from: u64, max: usize) -> Found {
     let read = machine.history().read(from, max);
@@ -174,7 +174,7 @@ pub fn history(
     let known = machine.history().of_resource(place.lockspace, name);
     let remembered = machine.history().remembered();
     History {
-        // Few enough to build inside the loop.
+        // There are few enough events to build them inside the event loop.
         events: Found::new(machine, now, known.entries).into_events(),
         server: machine.server(),
         slot: place.slot,

@@ -1,4 +1,4 @@
-//! Pages of locks.
+//! Lists a server's locks page by page.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use crate::machine::ServerMachine;
 /// The position at which a listing resumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocksCursor {
-    /// In this slot, or the next one that is served here.
+    /// The slot to resume at. If this server does not serve it, the listing resumes at the next served slot.
     pub slot: SlotId,
     /// The position within that slot, if it is partly listed.
     pub within: Option<DetailCursor>,
@@ -36,7 +36,7 @@ pub struct LocksPiece {
     pub resources: Vec<ListedResource>,
     /// The slots that were listed to their end.
     pub slots: Vec<SlotId>,
-    /// Where the rest begins.
+    /// The position of the next piece, or `None` if the list is complete.
     pub next: Option<LocksCursor>,
 }
 

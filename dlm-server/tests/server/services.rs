@@ -1,4 +1,4 @@
-//! Health, reflection, numbers, and the lock graph.
+//! Tests of health checks, reflection, status counters and the lock graph.
 
 use dlm_core::Mode;
 use glockwork_proto::wire::cluster_client::ClusterClient;
@@ -66,7 +66,7 @@ async fn reflection_lists_the_services_and_describes_them() {
     }
 }
 
-/// Older tools know only this one.
+/// Older tools support only `v1alpha`.
 #[tokio::test]
 async fn reflection_speaks_the_older_version_too() {
     use v1alpha::server_reflection_request::MessageRequest;
@@ -124,7 +124,7 @@ async fn the_clusters_status_counts_leases_and_streams() {
     let a = Raw::join(&server, "a").await;
     let mut client = ClusterClient::new(channel(&server).await);
     let of_session = wire::lease_left::Who::Session(a.session.0);
-    // The leader looks once a tick which sessions there are.
+    // The leader checks for new sessions once per tick.
     let status = loop {
         let reply = client.status(wire::ClusterStatusRequest { local: false });
         let status = reply.await.unwrap().into_inner();
@@ -152,7 +152,7 @@ async fn graph(client: &mut InspectClient<tonic::transport::Channel>) -> wire::G
     client.graph(request).await.unwrap().into_inner()
 }
 
-/// Each has one and waits for the other's: the plain deadlock of two.
+/// The simplest deadlock: each of two sessions holds one lock and waits for the other's.
 #[tokio::test]
 async fn the_graph_finds_a_cycle_of_two_and_says_who_was_silent() {
     let server = serve().await;
@@ -174,7 +174,7 @@ async fn the_graph_finds_a_cycle_of_two_and_says_who_was_silent() {
 
     b.request(2, "first", Mode::Pw).await;
     assert_eq!(a.told().await, Told::Blocking(1, Mode::Pw));
-    // Only one of them answers, to both looks.
+    // Only `a` answers. The server queries it twice, once for each sample.
     let answering = async {
         a.answer_query().await;
         a.answer_query().await;
@@ -233,7 +233,7 @@ async fn the_graph_of_one_lockspace_and_of_one_that_is_not() {
     assert!(status.message().contains("other"), "{status}");
 }
 
-/// What ends a wait names it exactly, or ends nothing.
+/// A request to end a wait must identify the wait exactly; otherwise it has no effect.
 #[tokio::test]
 async fn a_wait_that_is_not_there_is_not_ended() {
     let server = serve().await;

@@ -1,4 +1,4 @@
-//! TLS and access rules: who gets in, and what for.
+//! Tests of TLS and access rules: which clients can connect, and which calls they may make.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -24,7 +24,7 @@ use tonic::{Code, Status};
 
 use crate::raw::{Link, PATIENCE, Raw, first_frame, hello, join_request, nonce};
 
-/// An authority, with the files that it issued.
+/// A certificate authority, and the files that it issued.
 struct Authority {
     directory: TempDir,
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -40,7 +40,7 @@ impl Authority {
         Self { directory, issuer }
     }
 
-    /// A certificate for whoever is called so; it names the hosts that it may be found at.
+    /// Issues a certificate with the common name `name`, valid for `hosts`.
     fn issue(&self, name: &str, hosts: &[&str]) -> Tls {
         let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
@@ -94,7 +94,7 @@ async fn connect(at: SocketAddr, tls: &Tls) -> Channel {
     target.connect().await.unwrap()
 }
 
-/// A call is denied, in one line that has all of this in it.
+/// Asserts that a call was denied, with a one-line message that contains every string in `has`.
 fn denied<T: std::fmt::Debug>(reply: Result<T, Status>, has: &[&str]) {
     let status = reply.unwrap_err();
     let message = status.message();
@@ -144,7 +144,7 @@ async fn a_certificate_is_for_the_lockspaces_that_its_rules_name() {
     };
     let refused = a.calls.open_lockspace(open("b")).await;
     denied(refused, &["\"node7\"", "\"b\"", "[[access]]"]);
-    // The rest of what it may not.
+    // The other calls that this certificate does not permit.
     let session = a.session.0;
     let evicted = a.calls.evict(wire::EvictRequest { session }).await;
     denied(evicted, &["\"node7\"", "evict a session", "admin"]);
@@ -171,13 +171,13 @@ async fn a_certificate_is_for_the_lockspaces_that_its_rules_name() {
         &["not that of a server"],
     );
     assert!(locks.purge(purge("abc", false)).await.is_ok());
-    // It may look.
+    // It may read the status.
     let mut inspect = InspectClient::new(node);
     let status = inspect.status(wire::StatusRequest { local: false }).await;
     assert_eq!(status.unwrap().into_inner().locks, 1);
 }
 
-/// Whoever got hold of a session's number and nonce has not got its certificate.
+/// A session's id and nonce are useless to a client that lacks the session's certificate.
 #[tokio::test]
 async fn a_session_is_the_certificates_that_joined_it() {
     let authority = Authority::new();
@@ -213,7 +213,7 @@ async fn a_session_is_the_certificates_that_joined_it() {
     });
     let ended = Link::open(&other, first).await.ended().await;
     assert_eq!(ended.refusal(), StreamRefusal::SessionUnknown);
-    // Another connection of its own is as good as the first.
+    // A new connection with the session's own certificate is accepted.
     let mut again = ClusterClient::new(connect(server.addr(), &own).await);
     let request = wire::KeepAliveRequest {
         session,

@@ -29,7 +29,7 @@ pub(crate) struct HeldRanges {
     ranges: Ranges,
     /// The block locks that `ranges` needs.
     cover: BTreeMap<Block, Access>,
-    /// The locks on them. During a change there are others, too.
+    /// The block locks that are held. During a change, this includes provisional locks.
     guards: BTreeMap<Block, Guard>,
     /// Keeps the file open, so that it is not freed while it has locks. A mount does that itself.
     _inode: Option<Arc<CachedInode>>,
@@ -40,13 +40,13 @@ pub(crate) struct Change {
     ranges: Ranges,
     cover: BTreeMap<Block, Access>,
     missing: Vec<Want>,
-    /// The locks that the owner holds at most during the change.
+    /// The most block locks that the owner holds during the change.
     pub(crate) blocks: usize,
-    /// Whether it only unlocks or downgrades. Then nothing but provisional locks can be in its way.
+    /// Whether the change only unlocks or downgrades. If so, only provisional locks can block it.
     gives_up: bool,
 }
 
-/// A block, and how it is to be locked.
+/// A block, and the access to lock it for.
 type Want = (Block, Access);
 
 /// A request, the lock held after it, and its result.
@@ -152,7 +152,8 @@ impl HeldRanges {
         Ok(self.settle(asker).await?)
     }
 
-    /// Tries a change and takes it back, and returns whether it was granted. The door hides the try from others.
+    /// Tries a change, undoes it, and returns whether it was granted. Holds the door (`Asker::door`) meanwhile, so that
+    /// the attempt does not make other owners' requests fail.
     pub(crate) async fn probe(
         &mut self,
         locks: &RangeLocks,

@@ -1,4 +1,4 @@
-//! Reads and writes through the node's page cache, beside the same through the kernel's.
+//! Compares reads and writes through the node's page cache with the same through the kernel's.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -11,13 +11,13 @@ use super::BenchError;
 use super::stage::Stage;
 use super::tally::{Case, Tally, Turn};
 
-/// Bytes of the file, all of which are cached.
+/// The file's size. The whole file is cached.
 const FILE_BYTES: usize = 1 << 20;
-/// Bytes of one operation.
+/// The sizes of one operation, in bytes.
 const SIZES: [usize; 2] = [4 << 10, 64 << 10];
-/// Operations of the node, and then of the kernel, one after the other.
+/// The number of operations in a batch. The kernel and the node run batches alternately.
 const PIECE: usize = 32;
-/// Where Linux has files in memory.
+/// Linux's directory for in-memory files.
 const IN_MEMORY: &str = "/dev/shm";
 
 struct Cached {
@@ -40,7 +40,7 @@ pub(super) fn writes(stage: &Stage) -> Result<Vec<Box<dyn Case>>, BenchError> {
 fn cases(stage: &Stage, writes: bool) -> Result<Vec<Box<dyn Case>>, BenchError> {
     let name = if writes { "writes" } else { "reads" };
     let inode = stage.file(name, FILE_BYTES)?;
-    // Without a name: nothing is left of it.
+    // The file has no name, so nothing is left behind.
     let file = tempfile::tempfile_in(IN_MEMORY).or_else(|_| tempfile::tempfile());
     let file = file.and_then(|file| file.write_all_at(&vec![0; FILE_BYTES], 0).map(|()| file));
     let kernels = Rc::new(file.map_err(BenchError::system("making a file in memory"))?);
@@ -53,7 +53,7 @@ fn cases(stage: &Stage, writes: bool) -> Result<Vec<Box<dyn Case>>, BenchError> 
             buffer: vec![1; bytes],
             kernels: Rc::clone(&kernels),
         };
-        // The first one brings the pages in, and the lock.
+        // A warm-up turn caches the pages and takes the lock.
         case.turn(Duration::ZERO)?;
         Ok(Box::new(case) as Box<dyn Case>)
     };

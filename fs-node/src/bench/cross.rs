@@ -1,5 +1,6 @@
-//! The ring of two nodes: each writes its own file directly, out of a mapping of the other's, so that every write needs
-//! both files' glocks and the two want them in opposite orders. `block` is left out: it deadlocks.
+//! Measures a ring of two nodes. Each writes its own file with direct I/O, from a mapping of the other's file. So every
+//! write needs both files' glocks, and the nodes take them in opposite orders. The `block` policy is left out because
+//! it deadlocks.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use super::BenchError;
 use super::stage::Stage;
 use super::tally::{Case, Turn, together};
 
-/// Bytes of each file, and of each write.
+/// The sizes of each file and of each write.
 const FILE_BYTES: usize = 1 << 20;
 const WRITE_BYTES: usize = 64 << 10;
 

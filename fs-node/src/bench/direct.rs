@@ -1,4 +1,4 @@
-//! Direct I/O of a node, beside the same on a file next to the volume: what the protocol adds to the device.
+//! Compares a node's direct I/O with direct I/O on a file next to the volume, to show the protocol's overhead.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,13 +10,12 @@ use super::BenchError;
 use super::stage::Stage;
 use super::tally::{Case, Tally, Turn};
 
-/// Bytes of each file.
 const FILE_BYTES: usize = 8 << 20;
-/// Bytes of one operation.
+/// The sizes of one operation, in bytes.
 const SIZES: [usize; 2] = [4 << 10, 1 << 20];
-/// Bytes that the node moves, and then the file next to the volume, one after the other.
+/// The most bytes in a batch. Batches alternate between the file next to the volume and the node.
 const PIECE_BYTES: usize = 2 << 20;
-/// Operations of such a piece at most.
+/// The most operations in a batch.
 const PIECE_MAX: usize = 16;
 
 struct Direct {
@@ -31,7 +30,7 @@ struct Direct {
 pub(super) fn cases(stage: &Stage) -> Result<Vec<Box<dyn Case>>, BenchError> {
     let inode = stage.file("direct", FILE_BYTES)?;
     let path = stage.directory().join("beside");
-    // All of it has its space, as the volume has.
+    // Write the whole file, so that it is fully allocated like the volume.
     let made = std::fs::write(&path, vec![0; FILE_BYTES]);
     made.map_err(BenchError::system("making a file next to the volume"))?;
     let beside = Rc::new(DeviceFile::open(&path)?);

@@ -1,4 +1,4 @@
-//! Page faults on pages that the node has cached and may map, beside faults with nothing behind them.
+//! Compares faults on pages that the node has cached and may map with bare faults, which involve no node.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use super::stage::Stage;
 use super::tally::{Case, Tally, Turn};
 
 const PAGE_BYTES: usize = 4096;
-/// Pages that are touched one after the other, in a mapping made for it.
+/// The number of pages in a batch. Each batch touches them in order, in a new mapping.
 const PAGES: usize = 256;
 
-/// What touches a page.
+/// The kind of access that causes the fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Touch {
     Load,
@@ -42,7 +42,7 @@ pub(super) fn cases(stage: &Stage) -> Result<Vec<Box<dyn Case>>, BenchError> {
             inode,
             bare: Rc::clone(&bare),
         };
-        // The first one brings the pages in, and the lock.
+        // A warm-up turn caches the pages and takes the lock.
         case.turn(Duration::ZERO)?;
         Ok(Box::new(case) as Box<dyn Case>)
     };
@@ -76,7 +76,7 @@ impl Case for Faults {
             self.touch
                 .every_page(tally, load, |at| mapping.try_store_u64(at, 1))
         };
-        // Who touches a page and who serves it take turns.
+        // The faulting thread and the fault handler run alternately, so one processor is enough.
         let _beside = OneProcessor::keep()?;
         Turn::beside(lasts, bare, node)
     }

@@ -1,4 +1,4 @@
-//! More and more nodes at once, which need nothing of each other.
+//! Measures a growing number of nodes that work concurrently and do not contend for locks.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use super::tally::{Case, Turn, together};
 /// How many nodes work at once.
 pub(super) const NODES: [usize; 4] = [1, 2, 4, 8];
 
-/// Bytes of each file, and of each operation.
+/// The sizes of each file and of each operation.
 const FILE_BYTES: usize = 1 << 20;
 const BYTES: usize = 4 << 10;
 
 struct Scaling {
     nodes: Vec<Node>,
-    /// The file of each node; they may be the same.
+    /// The file of each node. The nodes may share one file.
     files: Vec<u64>,
     /// Whether every other operation writes.
     writes: bool,

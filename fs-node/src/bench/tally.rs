@@ -1,4 +1,4 @@
-//! Operations, counted and timed.
+//! Counts and times operations.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
@@ -15,17 +15,17 @@ pub(super) trait Case {
     fn turn(&mut self, lasts: Duration) -> Result<Turn, BenchError>;
 }
 
-/// What somebody did.
+/// The timings of one node's operations, or of the floor's.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tally {
-    /// How long it worked.
+    /// The total time spent in operations.
     pub(super) took: Duration,
     /// How long each operation took, in nanoseconds.
     pub(super) latencies: Vec<u32>,
 }
 
 impl Tally {
-    /// Does something so many times, one after the other.
+    /// Runs `operation` `count` times in sequence, and times each run.
     pub(super) fn time(
         &mut self,
         count: usize,
@@ -44,12 +44,12 @@ impl Tally {
         Ok(())
     }
 
-    /// Operations a second.
+    /// Returns the operations per second.
     pub(super) fn rate(&self) -> f64 {
         self.latencies.len() as f64 / self.took.as_secs_f64().max(f64::EPSILON)
     }
 
-    /// How long an operation usually takes, in microseconds: the median.
+    /// Returns the median latency in microseconds.
     pub(super) fn usual_us(&self) -> f64 {
         let mut latencies = self.latencies.clone();
         let middle = latencies.len() / 2;
@@ -63,15 +63,14 @@ impl Tally {
 /// One turn of a case.
 #[derive(Debug, Default)]
 pub(super) struct Turn {
-    /// What each node did.
+    /// The timings of each node.
     pub(super) nodes: Vec<Tally>,
-    /// What was done without a node, or by one alone.
+    /// The baseline: the same work without a node, or by a single node.
     pub(super) floor: Option<Tally>,
 }
 
 impl Turn {
-    /// Has a node and its floor work in short pieces, one after the other: whatever else the machine does meanwhile
-    /// concerns both.
+    /// Runs a node and its floor alternately in short batches, so that other load on the machine affects both.
     pub(super) fn beside(
         lasts: Duration,
         mut floor: impl FnMut(&mut Tally) -> Result<(), BenchError>,
@@ -92,22 +91,22 @@ impl Turn {
         })
     }
 
-    /// Operations a second, of all nodes together.
+    /// Returns the operations per second of all nodes together.
     pub(super) fn rate(&self) -> f64 {
         self.nodes.iter().map(Tally::rate).sum()
     }
 
-    /// How much longer an operation takes than without a node, or with one alone.
+    /// Returns the time per operation as a multiple of the floor's.
     pub(super) fn times_floor(&self) -> Option<f64> {
         let floor = self.floor.as_ref()?;
         Some(match &self.nodes[..] {
-            // Whatever else the machine does makes a few of them a hundred times as long.
+            // Compare medians: other load on the machine makes a few operations take a hundred times as long.
             [one] => one.usual_us() / floor.usual_us().max(f64::EPSILON),
             _ => floor.rate() / self.rate().max(f64::EPSILON),
         })
     }
 
-    /// What the node that did least did of what the one did that did most.
+    /// Returns the slowest node's operation count as a fraction of the fastest's, if there are several nodes.
     pub(super) fn share(&self) -> Option<f64> {
         let done = || self.nodes.iter().map(|one| one.latencies.len());
         let share = done().min()? as f64 / done().max()?.max(1) as f64;
@@ -115,8 +114,8 @@ impl Turn {
     }
 }
 
-/// Has so many threads each do one thing again and again for so long, all at the same time. `begin` is called on each,
-/// with its number, and makes what the thread then does: it hears how often it was done before.
+/// Runs `count` threads concurrently, each repeating one operation for the time `lasts`. Each thread calls `begin` with
+/// its index to build the operation. The operation's argument is the number of its earlier runs.
 pub(super) fn together<Work>(
     count: usize,
     lasts: Duration,
@@ -131,7 +130,7 @@ where
         let mut tally = Tally::default();
         for done in 0.. {
             tally.time(1, |_| work(done))?;
-            // Each does something, however late it gets a processor.
+            // Check after the operation, so that each thread runs it at least once, however late it is scheduled.
             if over.load(Ordering::Relaxed) {
                 break;
             }

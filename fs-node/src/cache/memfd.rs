@@ -1,8 +1,8 @@
 //! Memory that the cache owns: memory files, the node's own view of them, and user space's mappings.
 //!
-//! A memory file holds the pages of one inode. The node sees all of it through an *alias*, a mapping
-//! that userfaultfd never hears of, so that the node's own accesses, and I/O on its pages, never wait
-//! for the node. User space's mappings of the same file are separate, and are registered.
+//! A memory file holds the pages of one inode. The node accesses all of it through an *alias*, a mapping that is not
+//! registered with userfaultfd, so that the node's own accesses, and I/O on its pages, never wait for the node. User
+//! space's mappings of the same file are separate, and are registered.
 
 use std::ffi::CStr;
 use std::io;
@@ -22,10 +22,10 @@ use crate::store::RawBuf;
 #[derive(Debug)]
 pub(crate) struct Memory {
     name: &'static CStr,
-    /// Made with the first byte: many cached inodes never have a page.
+    /// Created when the first byte is needed, because many cached inodes never have a page.
     backing: OnceLock<Backing>,
-    /// Where the alias is, and its bytes. Written in this order and read in the other, so that whoever sees a length
-    /// sees an alias that is as long.
+    /// The alias's address and length. They are written in this order and read in reverse, so a thread that sees a
+    /// length also sees an alias at least that long.
     alias: AtomicUsize,
     len: AtomicUsize,
     grown: Mutex<Grown>,
@@ -33,18 +33,18 @@ pub(crate) struct Memory {
 
 #[derive(Debug, Default)]
 struct Grown {
-    /// Bytes of the file, which mappings of user space may need longer than the node's own view.
+    /// The file's length. User space's mappings may need it to be longer than the alias.
     file: usize,
-    /// Former aliases. Somebody may still do I/O on them.
+    /// Earlier aliases. They stay mapped because I/O on them may still be in progress.
     aliases: Vec<(usize, usize)>,
 }
 
-/// Who sees what is stored into a mapping.
+/// Whether stores to a mapping are visible outside it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
-    /// Everybody: stores go to the file (MAP_SHARED).
+    /// Stores go to the file and are visible to all its users (`MAP_SHARED`).
     Shared,
-    /// Nobody else: the first store to a page copies it (MAP_PRIVATE).
+    /// Stores are visible only in this mapping: the first store to a page copies it (`MAP_PRIVATE`).
     Private,
 }
 
@@ -58,7 +58,7 @@ pub enum Protection {
 }
 
 impl Memory {
-    /// A memory file of `len` bytes, a multiple of the page; it takes no memory until pages come.
+    /// Creates a memory file of `len` bytes, a multiple of the page size. It uses no memory until pages are filled.
     ///
     /// # Errors
     /// The kernel's.
@@ -74,7 +74,7 @@ impl Memory {
         Ok(memory)
     }
 
-    /// Makes room for so many bytes at least.
+    /// Grows the file and the alias to at least `bytes` bytes.
     ///
     /// # Errors
     /// The kernel's.
@@ -87,7 +87,8 @@ impl Memory {
         if bytes <= old {
             return Ok(());
         }
-        // A file that grows does so again: each view that it leaves behind is a mapping, of which there are not many.
+        // A file that has grown is likely to grow again, so grow at least fourfold: each old alias stays mapped, and
+        // the number of mappings is limited.
         let len = match old {
             0 => bytes.next_multiple_of(PAGE_BYTES),
             _ => bytes
@@ -122,42 +123,42 @@ impl Memory {
         self.backing.get().expect("a memory with bytes has a file")
     }
 
-    /// Bytes that the node sees.
+    /// Returns the alias's length in bytes.
     pub(crate) fn len(&self) -> usize {
         self.len.load(Ordering::Acquire)
     }
 
-    /// Where the bytes from `offset` on are in the node's own view, `len` of them in one piece. For system calls that
-    /// read or write them there.
+    /// Returns the address in the alias of `len` contiguous bytes at `offset`, for system calls that read or write
+    /// them.
     pub(crate) fn address(&self, offset: usize, len: usize) -> usize {
         assert!(offset + len <= self.len());
         self.alias.load(Ordering::Acquire) + offset
     }
 
-    /// Copies from the node's own view. Bytes that user space stores at the same moment may be torn,
-    /// as they are for anybody who reads a shared mapping.
+    /// Copies from the alias. Bytes that user space stores concurrently may be torn, as for any reader of a shared
+    /// mapping.
     pub(crate) fn copy_to(&self, offset: usize, to: &mut [u8]) {
         let from = self.address(offset, to.len());
         // SAFETY: the range lies in the alias, which lives as long as `self`; `to` is ours alone.
         unsafe { ptr::copy_nonoverlapping(from as *const u8, to.as_mut_ptr(), to.len()) }
     }
 
-    /// Copies into the node's own view.
+    /// Copies into the alias.
     pub(crate) fn copy_from(&self, offset: usize, from: &[u8]) {
         let to = self.address(offset, from.len());
         // SAFETY: the range lies in the alias, of which no Rust reference exists; `from` is valid.
         unsafe { ptr::copy_nonoverlapping(from.as_ptr(), to as *mut u8, from.len()) }
     }
 
-    /// Makes bytes zeros. Their pages take memory from then on, as any that is written.
+    /// Zeroes a range. Its pages then use memory, like any written page.
     pub(crate) fn zero(&self, bytes: Range<usize>) {
         let to = self.address(bytes.start, bytes.len());
         // SAFETY: as in `copy_from`.
         unsafe { ptr::write_bytes(to as *mut u8, 0, bytes.len()) }
     }
 
-    /// Drops the bytes of whole pages: they leave every mapping of the file, pages that a private
-    /// mapping has copied excepted, and the memory is free.
+    /// Discards whole pages and frees their memory. They disappear from every mapping of the file, except for the
+    /// copies that private mappings have made.
     ///
     /// # Errors
     /// The kernel's.
@@ -182,7 +183,8 @@ impl Memory {
         share: Share,
         protection: Protection,
     ) -> io::Result<UserMemory> {
-        // A page behind the file's end is the node's to refuse, and not the kernel's: the file may have grown.
+        // Extend the memory file over the whole mapping. The node, not the kernel, must decide whether to refuse a page
+        // past the end of the file, because the file may have grown.
         let mut grown = self.grown.lock().unwrap_or_else(PoisonError::into_inner);
         self.lengthen(&mut grown, offset + len)?;
         drop(grown);
@@ -201,8 +203,8 @@ impl Memory {
         })
     }
 
-    /// Copies between this file and an address that may not be mapped at all: the kernel copies, and
-    /// says EFAULT where a load or store would end the process. Returns the bytes copied.
+    /// Copies into this file from an address that may be unmapped, and returns the bytes copied. The kernel does the
+    /// copy, and returns `EFAULT` if a direct access would kill the process.
     ///
     /// # Errors
     /// EFAULT where not even the first byte is there.
@@ -214,14 +216,14 @@ impl Memory {
         usize::try_from(done).map_err(|_| io::Error::last_os_error())
     }
 
-    /// The other way of [`Self::fetch_user`].
+    /// Like [`Self::fetch_user`], but copies from this file to the address.
     ///
     /// # Errors
     /// EFAULT where not even the first byte is there.
     pub(crate) fn store_user(&self, offset: usize, addr: usize, len: usize) -> io::Result<usize> {
         let (fd, offset) = self.backing().at(offset);
-        // SAFETY: the kernel checks the address; whoever called the node with it owns the memory there,
-        // as with read(2).
+        // SAFETY: the kernel checks the address; the caller that passed it to the node owns the memory there, as with
+        // read(2).
         let done =
             unsafe { libc::pread(fd.as_raw_fd(), addr as *mut _, len, offset as libc::off_t) };
         usize::try_from(done).map_err(|_| io::Error::last_os_error())
@@ -234,7 +236,7 @@ impl Drop for Memory {
         let last = (*self.alias.get_mut(), *self.len.get_mut());
         let aliases = grown.aliases.iter().copied().chain([last]);
         for (alias, len) in aliases.filter(|&(_, len)| len > 0) {
-            // SAFETY: the alias is ours and nothing points into it once its owner goes.
+            // SAFETY: the alias is ours, and nothing points into it once its owner is dropped.
             unsafe { libc::munmap(alias as *mut _, len) };
         }
     }
@@ -245,22 +247,23 @@ impl Drop for Memory {
 pub(crate) struct UserMemory {
     addr: usize,
     len: usize,
-    /// Its `PROT_` flags. Locked while a page is opened, so that none opens after [`Self::make_inaccessible`].
+    /// The mapping's `PROT_` flags. Locked while a page is made accessible, so that this cannot happen after
+    /// [`Self::make_inaccessible`].
     access: Mutex<i32>,
 }
 
 impl UserMemory {
-    /// Where it starts.
+    /// Returns the start address.
     pub(crate) const fn addr(&self) -> usize {
         self.addr
     }
 
-    /// Its bytes.
+    /// Returns the length in bytes.
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
-    /// A load of user space: a real one, which faults.
+    /// Performs a real load, as user space would. It may fault.
     ///
     /// # Errors
     /// [`BusError`] where the page cannot be had.
@@ -273,7 +276,7 @@ impl UserMemory {
         unsafe { access::load(self.addr + offset) }
     }
 
-    /// A store of user space: a real one, which faults. The caller checked that it is writable.
+    /// Performs a real store, as user space would. It may fault. The caller has checked that the mapping is writable.
     ///
     /// # Errors
     /// [`BusError`] where the page cannot be had.
@@ -306,7 +309,7 @@ impl UserMemory {
         unsafe { access::copy(self.addr + offset, from.as_ptr() as usize, from.len()) }
     }
 
-    /// What was said of the page at `addr`, that it is not there, is forgotten: the next access asks again.
+    /// Clears the refusal of the page at `addr` by dropping its page table entry, so that the next access faults again.
     pub(crate) fn forget_page(&self, addr: usize) {
         assert!((self.addr..self.addr + self.len).contains(&addr));
         let page = addr / PAGE_BYTES * PAGE_BYTES;
@@ -314,7 +317,7 @@ impl UserMemory {
         unsafe { libc::madvise(page as *mut _, PAGE_BYTES, libc::MADV_DONTNEED) };
     }
 
-    /// Makes loads and stores of the page at `addr` a SIGSEGV, or allows them again. Returns whether the kernel could.
+    /// Makes accesses to the page at `addr` raise `SIGSEGV`, or allows them again. Returns whether that succeeded.
     pub(crate) fn bar_page(&self, addr: usize, on: bool) -> bool {
         assert!((self.addr..self.addr + self.len).contains(&addr));
         let access = self.access();
@@ -340,16 +343,16 @@ impl UserMemory {
         if unsafe { libc::mremap(from, PAGE_BYTES, PAGE_BYTES, flags, to) } == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
-        // Its former address may be somebody else's already.
+        // Do not unmap the old address: another mapping may already use it.
         std::mem::forget(page);
         Ok(())
     }
 
-    /// Takes every access away: from now on a load or store is a SIGSEGV instead of a page of zeros.
+    /// Revokes all access, so that a load or store raises `SIGSEGV` instead of finding a page of zeros.
     pub(crate) fn make_inaccessible(&self) {
         let mut access = self.access();
         *access = libc::PROT_NONE;
-        // SAFETY: the mapping is ours; whoever loads from it afterwards is told so by a signal.
+        // SAFETY: the mapping is ours; a thread that loads from it afterwards receives a signal.
         unsafe { libc::mprotect(self.addr as *mut _, self.len, *access) };
     }
 
@@ -360,13 +363,13 @@ impl UserMemory {
 
 impl Drop for UserMemory {
     fn drop(&mut self) {
-        // SAFETY: the mapping is ours; its owner is the only one who hands out its address.
+        // SAFETY: the mapping is ours; only its owner hands out its address.
         unsafe { libc::munmap(self.addr as *mut _, self.len) };
     }
 }
 
-/// Makes memory zeros that may not be there at all: the kernel writes it, and says EFAULT where a store would end the
-/// process. Returns the bytes written.
+/// Zeroes memory that may be unmapped, and returns the bytes written. The kernel does the writing, and returns `EFAULT`
+/// if a store would kill the process.
 ///
 /// # Errors
 /// EFAULT where not even the first byte is there.
@@ -402,7 +405,7 @@ pub struct AlignedBuf {
 }
 
 impl AlignedBuf {
-    /// Zeros, at least one page.
+    /// Allocates a zeroed buffer of `len` bytes, rounded up to whole pages and to at least one page.
     ///
     /// # Panics
     /// If there is no memory.
@@ -434,7 +437,7 @@ impl AlignedBuf {
         }
     }
 
-    /// Where it starts.
+    /// Returns the start address.
     #[must_use]
     pub const fn addr(&self) -> usize {
         self.memory.addr

@@ -1,14 +1,14 @@
-//! Lists of locks from several servers, each in order, as one in order.
+//! Merges the sorted lock lists of several servers into one sorted list.
 
 use std::collections::VecDeque;
 
 use glockwork_proto::wire;
 
-/// The lists. Of each a page is in memory; which one is needed next, [`wants`](Self::wants) says.
+/// A merge in progress. It keeps one page of each list in memory; [`wants`](Self::wants) returns the list to read next.
 #[derive(Debug)]
 pub struct LocksMerge {
     sources: Vec<Source>,
-    /// What was given out last, and by which source: parts of it may follow.
+    /// The key and source of the last resource returned. More parts of that resource may follow.
     last: Option<(Key, usize)>,
 }
 
@@ -18,11 +18,11 @@ struct Source {
     ended: bool,
 }
 
-/// The lockspace's name and the resource's.
+/// The lockspace name and the resource name.
 type Key = (String, Vec<u8>);
 
-/// Orders as each server does: the shorter name first. Of one name the latest epoch comes first, and the others are
-/// dropped when they come.
+/// Returns the sort key, which matches the servers' order: by lockspace, then shorter names first. For equal names the
+/// latest epoch comes first, and `take` drops the other servers' entries.
 fn order(resource: &wire::LockedResource) -> impl Ord {
     let name = &resource.name[..];
     (
@@ -34,7 +34,7 @@ fn order(resource: &wire::LockedResource) -> impl Ord {
 }
 
 impl LocksMerge {
-    /// Of so many lists.
+    /// Creates a merge of `sources` lists.
     #[must_use]
     pub fn new(sources: usize) -> Self {
         Self {
@@ -43,28 +43,28 @@ impl LocksMerge {
         }
     }
 
-    /// The list whose next page is needed before anything more can be given out.
+    /// Returns the list whose next page is needed before the merge can continue.
     #[must_use]
     pub fn wants(&self) -> Option<usize> {
         let mut sources = self.sources.iter();
         sources.position(|source| source.read.is_empty() && !source.ended)
     }
 
-    /// The next page of a list.
+    /// Adds the next page of a list.
     pub fn page(&mut self, source: usize, resources: Vec<wire::LockedResource>) {
         if let Some(source) = self.sources.get_mut(source) {
             source.read.extend(resources);
         }
     }
 
-    /// A list has no more pages, or its server does not answer any more.
+    /// Marks a list as ended: it has no more pages, or its server has stopped responding.
     pub fn end(&mut self, source: usize) {
         if let Some(source) = self.sources.get_mut(source) {
             source.ended = true;
         }
     }
 
-    /// The next resource, or the next part of one; `None` where a page is wanted first, or at the end.
+    /// Returns the next resource, or the next part of one. Returns `None` if a page is needed first, or at the end.
     pub fn take(&mut self) -> Option<wire::LockedResource> {
         loop {
             if self.wants().is_some() {
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(merge.wants(), Some(1));
         merge.end(1);
         merge.page(2, vec![resource("b", 3, 1, 3)]);
-        // What comes after b is not known yet.
+        // The merge stops after "b" until it has the next page of that list.
         assert_eq!(listed(&mut merge), is(&[("a", 1, 1), ("b", 3, 3)]));
         assert_eq!(merge.wants(), Some(2));
         merge.page(2, vec![resource("c", 3, 1, 4)]);

@@ -1,4 +1,4 @@
-//! Which rules a direct I/O follows when its buffer lies in mappings of other files.
+//! The locking policies for a direct I/O whose buffer lies in mappings of other files.
 
 use core::fmt;
 use core::str::FromStr;
@@ -14,13 +14,13 @@ pub enum Policy {
     /// The proposal of May 2023, as bcachefs does it: try a lock that is out of order. If that fails, drop the target,
     /// wait for the other lock, release it at once, and retry.
     TryCycle,
-    /// Ours: as `TryCycle`, but every lock is kept until the I/O ends, so that every cycle makes
-    /// progress and their number is bounded.
+    /// Glockwork's policy: like `TryCycle`, but every lock is kept until the I/O ends, so that every cycle makes
+    /// progress and the number of cycles is bounded.
     Ordered,
 }
 
 impl Policy {
-    /// All policies, in the order of reports.
+    /// All policies, in the order in which reports list them.
     pub const ALL: [Self; 4] = [Self::Block, Self::Nofault, Self::TryCycle, Self::Ordered];
 
     /// Returns the name used on the command line and in reports.
@@ -41,7 +41,7 @@ impl fmt::Display for Policy {
     }
 }
 
-/// The name is none of the four.
+/// The error for a name that matches no policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnknownPolicy;
 

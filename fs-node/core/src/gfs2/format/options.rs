@@ -23,7 +23,7 @@ const FILESYSTEM_BYTES_MAX: usize = 30;
 /// The options for a new volume. [`Options::new`] has the defaults of `mkfs.gfs2`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The size of its blocks.
+    /// The block size.
     pub geometry: Geometry,
     /// How many of the device's blocks the volume may use.
     pub blocks: u64,
@@ -96,7 +96,7 @@ pub enum FormatError {
 /// Why a lock table's name is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockTableFlaw {
-    /// There is none, and the protocol needs one.
+    /// The name is empty, but the lock protocol needs one.
     Missing,
     /// It contains a character other than letters, digits, `-`, `_` and `:`.
     Character(char),

@@ -74,14 +74,14 @@ pub struct Log {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Committed {
     block: Block,
-    /// The flush that it is from.
+    /// The number of the flush that committed it.
     sequence: u64,
 }
 
 /// A durable flush.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Flushed {
-    /// Where it begins.
+    /// The position of its first block in the journal.
     first: u32,
     /// The blocks that it has copies of.
     blocks: Vec<u64>,
