@@ -1,4 +1,4 @@
-//! A server, and the program run against it.
+//! Helpers that start a server and run `dlm` against it.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -13,8 +13,8 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::sleep;
 
 pub(crate) fn dlm(endpoint: &str, arguments: &[&str]) -> Command {
-    // What the test itself was started with is none of its business: a shell's background job ignores
-    // SIGINT, and so would dlm and its command. Nor is its terminal.
+    // Do not inherit the test's signal dispositions or its terminal. A shell's background job ignores SIGINT, and so
+    // would dlm and its command.
     let mut command = Command::new("env");
     command
         .args(["--default-signal", "setsid", env!("CARGO_BIN_EXE_dlm")])
@@ -38,7 +38,7 @@ pub(crate) async fn succeeds(endpoint: &str, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// It fails with 1 and says so in one line.
+/// Asserts that `dlm` exits with 1 and prints only one line, to standard error. Returns that line.
 pub(crate) async fn fails(endpoint: &str, arguments: &[&str]) -> String {
     let output = run(endpoint, arguments).await;
     assert_eq!(output.status.code(), Some(1));
@@ -80,7 +80,7 @@ pub(crate) async fn join(endpoint: &str, name: &str) -> Client {
         .unwrap()
 }
 
-/// Long enough for everything that is waited for, on a machine with much else to do.
+/// The timeout for every wait. It is long enough for a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) async fn eventually(what: &str, is_so: impl Fn() -> bool) {
@@ -94,7 +94,7 @@ pub(crate) async fn eventually(what: &str, is_so: impl Fn() -> bool) {
     }
 }
 
-/// Waits until the server has so many sessions, and so many locks that wait.
+/// Waits until the server has exactly `sessions` sessions and `waiting` waiting locks.
 pub(crate) async fn comes_to(endpoint: &str, sessions: usize, waiting: u64) {
     let before = Instant::now();
     loop {
@@ -112,17 +112,17 @@ pub(crate) fn pid_of(child: &Child) -> Pid {
     Pid::from_raw(i32::try_from(id).unwrap()).unwrap()
 }
 
-/// The state and the parent of a process, if there is one.
+/// Returns the state and the parent of a process, or `None` if it does not exist.
 fn state(pid: Pid) -> Option<(char, i32)> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).ok()?;
-    // The program's name stands in parentheses, and may have any character in it.
+    // The program's name is in parentheses and may contain any character.
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut fields = fields.split(' ');
     let state = fields.next()?.chars().next()?;
     Some((state, fields.next()?.parse().ok()?))
 }
 
-/// Whether it runs, or could.
+/// Returns whether the process exists and has not exited. A stopped process counts as alive.
 pub(crate) fn is_alive(pid: Pid) -> bool {
     state(pid).is_some_and(|(state, _)| state != 'Z' && state != 'X')
 }
@@ -139,7 +139,7 @@ fn children(of: Pid) -> Vec<Pid> {
         .collect()
 }
 
-/// A `dlm lock` whose command waits until it is told to end.
+/// A `dlm lock` whose command runs until the test ends it.
 pub(crate) struct Held {
     child: Child,
     stdin: ChildStdin,
@@ -147,7 +147,7 @@ pub(crate) struct Held {
 }
 
 impl Held {
-    /// Returns when the command runs: a shell that has a child.
+    /// Starts `dlm lock` and waits until its command runs. The command is a shell with one child.
     pub(crate) async fn start(endpoint: &str, lock: &[&str]) -> Self {
         Self::run(
             endpoint,
@@ -157,7 +157,7 @@ impl Held {
         .await
     }
 
-    /// As [`Self::start`], with a command that ignores TERM.
+    /// Works like [`Self::start`], with a command that ignores TERM.
     pub(crate) async fn start_deaf(endpoint: &str, lock: &[&str]) -> Self {
         let script = "trap '' TERM; sleep 1000 & echo ready; read line; kill -9 $!";
         Self::run(endpoint, lock, script).await
@@ -184,7 +184,7 @@ impl Held {
         pid_of(&self.child)
     }
 
-    /// `dlm` itself, its watchdog, the command, and the command's child.
+    /// Returns the process ids of `dlm`, its watchdog, the command, and the command's child.
     pub(crate) fn pids(&self) -> Vec<Pid> {
         let mut pids = vec![self.pid()];
         let mut known = 0;
@@ -206,14 +206,14 @@ impl Held {
             .unwrap();
     }
 
-    /// Lets the command end, as it should.
+    /// Lets the command end, and asserts that `dlm` exits cleanly.
     pub(crate) async fn finish(mut self) {
         self.end_command().await;
         let (status, said) = self.wait().await;
         assert_eq!((status.code(), &said[..]), (Some(0), ""));
     }
 
-    /// Waits for the end, and gives what was said to standard error.
+    /// Waits until `dlm` exits, and returns its status and standard error.
     pub(crate) async fn wait(mut self) -> (ExitStatus, String) {
         let status = self.child.wait().await.unwrap();
         let mut said = String::new();

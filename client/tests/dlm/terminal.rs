@@ -1,4 +1,4 @@
-//! A terminal; and `dlm lock` on one: who gets what is typed.
+//! A pseudo-terminal for tests, and tests of which process receives the input when `dlm lock` runs on one.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
@@ -14,7 +14,7 @@ use tokio::process::{Child, Command};
 
 use crate::stage::{eventually, pid_of, serve};
 
-/// A terminal, and a program that was started on it as a login would.
+/// A pseudo-terminal, and a program that runs on it as a session leader, like a login shell.
 pub(crate) struct Terminal {
     keys: Arc<File>,
     screen: Arc<Mutex<String>>,
@@ -22,7 +22,7 @@ pub(crate) struct Terminal {
 }
 
 impl Terminal {
-    /// Runs a shell script, with `$dlm` for the program.
+    /// Runs a shell script, in which `$dlm` is the path of the program.
     pub(crate) fn run(endpoint: &str, script: &str) -> Self {
         let master: OwnedFd =
             openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
@@ -44,7 +44,7 @@ impl Terminal {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        // A thread that blocks on it would keep it from being closed.
+        // A thread blocked in a read would keep the terminal from being closed.
         rustix::io::ioctl_fionbio(&master, true).unwrap();
         let keys = Arc::new(File::from(master));
         let screen = Arc::new(Mutex::new(String::new()));
@@ -62,7 +62,7 @@ impl Terminal {
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {
                         std::thread::sleep(Duration::from_millis(5))
                     }
-                    // Nobody has the terminal open any more.
+                    // No process has the terminal open any more.
                     _ => return,
                 }
             }
@@ -82,12 +82,12 @@ impl Terminal {
         self.screen.lock().unwrap().clone()
     }
 
-    /// The other end of it.
+    /// Returns the master side of the terminal.
     pub(crate) fn keys(&self) -> &File {
         &self.keys
     }
 
-    /// Tells the program to end.
+    /// Sends TERM to the program.
     pub(crate) fn terminate(&self) {
         kill_process(pid_of(&self.child), Signal::TERM).unwrap();
     }
@@ -98,7 +98,7 @@ impl Terminal {
         self.child.wait().await.unwrap();
     }
 
-    /// Waits for the text, clears the screen up to its end, and returns what stood before it.
+    /// Waits for `text`, clears the screen up to the end of it, and returns the output before it.
     pub(crate) async fn next(&self, text: &str) -> String {
         self.shows(text).await;
         let mut screen = self.screen.lock().unwrap();
@@ -133,7 +133,7 @@ async fn a_command_that_reads_the_terminal_gets_it_and_gives_it_back() {
 #[tokio::test]
 async fn interrupt_reaches_the_command_once() {
     let (_server, endpoint) = serve().await;
-    // One that has not asked for the terminal, and one that has.
+    // A command that has not read from the terminal, and one that has.
     for asks in ["", "read line; "] {
         let directory = tempfile::tempdir().unwrap();
         let end = directory.path().join("end");

@@ -1,4 +1,4 @@
-//! What becomes of a command when its lock is lost, or `dlm lock` is.
+//! Tests of what happens to a command when its lock is lost or `dlm lock` dies.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ async fn a_command_that_does_not_heed_term_is_killed() {
     }
 }
 
-/// Only the client is cut off: the servers wait for its lease, and give the lock to the next.
+/// Only the client is cut off. The servers wait until its lease expires, then grant the lock to the next waiter.
 #[tokio::test]
 async fn whoever_gets_the_lock_next_finds_nothing_of_the_command() {
     let (_server, endpoint) = serve_allowing_faults().await;
@@ -76,7 +76,7 @@ async fn a_dlm_that_is_killed_takes_the_command_with_it() {
     lockspace.lock("nightly", Mode::Ex).await.unwrap();
 }
 
-/// The lock is still held then: the server has not given the stopped client up.
+/// The lock is still held when the command ends, because the server has not expired the stopped client yet.
 #[tokio::test]
 async fn a_dlm_that_is_stopped_takes_the_command_with_it_while_it_still_has_the_lock() {
     let (_server, endpoint) = serve().await;
@@ -136,7 +136,7 @@ async fn signals_reach_the_command() {
     }
 }
 
-/// What the command leaves behind in its process group would work on without the lock.
+/// Processes that the command leaves in its process group would otherwise keep running without the lock.
 #[tokio::test]
 async fn what_a_command_leaves_behind_is_ended_before_the_lock_goes() {
     let (_server, endpoint) = serve().await;

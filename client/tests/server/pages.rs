@@ -1,4 +1,4 @@
-//! A session's glocks, page by page, as whoever dumps them gets them.
+//! Tests of the paged dump of a session's glocks.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ async fn pages(server: &Server, session: Option<u64>) -> Vec<NodeGlocks> {
     pages
 }
 
-/// Makes a glock cached that nobody holds.
+/// Leaves a glock cached, without a holder.
 async fn cache(glocks: &Glocks, number: u64) {
     let request = HolderRequest {
         name: GlockName::inode(number),
@@ -77,7 +77,7 @@ async fn every_glock_of_every_node_once_whatever_a_page_holds() {
     assert_eq!((only.len(), &only[0].session_name[..]), (1, "b"));
 }
 
-/// Two tables over one lockspace have a glock each, and are one session.
+/// Two tables on one lockspace can each have the same glock. The dump lists them as one session.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_tables_of_a_session_are_one_list() {
     let server = server().await;

@@ -1,6 +1,6 @@
-//! What the lock table costs: time by operation, and bytes by held lock.
+//! The cost of the lock table: time per operation and bytes per held lock.
 //!
-//! `cargo bench -p dlm-core` runs all of it; the bytes are printed first.
+//! `cargo bench -p dlm-core` runs all benchmarks and prints the bytes first.
 
 #![allow(
     missing_docs,
@@ -19,22 +19,23 @@ use dlm_core::{Input, Limits, LockId, LockTable, LockspaceId, Mode, OpId, Owner}
 use dlm_core::{RequestFlags, ResourceName, SessionId, Tick};
 use std::time::{Duration, Instant};
 
-/// Counts the bytes that are allocated now.
+/// An allocator that counts the bytes currently allocated.
 struct Counting;
 
-/// Where the benchmark ends rather than take the machine's memory: four times what all of it needs.
+/// The benchmark aborts at this limit instead of exhausting the machine's memory. It is four times what a full run
+/// needs.
 const ALLOCATED_MAX: usize = 2 << 30;
 
 static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
 
-// SAFETY: every call goes to the system's allocator as it came; counting touches no memory of it.
+// SAFETY: calls go to the system allocator unchanged, and counting does not touch the allocated memory.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let before = ALLOCATED.fetch_add(layout.size(), Ordering::Relaxed);
         if before + layout.size() > ALLOCATED_MAX {
             return std::ptr::null_mut();
         }
-        // SAFETY: the caller keeps the rules of `alloc`, which are the system's.
+        // SAFETY: the caller upholds the contract of `alloc`, which is the same for the system allocator.
         unsafe { System.alloc(layout) }
     }
 
@@ -61,7 +62,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// A table in which these many sessions have opened the lockspace.
+    /// Creates a table in which `sessions` sessions have opened the lockspace.
     fn new(sessions: u64) -> Self {
         let mut bench = Self {
             table: LockTable::new(Limits::DEFAULT, 0x5eed),
@@ -77,7 +78,7 @@ impl Bench {
         bench
     }
 
-    /// Runs `input` to its end, and returns the number of events.
+    /// Runs `input` to completion and returns the number of events.
     fn step(&mut self, input: impl FnOnce(&mut LockTable, Tick, &mut Outputs)) -> usize {
         self.ops += 1;
         self.out.events.clear();
@@ -152,7 +153,7 @@ impl Bench {
     }
 }
 
-/// A name as long as a glock's: 24 bytes.
+/// Returns a name as long as a glock's: 24 bytes.
 fn name(number: u64) -> ResourceName {
     let mut bytes = *b"       2                ";
     for (place, byte) in bytes[8..].iter_mut().rev().enumerate() {
@@ -172,7 +173,7 @@ fn uncontended(criterion: &mut Criterion) {
     });
 }
 
-/// Each of eight sessions in turn asks for EX and waits, and the one that holds it gives it up.
+/// Passes EX around eight sessions: the holder unlocks, requests EX again and waits.
 fn contended(criterion: &mut Criterion) {
     let mut bench = Bench::new(8);
     let mut holder = 0;
@@ -216,7 +217,8 @@ fn waiters(criterion: &mut Criterion) {
     }
 }
 
-/// What others could make a server do: each once, at two sizes. What grows tenfold in all is linear.
+/// Runs the worst cases that clients can cause, once at each of two sizes. A case is linear if its total time grows
+/// tenfold.
 fn worst_cases(_: &mut Criterion) {
     for count in [1_000, 10_000] {
         once("HEADQUE waiters served", count, |bench| {
@@ -239,7 +241,7 @@ fn worst_cases(_: &mut Criterion) {
         });
         once("CR holders in the way of EX unlocked", count, |bench| {
             (0..count).for_each(|lock| _ = bench.request(1, lock, 1, Mode::Cr));
-            // All are told, and the request is told that it waits.
+            // Every holder gets a callback, and the requester gets an event that it waits.
             assert_eq!(bench.request(1, count, 1, Mode::Ex), count as usize + 1);
             (0..count).for_each(|lock| _ = bench.unlock(1, lock));
         });
@@ -261,7 +263,7 @@ fn worst_cases(_: &mut Criterion) {
     }
 }
 
-/// Runs `case` on a new table and says what it took for each of `count` locks, and the longest step.
+/// Runs `case` on a new table. Prints the time per lock, for `count` locks, and the longest step.
 fn once(what: &str, count: u64, case: impl FnOnce(&mut Bench)) {
     let mut bench = Bench::new(1);
     bench.timed = true;
@@ -274,7 +276,7 @@ fn once(what: &str, count: u64, case: impl FnOnce(&mut Bench)) {
     );
 }
 
-/// Bytes by held lock as a table grows, and the longest step of its growth.
+/// Prints the bytes per held lock as a table grows, and the longest step during the growth.
 fn bytes(_: &mut Criterion) {
     let before = ALLOCATED.load(Ordering::Relaxed);
     let mut bench = Bench::new(2);
@@ -293,7 +295,7 @@ fn bytes(_: &mut Criterion) {
     }
 }
 
-/// A million locks are held on as many resources, and one more comes and goes.
+/// Measures an unlock and a lock while a million locks are held, each on its own resource.
 fn a_million(criterion: &mut Criterion) {
     let mut bench = Bench::new(1);
     for number in 0..MILLION {
@@ -302,7 +304,7 @@ fn a_million(criterion: &mut Criterion) {
     let mut number = 0;
     criterion.bench_function("unlock and lock among a million, at random", |bencher| {
         bencher.iter(|| {
-            // A step that has no factor in common with a million visits all, far from each other.
+            // A stride coprime to a million visits every lock, and consecutive visits are far apart.
             number = (number + 618_033) % MILLION;
             bench.unlock(1, number) + bench.request(1, number, number, Mode::Pr)
         });

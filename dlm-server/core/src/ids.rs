@@ -1,4 +1,4 @@
-//! Names and numbers: what the lock manager calls things.
+//! The identifiers and names that the lock manager uses.
 
 use alloc::string::{String, ToString};
 use core::fmt;
@@ -7,93 +7,92 @@ use core::hash::{Hash, Hasher};
 use crate::status::Refusal;
 use crate::visible::is_shown;
 
-/// Microseconds since a moment that only the caller knows. The only clock of the pure crates.
+/// Microseconds since a starting point that the caller chooses. The only clock of the pure crates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tick(pub u64);
 
 impl Tick {
-    /// The tick `micros` later; saturates at the end of time.
+    /// Returns the tick `micros` later, saturating on overflow.
     #[must_use]
     pub const fn plus(self, micros: u64) -> Self {
         Self(self.0.saturating_add(micros))
     }
 
-    /// Microseconds from `earlier` to `self`, zero where `earlier` is the later one.
+    /// Returns the microseconds from `earlier` to `self`, or zero if `earlier` is later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// How many of a lockspace's 32 bits, the lowest ones, count how often its name was opened anew.
+/// The number of low bits in a 32-bit lockspace id that count how often its name was reopened.
 pub const GENERATION_BITS: u32 = 20;
 
 /// The last generation of a base.
 pub const GENERATION_MAX: u32 = (1 << GENERATION_BITS) - 1;
 
-/// How many bases there are.
+/// The number of bases.
 pub const BASES: u32 = 1 << (u32::BITS - GENERATION_BITS);
 
-/// A lockspace: a namespace of resources, from its first session to its last. No number is given out
-/// twice: its highest 12 bits are the [`LockspaceBase`], which the name keeps when the lockspace has ended
-/// and is opened again, and its lowest [`GENERATION_BITS`] the generation, which grows each time.
+/// The id of a lockspace: a namespace of resources that exists from its first session to its last. Ids are never
+/// reused. The highest 12 bits are the [`LockspaceBase`], which a name keeps when its lockspace ends and is reopened.
+/// The lowest [`GENERATION_BITS`] are the generation, which grows with each reopening.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LockspaceId(pub u32);
 
 impl LockspaceId {
-    /// The number of a base's so-manieth generation; `None` above [`GENERATION_MAX`].
+    /// Returns the id for a base and a generation, or `None` if the generation exceeds [`GENERATION_MAX`].
     #[must_use]
     pub fn new(base: LockspaceBase, generation: u32) -> Option<Self> {
         let number = base.number() << GENERATION_BITS | generation;
         (generation <= GENERATION_MAX).then_some(Self(number))
     }
 
-    /// What all lockspaces of its name have in common, and only the base decides on the slots.
+    /// Returns the base, which all lockspaces of this name share. Slots depend on the base, not on the generation.
     #[must_use]
     pub const fn base(self) -> LockspaceBase {
         LockspaceBase((self.0 >> GENERATION_BITS) as u16)
     }
 
-    /// Which lockspace of its base it is.
+    /// Returns the generation, which distinguishes the lockspaces of one base.
     #[must_use]
     pub const fn generation(self) -> u32 {
         self.0 & GENERATION_MAX
     }
 }
 
-/// What the numbers of all lockspaces of one name have in common: their highest 12 bits. A resource's slot
-/// depends on it and not on the generation, so that the count of its tokens goes on when the lockspace has
-/// ended and is opened again.
+/// The highest 12 bits of a lockspace id, shared by all lockspaces of one name. A resource's slot depends on the base
+/// and not on the generation, so that its tokens keep growing when the lockspace ends and is reopened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LockspaceBase(u16);
 
 impl LockspaceBase {
-    /// The base of this number; there are [`BASES`].
+    /// Returns the base with this number, or `None` if the number is not below [`BASES`].
     #[must_use]
     pub fn new(number: u32) -> Option<Self> {
         (number < BASES).then_some(Self(number as u16))
     }
 
-    /// Its number.
+    /// Returns the base's number.
     #[must_use]
     pub const fn number(self) -> u32 {
         self.0 as u32
     }
 
-    /// The base after it; after the last one comes the first.
+    /// Returns the next base, wrapping around after the last.
     #[must_use]
     pub const fn following(self) -> Self {
         Self(((self.number() + 1) % BASES) as u16)
     }
 
-    /// All bases, this one first and then the ones that follow.
+    /// Returns all bases in order, starting with this one and wrapping around.
     pub fn all_from(self) -> impl Iterator<Item = Self> {
         let all = core::iter::successors(Some(self), |base| Some(base.following()));
         all.take(BASES as usize)
     }
 }
 
-/// A session: one connected client, a node with all its tasks or a single program.
+/// A session: one connected client, which is either a node with all its tasks or a single program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);
 
@@ -106,51 +105,51 @@ pub struct LockId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
-/// The task within a session that asked (fs/dlm's `ownpid`); 0 means the session as a whole.
+/// The task within a session that made a request (fs/dlm's `ownpid`); 0 means the session as a whole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Owner(pub u64);
 
 /// A fencing token: larger than the token of every earlier grant of the resource that is incompatible
 /// with it. Storage that remembers the largest token it has seen can refuse a late writer.
 ///
-/// That holds for the lockspace's name, also when the lockspace ended with its last session and was opened
-/// again, for as long as the cluster remembers the name: until
-/// [`ENDED_LOCKSPACES_MAX`](crate::cluster::limits::ENDED_LOCKSPACES_MAX) others have ended after it and
-/// were not opened again, or until it was opened anew [`GENERATION_MAX`] times. From then on its tokens may
-/// begin again. A lockspace that one session keeps open is never forgotten.
+/// The guarantee applies to the lockspace's name, even if the lockspace ends with its last session and is reopened. It
+/// lasts while the cluster remembers the name: until
+/// [`ENDED_LOCKSPACES_MAX`](crate::cluster::limits::ENDED_LOCKSPACES_MAX) other lockspaces have ended after it without
+/// being reopened, or until it has been reopened [`GENERATION_MAX`] times. After that its tokens may start over. A
+/// lockspace that a session keeps open is never forgotten.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// A lock server of the cluster, numbered by whoever set the cluster up.
+/// A lock server of the cluster, numbered by the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerId(pub u64);
 
-/// One life of a server's process: the index of the log entry that announced it. A server that was
-/// restarted is another incarnation, and has nothing that the one before it had in memory.
+/// One run of a server process, identified by the index of the log entry that announced it. A restarted server is a new
+/// incarnation and has none of the previous one's in-memory state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
-/// The place of an entry in the cluster's log; 0 is before the first.
+/// The position of an entry in the cluster's log; 0 is before the first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogIndex(pub u64);
 
-/// Which time a slot has a master: it grows whenever the slot moves. What an earlier epoch left behind,
-/// a message or a table, means nothing in a later one.
+/// The number of a slot's assignment to a master. It grows whenever the slot moves. Messages and tables from an earlier
+/// epoch are invalid in a later one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u32);
 
 /// The most bytes in a resource's name (fs/dlm's `DLM_RESNAME_MAXLEN`).
 pub const RESOURCE_NAME_BYTES_MAX: usize = 64;
 
-/// A resource's name: up to 64 bytes of anything. As in fs/dlm, no bytes are a name too.
+/// A resource's name: up to 64 arbitrary bytes. As in fs/dlm, the empty name is valid.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ResourceName {
     len: u8,
-    /// Zeros behind the name.
+    /// The name, padded with zeros.
     bytes: [u8; RESOURCE_NAME_BYTES_MAX],
 }
 
-/// Without the zeros, which are in most names more than the name itself.
+/// Skips the padding, which is usually longer than the name.
 impl Hash for ResourceName {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.as_bytes().hash(state);
@@ -158,10 +157,10 @@ impl Hash for ResourceName {
 }
 
 impl ResourceName {
-    /// Takes over `bytes` as a name.
+    /// Copies `bytes` into a name.
     ///
     /// # Errors
-    /// [`Refusal::NameLength`] where there are more than [`RESOURCE_NAME_BYTES_MAX`].
+    /// [`Refusal::NameLength`] if there are more than [`RESOURCE_NAME_BYTES_MAX`] bytes.
     pub fn new(bytes: &[u8]) -> Result<Self, Refusal> {
         if bytes.len() > RESOURCE_NAME_BYTES_MAX {
             return Err(Refusal::NameLength);
@@ -174,7 +173,7 @@ impl ResourceName {
         Ok(name)
     }
 
-    /// The bytes.
+    /// Returns the name's bytes.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]

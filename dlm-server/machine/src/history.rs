@@ -1,7 +1,7 @@
 //! The recent events of locks: of the whole server, and of each resource.
 //!
-//! **It costs a lock next to nothing**: an event goes into a ring, with ids in place of names. Readers poll, so
-//! a slow reader makes nothing grow. Sequence numbers show how many events a reader has missed.
+//! **Recording adds almost no cost to a lock**: an event goes into a ring, with ids in place of names. Readers poll, so
+//! a slow reader does not increase memory use. Sequence numbers show how many events a reader has missed.
 //!
 //! | file | what |
 //! |---|---|
@@ -57,7 +57,7 @@ pub struct Watching(Arc<()>);
 pub struct Wait {
     pub slot: SlotId,
     pub since: Tick,
-    /// The mode that the lock has meanwhile, and since when it has that.
+    /// The mode that the lock holds while it waits, and when it got that mode.
     pub had: Option<(Mode, Tick)>,
 }
 
@@ -66,7 +66,7 @@ pub struct Wait {
 pub struct Read {
     /// The events, the oldest first.
     pub entries: Vec<Entry>,
-    /// The number from which on to read next.
+    /// The sequence number at which the next read starts.
     pub next: u64,
     /// How many events were dropped before they were read.
     pub missed: u64,
@@ -106,7 +106,7 @@ impl LockHistory {
         self.watching.clone()
     }
 
-    /// Cuts the ring back to what a newly opened page shows, unless somebody watches. A full ring fills most of a
+    /// Cuts the ring back to what a newly opened page shows, unless there is a watcher. A full ring fills most of a
     /// processor's cache. The resources keep their events.
     pub(crate) fn drop_unwatched(&mut self) {
         if self.last.len() > UNWATCHED_MAX && Arc::strong_count(&self.watching.0) == 1 {
@@ -171,9 +171,9 @@ impl LockHistory {
         self.next
     }
 
-    /// Returns the events from a number on, as far as they are remembered.
+    /// Returns the remembered events, starting at the number `from`.
     pub fn since(&self, from: u64) -> impl Iterator<Item = &Entry> {
-        // No more than there are numbers; fewer if some were skipped.
+        // There is at most one entry per sequence number; skipped numbers have none.
         let numbers = usize::try_from(self.next.saturating_sub(from)).unwrap_or(usize::MAX);
         let begin = self.last.len().saturating_sub(numbers);
         let last = self.last.range(begin..);
@@ -219,7 +219,7 @@ impl LockHistory {
     }
 }
 
-/// Makes the entry for a slot that begins to be served.
+/// Creates the entry that records when service of a slot begins.
 #[must_use]
 pub fn service(at: Tick, (slot, epoch): (SlotId, Epoch), kind: EventKind) -> Entry {
     let nothing = ResourceName::new(b"").expect("no bytes are a name");

@@ -1,9 +1,9 @@
-//! Tables for people: columns as wide as what stands in them.
+//! Human-readable tables, with each column as wide as its contents.
 
 use std::fmt;
 
-/// A table under its heads. A head that begins with `<` stands over numbers, which are put to the right; one
-/// that begins with `>` stands over text.
+/// A table with column headings. A heading that begins with `<` marks a right-aligned column of numbers; `>` marks a
+/// left-aligned column of text.
 #[derive(Debug)]
 pub(crate) struct Table {
     heads: &'static [&'static str],
@@ -18,10 +18,10 @@ impl Table {
         }
     }
 
-    /// One more row, with a cell for each head.
+    /// Appends a row, which must have one cell per heading.
     pub(crate) fn row<const CELLS: usize>(&mut self, cells: [String; CELLS]) {
         debug_assert_eq!(CELLS, self.heads.len());
-        // Escaped here already, so that the columns are wide enough.
+        // Escape before measuring, so that the columns are wide enough.
         let cells = cells.map(|cell| dlm_core::visible(&cell).into_owned());
         self.rows.push(cells.into());
     }
@@ -57,7 +57,7 @@ impl fmt::Display for Table {
     }
 }
 
-/// A length of time, short: `310 ms`, `4.3 s`, `12 min`, `5 h`, `3 d`.
+/// Formats a duration briefly: `310 ms`, `4.3 s`, `12 min`, `5 h`, `3 d`.
 pub(crate) fn seconds(us: u64) -> String {
     const SECOND: u64 = 1_000_000;
     match us / SECOND {

@@ -11,21 +11,21 @@ use super::text::Name;
 use crate::ids::{LockspaceBase, LockspaceId, SessionId};
 use crate::message::LockspaceOptions;
 
-/// What a lockspace chose for itself, all of it.
+/// All options of a lockspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterOptions {
-    /// What the lock table is told.
+    /// The options for the lock table.
     pub locks: LockspaceOptions,
-    /// Whether the locks of a dead session are given away only after the fence command succeeded, or
-    /// somebody vouched for the session, even where no command is configured. Otherwise its lease alone is
-    /// the fence there: enough for whoever checks tokens, or writes nothing that others read.
+    /// Whether a dead session's locks are released only after the fence command succeeds or the session is vouched for,
+    /// even if no command is configured. If this is false and there is no command, lease expiry is the only fence. That
+    /// is enough for clients that check tokens, or write nothing that others read.
     pub fenced: bool,
-    /// Whether they are given away only after another session has replayed its journal.
+    /// Whether a dead session's locks are released only after another session has replayed its journal.
     pub replayed: bool,
 }
 
 impl From<LockspaceOptions> for ClusterOptions {
-    /// What the lock table is told, and nothing else.
+    /// Uses the given lock table options and leaves the others off.
     fn from(locks: LockspaceOptions) -> Self {
         Self {
             locks,
@@ -34,19 +34,19 @@ impl From<LockspaceOptions> for ClusterOptions {
     }
 }
 
-/// A lockspace that somebody has open.
+/// A lockspace that at least one session has open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lockspace {
-    /// Its name; no other has it.
+    /// Its unique name.
     pub name: Name,
-    /// What it chose for itself.
+    /// Its options.
     pub options: ClusterOptions,
-    /// Who has it open: live sessions, and dead ones until their locks in it are purged.
+    /// The sessions that have it open: live ones, and dead ones until their locks in it are purged.
     pub sessions: BTreeSet<SessionId>,
 }
 
 impl ClusterState {
-    /// The lockspaces that a session has open, in order.
+    /// Returns the lockspaces that a session has open, in order.
     pub fn lockspaces_of(&self, session: SessionId) -> impl Iterator<Item = LockspaceId> {
         let from = self.indexes.open.range((session, LockspaceId(0))..);
         from.map_while(move |&(of, lockspace)| (of == session).then_some(lockspace))
@@ -141,7 +141,7 @@ impl ClusterState {
         Ok(Reply::Done)
     }
 
-    /// Takes a session out of a lockspace, which ends with its last one and is remembered by its name.
+    /// Removes a session from a lockspace. The lockspace ends with its last session, but its name is remembered.
     pub(super) fn close_lockspace(
         &mut self,
         session: SessionId,

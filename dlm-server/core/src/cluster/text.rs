@@ -1,43 +1,43 @@
-//! Text that people and programs give, bounded and printable: names, addresses, reasons.
+//! Bounded, printable text from users and programs: names, addresses and reasons.
 
 use alloc::string::String;
 use alloc::sync::Arc;
 use core::fmt;
 
-/// 1 to `BYTES_MAX` bytes of UTF-8 without control characters: it is printed as it is. Copies share the
-/// bytes, because every slot map names an address 256 times.
+/// 1 to `BYTES_MAX` bytes of UTF-8 without control characters, so it is printed unescaped. Clones share the bytes,
+/// because every slot map names an address 256 times.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Text<const BYTES_MAX: usize>(Arc<str>);
 
 /// The most bytes in the name of a session or a lockspace (fs/dlm's `DLM_LOCKSPACE_LEN`).
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// The most bytes in an address: a domain name has up to 253, and a port comes after it.
+/// The most bytes in an address: up to 253 for a domain name, plus a port.
 pub const ENDPOINT_BYTES_MAX: usize = 260;
 
-/// The most bytes of a reason that is kept for people to read: a line or two of a command's output.
+/// The most bytes in a stored reason: a line or two of a command's output.
 pub const REASON_BYTES_MAX: usize = 200;
 
-/// What people call a session or a lockspace.
+/// The human-readable name of a session or a lockspace.
 pub type Name = Text<NAME_BYTES_MAX>;
 
-/// Where a server is found.
+/// The address of a server.
 pub type Endpoint = Text<ENDPOINT_BYTES_MAX>;
 
-/// Why something failed, for people.
+/// A human-readable reason for a failure.
 pub type Reason = Text<REASON_BYTES_MAX>;
 
-/// Why a text is not taken.
+/// The reason why a text is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TextRefusal {
     /// It is empty or too long.
     Length {
-        /// How many bytes it has.
+        /// The length of the text in bytes.
         bytes: usize,
-        /// How many it may have.
+        /// The maximum length in bytes.
         bytes_max: usize,
     },
-    /// It has a control character in it.
+    /// It contains a control character.
     Character,
 }
 
@@ -55,7 +55,7 @@ impl fmt::Display for TextRefusal {
 impl core::error::Error for TextRefusal {}
 
 impl<const BYTES_MAX: usize> Text<BYTES_MAX> {
-    /// Takes `text` as it is.
+    /// Validates `text` and stores it unchanged.
     ///
     /// # Errors
     /// [`TextRefusal`].
@@ -74,8 +74,8 @@ impl<const BYTES_MAX: usize> Text<BYTES_MAX> {
         Ok(Self(text.into()))
     }
 
-    /// Makes one of any text: control characters become `?`, what is too long is cut, nothing becomes
-    /// `?`. For what a program made up, where a refusal would help nobody.
+    /// Converts any text: replaces control characters with `?`, truncates it if it is too long, and turns an empty text
+    /// into `?`. Use it for program-generated text, for which a refusal would not help.
     #[must_use]
     pub fn lossy(text: &str) -> Self {
         let mut taken = String::new();
@@ -92,7 +92,7 @@ impl<const BYTES_MAX: usize> Text<BYTES_MAX> {
         Self(taken.into())
     }
 
-    /// The text.
+    /// Returns the text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

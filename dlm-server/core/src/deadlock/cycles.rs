@@ -1,9 +1,9 @@
 //! Cycles in the wait-for graph.
 //!
-//! Tasks that all wait for each other, directly or not, form a strongly connected component; each
-//! component with a cycle is one deadlock, and is shown as one cycle: a shortest one, and of those one
-//! with as few "stands before it" edges as can be, since "holds" says more. Ties go to the smaller task:
-//! the same graph always shows the same cycles.
+//! Tasks that all wait for each other, directly or not, form a strongly connected component. Each component with a
+//! cycle is one deadlock and is shown as one shortest cycle. Among those, the cycle with the fewest `Queued` edges
+//! wins, because `Holds` edges are more informative. Remaining ties go to the smaller task, so the same graph always
+//! shows the same cycles.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -12,11 +12,11 @@ use alloc::vec::Vec;
 use super::{Edge, Reason, Task};
 use crate::ids::Owner;
 
-/// From how many tasks of one deadlock the search for its shortest cycle starts; with more tasks in it
-/// than these, the cycle shown is still one, and a shortest through one of these.
+/// The most tasks of one deadlock from which the search for its shortest cycle starts. For a larger deadlock the result
+/// is still a cycle: a shortest one through any of these tasks.
 const STARTS_MAX: usize = 256;
 
-/// One cycle for each deadlock among the edges that `usable` admits, in the order of the first tasks.
+/// Returns one cycle for each deadlock among the edges that `usable` accepts, sorted by first task.
 pub(super) fn cycles(edges: &[Edge], usable: impl Fn(&Edge) -> bool) -> Vec<Vec<usize>> {
     let graph = Adjacency::new(edges, usable);
     let mut cycles: Vec<Vec<usize>> = graph
@@ -28,25 +28,25 @@ pub(super) fn cycles(edges: &[Edge], usable: impl Fn(&Edge) -> bool) -> Vec<Vec<
     cycles
 }
 
-/// An edge with numbers for its ends.
+/// An edge between two task numbers.
 #[derive(Clone, Copy)]
 struct Arc {
     from: usize,
     to: usize,
     /// Its index among the edges.
     edge: usize,
-    /// Whether it says "stands before it".
+    /// Whether its reason is `Reason::Queued`.
     queued: bool,
 }
 
-/// The graph by numbers; a task's number is its place in the order of tasks.
+/// The graph as adjacency lists. A task's number is its index among the sorted tasks.
 struct Adjacency {
     arcs_of: Vec<Vec<Arc>>,
 }
 
 impl Adjacency {
     fn new(edges: &[Edge], usable: impl Fn(&Edge) -> bool) -> Self {
-        // A session as a whole that waits for itself says nothing: it may well be two tasks of it.
+        // An edge from a whole session to itself proves nothing: its ends may be two different tasks.
         let is_vague = |edge: &Edge| edge.waiter == edge.holder && edge.waiter.owner == Owner(0);
         let usable: Vec<(usize, &Edge)> = edges
             .iter()
@@ -72,8 +72,8 @@ impl Adjacency {
         Self { arcs_of }
     }
 
-    /// The strongly connected components with at least one arc inside, each sorted. Tarjan's algorithm
-    /// (1972), with a stack of its own: a graph may be deeper than the program's stack.
+    /// Returns the strongly connected components that contain an arc, each sorted. Uses Tarjan's algorithm (1972) with
+    /// an explicit stack, because a deep graph could overflow the call stack.
     fn components(&self) -> Vec<BTreeSet<usize>> {
         let mut search = Search::new(self.arcs_of.len());
         for root in 0..self.arcs_of.len() {
@@ -92,7 +92,7 @@ impl Adjacency {
             .any(|arc| component.contains(&arc.to))
     }
 
-    /// A shortest cycle within the component.
+    /// Returns a shortest cycle within the component.
     fn shortest_cycle(&self, component: &BTreeSet<usize>) -> Option<Vec<usize>> {
         let mut best: Option<(usize, Vec<usize>)> = None;
         for &start in component.iter().take(STARTS_MAX) {
@@ -113,16 +113,16 @@ impl Adjacency {
         best.map(|(_, cycle)| cycle)
     }
 
-    /// A shortest cycle through `start` of at most `length_max` arcs, and how many of them are queued
-    /// ones. Breadth first, a whole layer at a time, so that among the shortest ways to a task the one
-    /// with the fewest queued arcs is known before the next layer is looked at.
+    /// Returns a shortest cycle through `start` of at most `length_max` arcs, and its number of queued arcs. Searches
+    /// breadth first, a whole layer at a time, so that the shortest path to a task with the fewest queued arcs is known
+    /// before the next layer is expanded.
     fn shortest_cycle_from(
         &self,
         start: usize,
         component: &BTreeSet<usize>,
         length_max: usize,
     ) -> Option<(usize, Vec<usize>)> {
-        // By which arc each task was reached, and over how many queued ones.
+        // For each task reached: the number of queued arcs on the path to it, and the path's last arc.
         let mut reached: BTreeMap<usize, (usize, Arc)> = BTreeMap::new();
         let mut layer = vec![(start, 0)];
         for _ in 0..length_max {
@@ -192,7 +192,7 @@ impl Search {
 
     fn visit(&mut self, graph: &Adjacency, root: usize) {
         self.enter(root);
-        // Each task on the way down, with the number of its arcs that were followed.
+        // The tasks on the current path, each with the number of its arcs followed so far.
         let mut path = vec![(root, 0)];
         while let Some((task, followed)) = path.last_mut() {
             let task = *task;
@@ -220,7 +220,7 @@ impl Search {
         }
     }
 
-    /// The component that was entered at `root` is complete.
+    /// Pops the component whose root is `root` off the stack and records it.
     fn complete(&mut self, root: usize) {
         let mut component = BTreeSet::new();
         while let Some(task) = self.stack.pop() {

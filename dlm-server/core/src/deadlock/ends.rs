@@ -1,4 +1,4 @@
-//! The two ends of an edge, and where they are found: on a node that reports, or in the lock alone.
+//! The two ends of an edge. Each comes from a node's report or, without a report, from the lock alone.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -29,7 +29,7 @@ impl<'a> Reported<'a> {
             queues: BTreeMap::new(),
         };
         for report in reports {
-            // An agent names owner 0. It caches no locks, so their owners are the tasks.
+            // An agent reports a name for owner 0. It caches no locks, so each lock's owner is the task that holds it.
             if report.tasks.iter().all(|(owner, _)| owner.0 != 0) {
                 reported.sessions.insert(report.session);
             }
@@ -62,7 +62,7 @@ pub(super) struct Waiter {
     pub(super) wants: Mode,
 }
 
-/// The other end.
+/// The blocking end of an edge.
 #[derive(Clone, Copy)]
 pub(super) struct Blocker {
     pub(super) task: Task,
@@ -100,7 +100,7 @@ impl Blocker {
         }
     }
 
-    /// The task of a session that does not report.
+    /// Derives the blocker from the lock alone, for a session that does not report.
     pub(super) fn silent(lock: &LockView, holds: Mode) -> Self {
         Self {
             task: Task {

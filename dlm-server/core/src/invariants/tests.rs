@@ -1,4 +1,4 @@
-//! Each checker is shown a table that it must refuse: a checker that cannot fail checks nothing.
+//! Gives each checker a broken table that it must reject, to prove that the checker can fail.
 
 use super::*;
 use crate::deadlock::Queue;
@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 const SESSION: SessionId = SessionId(1);
 const LOCKSPACE: LockspaceId = LockspaceId(7);
 
-/// A table with locks 1, 2, … on one resource, asked for in these modes.
+/// Returns a table with locks 1, 2, … on one resource, requested in these modes.
 fn table(modes: &[Mode]) -> LockTable {
     let mut table = LockTable::new(Limits::DEFAULT, 1);
     let mut out = Vec::new();
@@ -47,7 +47,7 @@ fn table(modes: &[Mode]) -> LockTable {
     table
 }
 
-/// As `table`, with a conversion of lock 1 to `mode` under way.
+/// Works like `table`, then starts a conversion of lock 1 to `mode`.
 fn table_converting(modes: &[Mode], mode: Mode) -> LockTable {
     let mut table = table(modes);
     let convert = Input::Convert {

@@ -1,9 +1,10 @@
-//! How locks and resources are found: hash tables that hold places only, so that ids and names stand
-//! once, in what they belong to.
+//! The hash tables that find locks and resources. They hold only slab keys, so each id and name is stored once, in its
+//! lock or resource.
 //!
-//! A large one is cut into some smaller ones, so that growth never stops the server: a table that doubles looks at
-//! everything in it. Of a server's million locks that is the 250 of one part, since each slot has an index of its own. A
-//! small one is left whole: what it has is then beside each other, and most of the server's 256 are small.
+//! A large table is split into parts, so that growth never stalls the server: a table that doubles rehashes all its
+//! entries. Each slot has its own index, so on a server with a million locks a doubling rehashes only the 250 in one
+//! part. A small table stays whole, which keeps its entries close together in memory. Most of a server's 256 indexes
+//! are small.
 
 use alloc::vec::Vec;
 
@@ -16,7 +17,7 @@ use crate::slab::Slab;
 
 type Resources = Slab<ResourceKey, Resource>;
 
-/// Both tables. Nothing iterates them.
+/// The hash tables of locks and of resources. Nothing iterates them.
 #[derive(Clone, Debug)]
 pub(crate) struct Index {
     hasher: Hasher,
@@ -24,20 +25,20 @@ pub(crate) struct Index {
     resources: Parts<ResourceKey>,
 }
 
-/// How many parts a large table has: their heads take half a KiB.
+/// The number of parts in a large table. Their headers take half a KiB.
 const PARTS: usize = 1 << 4;
 
-/// A table with so many is large: to cut it up is as much work as when a part of a very large one doubles.
+/// A table is split when it grows beyond this size. The split costs as much as doubling one part of a very large table.
 const WHOLE_MAX: usize = 1 << 8;
 
-/// One with no more than this is small again.
+/// A split table is merged again when it shrinks to this size.
 const WHOLE_AGAIN: usize = WHOLE_MAX / 8;
 
 /// A hash table, whole or in parts.
 #[derive(Clone, Debug)]
 struct Parts<K> {
     whole: HashTable<K>,
-    /// [`PARTS`] of them, where it is large, or was and is not small again.
+    /// [`PARTS`] tables while the table is split; otherwise empty.
     parts: Vec<HashTable<K>>,
     len: usize,
 }
@@ -93,8 +94,8 @@ impl<K> Parts<K> {
     }
 }
 
-/// Bits that the tables themselves do not use before they have 2^48 places: they take the upper seven
-/// and the lowest.
+/// Selects a part by hash bits that the tables do not use below 2^48 buckets. The tables use the top seven bits and the
+/// lowest bits.
 const fn part(hash: u64) -> usize {
     (hash >> 48) as usize % PARTS
 }
@@ -108,7 +109,7 @@ impl Index {
         }
     }
 
-    /// The session's lock of that number.
+    /// Returns the session's lock with this id.
     #[inline]
     pub(crate) fn lock(
         &self,
@@ -123,7 +124,7 @@ impl Index {
         self.locks.find(hash, is_it).copied()
     }
 
-    /// The lockspace's resource of that name.
+    /// Returns the lockspace's resource with this name.
     pub(crate) fn resource(
         &self,
         resources: &Resources,
@@ -133,7 +134,7 @@ impl Index {
         self.look_up(resources, lockspace, name).ok()
     }
 
-    /// As [`Index::resource`]; where there is none, the hash under which it would be found.
+    /// Works like [`Index::resource`], but returns the hash to insert under if there is no such resource.
     pub(super) fn look_up(
         &self,
         resources: &Resources,
@@ -149,12 +150,12 @@ impl Index {
         self.resources.find(hash, is_it).copied().ok_or(hash)
     }
 
-    /// How many locks and resources are in it.
+    /// Returns the numbers of locks and of resources.
     pub(crate) fn len(&self) -> (usize, usize) {
         (self.locks.len, self.resources.len)
     }
 
-    /// Forgets all locks: for tests of what must not happen.
+    /// Forgets all locks, so that tests can break an invariant.
     #[cfg(test)]
     pub(crate) fn clear_locks(&mut self) {
         self.locks = Parts::new();
@@ -173,7 +174,7 @@ impl Index {
         self.locks.remove(hash, |&other| other == key, hash_of);
     }
 
-    /// Puts a resource in under the hash that [`Index::look_up`] said.
+    /// Inserts a resource under the hash that [`Index::look_up`] returned.
     pub(crate) fn insert_resource(&mut self, resources: &Resources, key: ResourceKey, hash: u64) {
         let hasher = self.hasher;
         let hash_of = |key: &ResourceKey| hash_of_resource(hasher, &resources[*key]);
@@ -219,7 +220,7 @@ mod tests {
         };
         assert!((0..all).all(|number| has(&table, number) == (number % 2 == 1)));
         assert_eq!(table.len as u64, all / 2);
-        // What it still has stays in it when it is small again.
+        // The remaining entries survive the merge.
         let left = 2 * WHOLE_AGAIN as u64;
         for number in left..all {
             table.remove(hash(&number), |&other| other == number, hash);

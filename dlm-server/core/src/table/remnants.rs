@@ -1,7 +1,7 @@
-//! What is remembered of resources that are gone: that their value was not valid.
+//! Marks that record which removed resources had an invalid value block.
 //!
-//! In fs/dlm a resource without locks is kept for a while (`ci_toss_secs`), its value is freed at once,
-//! and the mark that it is not valid survives. So does ours, and no more than the mark.
+//! fs/dlm keeps a resource without locks for a while (`ci_toss_secs`). It frees the value at once, but the mark that
+//! the value is invalid survives. This table keeps only the mark.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -10,31 +10,31 @@ use crate::ids::{LockspaceId, ResourceName, Tick};
 /// fs/dlm's `ci_toss_secs`, in microseconds.
 const KEPT_US: u64 = 10_000_000;
 
-/// The most marks. Beyond that the oldest goes: a value block that nobody holds a lock on is no promise.
+/// The most marks. Beyond that the oldest is dropped, because a value block has no guarantees while no lock is held.
 const REMNANTS_MAX: usize = 1 << 12;
 
-/// The most marks that one call forgets: those of a large session all expire together.
+/// The most marks that one call drops. This bounds the work when all marks of a large session expire together.
 const EXPIRED_MAX: usize = 2;
 
 type Name = (LockspaceId, ResourceName);
 
-/// The marks, each with the time when its resource went.
+/// The marks, each with the time when its resource was removed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Remnants {
     gone: BTreeMap<Name, Tick>,
-    /// The same in order of time, with entries that are not in `gone` any more.
+    /// The marks in order of time, including stale entries that were removed from `gone`.
     order: VecDeque<(Tick, Name)>,
 }
 
 impl Remnants {
-    /// A resource whose value is not valid is gone.
+    /// Records the removal of a resource whose value is invalid.
     pub(super) fn insert(&mut self, now: Tick, name: Name) {
         self.gone.insert(name.clone(), now);
         self.order.push_back((now, name));
         self.expire(now);
     }
 
-    /// Whether a resource that comes into being has such a value, from its earlier life.
+    /// Removes the mark of a resource that is being created again. Returns whether it had an unexpired mark.
     pub(super) fn take(&mut self, now: Tick, lockspace: LockspaceId, name: &ResourceName) -> bool {
         if self.gone.is_empty() {
             return false;
@@ -44,7 +44,7 @@ impl Remnants {
         since.is_some_and(|since| now.since(since) <= KEPT_US)
     }
 
-    /// All marks, the oldest first.
+    /// Returns all marks, the oldest first.
     pub(super) fn all(&self) -> impl Iterator<Item = &(Tick, Name)> {
         let is_there = |(since, name): &&(Tick, Name)| self.gone.get(name) == Some(since);
         self.order.iter().filter(is_there)

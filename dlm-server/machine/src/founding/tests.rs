@@ -1,4 +1,4 @@
-//! What a server decides of what it heard; `every_order` has all orders of it.
+//! Tests of what a server decides from the introductions it receives. `every_order` tests all orders of events.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn servers(numbers: &[u64]) -> BTreeSet<ServerId> {
     numbers.iter().copied().map(ServerId).collect()
 }
 
-/// Server 1, of three.
+/// Returns the founder for server 1 of three.
 fn founder() -> Founder {
     start(&[1, 2, 3], false).expect("a plan")
 }
@@ -24,7 +24,7 @@ fn start(peers: &[u64], join: bool) -> Result<Founder, FoundingError> {
     Founder::new(plan, ME)
 }
 
-/// The founders of a list, of which the servers `known` were heard of.
+/// Returns the founders in `list`, with identities only for the servers in `known`.
 fn founders(list: &[u64], known: &[u64]) -> Option<Founders> {
     let identity = |server| known.contains(&server).then(|| new(server).identity);
     let list = list.iter();
@@ -34,7 +34,8 @@ fn founders(list: &[u64], known: &[u64]) -> Option<Founders> {
     )
 }
 
-/// A server without a cluster, of identity ten times its number, which founds nothing.
+/// Returns the introduction of a server that has no cluster and is not founding one. Its identity is ten times its
+/// number.
 fn new(server: u64) -> Introduction {
     Introduction {
         server: ServerId(server),
@@ -45,7 +46,7 @@ fn new(server: u64) -> Introduction {
     }
 }
 
-/// The same, and it founds with the three; it has heard from these.
+/// Works like `new`, for a server that is founding with servers 1 to 3 and knows the identities of `known`.
 fn founding(server: u64, known: &[u64]) -> Introduction {
     Introduction {
         founders: founders(&[1, 2, 3], known),
@@ -86,7 +87,7 @@ fn created(founder: &Founder) -> (ClusterId, Founding) {
     }
 }
 
-/// The cluster of servers 1 to 3 with their identities.
+/// Returns the cluster id derived from servers 1 to 3 and their identities.
 fn cluster() -> ClusterId {
     let pairs = [1, 2, 3].map(|server| (ServerId(server), new(server).identity));
     cluster_of(&pairs.into_iter().collect())
@@ -107,7 +108,7 @@ fn a_cluster_is_founded_when_all_know_all() {
     let missing = Waiting::Introduced(servers(&[3]));
     hear(&mut founder, founding(2, &[2]));
     assert_eq!(waiting(&founder), missing);
-    // Itself, at its own address; and a server that this one was not told of.
+    // Neither its own introduction, received at its own address, nor one from an unlisted server counts.
     hear(&mut founder, founding(1, &[1]));
     hear(&mut founder, founding(7, &[7]));
     assert_eq!(waiting(&founder), missing);
@@ -201,7 +202,7 @@ fn who_joins_waits_until_it_is_a_member() {
     let added = waiting(&founder);
     assert_eq!(added, Waiting::Added { server });
     assert!(added.to_string().contains("`dlm server add 1 ADDR`"));
-    // One knows of it before the other does.
+    // Server 3 learns of the addition before server 2 does.
     hear(&mut founder, member(3, 5, Standing::Member));
     assert_eq!(created(&founder), (cluster, Founding::Join));
 }

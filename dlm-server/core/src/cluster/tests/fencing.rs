@@ -1,4 +1,4 @@
-//! What becomes of the dead.
+//! Tests of how dead sessions are fenced, replayed and purged.
 
 use std::vec;
 use std::vec::Vec;
@@ -63,7 +63,7 @@ fn a_journal_is_replayed_before_the_purge_and_other_lockspaces_do_not_wait() {
         ]
     );
     assert_eq!(cluster.fence(dead), refused(CommandRefusal::Fenced));
-    // Who owes a replay does not go.
+    // A session that owes a replay cannot leave.
     let (session, lockspace) = (other, journal);
     let leave = Command::LeaveLockspace { session, lockspace };
     assert_eq!(cluster.apply(leave), refused(CommandRefusal::ReplayOwed));
@@ -107,7 +107,7 @@ fn a_replayer_that_dies_is_fenced_before_another_is_named() {
         [named(Some(second))],
         "not before its fence"
     );
-    // What it says now comes too late: it may have been interrupted.
+    // Its report comes too late: the replay may have been interrupted.
     assert_eq!(
         cluster.replayed(dead, journal, second),
         refused(CommandRefusal::SessionDead)
@@ -145,7 +145,7 @@ fn with_nobody_there_the_next_to_open_replays() {
             .effects
             .contains(&Effect::ReplayWanted(replay(Some(next))))
     );
-    // The answer was lost: it is told again.
+    // If the reply was lost, opening again returns the same replays.
     assert_eq!(cluster.open(next, "fs", true), (lockspace, vec![dead]));
     cluster.replayed(dead, lockspace, next);
     assert!(cluster.purged(dead));
@@ -176,17 +176,17 @@ fn a_client_that_ended_itself_attests_and_is_not_fenced() {
     );
     let back = cluster.join(11);
     assert_eq!(cluster.open(back, "fs", true), (lockspace, vec![one]));
-    // The cluster had not noticed that the second was gone.
+    // The cluster has not yet noticed that the second session is gone.
     cluster.join_attesting(12, attest(two, 2));
     assert!(cluster.purged(two));
-    // Twice is once, and a session that is gone is nothing to attest.
+    // Attesting is idempotent: an attestation for a purged session is ignored.
     assert!(matches!(
         cluster.join_attesting(13, attest(two, 2)),
         Reply::Joined { .. }
     ));
 }
 
-/// Servers of different releases apply the same log, so the choice must follow the rule to the letter.
+/// Servers of different releases apply the same log, so the choice must follow the rule exactly.
 #[test]
 fn while_hundreds_die_each_journal_goes_to_the_oldest_survivor_with_the_fewest() {
     let mut cluster = Cluster::new(1);

@@ -1,9 +1,8 @@
-//! Three servers with empty disks, in every order of what can happen to them: they introduce themselves,
-//! and the answer is lost or is not, a message comes late, they stop and start again, they make their
-//! storages, and one of them loses its disk.
+//! Explores every order of events for three servers with empty disks: they introduce themselves, an answer is lost or
+//! arrives, a message is delayed, they stop and restart, they create their storages, and one loses its disk.
 //!
-//! `GLOCKWORK_LONG=1` has messages that come late and more restarts in it, and looks at every end. That is
-//! a hundred times as many worlds or more: run it with `--release`, and have an hour.
+//! `GLOCKWORK_LONG=1` adds delayed messages and more restarts, and runs every world to its end. That gives at least a
+//! hundred times as many worlds: run it with `--release` and allow an hour.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
@@ -16,7 +15,7 @@ const ALL: [usize; 3] = [0, 1, 2];
 enum Process {
     /// It has no storage yet.
     New(Founder),
-    /// It ended, and said this.
+    /// It exited with this error.
     Stopped(String),
     /// A server of its cluster, with the members that it knows of.
     Member(ClusterId, BTreeMap<ServerId, ServerIdentity>),
@@ -35,17 +34,17 @@ struct Message {
 struct World {
     identities: [ServerIdentity; 3],
     processes: [Process; 3],
-    /// A message that comes late.
+    /// A delayed message.
     late: Option<Message>,
-    /// How many more may.
+    /// How many more messages may be delayed.
     lates: u8,
     /// How often the last server's disk may still be wiped. Which server it is makes no difference.
     wipes: u8,
-    /// How often a process may still start again.
+    /// How many more restarts may happen.
     restarts: u8,
-    /// All clusters that a storage was made for, and their first members.
+    /// All clusters for which a storage was created, with their initial members.
     made: BTreeMap<ClusterId, BTreeMap<ServerId, ServerIdentity>>,
-    /// Those of them that a majority had storages for, at one time.
+    /// The clusters in `made` for which a majority of members had storages at the same time.
     worked: BTreeSet<ClusterId>,
 }
 
@@ -69,7 +68,7 @@ impl World {
         }
     }
 
-    /// Every world that this one can become by one event.
+    /// Returns every world that is one event away from this one.
     fn next(&self) -> Vec<Self> {
         let mut worlds = Vec::new();
         let mut add = |change: &dyn Fn(&mut Self)| {
@@ -116,14 +115,14 @@ impl World {
         worlds
     }
 
-    /// One introduces itself to another, and is answered.
+    /// Delivers an introduction from `from` to `to`, and then the answer.
     fn exchange(&mut self, from: usize, to: usize) {
         if let Some(answer) = self.ask(from, to) {
             self.arrive(answer);
         }
     }
 
-    /// The other hears it; its answer, on the way.
+    /// Delivers an introduction from `from` to `to`, and returns the answer without delivering it.
     fn ask(&mut self, from: usize, to: usize) -> Option<Message> {
         let request = self.request(from, to)?;
         self.arrive(request)
@@ -143,7 +142,7 @@ impl World {
         })
     }
 
-    /// What is answered to it, where it is not an answer.
+    /// Delivers a message. If it is a request, returns the receiver's answer.
     fn arrive(&mut self, message: Message) -> Option<Message> {
         let Message {
             from,
@@ -217,7 +216,7 @@ impl World {
         }
     }
 
-    /// A process without a storage forgets what it heard.
+    /// Restarts a process. A process without a storage forgets the introductions it received.
     fn restart(&mut self, at: usize) {
         self.restarts = self.restarts.saturating_sub(1);
         if !matches!(self.processes[at], Process::Member(..)) {
@@ -225,7 +224,7 @@ impl World {
         }
     }
 
-    /// What was under way to the process before is lost with its connections; what it said is not.
+    /// Starts a new process. Messages to the old process are lost with its connections; messages from it are not.
     fn begin(&mut self, at: usize) {
         self.processes[at] = start(at, self.identities[at]);
         if self.late.as_ref().is_some_and(|late| late.to == at) {
@@ -234,7 +233,7 @@ impl World {
         }
     }
 
-    /// A server that joined hears from a cluster that works who its members are.
+    /// Lets a server that joined learn the members, if its cluster has had a majority.
     fn learn(&mut self, at: usize) {
         if let Process::Member(cluster, known) = &mut self.processes[at]
             && self.worked.contains(cluster)
@@ -250,7 +249,7 @@ impl World {
         self.begin(at);
     }
 
-    /// What becomes of it when everything arrives, and who stops is started again.
+    /// Returns the final world, after all messages arrive and stopped processes are restarted.
     fn end(mut self) -> Self {
         if let Some(late) = self.late.take() {
             self.arrive(late);
@@ -287,7 +286,7 @@ fn start(at: usize, identity: ServerIdentity) -> Process {
     Process::New(Founder::new(plan, identity).expect("a plan"))
 }
 
-/// Looks at every world that can come to be.
+/// Calls `look` on every reachable world, and returns the number of worlds.
 fn search(first: World, mut look: impl FnMut(&World)) -> usize {
     let hasher = RandomState::new();
     let mut seen = HashSet::from([hasher.hash_one(&first)]);
@@ -304,8 +303,8 @@ fn is_long() -> bool {
     std::env::var_os("GLOCKWORK_LONG").is_some_and(|value| value == "1")
 }
 
-/// How many worlds there are for each whose end is looked at: an end takes many steps, and worlds that
-/// are one event apart end alike as a rule.
+/// Returns N, such that every Nth world is run to its end. That takes many steps, and worlds that are one event apart
+/// usually end alike.
 fn end_interval() -> usize {
     if is_long() { 1 } else { 5 }
 }
@@ -344,11 +343,11 @@ fn with_a_disk_lost_on_the_way_the_others_found_one_cluster() {
         lates: is_long().into(),
         ..World::new()
     };
-    // With the server that was wiped, and without it.
+    // Counts the ends with the wiped server in the cluster, and without it.
     let mut ends = [0; 2];
     let mut looked = 0;
     let worlds = search(first, |world| {
-        // A second one was on the wiped disk, and there only.
+        // If a second cluster was created, it existed only on the wiped disk.
         assert!(world.worked.len() <= 1, "{world:#?}");
         let clusters: BTreeSet<_> = ALL.iter().filter_map(|&at| world.cluster(at)).collect();
         assert!(clusters.len() <= 1, "{world:#?}");
