@@ -1,7 +1,7 @@
 //! A cluster-filesystem node as a library.
 //!
-//! [`Node`] joins a cluster and opens a shared volume; [`Task`] does I/O; [`Mapping`] is real memory whose
-//! faults the node serves. `fs-node demo` is built on nothing but these.
+//! [`Node`] joins a cluster and opens a shared volume; [`Task`] does I/O; [`Mapping`] is real memory whose page faults
+//! the node handles. `fs-node demo` uses only these types.
 
 mod advisory;
 pub mod cache;

@@ -1,14 +1,14 @@
-//! The descriptions of services that server reflection gives out: the compiled `.proto` files, each set as an encoded
+//! The service descriptions that server reflection returns: the compiled `.proto` files, each set as an encoded
 //! `google.protobuf.FileDescriptorSet`.
 
-/// What a lock server serves.
+/// The services of a lock server.
 pub const SERVER_DESCRIPTORS: &[u8] = include_bytes!("../generated/server.bin");
 
-/// What a fence agent serves.
+/// The services of a fence agent.
 pub const FENCE_DESCRIPTORS: &[u8] = include_bytes!("../generated/fence.bin");
 
-/// What a filesystem node serves.
+/// The services of a filesystem node.
 pub const NODE_DESCRIPTORS: &[u8] = include_bytes!("../generated/node.bin");
 
-/// What a machine's agent serves.
+/// The services of a machine's agent.
 pub const AGENT_DESCRIPTORS: &[u8] = include_bytes!("../generated/agent.bin");

@@ -1,4 +1,4 @@
-//! The node's HTTP port: metrics, and whether it is well. Plain HTTP, for looking only.
+//! The node's HTTP port, which serves metrics and a health check. It is plain HTTP and read-only.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -24,11 +24,11 @@ use tokio::time::timeout;
 use super::metrics::Metrics;
 use super::watch::{failure, stall};
 
-/// The most connections at once; Prometheus has one.
+/// The most concurrent connections. Prometheus uses one.
 const CONNECTIONS_MAX: usize = 32;
 /// How long a connection may last.
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The most bytes of a request, and its headers.
+/// The largest request in bytes, including its headers.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const TEXT_TYPE: &str = "text/plain; charset=utf-8";
@@ -61,7 +61,7 @@ impl Http {
             let place = place.expect("nobody closes it");
             let arrival = listener.accept().await;
             let routes = routes.clone();
-            // A client that takes longer is cut off.
+            // The timeout disconnects slow clients.
             tokio::spawn(timeout(CONNECTION_WAIT_MAX, async move {
                 let _place = place;
                 if let Some((stream, _file)) = arrival.http().await {

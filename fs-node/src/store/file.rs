@@ -1,7 +1,7 @@
-//! A file or block device that all nodes share, by `O_DIRECT`.
+//! A file or block device that all nodes share, accessed with `O_DIRECT`.
 //!
-//! A file should have its space allocated and written when the volume is made: I/O then never takes the host file's
-//! inode lock exclusively, where a node that waits for a page would stall another node's write.
+//! A file's space should be allocated and written when the volume is created. I/O then never takes the host file's
+//! inode lock exclusively, which would let a node that waits for a page stall another node's write.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek};
@@ -13,7 +13,7 @@ use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, memfd_create};
 
 use super::{RawBuf, Store, VolumeError};
 
-/// The kernel's limit on pieces in one call (`IOV_MAX`).
+/// The kernel's limit on buffers in one call (`IOV_MAX`).
 const PIECES_PER_CALL_MAX: usize = 1024;
 
 /// The smallest block of a device or a volume.
@@ -31,7 +31,7 @@ pub struct DeviceFile {
 }
 
 impl DeviceFile {
-    /// Opens it.
+    /// Opens the file or device for direct reads and writes.
     ///
     /// # Errors
     /// [`VolumeError::Open`], [`VolumeError::NoDirectIo`].
@@ -39,15 +39,15 @@ impl DeviceFile {
         Self::open_with(path, true, libc::O_DIRECT)
     }
 
-    /// Opens it for a node without cluster locks. `O_EXCL` keeps the kernel's own gfs2 off a block device.
+    /// Opens the device for a node without cluster locks. `O_EXCL` keeps the kernel's own gfs2 off a block device.
     pub(crate) fn open_alone(path: &Path) -> Result<Self, VolumeError> {
         Self::open_with(path, true, libc::O_DIRECT | libc::O_EXCL)
     }
 
-    /// Opens it for reading only. Uses the kernel's cache unless direct I/O can read every size of block: an image for
-    /// a rescue may lie anywhere.
+    /// Opens the device read-only. Uses the kernel's cache unless direct I/O supports every block size, because an
+    /// image that is being rescued may be on any filesystem.
     pub(crate) fn open_read_only(path: &Path) -> Result<Self, VolumeError> {
-        // A named pipe would wait for a writer.
+        // Without `O_NONBLOCK`, opening a named pipe would wait for a writer.
         let open = |flags| Self::open_with(path, false, flags | libc::O_EXCL | libc::O_NONBLOCK);
         let alignment = SECTOR_BYTES;
         let direct = open(libc::O_DIRECT).ok();
@@ -60,7 +60,7 @@ impl DeviceFile {
         }
     }
 
-    /// Makes an empty file in memory, which grows with its writes.
+    /// Creates an empty in-memory file, which grows as it is written.
     pub(super) fn in_memory() -> io::Result<Self> {
         let file = memfd_create(c"glockwork-overlay", MemfdFlags::CLOEXEC)?.into();
         Ok(Self {
@@ -91,7 +91,7 @@ impl DeviceFile {
                 },
             })?;
         let alignment = alignment(&file);
-        // The end of a block device is its size, where its metadata say nothing.
+        // Seek to the end for the size, because a block device's metadata do not report it.
         let size = (&file).seek(io::SeekFrom::End(0));
         let size = size.map_err(|source| VolumeError::Io {
             path: path.into(),
@@ -112,8 +112,8 @@ impl DeviceFile {
             match self.once(offset + done as u64, &rest, call) {
                 Ok(0) => break,
                 Ok(bytes) => done += bytes,
-                // The kernel refuses a list as a whole if one address in it is bad: go piece by
-                // piece, so that what comes before it is transferred.
+                // The kernel rejects the whole list if one address in it is bad. Go buffer by buffer, so that the data
+                // before that address is transferred.
                 Err(error) if error.raw_os_error() == Some(libc::EFAULT) && rest.len() > 1 => {
                     match self.once(offset + done as u64, &rest[..1], call) {
                         Ok(bytes) if bytes > 0 => done += bytes,
@@ -141,9 +141,9 @@ impl DeviceFile {
         let (fd, count) = (self.file.as_raw_fd(), pieces.len() as libc::c_int);
         let offset = offset as libc::off_t;
         loop {
-            // SAFETY: the list is valid for the call. The kernel checks the addresses in it; what is
-            // behind them belongs to whoever called the node with them (as with readv(2)), or is the
-            // node's own view of pages that are pinned.
+            // SAFETY: the list is valid for the call, and the kernel checks the addresses in it. The memory either
+            // belongs to the caller that passed it to the node (as with readv(2)), or is the node's own view of pinned
+            // pages.
             let result = unsafe {
                 match call {
                     Call::Read => libc::preadv(fd, pieces.as_ptr(), count, offset),
@@ -202,7 +202,7 @@ enum Call {
     Write,
 }
 
-/// What is left of `bufs` when the first `done` bytes are gone.
+/// Returns the part of `bufs` after the first `done` bytes.
 fn after(bufs: &[RawBuf], mut done: usize) -> Vec<RawBuf> {
     let mut rest = Vec::with_capacity(bufs.len());
     for buf in bufs {
@@ -218,8 +218,8 @@ fn after(bufs: &[RawBuf], mut done: usize) -> Vec<RawBuf> {
     rest
 }
 
-/// The alignment that direct I/O on this file wants; where the kernel does not say, a page is right
-/// everywhere.
+/// Returns the alignment that direct I/O on this file requires. If the kernel does not report it, returns the page
+/// size, which always works.
 fn alignment(file: &File) -> usize {
     // SAFETY: all zeros are a valid statx structure.
     let mut answer: libc::statx = unsafe { std::mem::zeroed() };

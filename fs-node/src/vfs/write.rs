@@ -1,4 +1,4 @@
-//! Writing into a file: through the journal, through the page cache, or past both.
+//! File writes: through the journal, through the page cache, or bypassing both.
 
 use std::ops::Range;
 
@@ -21,18 +21,18 @@ pub(crate) enum WritePosition {
     End,
 }
 
-/// Why the kernel above a mount writes.
+/// The kind of write that the kernel sends to a mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteKind {
     Buffered,
     /// The device has the data when the write returns.
     Direct,
-    /// It saves mapped pages. That never grows the file, and no flag that was set after the stores forbids it.
+    /// Write-back of mapped pages. It never grows the file, and inode flags set after the stores do not forbid it.
     WriteBack,
 }
 
 impl WritePosition {
-    /// Returns the offset of a write of `len` bytes, if the file may take it.
+    /// Checks that the file allows a write of `len` bytes here, and returns its offset.
     fn check(self, dinode: &Dinode, len: usize) -> Result<u64, Error> {
         let offset = match self {
             Self::At(offset) => offset,
@@ -69,7 +69,7 @@ impl Filesystem {
         )
     }
 
-    /// Works like [`Self::write_bytes`], but past the node's page cache. Returns where the bytes went.
+    /// Works like [`Self::write_bytes`], but bypasses the node's page cache. Returns the byte range written.
     pub(crate) fn write_from_kernel(
         &self,
         owner: Owner,
@@ -90,7 +90,8 @@ impl Filesystem {
         };
         let written = self.write_at(owner, cached, &dinode, offset, &data[..wanted], false)?;
         let is_journaled = self.is_journaled(&dinode, offset + written as u64);
-        // A demotion waits for the device too, so other tasks need not.
+        // Release the glock before waiting for the device, so that other tasks can run. A demotion waits for the device
+        // itself.
         drop(holder);
         let (glock, is_direct) = (GlockName::inode(number), how == WriteKind::Direct);
         if dinode.flags.contains(DinodeFlags::SYNC) || is_direct && is_journaled {
@@ -102,7 +103,7 @@ impl Filesystem {
                 .drain(glock)
                 .map_err(|error| self.failed(&error))?;
         }
-        // The part of a page beyond the end counts as saved.
+        // The part of a page beyond the end of the file counts as written.
         let done = if written == wanted {
             data.len()
         } else {

@@ -1,4 +1,4 @@
-//! Files' data between the device and memory, by the extents that the inode has.
+//! Transfers file data between the device and memory, using the inode's extents.
 
 use std::io;
 use std::ops::Range;
@@ -11,12 +11,12 @@ use fs_core::gfs2::{Blocks, Changes, Error, Transaction, file, inode};
 use super::Volume;
 use crate::store::{RawBuf, Store};
 
-/// Bytes of a file that lie in one piece on the device, or in a hole.
+/// A byte range of a file that is contiguous on the device, or is a hole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Segment {
-    /// Which bytes of the file.
+    /// The range within the file.
     pub(crate) bytes: Range<u64>,
-    /// Where the first one lies; `None`: a hole.
+    /// The device offset of the first byte, or `None` for a hole.
     pub(crate) at: Option<u64>,
 }
 
@@ -73,7 +73,7 @@ impl Volume {
         })
     }
 
-    /// Whether direct I/O can write the bytes `range` in place: they have blocks, which no journal has a say in.
+    /// Returns whether direct I/O can write the bytes `range` in place: their blocks are allocated and not journaled.
     ///
     /// # Errors
     /// As [`Self::segments`].
@@ -89,11 +89,11 @@ impl Volume {
         Ok(segments.iter().all(|segment| segment.at.is_some()))
     }
 
-    /// Reads an inode's bytes from `offset` on into `bufs`, one after the other. Holes are zeros, and so is what the
-    /// file does not have. Returns less than asked for only where an address in `bufs` is not mapped.
+    /// Reads an inode's bytes from `offset` into `bufs`, in order. Holes and bytes beyond the end of the file read as
+    /// zeros. The count is short only if an address in `bufs` is not mapped, or the device fails partway.
     ///
     /// # Errors
-    /// EFAULT where not even the first byte has an address; the device's.
+    /// EFAULT if the first byte of `bufs` is not mapped, or the device's error.
     pub(crate) fn read_data(
         &self,
         inode: &Dinode,
@@ -110,8 +110,8 @@ impl Volume {
         })
     }
 
-    /// Writes `bufs` to an inode's bytes from `offset` on, which have blocks ([`Self::is_writable_in_place`]); what is
-    /// in a hole is left out.
+    /// Writes `bufs` to an inode's bytes from `offset`. Their blocks should be allocated
+    /// ([`Self::is_writable_in_place`]); bytes that fall in a hole are skipped.
     ///
     /// # Errors
     /// As [`Self::read_data`].
@@ -127,7 +127,7 @@ impl Volume {
         self.write_segments(&segments, offset, bufs)
     }
 
-    /// The same for who knows where these bytes lie.
+    /// Works like `write_data`, for a caller that already has the segments.
     ///
     /// # Errors
     /// As [`Self::read_data`].
@@ -145,12 +145,12 @@ impl Volume {
 }
 
 impl Volume {
-    /// Writes pages of a file back whose data go through the journal: what has its place, up to the file's end. Whoever
-    /// does that holds no glock, and an operation may be about to change the inode: each piece comes before that or
-    /// after it, and goes where the bytes belong then.
+    /// Writes back pages of a file with journaled data: only bytes that have blocks, up to the end of the file. The
+    /// caller holds no glock, and another operation may be about to change the inode. Each piece is written entirely
+    /// before or after that operation, to the blocks that the file has at that moment.
     ///
     /// # Errors
-    /// The device's.
+    /// The device's error.
     pub(crate) fn write_back_journaled(
         &self,
         number: u64,
@@ -171,8 +171,8 @@ impl Volume {
         Ok(())
     }
 
-    /// The first piece from `at` on that has its place, as one transaction, and where it ends; `None`: there is none. The
-    /// first of `data` is the file's byte `offset`.
+    /// Builds one transaction that writes the first allocated piece at or after `at`. Also returns the piece's end, or
+    /// `None` if there is no such piece. `data` starts at the file's byte `offset`.
     fn journaled_piece(
         &self,
         number: u64,
@@ -182,7 +182,7 @@ impl Volume {
     ) -> Result<(Changes, Option<u64>), Error> {
         let mut dinode = inode(self, number)?;
         let end = dinode.size.min(offset + data.len() as u64);
-        // A file that has been cut so far that it is stuffed has no pages to write.
+        // A file that was truncated far enough to be stuffed has no pages to write.
         let segments = match at < end && !dinode.is_stuffed() {
             true => self.segments(&dinode, at..end)?,
             false => Vec::new(),
@@ -203,7 +203,7 @@ impl Volume {
     }
 }
 
-/// Finds where the bytes `range` of an inode lie. A stuffed inode has no data blocks, so it is one hole.
+/// Maps the bytes `range` of an inode to segments. A stuffed inode has no data blocks, so it is one hole.
 pub(crate) fn segments(
     blocks: &dyn Blocks,
     inode: &Dinode,
@@ -239,7 +239,7 @@ pub(crate) fn segments(
     Ok(segments)
 }
 
-/// Whether an inode's data lie in blocks of their own that do not go through the journal.
+/// Returns whether an inode's data is neither stuffed nor journaled.
 pub(crate) const fn is_plain(inode: &Dinode) -> bool {
     !inode.is_stuffed() && !inode.flags.contains(DinodeFlags::JDATA)
 }
@@ -248,7 +248,7 @@ const fn length(segment: &Segment) -> u64 {
     segment.bytes.end - segment.bytes.start
 }
 
-/// Has `once` move each segment's part of `bufs`, up to the first that is not moved whole.
+/// Calls `once` with each segment's part of `bufs`. Stops after the first incomplete transfer.
 fn transfer(
     segments: &[Segment],
     offset: u64,
@@ -273,7 +273,7 @@ fn transfer(
     Ok(done)
 }
 
-/// The bytes `range` of what `bufs` are, one after the other.
+/// Returns the bytes `range` of the concatenation of `bufs`.
 fn part(bufs: &[RawBuf], range: Range<usize>) -> Vec<RawBuf> {
     let mut parts = Vec::new();
     let mut at = 0;
@@ -291,8 +291,8 @@ fn part(bufs: &[RawBuf], range: Range<usize>) -> Vec<RawBuf> {
     parts
 }
 
-/// Makes memory zeros that may not be there at all: the kernel writes it, and says EFAULT where a store would end the
-/// process.
+/// Zeroes memory that may be unmapped. The kernel does the writing, so a bad address returns EFAULT instead of killing
+/// the process.
 fn zero(bufs: &[RawBuf]) -> io::Result<usize> {
     crate::cache::zero_user(bufs)
 }

@@ -1,4 +1,4 @@
-//! Nodes on a real volume: what one does the others see, and `fsck.gfs2` is content when they are gone.
+//! Tests of nodes on a real volume: each node sees the others' changes, and `fsck.gfs2` passes after they stop.
 
 mod alerts;
 mod inheritance;
@@ -20,7 +20,7 @@ use fs_node::{AlignedBuf, Protection, SetAttributes, Share, UserBuf};
 
 use stage::Stage;
 
-/// Says that it is over, also where it ends with a panic that others would wait after.
+/// Sets the flag on drop, so that other threads stop waiting even after a panic.
 struct Ends<'a>(&'a AtomicBool);
 
 impl Drop for Ends<'_> {
@@ -98,7 +98,7 @@ fn a_store_into_a_hole_that_was_loaded_before_gets_its_place() {
     for page in 0..PAGES {
         assert_eq!(first.load_u64(page * PAGE), 0);
     }
-    // Over the zeros that it has mapped, and where it has none yet.
+    // Store both through the mapping that has the zero pages mapped and through the one that has no pages yet.
     for page in 0..PAGES - 1 {
         let mapping = if page % 2 == 0 { &first } else { &second };
         mapping.store_u64(page * PAGE, page as u64 + 1);
@@ -162,7 +162,7 @@ fn a_direct_read_of_a_file_that_is_cut_meanwhile_ends_where_the_file_does() {
     stage.end(nodes);
 }
 
-/// Whoever commits writes back the data of new blocks first, also of a file that grows at that very moment.
+/// A committing task first writes back the data of new blocks, even if the file is growing at that moment.
 #[test]
 fn a_file_that_grows_while_others_commit_has_all_its_bytes() {
     const PIECE: usize = 4096;
@@ -194,7 +194,7 @@ fn a_file_that_grows_while_others_commit_has_all_its_bytes() {
         }
         done.store(true, Ordering::Relaxed);
     });
-    // The other node has nothing but what is on the volume.
+    // The other node has nothing cached, so it reads what is on the volume.
     let other = nodes[1].task("reads");
     let mut read = vec![0; PIECES * PIECE];
     let outcome = other.read(file, 0, &[UserBuf::of(&mut read)]);
@@ -208,8 +208,8 @@ fn a_file_that_grows_while_others_commit_has_all_its_bytes() {
     stage.end(nodes);
 }
 
-/// A block that held an inode is soon another one's. Whoever still asks by the number, and has its lock for that, takes
-/// nothing of the one for the other.
+/// A freed inode's block is soon reused for another inode. A task that still uses the old number, and so holds its
+/// lock, must not confuse the two inodes.
 #[test]
 fn a_number_that_somebody_remembers_is_soon_another_inodes() {
     const FILES: usize = 1000;
@@ -231,7 +231,7 @@ fn a_number_that_somebody_remembers_is_soon_another_inodes() {
                 while !done.load(Ordering::Relaxed) {
                     let all: Vec<u64> = numbers.lock().expect("numbers").iter().copied().collect();
                     for number in all {
-                        // There may be none of that number now.
+                        // The inode may have been deleted.
                         let _ = task.set_attributes(number, &SetAttributes::default());
                         node.forget(number);
                     }
@@ -264,7 +264,7 @@ fn a_number_that_somebody_remembers_is_soon_another_inodes() {
     stage.end(nodes);
 }
 
-/// Data that go through the journal are written back from pages by whoever commits, and past them by whoever writes.
+/// A committing task writes journaled data back from cached pages, while a writing task bypasses those pages.
 #[test]
 fn a_file_in_the_journal_grows_while_others_store_into_it_and_commit() {
     const WORDS: usize = 4096 / 8;
@@ -276,7 +276,7 @@ fn a_file_in_the_journal_grows_while_others_store_into_it_and_commit() {
     let nodes = stage.nodes(2);
     let task = nodes[0].task("appends");
     let file = task.create_file(task.root(), "log").expect("a file");
-    // Stores go to the first half of its first page, and bytes that are written again and again to the second.
+    // Stores go to the first half of the first page, and repeated writes to the second half.
     let mut first = vec![0; 4096];
     task.write(file, 0, &[UserBuf::of(&mut first)])
         .expect("written");
@@ -328,8 +328,8 @@ fn a_file_in_the_journal_grows_while_others_store_into_it_and_commit() {
     stage.end(nodes);
 }
 
-/// A write that goes past the cache reads the rest of its block first. What is stored there, and written back, before the
-/// write is committed is not undone by it.
+/// A write that bypasses the cache first reads the rest of its block. It must not undo a store to that part that is
+/// written back before the write commits.
 #[test]
 fn a_store_beside_a_write_through_the_journal_stays() {
     const PAGE: usize = 4096;

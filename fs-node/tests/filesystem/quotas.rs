@@ -1,4 +1,4 @@
-//! What users and groups may have holds on all nodes, and is counted by all.
+//! Tests that all nodes enforce user and group quotas, and that all nodes count usage.
 
 use std::os::unix::fs::FileExt;
 
@@ -28,7 +28,7 @@ fn file(task: &Task, name: &str) -> u64 {
     file
 }
 
-/// Writes until it is refused; returns how many bytes were taken.
+/// Writes until the quota is exceeded, and returns the resulting file size.
 fn fill(task: &Task, file: u64) -> u64 {
     let mut data = vec![7; PIECE];
     let mut offset = task.attributes(file).expect("an inode").size;
@@ -42,7 +42,7 @@ fn fill(task: &Task, file: u64) -> u64 {
     }
 }
 
-/// What somebody has, as far as a node knows: where another one has not told what it counted, that may be below 0.
+/// Returns the usage of `id` as this node knows it. It may be negative if another node has not published its changes.
 fn has(node: &Node, id: QuotaId) -> i64 {
     node.quota(id).expect("a quota").bytes
 }
@@ -62,21 +62,21 @@ fn a_limit_holds_on_the_node_that_set_it_and_on_the_others() {
     );
     assert_eq!(nodes[0].quota(GROUP).expect("a quota").bytes_max, None);
 
-    // One node alone does not go over it, and comes as near as whole blocks let it.
+    // A single node stays within the limit, and gets as close to it as whole blocks allow.
     let taken = fill(&tasks[0], files[0]);
     assert!(
         (LIMIT - 2 * PIECE as u64..LIMIT).contains(&taken),
         "{taken}"
     );
     assert!(has(&nodes[0], USER) <= LIMIT as i64);
-    // It has told the other one in time, which has next to nothing left.
+    // The first node published its usage in time, so the second can write almost nothing.
     let more = fill(&tasks[1], files[1]);
     assert!(taken + more <= LIMIT + LIMIT / 8, "{taken} and {more}");
 
-    // What is given back can be had again, and the group has its own account.
+    // Freed space can be used again, and the group is accounted separately.
     tasks[1].truncate(files[0], 0).expect("cut");
     assert!(fill(&tasks[1], files[1]) > more);
-    // Whose a file is, is a matter of blocks, too.
+    // Changing a file's group also takes its blocks off the old group's usage.
     let before = has(&nodes[1], GROUP);
     let other = SetAttributes {
         gid: Some(7),
@@ -88,7 +88,7 @@ fn a_limit_holds_on_the_node_that_set_it_and_on_the_others() {
     let after = has(&nodes[1], GROUP);
     assert_eq!(before - after, inode.blocks as i64 * 4096);
 
-    // All of them are listed, in pages of any size.
+    // The listing has all quotas, whatever the page size.
     let mut listed = Vec::new();
     let mut next = Some(0);
     while let Some(from) = next {
@@ -124,7 +124,7 @@ fn nodes_that_do_not_count_are_found_out() {
     assert_eq!(wrong.matches("\"id\"").count(), 2, "{wrong}");
 }
 
-/// What a node has to tell the others may need a block, and there is none: it is told by whoever comes next.
+/// Publishing a node's quota changes may need a block. If the volume is full, the next node publishes them.
 #[test]
 fn a_full_volume_is_in_no_quotas_way() {
     let Some(stage) = Stage::new(1) else { return };
@@ -164,7 +164,7 @@ fn further_entries_for_one_user_are_reported_and_erased_and_the_first_one_counts
         let first = extent.address.expect("no hole");
         first..first + extent.length()
     });
-    // One in each block: more than a transaction erases.
+    // One entry in each block, which is more than one transaction can erase.
     for (change, block) in (5..).zip(blocks) {
         let mut entry = [0; QuotaChange::BYTES];
         QuotaChange {

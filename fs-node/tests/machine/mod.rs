@@ -1,14 +1,14 @@
-//! What these tests need of the machine; as `tests/src/machine.rs`, which this crate cannot import.
+//! Checks for the host features that these tests need. Mirrors `tests/src/machine.rs`, which this crate cannot import.
 
 use std::fmt::Display;
 use std::io::Write;
 
-/// Whether userfaultfd can be had; a test that gets `false` returns.
+/// Returns whether userfaultfd is available. If not, the test should return early.
 pub(crate) fn has_userfaultfd() -> bool {
     has("uffd", fs_node::userfaultfd_available())
 }
 
-/// Tells whether `what` was found. If not, says so, or fails if `GLOCKWORK_REQUIRE` names it.
+/// Returns whether `what` was found. If not, prints a skip notice, or panics if `GLOCKWORK_REQUIRE` names it.
 pub(crate) fn has<T>(what: &str, found: Result<T, impl Display>) -> bool {
     let Err(error) = found else {
         return true;
@@ -19,7 +19,7 @@ pub(crate) fn has<T>(what: &str, found: Result<T, impl Display>) -> bool {
         !is_required,
         "GLOCKWORK_REQUIRE names {what}, and it is missing: {error}"
     );
-    // Written past the test harness, which keeps what a passing test prints to itself.
+    // Bypass the test harness, which hides the output of passing tests.
     let _ = writeln!(
         std::io::stderr(),
         "\n*** SKIPPED, {what} is missing: {error}\n"

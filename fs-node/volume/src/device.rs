@@ -16,10 +16,10 @@ use rustix::fs::{OFlags, SeekFrom};
 
 use crate::{Usage, Use, VolumeError};
 
-/// Blocks that are remembered: a directory's leaves and an inode's pointers are read again and again.
+/// The most blocks in the cache. Directory leaves and an inode's pointer blocks are read repeatedly.
 const CACHED_MAX: usize = 4096;
 
-/// What is going to be done with a volume.
+/// How a volume is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Nothing is written.
@@ -28,7 +28,7 @@ pub enum Access {
     Write,
 }
 
-/// A volume that is there. While it is open for writing, no node of this machine has it mounted.
+/// An existing volume. While it is open for writing, no node on this machine has it mounted.
 #[derive(Debug)]
 pub struct Device {
     path: PathBuf,
@@ -41,7 +41,7 @@ pub struct Device {
 }
 
 impl Device {
-    /// Opens it, and reads what is needed to find everything else.
+    /// Opens the volume, and reads its superblock and resource group index.
     ///
     /// # Errors
     /// [`VolumeError`].
@@ -55,11 +55,11 @@ impl Device {
         Ok(self)
     }
 
-    /// Opens one whose index of resource groups may not be whole before its journals are replayed: it is not read,
-    /// and any block of the volume may be pointed to.
+    /// Opens a volume without reading its resource group index, which may be incomplete until the journals are
+    /// replayed. Without the index, a pointer to any block of the volume is accepted.
     ///
     /// # Errors
-    /// [`VolumeError`]; a volume that is mounted on this machine is busy for whoever wants to write.
+    /// [`VolumeError`]. Opening for writing fails as busy if the volume is mounted on this machine.
     pub fn find(path: &Path, access: Access) -> Result<Self, VolumeError> {
         let io = |source| VolumeError::Io {
             path: path.into(),
@@ -69,7 +69,7 @@ impl Device {
         let usage = usage.transpose().map_err(io)?;
         let exclusive = match access {
             Access::Read => OFlags::empty(),
-            // Of a file it says nothing; a block device is refused then while a kernel has it mounted.
+            // `O_EXCL` has no effect on a file. On a block device, the open fails while a kernel has it mounted.
             Access::Write => OFlags::EXCL,
         };
         let file = OpenOptions::new()
@@ -86,7 +86,7 @@ impl Device {
                 source,
             })?,
         };
-        // The end of a block device is its size, where its metadata say nothing.
+        // Seek to the end for the size, because a block device's metadata do not report it.
         let size = rustix::fs::seek(&file, SeekFrom::End(0));
         let size = size.map_err(|error| io(error.into()))?;
         Ok(Self {
@@ -105,7 +105,7 @@ impl Device {
         self.decode_index(&bytes.map_err(|source| self.error(source))?)
     }
 
-    /// The index of resource groups whose file has these bytes.
+    /// Decodes the resource group index from the contents of its file.
     pub(crate) fn decode_index(&self, bytes: &[u8]) -> Result<Index, VolumeError> {
         Index::decode(bytes, self.geometry(), self.length).map_err(|source| VolumeError::Index {
             path: self.path.clone(),
@@ -113,19 +113,19 @@ impl Device {
         })
     }
 
-    /// Its superblock.
+    /// Returns the superblock.
     #[must_use]
     pub const fn superblock(&self) -> &Superblock {
         &self.superblock
     }
 
-    /// Its resource groups.
+    /// Returns the resource group index.
     #[must_use]
     pub const fn index(&self) -> &Index {
         &self.index
     }
 
-    /// Where the system's own files are.
+    /// Locates the system files.
     ///
     /// # Errors
     /// [`VolumeError::Format`].
@@ -134,13 +134,13 @@ impl Device {
         found.map_err(|source| self.error(source))
     }
 
-    /// How many blocks the file or device has room for.
+    /// Returns the size of the file or device in blocks.
     #[must_use]
     pub const fn length(&self) -> u64 {
         self.length
     }
 
-    /// `source`, with the volume's name.
+    /// Wraps `source` in an error that has the volume's path.
     #[must_use]
     pub fn error(&self, source: Error) -> VolumeError {
         VolumeError::Format {
@@ -159,7 +159,7 @@ impl Device {
     /// Writes a block.
     ///
     /// # Errors
-    /// The device's; a block outside the volume is refused.
+    /// The device's error. A block outside the volume is rejected.
     pub fn write(&self, number: u64, block: Block) -> io::Result<()> {
         if number >= self.length || block.len() != self.geometry().block_bytes() {
             return Err(io::ErrorKind::InvalidInput.into());
@@ -170,10 +170,10 @@ impl Device {
         Ok(())
     }
 
-    /// What was written survives a loss of power after this.
+    /// Makes all earlier writes survive a power loss.
     ///
     /// # Errors
-    /// The device's.
+    /// The device's error.
     pub fn flush(&self) -> io::Result<()> {
         self.file.sync_data()
     }
@@ -193,7 +193,7 @@ impl Blocks for Device {
     }
 
     fn contains(&self, number: u64) -> bool {
-        // Before the index is read, it is what leads to the index that is looked for.
+        // Until the index is loaded, accept any block of the volume: the reads are needed to find the index.
         let any = self.index.groups().is_empty();
         (any && number < self.length) || self.index.group_of(number).is_some()
     }

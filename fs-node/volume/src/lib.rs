@@ -1,7 +1,7 @@
-//! gfs2 volumes that nobody has mounted, in a file or on a block device.
+//! Tools for unmounted gfs2 volumes, in a file or on a block device.
 //!
-//! Everything that is known of the format is in [`fs_core::gfs2`]; this is around it: a device, what people give on
-//! the command line, and what they get to read.
+//! All knowledge of the on-disk format is in [`fs_core::gfs2`]. This crate adds device access, command-line arguments
+//! and output.
 
 mod device;
 mod error;

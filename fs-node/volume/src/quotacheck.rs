@@ -1,4 +1,4 @@
-//! `fs-node quotacheck`: counts what users and groups have, and has their quotas say that.
+//! `fs-node quotacheck`: counts the usage of users and groups, and corrects their quota records.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -35,10 +35,10 @@ pub struct Quotacheck {
 }
 
 impl Quotacheck {
-    /// Does it, and says which quotas were wrong.
+    /// Runs the check, and prints the quotas that were wrong.
     ///
     /// # Errors
-    /// [`ReportError`]. What was not corrected is as it was.
+    /// [`ReportError`]. Quotas that were not yet corrected stay unchanged.
     pub fn run(&self, out: &mut dyn Write) -> Result<(), ReportError> {
         let quotas = if self.dry_run {
             let overlay = Overlay::new(Device::find(&self.image, Access::Read)?)?;
@@ -75,7 +75,7 @@ impl Quotacheck {
     }
 }
 
-/// All quotas of a volume whose inodes are all known.
+/// Reads all quotas. Fails if an inode is damaged, because its owner is then unknown.
 fn sound(
     blocks: &dyn Blocks,
     system: &System,
@@ -88,7 +88,7 @@ fn sound(
     }
 }
 
-/// Has the quotas say what was counted, some at a time.
+/// Writes the counted usage to the quota records, several per transaction.
 fn correct(
     device: &Device,
     system: &System,
@@ -106,7 +106,7 @@ fn correct(
         let head = journal::look(device, &journal).map_err(failed)?;
         journal::commit(device, &journal, &head, changes, now(), LogFlags::USERSPACE)
     };
-    // A second entry for one user must not begin to count when the first is gone.
+    // Erase duplicates first. Otherwise a user's second entry would start to count once the first is gone.
     for node in &pending {
         for some in node.duplicates().chunks(Pending::ERASED_MAX) {
             let space = Space {
@@ -129,7 +129,7 @@ fn correct(
     Ok(())
 }
 
-/// One transaction: as many as fit into it.
+/// Corrects as many quotas as fit in one transaction.
 fn correct_some<'a>(
     device: &Device,
     system: &System,

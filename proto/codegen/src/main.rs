@@ -14,7 +14,7 @@ const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../generated");
 
 const ONLY_WITH_GRPC: &str = r#"#[cfg(feature = "grpc")]"#;
 
-/// What lock servers serve.
+/// The services of a lock server.
 const SERVER: [&str; 8] = [
     "lock.proto",
     "link.proto",
@@ -25,11 +25,11 @@ const SERVER: [&str; 8] = [
     "fault.proto",
     "rights.proto",
 ];
-/// What filesystem nodes serve.
+/// The services of a filesystem node.
 const NODE: [&str; 1] = ["node.proto"];
-/// What a fence agent serves.
+/// The services of a fence agent.
 const FENCE: [&str; 1] = ["fence.proto"];
-/// What a machine's agent serves.
+/// The services of a machine's agent.
 const AGENT: [&str; 1] = ["hold.proto"];
 
 fn main() -> ExitCode {
@@ -53,7 +53,7 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
     // Compile everything first, so that a mistake in one file changes nothing.
     let all = SERVER.iter().chain(&NODE).chain(&FENCE).chain(&AGENT);
     let all = protox::compile(all, [SOURCES])?;
-    // Each program's reflection describes what it serves, and nothing else.
+    // Each program's reflection describes only its own services.
     for (name, files) in [
         ("server.bin", &SERVER[..]),
         ("node.bin", &NODE),
@@ -75,7 +75,7 @@ fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Describes the service of sessions' streams again, with frames that bypass the generated messages.
+/// Redefines the service for session streams, with frame types that bypass the generated messages.
 fn link() -> Service {
     let stream = Method::builder()
         .name("stream")

@@ -1,10 +1,10 @@
 //! The first bytes of a connection: which protocol they belong to, and the opening of HTTP/2 (RFC 9113, section 3.4).
 
-/// What every client of HTTP/2 sends first.
+/// The first bytes that every HTTP/2 client sends.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// What both ends of a plain link send first. It starts like HTTP/2's, so that an older server closes the
-/// connection without a warning in its log.
+/// The first bytes that both ends of a plain link send. They start like HTTP/2's preface, so that an older server
+/// closes the connection without a warning in its log.
 pub(crate) const LINK_PREFACE: &[u8] = b"PRI * GLOCKWORK-LINK/1\r\n";
 
 /// The plain link's name in TLS (ALPN).
@@ -14,44 +14,43 @@ pub(crate) const LINK_ALPN: &[u8] = b"glockwork-link/1";
 pub(crate) const HEADER_BYTES: usize = 9;
 pub(crate) const SETTINGS: u8 = 4;
 pub(crate) const GOAWAY: u8 = 7;
-/// The flag of a SETTINGS frame that answers one.
+/// The flag of a SETTINGS frame that acknowledges the peer's settings.
 pub(crate) const ACK: u8 = 1;
 
-/// How the payload of a full server's GOAWAY begins: no stream was handled, and the code is ENHANCE_YOUR_CALM.
+/// The start of a full server's GOAWAY payload: no stream was handled, and the code is `ENHANCE_YOUR_CALM`.
 pub(crate) const OVERLOADED: [u8; 8] = [0, 0, 0, 0, 0, 0, 0, 11];
 
-/// The setting by which a lock server asks another for one of the files kept for servers, and to be read
-/// ahead of clients. It gives no other right.
-/// Whoever does not know a setting ignores it (section 6.5.2).
+/// The setting with which a lock server asks another for one of the file descriptors reserved for servers, and to be
+/// read ahead of clients. It grants no other rights. A peer ignores settings that it does not know (section 6.5.2).
 const FROM_SERVER: [u8; 6] = [0xf7, 0x17, 0, 0, 0, 1];
 
-/// A record of TLS with the fatal alert `unexpected_message` (RFC 8446, section 6).
+/// A TLS record with the fatal alert `unexpected_message` (RFC 8446, section 6).
 pub(crate) const TLS_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 10];
 
-/// Makes a frame of stream 0.
+/// Builds a frame on stream 0.
 pub(crate) fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     let length = (payload.len() as u32).to_be_bytes();
     [&length[1..], &[kind, 0, 0, 0, 0, 0], payload].concat()
 }
 
-/// Makes what a caller sends first.
+/// Builds the first bytes that a caller sends: the preface and a SETTINGS frame.
 pub(crate) fn opening(from_server: bool) -> Vec<u8> {
     let settings = if from_server { &FROM_SERVER[..] } else { &[] };
     [PREFACE, &frame(SETTINGS, settings)].concat()
 }
 
-/// Makes the answer of a server that has no room.
+/// Builds the reply of a server that is full.
 pub(crate) fn overloaded(why: &str) -> Vec<u8> {
     let payload = [&OVERLOADED, why.as_bytes()].concat();
     [frame(SETTINGS, &[]), frame(GOAWAY, &payload)].concat()
 }
 
-/// Makes a refusal in HTTP/1.
+/// Builds an HTTP/1 rejection.
 pub(crate) fn bad_request(why: &str) -> Vec<u8> {
     format!("HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n{why}\n").into()
 }
 
-/// What the other side speaks.
+/// The protocol that the peer uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Http2,
@@ -62,7 +61,7 @@ pub(crate) enum Protocol {
 }
 
 impl Protocol {
-    /// So many bytes tell the protocols apart.
+    /// The number of bytes needed to tell the protocols apart.
     pub(crate) const BYTES: usize = 4;
 
     /// Recognizes the first bytes of a client or a server.

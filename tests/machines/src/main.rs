@@ -1,7 +1,7 @@
-//! Counts the instructions of the pure machines under valgrind, and holds them against a baseline.
+//! Counts the instructions of the pure state machines under valgrind, and compares them with a baseline.
 //!
-//! Time says little on a busy machine; instructions are the same in every run. What one turn takes is the difference
-//! between many turns and twice as many, so that the beginning and the end of the process do not count.
+//! Timings are unreliable on a busy host, but instruction counts are the same in every run. The cost of one turn comes
+//! from the difference between runs of N and 2N turns, so that process startup and exit cancel out.
 
 mod baseline;
 mod count;
@@ -15,7 +15,7 @@ use serde::Serialize;
 use baseline::Baseline;
 use count::CountError;
 
-/// How much more a machine may take than the baseline says, in percent.
+/// How far a count may exceed the baseline, in percent.
 const TOLERANCE_PERCENT: f64 = 3.0;
 
 /// Count the instructions of the pure machines, and hold them against the baseline
@@ -35,7 +35,7 @@ struct Cli {
     run: Option<Vec<u64>>,
 }
 
-/// What came of one of them.
+/// The result for one workload.
 #[derive(Debug, Serialize)]
 struct Row {
     work: &'static str,
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
     if let Some(&[work, turns]) = cli.run.as_deref() {
         let mut turn = (ALL[work as usize].begin)();
         (0..turns).for_each(|_| turn());
-        // Freeing the machines is no part of a turn, and its cost jumps with the allocator's state.
+        // Freeing the machines is not part of a turn, and its cost varies with the allocator's state.
         std::mem::forget(turn);
         return ExitCode::SUCCESS;
     }
@@ -97,7 +97,7 @@ fn run(cli: &Cli) -> Result<ExitCode, CountError> {
         return Ok(ExitCode::SUCCESS);
     }
     if !before.is_of_this_compiler() {
-        // Another compiler makes other code of the same text.
+        // A different compiler generates different code from the same source.
         eprintln!(
             "\n*** NOT COMPARED: the baseline is of {}, and this is {}; --write makes a new one\n",
             before.compiler(),

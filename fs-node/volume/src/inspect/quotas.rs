@@ -1,4 +1,4 @@
-//! The quotas: what users and groups may have, what they have, and what their quotas say of that.
+//! Prints the quotas of users and groups: their limits, their actual usage, and their recorded usage.
 
 use std::io::Write;
 

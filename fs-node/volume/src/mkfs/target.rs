@@ -14,23 +14,23 @@ use super::topology::Topology;
 use super::{MkfsError, Size};
 use crate::{Usage, Use};
 
-/// Bytes that are written at once, at most.
+/// The most bytes in one write.
 const WRITE_BYTES_MAX: usize = 1 << 20;
 
 /// The file or device that becomes a volume.
 pub(super) struct Target {
     path: PathBuf,
-    /// `None`: it does not exist yet.
+    /// `None` if the file does not exist yet.
     file: Option<File>,
-    /// Its bytes.
+    /// The size in bytes.
     length: u64,
-    /// What it says of itself, if it is a device.
+    /// The topology that a block device reports.
     topology: Option<Topology>,
     geometry: Geometry,
 }
 
 impl Target {
-    /// Finds it. Nothing is made or changed yet.
+    /// Opens the target if it exists. Creates and changes nothing.
     pub(super) fn find(path: &Path, geometry: Geometry) -> Result<Self, MkfsError> {
         let mut target = Self {
             path: path.into(),
@@ -46,7 +46,7 @@ impl Target {
         let mut options = OpenOptions::new();
         options.read(true).write(true);
         if metadata.file_type().is_block_device() {
-            // It is busy while somebody has it mounted.
+            // `O_EXCL` makes the open fail while the device is mounted.
             options.custom_flags(OFlags::EXCL.bits() as i32);
             target.topology = Topology::find(metadata.rdev());
         } else if !metadata.is_file() {
@@ -59,8 +59,8 @@ impl Target {
         Ok(target)
     }
 
-    /// How many blocks the volume can have, of as many as were asked for. A file that is empty, or not there, gets as
-    /// long as that when it is written.
+    /// Returns the volume's size in blocks: `size` if it fits, or by default the whole target. An empty or missing file
+    /// is extended to `size` when the volume is written.
     pub(super) fn blocks(&self, size: Option<Size>) -> Result<u64, MkfsError> {
         self.check_sector()?;
         let path = || self.path.clone();
@@ -95,12 +95,12 @@ impl Target {
         }
     }
 
-    /// What resource groups are aligned to, if the device has stripes.
+    /// Returns the stripe that resource groups are aligned to, if the device is striped.
     pub(super) fn stripe(&self) -> Option<Stripe> {
         self.topology?.stripe(self.geometry)
     }
 
-    /// What is on it now.
+    /// Detects the target's current content.
     pub(super) fn content(&self) -> Result<Content, MkfsError> {
         let Some(mut file) = self.file.as_ref() else {
             return Ok(Content::Nothing);
@@ -113,7 +113,7 @@ impl Target {
         Ok(Content::of_bytes(&bytes))
     }
 
-    /// What an engineer should know of the device, beside the volume.
+    /// Returns warnings about the device for the user.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         if let Some(topology) = self.topology {
@@ -131,8 +131,8 @@ impl Target {
         notes
     }
 
-    /// Writes the volume. Its superblock comes last, and whatever was there has none from the beginning on: at no moment
-    /// does anybody find half a volume.
+    /// Writes the volume. Erases the old superblock first and writes the new one last, so that a reader never finds a
+    /// half-written volume.
     pub(super) fn write(&mut self, layout: &Layout, discard: bool) -> Result<(), MkfsError> {
         let written = self.try_write(layout, discard);
         written.map_err(|source| self.error(source))
@@ -154,14 +154,14 @@ impl Target {
             && let Err(error) = file.set_len(length)
         {
             if is_new {
-                // It would be in the way, and be nothing.
+                // The empty file would be useless and in the way.
                 std::fs::remove_file(&self.path)?;
             }
             return Err(error);
         }
         if discard && self.topology.is_some_and(|topology| topology.can_discard) {
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            // A device that cannot do it has lost nothing.
+            // A failed discard does no harm.
             let _ = rustix::fs::fallocate(&file, flags, 0, length);
         }
         let block = vec![0; self.geometry.block_bytes()];
@@ -181,12 +181,12 @@ impl Target {
     }
 }
 
-/// Blocks that follow each other, which are written at once.
+/// Consecutive blocks, collected for a single write.
 struct Run<'a> {
     file: &'a File,
     geometry: Geometry,
     bytes: Vec<u8>,
-    /// The number of the block after them.
+    /// The number of the block that follows the run.
     next: u64,
 }
 

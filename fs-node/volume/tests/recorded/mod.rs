@@ -1,4 +1,4 @@
-//! The volumes that a kernel wrote, unpacked.
+//! Unpacks the recorded volumes, which a kernel wrote.
 
 #![allow(dead_code, reason = "each test needs a part of it")]
 
@@ -7,10 +7,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The names of those that were unmounted.
+/// The volumes that were cleanly unmounted.
 pub(crate) const CLEAN: [&str; 4] = ["c1024_1802", "c2048_1801_j2", "c4096_1802", "c512_1801"];
 
-/// The names of those whose journals are dirty.
+/// The volumes whose journals are dirty.
 pub(crate) const DIRTY: [&str; 14] = [
     "d_2node_4096_1802",
     "d_churn_4096_1802",
@@ -28,10 +28,10 @@ pub(crate) const DIRTY: [&str; 14] = [
     "d_wrap_1024_1801",
 ];
 
-/// The window that they were packed with, as a power of two.
+/// The base-2 logarithm of the zstd window that the volumes were compressed with.
 const WINDOW_LOG: u32 = 27;
 
-/// Bytes of a file that are written at once, or left out where they are zeros.
+/// The size of one write to a file. Pieces that are all zeros are skipped.
 const PIECE: usize = 64 << 10;
 
 fn path(volume: &str, file: &str) -> PathBuf {
@@ -56,28 +56,28 @@ fn read(volume: &str, file: &str) -> Vec<u8> {
     std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The volume as it was left.
+/// Returns the volume as it was recorded.
 pub(crate) fn image(volume: &str) -> Vec<u8> {
     unpack(&read(volume, "image.zst"), &[])
 }
 
-/// The whole volume after the kernel had mounted and unmounted it; `image` is the one before.
+/// Returns the whole volume after the kernel mounted and unmounted it. `image` is the volume before that.
 pub(crate) fn replayed(volume: &str, image: &[u8]) -> Vec<u8> {
     unpack(&read(volume, "replayed.patch.zst"), image)
 }
 
-/// What the kernel showed of it.
+/// Returns the volume's contents as the kernel showed them.
 pub(crate) fn expected(volume: &str) -> serde_json::Value {
     serde_json::from_str(&expected_text(volume)).expect("JSON")
 }
 
-/// The same as it was written: each entry is a line.
+/// Returns the same JSON as the recorded text, with one entry per line.
 pub(crate) fn expected_text(volume: &str) -> String {
     let json = unpack(&read(volume, "expected.json.zst"), &[]);
     String::from_utf8(json).expect("a text")
 }
 
-/// A directory for volumes: in memory where there is room, since a replay waits for the disk again and again.
+/// Creates a directory for volumes. Uses memory if there is room, because a replay often waits for the disk.
 pub(crate) fn directory() -> tempfile::TempDir {
     const ROOM: u64 = 512 << 20;
     let memory = rustix::fs::statvfs("/dev/shm");
@@ -89,7 +89,7 @@ pub(crate) fn directory() -> tempfile::TempDir {
     directory.expect("a directory")
 }
 
-/// Writes a volume to a file; what is zeros takes no space there.
+/// Writes a volume to a sparse file.
 pub(crate) fn write(image: &[u8], path: &Path) {
     let file = std::fs::File::create(path).expect("a file");
     file.set_len(image.len() as u64).expect("its size");
@@ -102,8 +102,8 @@ pub(crate) fn write(image: &[u8], path: &Path) {
     }
 }
 
-/// What `fsck.gfs2 -n` says of a volume: its exit code, and what it writes to its standard error. `None`, loudly,
-/// where it is missing.
+/// Runs `fsck.gfs2 -n` on a volume, and returns its exit code and standard error. If the program is missing, prints a
+/// skip notice and returns `None`.
 pub(crate) fn fsck(path: &Path) -> Option<(i32, String)> {
     let output = Command::new("fsck.gfs2").arg("-n").arg(path).output();
     let output = match output {
@@ -115,7 +115,7 @@ pub(crate) fn fsck(path: &Path) -> Option<(i32, String)> {
                 !is_required,
                 "GLOCKWORK_REQUIRE names gfs2-utils, and they are missing: {error}"
             );
-            // Written past the test harness, which keeps what a passing test prints to itself.
+            // Bypass the test harness, which hides the output of passing tests.
             let _ = writeln!(
                 io::stderr(),
                 "\n*** SKIPPED, fsck.gfs2 is missing: {error}\n"

@@ -1,4 +1,4 @@
-//! The lock graph for programs.
+//! Renders the lock graph as JSON.
 
 use dlm_core::Mode;
 use dlm_core::deadlock::{Queue, Reason, Role};
@@ -8,14 +8,14 @@ use serde::{Serialize, Serializer};
 use super::part::LeftOut;
 use super::{GraphSnapshot, Object};
 
-/// One JSON document: the fields of [`GraphSnapshot`], modes by their two letters, times in
-/// microseconds, names with every byte that is not visible UTF-8 text as `\xNN`.
+/// Renders the fields of [`GraphSnapshot`] as one JSON document. Modes are two-letter names, and times are in
+/// microseconds. In names, every byte that is not visible UTF-8 text is escaped as `\xNN`.
 #[must_use]
 pub fn render(snapshot: &GraphSnapshot) -> String {
     render_part(snapshot, LeftOut::Nothing)
 }
 
-/// Renders as [`render`] does, with a field `left_out` if something is.
+/// Renders as [`render`] does, and adds a field `left_out` if part of the graph is omitted.
 #[must_use]
 pub fn render_part(snapshot: &GraphSnapshot, left_out: LeftOut) -> String {
     #[derive(Serialize)]
@@ -45,18 +45,18 @@ pub(super) fn mode<S: Serializer>(mode: &Mode, serializer: S) -> Result<S::Ok, S
     serializer.serialize_str(mode.name())
 }
 
-/// A mode by its two letters, or nothing; for serde.
+/// Serializes a mode as its two-letter name, or as null.
 ///
 /// # Errors
-/// The serializer's.
+/// The serializer's error.
 pub fn mode_or_none<S: Serializer>(mode: &Option<Mode>, serializer: S) -> Result<S::Ok, S::Error> {
     mode.map(Mode::name).serialize(serializer)
 }
 
-/// A queue by its name; for serde.
+/// Serializes a queue as its name.
 ///
 /// # Errors
-/// The serializer's.
+/// The serializer's error.
 pub fn queue<S: Serializer>(queue: &Queue, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(match queue {
         Queue::Granted => "granted",

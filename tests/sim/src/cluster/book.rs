@@ -30,7 +30,7 @@ pub(super) struct Mine {
     /// A blocking callback has arrived.
     pub(super) blocked: bool,
     space: Option<LockspaceId>,
-    /// It was requested with a value block, without which it never stores one.
+    /// Whether the lock was requested with a value block. Without one, it never stores a value.
     pub(super) values: bool,
 }
 
@@ -330,7 +330,7 @@ impl Book {
         }
     }
 
-    /// Records that a lock now has a weaker mode.
+    /// Records that a lock's mode was weakened.
     pub(super) fn weakened(&mut self, id: LockId, mode: Mode, facts: &mut Vec<Fact>) {
         self.tally.saw(CoveragePoint::Weakened);
         if let Some(mine) = self.locks.get_mut(&id) {

@@ -10,7 +10,7 @@ use dlm_server::members::ServerIdentity;
 
 use super::super::random::Digest;
 
-/// The most slots of a map that are printed one by one.
+/// The most slots that a map may have for them to be printed individually.
 const SLOTS_PRINTED_MAX: usize = 4;
 
 /// A message of this cluster.
@@ -22,7 +22,7 @@ pub enum Message {
     Greeting(ServerIdentity, Endpoint),
     /// A session calls a server.
     Call {
-        /// Which session, as it is numbered in the history.
+        /// The session's client ID in the history.
         of: u64,
         call: CallId,
         asked: Call,
@@ -32,11 +32,11 @@ pub enum Message {
         call: CallId,
         answer: CallAnswer,
     },
-    /// The beginning of a stream.
+    /// The first message of a stream.
     Hello(Hello),
-    /// Over a stream, from its session.
+    /// A stream message from the session to the server.
     Up(ToServer),
-    /// Over a stream, to its session.
+    /// A stream message from the server to the session.
     Down(FromServer),
 }
 

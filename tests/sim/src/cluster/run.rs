@@ -47,14 +47,14 @@ pub struct Scenario {
     pub sabotage: Option<Sabotage>,
 }
 
-/// How a run went.
+/// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// A digest of the whole run.
     pub trace: u64,
     /// The faults that were injected.
     pub coverage: Coverage,
-    /// What the network did.
+    /// The network's traffic statistics.
     pub traffic: Traffic,
     /// The situations that the run reached.
     pub covered: Covered,

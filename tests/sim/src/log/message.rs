@@ -22,10 +22,10 @@ impl fmt::Debug for Bytes {
 pub enum Message {
     /// Between servers.
     Raft(Bytes),
-    /// A client's command, under a number of its own.
+    /// A client's command, with a call number that the client assigns.
     Ask {
         number: u64,
-        /// The command, as it is in the log.
+        /// The command, encoded as in the log.
         command: Bytes,
     },
     Done {
@@ -58,7 +58,7 @@ pub const fn place_of(server: ServerId) -> ProcessId {
     ProcessId(server.0 as u32 - 1)
 }
 
-/// Returns the server that runs as a process.
+/// Returns the ID of the server that runs in process `place`.
 #[must_use]
 pub const fn server_at(place: ProcessId) -> ServerId {
     ServerId(place.0 as u64 + 1)

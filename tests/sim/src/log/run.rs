@@ -81,14 +81,14 @@ impl Process for Part {
     }
 }
 
-/// How a run went.
+/// The result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// A digest of the whole run.
     pub trace: u64,
     /// The faults that were injected.
     pub coverage: Coverage,
-    /// What the network did.
+    /// The network's traffic statistics.
     pub traffic: Traffic,
     /// Calls that were answered.
     pub answered: u64,

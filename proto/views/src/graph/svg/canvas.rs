@@ -1,7 +1,7 @@
-//! What the layout draws on: it decides where things are, this writes them down.
+//! The SVG backend for the layout library. The library computes positions, and the canvas writes the elements.
 //!
-//! The layout library's own writer assumes a proportional font one em wide, and grows the picture with
-//! the length of its texts; this one uses a font of a known width and knows what it has drawn.
+//! The library's own writer assumes a proportional font one em wide, and grows the picture with the length of its
+//! texts. This writer uses a font of known width and tracks the bounds of what it draws.
 
 use std::fmt::Write;
 
@@ -12,9 +12,9 @@ use layout::core::style::StyleAttr;
 
 /// In pixels.
 pub(super) const FONT_SIZE: usize = 13;
-/// The width of a character of a monospaced font of that size, and a little more.
+/// The width of a monospaced character at that size, plus a little slack.
 pub(super) const COLUMN_WIDTH: f64 = 8.;
-/// From one line of text to the next.
+/// The distance between lines of text.
 pub(super) const LINE_HEIGHT: f64 = 17.;
 
 const MARGIN: f64 = 20.;
@@ -25,11 +25,11 @@ const MARKERS: &str = r#"<defs>
 </defs>
 "#;
 
-/// The document, without its frame.
+/// The SVG document, without its outer element.
 pub(super) struct Canvas {
     caption: String,
     content: String,
-    /// What is written, which goes over everything that is drawn.
+    /// The text elements, which are drawn on top of all shapes.
     texts: String,
     from: Point,
     to: Point,
@@ -88,7 +88,7 @@ impl Canvas {
     }
 }
 
-/// Without the opacity.
+/// Formats a color as `#rrggbb`, without the opacity.
 fn web(color: Color) -> String {
     let mut web = color.to_web_color();
     web.truncate(7);
@@ -133,7 +133,7 @@ impl RenderBackend for Canvas {
     fn draw_text(&mut self, xy: Point, text: &str, look: &StyleAttr) {
         let lines: Vec<&str> = text.lines().collect();
         let height = (lines.len() as f64 - 1.) * LINE_HEIGHT;
-        // A text stands on its base line, which is about a third of its size below its middle.
+        // Text is positioned by its baseline, which is about a third of the font size below its middle.
         let mut at = Point::new(xy.x, xy.y - height / 2. + FONT_SIZE as f64 / 3.);
         for line in lines {
             self.line_of_text(at, "middle", look.line_color, line);
@@ -141,7 +141,8 @@ impl RenderBackend for Canvas {
         }
     }
 
-    /// The path is a point with the way out of it, and then points with the way into them.
+    /// Draws a Bézier curve. The first pair in `path` is the start and its outgoing control point. Each later pair is
+    /// an incoming control point and the point that it leads to.
     fn draw_arrow(
         &mut self,
         path: &[(Point, Point)],
@@ -183,7 +184,7 @@ impl RenderBackend for Canvas {
         ));
     }
 
-    // The graph has only boxes and arrows; the layout draws the rest when it is debugged.
+    // The graph has only boxes and arrows. The layout library draws other shapes only in debug mode.
     fn draw_line(&mut self, _: Point, _: Point, _: &StyleAttr, _: Option<String>) {}
 
     fn draw_circle(&mut self, _: Point, _: Point, _: &StyleAttr, _: Option<String>) {}
