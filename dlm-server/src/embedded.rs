@@ -1,4 +1,4 @@
-//! A lock server inside another program: the one door through which others use this crate.
+//! Runs a lock server inside another program. Programs that embed a server use only this module.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -18,23 +18,23 @@ pub use crate::error::ServeError;
 pub use crate::runtime::{Cluster, Server};
 pub use crate::settings::{Settings, log_filter};
 
-/// Serves until the process gets SIGINT or SIGTERM. `ready` is called once, with the address, as soon as
-/// clients can connect: at once where the server is alone, and otherwise when its cluster knows it.
+/// Serves until the process gets SIGINT or SIGTERM. Calls `ready` once, with the address, as soon as clients can
+/// connect: immediately for a lone server, and otherwise once its cluster knows it.
 ///
 /// SIGHUP reloads the certificates. The process's soft limit on open files is raised to the hard one. Under heavy load
 /// the calling thread runs with the policy `SCHED_BATCH`.
 ///
-/// It makes its own runtime with one thread: the loop is one task anyhow, and a message that does not
-/// change threads costs a fifth of one that does.
+/// Creates its own single-threaded runtime: the loop is a single task anyway, and a message that stays on one thread
+/// costs a fifth of one that crosses threads.
 ///
 /// # Errors
-/// [`ServeError`], each in one line that says what to do.
+/// [`ServeError`]. Each prints as one line that includes the remedy.
 pub fn run(settings: &Settings, ready: impl FnOnce(SocketAddr)) -> Result<(), ServeError> {
     run_watched(settings, ready, None)
 }
 
-/// Serves as [`run`] does. If the server's thread stalls for good, another thread calls `stalled` with how long it
-/// has stood still; that function should end the process.
+/// Serves as [`run`] does. If the server's thread stalls permanently, another thread calls `stalled` with the duration
+/// of the stall; that function should end the process.
 ///
 /// # Errors
 /// As [`run`].
@@ -71,7 +71,7 @@ pub fn run_watched(
         if let Some(stalled) = stalled {
             let running = server.running();
             vital.spawn("watches the loop", async move {
-                // Until then the thread reads the storage, which takes as long as it takes.
+                // Before the server is running, the thread reads the storage, which has no time limit.
                 running.await;
                 let error = stall::watch(stalled).await;
                 error!("cannot start a thread: {error}");

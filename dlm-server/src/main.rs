@@ -18,10 +18,10 @@ use crate::cli::{Cli, Command, ForceSingle};
 
 mod cli;
 
-/// What the shell expects of a program that was called wrongly.
+/// The conventional exit code for a usage error.
 const USAGE: u8 = 2;
 
-/// How long a stalled server tries to say so.
+/// How long a stalled server tries to print its last line before it exits.
 const LAST_LINE_WAIT_MAX: Duration = Duration::from_millis(500);
 
 fn main() -> ExitCode {
@@ -80,7 +80,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns the variables that are text, or the name of a setting that is not.
+/// Returns the environment variables that are valid UTF-8, or the name of a setting's variable that is not.
 fn environment() -> Result<Environment, String> {
     let variables = env::vars_os().filter_map(|(name, value)| {
         let name = name.into_string().ok()?;
@@ -94,7 +94,7 @@ fn environment() -> Result<Environment, String> {
     variables.collect()
 }
 
-/// Ends the process, even if what has stalled is a write to standard error.
+/// Ends the process, even if the stall is a blocked write to standard error.
 fn stalled(time: Duration) {
     let _ = thread::Builder::new().spawn(|| {
         thread::sleep(LAST_LINE_WAIT_MAX);
@@ -151,7 +151,7 @@ fn force_single(arguments: &ForceSingle) -> ExitCode {
 fn print(text: &str) -> ExitCode {
     match io::stdout().write_all(text.as_bytes()) {
         Ok(()) => ExitCode::SUCCESS,
-        // Whoever read it has what it wanted.
+        // The reader closed the pipe because it needs no more output.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("dlm-server: cannot print: {error}");

@@ -1,7 +1,8 @@
-//! TLS: the server's certificate, its key, and the authority whose certificates everybody else must show.
+//! TLS: the server's certificate, its key, and the authority that must have issued the certificates of clients and
+//! other servers.
 //!
-//! They are checked as the others will check them, so that a mistake shows at the start and not at the first
-//! connection. Renewed files have to pass the same checks; [`glockwork_net::tls`] picks them up.
+//! The server checks them as its peers will, so that a mistake is found at startup and not at the first connection.
+//! Renewed files have to pass the same checks; [`glockwork_net::tls`] picks them up.
 
 #[cfg(test)]
 pub(crate) mod authority;
@@ -25,10 +26,10 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 pub use glockwork_net::tls::{TlsError, TlsFile, TlsWhy};
 
-/// The files.
+/// The paths of the TLS files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The server's certificate, and those between it and the authority, in this order.
+    /// The server's certificate, followed by any intermediate certificates.
     pub cert: PathBuf,
     /// Its private key.
     pub key: PathBuf,
@@ -36,7 +37,7 @@ pub struct TlsFiles {
     pub ca: PathBuf,
 }
 
-/// What was read from them, and fits together.
+/// The contents of the TLS files, checked to be consistent.
 #[derive(Clone)]
 pub struct Tls {
     files: TlsFiles,
@@ -44,7 +45,7 @@ pub struct Tls {
 }
 
 impl fmt::Debug for Tls {
-    /// Without the key.
+    /// Omits the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Tls").field(&self.files).finish()
     }
@@ -54,7 +55,7 @@ impl Tls {
     /// Reads the files.
     ///
     /// # Errors
-    /// All that is wrong with them.
+    /// Every problem found in the files.
     pub fn read(files: &TlsFiles) -> Result<Self, Vec<TlsError>> {
         let credentials = Credentials::read(&files.ca, Some((&files.cert, &files.key)))?;
         if let Some(why) = credentials.current().out_of_date() {
@@ -68,13 +69,13 @@ impl Tls {
         self.credentials.clone()
     }
 
-    /// Where it was read from.
+    /// Returns the paths of the files.
     #[must_use]
     pub const fn files(&self) -> &TlsFiles {
         &self.files
     }
 
-    /// For the side that listens: whoever connects has to show a certificate of the authority.
+    /// Returns the configuration for listening. Every caller must present a certificate issued by the authority.
     #[must_use]
     pub fn server(&self) -> ServerTlsConfig {
         let (identity, authority) = self.for_tonic();
@@ -83,8 +84,8 @@ impl Tls {
             .client_ca_root(authority)
     }
 
-    /// For the side that connects, to another server: that one has to show a certificate of the authority
-    /// for the host it was looked for at.
+    /// Returns the configuration for connecting to another server. That server must present a certificate that the
+    /// authority issued for the dialed host.
     #[must_use]
     pub fn client(&self) -> ClientTlsConfig {
         let (identity, authority) = self.for_tonic();
@@ -103,14 +104,14 @@ impl Tls {
         )
     }
 
-    /// The names in the server's certificate, as [`access`](crate::access) sees them.
+    /// Returns the names in the server's certificate, as [`access`](crate::access) sees them.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         names(&self.credentials.current())
     }
 
-    /// Whether another server with the same authority takes the certificate: from one that connects, and
-    /// from one that is found at `endpoint`.
+    /// Checks that another server with the same authority would accept the certificate, both from a client and from a
+    /// server at `endpoint`.
     ///
     /// # Errors
     /// [`TlsWhy::Refused`].
@@ -158,8 +159,8 @@ pub(crate) fn check_among_servers(
     Ok(())
 }
 
-/// Checks that clients take a lone server's certificate. It need not be for clients, and its authority need not be
-/// theirs, so only its purpose and its host can be checked.
+/// Checks that clients would accept a lone server's certificate. It need not be valid as a client certificate, and
+/// clients may trust a different authority than the server does, so only its purpose and its host can be checked.
 pub(crate) fn check_alone(
     material: &Material,
     path: &Path,
@@ -194,7 +195,7 @@ pub(crate) fn check_alone(
 /// Returns a target for tonic: in TLS with the certificates now in use, or in plain text without `tls`.
 ///
 /// # Errors
-/// Where the endpoint is no address, or TLS cannot be set up.
+/// If the endpoint is not a valid address, or TLS cannot be set up.
 pub fn to_server(
     endpoint: &Endpoint,
     tls: Option<&Tls>,

@@ -1,4 +1,4 @@
-//! Fence commands of all kinds, as scripts.
+//! Tests of fence commands, with shell scripts as the commands.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +8,7 @@ use rustix::process::test_kill_process;
 
 use super::*;
 
-/// Longer than any of these tests takes; so whoever waits for it fails.
+/// A sleep, in seconds, that outlasts every test here, so a test that waits for it fails.
 const LONG: &str = "1000";
 
 fn shell(script: &str, time_limit: Duration) -> FenceCommand {
@@ -39,7 +39,7 @@ async fn reason(command: &FenceCommand) -> String {
     }
 }
 
-/// The process whose number is in the file, when it is there as a whole.
+/// Waits until `file` contains a complete line, and returns the process id on that line.
 async fn process(file: &Path) -> Pid {
     loop {
         let text = fs::read_to_string(file).unwrap_or_default();
@@ -51,7 +51,7 @@ async fn process(file: &Path) -> Pid {
     }
 }
 
-/// Waits until a process is gone; it may be a zombie of the first process until that has looked.
+/// Waits until a process has exited. A zombie counts, because init may not have reaped it yet.
 async fn is_gone(process: Pid) {
     loop {
         let stat = format!("/proc/{}/stat", process.as_raw_nonzero());
@@ -112,7 +112,7 @@ async fn a_failure_has_a_reason() {
 
 #[tokio::test]
 async fn what_it_says_is_bounded() {
-    // More than a pipe holds, on both; and it does not wait for anybody to read it.
+    // The script writes more than a pipe holds to both stderr and stdout, and must not block on either.
     let script = "yes 'it says a lot' | head -c 300000 >&2; yes | head -c 300000; \
                   printf '%0500d' 0 >&2; exit 1";
     let reason = reason(&shell(script, TIME_LIMIT)).await;

@@ -1,4 +1,4 @@
-//! Connections that are accepted.
+//! Gates for incoming connections.
 
 use std::io;
 use std::pin::Pin;
@@ -18,7 +18,7 @@ pub struct Incoming {
 }
 
 impl Gates {
-    /// The connections that `listener` accepts. Whose they are is said by [`Caller::is`](super::Caller::is).
+    /// Returns the connections that `listener` accepts. [`Caller::is`](super::Caller::is) identifies each one's peer.
     #[must_use]
     pub fn incoming(&self, listener: TcpListener) -> Incoming {
         let sockets = Listener::new(listener, Port::Locks);

@@ -14,29 +14,28 @@ use crate::founding::Introduction;
 use crate::gate::Gates;
 use crate::tls::Tls;
 
-/// How long a connection may take to be made and greeted.
+/// The time limit for connecting and greeting.
 pub(crate) const CONNECT_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// How often a connection is probed, and how long the answer may take. A network that was cut and is whole
-/// again carries a new connection at once; one that was made before waits for TCP to send again, which it
-/// does after pauses that grow with the cut.
+/// How often a connection is probed, and how long the reply may take. After a partition heals, a new connection works
+/// at once, but an old one waits for TCP to retransmit, and TCP's backoff grows with the partition's duration.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_WAIT_MAX: Duration = Duration::from_millis(1000);
 
-/// How connections are made.
+/// The configuration of connections to other servers.
 #[derive(Clone, Debug)]
 pub(crate) struct Channels {
-    /// Where servers speak TLS: whom to trust and what to show.
+    /// The trusted authorities and this server's certificate, if servers use TLS.
     pub(crate) tls: Option<Tls>,
-    /// The faults that stand in them.
+    /// The gates that inject faults into the connections.
     pub(crate) gates: Gates,
 }
 
 impl Channels {
-    /// Connects to whatever server is there.
+    /// Connects to the server at `endpoint`, whatever its id.
     ///
     /// # Errors
-    /// Why it is not reached, in words.
+    /// A description of why the server is unreachable.
     pub(crate) async fn connect_to_any(&self, endpoint: &Endpoint) -> Result<Channel, String> {
         let connected = self.dialer(endpoint)?.establish().await;
         connected.map_err(|error| reason(&error))
@@ -45,7 +44,7 @@ impl Channels {
     /// Connects to a server.
     ///
     /// # Errors
-    /// Why it is not reached, in words.
+    /// A description of why the server is unreachable.
     pub(crate) async fn connect(
         &self,
         to: ServerId,
@@ -55,10 +54,10 @@ impl Channels {
         connected.map_err(|error| reason(&error))
     }
 
-    /// A channel to a server that connects when it is used.
+    /// Returns a channel to a server. The channel connects on first use.
     ///
     /// # Errors
-    /// Where the address is none.
+    /// If the address is invalid.
     pub(crate) fn lazy(&self, to: ServerId, endpoint: &Endpoint) -> Result<Channel, String> {
         Ok(self.gated(to, endpoint)?.connect_lazy())
     }
@@ -78,7 +77,7 @@ impl Channels {
     }
 }
 
-/// The innermost reason is the one that says something.
+/// Returns the text of the innermost error, which is the informative one.
 pub(crate) fn reason(error: &dyn std::error::Error) -> String {
     let mut last = error;
     while let Some(source) = last.source() {

@@ -126,7 +126,7 @@ struct Shared {
     cell: LoopCell<LoopQueues, ServerLoop, 2>,
     /// The next stream id.
     streams: AtomicU64,
-    /// How long looks have had the loop since they last paused. The look whose turn it is holds this.
+    /// The loop time that looks have used since their last pause. Holding this lock gives a look its turn.
     looked: Arc<Mutex<Duration>>,
 }
 
@@ -180,10 +180,10 @@ impl Drop for LoopReceiver {
     }
 }
 
-/// The most frames of other servers that were read and not yet handled.
+/// The maximum number of frames from other servers that are read but not yet handled.
 const PEER_FRAMES_QUEUED_MAX: usize = 64;
 
-/// After looks have had the loop for this long, all of them pause for [`LOOKS_PAUSE`].
+/// After looks have used this much loop time, all of them pause for [`LOOKS_PAUSE`].
 const LOOKS_AT_ONCE: Duration = Duration::from_millis(2);
 const LOOKS_PAUSE: Duration = Duration::from_millis(1);
 
@@ -204,7 +204,7 @@ impl Handle {
         answered.await.map_err(|_| Stopping)
     }
 
-    /// Looks at the server from within its loop, which stands still meanwhile.
+    /// Runs `look` on the machine inside the loop, which is blocked meanwhile.
     pub(crate) async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&ServerMachine, Tick) -> T + Send + 'static,
@@ -218,8 +218,8 @@ impl Handle {
         answered.await.map_err(|_| Stopping)
     }
 
-    /// Looks as [`look`](Self::look) does, but one at a time and with pauses: however many look, a lock waits for
-    /// few of their steps.
+    /// Works like [`look`](Self::look), but runs looks one at a time and with pauses. However many callers there are, a
+    /// lock request waits for only a few looks.
     pub(crate) async fn look_in_turn<T: Send + 'static>(
         &self,
         look: impl FnOnce(&ServerMachine, Tick) -> T + Send + 'static,

@@ -1,5 +1,5 @@
-//! Spans of operations whose clients record a trace: from the request to its grant or denial, each a child of the
-//! client's. They are exported by OTLP where that is configured; otherwise nothing is kept.
+//! Spans for operations that clients trace. Each runs from the request to its grant or denial, and is a child of the
+//! client's span. Spans are exported by OTLP if that is configured; otherwise none are kept.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,28 +20,28 @@ use tracing::warn;
 
 use crate::settings::Settings;
 
-/// The most that are open at once: operations that wait, of clients that record them. Of more the oldest are ended
-/// as if they were answered.
+/// The maximum number of open spans, one for each traced operation that is waiting. Beyond it, the span with the lowest
+/// session and operation id is ended, without a status.
 const OPEN_MAX: usize = 4096;
 
-/// How long the collector may take for what is left when the server stops.
+/// The time limit for exporting the remaining spans when the server stops.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// How long it may take for a batch while the server runs.
+/// The time limit for exporting a batch while the server runs.
 const EXPORT_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// What is exported, and where to.
+/// The exporter that sends spans to the collector.
 #[derive(Debug)]
 pub(super) struct Export(SdkTracerProvider);
 
 impl Export {
-    /// To the collector in the settings, if there is one. It need not be there yet.
+    /// Creates an exporter for the collector in the settings, if they name one. The collector need not be running yet.
     ///
     /// # Errors
-    /// Where the endpoint is none.
+    /// If the endpoint is invalid.
     pub(super) fn new(settings: &Settings) -> Result<Option<Self>, ExporterBuildError> {
         if cfg!(demo) {
-            // The demo asks for none, and the compiler can skip the rest.
+            // The demo exports no spans, and this lets the compiler drop the rest.
             return Ok(None);
         }
         let Some(endpoint) = &settings.otlp_endpoint else {
@@ -74,9 +74,9 @@ impl Export {
         }
     }
 
-    /// Sends what is left.
+    /// Exports the remaining spans.
     pub(super) async fn end(self) {
-        // It waits for its own thread, which needs this one to get anything sent.
+        // The shutdown blocks on the exporter's thread, which needs this thread in order to send.
         let ended = spawn_blocking(move || self.0.shutdown_with_timeout(FLUSH_WAIT_MAX));
         if let Ok(Err(error)) = ended.await {
             warn!(%error, "the last spans were not exported");
@@ -92,13 +92,13 @@ pub(super) struct Spans {
 }
 
 impl Spans {
-    /// Operations were taken from a session's stream, with the traces of some of them.
+    /// Opens a span for each traced operation that was read from a session's stream.
     pub(super) fn begin(&mut self, session: Option<SessionId>, traces: &[(OpId, TraceContext)]) {
         let (Some(tracer), Some(session)) = (&self.tracer, session) else {
             return;
         };
         for &(op, trace) in traces {
-            // One that is sent again goes on.
+            // A resent operation keeps its span.
             if self.open.contains_key(&(session, op)) {
                 continue;
             }
@@ -113,19 +113,20 @@ impl Spans {
         }
     }
 
-    /// Whether anybody wants to know how an operation ended.
+    /// Returns whether any span is waiting for its operation's outcome.
     pub(super) fn are_open(&self) -> bool {
         !self.open.is_empty()
     }
 
-    /// An operation has to wait.
+    /// Records that an operation has to wait.
     pub(super) fn waits(&mut self, session: SessionId, op: OpId) {
         if let Some(span) = self.open.get_mut(&(session, op)) {
             span.add_event("waits", Vec::new());
         }
     }
 
-    /// An operation was answered whose answer no lock table gave: it could not be read, or is another server's.
+    /// Ends the span of an operation whose reply came from no lock table: the request was invalid, or another server is
+    /// the slot's master.
     pub(super) fn answered(&mut self, request: RequestId, event: &Event) {
         if self.open.is_empty() {
             return;
@@ -141,14 +142,14 @@ impl Spans {
         self.end((request.session, request.op), Some(failed), Vec::new);
     }
 
-    /// Ends what is open of sessions that are no more.
+    /// Ends the open spans of sessions that have ceased to exist.
     pub(super) fn retain(&mut self, is_there: impl Fn(SessionId) -> bool) {
         if !self.open.is_empty() {
             self.open.retain(|(session, _), _| is_there(*session));
         }
     }
 
-    /// An operation is answered; `failed` says why it got nothing.
+    /// Ends an operation's span. `failed` is the reason, if the operation failed.
     pub(super) fn end(
         &mut self,
         (session, op): (SessionId, OpId),
@@ -167,7 +168,7 @@ impl Spans {
     }
 }
 
-/// The client's span.
+/// Returns a context with the client's span as the parent.
 fn parent(trace: TraceContext) -> Context {
     Context::new().with_remote_span_context(SpanContext::new(
         TraceId::from_bytes(trace.trace.to_be_bytes()),
@@ -189,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    /// Remembers what is exported.
+    /// Collects the exported spans.
     #[derive(Clone, Debug, Default)]
     struct Memory(Arc<Mutex<Vec<SpanData>>>);
 

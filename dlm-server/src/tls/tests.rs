@@ -1,4 +1,4 @@
-//! TLS over real connections: who gets in, and what the server knows of whoever did.
+//! TLS over real connections: which callers the server accepts, and what it knows about them.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,7 @@ use crate::access::{Access, Caller, Pattern, Rule};
 
 type Seen = Arc<Mutex<Vec<Caller>>>;
 
-/// Serves the health service in TLS, and notes who asked.
+/// Serves the health service over TLS, and records each caller.
 async fn serve(tls: &Tls) -> (SocketAddr, Seen) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
@@ -113,7 +113,7 @@ async fn nobody_else_gets_in() {
     assert_eq!(*seen.lock().unwrap(), []);
 }
 
-/// Whoever was put in a server's place is not told anything.
+/// The client sends no request to an impostor at a server's address.
 #[tokio::test]
 async fn a_server_of_another_name_or_authority_is_not_asked() {
     let authority = Authority::new();

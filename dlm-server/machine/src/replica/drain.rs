@@ -1,21 +1,20 @@
-//! What `raft` has ready, put into the order in which it may be done.
+//! Turns `raft`'s readies into actions, in an order that is safe to execute.
 //!
-//! The contract of `raft`'s readies is kept here and nowhere else: entries, state and snapshot go to the
-//! disk in the order of the readies; messages of a leader may leave before that, all others only after;
-//! entries to be applied are committed *and* on this server's disk already.
+//! Only this module implements the contract of `raft`'s readies. Entries, state and snapshot are written to disk in the
+//! order of the readies. A leader's messages may be sent before that write, all others only after it. An entry is
+//! applied only once it is committed *and* on this server's disk.
 //!
-//! One kind of message does not wait: **the answer to a heartbeat, where its term is on the disk**. It says
-//! only that this server follows that term's leader. What a quorum round concludes from it (that no other
-//! leader was elected before the round began) holds if this server gives no vote for a later term without
-//! its disk, which is so, and none for an earlier one after a crash, for which the term has to be on it.
-//! Entries that are being written have no part in that. So leases are renewed while a disk is slow.
+//! One kind of message does not wait: **a heartbeat response whose term is already on disk**. It reports only that this
+//! server follows that term's leader. A quorum round concludes from it that no other leader was elected before the
+//! round began. That holds on two conditions: this server sends no vote for a later term before the vote is on disk,
+//! which is always true; and it casts no vote for an earlier term after a crash, which is why the term must be on disk.
+//! Pending writes of entries affect neither, so leases are renewed even while a disk is slow.
 //!
-//! Why a vote of the membership cannot be fooled by a crash: what is known to be committed is written
-//! without a sync, so a server may wake up and have forgotten that a change of the members was
-//! committed. But it can be only one change behind what is in its log: the entry of the next one is
-//! appended in the same batch as, or after, the knowledge that the one before is committed (it is
-//! proposed only when that was applied, and its message says so), and batches are never lost out of
-//! order. The majorities of memberships one change apart have a server in common.
+//! Membership changes are safe across a crash. The commit index is written without a sync, so a restarted server may
+//! have forgotten that a change was committed. But it can be at most one change behind its log. The next change is
+//! proposed only after the previous one was applied, and its message carries that commit index. So its entry is written
+//! in the same batch as that commit index or in a later one, and batches are never lost out of order. Majorities of two
+//! memberships that differ by one change have a server in common.
 
 use dlm_core::{LogIndex, ServerId, Tick};
 use raft::StateRole;
@@ -30,7 +29,7 @@ use crate::members::MemberChange;
 use crate::storage::{HardState, Snapshot, Write};
 
 impl Replica {
-    /// Appends everything that is ready.
+    /// Appends the actions for all pending readies to `out`.
     pub(super) fn drain(&mut self, now: Tick, out: &mut Vec<Action>) {
         self.say_role(out);
         while self.raw.has_ready() {
@@ -89,7 +88,7 @@ impl Replica {
         self.want_snapshot(out);
     }
 
-    /// Gives out a ready's write, and keeps what has to wait for it.
+    /// Emits a ready's write, and holds back the messages that must wait for it.
     fn persist(
         &mut self,
         ready: u64,
@@ -127,7 +126,7 @@ impl Replica {
         });
     }
 
-    /// The writes up to this one are on the disk: what waited for them may be sent.
+    /// Records that the writes up to `number` are on disk, and sends the messages that waited for them.
     pub(super) fn persisted(&mut self, number: u64, out: &mut Vec<Action>) {
         while let Some(first) = self.persisting.front() {
             if first.number > number {
@@ -143,8 +142,8 @@ impl Replica {
         self.advance_applied();
     }
 
-    /// Entries are given out when they are on the disk; a snapshot is given out at once, and `raft` hears
-    /// of it when it is on the disk.
+    /// Reports the applied index to `raft`, capped at the persisted index. Entries are emitted only once they are on
+    /// disk, but a snapshot is emitted at once and must not be reported until it is on disk.
     fn advance_applied(&mut self) {
         let persisted = self.raw.raft.raft_log.persisted;
         self.raw.advance_apply_to(self.applied.min(persisted));
@@ -162,7 +161,7 @@ impl Replica {
         sent
     }
 
-    /// The state is a snapshot's from now on.
+    /// Replaces the state with the snapshot's.
     pub(super) fn restored(&mut self, snapshot: Snapshot, out: &mut Vec<Action>) {
         let index = snapshot.index;
         self.applied = index;
@@ -209,12 +208,13 @@ impl Replica {
                 });
             }
             EntryType::EntryConfChange => self.apply_change(index, &entry.data, context, out),
-            // Two steps are never proposed.
+            // Two-step changes (joint consensus) are never proposed.
             EntryType::EntryConfChangeV2 => {}
         }
     }
 
-    /// Every server checks a change against the same members, so all of them make it or none does.
+    /// Applies a membership change if it is valid. Every server checks it against the same members, so either all of
+    /// them apply it or none does.
     fn apply_change(
         &mut self,
         index: LogIndex,
@@ -245,9 +245,9 @@ impl Replica {
         });
     }
 
-    /// This server is no member any more, and hears nothing more. A leader does not remove itself, but
-    /// the one before it may have: `raft` would go on sending heartbeats and take no proposals, and the
-    /// others would wait for it for ever.
+    /// Handles this server's removal, after which it receives no more messages. A leader does not remove itself, but
+    /// the previous leader may have proposed the removal. The leader must then step down: otherwise `raft` would keep
+    /// sending heartbeats while refusing proposals, and the other servers would wait for it forever.
     fn leave(&mut self, out: &mut Vec<Action>) {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Leader {
@@ -256,7 +256,7 @@ impl Replica {
         self.drop_proposals(u64::MAX, Dropped::Unknown, out);
     }
 
-    /// Whatever was proposed for a place up to this one has not come there.
+    /// Reports all pending proposals with an index up to `up_to` as dropped.
     fn drop_proposals(&mut self, up_to: u64, why: Dropped, out: &mut Vec<Action>) {
         while let Some(first) = self.proposals.first_entry() {
             if *first.key() > up_to {
@@ -302,7 +302,7 @@ impl Replica {
         if role != Role::Leader {
             self.snapshots_out.clear();
         }
-        // A leader of another term has none of the rounds that the one before had begun.
+        // Quorum rounds for reads do not carry over to another term's leader.
         let reads = std::mem::take(&mut self.reads).into_values();
         out.extend(reads.map(|context| Action::ReadDropped { context }));
         out.push(Action::RoleChanged {

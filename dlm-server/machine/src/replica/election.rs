@@ -1,14 +1,14 @@
-//! When to stand for election: the only random thing in Raft, from a stream of our own.
+//! Election timeouts. They are the only randomness in Raft, and come from our own seeded generator.
 //!
-//! `raft` draws a new timeout from the thread's generator whenever its term or role changes, and so no
-//! run could be replayed. After everything that is done to it we put our own in its place. A timeout of
-//! ours lasts until the role or the term changes, or until it has run out; so it does not matter whether
-//! and when `raft` has drawn one for itself.
+//! `raft` draws a new timeout from the thread's generator whenever its term or role changes, which would make runs
+//! impossible to replay. So the replica overwrites that timeout with ours after every operation on `raft`. Ours lasts
+//! until the role or the term changes, or until it expires, so it does not matter whether or when `raft` drew its own.
 //!
-//! **A candidate that has not won soon asks again**, since its votes were split: two lost patience at the same moment, and
-//! each has its own vote. `raft` lets both wait for a whole patience then, which was one in fifty failovers, and added half a
-//! second to it. Votes come back within a few milliseconds, unless disks are slow; so it waits a fraction of a patience
-//! first, and each time twice as long, until a patience runs out before that.
+//! **A candidate that does not win quickly asks for votes again**, because the vote was probably split: two servers
+//! timed out at the same moment, and each voted for itself. `raft` alone makes both wait a full election timeout, which
+//! affected one in fifty failovers and added half a second to each. Votes arrive within a few milliseconds unless disks
+//! are slow. So the candidate first waits a fraction of the timeout, and doubles the wait each time, until the election
+//! timeout expires first.
 
 use raft::{Raft, StateRole};
 
@@ -16,12 +16,13 @@ use super::Config;
 use super::log_view::LogView;
 
 pub(super) struct Election {
-    /// The state of the stream (SplitMix64, Steele, Lea and Flood 2014).
+    /// The generator's state (SplitMix64, Steele, Lea and Flood 2014).
     stream: u64,
     least: usize,
     timeout: usize,
     seen: Option<(StateRole, u64)>,
-    /// How often a candidate has asked again, how many ticks ago it asked last, and after how many it does next.
+    /// The candidate's retries so far (`asked`), the ticks since its last request for votes (`waited`), and the ticks
+    /// between that request and the next (`again`).
     asked: u32,
     waited: usize,
     again: usize,
@@ -40,7 +41,7 @@ impl Election {
         }
     }
 
-    /// A timeout that runs out with the next tick is followed by another one.
+    /// Arranges for a new timeout to be drawn if the current one expires on the next tick.
     pub(super) fn before_tick(&mut self, raft: &Raft<LogView>) {
         if raft.state != StateRole::Leader && raft.election_elapsed + 1 >= self.timeout {
             self.seen = None;
@@ -52,7 +53,7 @@ impl Election {
         self.timeout.saturating_sub(raft.election_elapsed)
     }
 
-    /// Puts our timeout in the place of `raft`'s.
+    /// Overwrites `raft`'s timeout with ours.
     pub(super) fn settle(&mut self, raft: &mut Raft<LogView>) {
         let seen = Some((raft.state, raft.term));
         if self.seen != seen {
@@ -63,7 +64,7 @@ impl Election {
         raft.set_randomized_election_timeout(self.timeout);
     }
 
-    /// After a tick: whether to ask for votes once more.
+    /// Returns whether to ask for votes again. Called after each tick.
     pub(super) fn asks_again(&mut self, raft: &Raft<LogView>) -> bool {
         if !matches!(raft.state, StateRole::Candidate | StateRole::PreCandidate) {
             self.asked = 0;
@@ -78,7 +79,7 @@ impl Election {
         true
     }
 
-    /// From a fifth of the shortest patience to three fifths, the first time.
+    /// Schedules the next retry. The first comes after one to three fifths of the shortest election timeout.
     fn ask_later(&mut self) {
         let fifth = self.least.div_ceil(5);
         let first = fifth + (self.draw() % (2 * fifth as u64)) as usize;

@@ -1,10 +1,9 @@
-//! What a message between servers is wrapped in: which cluster it belongs to, and the identities of both
-//! ends.
+//! The envelope of a message between servers: the cluster's id, and the identities of the sender and the recipient.
 //!
-//! A server whose disk was wiped has forgotten its votes and what it acknowledged. Set up again under
-//! its old number it has another identity, and is mute: the others do not read what it sends, since its
-//! identity is not the member's; and it does not read what they send, since that is meant for the
-//! identity it had. Only as a new member it takes part again.
+//! A server whose disk was wiped has lost its votes and the entries it acknowledged. If it is set up again under its
+//! old number, it has a new identity and is cut off. The other servers refuse its messages, because its identity is not
+//! the member's. It refuses theirs, because they are addressed to its old identity. It can take part again only as a
+//! new member.
 
 use dlm_core::ServerId;
 use glockwork_proto::PEER_MESSAGE_BYTES_MAX;
@@ -17,7 +16,7 @@ use super::log_view::from_raft;
 use crate::members::{Members, ServerIdentity};
 use crate::storage::{ClusterId, Identity};
 
-/// The most bytes of a message; a snapshot is the longest, and the whole state is in it.
+/// The maximum size of a message, in bytes. Snapshots are the largest, because they contain the whole state.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 const _: () = assert!(
@@ -25,15 +24,14 @@ const _: () = assert!(
     "it fits into a frame between servers"
 );
 
-/// The newest form of the envelope: a byte for the form, then the cluster, the sender's identity and
-/// the recipient's (0 where the sender does not know it), each in 16 bytes, the lowest first, and then
-/// Raft's message.
+/// The newest envelope format: one byte for the format; then the cluster, the sender's identity and the recipient's
+/// identity (0 if the sender does not know it), each as 16 little-endian bytes; then Raft's message.
 const FORM: u8 = 1;
 
 const HEAD_BYTES: usize = 1 + 3 * 16;
 
-/// What Raft's servers say to each other. Proposals and reads are made at the leader only, and so are
-/// never forwarded.
+/// The message types that servers exchange. Proposals and reads are made only at the leader, so they are never
+/// forwarded.
 const KINDS: [MessageType; 10] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,
@@ -50,7 +48,7 @@ const KINDS: [MessageType; 10] = [
 pub(super) struct Envelope;
 
 impl Envelope {
-    /// Wraps a message; none where it is not one to be sent.
+    /// Wraps a message. Returns `None` if messages of its type are never sent.
     pub(super) fn close(
         identity: Identity,
         members: &Members,
@@ -74,7 +72,7 @@ impl Envelope {
         Some(Sending { to, bytes })
     }
 
-    /// Unwraps a message, and reads it if it is meant for us and from whom it says.
+    /// Unwraps a message, and checks that it is addressed to this server and that its sender is `from`.
     pub(super) fn open(
         identity: Identity,
         members: &Members,

@@ -1,4 +1,4 @@
-//! The log in memory, as `raft` wants to see it.
+//! The in-memory log, behind `raft`'s `Storage` trait.
 
 use std::cell::Cell;
 
@@ -11,7 +11,7 @@ use dlm_core::ServerId;
 use crate::members::Members;
 use crate::storage::{Base, HardState, Snapshot, Stored};
 
-/// What is on the disk or on its way there.
+/// A copy of the stored state, including writes that are still pending.
 pub(super) struct LogView {
     hard: HardState,
     pub(super) snapshot: Snapshot,
@@ -36,7 +36,7 @@ impl LogView {
         self.hard = hard;
     }
 
-    /// Takes over new entries, which replace what there is from the first one's index on.
+    /// Appends entries, replacing any existing ones from the first new index on.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         if let Some(first) = entries.first() {
             let kept = first.index - self.base.index - 1;
@@ -45,7 +45,7 @@ impl LogView {
         }
     }
 
-    /// Goes on after a snapshot that came from another server.
+    /// Restarts the log after a snapshot received from another server.
     pub(super) fn restart(&mut self, snapshot: Snapshot) -> Base {
         let (index, term) = (snapshot.index, snapshot.term);
         self.base = Base { index, term };
@@ -54,8 +54,8 @@ impl LogView {
         self.base
     }
 
-    /// Takes over a snapshot of our own, and drops the entries before the last `kept` of what it covers.
-    /// Says what the log begins after now.
+    /// Stores this server's own snapshot, and drops the entries it covers except for the last `kept`. Returns the log's
+    /// new base, if it moved.
     pub(super) fn compact(&mut self, snapshot: Snapshot, kept: u64) -> Option<Base> {
         let index = snapshot.index.saturating_sub(kept);
         self.snapshot = snapshot;
@@ -69,7 +69,7 @@ impl LogView {
         Some(self.base)
     }
 
-    /// The term of an entry that the log or its base has.
+    /// Returns the term at `index`, if that is the base or an entry in the log.
     pub(super) fn term_of(&self, index: u64) -> Option<u64> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -93,7 +93,7 @@ pub(super) fn conf_state(members: &Members) -> ConfState {
     ConfState::from((numbers(true), numbers(false)))
 }
 
-/// A snapshot as `raft` carries it: the members are in the data once more, with their identities.
+/// Converts a snapshot to `raft`'s form. The data repeats the members, with their identities.
 pub(super) fn to_raft(snapshot: &Snapshot) -> eraftpb::Snapshot {
     let mut out = eraftpb::Snapshot::default();
     out.set_data(snapshot.encode().into());
@@ -104,7 +104,7 @@ pub(super) fn to_raft(snapshot: &Snapshot) -> eraftpb::Snapshot {
     out
 }
 
-/// The other way; none where the parts do not fit.
+/// Converts a snapshot from `raft`'s form. Returns `None` if its data is invalid or does not match its metadata.
 pub(super) fn from_raft(snapshot: &eraftpb::Snapshot) -> Option<Snapshot> {
     let read = Snapshot::decode(snapshot.get_data())?;
     let metadata = snapshot.get_metadata();
@@ -162,8 +162,8 @@ impl raft::Storage for LogView {
         Ok(self.last())
     }
 
-    /// A server takes a snapshot only where it is among the members in it, so one that was added after
-    /// the newest was made needs another.
+    /// Returns the snapshot to send to `to`. A server accepts only a snapshot that lists it as a member, so a server
+    /// that was added after the newest snapshot needs a new one.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         let known = self.snapshot.members.member(ServerId(to)).is_some();
         if !known || self.snapshot.index < request_index {

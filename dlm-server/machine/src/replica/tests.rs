@@ -1,4 +1,4 @@
-//! Replicas against each other, in one thread, under a seed.
+//! Seeded, single-threaded tests of a cluster of replicas.
 //!
 //! `GLOCKWORK_SEED=N cargo test -p dlm-machine --lib replica::` runs that seed only.
 
@@ -22,7 +22,7 @@ fn seeds() -> impl Iterator<Item = u64> {
     one.map_or(0..SEEDS, |seed: u64| seed..seed + 1)
 }
 
-/// Runs a world for each seed and says which one failed.
+/// Calls `run` for each seed, and prints the seed that fails.
 fn each_seed(run: impl Fn(u64)) {
     for seed in seeds() {
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(seed)));
@@ -33,7 +33,8 @@ fn each_seed(run: impl Fn(u64)) {
     }
 }
 
-/// Faults for a while, then none: what was committed is everywhere, and new entries get through.
+/// Injects faults for a while, then heals them. Checks that every server has the committed entries, and that new
+/// entries commit.
 fn storm(seed: u64, servers: u64) -> World {
     let mut world = World::new(seed, servers);
     for _ in 0..60 {
@@ -98,7 +99,7 @@ fn one_server_alone_decides_alone() {
     assert!(world.agreed.len() > before);
 }
 
-/// It waits for no election timeout, and is no leader at once where somebody else votes too.
+/// A lone voter does not wait for an election timeout. A server in a cluster with other voters does not lead at once.
 #[test]
 fn one_server_alone_leads_as_soon_as_it_starts() {
     let mut world = World::founded(8);
@@ -148,12 +149,12 @@ fn a_wiped_server_is_mute_under_its_old_number() {
         world.open(1),
         Err(StorageError::NotCreated { .. })
     ));
-    // As if it had been set up again to join, with another identity: neither reads what the other says.
+    // Set it up again to join, with a new identity. It and the other servers refuse each other's messages.
     world.rejoin(1, ServerIdentity(99));
     world.converge_but(1);
     assert!(world.refused.contains(&MessageRefusal::Recipient));
     assert!(world.applied(1).is_empty());
-    // With it and one other no majority comes together.
+    // The wiped server and one other do not form a majority.
     world.crash(0);
     let before = world.agreed.len();
     world.run(3_000_000);
@@ -207,7 +208,7 @@ fn reads_are_a_round_of_the_quorum() {
             .any(|action| matches!(action, Action::ReadReady { context: c, .. } if *c == context))
     };
     assert!(ready(&world));
-    // Cut off, it still thinks that it leads, and no round ends.
+    // The isolated leader keeps its role at first, but completes no quorum round.
     world.cut(leader);
     world.reads.clear();
     world.event(leader, Event::Read { context });
@@ -219,7 +220,7 @@ fn reads_are_a_round_of_the_quorum() {
     assert_ne!(follower, leader);
 }
 
-/// How long after its leader's death a cluster of three has another, by the round of 10 ms.
+/// Measures how long a cluster of three takes to replace a crashed leader, in rounds of 10 ms.
 #[test]
 fn a_new_leader_comes_soon() {
     let rounds = RefCell::new(Vec::new());
@@ -238,7 +239,7 @@ fn a_new_leader_comes_soon() {
     rounds.sort_unstable();
     let part = |percent: usize| rounds[rounds.len() * percent / 100];
     println!("p50 {} p90 {} p99 {}", part(50), part(90), part(99));
-    // Split votes, too: who loses patience last does so after 500 ms.
+    // This includes split votes. The longest election timeout is 500 ms.
     assert!(part(50) < 40 && part(99) < 60, "{rounds:?}");
 }
 

@@ -23,7 +23,7 @@ fn with_tls<'a>(tls: &'a [String; 3], more: &[&'a str]) -> Vec<&'a str> {
         .collect()
 }
 
-/// Three servers by name, as the second.
+/// The flags for server 2 in a cluster of three, addressed by host name.
 const NAMED: [&str; 5] = [
     "--peer=1=dlm1.example:1",
     "--peer=2=dlm2.example:1",
@@ -65,7 +65,7 @@ fn certificates_that_the_others_would_refuse() {
     );
     let tls = flags(authority.issue("dlm2.example", &BOTH[..1]));
     refused_for(&with_tls(&tls, &more), "--tls-cert", "of a client");
-    // The authority is that of the first; the certificate of another.
+    // The server trusts the first authority, but a different one issued its certificate.
     let other = Authority::new();
     let mut tls = flags(other.issue("dlm2.example", &BOTH));
     tls[2] = format!("--tls-ca={}", authority.ca());
@@ -166,7 +166,7 @@ fn a_lone_server_has_a_certificate_that_clients_take() {
     settings(&with_tls(&tls, &[&config, "--advertise=dlm2.example:7170"]));
     let tls = flags(authority.issue("127.0.0.1", &BOTH[1..]));
     refused_for(&with_tls(&tls, &[&config]), "--tls-cert", "not for servers");
-    // It dials nobody, and its clients may trust another authority than it does.
+    // A lone server dials no other server, and its clients may trust a different authority than it does.
     let other = Authority::new();
     let mut tls = flags(other.issue("127.0.0.1", &BOTH[..1]));
     tls[2] = format!("--tls-ca={}", authority.ca());

@@ -1,4 +1,4 @@
-//! Files that were cut, changed and removed; and the storage on disk against the one in memory.
+//! Tests with truncated, corrupted and removed files, and a comparison of the disk storage with the in-memory one.
 
 mod power;
 
@@ -20,7 +20,7 @@ const IDENTITY: Identity = Identity {
     server_identity: ServerIdentity(17),
 };
 
-/// So small that a few hundred writes go through several files.
+/// Small enough that a few hundred writes span several files.
 const SMALL: Sizes = Sizes {
     file: 8 << 10,
     files: 24 << 10,
@@ -45,7 +45,7 @@ fn append(index: u64, term: u64, commit: u64) -> Write {
     }
 }
 
-/// A directory with a few synced batches, and what an open gives.
+/// Returns a directory with a few synced batches, and the state that opening it yields.
 fn written() -> (TempDir, Stored) {
     let dir = tempfile::tempdir().expect("a directory");
     EngineStorage::create(dir.path(), IDENTITY, Founding::First).expect("created");
@@ -74,7 +74,7 @@ fn copy(from: &Path) -> TempDir {
     to
 }
 
-/// The files in a server's directory, as paths within it.
+/// Returns the files in a server's directory, as relative paths.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for part in [dir.to_owned(), dir.join(LOG)] {
@@ -89,7 +89,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Whether an open failed or gave everything.
+/// Returns whether opening `dir` either fails or yields exactly `stored`.
 fn whole_or_refused(dir: &Path, stored: &Stored) -> bool {
     match open(dir) {
         Ok(opened) => opened == *stored,
@@ -171,7 +171,7 @@ fn a_file_that_was_cut_or_removed_is_found() {
     assert!(open(mixed.path()).is_err());
 }
 
-/// The length of the part of the log's only file that was written.
+/// Returns the path of the only log file, and the length of its written part.
 fn log_file(dir: &Path) -> (PathBuf, u64) {
     let mut logs = files(dir).into_iter();
     let file = logs.find(|file| file.to_string_lossy().ends_with(".raftlog"));
@@ -211,7 +211,7 @@ fn only_what_was_not_synced_may_be_torn() {
     assert!(seen.iter().all(|&count| count > 0), "{seen:?}");
 }
 
-/// Batches as a replica makes them, at random.
+/// Generates random batches like those that a replica writes.
 struct Batches {
     stream: u64,
     cleared: u64,

@@ -1,4 +1,4 @@
-//! Several replicas, a network and disks between which everything can be late or lost.
+//! A simulated cluster: replicas, with a network and disks that can delay or lose anything.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,7 +9,7 @@ use crate::members::{Member, MemberChange, Members, ServerIdentity};
 use crate::storage::{ClusterId, Fault, Founding, Identity, MemoryStorage, Storage, StorageError};
 use crate::storage::{Stored, Write};
 
-/// Snapshots often, so that they take part in everything.
+/// Takes snapshots often, so that every test exercises them.
 const CONFIG: Config = Config {
     snapshot_entries: 8,
     entries_kept: 3,
@@ -27,7 +27,7 @@ pub(super) fn identity(number: u64) -> Identity {
     }
 }
 
-/// A server: its disk, and its process while it runs.
+/// A server's disk, and its process if it is running.
 struct Server {
     identity: Identity,
     disk: MemoryStorage,
@@ -37,9 +37,9 @@ struct Server {
 
 struct Life {
     replica: Replica,
-    /// Writes that are given out and not done.
+    /// Writes that the replica has emitted and the disk has not yet completed.
     writes: VecDeque<Write>,
-    /// What was applied: index and bytes.
+    /// The applied entries, by index.
     state: BTreeMap<u64, Vec<u8>>,
 }
 
@@ -65,12 +65,12 @@ pub(super) struct World {
     due: BTreeMap<(Tick, u64), Due>,
     sequence: u64,
     stream: u64,
-    /// The pairs between which nothing gets through, one way.
+    /// The `(from, to)` pairs whose messages are dropped, in that direction only.
     cuts: BTreeSet<(usize, usize)>,
-    /// In a hundred messages so many are lost.
+    /// The percentage of messages that are lost.
     loss: u64,
     proposed: u64,
-    /// What was applied anywhere, by index: all replicas must agree with it, for all time.
+    /// The entries that any replica has applied, by index. All replicas must always agree with them.
     pub(super) agreed: BTreeMap<u64, Vec<u8>>,
     /// A digest of everything that happened.
     pub(super) trace: u64,
@@ -80,7 +80,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// A cluster of servers that begin together.
+    /// Creates a cluster that all its servers found together.
     pub(super) fn new(seed: u64, servers: u64) -> Self {
         let members = Members::new((1..=servers).map(|number| {
             let identity = identity(number).server_identity;
@@ -94,7 +94,7 @@ impl World {
         world
     }
 
-    /// A cluster of its first server.
+    /// Creates a cluster with only its first server.
     pub(super) fn founded(seed: u64) -> Self {
         let mut world = Self::empty(seed);
         world.add(identity(1), Founding::First);
@@ -169,7 +169,7 @@ impl World {
         self.later(0, Due::Tick { server, life });
     }
 
-    /// The process dies; writes that were not done are not, and those not synced may be gone.
+    /// Kills the server's process. Pending writes are lost, and unsynced ones may be.
     pub(super) fn crash(&mut self, server: usize) {
         self.servers[server].life = None;
         let unsynced = self.servers[server].disk.unsynced() as u64;
@@ -202,14 +202,14 @@ impl World {
         self.servers[server].life.is_none()
     }
 
-    /// Nothing gets to or from this server.
+    /// Drops all messages to and from this server.
     pub(super) fn cut(&mut self, server: usize) {
         for other in 0..self.servers.len() {
             self.cuts.extend([(server, other), (other, server)]);
         }
     }
 
-    /// One fault, or the end of one.
+    /// Starts or ends one random fault.
     pub(super) fn disturb(&mut self) {
         let count = self.servers.len() as u64;
         let server = self.chance(count) as usize;
@@ -247,7 +247,7 @@ impl World {
         &self.servers[server].life.as_ref().expect("it runs").state
     }
 
-    /// The leader of the highest term, among those that run.
+    /// Returns the running leader with the highest term.
     pub(super) fn leader(&self) -> Option<usize> {
         let lives = self.servers.iter().enumerate();
         let roles = lives.filter_map(|(at, one)| Some((at, one.life.as_ref()?.replica.role())));
@@ -262,7 +262,7 @@ impl World {
         self.replica(leader).members().clone()
     }
 
-    /// An entry that no other is equal to, proposed to whoever leads.
+    /// Proposes a unique entry to the leader, if there is one, and returns its bytes.
     pub(super) fn propose(&mut self) -> Option<Vec<u8>> {
         let leader = self.leader()?;
         self.proposed += 1;
@@ -276,7 +276,7 @@ impl World {
         Some(bytes)
     }
 
-    /// Proposes a change, any, to whoever leads; some are refused.
+    /// Proposes a random membership change to the leader, which may refuse it, and requests a leadership transfer.
     pub(super) fn change_any(&mut self) {
         let Some(leader) = self.leader() else { return };
         let server = ServerId(1 + self.chance(self.servers.len() as u64));
@@ -321,7 +321,7 @@ impl World {
         self.converge_but(usize::MAX);
     }
 
-    /// The same for all but one.
+    /// Runs until a new entry is applied on every running member except `but`.
     pub(super) fn converge_but(&mut self, but: usize) {
         let until = self.now.plus(PATIENCE_US);
         while self.now < until {
@@ -365,7 +365,7 @@ impl World {
         match due {
             Due::Tick { server, life } if lives(self, server, life) => {
                 self.event(server, Event::Tick);
-                // Nobody's clock is exact.
+                // No server's clock is exact.
                 let period = 9_500 + self.chance(1_000);
                 self.later(period, Due::Tick { server, life });
             }
@@ -451,7 +451,7 @@ impl World {
         }
     }
 
-    /// When the last write that this server's disk has to do is done.
+    /// Returns when this server's disk will complete its last pending write.
     fn disk_busy(&self, server: usize) -> Tick {
         let due = self.due.iter().rev();
         let mut disks = due.filter_map(|(key, due)| match due {
@@ -466,7 +466,7 @@ impl World {
         if lost || to >= self.servers.len() {
             return;
         }
-        // Most come soon, some late, and so in another order; a few come twice.
+        // Most messages arrive quickly. Some are delayed and thus reordered, and a few are duplicated.
         for _ in 0..=u64::from(self.chance(50) == 0) {
             let most = if self.chance(20) == 0 { 80_000 } else { 1_000 };
             let micros = 100 + self.chance(most);
