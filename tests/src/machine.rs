@@ -1,15 +1,15 @@
-//! What a test needs of the machine: where it is missing the test says so loudly and is skipped, or
-//! fails if `GLOCKWORK_REQUIRE` names it.
+//! Checks for the machine features that tests need. If one is missing, the test prints a prominent notice and is
+//! skipped, or fails if `GLOCKWORK_REQUIRE` names the feature.
 
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Whether userfaultfd can be had. A test that gets `false` returns.
+/// Returns whether userfaultfd is available. A test that gets `false` returns.
 ///
 /// # Panics
-/// If it cannot be had and `GLOCKWORK_REQUIRE` names `uffd`.
+/// If it is unavailable and `GLOCKWORK_REQUIRE` names `uffd`.
 #[must_use]
 pub fn has_userfaultfd() -> bool {
     match fs_node::userfaultfd_available() {
@@ -18,7 +18,7 @@ pub fn has_userfaultfd() -> bool {
     }
 }
 
-/// Whether `mkfs.gfs2` and `fsck.gfs2` can be run. A test that gets `false` returns.
+/// Returns whether `mkfs.gfs2` and `fsck.gfs2` can be run. A test that gets `false` returns.
 ///
 /// # Panics
 /// If they cannot and `GLOCKWORK_REQUIRE` names `gfs2-utils`.
@@ -61,10 +61,10 @@ pub fn has_netns() -> bool {
     }
 }
 
-/// Whether Debian's browser can be had. A test that gets `false` returns.
+/// Returns whether Debian's `chromium` can be run. A test that gets `false` returns.
 ///
 /// # Panics
-/// If it cannot be had and `GLOCKWORK_REQUIRE` names `chromium`.
+/// If it cannot and `GLOCKWORK_REQUIRE` names `chromium`.
 #[must_use]
 pub fn has_chromium() -> bool {
     match Command::new("chromium").arg("--version").output() {
@@ -74,10 +74,10 @@ pub fn has_chromium() -> bool {
     }
 }
 
-/// Whether containers can be run, by an engine that runs and compose. A test that gets `false` returns.
+/// Returns whether a Docker engine is running and Compose is installed. A test that gets `false` returns.
 ///
 /// # Panics
-/// If they cannot and `GLOCKWORK_REQUIRE` names `docker`.
+/// If either is missing and `GLOCKWORK_REQUIRE` names `docker`.
 #[must_use]
 pub fn has_docker() -> bool {
     let works =
@@ -95,16 +95,15 @@ pub fn has_docker() -> bool {
     }
 }
 
-/// A disk in memory that is full soon; it goes when it is dropped.
+/// A small tmpfs that is quick to fill. It is unmounted on drop.
 #[derive(Debug)]
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// One of so many KiB, at a directory that is made for it. A test that gets none returns: only root may
-    /// mount.
+    /// Creates `dir` and mounts a disk of `size_kib` KiB on it. Only root may mount; a test that gets `None` returns.
     ///
     /// # Panics
-    /// If it cannot be had and `GLOCKWORK_REQUIRE` names `mount`.
+    /// If mounting fails and `GLOCKWORK_REQUIRE` names `mount`.
     #[must_use]
     pub fn at(dir: &Path, size_kib: u32) -> Option<Self> {
         fs::create_dir_all(dir).expect("a directory");
@@ -125,17 +124,17 @@ impl SmallDisk {
         None
     }
 
-    /// Fills it to the last page.
+    /// Fills the disk to the last page.
     ///
     /// # Panics
-    /// If it does not get full.
+    /// If the file that fills it cannot be created.
     pub fn fill(&self) {
         let mut ballast = fs::File::create(self.ballast()).expect("a file");
         let page = [0; 4096];
         while ballast.write_all(&page).is_ok() {}
     }
 
-    /// Makes room again.
+    /// Removes the file that fills the disk.
     ///
     /// # Panics
     /// If it was not filled.
@@ -150,7 +149,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Whoever has a file there still keeps it.
+        // Unmount lazily: a process that still has a file open there keeps it.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
@@ -166,7 +165,7 @@ pub fn has_program(feature: &str, probe: &str) -> bool {
         || missing(feature, &format!("`{probe}` fails"))
 }
 
-/// Says that `what` is missing; fails where it is required.
+/// Reports that `what` is missing and returns `false`. Panics if it is required.
 fn missing(what: &str, why: &str) -> bool {
     let required = std::env::var("GLOCKWORK_REQUIRE").unwrap_or_default();
     let is_required = required.split(',').any(|name| name.trim() == what);
@@ -174,7 +173,7 @@ fn missing(what: &str, why: &str) -> bool {
         !is_required,
         "GLOCKWORK_REQUIRE names {what}, and it is missing: {why}"
     );
-    // Written past the test harness, which keeps what a passing test prints to itself.
+    // Write to stderr directly, because the test harness hides what a passing test prints.
     let _ = writeln!(
         std::io::stderr(),
         "\n*** SKIPPED, {what} is missing: {why}\n"

@@ -7,9 +7,9 @@ use std::thread::JoinHandle;
 use fs_core::direct_io::Direction;
 use fs_node::{AlignedBuf, IoError, Node, Outcome, Protection, Share, UserBuf};
 
-/// Bytes of one I/O.
+/// The size of one I/O.
 const IO_BYTES: usize = 16 << 10;
-/// Bytes of a file that rings use: one part for each task.
+/// The size of each file that rings use. Each task has its own part of it.
 pub const FILE_BYTES: u64 = 256 << 10;
 
 /// The statistics of one task in a ring.
@@ -21,7 +21,7 @@ pub struct Tally {
     pub sum: Outcome,
     /// The most lock cycles in one I/O.
     pub lock_cycles_max: u32,
-    /// I/O that was interrupted.
+    /// Interrupted I/Os.
     pub interrupted: usize,
 }
 
@@ -93,7 +93,7 @@ impl Ring {
 struct Link {
     task: fs_node::Task,
     mapping: fs_node::Mapping,
-    /// The inode of the I/O.
+    /// The inode that the task reads and writes.
     target: u64,
     /// Where this task's own part of both files starts.
     base: usize,

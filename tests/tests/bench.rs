@@ -1,4 +1,4 @@
-//! `dlm bench`, with servers of its own.
+//! Tests `dlm bench` with servers that it starts itself.
 
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio::time::sleep;
 
-/// A measurement that is over soon, and says it in JSON.
+/// Arguments for a short measurement with JSON output.
 const SHORT: [&str; 4] = ["--clients=4", "--rounds=1", "--seconds=1", "--json"];
 
 fn dlm() -> Command {
@@ -29,14 +29,14 @@ async fn bench(arguments: &[&str]) -> Output {
         .expect("dlm runs")
 }
 
-/// What it printed.
+/// Asserts that the run succeeded, and parses its output.
 fn document(ran: &Output) -> Value {
     let said = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{said}");
     serde_json::from_slice(&ran.stdout).expect("a document")
 }
 
-/// The scenarios that were measured with a service.
+/// Returns the scenarios that were measured for `service`.
 fn measured<'a>(document: &'a Value, service: &str) -> Vec<&'a str> {
     let rows = document["scenarios"].as_array().expect("scenarios").iter();
     let of_service = rows.filter(|row| row["service"] == service);
@@ -61,7 +61,7 @@ async fn everything_that_can_be_measured_is() {
         "convert",
     ];
     assert_eq!(measured(&document, "glockwork"), wanted);
-    // The floors: one client, and all.
+    // The baselines: with one client, and with all clients.
     for echo in ["TCP echo", "gRPC echo"] {
         assert_eq!(measured(&document, echo), ["seq", "waited"]);
     }
@@ -90,7 +90,7 @@ async fn what_needs_servers_of_its_own_says_so() {
 
 #[tokio::test]
 async fn its_servers_end_with_it() {
-    // Three servers, and who echoes.
+    // Three servers and the echo server.
     all_end(&["--start=3"], 4).await;
 }
 
@@ -109,7 +109,7 @@ async fn another_service_is_measured_beside_it_and_ends_with_it() {
         "memory",
     ];
     let document = document(&bench(&[&arguments, &SHORT[..]].concat()).await);
-    // It has no locks that are waited for, and so none to hand on, and none that are shared.
+    // Redis has no blocking locks, and so no handoff. It has no shared locks either.
     assert_eq!(measured(&document, "redis"), ["seq", "pipelined"]);
     assert_eq!(
         measured(&document, "glockwork"),
@@ -130,7 +130,7 @@ async fn another_service_is_measured_beside_it_and_ends_with_it() {
         );
         assert_eq!(row["servers"], 1, "{row}");
     }
-    // A server, who echoes, and Redis.
+    // One server, the echo server and Redis.
     all_end(&["--start=1", "--peers=redis"], 3).await;
 }
 
@@ -162,7 +162,7 @@ async fn services_that_are_not_there_are_left_out() {
     assert_eq!(measured(&document(&ran), "glockwork"), ["seq"]);
 }
 
-/// Begins to measure, is told to end, and all processes that it has started have to end, too.
+/// Starts a benchmark, sends it SIGTERM, and asserts that all its child processes exit too.
 async fn all_end(arguments: &[&str], processes: usize) {
     let mut dlm = dlm();
     dlm.args(arguments)
@@ -192,7 +192,7 @@ async fn all_end(arguments: &[&str], processes: usize) {
     assert_eq!(ended.expect("it ended").code(), Some(128 + 15));
     let gone = async {
         for child in children.split_whitespace() {
-            // Killed, it is there until the system has cleared it away.
+            // A killed process stays in `/proc` until it is reaped.
             while Path::new("/proc").join(child).exists() {
                 sleep(Duration::from_millis(10)).await;
             }
@@ -201,7 +201,7 @@ async fn all_end(arguments: &[&str], processes: usize) {
     within(PATIENCE, "the end of its servers", gone).await;
 }
 
-/// Whether Redis can be run. A test that gets `false` returns.
+/// Returns whether Redis can be run. A test that gets `false` returns.
 fn has_redis() -> bool {
     let ran = std::process::Command::new("redis-server")
         .arg("--version")
@@ -217,7 +217,7 @@ fn has_redis() -> bool {
         !is_required,
         "GLOCKWORK_REQUIRE names redis-server, and it is missing: {error}"
     );
-    // Written past the test harness, which keeps what a passing test prints to itself.
+    // Write to stderr directly, because the test harness hides what a passing test prints.
     let _ = writeln!(
         std::io::stderr(),
         "\n*** SKIPPED, redis-server is missing: {error}\n"

@@ -1,4 +1,4 @@
-//! What a lock server logs, as JSON and as text.
+//! Tests a lock server's log, as JSON and as text.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use tests::process::{PATIENCE, Servers, ServersOptions, within};
 use tokio::time::sleep;
 
-/// A name with all that has to be written in another way.
+/// A name with characters that need escaping.
 const NAME: &str = "nightly \"x\"\n";
 const RESOURCE: &str = "nightly \"x\"\\x0a";
 
@@ -19,7 +19,7 @@ async fn client(servers: &Servers, name: &str) -> Client {
     Client::connect(options).await.expect("a session")
 }
 
-/// All lines so far, each of which is a document.
+/// Parses each log line so far as JSON.
 fn lines(servers: &mut Servers) -> Vec<Value> {
     let said = servers.process(1).said();
     // The last one may be half written.
@@ -30,7 +30,7 @@ fn lines(servers: &mut Servers) -> Vec<Value> {
     parsed.collect()
 }
 
-/// The first line that is so.
+/// Waits for the first log line that satisfies `is`.
 async fn line(servers: &mut Servers, is: impl Fn(&Value) -> bool) -> Value {
     loop {
         if let Some(found) = lines(servers).into_iter().find(&is) {

@@ -1,9 +1,9 @@
-//! The recordings of the kernel's lock manager, replayed on the table, on the model of it, and on a server
-//! over gRPC; and random scenarios in their language, on which all three must agree.
+//! Replays the recordings of the kernel's lock manager on the lock table, on its model, and on a server through the
+//! client library. Also runs random scenarios in the same language, on which all three must agree.
 //!
-//! `GLOCKWORK_LONG=1` makes a hundred times as many. `GLOCKWORK_SEED=N` replays one.
+//! `GLOCKWORK_LONG=1` runs a hundred times as many random scenarios. `GLOCKWORK_SEED=N` replays one.
 
-// The property tests of the core use more of it.
+// Only the core's property tests use the rest of the model.
 #[allow(dead_code)]
 #[path = "../../dlm-server/core/tests/against_model/model/mod.rs"]
 mod model;
@@ -16,7 +16,7 @@ use tests::oracle::desk::{Desk, LOCKSPACE, Locks, SESSION};
 use tests::oracle::random::{Random, scenario};
 use tests::oracle::{Answer, Kernel, Operation, Outcome, Server, Table, read, recordings, replay};
 
-/// The model behind the desk.
+/// The model, as a backend for `Desk`.
 struct Slow {
     model: Model,
     now: Tick,
@@ -76,7 +76,7 @@ fn so_does_a_server() {
     assert_all_pass(|| server.desk());
 }
 
-/// The seeds to try: `normally` many, or the one that is to be replayed.
+/// Returns the seeds to try: `normally` of them by default, or only the one to replay.
 fn seeds(normally: u64) -> std::ops::Range<u64> {
     if let Ok(seed) = std::env::var("GLOCKWORK_SEED") {
         let seed: u64 = seed.parse().expect("GLOCKWORK_SEED is a number");
@@ -86,7 +86,7 @@ fn seeds(normally: u64) -> std::ops::Range<u64> {
     0..if long { normally * 100 } else { normally }
 }
 
-/// Whether both answer each step alike.
+/// Asserts that both lock managers return the same result for each step.
 fn assert_agree(seed: u64, lines: &[String], mut ours: impl Kernel, mut expected: impl Kernel) {
     for (step, line) in lines.iter().enumerate() {
         let operation = Operation::parse(line).expect("of the language");
@@ -113,13 +113,13 @@ fn a_server_and_the_table_agree_on_random_scenarios() {
     let server = Server::start().expect("a server");
     for seed in seeds(200) {
         let mut lines = scenario(&mut Random::new(seed));
-        // Time is real there, and a lock that waits is waited for by nobody.
+        // On a server a `wait` takes real time, and the test never waits for a blocked lock.
         lines.retain(|line| !line.starts_with("wait"));
         assert_agree(seed, &lines, server.desk(), Table::desk());
     }
 }
 
-/// The random scenarios have everything in them that the kernel's own recordings have, and more.
+/// The random scenarios cover everything in the kernel's recordings, and more.
 #[test]
 fn random_scenarios_use_the_whole_language() {
     let mut missing: BTreeSet<String> = RequestFlags::all()
@@ -166,7 +166,7 @@ fn random_scenarios_use_the_whole_language() {
     assert!(rare.is_empty(), "{rare:?} of {seen:?}");
 }
 
-/// What is answered in the recordings.
+/// The results that occur in the recordings.
 const OUTCOMES: &[&str] = &[
     "lkid",
     "0",

@@ -1,4 +1,4 @@
-//! The reference pages are what the programs and the `.proto` files say, and their links lead somewhere.
+//! Checks that the reference pages match the programs and the `.proto` files, and that their links resolve.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -43,8 +43,8 @@ fn links_lead_somewhere() {
     }
 }
 
-/// The anchors of a page's headings, as GitHub makes them. No two are the same, or the second would get a
-/// number.
+/// Returns the anchors that GitHub generates for a page's headings. Asserts that they are unique, because GitHub would
+/// append a number to a duplicate.
 fn anchors(page: &Page) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     let mut is_block = false;
@@ -65,7 +65,7 @@ fn anchors(page: &Page) -> BTreeSet<String> {
     anchors
 }
 
-/// What the examples of the gRPC page call is there.
+/// Every RPC and message that the gRPC page's examples name exists.
 #[test]
 fn examples_name_what_there_is() {
     let pages = made();

@@ -1,4 +1,4 @@
-//! A cluster in containers, brought up, broken and taken down by `deploy/cluster smoke`.
+//! Runs `deploy/cluster smoke`, which starts a cluster in containers, injects faults and removes the cluster.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -10,9 +10,9 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tests::machine::{has_docker, has_userfaultfd};
 use tests::process::Binaries;
 
-/// Each of its steps has a limit of its own, and all of them together are far below this.
+/// Each step of the script has its own timeout, and together they are far below this one.
 const LIMIT: Duration = Duration::from_secs(600);
-/// How long it may take to remove everything when it is told to end.
+/// How long the script may take to clean up after SIGTERM.
 const CLEANING_MAX: Duration = Duration::from_secs(120);
 
 #[test]
@@ -29,15 +29,15 @@ fn a_cluster_in_containers_comes_up_is_broken_and_goes() {
         .arg("smoke")
         .arg("--from")
         .arg(dlm.parent().expect("a directory"));
-    // Not what this test is told of other clusters.
+    // The script must not inherit the endpoints of another cluster.
     smoke.env_remove("GLOCKWORK_ENDPOINTS").process_group(0);
     let mut smoke = Ended(smoke.spawn().expect("deploy/cluster"));
     let status = smoke.within(LIMIT).expect("it ends in time");
     assert!(status.success(), "{status}");
 }
 
-/// An engine on which node1 and node2 wait for their restart policy, node3 was stopped, and all but node1 are off the
-/// network. It records what it does to the nodes.
+/// A fake `docker` in which node1 and node2 wait for their restart policy, node3 was stopped, and all but node1 are off
+/// the network. It records what it does to the nodes.
 const ENGINE: &str = r#"#!/bin/sh
 for last; do :; done
 case $* in
@@ -53,7 +53,8 @@ esac
 fn heal_restarts_only_a_member_that_waits_and_has_no_network_yet() {
     let programs = tempfile::tempdir().expect("a directory");
     let engine = programs.path().join("docker");
-    // A child writes it: a file that this process has open for writing while another test forks cannot be run.
+    // A child process writes the file: if this process had it open for writing while another test forks, it could not
+    // be executed.
     let written = Command::new("sh")
         .args(["-c", r#"printf %s "$1" >"$0" && chmod +x "$0""#])
         .arg(&engine)
@@ -75,7 +76,7 @@ fn heal_restarts_only_a_member_that_waits_and_has_no_network_yet() {
     );
 }
 
-/// It is told to end where it runs on, and removes what it made.
+/// The script's process. If it is still running on drop, it gets SIGTERM and removes what it created.
 struct Ended(Child);
 
 impl Ended {

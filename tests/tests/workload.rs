@@ -1,5 +1,5 @@
-//! `dlm workload` against real servers and nodes: what it prints and keeps, what it does when things break, and when
-//! somebody has enough of it.
+//! Tests `dlm workload` against real servers and nodes: what it prints and saves, and how it handles faults and an
+//! interrupt from the user.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +13,7 @@ use tests::process::{Binaries, Nodes, PATIENCE, Process, Servers, ServersOptions
 use tokio::process::Command;
 use tokio::time::sleep;
 
-/// Six files for three nodes, and the one for taking turns.
+/// Room for six files for three nodes, plus the file for taking turns.
 const MIB: usize = 256;
 
 async fn cluster(nodes: usize) -> (Servers, Nodes) {
@@ -163,7 +163,7 @@ async fn a_node_that_is_killed_goes_on_when_it_is_back_and_a_server_that_is_cut_
                     match (verb, number) {
                         ("kill", Some(number)) => nodes.process(number).kill().await,
                         ("restart", Some(number)) => nodes.start_again(number),
-                        // A cut one: by the servers themselves, which stands for it here.
+                        // The test only acknowledges these orders; it does not cut the server off.
                         ("partition" | "heal", None) => {}
                         _ => panic!("{order}"),
                     }
@@ -210,7 +210,7 @@ async fn whoever_has_enough_of_it_leaves_nothing_broken() {
         process.signal(rustix::process::Signal::INT);
         let ended = process.wait().await;
         assert_eq!(ended.code(), Some(130), "{}", process.last_words());
-        // Nothing is left of the faults, and the nodes take the next one.
+        // No fault remains, and the nodes accept the next workload.
         let mut list = Command::new(Binaries::built().path("dlm"));
         list.args(["--endpoints", &servers.endpoints(), "fault", "list", "--json"]);
         let listed: Value = document(&list.output().await.expect("a program"));
@@ -305,7 +305,7 @@ async fn the_users_program_is_judged_by_its_exit_status_on_each_node() {
     .await;
 }
 
-/// A command with power over processes: it says what it was told, and waits until the test has done it.
+/// A `--control` script that passes each order to the test, and waits until the test has carried it out.
 struct Control {
     script: PathBuf,
     orders: PathBuf,
@@ -332,7 +332,7 @@ impl Control {
         }
     }
 
-    /// The next thing that is wanted, such as `kill node2`.
+    /// Waits for the next order, such as `kill node2`.
     async fn order(&self) -> String {
         loop {
             if let Some(order) = fs::read_dir(&self.orders).unwrap().next() {

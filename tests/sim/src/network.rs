@@ -19,7 +19,7 @@ pub struct Delay {
 }
 
 impl Delay {
-    /// One site: a fraction of a millisecond, and a few messages that met a full queue.
+    /// Within one site: a fraction of a millisecond, except for a few messages that meet a full queue.
     pub const SITE: Self = Self {
         least_us: 60,
         most_us: 600,
@@ -71,18 +71,18 @@ pub enum Fate {
     Lost,
 }
 
-/// What the network did, for coverage.
+/// Counters of network events, for coverage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Datagrams and stream messages that were sent.
     pub sent: u64,
     /// Datagrams lost.
     pub lost: u64,
-    /// Datagrams that came twice.
+    /// Datagrams that were duplicated.
     pub doubled: u64,
     /// Messages that waited for a link to open.
     pub held: u64,
-    /// Datagrams that overtook another of their link.
+    /// Datagrams that overtook another on the same link.
     pub reordered: u64,
     /// Streams that broke.
     pub broken: u64,
@@ -130,7 +130,7 @@ impl Network {
         self.links.get(&(from, to)).copied().unwrap_or_default()
     }
 
-    /// Opens or shuts a link, one way.
+    /// Opens or shuts a link in one direction.
     pub fn set_gate(&mut self, from: ProcessId, to: ProcessId, gate: Gate) {
         self.links.entry((from, to)).or_default().gate = gate;
     }

@@ -57,11 +57,11 @@ pub enum Operation {
         tag: String,
         options: Options,
     },
-    /// The client goes away.
+    /// Closes the client.
     Close { client: u64 },
     /// Time passes.
     Wait { ms: u64 },
-    /// The tag means this lock id from now on.
+    /// Binds the tag to this lock id for the following steps.
     RawLockId { tag: String, number: u64 },
     /// The next lock asks for no blocking callbacks.
     NoBlockingCallbacks,
@@ -143,7 +143,7 @@ impl Operation {
     }
 }
 
-/// The words of a line that are still to be read, and the line.
+/// The unread words of a line, and the whole line.
 struct Words<'a>(std::str::SplitWhitespace<'a>, &'a str);
 
 impl<'a> Words<'a> {
@@ -185,7 +185,7 @@ impl<'a> Words<'a> {
                 let parsed = number(value).ok_or_else(bad);
                 match key {
                     "lvb" => value.clone_into(&mut options.value),
-                    // The device has a byte for each of these.
+                    // The kernel's device has one byte each for the name length and the mode.
                     "namelen" => {
                         let length = u8::try_from(parsed?).map_err(|_| bad())?;
                         options.name_length = Some(length.into());

@@ -83,7 +83,7 @@ pub enum What {
     },
 }
 
-/// A lock manager as the recordings see one: clients, tags, return values, callbacks.
+/// A lock manager in the recordings' terms: clients, tags, return values, callbacks.
 pub trait Kernel {
     /// Runs one operation, and returns its return value and callbacks.
     fn step(&mut self, operation: &Operation) -> (Ret, Vec<Event>);

@@ -36,13 +36,13 @@ pub enum ReadError {
     #[error("{}:{line}: {what}", path.display())]
     Line {
         path: PathBuf,
-        /// Which line, from 1.
+        /// The line number, starting at 1.
         line: usize,
         what: String,
     },
 }
 
-/// A scenario: it begins with every client closed, and on resources of its own.
+/// A sequence of steps that starts with every client closed and uses its own resources.
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub name: String,
@@ -52,7 +52,7 @@ pub struct Scenario {
 #[derive(Clone, Debug)]
 pub struct Step {
     pub number: u64,
-    /// The operation as it stands in the recording.
+    /// The operation's text in the recording.
     pub text: String,
     pub operation: Operation,
     /// Whether it asks for no blocking callbacks.

@@ -1,4 +1,4 @@
-//! A contender as whoever started it sees it: its process, its files, and what it said.
+//! A test's handle on a contender: its process, its files and its output.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,18 +9,18 @@ use tokio::time::sleep;
 
 use super::{Binaries, Process, Servers, Witness};
 
-/// What contenders are started with.
+/// Options for starting contenders.
 #[derive(Clone, Debug, Default)]
 pub struct Contending {
-    /// The locks that they take again and again.
+    /// The locks that contenders take repeatedly.
     pub locks: Vec<String>,
-    /// How long they hold each.
+    /// How long a contender holds each lock.
     pub hold_ms: u64,
-    /// How many tasks take each.
+    /// How many tasks take each lock.
     pub tasks: usize,
-    /// How many locks each takes once, and keeps.
+    /// How many locks each contender takes once and keeps.
     pub keep: usize,
-    /// Whether they write to the witness.
+    /// Whether contenders write to the witness.
     pub witnessed: bool,
 }
 
@@ -34,20 +34,20 @@ pub struct Contender {
     stopped: bool,
 }
 
-/// What a contender said of its sessions.
+/// A contender's reports about its sessions, parsed from its output.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Said {
     /// The sessions that it had, in order.
     pub sessions: Vec<u64>,
-    /// Why each that it lost was lost.
+    /// The reason for each lost session.
     pub lost: Vec<String>,
-    /// How many locks it said it keeps, each time that it had taken them all.
+    /// The number of kept locks, reported each time the contender finished taking them.
     pub keeps: Vec<usize>,
-    /// How many of those were lost while their session lived.
+    /// How many kept locks were lost while their session was alive.
     pub kept_lost: usize,
-    /// Whether it said goodbye.
+    /// Whether it closed its session cleanly.
     pub closed: bool,
-    /// What should not have happened.
+    /// Unexpected lines of output.
     pub broken: Vec<String>,
 }
 
@@ -73,7 +73,7 @@ impl Said {
 }
 
 impl Contender {
-    /// Starts one.
+    /// Starts a contender.
     ///
     /// # Panics
     /// If it cannot be started.
@@ -87,7 +87,7 @@ impl Contender {
             .args(["--hold-ms", &with.hold_ms.to_string()])
             .args(["--tasks", &with.tasks.max(1).to_string()])
             .args(["--keep", &with.keep.to_string()]);
-        // Every failure then meets clients of both links.
+        // Even-numbered clients use gRPC, so that every failure is tested with both kinds of link.
         if name.ends_with(['0', '2', '4', '6', '8']) {
             command.env("GLOCKWORK_LINK", "grpc");
         }
@@ -109,43 +109,43 @@ impl Contender {
         }
     }
 
-    /// What it is called; so is its session.
+    /// Returns the contender's name, which is also its session's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The file of the times of its grants.
+    /// Returns the path of the file that records the times of its grants.
     #[must_use]
     pub fn pulse(&self) -> &Path {
         &self.pulse
     }
 
-    /// Its process.
+    /// Returns the contender's process.
     pub const fn process(&mut self) -> &mut Process {
         &mut self.process
     }
 
-    /// What it said so far.
+    /// Parses the contender's output so far.
     #[must_use]
     pub fn said(&self) -> Said {
         Said::read(&self.process.said())
     }
 
-    /// Kills it without a word.
+    /// Kills the contender with SIGKILL, and records its death in the witness.
     ///
     /// # Panics
-    /// If the system does not let us.
+    /// If a system call fails.
     pub async fn kill(&mut self) {
         self.process.kill().await;
         self.witness.died(&self.name).expect("the witness's file");
     }
 
-    /// Stops it where it stands, but not between looking at a lock and writing under it: see
+    /// Suspends the contender with SIGSTOP, but never between checking a lock and writing under it: see
     /// [`Witness::still`].
     ///
     /// # Panics
-    /// If the system does not let us.
+    /// If a system call fails.
     pub fn stop(&mut self) {
         let process = &self.process;
         let stops = || {
@@ -159,16 +159,16 @@ impl Contender {
         self.stopped = true;
     }
 
-    /// Lets it go on.
+    /// Resumes the suspended contender.
     pub fn resume(&mut self) {
         self.process.resume();
         self.stopped = false;
     }
 
-    /// Tells it to end, and waits until it has said goodbye; nothing where it has ended.
+    /// Sends SIGTERM and waits until the contender has exited cleanly, unless it has exited already.
     ///
     /// # Panics
-    /// If it does not end in time, or says that something broke.
+    /// If it does not exit in time, exits with a failure, or has printed an unexpected line.
     pub async fn end(&mut self) {
         if self.process.ended().is_none() {
             if self.stopped {
@@ -183,10 +183,10 @@ impl Contender {
         assert!(said.broken.is_empty(), "{}: {said:?}", self.name);
     }
 
-    /// Waits until `is_so` of what it said.
+    /// Waits until the contender's output satisfies `is_so`.
     ///
     /// # Panics
-    /// If that takes too long, or it ends.
+    /// If that takes too long, or the contender exits.
     pub async fn until(&mut self, what: &str, is_so: impl Fn(&Said) -> bool) {
         let before = tokio::time::Instant::now();
         while !is_so(&self.said()) {
@@ -202,11 +202,11 @@ impl Contender {
     }
 }
 
-/// Whether a process is stopped by a signal, as the system says.
+/// Returns whether `/proc` shows the process as stopped by a signal, a zombie or gone.
 fn is_stopped(pid: Pid) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
     let stat = stat.unwrap_or_default();
-    // The state is behind the name, which may have anything in it.
+    // The state follows the name, which may contain any character.
     let state = stat
         .rsplit_once(") ")
         .and_then(|(_, rest)| rest.chars().next());

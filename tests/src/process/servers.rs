@@ -17,17 +17,17 @@ use tokio::time::{sleep, timeout};
 use super::address::free;
 use super::{Binaries, PATIENCE, Process};
 
-/// How long one question to a server may take.
+/// The timeout for one request to a server.
 const ANSWER_WAIT: Duration = Duration::from_secs(15);
 
-/// What a cluster is started with.
+/// Options for starting a cluster.
 #[derive(Clone, Debug)]
 pub struct ServersOptions {
-    /// How many servers; one is a server alone.
+    /// The number of servers. 1 starts a standalone server.
     pub count: usize,
-    /// What else each server's command line has: `--allow-faults`, say.
+    /// Extra command-line arguments for each server, such as `--allow-faults`.
     pub arguments: Vec<String>,
-    /// Servers whose files are somewhere else, and where.
+    /// Data directories that override the default, by server number.
     pub elsewhere: BTreeMap<usize, PathBuf>,
 }
 
@@ -41,19 +41,19 @@ impl Default for ServersOptions {
     }
 }
 
-/// The servers, numbered from 1. They and their files go when it is dropped; where that is because the test
-/// failed, their last words are shown.
+/// The servers, numbered from 1. Dropping this kills them and removes their files. If the test has failed, it first
+/// prints the end of their logs.
 #[derive(Debug)]
 pub struct Servers {
     options: ServersOptions,
     addresses: Vec<SocketAddr>,
-    /// The one that was started last under each number.
+    /// The most recently started process of each server.
     processes: Vec<Option<Process>>,
     dir: TempDir,
 }
 
 impl Servers {
-    /// Starts them, and returns when all are ready.
+    /// Starts the servers and waits until all are ready.
     ///
     /// # Panics
     /// If they cannot be started, or are not ready in time.
@@ -82,65 +82,65 @@ impl Servers {
         servers
     }
 
-    /// The servers' numbers.
+    /// Returns the servers' numbers.
     pub fn numbers(&self) -> impl Iterator<Item = usize> + use<> {
         1..=self.addresses.len()
     }
 
-    /// Where a server is.
+    /// Returns a server's address.
     #[must_use]
     pub fn endpoint(&self, number: usize) -> String {
         self.addresses[number - 1].to_string()
     }
 
-    /// Where all are: `A,B,C`.
+    /// Returns all servers' addresses as `A,B,C`.
     #[must_use]
     pub fn endpoints(&self) -> String {
         let all: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
         all.join(",")
     }
 
-    /// A directory for the test's own files.
+    /// Returns a directory for the test's own files.
     #[must_use]
     pub fn dir(&self) -> &std::path::Path {
         self.dir.path()
     }
 
-    /// The process of a server.
+    /// Returns a server's process.
     ///
     /// # Panics
-    /// If it does not run.
+    /// If the server was never started.
     pub fn process(&mut self, number: usize) -> &mut Process {
         let process = self.processes[number - 1].as_mut();
         process.expect("the server was started")
     }
 
-    /// Kills a server without a word. Its files stay.
+    /// Kills a server with SIGKILL. Its files stay.
     pub async fn kill(&mut self, number: usize) {
         self.process(number).kill().await;
     }
 
-    /// Stops a server where it stands; see [`Process::resume`].
+    /// Suspends a server with SIGSTOP; see [`Process::resume`].
     pub fn stop(&mut self, number: usize) {
         self.process(number).stop();
     }
 
-    /// Lets a stopped server go on.
+    /// Resumes a suspended server.
     pub fn resume(&mut self, number: usize) {
         self.process(number).resume();
     }
 
-    /// Starts a server that has ended, with the files that it had.
+    /// Restarts a server that has exited, with its existing files.
     ///
     /// # Panics
-    /// If it runs.
+    /// If it is still running.
     pub fn restart(&mut self, number: usize) {
         let ended = self.process(number).ended();
         assert!(ended.is_some(), "server {number} runs");
         self.run(number);
     }
 
-    /// Gives a server another address, which all servers have in their settings from their next start on.
+    /// Gives a server a new address. Each server gets it in its settings at its next start.
     ///
     /// # Panics
     /// If no port is free.
@@ -148,10 +148,10 @@ impl Servers {
         self.addresses[number - 1] = free(1).expect("a free port")[0];
     }
 
-    /// Waits until every server that runs is ready: it answers, and its cluster has a leader where it is one.
+    /// Waits until every running server is ready: it responds and, if it is in a cluster, reports a leader.
     ///
     /// # Panics
-    /// If that takes too long, or one of them ends.
+    /// If that takes too long, or a server exits.
     pub async fn ready(&mut self) {
         for number in self.numbers() {
             if self.process(number).ended().is_none() {
@@ -160,10 +160,10 @@ impl Servers {
         }
     }
 
-    /// Waits until what a server says of itself (`dlm status --json`) is so.
+    /// Waits until a server's status (`dlm status --json`) satisfies `is_so`.
     ///
     /// # Panics
-    /// If that takes too long, or the server ends.
+    /// If that takes too long, or the server exits.
     pub async fn until(&mut self, number: usize, what: &str, is_so: impl Fn(&Value) -> bool) {
         let before = Instant::now();
         let mut last = None;
@@ -184,7 +184,7 @@ impl Servers {
         }
     }
 
-    /// What a server says of itself; none where it says nothing.
+    /// Returns a server's status, or `None` if the request fails or times out.
     pub async fn status(&self, number: usize) -> Option<Value> {
         let output = self
             .dlm(&self.endpoint(number), &["status", "--json"])
@@ -193,7 +193,7 @@ impl Servers {
         serde_json::from_slice(&document).ok()
     }
 
-    /// What a server's metrics are, where it was started with `--metrics-listen`.
+    /// Fetches the metrics of a server that was started with `--metrics-listen`.
     ///
     /// # Panics
     /// If it serves none.
@@ -214,7 +214,7 @@ impl Servers {
         reply
     }
 
-    /// What `dlm` says, asked at `endpoint`; none where it takes longer than it may. It is ended then.
+    /// Runs `dlm` against `endpoint` and returns its output. On timeout, kills it and returns `None`.
     ///
     /// # Panics
     /// If it cannot be started.
@@ -224,7 +224,7 @@ impl Servers {
         Some(output.expect("dlm runs"))
     }
 
-    /// `dlm`, to be started by the test. It is killed when its process is dropped.
+    /// Returns a `dlm` command for the test to start. The process is killed when its handle is dropped.
     #[must_use]
     pub fn dlm_command(&self, endpoint: &str) -> Command {
         let mut command = Command::new(Binaries::built().path("dlm"));
@@ -235,10 +235,11 @@ impl Servers {
         command
     }
 
-    /// `dlm fault …` at a server, which passes it on to the others.
+    /// Runs `dlm fault …` against a server, which forwards the fault to the others.
     ///
     /// # Panics
-    /// If it says nothing or something else than expected: servers that do not run do not take it.
+    /// If the command times out or fails. Servers that are not running miss the fault, which counts as a failure only
+    /// if `all_take_it` is set.
     pub async fn fault(&self, at: usize, arguments: &[&str], all_take_it: bool) {
         let arguments = [&["fault"], arguments].concat();
         let output = self.dlm(&self.endpoint(at), &arguments).await;
@@ -274,7 +275,8 @@ impl Servers {
     }
 }
 
-/// A server alone is ready as soon as it answers. One of several says who leads: 0 or nothing is nobody.
+/// Returns whether a server is ready. A standalone server is ready as soon as it responds. A cluster member must report
+/// a leader; 0 or null means that there is none.
 fn is_ready(status: &Value) -> bool {
     match status.get("leader") {
         None => true,

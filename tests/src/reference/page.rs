@@ -1,4 +1,4 @@
-//! A reference page, its place, and the errors of generating it.
+//! A reference page, its location, and the errors that generating it can cause.
 
 use std::io;
 
@@ -7,12 +7,12 @@ use thiserror::Error;
 /// The command that regenerates the pages. It builds the programs first, because their help comes from the binaries.
 pub const COMMAND: &str = "cargo build --bins && cargo run -p tests --bin reference";
 
-/// The pages' directory, from the repository's root.
+/// The pages' directory, relative to the repository's root.
 pub const DIRECTORY: &str = "docs/reference";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// Its file in the directory.
+    /// The page's file name.
     pub name: String,
     pub text: String,
 }
@@ -38,7 +38,7 @@ pub enum ReferenceError {
     /// A page cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// From the repository's root.
+        /// Relative to the repository's root.
         path: String,
         source: io::Error,
     },

@@ -1,4 +1,4 @@
-//! What a cell of a file has in it: words that each say whose they are, and of which generation.
+//! The content of a file's cell: words that each encode their own location and their generation.
 
 use super::Slot;
 
@@ -6,30 +6,30 @@ use super::Slot;
 const NEAR: usize = 8;
 /// The offset of the other cells: so large that their block addresses do not fit in the inode.
 const FAR: u64 = 3 << 20;
-/// Bytes of a cell: a page.
+/// The size of a cell: one page.
 pub const CELL_BYTES: usize = 4096;
-/// Its words.
+/// The number of words in a cell.
 pub const CELL_WORDS: usize = CELL_BYTES / 8;
 
-/// Bits of a word that say whose it is.
+/// The number of bits in a word that identify its file, cell and position.
 const TAG_BITS: u32 = 24;
 
-/// What a cell was found to have.
+/// The content found in a cell.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// The generation of its oldest word; 0 where it has none.
+    /// The generation of the oldest word, or 0 if the cell is empty.
     pub oldest: u64,
-    /// Words at its beginning. The rest are zeros.
+    /// The number of words at the start of the cell. The rest are zeros.
     pub words: usize,
 }
 
-/// Whether the words of this generation are stored one by one, so that others may meet some of them.
+/// Returns whether the words of this generation are stored one by one, so that a reader may see only some of them.
 #[must_use]
 pub const fn is_stored(generation: u64) -> bool {
     generation % 2 == 1
 }
 
-/// The word `at` of a cell.
+/// Returns the word at index `at` of a cell in this generation.
 #[must_use]
 pub const fn word(slot: Slot, cell: usize, at: usize, generation: u64) -> u64 {
     let place = ((slot.number() * super::CELLS + cell) * CELL_WORDS + at) as u64;
@@ -38,17 +38,17 @@ pub const fn word(slot: Slot, cell: usize, at: usize, generation: u64) -> u64 {
     generation << TAG_BITS | mixed >> (64 - TAG_BITS)
 }
 
-/// Fills the beginning of a cell.
+/// Fills `bytes` with the first words of a cell.
 pub fn fill(slot: Slot, cell: usize, generation: u64, bytes: &mut [u8]) {
     for (at, bytes) in bytes.chunks_exact_mut(8).enumerate() {
         bytes.copy_from_slice(&word(slot, cell, at, generation).to_le_bytes());
     }
 }
 
-/// What a cell has, or part of it from its beginning on.
+/// Checks the content of a cell, or of a prefix of it.
 ///
 /// # Errors
-/// What is wrong with it: words that are not its own, or of a write that is to be seen whole or not at all.
+/// If a word does not belong at its position or follows zeros, or if an atomic write is only partly visible.
 pub fn judge(slot: Slot, cell: usize, bytes: &[u8]) -> Result<Found, String> {
     let words = bytes.chunks_exact(8);
     let words = words.map(|bytes| u64::from_le_bytes(bytes.try_into().expect("eight bytes")));

@@ -100,7 +100,7 @@ pub(crate) fn recorded() -> Vec<Recorded> {
     one
 }
 
-/// `direct   read  mmapB            pf=0 len=   65536 ret=   65536 0        ok       3952us`
+/// Parses a line such as `direct   read  mmapB            pf=0 len=   65536 ret=   65536 0        ok       3952us`.
 fn line(line: &str) -> Recorded {
     let line = line.replace('=', " ");
     let words: Vec<&str> = line.split_whitespace().collect();

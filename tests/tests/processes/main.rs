@@ -24,7 +24,7 @@ async fn one_server() -> Servers {
     .await
 }
 
-/// Holds the lock for a moment, or for good where `ends` is not so.
+/// Starts a process that holds the lock briefly if `ends` is set, and otherwise until it is killed.
 fn holder(servers: &Servers, witness: &Witness, name: &str, ends: bool) -> Process {
     let mut command = servers.dlm_command(&servers.endpoints());
     let grant = "grant $GLOCKWORK_TOKEN $me $GLOCKWORK_LOCK $GLOCKWORK_MODE";
@@ -72,7 +72,7 @@ async fn a_holder_that_is_killed_gives_its_lock_to_those_that_wait() {
         holds(&witness, "victim").await;
         let names = ["a", "b", "c", "d"];
         let mut others = names.map(|name| holder(&servers, &witness, name, true));
-        // First, because on a terminal the lock is handed on at once.
+        // Record the death before the kill, because on a terminal the lock passes to a waiter at once.
         witness.died("victim").unwrap();
         victim.kill().await;
         for other in &mut others {
@@ -91,7 +91,7 @@ async fn a_server_is_stopped_goes_on_is_killed_and_comes_back() {
         let witness = Witness::new(servers.dir().join("witness"));
         servers.stop(1);
         let mut waits = holder(&servers, &witness, "waits", true);
-        // A shorter time could only hide that a stopped server answers.
+        // Too short a sleep cannot fail the test; it could only miss a reply from the stopped server.
         sleep(Duration::from_millis(300)).await;
         assert_eq!(waits.ended(), None);
         servers.resume(1);
@@ -107,8 +107,8 @@ async fn a_server_is_stopped_goes_on_is_killed_and_comes_back() {
     .await;
 }
 
-/// What every fault that takes no session leaves: every client lives, no lock is lost, nobody held what
-/// excludes what somebody else held.
+/// Asserts the outcome of a fault that ends no session: every client is alive, no lock is lost, and no two clients held
+/// conflicting locks.
 fn all_is_well(verdict: &Verdict, clients: usize) {
     assert_eq!(verdict.violation, None);
     assert_eq!(verdict.locks_lost, 0, "{verdict:?}");
@@ -116,7 +116,7 @@ fn all_is_well(verdict: &Verdict, clients: usize) {
     assert!(verdict.grants > 0);
 }
 
-/// The same where the sessions of these clients ended, and no others.
+/// Like `all_is_well`, but asserts that exactly the clients in `ended` lost a session.
 fn only_these_ended(verdict: &Verdict, ended: &[&str]) {
     assert_eq!(verdict.violation, None);
     assert_eq!(verdict.locks_lost, 0, "{verdict:?}");
@@ -124,7 +124,7 @@ fn only_these_ended(verdict: &Verdict, ended: &[&str]) {
     assert_eq!(lost, ended, "{verdict:?}");
 }
 
-/// One cluster under load at a time: on a machine that is busy with all of them sessions may end of that.
+/// Runs one loaded cluster at a time. Running all at once could overload the machine and make sessions expire.
 async fn alone<T>(limit: Duration, what: &str, body: impl Future<Output = T>) -> T {
     static TURN: Mutex<()> = Mutex::const_new(());
     let _turn = TURN.lock().await;
@@ -189,7 +189,7 @@ async fn all_servers_are_killed_at_once_and_start_again_within_a_lease() {
     .await;
 }
 
-/// Whether a machine starts three processes within a lease is its own affair; here they are away for longer.
+/// Whether three servers restart within a lease depends on the machine. This test keeps them down for longer.
 #[tokio::test]
 async fn all_servers_are_away_for_longer_than_a_lease_and_every_session_is_over() {
     alone(LIMIT, "all servers away", async {
@@ -213,7 +213,7 @@ async fn all_servers_are_away_for_longer_than_a_lease_and_every_session_is_over(
     .await;
 }
 
-/// It goes on where it was stopped, in the middle of anything, and serves nothing of its old epochs.
+/// The server resumes at an arbitrary point in its work, and must serve nothing from its old epochs.
 #[tokio::test]
 async fn a_server_is_stopped_for_longer_than_its_lease_and_does_not_serve_what_others_got() {
     alone(LIMIT, "stopped servers", async {
@@ -246,9 +246,9 @@ async fn a_client_is_stopped_for_longer_than_its_lease_and_writes_nothing_when_i
     alone(LIMIT, "a stopped client", async {
         let (mut stage, _) = stage().await;
         stage.contenders[0].stop();
-        // Its locks stay until its lease has run out, then all are granted without it.
+        // The client keeps its locks until its lease expires. Then the other clients are granted all of them.
         stage.all_granted_anew("while a client is stopped").await;
-        // Where he held nothing but what others could share, that was before the end of his lease.
+        // If the client held only shared locks, those grants came before its lease expired, so wait for the expiry.
         let is_over = |status: &serde_json::Value| {
             let mut sessions = status["sessions"].as_array().into_iter().flatten();
             sessions.all(|one| one["name"] != "c1" || one["dead"] == true)
@@ -265,7 +265,7 @@ async fn a_client_is_stopped_for_longer_than_its_lease_and_writes_nothing_when_i
             .await;
         stage.all_granted_anew("after it went on").await;
         only_these_ended(&stage.judge().await, &["c1"]);
-        // Under its old tokens it said at most that they are lost.
+        // Under its old tokens, the client may only have recorded that the locks are lost.
         let tokens: Vec<u64> = tokens_of(&text, "c1");
         let later = stage.witness.text().split_off(text.len());
         for line in later.lines() {
@@ -277,7 +277,7 @@ async fn a_client_is_stopped_for_longer_than_its_lease_and_writes_nothing_when_i
     .await;
 }
 
-/// The tokens under which a client holds something at the end of the witness's text.
+/// Returns the tokens of the locks that `client` holds at the end of the witness's text.
 fn tokens_of(text: &str, client: &str) -> Vec<u64> {
     let mut held: Vec<(u64, &str)> = Vec::new();
     for line in text.lines() {
@@ -308,7 +308,7 @@ async fn a_client_that_is_killed_is_fenced_by_its_lease() {
     .await;
 }
 
-/// Every pair of servers, both ways and each way.
+/// Cuts every pair of servers: in both directions at once, then in each direction alone.
 #[tokio::test]
 async fn links_between_servers_are_cut_in_every_direction() {
     alone(2 * LIMIT, "cut links between servers", async {
@@ -325,7 +325,8 @@ async fn links_between_servers_are_cut_in_every_direction() {
     .await;
 }
 
-/// One client and each server, both ways and each way: it goes on through the others, or waits.
+/// Cuts a client off from each server: in both directions at once, then in each direction alone. The client continues
+/// through the other servers, or waits.
 #[tokio::test]
 async fn links_between_a_client_and_a_server_are_cut_in_every_direction() {
     alone(2 * LIMIT, "cut links of a client", async {
@@ -342,11 +343,11 @@ async fn links_between_a_client_and_a_server_are_cut_in_every_direction() {
     .await;
 }
 
-/// A link is cut for longer than a server's lease and for less than a session's, and heals.
+/// Cuts a link for longer than a server's lease but less than a session's, and waits until it has healed.
 async fn cut(stage: &mut Stage, link: &[&str]) {
     let arguments = [&["partition", "--for", "1500ms"], link].concat();
     stage.servers.fault(1, &arguments, true).await;
-    // Nothing can be waited for here: what a cut does may be nothing.
+    // There is no event to wait for, because a cut may have no visible effect.
     sleep(Duration::from_millis(1600)).await;
     stage.even().await;
     let what = format!("after {link:?} was cut");
@@ -375,13 +376,13 @@ async fn a_client_that_reaches_no_server_lets_go_before_others_get_its_locks() {
     .await;
 }
 
-/// The log of a server that follows cannot be written: it says so and ends, and the others go on. With room
-/// again it is a member as before.
+/// A follower that cannot write its log reports the error and exits, and the other servers continue. Once there is free
+/// space, it rejoins as a member.
 #[tokio::test]
 async fn a_server_whose_disk_is_full_ends_and_comes_back_when_there_is_room() {
     alone(LIMIT, "a full disk", async {
         let dir = tempfile::tempdir().unwrap();
-        // The log gets no room in advance, which it would write into when the disk is full.
+        // Too small for the log to preallocate space, which it could still write to when the disk is full.
         let Some(disk) = SmallDisk::at(&dir.path().join("disk"), 1024) else {
             return;
         };
@@ -393,7 +394,7 @@ async fn a_server_whose_disk_is_full_ends_and_comes_back_when_there_is_room() {
         disk.fill();
         let mut ended = None;
         for number in 0..2000 {
-            // Each is an entry of the log, and its end another one.
+            // Each session adds one log entry when it starts and another when it ends.
             stage.client(&format!("entry{number}")).await.close().await;
             ended = stage.servers.process(3).ended();
             if ended.is_some() {

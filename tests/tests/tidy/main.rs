@@ -1,4 +1,4 @@
-//! The repository's own rules: for source files here, and for packages, imports and documents in the modules.
+//! Checks the repository's own rules. This file covers source files; the modules cover packages, imports and documents.
 
 mod circles;
 mod documents;
@@ -7,7 +7,7 @@ mod packages;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The files with `unsafe` in them, all of them at the border to the kernel or to C.
+/// The files that may contain `unsafe`. All are at the boundary with the kernel or with C.
 const UNSAFE: &[&str] = &[
     "client/libdlm/src/lib.rs",
     "client/libdlm/src/lockspace.rs",
@@ -27,7 +27,7 @@ const UNSAFE: &[&str] = &[
     "proto/clock/src/processor.rs",
 ];
 
-/// Words that say nothing, or that something is not done.
+/// Uninformative file names, and markers of unfinished work.
 const BANNED_NAMES: [&str; 5] = ["utils", "util", "helper", "manager", "common"];
 const BANNED_TEXT: [&str; 5] = ["TO\x44O", "FIX\x4dE", "XX\x58", "#[ig\x6eore", "dbg\x21("];
 

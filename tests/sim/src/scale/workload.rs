@@ -27,16 +27,16 @@ const NODE_SHIFT: u32 = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Workload {
     pub name: &'static str,
-    /// On a file of the node's own that it has not used before; the lock of an older one is given back.
+    /// Operations on a file of the node's own that it has not used before. The node releases an older file's lock.
     pub new_per_mille: u64,
-    /// On a file that all nodes use, half of them to write.
+    /// Operations on a file that all nodes use. Half of them are writes.
     pub shared_per_mille: u64,
 }
 
 impl Workload {
-    /// Files of its own, which it has used before.
+    /// Each node uses its own files, which it has used before.
     pub const CACHED: Self = Self::new("cached", 0, 0);
-    /// Files of its own, each for the first time.
+    /// Each node uses its own files, each for the first time.
     pub const OWN: Self = Self::new("own", 1000, 0);
     /// One operation in ten is on shared files.
     pub const SHARED: Self = Self::new("shared", 0, 100);

@@ -1,9 +1,8 @@
-//! What faults cost a cluster of three servers on this machine: real processes, real clients, default settings.
+//! Measures what faults cost a three-server cluster on this machine: real processes, real clients, default settings.
 //!
-//! Without more it goes through the table of faults and prints, for each, the longest time without a grant of
-//! a lock that the victim mastered, which sessions lived, how many locks living sessions lost (none), and how
-//! often two held what excludes each other, judged by a witness outside (never). It exits with 1 where
-//! something is not as it has to be.
+//! By default it runs every fault in the table. For each it prints the longest time without a grant of a lock that the
+//! victim mastered, which sessions survived, how many locks those sessions lost (must be none), and how often two
+//! clients held conflicting locks according to an external witness (must be never). It exits with 1 if a check fails.
 
 mod faults;
 mod load;
@@ -63,7 +62,7 @@ enum Inner {
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let runtime = match &cli.inner {
-        // One thread: what it does between two waits is done in one piece.
+        // A single thread, so that no other task runs between two awaits.
         Some(Inner::Contend(_)) => Builder::new_current_thread().enable_all().build(),
         _ => Builder::new_multi_thread().enable_all().build(),
     };

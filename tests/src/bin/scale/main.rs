@@ -1,7 +1,7 @@
-//! How the cluster scales: the real servers, sessions and glocks in virtual time, with processors that do one
-//! thing at a time. Everything that a message costs was measured; `tests/sim/src/scale/cost.rs` has the numbers.
+//! Simulates how the cluster scales. Runs the real servers, sessions and glocks in virtual time, on processors that do
+//! one thing at a time. All costs of a message were measured; `tests/sim/src/scale/cost.rs` has the numbers.
 //!
-//! The same seed makes the same numbers, on every machine.
+//! The same seed gives the same results on every machine.
 
 mod costs;
 mod page;

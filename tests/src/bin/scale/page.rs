@@ -1,4 +1,4 @@
-//! docs/scale.md: `page.md`, with what was measured in its places.
+//! Generates docs/scale.md by filling the placeholders of `page.md` with the measurements.
 
 use std::io;
 use std::path::Path;
@@ -11,10 +11,10 @@ use super::{pictures, sweep};
 
 const TEMPLATE: &str = include_str!("page.md");
 
-/// So many elections show what is usual, and that votes may be split.
+/// Enough elections to show both the typical case and split votes.
 const SEEDS: u64 = 20;
 
-/// What is printed of any sizes.
+/// Formats the tables to print. Works for any set of sizes.
 pub(super) fn tables(measured: &[Measured], seed: u64) -> String {
     let mut text = format!("seed {seed}\n");
     let mut add = |title: &str, table: String| text += &format!("\n{title}\n\n{table}");
@@ -54,10 +54,10 @@ pub(super) fn tables(measured: &[Measured], seed: u64) -> String {
     text
 }
 
-/// Writes the page and its plots. All sizes have to be there.
+/// Writes the page and its plots. `measured` must contain all sizes.
 ///
 /// # Errors
-/// What the filesystem says.
+/// If a file cannot be written.
 pub(super) fn write(docs: &Path, measured: &[Measured], seed: u64) -> io::Result<()> {
     for picture in pictures::all(measured) {
         std::fs::write(docs.join(format!("{}.svg", picture.name)), picture.svg())?;
@@ -123,7 +123,7 @@ fn findings(measured: &[Measured], seed: u64) -> Facts {
         found.unwrap_or(largest)
     };
     let (fewest, most) = (measured[0].size, largest.size);
-    // Where the fewest servers have the most to do.
+    // The highest load per server: the most nodes on the fewest servers.
     let full = &of(most.nodes, fewest.servers).works[OWN];
     let own = &largest.works[OWN];
     let rack = &largest.losses[1];
@@ -134,7 +134,7 @@ fn findings(measured: &[Measured], seed: u64) -> Facts {
         let [least, middle, most] = recoveries(leader, SEEDS);
         format!("{least} to {most} ms, {middle} in the middle")
     };
-    // To the next hundred: more digits would say more than is known.
+    // Round down to a multiple of 100: more digits would overstate the precision.
     let per_server = full.operations / fewest.servers as u64 / 100 * 100;
     vec![
         ("seed", seed.to_string()),
