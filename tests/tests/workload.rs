@@ -45,6 +45,16 @@ fn document(output: &Output) -> Value {
     serde_json::from_slice(text).unwrap_or_else(|error| panic!("{error}: {}", stderr(output)))
 }
 
+/// Cuts the links between a server, such as `server2`, and the other servers.
+async fn cut_off(servers: &Servers, name: &str) {
+    let number: Option<usize> = name.strip_prefix("server").and_then(|n| n.parse().ok());
+    let number = number.expect("a server's name");
+    for other in servers.numbers().filter(|&other| other != number) {
+        let link = format!("{number},{other}");
+        servers.fault(1, &["partition", &link], true).await;
+    }
+}
+
 fn faults(run: &Value) -> &Vec<Value> {
     run["verdict"]["faults"].as_array().expect("a list")
 }
@@ -163,8 +173,8 @@ async fn a_node_that_is_killed_goes_on_when_it_is_back_and_a_server_that_is_cut_
                     match (verb, number) {
                         ("kill", Some(number)) => nodes.process(number).kill().await,
                         ("restart", Some(number)) => nodes.start_again(number),
-                        // The test only acknowledges these orders; it does not cut the server off.
-                        ("partition" | "heal", None) => {}
+                        ("partition", None) => cut_off(&servers, name).await,
+                        ("heal", None) => servers.fault(1, &["heal"], true).await,
                         _ => panic!("{order}"),
                     }
                     control.done(&order);
