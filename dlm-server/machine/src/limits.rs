@@ -56,7 +56,7 @@ pub const REPORT_WAIT_MAX: Duration = Duration::from_millis(500);
 pub const WAIT_SEARCHED_AFTER: Duration = Duration::from_millis(100);
 
 /// A background deadlock search pauses for this multiple of its cost, so that it takes at most a twentieth of the
-/// server's time. The pause is capped at `PAUSE_MAX`.
+/// server's time. The pause is capped at 10 s.
 pub const SEARCH_PAUSE_FACTOR: u32 = 20;
 
 /// The time between the two snapshots that confirm a cycle. A real deadlock persists. A false one, whose parts were

@@ -61,7 +61,7 @@ impl Memory {
     /// Creates a memory file of `len` bytes, a multiple of the page size. It uses no memory until pages are filled.
     ///
     /// # Errors
-    /// The kernel's.
+    /// If the system call fails.
     pub(crate) fn new(name: &'static CStr, len: usize) -> io::Result<Self> {
         let memory = Self {
             name,
@@ -77,7 +77,7 @@ impl Memory {
     /// Grows the file and the alias to at least `bytes` bytes.
     ///
     /// # Errors
-    /// The kernel's.
+    /// If the system call fails.
     pub(crate) fn grow(&self, bytes: usize) -> io::Result<()> {
         if bytes <= self.len() {
             return Ok(());
@@ -161,7 +161,7 @@ impl Memory {
     /// copies that private mappings have made.
     ///
     /// # Errors
-    /// The kernel's.
+    /// If the system call fails.
     pub(crate) fn punch(&self, pages: Range<usize>) -> io::Result<()> {
         let pages = pages.start..pages.end.min(self.len() / PAGE_BYTES);
         if pages.is_empty() {
@@ -175,7 +175,7 @@ impl Memory {
     /// without any lock.
     ///
     /// # Errors
-    /// The kernel's.
+    /// If the system call fails.
     pub(crate) fn map_user(
         &self,
         offset: usize,
@@ -207,7 +207,7 @@ impl Memory {
     /// copy, and returns `EFAULT` if a direct access would kill the process.
     ///
     /// # Errors
-    /// EFAULT where not even the first byte is there.
+    /// EFAULT if not even the first byte is accessible.
     pub(crate) fn fetch_user(&self, offset: usize, addr: usize, len: usize) -> io::Result<usize> {
         let (fd, offset) = self.backing().at(offset);
         // SAFETY: the kernel checks the address; it reads there and writes into our file.
@@ -219,7 +219,7 @@ impl Memory {
     /// Like [`Self::fetch_user`], but copies from this file to the address.
     ///
     /// # Errors
-    /// EFAULT where not even the first byte is there.
+    /// EFAULT if not even the first byte is accessible.
     pub(crate) fn store_user(&self, offset: usize, addr: usize, len: usize) -> io::Result<usize> {
         let (fd, offset) = self.backing().at(offset);
         // SAFETY: the kernel checks the address; the caller that passed it to the node owns the memory there, as with
@@ -266,7 +266,7 @@ impl UserMemory {
     /// Performs a real load, as user space would. It may fault.
     ///
     /// # Errors
-    /// [`BusError`] where the page cannot be had.
+    /// [`BusError`] if the page cannot be faulted in.
     pub(crate) fn load(&self, offset: usize) -> Result<u64, BusError> {
         assert!(
             offset.is_multiple_of(8) && offset + 8 <= self.len,
@@ -279,7 +279,7 @@ impl UserMemory {
     /// Performs a real store, as user space would. It may fault. The caller has checked that the mapping is writable.
     ///
     /// # Errors
-    /// [`BusError`] where the page cannot be had.
+    /// [`BusError`] if the page cannot be faulted in.
     pub(crate) fn store(&self, offset: usize, value: u64) -> Result<(), BusError> {
         assert!(
             offset.is_multiple_of(8) && offset + 8 <= self.len,
@@ -292,7 +292,7 @@ impl UserMemory {
     /// Copies out of the mapping by plain loads, which fault.
     ///
     /// # Errors
-    /// [`BusError`] where a page cannot be had.
+    /// [`BusError`] if a page cannot be faulted in.
     pub(crate) fn copy_to(&self, offset: usize, to: &mut [u8]) -> Result<(), BusError> {
         assert!(offset + to.len() <= self.len);
         // SAFETY: in the mapping; `to` is ours alone.
@@ -302,7 +302,7 @@ impl UserMemory {
     /// Copies into the mapping by plain stores, which fault.
     ///
     /// # Errors
-    /// [`BusError`] where a page cannot be had.
+    /// [`BusError`] if a page cannot be faulted in.
     pub(crate) fn copy_from(&self, offset: usize, from: &[u8]) -> Result<(), BusError> {
         assert!(offset + from.len() <= self.len);
         // SAFETY: in the mapping, of which no Rust reference exists.
@@ -330,7 +330,7 @@ impl UserMemory {
     /// is inaccessible.
     ///
     /// # Errors
-    /// The kernel's.
+    /// If the system call fails.
     pub(crate) fn replace_page(&self, addr: usize, page: Self) -> io::Result<()> {
         assert!((self.addr..self.addr + self.len).contains(&addr) && page.len == PAGE_BYTES);
         let access = self.access();
@@ -372,7 +372,7 @@ impl Drop for UserMemory {
 /// if a store would kill the process.
 ///
 /// # Errors
-/// EFAULT where not even the first byte is there.
+/// EFAULT if not even the first byte is accessible.
 pub(crate) fn zero_user(bufs: &[RawBuf]) -> io::Result<usize> {
     const BYTES: usize = 1 << 20;
     static ZEROS: OnceLock<Memory> = OnceLock::new();

@@ -1,7 +1,7 @@
-//! A lock server, asked over gRPC by the client library's event-level interface, behind the desk.
+//! Puts a lock server behind the desk, through the client library's event-level interface.
 //!
-//! A step is one operation, and then the lockspace opened again: the server answers in order, so that
-//! everything that came of the operation has arrived when that is answered. Nothing depends on time.
+//! A step sends one operation and then reopens the lockspace. The server answers in order, so all results of the
+//! operation arrive before that reply. Nothing depends on time.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -20,15 +20,15 @@ use super::desk::{Desk, LOCKSPACE, Locks, SESSION};
 pub struct Server {
     runtime: Runtime,
     server: embedded::Server,
-    /// How many desks were made.
+    /// The number of desks created so far.
     desks: Cell<u64>,
 }
 
 impl Server {
-    /// Starts one.
+    /// Starts the server.
     ///
     /// # Errors
-    /// Where the machine does not let it.
+    /// If the runtime or the server cannot start.
     pub fn start() -> Result<Self, Box<dyn std::error::Error>> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
@@ -40,10 +40,10 @@ impl Server {
         })
     }
 
-    /// A desk in front of a new session in a new lockspace.
+    /// Returns a desk in front of a new session in a new lockspace.
     ///
     /// # Panics
-    /// Where the server does not answer.
+    /// If the server does not answer.
     #[must_use]
     pub fn desk(&self) -> Desk<Grpc<'_>> {
         let number = self.desks.get() + 1;
@@ -209,7 +209,7 @@ impl Locks for Grpc<'_> {
 impl Drop for Grpc<'_> {
     fn drop(&mut self) {
         if let Some(client) = self.client.take() {
-            // Sessions and lockspaces are limited: this one is over before the next begins.
+            // Sessions and lockspaces are limited, so end this session before the next begins.
             self.server.runtime.block_on(client.close());
         }
     }

@@ -6,7 +6,7 @@
 //! | `recording.rs` | a recording: scenarios of steps, each with what the kernel answered |
 //! | `desk.rs` | the layer between a program and the lock manager: lock ids, tags, buffers, closed clients |
 //! | `table.rs` | the lock table of `dlm-core` behind that desk |
-//! | `grpc.rs` | a lock server behind that desk, asked over gRPC |
+//! | `grpc.rs` | a lock server behind that desk, reached through the client library |
 //! | `compare.rs` | the replay, and where the answers differ |
 //! | `random.rs` | random scenarios in the same language |
 //!
