@@ -6,10 +6,10 @@ pub struct PurgeRequest {
     pub lockspace: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub session: u64,
-    /// Only what this task left.
+    /// If set, removes only the orphans that this task left.
     #[prost(uint64, optional, tag = "3")]
     pub owner: ::core::option::Option<u64>,
-    /// Only in the slots that this server serves.
+    /// If set, removes orphans only in the slots that this server serves.
     #[prost(bool, tag = "4")]
     pub local: bool,
 }
@@ -20,11 +20,11 @@ pub struct PurgeReply {
     #[prost(message, optional, tag = "2")]
     pub coverage: ::core::option::Option<Coverage>,
 }
-/// How much of the cluster a reply shows.
+/// The part of the cluster that a reply covers.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Coverage {
-    /// The slots that were looked at, by number. The others recover, are on their way to another server, have no
-    /// master, or have one that was not reached.
+    /// The numbers of the slots that were examined. The other slots are recovering, are moving to another server, have
+    /// no master, or have a master that was not reached.
     #[prost(uint32, repeated, tag = "1")]
     pub slots: ::prost::alloc::vec::Vec<u32>,
     /// The servers that were asked and did not answer.
@@ -35,42 +35,42 @@ pub struct Coverage {
 pub struct Unreachable {
     #[prost(uint64, tag = "1")]
     pub server: u64,
-    /// Where it was asked; empty where no process of it is known.
+    /// The address that was tried; empty if no process of the server is known.
     #[prost(string, tag = "2")]
     pub endpoint: ::prost::alloc::string::String,
-    /// In words.
+    /// The reason, as human-readable text.
     #[prost(string, tag = "3")]
     pub why: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LockspaceOptions {
-    /// The length of a value block in bytes: a multiple of 8 up to 256. 0 is the default, 32.
+    /// The length of a value block in bytes: a multiple of 8 up to 256. 0 means the default, 32.
     #[prost(uint32, tag = "1")]
     pub value_length: u32,
-    /// A deadlock that was found and confirmed is broken: the wait of its youngest waiter without
-    /// DLM_LKF_NODLCKWT ends with STATUS_DEADLOCK.
+    /// If set, a detected and confirmed deadlock is broken: its youngest waiter without DLM_LKF_NODLCKWT fails with
+    /// STATUS_DEADLOCK.
     #[prost(bool, tag = "2")]
     pub breaks_deadlocks: bool,
 }
-/// The session's locks in the lockspace go, orphans too, as if its tasks had ended.
+/// Releases the session's locks in the lockspace, as if its tasks had ended, and its orphans too.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaveLockspace {
     #[prost(uint32, tag = "1")]
     pub lockspace: u32,
 }
-/// A task of the session has ended: the locks that it asked for last go one after the other. Those that were
-/// asked for with DLM_LKF_PERSISTENT stay, as orphans of the session.
+/// Reports that a task of the session has ended. The locks that this task was the last to request or convert are
+/// released one by one. Those requested with DLM_LKF_PERSISTENT remain as orphans of the session.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OwnerEnded {
     #[prost(uint64, tag = "1")]
     pub owner: u64,
 }
-/// The session's orphans in the lockspace go.
+/// Removes the session's orphans in the lockspace.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PurgeOrphans {
     #[prost(uint32, tag = "1")]
     pub lockspace: u32,
-    /// Only what this task left.
+    /// If set, removes only the orphans that this task left.
     #[prost(uint64, optional, tag = "2")]
     pub owner: ::core::option::Option<u64>,
 }
@@ -78,19 +78,19 @@ pub struct PurgeOrphans {
 pub struct Request {
     #[prost(uint32, tag = "1")]
     pub lockspace: u32,
-    /// Numbered by the client, unique in its session for as long as the lock exists. With DLM_LKF_ORPHAN the
-    /// answer names the orphan's own number, and this one is not used.
+    /// The lock's number, chosen by the client and unique in its session while the lock exists. With DLM_LKF_ORPHAN this
+    /// number is not used, and the reply has the orphan's own number.
     #[prost(uint64, tag = "2")]
     pub lock: u64,
-    /// The resource's name: up to 64 bytes of anything.
+    /// The resource's name: up to 64 arbitrary bytes.
     #[prost(bytes = "bytes", tag = "3")]
     pub name: ::prost::bytes::Bytes,
     #[prost(enumeration = "Mode", tag = "4")]
     pub mode: i32,
-    /// DLM_LKF_*, with fs/dlm's values. Bits without a name there do nothing.
+    /// `DLM_LKF_*` flags, with fs/dlm's values. Bits that fs/dlm does not define have no effect.
     #[prost(uint32, tag = "5")]
     pub flags: u32,
-    /// The task within the session, 0 for none in particular.
+    /// The task within the session, or 0 for no particular task.
     #[prost(uint64, tag = "6")]
     pub owner: u64,
 }
@@ -104,8 +104,8 @@ pub struct Convert {
     pub flags: u32,
     #[prost(uint64, tag = "4")]
     pub owner: u64,
-    /// The value to store, where the conversion stores one: up to 256 bytes, and no more than the
-    /// lockspace's value blocks have.
+    /// The value to store, if the conversion stores one: up to 256 bytes, and no longer than the lockspace's value
+    /// blocks.
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub value: ::core::option::Option<::prost::bytes::Bytes>,
 }
@@ -119,7 +119,7 @@ pub struct Unlock {
     /// The value to store.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub value: ::core::option::Option<::prost::bytes::Bytes>,
-    /// Nobody waits for the answer: it may come some milliseconds late, with another.
+    /// Set if no task waits for the reply. The server may then delay the reply by a few milliseconds to share a frame.
     #[prost(bool, tag = "4")]
     pub quiet: bool,
 }
@@ -136,25 +136,25 @@ pub struct Done {
     pub lock: u64,
     #[prost(enumeration = "Status", tag = "3")]
     pub status: i32,
-    /// Why, where status is STATUS_REFUSED.
+    /// The reason, if `status` is STATUS_REFUSED.
     #[prost(enumeration = "Refusal", tag = "4")]
     pub refusal: i32,
-    /// The mode that is held after the operation; MODE_UNSPECIFIED where the lock does not exist.
+    /// The mode held after the operation; MODE_UNSPECIFIED if the lock does not exist.
     #[prost(enumeration = "Mode", tag = "5")]
     pub mode: i32,
     /// The grant's fencing token.
     #[prost(uint64, tag = "6")]
     pub token: u64,
-    /// DLM_SBF_*, with fs/dlm's values: DEMOTED 1, VALNOTVALID 2, ALTMODE 4.
+    /// `DLM_SBF_*` flags, with fs/dlm's values: DEMOTED 1, VALNOTVALID 2, ALTMODE 4.
     #[prost(uint32, tag = "7")]
     pub flags: u32,
-    /// The resource's value, where the operation read it.
+    /// The resource's value, if the operation read it.
     #[prost(bytes = "bytes", optional, tag = "8")]
     pub value: ::core::option::Option<::prost::bytes::Bytes>,
-    /// The number of the value that was read. Only from a server of a cluster, as the next one.
+    /// The version of the value that was read. Only a server of a cluster sets this field and `value_sequence`.
     #[prost(uint64, tag = "9")]
     pub value_number: u64,
-    /// With a grant or an unlock: the number of the resource's value as the operation left it.
+    /// For a grant or an unlock: the version of the resource's value after the operation.
     #[prost(uint64, tag = "10")]
     pub value_sequence: u64,
 }
@@ -162,7 +162,7 @@ pub struct Done {
 pub struct Blocking {
     #[prost(uint64, tag = "1")]
     pub lock: u64,
-    /// The mode that somebody waits for.
+    /// The mode that the blocked request is waiting for.
     #[prost(enumeration = "Mode", tag = "2")]
     pub mode: i32,
 }
@@ -174,13 +174,13 @@ pub struct Orphaned {
     #[prost(uint64, tag = "2")]
     pub owner: u64,
 }
-/// An operator took an orphan away: the session has that lock no more, and does not claim it.
+/// An operator removed an orphan. The session has lost that lock and must not claim it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OrphanPurged {
     #[prost(uint64, tag = "1")]
     pub lock: u64,
 }
-/// The answer to what takes many locks away: how many.
+/// The reply to a bulk operation, with the number of locks that it removed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Purged {
     #[prost(uint64, tag = "1")]
@@ -188,13 +188,13 @@ pub struct Purged {
     #[prost(uint32, tag = "2")]
     pub locks: u32,
 }
-/// The server wants to know which tasks stand behind the session's locks.
+/// Asks the client which tasks use the session's locks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HoldersQuery {
     #[prost(uint64, tag = "1")]
     pub query: u64,
 }
-/// At most 32768 tasks, glocks and holders together. A client without glocks answers with none of them.
+/// Contains at most 32768 tasks, glocks and holders in total. A client without glocks replies with an empty report.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HoldersReport {
     #[prost(uint64, tag = "1")]
@@ -206,10 +206,10 @@ pub struct HoldersReport {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskName {
-    /// An agent names owner 0, which says that it caches no locks: each is held by its owner.
+    /// An agent lists owner 0 to indicate that it caches no locks: each lock is held by its owner.
     #[prost(uint64, tag = "1")]
     pub owner: u64,
-    /// Named as a client is.
+    /// The task's name, which follows the same rules as a client's name.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
 }
@@ -219,13 +219,13 @@ pub struct GlockHolders {
     pub lockspace: u32,
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
-    /// Granted ones first, then the queue in its order.
+    /// Granted holders first, then waiting holders in queue order.
     #[prost(message, repeated, tag = "3")]
     pub holders: ::prost::alloc::vec::Vec<LocalHolder>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocalHolder {
-    /// Unique in the node's life.
+    /// Unique during the node's lifetime.
     #[prost(uint64, tag = "1")]
     pub serial: u64,
     #[prost(uint64, tag = "2")]
@@ -241,39 +241,39 @@ pub struct LocalHolder {
     #[prost(uint64, tag = "7")]
     pub age_us: u64,
 }
-/// Somebody dumps the session's glocks, those that are only cached too, and asks for them page by page. A
-/// client that does not know the question does not answer, and is shown as silent.
+/// Requests one page of a dump of the session's glocks, including those that are only cached. A client that does not
+/// know this query does not reply, and is shown as silent.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GlocksQuery {
     #[prost(uint64, tag = "1")]
     pub query: u64,
     #[prost(uint32, tag = "2")]
     pub lockspace: u32,
-    /// Only those whose names are larger, byte by byte; empty for all.
+    /// Selects only glocks whose names sort after this one, byte by byte; empty for all glocks.
     #[prost(bytes = "bytes", tag = "3")]
     pub after: ::prost::bytes::Bytes,
-    /// Instead of glocks: what is counted of them, of each lockspace; `lockspace` and `after` say nothing then. A
-    /// client that does not know this answers with the glocks of `lockspace`, and no counts.
+    /// Requests the glock counters of every lockspace instead of glocks; `lockspace` and `after` are then ignored. A
+    /// client that does not know this field replies with the glocks of `lockspace` and no counters.
     #[prost(bool, tag = "4")]
     pub caches: bool,
 }
-/// At most 4096 glocks and holders together, and at least one glock if there is one. A client without glocks
-/// answers with none.
+/// Contains at most 4096 glocks and holders in total, and at least one glock if there is any. A client without glocks
+/// replies with an empty report.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GlocksReport {
     #[prost(uint64, tag = "1")]
     pub query: u64,
-    /// In the order of their names.
+    /// Sorted by name.
     #[prost(message, repeated, tag = "2")]
     pub glocks: ::prost::alloc::vec::Vec<Glock>,
-    /// There are more behind the last.
+    /// Whether more glocks follow the last one in this report.
     #[prost(bool, tag = "3")]
     pub more: bool,
-    /// The counts that were asked for, by lockspace; one that has no glocks and never had any need not be there.
+    /// The requested counters, by lockspace. A lockspace that has never had glocks may be omitted.
     #[prost(message, repeated, tag = "4")]
     pub caches: ::prost::alloc::vec::Vec<Cache>,
 }
-/// The glocks of a session in one lockspace, in numbers.
+/// A session's glock counters for one lockspace.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Cache {
     #[prost(uint32, tag = "1")]
@@ -281,27 +281,26 @@ pub struct Cache {
     #[prost(message, optional, tag = "2")]
     pub counters: ::core::option::Option<CacheCounters>,
 }
-/// What has been counted since the session began to cache there.
+/// Counters since the session began to cache glocks in the lockspace.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CacheCounters {
-    /// Glocks in the cache now.
+    /// The number of glocks currently in the cache.
     #[prost(uint64, tag = "1")]
     pub glocks: u64,
-    /// How often a task asked for one, tries that failed among them.
+    /// How often a task requested a glock, including failed tries.
     #[prost(uint64, tag = "2")]
     pub requests: u64,
-    /// How often it got it at once from what was cached, without a message.
+    /// How often a request was granted at once from the cache, without a message.
     #[prost(uint64, tag = "3")]
     pub hits: u64,
-    /// Messages that gave something up: conversions down, and unlocks.
+    /// The number of down-conversions and unlocks sent.
     #[prost(uint64, tag = "4")]
     pub demotions: u64,
-    /// How often the node was told that another one wants what it has.
+    /// How often the node was notified that another node wants a lock that it holds.
     #[prost(uint64, tag = "5")]
     pub callbacks: u64,
 }
-/// A glock as its node has it. States are written as the modes that stand for them: UN as NL, SH as PR, DF as
-/// CW, EX as EX.
+/// A glock as its node sees it. States are encoded as the corresponding modes: UN as NL, SH as PR, DF as CW, EX as EX.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Glock {
     #[prost(bytes = "bytes", tag = "1")]
@@ -309,48 +308,48 @@ pub struct Glock {
     /// The cached state.
     #[prost(enumeration = "Mode", tag = "2")]
     pub state: i32,
-    /// The state that the transition under way leads to; the cached one where none is.
+    /// The target state of the transition in progress; the cached state if there is no transition.
     #[prost(enumeration = "Mode", tag = "3")]
     pub target: i32,
-    /// The state that it is to be demoted to; not set where it is not.
+    /// The state that the glock is to be demoted to; unset if no demotion is pending.
     #[prost(enumeration = "Mode", tag = "4")]
     pub demanded: i32,
-    /// Since when that is wanted.
+    /// How long the demotion has been pending, in microseconds.
     #[prost(uint64, tag = "5")]
     pub demanded_us: u64,
-    /// With gfs2's letters: l 1, D 2, d 4, p 8, f 0x10, i 0x20, c 0x40, q 0x80, o 0x100, b 0x200, n 0x400,
-    /// N 0x800, C 0x1000.
+    /// Flag bits, listed by gfs2's letters: l 1, D 2, d 4, p 8, f 0x10, i 0x20, c 0x40, q 0x80, o 0x100, b 0x200, n
+    /// 0x400, N 0x800, C 0x1000.
     #[prost(uint32, tag = "6")]
     pub flags: u32,
-    /// Holders, and the lock itself.
+    /// The reference count, which counts the holders and the lock itself.
     #[prost(uint32, tag = "7")]
     pub references: u32,
     /// The minimum hold time.
     #[prost(uint32, tag = "8")]
     pub hold_ms: u32,
-    /// Granted ones first, then the queue in its order.
+    /// Granted holders first, then waiting holders in queue order.
     #[prost(message, repeated, tag = "9")]
     pub holders: ::prost::alloc::vec::Vec<GlockHolder>,
-    /// How many more there are, where not all of them fit into a report.
+    /// The number of holders that were omitted because they do not fit in a report.
     #[prost(uint32, tag = "10")]
     pub holders_left_out: u32,
-    /// The object's own lines in the dump, up to 256 bytes; empty where it has none.
+    /// The object's own lines in the dump, up to 256 bytes; empty if it has none.
     #[prost(string, tag = "11")]
     pub object: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GlockHolder {
-    /// As a glock's.
+    /// Encoded like a glock's state.
     #[prost(enumeration = "Mode", tag = "1")]
     pub state: i32,
-    /// gfs2's LM_FLAG_* and GL_*, with its values.
+    /// gfs2's `LM_FLAG_*` and `GL_*` flags, with gfs2's values.
     #[prost(uint32, tag = "2")]
     pub flags: u32,
     #[prost(bool, tag = "3")]
     pub granted: bool,
     #[prost(uint64, tag = "4")]
     pub owner: u64,
-    /// What the task is called, up to 64 bytes; empty where nobody knows.
+    /// The task's name, up to 64 bytes; empty if unknown.
     #[prost(string, tag = "5")]
     pub task: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
@@ -409,7 +408,7 @@ pub enum Status {
     NothingToCancel = 6,
     CancelDone = 7,
     Refused = 8,
-    /// The request found an orphan; the lock is the one that the answer names.
+    /// The request adopted an orphan; the reply has the orphan's lock number.
     Adopted = 9,
 }
 impl Status {
@@ -517,11 +516,11 @@ impl Refusal {
 #[repr(i32)]
 pub enum Role {
     Unspecified = 0,
-    /// For an operation on the object itself, such as a direct I/O's target.
+    /// Held for an operation on the object itself, such as the target of a direct I/O.
     Operation = 1,
-    /// Pages under it are pinned for an I/O in flight.
+    /// Held because pages under the glock are pinned for an I/O in flight.
     Pin = 2,
-    /// To serve a page fault.
+    /// Held to serve a page fault.
     Fault = 3,
 }
 impl Role {
@@ -629,8 +628,8 @@ pub mod lock_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Takes away the orphans of a session, for whoever looks after the cluster: the session itself has an
-        /// operation for it. The session hears nothing of it.
+        /// Removes a session's orphans. This call is for operators; the session itself uses PurgeOrphans. The session is
+        /// notified with OrphanPurged.
         pub async fn purge(
             &mut self,
             request: impl tonic::IntoRequest<super::PurgeRequest>,
@@ -665,8 +664,8 @@ pub mod lock_server {
     /// Generated trait containing gRPC methods that should be implemented for use with LockServer.
     #[async_trait]
     pub trait Lock: std::marker::Send + std::marker::Sync + 'static {
-        /// Takes away the orphans of a session, for whoever looks after the cluster: the session itself has an
-        /// operation for it. The session hears nothing of it.
+        /// Removes a session's orphans. This call is for operators; the session itself uses PurgeOrphans. The session is
+        /// notified with OrphanPurged.
         async fn purge(
             &self,
             request: tonic::Request<super::PurgeRequest>,
@@ -833,42 +832,43 @@ pub mod lock_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ToServerFrame {
-    /// In the first frame, and with nothing else.
+    /// Sent in the first frame, which contains nothing else.
     #[prost(message, optional, tag = "1")]
     pub hello: ::core::option::Option<StreamHello>,
-    /// In the order of their numbers.
+    /// Ordered by `number`.
     #[prost(message, repeated, tag = "2")]
     pub items: ::prost::alloc::vec::Vec<ToServerItem>,
-    /// The client has all events up to this one. To be said a few times a second, and after at most a few
-    /// hundred events: the server ends the stream of a session that has tens of thousands not acknowledged.
+    /// Acknowledges all events up to and including this sequence number. Send it a few times a second, and after at most
+    /// a few hundred events: the server ends the stream of a session that has tens of thousands of unacknowledged
+    /// events.
     #[prost(uint64, optional, tag = "3")]
     pub acknowledge: ::core::option::Option<u64>,
-    /// The answer to a HoldersQuery.
+    /// The reply to a HoldersQuery.
     #[prost(message, optional, tag = "4")]
     pub holders: ::core::option::Option<HoldersReport>,
-    /// The answer to a GlocksQuery. Not in one frame with a HoldersReport: both are large.
+    /// The reply to a GlocksQuery. It must not share a frame with a HoldersReport, because both are large.
     #[prost(message, optional, tag = "5")]
     pub glocks: ::core::option::Option<GlocksReport>,
-    /// Of operations in this frame whose requester records a trace; of most there is none. An operation that is
-    /// sent again may come with it again.
+    /// The spans of those operations in this frame whose requester records a trace; most operations have none. A resent
+    /// operation may carry its span again.
     #[prost(message, repeated, tag = "6")]
     pub traces: ::prost::alloc::vec::Vec<OperationTrace>,
 }
-/// The span in which an operation was asked for, as in W3C Trace Context. It is sampled.
+/// The span in which an operation was requested, as in W3C Trace Context. The span is a sampled one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OperationTrace {
     #[prost(uint64, tag = "1")]
     pub op: u64,
-    /// 16 bytes, not all 0.
+    /// The trace id: 16 bytes, not all 0.
     #[prost(bytes = "bytes", tag = "2")]
     pub trace: ::prost::bytes::Bytes,
-    /// Not 0.
+    /// The span id; not 0.
     #[prost(fixed64, tag = "3")]
     pub span: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FromServerFrame {
-    /// In the first frame.
+    /// Sent in the first frame.
     #[prost(message, optional, tag = "1")]
     pub welcome: ::core::option::Option<StreamWelcome>,
     /// In the order in which they happened.
@@ -878,43 +878,44 @@ pub struct FromServerFrame {
     pub holders_query: ::core::option::Option<HoldersQuery>,
     #[prost(message, optional, tag = "4")]
     pub glocks_query: ::core::option::Option<GlocksQuery>,
-    /// The answer to a KeepAlive has news for this session, such as a journal to replay: it sends one now and
-    /// does not wait until the next is due. Who ignores it hears of that a little later.
+    /// The next KeepAlive reply has news for this session, such as a journal to replay. The client should send a
+    /// KeepAlive at once instead of waiting until the next is due. A client that ignores this hint receives the news a
+    /// little later.
     #[prost(bool, tag = "5")]
     pub keep_alive_wanted: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamHello {
-    /// The oldest and the newest protocol version that the client speaks.
+    /// The oldest and the newest protocol version that the client supports.
     #[prost(uint32, tag = "1")]
     pub version_min: u32,
     #[prost(uint32, tag = "2")]
     pub version_max: u32,
     #[prost(uint64, tag = "3")]
     pub session: u64,
-    /// The 16 bytes that the session joined with: who does not know them is somebody else.
+    /// The 16 bytes that the session joined with. They prove that the session belongs to this client.
     #[prost(bytes = "bytes", tag = "4")]
     pub nonce: ::prost::bytes::Bytes,
-    /// Grows from stream to stream of the session. A newer one ends the older.
+    /// Increases with each stream of the session. A newer stream ends the older one.
     #[prost(uint64, tag = "5")]
     pub generation: u64,
-    /// The process that the client has talked to at that server, where it has.
+    /// The incarnation (process) of this server that the client last talked to, if any.
     #[prost(uint64, optional, tag = "6")]
     pub incarnation: ::core::option::Option<u64>,
-    /// The last event that it has from that process; 0 is before the first.
+    /// The sequence number of the last event received from that incarnation; 0 if none.
     #[prost(uint64, tag = "7")]
     pub after: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StreamWelcome {
-    /// What is spoken.
+    /// The protocol version that this stream uses.
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// The server's process. One that the client has not talked to before has nothing of what was numbered for
-    /// the one before it, and the client begins with 1 again.
+    /// The server's process. If the client has not talked to this incarnation before, the server has none of the items
+    /// sent to the previous one, and the client numbers from 1 again.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
-    /// The last number of this session that it has taken; 0 is before the first.
+    /// The number of the last item that this incarnation has accepted from the session; 0 if none.
     #[prost(uint64, tag = "3")]
     pub last_number: u64,
     #[prost(message, optional, tag = "4")]
@@ -922,7 +923,7 @@ pub struct StreamWelcome {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ToServerItem {
-    /// Its place among all that is sent to this process.
+    /// The item's position among all items that the session sends to this incarnation.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(oneof = "to_server_item::Kind", tags = "2, 3, 4")]
@@ -940,11 +941,11 @@ pub mod to_server_item {
         Claims(super::SlotClaims),
     }
 }
-/// An operation on one lock, answered by Done under its number. Before that it may be answered by Queued: then
-/// it waits.
+/// An operation on one lock, answered by a Done with the same `op`. If the operation has to wait, Queued may come
+/// first.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SlotOperation {
-    /// Numbered by the client, unique in its session.
+    /// The operation's id, chosen by the client and unique in its session.
     #[prost(uint64, tag = "1")]
     pub op: u64,
     /// The slot of the lock's resource.
@@ -970,8 +971,8 @@ pub mod slot_operation {
         Cancel(super::Cancel),
     }
 }
-/// An operation on all slots that the server masters when it takes it, answered by Purged. The client sends it
-/// to every master, and counts together what they answer.
+/// A bulk operation, answered by Purged. It applies to all slots that the server masters when it accepts the
+/// operation. The client sends it to every master and adds up the counts in the replies.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EverywhereOperation {
     /// As in SlotOperation.
@@ -992,37 +993,40 @@ pub mod everywhere_operation {
         LeaveLockspace(super::LeaveLockspace),
     }
 }
-/// What the session has in a slot whose master was lost, answered by ClaimsTaken when all is there. Every
-/// session that lived when the epoch began says what it has, even where that is nothing, before it sends any
-/// operation on the slot under that epoch.
+/// The session's locks in a slot whose master was lost, answered by ClaimsTaken once all claims have arrived. Every
+/// session that was alive when the epoch began sends its claims, even if it has no locks, before it sends any
+/// operation on the slot in that epoch.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SlotClaims {
     #[prost(uint32, tag = "1")]
     pub slot: u32,
-    /// The epoch that the slot recovers under.
+    /// The epoch in which the slot is recovering.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    /// Some of the locks, in the order in which they were asked for; at most 1024 at once.
+    /// Some of the locks, in the order in which they were requested; at most 1024 per message.
     #[prost(message, repeated, tag = "3")]
     pub claims: ::prost::alloc::vec::Vec<Claim>,
-    /// Whether that is all.
+    /// Whether this is the session's last SlotClaims for the slot.
     #[prost(bool, tag = "4")]
     pub done: bool,
 }
-/// One lock, as far as the client was told. What was sent and not answered is claimed so:
+/// One lock, according to the replies that the client has received. If an operation was sent but not answered, claim
+/// the lock as follows:
 ///
-/// - a request, a conversion up: waiting; converting, with the mode as before;
-/// - either with DLM_LKF_NOQUEUE: not at all; held, in what all its outcomes have in common: the mode as before,
-///    or what the three lines on weaker modes below say. It is sent again;
-/// - a request with DLM_LKF_ORPHAN: not at all. It is sent again; the orphan is claimed as one;
-/// - a conversion down: held in the new mode, with the operation;
-/// - an unlock: unlocked;
-/// - a conversion from PR to CW or back: converting, and CR is held;
-/// - a conversion up with DLM_LKF_CONVDEADLK: converting, and NL is held;
-/// - a conversion up from PW with DLM_LKF_ALTPR or ALTCW: converting, and that mode is held;
-/// - a cancel: as if it had not been sent. It is sent again.
+/// - a request: `waiting`;
+/// - an up-conversion: `converting`, holding the old mode;
+/// - a request with DLM_LKF_NOQUEUE: no claim. Resend the request;
+/// - a conversion with DLM_LKF_NOQUEUE: `held` in the mode common to all its outcomes, which is the old mode or the
+///    weaker mode that the three `converting` entries below give. Resend the conversion;
+/// - a request with DLM_LKF_ORPHAN: no claim. Resend the request; the orphan is claimed as an orphan;
+/// - a down-conversion: `held` in the new mode, with the operation as `unanswered`;
+/// - an unlock: `unlocked`;
+/// - a conversion from PR to CW or back: `converting`, holding CR;
+/// - an up-conversion with DLM_LKF_CONVDEADLK: `converting`, holding NL;
+/// - an up-conversion from PW with DLM_LKF_ALTPR or ALTCW: `converting`, holding that alternative mode;
+/// - a cancel: as if it had not been sent. Resend the cancel.
 ///
-/// Every operation that a claim names is answered by the new master.
+/// The new master answers every operation that a claim names.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Claim {
     #[prost(uint64, tag = "1")]
@@ -1031,38 +1035,37 @@ pub struct Claim {
     pub lockspace: u32,
     #[prost(bytes = "bytes", tag = "3")]
     pub name: ::prost::bytes::Bytes,
-    /// The task that asked last.
+    /// The task that last requested or converted the lock.
     #[prost(uint64, tag = "4")]
     pub owner: u64,
-    /// Those of the last request or conversion, and of every unlock and cancel since.
+    /// The flags of the last request or conversion, and of every unlock and cancel since.
     #[prost(uint32, tag = "5")]
     pub flags: u32,
-    /// The mode that it has by the last answer; MODE_UNSPECIFIED where it has none.
+    /// The mode held according to the last reply; MODE_UNSPECIFIED if there is none.
     #[prost(enumeration = "Mode", tag = "10")]
     pub granted: i32,
-    /// The token of the grant of that mode; 0 where there is none.
+    /// The token of the grant of that mode; 0 if there is none.
     #[prost(uint64, tag = "11")]
     pub token: u64,
-    /// Its owner is gone and nobody adopted it.
+    /// Whether the lock is an orphan: its owner has ended and no task has adopted it.
     #[prost(bool, tag = "12")]
     pub orphan: bool,
-    /// DLM_LKF_VALBLK was asked for on it at some time.
+    /// Whether any of the lock's requests or conversions had DLM_LKF_VALBLK.
     #[prost(bool, tag = "13")]
     pub uses_values: bool,
-    /// The value_sequence of the last answer, or one more where an operation that stores a value, or marks it as
-    /// not valid, was not answered.
+    /// The `value_sequence` of the last reply, plus one if an unanswered operation stores or invalidates the value.
     #[prost(uint64, tag = "14")]
     pub value_sequence: u64,
     /// The value that was last read or stored through this lock.
     #[prost(message, optional, tag = "15")]
     pub value: ::core::option::Option<KnownValue>,
-    /// Where it stands.
+    /// The lock's state.
     #[prost(oneof = "claim::Stands", tags = "6, 7, 8, 9")]
     pub stands: ::core::option::Option<claim::Stands>,
 }
 /// Nested message and enum types in `Claim`.
 pub mod claim {
-    /// Where it stands.
+    /// The lock's state.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Stands {
         #[prost(message, tag = "6")]
@@ -1079,24 +1082,24 @@ pub mod claim {
 pub struct ClaimHeld {
     #[prost(enumeration = "Mode", tag = "1")]
     pub mode: i32,
-    /// The conversion down to it, where that was not answered.
+    /// The `op` of the down-conversion to this mode, if it is unanswered.
     #[prost(uint64, optional, tag = "2")]
     pub unanswered: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClaimConverting {
-    /// The mode that it surely holds.
+    /// The mode that the lock certainly holds.
     #[prost(enumeration = "Mode", tag = "1")]
     pub held: i32,
     #[prost(enumeration = "Mode", tag = "2")]
     pub wanted: i32,
-    /// The conversion.
+    /// The conversion's `op`.
     #[prost(uint64, tag = "3")]
     pub op: u64,
-    /// Its position, where it was told one.
+    /// The queue position from Queued, if the client received one.
     #[prost(uint64, optional, tag = "4")]
     pub serial: ::core::option::Option<u64>,
-    /// The value that came with the conversion, from PW or EX.
+    /// The value sent with the conversion, if it converts from PW or EX.
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub given: ::core::option::Option<::prost::bytes::Bytes>,
 }
@@ -1104,10 +1107,10 @@ pub struct ClaimConverting {
 pub struct ClaimWaiting {
     #[prost(enumeration = "Mode", tag = "1")]
     pub wanted: i32,
-    /// The request.
+    /// The request's `op`.
     #[prost(uint64, tag = "2")]
     pub op: u64,
-    /// Its position, where it was told one.
+    /// The queue position from Queued, if the client received one.
     #[prost(uint64, optional, tag = "3")]
     pub serial: ::core::option::Option<u64>,
 }
@@ -1115,19 +1118,18 @@ pub struct ClaimWaiting {
 pub struct ClaimUnlocked {
     #[prost(uint64, tag = "1")]
     pub op: u64,
-    /// The operation that it waited for, which ends with it.
+    /// The `op` of the lock's waiting operation, which ends with the unlock.
     #[prost(uint64, optional, tag = "2")]
     pub ends: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KnownValue {
-    /// The value_number of the answer that it was read with, or the value_sequence of the one that it was stored
-    /// with.
+    /// For a value that was read, the reply's `value_number`; for one that was stored, the reply's `value_sequence`.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub bytes: ::prost::bytes::Bytes,
-    /// Whether it was said to be valid.
+    /// Whether the value was reported as valid.
     #[prost(bool, tag = "3")]
     pub valid: bool,
 }
@@ -1142,24 +1144,24 @@ pub mod from_server_item {
     pub enum Kind {
         #[prost(message, tag = "1")]
         Event(super::StreamEvent),
-        /// What changed of the slot map. What a server says of its own slots comes before every event that follows
-        /// from it.
+        /// Changes to the slot map. A server sends a change to its own slots before any event that results from the
+        /// change.
         #[prost(message, tag = "2")]
         Map(super::SlotMap),
-        /// The stream ends.
+        /// The server ends the stream for this reason.
         #[prost(enumeration = "super::StreamRefusal", tag = "3")]
         Refused(i32),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamEvent {
-    /// Its place among all events of this session from this process.
+    /// The event's position among all events that this incarnation sends to the session.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// The slot that it is about, where it is about one.
+    /// The slot that the event concerns, if any.
     #[prost(uint32, optional, tag = "2")]
     pub slot: ::core::option::Option<u32>,
-    /// The epoch in which it happened there.
+    /// The slot's epoch when the event happened.
     #[prost(uint32, tag = "3")]
     pub epoch: u32,
     #[prost(oneof = "stream_event::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11")]
@@ -1187,31 +1189,30 @@ pub mod stream_event {
         OrphanPurged(super::OrphanPurged),
     }
 }
-/// An operation waits.
+/// Reports that an operation is waiting.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Queued {
     #[prost(uint64, tag = "1")]
     pub op: u64,
     #[prost(uint64, tag = "2")]
     pub lock: u64,
-    /// Its position on the resource, to be named when it is claimed.
+    /// The operation's queue position on the resource. The client includes it when it claims the lock.
     #[prost(uint64, tag = "3")]
     pub serial: u64,
 }
-/// The server does not master the slot in the epoch that was named. Nothing was done.
+/// The server does not master the slot in the given epoch, and did nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NotMaster {
-    /// The operation; not set where it was about claims.
+    /// The rejected operation; unset if the rejected item was a SlotClaims.
     #[prost(uint64, optional, tag = "1")]
     pub op: ::core::option::Option<u64>,
     #[prost(uint32, tag = "2")]
     pub slot: u32,
-    /// The slot's epoch as far as the server knows. Where it is newer than the client's, the client asks for the
-    /// slot map.
+    /// The slot's epoch as far as the server knows. If it is newer than the client's, the client fetches the slot map.
     #[prost(uint32, tag = "3")]
     pub epoch: u32,
 }
-/// All claims of the session for a slot are there.
+/// The master has received all of the session's claims for a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClaimsTaken {
     #[prost(uint32, tag = "1")]
@@ -1219,13 +1220,13 @@ pub struct ClaimsTaken {
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
 }
-/// Slots and their masters: all, or those that changed.
+/// Slots and their masters: either all slots, or only those that changed.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SlotMap {
-    /// The entry of the servers' log that it is as of.
+    /// The position in the servers' replicated log that this map reflects.
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// The masters that slots refer to.
+    /// The masters that `slots` refers to.
     #[prost(message, repeated, tag = "2")]
     pub servers: ::prost::alloc::vec::Vec<MapServer>,
     #[prost(message, repeated, tag = "3")]
@@ -1235,10 +1236,10 @@ pub struct SlotMap {
 pub struct MapServer {
     #[prost(uint64, tag = "1")]
     pub server: u64,
-    /// Which process of it.
+    /// Identifies the server's process.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
-    /// Where clients find it: 1 to 260 bytes.
+    /// The server's address for clients: 1 to 260 bytes.
     #[prost(string, tag = "3")]
     pub endpoint: ::prost::alloc::string::String,
 }
@@ -1248,17 +1249,17 @@ pub struct MapSlot {
     pub slot: u32,
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    /// The entry that began the epoch.
+    /// The log index at which the epoch began.
     #[prost(uint64, tag = "3")]
     pub since: u64,
-    /// The master began with the table of the one before it. Where this is not set it began with nothing, and the
-    /// sessions claim what they have.
+    /// Whether the master inherited the previous master's table. If not, it started with an empty table, and the
+    /// sessions claim their locks.
     #[prost(bool, tag = "4")]
     pub planned: bool,
-    /// Whether it serves already.
+    /// Whether the master is already serving the slot.
     #[prost(bool, tag = "5")]
     pub serving: bool,
-    /// The master's place in servers, counted from 0; not set where there is none.
+    /// The master's position in `servers`, counted from 0; unset if the slot has no master.
     #[prost(uint32, optional, tag = "6")]
     pub master: ::core::option::Option<u32>,
 }
@@ -1267,19 +1268,19 @@ pub struct MapSlot {
 #[repr(i32)]
 pub enum StreamRefusal {
     Unspecified = 0,
-    /// The server has not heard of the session yet, or not any more; try later or elsewhere.
+    /// The server does not know the session yet, or has forgotten it. Retry later or on another server.
     SessionUnknown = 1,
     SessionDead = 2,
     /// Another stream of the session is newer.
     OlderGeneration = 3,
-    /// A number was left out.
+    /// The item numbers have a gap.
     Numbers = 4,
-    /// No common version.
+    /// The client and the server have no protocol version in common.
     Version = 5,
-    /// The session has as much there that waits, or that it has not acknowledged, as it may. What was not taken
-    /// is sent again on the next stream.
+    /// The session has reached the server's limit on waiting items and unacknowledged events. The client resends the
+    /// items that were not accepted on the next stream.
     Full = 6,
-    /// The slot that was named is not the resource's.
+    /// The resource does not belong to the given slot.
     OtherSlot = 7,
 }
 impl StreamRefusal {
@@ -1607,7 +1608,7 @@ pub mod link_server {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocksRequest {
-    /// Only this lockspace; empty for all.
+    /// Limits the reply to this lockspace; empty for all.
     #[prost(string, tag = "1")]
     pub lockspace: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
@@ -1617,11 +1618,10 @@ pub struct LocksRequest {
 pub struct LocksPage {
     #[prost(message, repeated, tag = "1")]
     pub resources: ::prost::alloc::vec::Vec<LockedResource>,
-    /// When the locks were looked at, in microseconds since the server that was asked started; the same in all
-    /// pages.
+    /// When the locks were read, in microseconds since the called server started. It is the same in all pages.
     #[prost(uint64, tag = "2")]
     pub uptime_us: u64,
-    /// In the last page, which may have no locks in it.
+    /// Set in the last page, which may contain no locks.
     #[prost(message, optional, tag = "3")]
     pub coverage: ::core::option::Option<Coverage>,
 }
@@ -1631,16 +1631,16 @@ pub struct LockedResource {
     pub lockspace: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
-    /// The value block; not set where nobody has stored one.
+    /// The value block. Not set if no value was stored.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub value: ::core::option::Option<::prost::bytes::Bytes>,
-    /// Whether whoever wrote the value last was lost, or said so.
+    /// Whether the value's last writer was lost or invalidated the value.
     #[prost(bool, tag = "4")]
     pub value_invalid: bool,
-    /// Granted (the newest first), converting, waiting, each queue in its order.
+    /// The granted locks (newest first), then the converting and the waiting locks in queue order.
     #[prost(message, repeated, tag = "5")]
     pub locks: ::prost::alloc::vec::Vec<LockedLock>,
-    /// The server that masters it, and its slot's epoch.
+    /// The resource's master. `epoch` is the epoch of the resource's slot.
     #[prost(uint64, tag = "6")]
     pub server: u64,
     #[prost(uint32, tag = "7")]
@@ -1670,7 +1670,7 @@ pub struct LockedLock {
     pub status_flags: u32,
     #[prost(uint64, tag = "10")]
     pub token: u64,
-    /// The strongest mode of which it was told since its last grant that somebody wants it.
+    /// The strongest mode in a blocking callback since the lock's last grant.
     #[prost(enumeration = "Mode", tag = "11")]
     pub told: i32,
     #[prost(uint64, tag = "12")]
@@ -1698,7 +1698,7 @@ pub struct Lockspace {
     pub id: u32,
     #[prost(message, optional, tag = "3")]
     pub options: ::core::option::Option<LockspaceOptions>,
-    /// Those that have it open.
+    /// The sessions that have the lockspace open.
     #[prost(message, repeated, tag = "4")]
     pub sessions: ::prost::alloc::vec::Vec<LockspaceSession>,
     #[prost(uint64, tag = "5")]
@@ -1719,13 +1719,13 @@ pub struct LockspaceSession {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GlocksRequest {
-    /// Only this lockspace; empty for all.
+    /// Limits the reply to this lockspace; empty for all.
     #[prost(string, tag = "1")]
     pub lockspace: ::prost::alloc::string::String,
-    /// Only this session; 0 for all.
+    /// Limits the reply to this session; 0 for all.
     #[prost(uint64, tag = "2")]
     pub session: u64,
-    /// Only over the streams that sessions have to this server.
+    /// If set, the server asks only the sessions that have a stream to it.
     #[prost(bool, tag = "3")]
     pub local: bool,
 }
@@ -1740,7 +1740,7 @@ pub struct GlocksPage {
     /// A session without glocks has no page.
     #[prost(message, repeated, tag = "4")]
     pub glocks: ::prost::alloc::vec::Vec<Glock>,
-    /// It did not answer in time, or not with what was asked for: what follows of its glocks is not known.
+    /// The session did not answer in time, or not with the requested data. Its remaining glocks are unknown.
     #[prost(bool, tag = "5")]
     pub silent: bool,
 }
@@ -1751,7 +1751,7 @@ pub struct ProgramsRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProgramsReply {
-    /// By session and owner. A session that does not answer in time has none.
+    /// Ordered by session and owner. A session that does not answer in time has no entries.
     #[prost(message, repeated, tag = "1")]
     pub programs: ::prost::alloc::vec::Vec<Program>,
 }
@@ -1759,28 +1759,28 @@ pub struct ProgramsReply {
 pub struct Program {
     #[prost(uint64, tag = "1")]
     pub session: u64,
-    /// The owner of its locks.
+    /// The owner of the program's locks.
     #[prost(uint64, tag = "2")]
     pub owner: u64,
-    /// Its name and process id, such as "lvmlockd\[812\]".
+    /// The program's name and process id, such as `lvmlockd\[812\]`.
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CachesRequest {
-    /// Only these sessions; none for all.
+    /// Limits the reply to these sessions; empty for all.
     #[prost(uint64, repeated, tag = "1")]
     pub sessions: ::prost::alloc::vec::Vec<u64>,
-    /// Only over the streams that sessions have to this server.
+    /// If set, the server asks only the sessions that have a stream to it.
     #[prost(bool, tag = "2")]
     pub local: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CachesReply {
-    /// By session and lockspace. A session that never asked for a glock has none.
+    /// Ordered by session and lockspace. A session that never requested a glock has no entries.
     #[prost(message, repeated, tag = "1")]
     pub caches: ::prost::alloc::vec::Vec<SessionCache>,
-    /// Sessions that live and did not answer in time.
+    /// Live sessions that did not answer in time.
     #[prost(message, repeated, tag = "2")]
     pub silent: ::prost::alloc::vec::Vec<SilentSession>,
 }
@@ -1804,20 +1804,20 @@ pub struct SilentSession {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GraphRequest {
-    /// Only this lockspace; empty for all.
+    /// Limits the reply to this lockspace; empty for all.
     #[prost(string, tag = "1")]
     pub lockspace: ::prost::alloc::string::String,
-    /// The reply has resources, and no edges, cycles or holders.
+    /// If set, the reply contains resources, but no edges, cycles or holders.
     #[prost(bool, tag = "2")]
     pub local: bool,
-    /// With `local`: only resources that somebody waits for.
+    /// With `local`: returns only resources that have waiters.
     #[prost(bool, tag = "3")]
     pub waited_for: bool,
-    /// With `local`: none at all where nobody has waited for so many microseconds in a lockspace that wants
-    /// deadlocks broken.
+    /// With `local`: returns no resources unless a lock has waited at least this many microseconds in a lockspace with
+    /// deadlock breaking.
     #[prost(uint64, optional, tag = "4")]
     pub if_waited_us: ::core::option::Option<u64>,
-    /// With `if_waited_us`: in any lockspace.
+    /// With `if_waited_us`: a wait in any lockspace counts.
     #[prost(bool, tag = "5")]
     pub anywhere: bool,
 }
@@ -1829,8 +1829,8 @@ pub struct GraphReply {
     pub edges: ::prost::alloc::vec::Vec<GraphEdge>,
     #[prost(message, repeated, tag = "3")]
     pub cycles: ::prost::alloc::vec::Vec<GraphCycle>,
-    /// Sessions that were asked for their local holders and did not answer in time: edges through them
-    /// end at the session as a whole.
+    /// Sessions that were asked for their local holders and did not answer in time. Edges through such a session end at
+    /// the session as a whole.
     #[prost(string, repeated, tag = "4")]
     pub silent: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "5")]
@@ -1846,7 +1846,7 @@ pub struct GraphResource {
     pub locks: ::prost::alloc::vec::Vec<GraphLock>,
     #[prost(uint32, tag = "4")]
     pub lockspace_id: u32,
-    /// Its slot's.
+    /// The epoch of the resource's slot.
     #[prost(uint32, tag = "5")]
     pub epoch: u32,
 }
@@ -1866,10 +1866,10 @@ pub struct GraphLock {
     pub requested: i32,
     #[prost(uint64, tag = "7")]
     pub age_us: u64,
-    /// The tasks behind it, where the session reports them.
+    /// The tasks behind the lock, if the session reports them.
     #[prost(message, repeated, tag = "8")]
     pub holders: ::prost::alloc::vec::Vec<GraphHolder>,
-    /// The task that asked for it.
+    /// The task that requested the lock.
     #[prost(uint64, tag = "9")]
     pub owner: u64,
     /// A number that changes whenever the lock starts to wait or is granted.
@@ -1893,7 +1893,7 @@ pub struct GraphHolder {
     pub pins: u32,
     #[prost(uint64, tag = "6")]
     pub age_us: u64,
-    /// The task's number in its session; 0 where nobody in particular holds it.
+    /// The task's number in its session, or 0 if the holder is no particular task.
     #[prost(uint64, tag = "7")]
     pub owner: u64,
 }
@@ -1953,7 +1953,7 @@ pub struct EndWaitRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndWaitReply {
-    /// Not set: it had ended before.
+    /// False if the wait had already ended.
     #[prost(bool, tag = "1")]
     pub ended: bool,
 }
@@ -1964,7 +1964,7 @@ pub struct StatusRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusReply {
-    /// Of the server that was asked.
+    /// The version of the called server. `uptime_us` also refers to that server.
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
@@ -1979,7 +1979,7 @@ pub struct StatusReply {
     pub locks: u64,
     #[prost(uint64, tag = "7")]
     pub waiting: u64,
-    /// The server that was asked, and the one that leads as far as that knows; 0: none.
+    /// The called server. `leader` is the leader that this server knows of, or 0 if it knows of none.
     #[prost(uint64, tag = "8")]
     pub server: u64,
     #[prost(uint64, tag = "9")]
@@ -1997,53 +1997,53 @@ pub struct SessionStatus {
     pub locks: u64,
     #[prost(uint64, tag = "4")]
     pub waiting: u64,
-    /// Messages that the servers have taken from it since their processes began.
+    /// The number of messages that the servers have received from the session since their processes started.
     #[prost(uint64, tag = "5")]
     pub operations: u64,
-    /// It is dead, and what it holds stays until it is fenced.
+    /// Whether the session is dead. Its locks then stay held until it is fenced.
     #[prost(bool, tag = "6")]
     pub dead: bool,
-    /// To how many servers it has a stream.
+    /// The number of servers that the session has a stream to.
     #[prost(uint32, tag = "7")]
     pub streams: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
-    /// Only this lockspace, open or not; empty for all.
+    /// Limits the events to this lockspace, which need not be open; empty for all.
     #[prost(string, tag = "1")]
     pub lockspace: ::prost::alloc::string::String,
-    /// Only resources whose names are like this: `*` stands for any text, `?` for one character. A byte that is not
-    /// visible UTF-8 text is written as \xNN; a glock is also called as "inode 0x102ab", and as "2/102ab". Empty for
-    /// all.
+    /// Limits the events to resources whose names match this pattern; empty for all. `*` matches any text and `?` one
+    /// character. A byte that is not visible UTF-8 text is written as `\xNN`. A glock also matches by names of the forms
+    /// "inode 0x102ab" and "2/102ab".
     #[prost(string, tag = "2")]
     pub resource: ::prost::alloc::string::String,
-    /// Only sessions of this name or number; empty for all.
+    /// Limits the events to sessions with this name or number; empty for all.
     #[prost(string, tag = "3")]
     pub session: ::prost::alloc::string::String,
-    /// Only these; none for all. Cycles are reported in any case.
+    /// Limits the events to these kinds; empty for all. Cycles are reported regardless.
     #[prost(enumeration = "EventKind", repeated, tag = "4")]
     pub kinds: ::prost::alloc::vec::Vec<i32>,
-    /// Only this server's, and no cycles.
+    /// If set, the server reports only its own events, and no cycles.
     #[prost(bool, tag = "5")]
     pub local: bool,
 }
-/// What has happened since the last one. The first one comes at once and says how much is seen.
+/// The changes since the previous reply. The first reply is sent immediately and reports the coverage.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchReply {
-    /// Each server's in the order in which they happened there; those of different servers as they come.
+    /// Each server's events are in the order in which they happened. Events of different servers are in arrival order.
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<Event>,
-    /// So many events of a server were not seen, because they came faster than they were read.
+    /// How many events of each server were missed because they occurred faster than they were read.
     #[prost(message, repeated, tag = "2")]
     pub missed: ::prost::alloc::vec::Vec<Missed>,
-    /// Set in the first reply, and whenever it changed. What happens at a server while it is named as unreachable there
-    /// is not told afterwards.
+    /// Set in the first reply and whenever it changes. Events that occur on a server while it is listed here as
+    /// unreachable are not reported later.
     #[prost(message, optional, tag = "3")]
     pub coverage: ::core::option::Option<Coverage>,
-    /// Cycles that were found, and confirmed by a second look; in the first reply those that there are.
+    /// New cycles, confirmed by a second reading. The first reply contains the cycles that already exist.
     #[prost(message, repeated, tag = "4")]
     pub appeared: ::prost::alloc::vec::Vec<Cycle>,
-    /// Cycles that are there no more.
+    /// Cycles that have disappeared.
     #[prost(message, repeated, tag = "5")]
     pub gone: ::prost::alloc::vec::Vec<Cycle>,
 }
@@ -2054,7 +2054,7 @@ pub struct Missed {
     #[prost(uint64, tag = "2")]
     pub events: u64,
 }
-/// A deadlock: each edge's holder is the waiter of the next, and the last one's that of the first.
+/// A deadlock. Each edge's holder is the next edge's waiter, and the last edge's holder is the first edge's waiter.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Cycle {
     #[prost(message, repeated, tag = "1")]
@@ -2062,12 +2062,13 @@ pub struct Cycle {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Event {
-    /// The server, and the event's number in its journal: 1, 2, 3 and so on since its process began.
+    /// The server. `sequence` is the event's number in that server's journal, counted from 1 since its process started.
     #[prost(uint64, tag = "1")]
     pub server: u64,
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
-    /// When, in microseconds since that server's process began, and how long before the reply that was.
+    /// The event's time, in microseconds since that server's process started. `age_us` is the time from the event to the
+    /// reply.
     #[prost(uint64, tag = "3")]
     pub at_us: u64,
     #[prost(uint64, tag = "4")]
@@ -2084,35 +2085,36 @@ pub struct Event {
     pub session_name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "10")]
     pub lock: u64,
-    /// The task of the session that asked last.
+    /// The session's task that made the last request.
     #[prost(uint64, tag = "11")]
     pub owner: u64,
-    /// The mode that the lock had before; while it waits and when somebody wants it, the one that it has.
+    /// The lock's previous mode. For a wait or a callback, its current mode.
     #[prost(enumeration = "Mode", tag = "12")]
     pub had: i32,
-    /// The mode that it has now; the one that it waits for or was denied, or that somebody wants of it.
+    /// The lock's new mode. For a wait or a denial, the requested mode. For a callback, the mode that the blocked request
+    /// wants.
     #[prost(enumeration = "Mode", tag = "13")]
     pub mode: i32,
-    /// The grant's.
+    /// The grant's fencing token.
     #[prost(uint64, tag = "14")]
     pub token: u64,
-    /// How long it had waited, where it had.
+    /// How long the lock waited, if it waited.
     #[prost(uint64, optional, tag = "15")]
     pub waited_us: ::core::option::Option<u64>,
-    /// How long it had had the mode that it gave up.
+    /// How long the lock held the mode that it gave up.
     #[prost(uint64, optional, tag = "16")]
     pub held_us: ::core::option::Option<u64>,
-    /// Why it was denied.
+    /// Why the request was denied.
     #[prost(enumeration = "Status", tag = "17")]
     pub status: i32,
     #[prost(enumeration = "Refusal", tag = "18")]
     pub refusal: i32,
-    /// Of a callback: the session that wants it, where that asked just now.
+    /// For a callback: the session that wants the lock, if that session has just made its request.
     #[prost(uint64, tag = "19")]
     pub by: u64,
     #[prost(string, tag = "20")]
     pub by_name: ::prost::alloc::string::String,
-    /// It went with its task, its session, or the session's leave from the lockspace.
+    /// Whether the lock was removed because its task or session ended, or its session left the lockspace.
     #[prost(bool, tag = "21")]
     pub ended: bool,
     #[prost(uint32, tag = "22")]
@@ -2126,28 +2128,28 @@ pub struct HistoryRequest {
     pub lockspace: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
-    /// Only if this server masters it.
+    /// If set, the server answers only if it masters the resource.
     #[prost(bool, tag = "3")]
     pub local: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryReply {
-    /// The oldest first; the last service of the slot among them.
+    /// The events, oldest first. They include the event with which the slot last started to be served.
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<Event>,
-    /// The server that masters it, its slot, and that one's epoch.
+    /// The resource's master. `slot` is the resource's slot, and `epoch` is that slot's epoch.
     #[prost(uint64, tag = "2")]
     pub server: u64,
     #[prost(uint32, tag = "3")]
     pub slot: u32,
     #[prost(uint32, tag = "4")]
     pub epoch: u32,
-    /// Events of this resource that are not known any more. Those from before the slot was served here do not
-    /// count, and a resource that was forgotten begins anew.
+    /// The number of this resource's events that were discarded. Events from before this server served the slot do not
+    /// count, and the count restarts if the resource was forgotten.
     #[prost(uint64, tag = "5")]
     pub dropped: u64,
-    /// Of how many resources the server remembers something, and how many it forgot since its process began,
-    /// because others came.
+    /// The number of resources for which the server has a history. `forgotten` is the number that it has dropped to make
+    /// room for others since its process started.
     #[prost(uint64, tag = "6")]
     pub resources: u64,
     #[prost(uint64, tag = "7")]
@@ -2189,9 +2191,9 @@ impl LockQueue {
 #[repr(i32)]
 pub enum Reason {
     Unspecified = 0,
-    /// The other one holds the resource in a mode that excludes the one wanted.
+    /// The edge's holder holds the resource in a mode that conflicts with the requested mode.
     Holds = 1,
-    /// The other one stands before it in the queue.
+    /// The edge's holder is ahead of the waiter in the queue.
     Queued = 2,
 }
 impl Reason {
@@ -2224,21 +2226,21 @@ pub enum EventKind {
     Waits = 1,
     /// A new lock is granted.
     Granted = 2,
-    /// A lock has another mode, that excludes more, or other things.
+    /// A lock is converted to a mode that excludes more modes, or different ones.
     Converted = 3,
-    /// A lock has a mode that excludes less.
+    /// A lock is converted to a mode that excludes fewer modes.
     Demoted = 4,
-    /// The holder of a lock was told that somebody wants it.
+    /// A lock's holder is sent a blocking callback, because the lock blocks another request.
     Callback = 5,
-    /// A lock is no more.
+    /// A lock is released.
     Released = 6,
-    /// A wait was given up.
+    /// A wait is cancelled.
     Cancelled = 7,
-    /// A request or a conversion was not granted: it was a try, or a deadlock's victim, or refused.
+    /// A request or a conversion is not granted: it was a try, was a deadlock victim, or was refused.
     Denied = 8,
-    /// A slot is served, with what its clients claimed. It has no resource and no lock.
+    /// A server starts to serve a slot with the locks that its clients claimed. The event has no resource and no lock.
     Recovered = 9,
-    /// A slot is served, with the table of the server that had it before. It has no resource and no lock.
+    /// A server starts to serve a slot with the previous master's table. The event has no resource and no lock.
     Moved = 10,
 }
 impl EventKind {
@@ -2360,12 +2362,13 @@ pub mod inspect_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Who holds, who waits, and the cycles in it, down to the task behind a node's glock.
-        /// The server looks twice: a cycle is reported only if it is still there, edge for edge.
-        /// A server with more than 16,384 locks leaves out those that are in nobody's way, and a graph of too many waits is
-        /// refused. A request's metadata can ask for less: `glockwork-resource-bin` is a pattern as in WatchRequest, and with
-        /// `glockwork-summary` a large graph is cut down to its deadlocks and longest waits. The reply's `glockwork-left-out`
-        /// is `nothing`, `idle`, `waits`, or `unsearched` if a deadlock may have been missed.
+        /// Returns the wait-for graph: holders, waiters and cycles, down to the task behind a node's glock. The server reads
+        /// the graph twice and reports a cycle only if all its edges are still there.
+        ///
+        /// A server with more than 16,384 locks omits those that block no other lock, and a graph with too many waits is
+        /// refused. Request metadata can narrow the reply: `glockwork-resource-bin` is a pattern as in `WatchRequest`, and
+        /// `glockwork-summary` reduces a large graph to its deadlocks and longest waits. The reply's `glockwork-left-out` is
+        /// `nothing`, `idle`, `waits`, or `unsearched` if a deadlock may have been missed.
         pub async fn graph(
             &mut self,
             request: impl tonic::IntoRequest<super::GraphRequest>,
@@ -2408,9 +2411,9 @@ pub mod inspect_client {
                 .insert(GrpcMethod::new("glockwork.v1.Inspect", "Status"));
             self.inner.unary(req, path, codec).await
         }
-        /// Every lock there is, with its resource. In order of lockspace and name; a resource with very many locks
-        /// is continued in the next page. Shorter names come first. The locks are read as the pages are, so that this is of
-        /// many moments. A page may be empty.
+        /// Lists all locks with their resources, ordered by lockspace and name; shorter names come first. A resource with very
+        /// many locks continues on the next page. The locks are read as the client reads the pages, so the listing is not a
+        /// consistent snapshot. A page may be empty.
         pub async fn locks(
             &mut self,
             request: impl tonic::IntoRequest<super::LocksRequest>,
@@ -2459,8 +2462,8 @@ pub mod inspect_client {
                 .insert(GrpcMethod::new("glockwork.v1.Inspect", "Lockspaces"));
             self.inner.unary(req, path, codec).await
         }
-        /// Every glock of every session, by lockspace, session and name: each session is asked for its own, page by
-        /// page, so that this is of many moments.
+        /// Lists all glocks of all sessions, ordered by lockspace, session and name. Each session is queried for its glocks
+        /// page by page, so the listing is not a consistent snapshot.
         pub async fn glocks(
             &mut self,
             request: impl tonic::IntoRequest<super::GlocksRequest>,
@@ -2485,7 +2488,7 @@ pub mod inspect_client {
                 .insert(GrpcMethod::new("glockwork.v1.Inspect", "Glocks"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// What every session has counted of its glocks, by session and lockspace; cheap enough for every second.
+        /// Returns every session's glock counters, by session and lockspace. It is cheap enough to call every second.
         pub async fn caches(
             &mut self,
             request: impl tonic::IntoRequest<super::CachesRequest>,
@@ -2507,7 +2510,7 @@ pub mod inspect_client {
                 .insert(GrpcMethod::new("glockwork.v1.Inspect", "Caches"));
             self.inner.unary(req, path, codec).await
         }
-        /// The programs that take locks through these sessions, if they are machines' agents.
+        /// Returns the programs that take locks through the given sessions, if those are the sessions of machine agents.
         pub async fn programs(
             &mut self,
             request: impl tonic::IntoRequest<super::ProgramsRequest>,
@@ -2529,9 +2532,9 @@ pub mod inspect_client {
                 .insert(GrpcMethod::new("glockwork.v1.Inspect", "Programs"));
             self.inner.unary(req, path, codec).await
         }
-        /// What happens to locks from now on, at all servers: waits, grants, callbacks, releases, slots that are served
-        /// anew, and cycles as they appear and go. A server that cannot be reached is named, and is heard again when
-        /// it is back. Whoever reads too slowly misses events, and is told how many.
+        /// Streams new lock events from all servers: waits, grants, callbacks, releases, newly served slots, and cycles as
+        /// they appear and disappear. An unreachable server is reported, and its events resume when it is back. A client that
+        /// reads too slowly misses events and receives their count.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
@@ -2556,7 +2559,7 @@ pub mod inspect_client {
                 .insert(GrpcMethod::new("glockwork.v1.Inspect", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// The last events of one resource, as its master has them.
+        /// Returns the recent events of one resource, as recorded by its master.
         pub async fn history(
             &mut self,
             request: impl tonic::IntoRequest<super::HistoryRequest>,
@@ -2578,7 +2581,7 @@ pub mod inspect_client {
                 .insert(GrpcMethod::new("glockwork.v1.Inspect", "History"));
             self.inner.unary(req, path, codec).await
         }
-        /// The leader ends a wait that is part of a deadlock, at the server that masters its slot.
+        /// Ends a wait that is part of a deadlock. The leader calls this on the server that masters the wait's slot.
         pub async fn end_wait(
             &mut self,
             request: impl tonic::IntoRequest<super::EndWaitRequest>,
@@ -2616,12 +2619,13 @@ pub mod inspect_server {
     /// Generated trait containing gRPC methods that should be implemented for use with InspectServer.
     #[async_trait]
     pub trait Inspect: std::marker::Send + std::marker::Sync + 'static {
-        /// Who holds, who waits, and the cycles in it, down to the task behind a node's glock.
-        /// The server looks twice: a cycle is reported only if it is still there, edge for edge.
-        /// A server with more than 16,384 locks leaves out those that are in nobody's way, and a graph of too many waits is
-        /// refused. A request's metadata can ask for less: `glockwork-resource-bin` is a pattern as in WatchRequest, and with
-        /// `glockwork-summary` a large graph is cut down to its deadlocks and longest waits. The reply's `glockwork-left-out`
-        /// is `nothing`, `idle`, `waits`, or `unsearched` if a deadlock may have been missed.
+        /// Returns the wait-for graph: holders, waiters and cycles, down to the task behind a node's glock. The server reads
+        /// the graph twice and reports a cycle only if all its edges are still there.
+        ///
+        /// A server with more than 16,384 locks omits those that block no other lock, and a graph with too many waits is
+        /// refused. Request metadata can narrow the reply: `glockwork-resource-bin` is a pattern as in `WatchRequest`, and
+        /// `glockwork-summary` reduces a large graph to its deadlocks and longest waits. The reply's `glockwork-left-out` is
+        /// `nothing`, `idle`, `waits`, or `unsearched` if a deadlock may have been missed.
         async fn graph(
             &self,
             request: tonic::Request<super::GraphRequest>,
@@ -2636,9 +2640,9 @@ pub mod inspect_server {
             >
             + std::marker::Send
             + 'static;
-        /// Every lock there is, with its resource. In order of lockspace and name; a resource with very many locks
-        /// is continued in the next page. Shorter names come first. The locks are read as the pages are, so that this is of
-        /// many moments. A page may be empty.
+        /// Lists all locks with their resources, ordered by lockspace and name; shorter names come first. A resource with very
+        /// many locks continues on the next page. The locks are read as the client reads the pages, so the listing is not a
+        /// consistent snapshot. A page may be empty.
         async fn locks(
             &self,
             request: tonic::Request<super::LocksRequest>,
@@ -2653,18 +2657,18 @@ pub mod inspect_server {
             >
             + std::marker::Send
             + 'static;
-        /// Every glock of every session, by lockspace, session and name: each session is asked for its own, page by
-        /// page, so that this is of many moments.
+        /// Lists all glocks of all sessions, ordered by lockspace, session and name. Each session is queried for its glocks
+        /// page by page, so the listing is not a consistent snapshot.
         async fn glocks(
             &self,
             request: tonic::Request<super::GlocksRequest>,
         ) -> std::result::Result<tonic::Response<Self::GlocksStream>, tonic::Status>;
-        /// What every session has counted of its glocks, by session and lockspace; cheap enough for every second.
+        /// Returns every session's glock counters, by session and lockspace. It is cheap enough to call every second.
         async fn caches(
             &self,
             request: tonic::Request<super::CachesRequest>,
         ) -> std::result::Result<tonic::Response<super::CachesReply>, tonic::Status>;
-        /// The programs that take locks through these sessions, if they are machines' agents.
+        /// Returns the programs that take locks through the given sessions, if those are the sessions of machine agents.
         async fn programs(
             &self,
             request: tonic::Request<super::ProgramsRequest>,
@@ -2675,19 +2679,19 @@ pub mod inspect_server {
             >
             + std::marker::Send
             + 'static;
-        /// What happens to locks from now on, at all servers: waits, grants, callbacks, releases, slots that are served
-        /// anew, and cycles as they appear and go. A server that cannot be reached is named, and is heard again when
-        /// it is back. Whoever reads too slowly misses events, and is told how many.
+        /// Streams new lock events from all servers: waits, grants, callbacks, releases, newly served slots, and cycles as
+        /// they appear and disappear. An unreachable server is reported, and its events resume when it is back. A client that
+        /// reads too slowly misses events and receives their count.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
-        /// The last events of one resource, as its master has them.
+        /// Returns the recent events of one resource, as recorded by its master.
         async fn history(
             &self,
             request: tonic::Request<super::HistoryRequest>,
         ) -> std::result::Result<tonic::Response<super::HistoryReply>, tonic::Status>;
-        /// The leader ends a wait that is part of a deadlock, at the server that masters its slot.
+        /// Ends a wait that is part of a deadlock. The leader calls this on the server that masters the wait's slot.
         async fn end_wait(
             &self,
             request: tonic::Request<super::EndWaitRequest>,
@@ -3250,10 +3254,10 @@ pub mod inspect_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// How a call ended. Nothing set: it is done.
+/// The outcome of a call. If no field is set, the call succeeded.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplyHead {
-    /// Ask there instead; empty: nobody knows of a leader now, ask again later.
+    /// The address to call instead. If it is set but empty, no leader is known; retry later.
     #[prost(string, optional, tag = "1")]
     pub leader: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, optional, tag = "2")]
@@ -3298,24 +3302,24 @@ pub mod cluster_refusal {
         Fenced = 8,
         Sessions = 9,
         NotYours = 10,
-        /// The servers speak version_min to version_max.
+        /// The servers support the protocol versions `version_min` to `version_max`.
         Versions = 11,
         ReplayOwed = 12,
         NoSuchReplay = 13,
         LockspaceNotOpen = 14,
         Lockspaces = 15,
         LockspacesOfSession = 16,
-        /// The lockspace exists, and is like options.
+        /// The lockspace already exists; `options` contains its options.
         Options = 17,
-        /// The slot is in this epoch.
+        /// The slot is in another epoch, given in `epoch`.
         Epoch = 18,
         NotServing = 19,
         SlotThere = 20,
         Moves = 21,
         Exhausted = 22,
-        /// The member of that number has another storage.
+        /// The member with this id has different storage.
         OtherStorage = 23,
-        /// No other server with a vote would stay.
+        /// No other voting server would remain.
         LastServer = 24,
         Leaving = 25,
     }
@@ -3392,27 +3396,27 @@ pub mod cluster_refusal {
 pub struct ClusterOptions {
     #[prost(message, optional, tag = "1")]
     pub locks: ::core::option::Option<LockspaceOptions>,
-    /// The locks of a dead session are given away only after the fence command succeeded or somebody vouched for
-    /// the session. Otherwise the end of its lease is enough where no command is configured.
+    /// If set, a dead session's locks are released only after the fence command has succeeded, or an operator or the
+    /// client has confirmed that the session has stopped. Otherwise lease expiry is enough if no command is configured.
     #[prost(bool, tag = "2")]
     pub fenced: bool,
-    /// They are given away only after another session has replayed its journal.
+    /// If set, a dead session's locks are released only after another session has replayed its journal.
     #[prost(bool, tag = "3")]
     pub replayed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
-    /// 16 bytes that the client chose at random for this session: joining twice with them is joining once.
+    /// 16 random bytes that the client chose for this session. Joining again with the same nonce has no further effect.
     #[prost(bytes = "bytes", tag = "1")]
     pub nonce: ::prost::bytes::Bytes,
-    /// As in Hello.
+    /// The session's name, as in `Hello`.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
     pub version_min: u32,
     #[prost(uint32, tag = "4")]
     pub version_max: u32,
-    /// An earlier session of this boot that the client ended itself, and of which nothing is in flight.
+    /// An earlier session of this boot that the client ended itself and that has nothing in flight.
     #[prost(message, optional, tag = "5")]
     pub attests: ::core::option::Option<Attest>,
 }
@@ -3420,7 +3424,7 @@ pub struct JoinRequest {
 pub struct Attest {
     #[prost(uint64, tag = "1")]
     pub session: u64,
-    /// That session's.
+    /// The nonce of that session.
     #[prost(bytes = "bytes", tag = "2")]
     pub nonce: ::prost::bytes::Bytes,
 }
@@ -3430,13 +3434,13 @@ pub struct JoinReply {
     pub head: ::core::option::Option<ReplyHead>,
     #[prost(uint64, tag = "2")]
     pub session: u64,
-    /// The client uses no slot map older than this.
+    /// The client must not use a slot map older than this log index.
     #[prost(uint64, tag = "3")]
     pub joined: u64,
     #[prost(uint32, tag = "4")]
     pub version: u32,
-    /// Every session's lease: it lasts so long after a keepalive that was acknowledged was sent, less a
-    /// margin and the drift of clocks.
+    /// The lease duration, which is the same for all sessions. A lease lasts this long from the time that an acknowledged
+    /// keepalive was sent, minus a margin and the clock drift.
     #[prost(uint64, tag = "5")]
     pub lease_us: u64,
 }
@@ -3444,7 +3448,8 @@ pub struct JoinReply {
 pub struct KeepAliveRequest {
     #[prost(uint64, tag = "1")]
     pub session: u64,
-    /// The one that the session joined with, here and below; refused with NOT_YOURS where it is another.
+    /// The nonce that the session joined with, here and in the requests below. A request with another nonce is refused
+    /// with NOT_YOURS.
     #[prost(bytes = "bytes", tag = "2")]
     pub nonce: ::prost::bytes::Bytes,
 }
@@ -3452,21 +3457,21 @@ pub struct KeepAliveRequest {
 pub struct KeepAliveReply {
     #[prost(message, optional, tag = "1")]
     pub head: ::core::option::Option<ReplyHead>,
-    /// The client asks for the map where its own is older.
+    /// The client requests the slot map if its own is older than this log index.
     #[prost(uint64, tag = "2")]
     pub map_index: u64,
-    /// The journals that this session was named to replay and has not reported as replayed: all of them.
+    /// All journals that are assigned to this session for replay and that it has not reported as replayed.
     #[prost(message, repeated, tag = "3")]
     pub replays: ::prost::alloc::vec::Vec<ReplayOrder>,
 }
-/// A dead session's journal is to be replayed: its locks in that lockspace are given away only when that is
-/// done.
+/// An order to replay a dead session's journal. The dead session's locks in the lockspace are released only after the
+/// replay.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayOrder {
-    /// Whose journal.
+    /// The dead session that owns the journal.
     #[prost(uint64, tag = "1")]
     pub dead: u64,
-    /// That session's name.
+    /// The dead session's name.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
@@ -3492,7 +3497,7 @@ pub struct OpenLockspaceRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub options: ::core::option::Option<ClusterOptions>,
-    /// Not in the servers' log, here and below.
+    /// The session's nonce. It is not stored in the servers' log, here and in the requests below.
     #[prost(bytes = "bytes", tag = "4")]
     pub nonce: ::prost::bytes::Bytes,
 }
@@ -3504,7 +3509,7 @@ pub struct OpenLockspaceReply {
     pub lockspace: u32,
     #[prost(message, optional, tag = "3")]
     pub options: ::core::option::Option<ClusterOptions>,
-    /// The dead sessions whose journals this one replays before it takes a lock.
+    /// The dead sessions whose journals this session must replay before it takes a lock.
     #[prost(uint64, repeated, tag = "4")]
     pub replays: ::prost::alloc::vec::Vec<u64>,
 }
@@ -3529,28 +3534,28 @@ pub struct MapReply {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterStatusRequest {
-    /// Of one server to another: only what that one has itself.
+    /// Set in requests between servers: the called server returns only its own data.
     #[prost(bool, tag = "1")]
     pub local: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterStatusReply {
-    /// The server that leads, 0 where none is known.
+    /// The leader's id, or 0 if no leader is known.
     #[prost(uint64, tag = "1")]
     pub leader: u64,
-    /// The server whose view this is: the leader, where it was reached.
+    /// The server whose view this reply shows: the leader, if it was reached.
     #[prost(uint64, tag = "2")]
     pub server: u64,
-    /// Nonces are left out.
+    /// The cluster state, without nonces.
     #[prost(message, optional, tag = "3")]
     pub state: ::core::option::Option<ClusterSnapshot>,
-    /// What every server that answered says of itself.
+    /// A report from each server that answered.
     #[prost(message, repeated, tag = "4")]
     pub reports: ::prost::alloc::vec::Vec<ServerReport>,
-    /// Of sessions and of servers' processes, as the leader counts them. None where it was not reached.
+    /// The leases of sessions and server processes, as the leader measures them. Empty if the leader was not reached.
     #[prost(message, repeated, tag = "5")]
     pub leases: ::prost::alloc::vec::Vec<LeaseLeft>,
-    /// What does not go on, and on what that waits.
+    /// The work that is blocked, and what it waits for.
     #[prost(message, repeated, tag = "6")]
     pub blocked: ::prost::alloc::vec::Vec<Blocked>,
     #[prost(message, optional, tag = "7")]
@@ -3558,14 +3563,14 @@ pub struct ClusterStatusReply {
     /// How far the other servers' logs are behind the leader's.
     #[prost(message, repeated, tag = "8")]
     pub lags: ::prost::alloc::vec::Vec<LogLag>,
-    /// A session's lease in full.
+    /// The full duration of a session's lease.
     #[prost(uint64, tag = "9")]
     pub session_lease_us: u64,
-    /// A server's.
+    /// The full duration of a server's lease.
     #[prost(uint64, tag = "10")]
     pub server_lease_us: u64,
 }
-/// A server, as it sees itself.
+/// A server's report on its own state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServerReport {
     #[prost(uint64, tag = "1")]
@@ -3579,13 +3584,13 @@ pub struct ServerReport {
     pub role: i32,
     #[prost(uint64, tag = "5")]
     pub term: u64,
-    /// The last entry of the log that it has applied.
+    /// The last log entry that the server has applied.
     #[prost(uint64, tag = "6")]
     pub applied: u64,
-    /// What is left of its lease by its own count, after which it serves nothing. Not set: it has none.
+    /// The time left on the server's lease, by its own clock. After that it serves nothing. Not set if it has no lease.
     #[prost(uint64, optional, tag = "7")]
     pub lease_left_us: ::core::option::Option<u64>,
-    /// The slots that it masters, by phase.
+    /// This field and the next four count the slots that the server masters, by phase.
     #[prost(uint32, tag = "8")]
     pub serving: u32,
     #[prost(uint32, tag = "9")]
@@ -3596,10 +3601,10 @@ pub struct ServerReport {
     pub leaving: u32,
     #[prost(uint32, tag = "12")]
     pub broken: u32,
-    /// The sessions that have a stream to it.
+    /// The number of sessions that have a stream to the server.
     #[prost(uint32, tag = "13")]
     pub streams: u32,
-    /// Of the slots that it serves.
+    /// This field and the next two are totals over the slots that the server serves.
     #[prost(uint64, tag = "14")]
     pub resources: u64,
     #[prost(uint64, tag = "15")]
@@ -3609,7 +3614,7 @@ pub struct ServerReport {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseLeft {
-    /// 0: it has run out, and the log is about to say so.
+    /// 0 if the lease has expired and the log is about to record that.
     #[prost(uint64, tag = "3")]
     pub left_us: u64,
     #[prost(oneof = "lease_left::Who", tags = "1, 2")]
@@ -3632,12 +3637,12 @@ pub struct LogLag {
     #[prost(uint64, tag = "2")]
     pub entries: u64,
 }
-/// Something that does not go on.
+/// Work that cannot proceed, and the reason.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Blocked {
     #[prost(enumeration = "blocked::By", tag = "1")]
     pub by: i32,
-    /// In how many slots.
+    /// The number of affected slots.
     #[prost(uint32, tag = "2")]
     pub slots: u32,
     #[prost(uint64, tag = "3")]
@@ -3656,8 +3661,8 @@ pub struct Blocked {
     pub replayer: u64,
     #[prost(string, tag = "10")]
     pub replayer_name: ::prost::alloc::string::String,
-    /// Whether the session's fence is the command; else its lease is waited for. A failure without failures says
-    /// why it is not run.
+    /// Whether the session is fenced by the fence command; otherwise the cluster waits for its lease to expire. If
+    /// `failure` is set and `failures` is 0, `failure` explains why the command is not run.
     #[prost(bool, tag = "11")]
     pub command: bool,
 }
@@ -3677,23 +3682,23 @@ pub mod blocked {
     #[repr(i32)]
     pub enum By {
         Unspecified = 0,
-        /// No leader is known: nothing is decided.
+        /// No leader is known, so the cluster makes no decisions.
         NoLeader = 1,
         /// The server has no lease, and its slots wait for it.
         NoLease = 2,
-        /// No server runs that may take the slots.
+        /// No running server is eligible to take the slots.
         NoMaster = 3,
-        /// The slots recover: the session has not said yet what it holds there.
+        /// The slots are recovering, and the session has not yet reported which locks it holds in them.
         Reassert = 4,
-        /// The slots are on their way from the server.
+        /// The slots are being handed over from the server.
         Handover = 5,
-        /// The session is dead and not fenced: what it holds stays. It is `failures` times that its fence failed,
-        /// the last time because of `failure`.
+        /// The session is dead but not fenced, so its locks stay held. Its fence has failed `failures` times, and `failure`
+        /// is the latest reason.
         Fence = 6,
-        /// The dead session's journal in the lockspace is to be replayed by the session `replayer`; where that is
-        /// 0, by the next one that opens the lockspace.
+        /// The session `replayer` must replay the dead session's journal in the lockspace. If `replayer` is 0, the next
+        /// session that opens the lockspace must replay it.
         Replay = 7,
-        /// The lockspace is closed in the slots: the dead session may have locks there that nobody knows.
+        /// The lockspace is closed in the slots, because the dead session may hold unknown locks in them.
         UnknownLocks = 8,
     }
     impl By {
@@ -3735,11 +3740,11 @@ pub mod blocked {
 pub struct AddServerRequest {
     #[prost(uint64, tag = "1")]
     pub server: u64,
-    /// Where the other servers find it: 1 to 260 bytes.
+    /// The address at which the other servers reach the new server: 1 to 260 bytes.
     #[prost(string, tag = "2")]
     pub peer_endpoint: ::prost::alloc::string::String,
-    /// 16 bytes: the random number that its storage was given when it was made. Who asks leaves it empty: the
-    /// asked server asks the new one.
+    /// The 16 random bytes that the new server's storage was given when it was created. The caller leaves this empty; the
+    /// called server fetches it from the new server.
     #[prost(bytes = "bytes", tag = "3")]
     pub identity: ::prost::bytes::Bytes,
 }
@@ -3755,16 +3760,16 @@ pub struct EvictRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplayedRequest {
-    /// Whose journal.
+    /// The dead session that owns the journal.
     #[prost(uint64, tag = "1")]
     pub dead: u64,
-    /// In which lockspace.
+    /// The journal's lockspace.
     #[prost(uint32, tag = "2")]
     pub lockspace: u32,
-    /// The session that was named for it.
+    /// The session that the replay was assigned to.
     #[prost(uint64, tag = "3")]
     pub by: u64,
-    /// That session's.
+    /// The nonce of the session `by`.
     #[prost(bytes = "bytes", tag = "4")]
     pub nonce: ::prost::bytes::Bytes,
 }
@@ -3773,7 +3778,7 @@ pub struct ConfirmFenceRequest {
     #[prost(uint64, tag = "1")]
     pub session: u64,
 }
-/// The state as of an entry of the log. What is in it is checked as a whole when it is read.
+/// The cluster state as of a log entry. It is validated as a whole when it is read.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterSnapshot {
     #[prost(uint64, tag = "1")]
@@ -3799,10 +3804,10 @@ pub struct ServerState {
     pub peer_endpoint: ::prost::alloc::string::String,
     #[prost(enumeration = "ServerRole", tag = "3")]
     pub role: i32,
-    /// What it spoke when it started the last time.
+    /// The protocol versions that the server supported when it last started.
     #[prost(message, optional, tag = "4")]
     pub versions: ::core::option::Option<Versions>,
-    /// Not set: it is down.
+    /// Not set if the server is down.
     #[prost(message, optional, tag = "5")]
     pub process: ::core::option::Option<ProcessState>,
 }
@@ -3834,7 +3839,7 @@ pub struct SessionState {
     pub joined: u64,
     #[prost(uint32, tag = "5")]
     pub version: u32,
-    /// Not set: it lives.
+    /// Not set if the session is alive.
     #[prost(message, optional, tag = "6")]
     pub dead: ::core::option::Option<DeadState>,
 }
@@ -3848,7 +3853,7 @@ pub struct DeadState {
     pub fence_failures: u32,
     #[prost(string, tag = "4")]
     pub fence_failure: ::prost::alloc::string::String,
-    /// Unspecified: it is not fenced.
+    /// Unspecified if the session is not fenced.
     #[prost(enumeration = "FencedBy", tag = "5")]
     pub fenced: i32,
     #[prost(message, repeated, tag = "6")]
@@ -3858,7 +3863,7 @@ pub struct DeadState {
 pub struct ReplayState {
     #[prost(uint32, tag = "1")]
     pub lockspace: u32,
-    /// Not set: nobody is there.
+    /// The session that the replay is assigned to. Not set if no session is available.
     #[prost(uint64, optional, tag = "2")]
     pub by: ::core::option::Option<u64>,
 }
@@ -3873,19 +3878,19 @@ pub struct LockspaceState {
     #[prost(uint64, repeated, tag = "4")]
     pub sessions: ::prost::alloc::vec::Vec<u64>,
 }
-/// Which numbers lockspaces have had. A number's highest 12 bits are its base, which decides on the slots of its
-/// resources, and its lowest 20 bits its generation.
+/// Tracks which lockspace numbers have been used. A number's highest 12 bits are its base, which determines the slots of
+/// the lockspace's resources. Its lowest 20 bits are its generation.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LockspaceNumbers {
     /// Where the search for a new name's base begins.
     #[prost(uint32, tag = "1")]
     pub base_next: u32,
-    /// The generation that a base begins with which no lockspace has had.
+    /// The first generation of a base that no lockspace has used.
     #[prost(uint32, tag = "2")]
     pub generation_first: u32,
     #[prost(message, repeated, tag = "3")]
     pub generations: ::prost::alloc::vec::Vec<LockspaceGeneration>,
-    /// Opened again, a name gets the next generation of the base that it had.
+    /// Lockspaces that have ended. If a name is opened again, it gets the next generation of its previous base.
     #[prost(message, repeated, tag = "4")]
     pub ended: ::prost::alloc::vec::Vec<EndedLockspaceState>,
 }
@@ -3893,7 +3898,7 @@ pub struct LockspaceNumbers {
 pub struct LockspaceGeneration {
     #[prost(uint32, tag = "1")]
     pub base: u32,
-    /// The next one's; 2^20 where there is none.
+    /// The base's next generation, or 2^20 if none is left.
     #[prost(uint32, tag = "2")]
     pub next: u32,
 }
@@ -3903,7 +3908,7 @@ pub struct EndedLockspaceState {
     pub base: u32,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// The entry with which it ended.
+    /// The log entry that ended the lockspace.
     #[prost(uint64, tag = "3")]
     pub at: u64,
 }
@@ -3920,16 +3925,17 @@ pub struct SlotState {
     pub master: ::core::option::Option<MasterState>,
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    /// The entry that began the epoch.
+    /// The log entry that began the epoch.
     #[prost(uint64, tag = "3")]
     pub since: u64,
-    /// Whose table the master began with. Not set: it asks the clients what they hold.
+    /// The previous master, whose table this master started with. If not set, the master asks the clients which locks they
+    /// hold.
     #[prost(message, optional, tag = "4")]
     pub planned_from: ::core::option::Option<MasterState>,
     #[prost(bool, tag = "5")]
     pub serving: bool,
 }
-/// An entry of the servers' common log.
+/// An entry of the servers' replicated log.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogEntry {
     #[prost(
@@ -3948,7 +3954,7 @@ pub mod log_entry {
         ServerRemoved(u64),
         #[prost(message, tag = "3")]
         ServerStarted(super::ServerStartedCommand),
-        /// An incarnation.
+        /// The incarnation of the lost server process.
         #[prost(uint64, tag = "4")]
         ServerLost(u64),
         #[prost(message, tag = "5")]
@@ -4014,7 +4020,7 @@ pub struct ExpireCommand {
 pub struct FenceResultCommand {
     #[prost(uint64, tag = "1")]
     pub session: u64,
-    /// Unspecified: it failed.
+    /// Unspecified if the fence failed.
     #[prost(enumeration = "FencedBy", tag = "2")]
     pub fenced: i32,
     #[prost(string, tag = "3")]
@@ -4035,7 +4041,7 @@ pub struct SlotCommand {
     pub slot: u32,
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    /// Where to.
+    /// The server that the slot moves to.
     #[prost(uint64, optional, tag = "3")]
     pub to: ::core::option::Option<u64>,
 }
@@ -4043,7 +4049,7 @@ pub struct SlotCommand {
 pub struct ServingCommand {
     #[prost(uint64, tag = "1")]
     pub by: u64,
-    /// In pairs: the number of a slot, its epoch.
+    /// Each entry contains a slot's number and its epoch.
     #[prost(message, repeated, tag = "2")]
     pub slots: ::prost::alloc::vec::Vec<SlotCommand>,
 }
@@ -4296,7 +4302,7 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("glockwork.v1.Cluster", "Join"));
             self.inner.unary(req, path, codec).await
         }
-        /// A server that does not lead passes it on where it can.
+        /// Renews a session's lease. A server that is not the leader forwards the request if it can.
         pub async fn keep_alive(
             &mut self,
             request: impl tonic::IntoRequest<super::KeepAliveRequest>,
@@ -4384,7 +4390,7 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("glockwork.v1.Cluster", "LeaveLockspace"));
             self.inner.unary(req, path, codec).await
         }
-        /// The slot map, as of the entry that the server has applied.
+        /// Returns the slot map as of the last log entry that the server has applied.
         pub async fn map(
             &mut self,
             request: impl tonic::IntoRequest<super::MapRequest>,
@@ -4490,7 +4496,7 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("glockwork.v1.Cluster", "Evict"));
             self.inner.unary(req, path, codec).await
         }
-        /// A session has replayed a journal that it was named for.
+        /// Reports that a session has replayed a journal that was assigned to it.
         pub async fn replayed(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplayedRequest>,
@@ -4512,7 +4518,7 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("glockwork.v1.Cluster", "Replayed"));
             self.inner.unary(req, path, codec).await
         }
-        /// An operator has made sure that a dead session does nothing any more.
+        /// Reports that an operator has made sure that a dead session has stopped all activity.
         pub async fn confirm_fence(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfirmFenceRequest>,
@@ -4554,7 +4560,7 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinReply>, tonic::Status>;
-        /// A server that does not lead passes it on where it can.
+        /// Renews a session's lease. A server that is not the leader forwards the request if it can.
         async fn keep_alive(
             &self,
             request: tonic::Request<super::KeepAliveRequest>,
@@ -4574,7 +4580,7 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::LeaveLockspaceRequest>,
         ) -> std::result::Result<tonic::Response<super::PlainReply>, tonic::Status>;
-        /// The slot map, as of the entry that the server has applied.
+        /// Returns the slot map as of the last log entry that the server has applied.
         async fn map(
             &self,
             request: tonic::Request<super::MapRequest>,
@@ -4598,12 +4604,12 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::EvictRequest>,
         ) -> std::result::Result<tonic::Response<super::PlainReply>, tonic::Status>;
-        /// A session has replayed a journal that it was named for.
+        /// Reports that a session has replayed a journal that was assigned to it.
         async fn replayed(
             &self,
             request: tonic::Request<super::ReplayedRequest>,
         ) -> std::result::Result<tonic::Response<super::PlainReply>, tonic::Status>;
-        /// An operator has made sure that a dead session does nothing any more.
+        /// Reports that an operator has made sure that a dead session has stopped all activity.
         async fn confirm_fence(
             &self,
             request: tonic::Request<super::ConfirmFenceRequest>,
@@ -5263,7 +5269,7 @@ pub mod lease_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Keepalives over a stream that stays open, which costs both ends less than a call for each.
+    /// Carries keepalives over a long-lived stream, which is cheaper for both ends than one call per keepalive.
     #[derive(Debug, Clone)]
     pub struct LeaseClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5333,7 +5339,7 @@ pub mod lease_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Answers each request in turn, as Cluster.KeepAlive does. Use that call if a server says UNIMPLEMENTED.
+        /// Answers each request in order, like `Cluster.KeepAlive`. Use that call if a server returns UNIMPLEMENTED.
         pub async fn keep_alive(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::KeepAliveRequest>,
@@ -5380,13 +5386,13 @@ pub mod lease_server {
             >
             + std::marker::Send
             + 'static;
-        /// Answers each request in turn, as Cluster.KeepAlive does. Use that call if a server says UNIMPLEMENTED.
+        /// Answers each request in order, like `Cluster.KeepAlive`. Use that call if a server returns UNIMPLEMENTED.
         async fn keep_alive(
             &self,
             request: tonic::Request<tonic::Streaming<super::KeepAliveRequest>>,
         ) -> std::result::Result<tonic::Response<Self::KeepAliveStream>, tonic::Status>;
     }
-    /// Keepalives over a stream that stays open, which costs both ends less than a call for each.
+    /// Carries keepalives over a long-lived stream, which is cheaper for both ends than one call per keepalive.
     #[derive(Debug)]
     pub struct LeaseServer<T> {
         inner: Arc<T>,
@@ -5553,7 +5559,7 @@ pub mod lease_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerFrame {
-    /// In the first frame, and with nothing else.
+    /// Set only in the first frame, which carries nothing else.
     #[prost(message, optional, tag = "1")]
     pub hello: ::core::option::Option<PeerHello>,
     /// In the order in which they were sent.
@@ -5562,33 +5568,33 @@ pub struct PeerFrame {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerHello {
-    /// 16 bytes: the cluster that it belongs to.
+    /// 16 bytes: the sender's cluster.
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "2")]
     pub server: u64,
-    /// 16 bytes: the random number that its storage was given when it was made.
+    /// 16 bytes: the random number given to the sender's storage when it was created.
     #[prost(bytes = "bytes", tag = "3")]
     pub identity: ::prost::bytes::Bytes,
-    /// The oldest and the newest protocol version that it speaks.
+    /// The oldest and the newest protocol version that the sender supports.
     #[prost(uint32, tag = "4")]
     pub version_min: u32,
     #[prost(uint32, tag = "5")]
     pub version_max: u32,
-    /// Where clients find it: 1 to 260 bytes.
+    /// The address at which clients reach the sender: 1 to 260 bytes.
     #[prost(string, tag = "6")]
     pub endpoint: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerWelcome {
-    /// As in PeerHello.
+    /// `cluster`, `server` and `identity` are as in `PeerHello`.
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "2")]
     pub server: u64,
     #[prost(bytes = "bytes", tag = "3")]
     pub identity: ::prost::bytes::Bytes,
-    /// What is spoken.
+    /// The protocol version used on this connection.
     #[prost(uint32, tag = "4")]
     pub version: u32,
 }
@@ -5601,21 +5607,21 @@ pub struct PeerItem {
 pub mod peer_item {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
-        /// A message of the log's replicas, in a form of their own.
+        /// A Raft message between the log's replicas, in their own encoding.
         #[prost(bytes, tag = "1")]
         Raft(::prost::bytes::Bytes),
         /// To the leader: a process renews its lease.
         #[prost(message, tag = "2")]
         Renew(super::LeaseRenewal),
-        /// The lease holds, counted from when that was sent.
+        /// The leader has renewed the lease, counting from when the renewal was sent.
         #[prost(message, tag = "3")]
         Renewed(super::LeaseRenewal),
-        /// To the leader: a client's call that came to another server.
+        /// To the leader: a client's call, forwarded by the server that received it.
         #[prost(message, tag = "4")]
         Relay(super::RelayedCall),
         #[prost(message, tag = "5")]
         Relayed(super::RelayedAnswer),
-        /// To the leader: what a server wants in the log. Said again until it is there.
+        /// To the leader: a proposal for the log. The server resends it until it is in the log.
         #[prost(message, tag = "6")]
         Propose(super::Proposed),
         #[prost(message, tag = "7")]
@@ -5626,17 +5632,17 @@ pub mod peer_item {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseRenewal {
-    /// Which process's.
+    /// The process that holds the lease.
     #[prost(uint64, tag = "1")]
     pub incarnation: u64,
-    /// When it asked, by its own clock.
+    /// When the process sent the renewal, by its own clock.
     #[prost(uint64, tag = "2")]
     pub sent_us: u64,
-    /// In the answer: the last entry that the leader had applied then.
+    /// In the reply: the last log entry that the leader had applied when it acknowledged the renewal.
     #[prost(uint64, tag = "3")]
     pub applied: u64,
 }
-/// The number is chosen by the server that relays.
+/// A forwarded call. The relaying server chooses the number in `call`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RelayedCall {
     #[prost(uint64, tag = "1")]
@@ -5685,7 +5691,7 @@ pub mod call_asked {
         RemoveServer(super::RemoveServerRequest),
     }
 }
-/// How a call ended. Where the leader is, and why something was refused, stands in a PlainReply.
+/// The outcome of a call. The leader's location and the reason for a refusal are returned in a `PlainReply`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CallAnswered {
     #[prost(oneof = "call_answered::Kind", tags = "1, 2, 3, 4, 5, 6")]
@@ -5705,7 +5711,7 @@ pub mod call_answered {
         Map(super::MapReply),
         #[prost(message, tag = "5")]
         Plain(super::PlainReply),
-        /// No answer came.
+        /// No reply arrived.
         #[prost(message, tag = "6")]
         Failed(super::CallFailed),
     }
@@ -5725,7 +5731,7 @@ pub mod proposed {
         Started(super::ServerStartedCommand),
         #[prost(message, tag = "2")]
         Serving(super::ServingCommand),
-        /// A session is to be evicted.
+        /// Asks to evict a session.
         #[prost(message, tag = "3")]
         Evict(super::ExpireCommand),
         #[prost(message, tag = "4")]
@@ -5734,12 +5740,12 @@ pub mod proposed {
         Recover(super::SlotCommand),
     }
 }
-/// To the master before: the piece of a slot's table that is wanted. It acknowledges all before it.
+/// To the previous master: requests a piece of a slot's table, and acknowledges all earlier pieces.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImageWanted {
     #[prost(uint32, tag = "1")]
     pub slot: u32,
-    /// The epoch that it moves to.
+    /// The slot's new epoch.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
     /// The piece's number, from 0.
@@ -5751,26 +5757,26 @@ pub struct ImageWanted {
 pub struct SlotImage {
     #[prost(uint32, tag = "1")]
     pub slot: u32,
-    /// The epoch that it moves to.
+    /// The slot's new epoch.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
     /// The piece's number, from 0.
     #[prost(uint32, tag = "3")]
     pub chunk: u32,
-    /// Whether it is the last one.
+    /// Whether this is the last piece.
     #[prost(bool, tag = "4")]
     pub last: bool,
-    /// With the first piece.
+    /// Only in the first piece.
     #[prost(message, optional, tag = "5")]
     pub start: ::core::option::Option<ImageStart>,
-    /// At most 1024. A resource is followed by its locks: granted (the newest first), converting, waiting.
+    /// At most 1024. Each resource is followed by its locks: granted (newest first), converting, waiting.
     #[prost(message, repeated, tag = "6")]
     pub entries: ::prost::alloc::vec::Vec<ImageEntry>,
-    /// With the first piece.
+    /// Only in the first piece.
     #[prost(message, optional, tag = "7")]
     pub ledger: ::core::option::Option<HandedLedger>,
 }
-/// What belongs to no resource.
+/// The part of a slot's image that belongs to no resource.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ImageStart {
     #[prost(message, repeated, tag = "1")]
@@ -5790,7 +5796,7 @@ pub struct StreamPart {
 pub struct UnknownLocks {
     #[prost(uint64, tag = "1")]
     pub session: u64,
-    /// They are closed for it.
+    /// The lockspaces that are closed because this session's locks are not known.
     #[prost(uint32, repeated, tag = "2")]
     pub lockspaces: ::prost::alloc::vec::Vec<u32>,
 }
@@ -5805,13 +5811,13 @@ pub mod image_entry {
     pub enum Kind {
         #[prost(message, tag = "1")]
         Resource(super::ImageResource),
-        /// On the resource before it.
+        /// A lock on the preceding resource.
         #[prost(message, tag = "2")]
         Lock(super::ImageLock),
-        /// The next one of a session's locks in the order in which they came.
+        /// A session's next lock, in creation order.
         #[prost(message, tag = "3")]
         Order(super::ImageOrder),
-        /// A resource that is gone and whose value was not valid.
+        /// A freed resource whose value was invalid.
         #[prost(message, tag = "4")]
         Remnant(super::ImageRemnant),
     }
@@ -5822,10 +5828,10 @@ pub struct ImageResource {
     pub lockspace: u32,
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
-    /// Of the last grant.
+    /// The token of the last grant.
     #[prost(uint64, tag = "3")]
     pub token: u64,
-    /// Granted under it: one bit for each mode, the weakest in the lowest.
+    /// The modes granted under `token`: one bit per mode, with the weakest mode in the lowest bit.
     #[prost(uint32, tag = "4")]
     pub token_modes: u32,
     #[prost(message, optional, tag = "5")]
@@ -5846,19 +5852,19 @@ pub struct ImageLock {
     pub session: u64,
     #[prost(uint64, tag = "2")]
     pub lock: u64,
-    /// The task that asked last.
+    /// The task that made the last request.
     #[prost(uint64, tag = "3")]
     pub owner: u64,
-    /// The operation that it waits with, or had last.
+    /// The lock's waiting operation, or else its last one.
     #[prost(uint64, tag = "4")]
     pub op: u64,
-    /// For how long it has stood where it stands.
+    /// The time since the lock entered its current queue.
     #[prost(uint64, tag = "5")]
     pub age_us: u64,
-    /// Its position.
+    /// The lock's queue position.
     #[prost(uint64, tag = "6")]
     pub serial: u64,
-    /// Of its last grant.
+    /// The token of the lock's last grant.
     #[prost(uint64, tag = "7")]
     pub token: u64,
     #[prost(uint32, tag = "8")]
@@ -5869,15 +5875,15 @@ pub struct ImageLock {
     pub granted: i32,
     #[prost(enumeration = "Mode", tag = "11")]
     pub requested: i32,
-    /// The strongest mode of which it was told.
+    /// The strongest mode in a blocking callback since the lock's last grant.
     #[prost(enumeration = "Mode", tag = "12")]
     pub told: i32,
     #[prost(uint32, tag = "13")]
     pub status_flags: u32,
-    /// Eight bits: what else the table remembers of it.
+    /// Eight bits: the table's internal flags for the lock.
     #[prost(uint32, tag = "14")]
     pub marks: u32,
-    /// The value that its conversion may yet store.
+    /// The value that the lock's conversion may still store.
     #[prost(bytes = "bytes", optional, tag = "15")]
     pub unstored: ::core::option::Option<::prost::bytes::Bytes>,
 }
@@ -5897,24 +5903,25 @@ pub struct ImageRemnant {
     #[prost(uint64, tag = "3")]
     pub age_us: u64,
 }
-/// What the sessions of a slot may not know yet: no operation is applied a second time.
+/// A slot's reply cache: the replies and events that its sessions may not have received yet. It ensures that no
+/// operation is applied twice.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HandedLedger {
     #[prost(message, repeated, tag = "1")]
     pub sessions: ::prost::alloc::vec::Vec<HandedSession>,
 }
-/// In its events neither sequence nor slot nor epoch is set.
+/// One session's part of the reply cache. Its events have no sequence, slot or epoch set.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HandedSession {
     #[prost(uint64, tag = "1")]
     pub session: u64,
-    /// Operations that were answered, and how.
+    /// Answered operations and their replies.
     #[prost(message, repeated, tag = "2")]
     pub answered: ::prost::alloc::vec::Vec<HandedAnswer>,
     /// Operations that wait in the table.
     #[prost(message, repeated, tag = "3")]
     pub waiting: ::prost::alloc::vec::Vec<Queued>,
-    /// What else it was told and has not acknowledged.
+    /// Other events that were sent to the session and that it has not acknowledged.
     #[prost(message, repeated, tag = "4")]
     pub notices: ::prost::alloc::vec::Vec<StreamEvent>,
 }
@@ -6216,42 +6223,42 @@ pub mod peer_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Introduction {
-    /// Its number, from 1 on.
+    /// The sender's server number, from 1.
     #[prost(uint64, tag = "1")]
     pub server: u64,
-    /// 16 bytes: the random number that its storage was given when it was made.
+    /// 16 bytes: the random number given to the sender's storage when it was created.
     #[prost(bytes = "bytes", tag = "2")]
     pub identity: ::prost::bytes::Bytes,
-    /// 16 bytes: the cluster that it belongs to, where it belongs to one.
+    /// 16 bytes: the sender's cluster. Not set if it belongs to none.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub cluster: ::core::option::Option<::prost::bytes::Bytes>,
-    /// What the server that it speaks to is to its cluster.
+    /// The receiver's standing in the sender's cluster.
     #[prost(enumeration = "Standing", tag = "4")]
     pub you: i32,
-    /// The servers that it wants to found a cluster with, itself included; none where it does not.
+    /// The servers that the sender wants to found a cluster with, itself included. Empty if it does not want to found one.
     #[prost(message, repeated, tag = "5")]
     pub founders: ::prost::alloc::vec::Vec<Founder>,
 }
-/// A server that a cluster is to be founded with.
+/// A founding member of a planned cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Founder {
     #[prost(uint64, tag = "1")]
     pub server: u64,
-    /// The random number of its storage, where the one that speaks has heard it.
+    /// The random number of this server's storage, if the sender has received it.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub identity: ::core::option::Option<::prost::bytes::Bytes>,
 }
-/// What a server is to a cluster.
+/// A server's membership status in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Standing {
-    /// The one that speaks does not know.
+    /// The sender does not know.
     Unspecified = 0,
-    /// No member has its number.
+    /// No member has the server's number.
     Stranger = 1,
-    /// Its number is a member's that has another storage.
+    /// A member has the server's number, but different storage.
     OtherStorage = 2,
-    /// It is a member, with the storage that it has.
+    /// The server is a member, with its current storage.
     Member = 3,
 }
 impl Standing {
@@ -6359,7 +6366,7 @@ pub mod founding_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// A server tells another who it is, and is told who that is. It takes what it is told before it answers.
+        /// Exchanges introductions between two servers. The receiver processes the caller's introduction before it replies.
         pub async fn introduce(
             &mut self,
             request: impl tonic::IntoRequest<super::Introduction>,
@@ -6397,7 +6404,7 @@ pub mod founding_server {
     /// Generated trait containing gRPC methods that should be implemented for use with FoundingServer.
     #[async_trait]
     pub trait Founding: std::marker::Send + std::marker::Sync + 'static {
-        /// A server tells another who it is, and is told who that is. It takes what it is told before it answers.
+        /// Exchanges introductions between two servers. The receiver processes the caller's introduction before it replies.
         async fn introduce(
             &self,
             request: tonic::Request<super::Introduction>,
@@ -6571,10 +6578,10 @@ pub struct FaultMember {
 pub mod fault_member {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Member {
-        /// By its number, from 1.
+        /// A server's id, starting at 1.
         #[prost(uint64, tag = "1")]
         Server(u64),
-        /// By its name.
+        /// A session's name.
         #[prost(string, tag = "2")]
         Session(::prost::alloc::string::String),
         /// All sessions.
@@ -6588,31 +6595,31 @@ pub struct AllSessions {}
 pub struct InjectFaultRequest {
     #[prost(message, optional, tag = "1")]
     pub from: ::core::option::Option<FaultMember>,
-    /// One of the two is a server.
+    /// At least one of `from` and `to` must be a server.
     #[prost(message, optional, tag = "2")]
     pub to: ::core::option::Option<FaultMember>,
-    /// Only what goes from `from` to `to`.
+    /// If set, the fault affects only traffic from `from` to `to`.
     #[prost(bool, tag = "3")]
     pub one_way: bool,
     #[prost(enumeration = "FaultKind", tag = "4")]
     pub kind: i32,
-    /// How much later, with FAULT_KIND_DELAY: at most a minute.
+    /// The delay for FAULT_KIND_DELAY, at most one minute.
     #[prost(uint64, tag = "5")]
     pub delay_us: u64,
-    /// How long, by the clock of each server; not set: until it is healed.
+    /// The fault's duration, measured by each server's own clock. If not set, the fault lasts until it is healed.
     #[prost(uint64, optional, tag = "6")]
     pub for_us: ::core::option::Option<u64>,
-    /// It is not passed on.
+    /// If set, the server does not forward the request to the other servers.
     #[prost(bool, tag = "7")]
     pub here_only: bool,
 }
-/// Where nothing is missed, all servers took it.
+/// If `missed` is empty, all servers accepted the request.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FaultReply {
     #[prost(message, repeated, tag = "1")]
     pub missed: ::prost::alloc::vec::Vec<FaultMissed>,
 }
-/// A server that did not take it.
+/// A server that did not accept the request.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FaultMissed {
     #[prost(uint64, tag = "1")]
@@ -6624,7 +6631,7 @@ pub struct FaultMissed {
 pub struct ListFaultsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListFaultsReply {
-    /// A fault that goes both ways is listed for each way.
+    /// A two-way fault is listed once for each direction.
     #[prost(message, repeated, tag = "1")]
     pub faults: ::prost::alloc::vec::Vec<ActiveFault>,
 }
@@ -6638,18 +6645,18 @@ pub struct ActiveFault {
     pub kind: i32,
     #[prost(uint64, tag = "4")]
     pub delay_us: u64,
-    /// How much longer; not set: until it is healed.
+    /// The remaining duration. If not set, the fault lasts until it is healed.
     #[prost(uint64, optional, tag = "5")]
     pub left_us: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HealFaultsRequest {
-    /// What is between these two, both ways; not set: everything.
+    /// Heals the link between `from` and `to` in both directions. If neither is set, heals all links.
     #[prost(message, optional, tag = "1")]
     pub from: ::core::option::Option<FaultMember>,
     #[prost(message, optional, tag = "2")]
     pub to: ::core::option::Option<FaultMember>,
-    /// It is not passed on.
+    /// If set, the server does not forward the request to the other servers.
     #[prost(bool, tag = "3")]
     pub here_only: bool,
 }
@@ -6657,13 +6664,13 @@ pub struct HealFaultsRequest {
 #[repr(i32)]
 pub enum FaultKind {
     Unspecified = 0,
-    /// Nothing passes, and nobody can connect; bytes wait where they are, and go on when it is over.
+    /// Blocks all traffic and new connections. Bytes are held back and delivered when the fault ends.
     Cut = 1,
-    /// What is sent is lost, and nobody can connect; a connection that lost bytes is closed when it is over.
+    /// Discards sent bytes and blocks new connections. A connection that lost bytes is closed when the fault ends.
     Drop = 2,
-    /// What is sent arrives later, in its order.
+    /// Delivers sent bytes late, but in order.
     Delay = 3,
-    /// As if the process at the other end were stopped: one can connect, and then nothing passes.
+    /// Acts as if the process at the other end were stopped: connecting succeeds, but no traffic passes.
     Stall = 4,
 }
 impl FaultKind {
@@ -6773,8 +6780,8 @@ pub mod fault_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Puts a fault in: at the server that is asked, which passes it on to all others. One of the same kind on
-        /// the same link takes the place of the one before.
+        /// Injects a fault at the called server, which forwards it to all other servers. It replaces an earlier fault of the
+        /// same kind on the same link.
         pub async fn inject(
             &mut self,
             request: impl tonic::IntoRequest<super::InjectFaultRequest>,
@@ -6795,7 +6802,7 @@ pub mod fault_client {
             req.extensions_mut().insert(GrpcMethod::new("glockwork.v1.Fault", "Inject"));
             self.inner.unary(req, path, codec).await
         }
-        /// The faults that the server which is asked has.
+        /// Returns the active faults of the called server.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListFaultsRequest>,
@@ -6817,7 +6824,7 @@ pub mod fault_client {
             req.extensions_mut().insert(GrpcMethod::new("glockwork.v1.Fault", "List"));
             self.inner.unary(req, path, codec).await
         }
-        /// Takes faults away, at all servers.
+        /// Removes faults on all servers.
         pub async fn heal(
             &mut self,
             request: impl tonic::IntoRequest<super::HealFaultsRequest>,
@@ -6852,18 +6859,18 @@ pub mod fault_server {
     /// Generated trait containing gRPC methods that should be implemented for use with FaultServer.
     #[async_trait]
     pub trait Fault: std::marker::Send + std::marker::Sync + 'static {
-        /// Puts a fault in: at the server that is asked, which passes it on to all others. One of the same kind on
-        /// the same link takes the place of the one before.
+        /// Injects a fault at the called server, which forwards it to all other servers. It replaces an earlier fault of the
+        /// same kind on the same link.
         async fn inject(
             &self,
             request: tonic::Request<super::InjectFaultRequest>,
         ) -> std::result::Result<tonic::Response<super::FaultReply>, tonic::Status>;
-        /// The faults that the server which is asked has.
+        /// Returns the active faults of the called server.
         async fn list(
             &self,
             request: tonic::Request<super::ListFaultsRequest>,
         ) -> std::result::Result<tonic::Response<super::ListFaultsReply>, tonic::Status>;
-        /// Takes faults away, at all servers.
+        /// Removes faults on all servers.
         async fn heal(
             &self,
             request: tonic::Request<super::HealFaultsRequest>,
@@ -7567,22 +7574,22 @@ pub struct NodeStatusReply {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub version: ::prost::alloc::string::String,
-    /// Drawn when the process began: another number is another process.
+    /// A random number chosen when the process started. A different number means a different process.
     #[prost(uint64, tag = "3")]
     pub incarnation: u64,
     #[prost(uint64, tag = "4")]
     pub uptime_us: u64,
     #[prost(uint64, tag = "5")]
     pub session: u64,
-    /// What is left of the session's lease, by the node's own clock; not set: the session is over.
+    /// The time left on the session's lease, by the node's own clock. Not set if the session has ended.
     #[prost(uint64, optional, tag = "6")]
     pub lease_left_us: ::core::option::Option<u64>,
     #[prost(string, tag = "7")]
     pub lockspace: ::prost::alloc::string::String,
     #[prost(string, tag = "8")]
     pub volume: ::prost::alloc::string::String,
-    /// Bytes that files can have in all, and those that are free, as far as this node knows: each node counts for itself
-    /// until it leaves.
+    /// The total bytes available to files, and the free bytes, as far as this node knows: each node counts its own changes
+    /// locally, and publishes them periodically and when it leaves.
     #[prost(uint64, tag = "9")]
     pub bytes_total: u64,
     #[prost(uint64, tag = "10")]
@@ -7591,7 +7598,7 @@ pub struct NodeStatusReply {
     pub policy: i32,
     #[prost(enumeration = "WorkloadPhase", tag = "12")]
     pub phase: i32,
-    /// The workload that `phase` is about.
+    /// The run number of the workload that `phase` refers to.
     #[prost(uint64, tag = "13")]
     pub run: u64,
     #[prost(message, optional, tag = "14")]
@@ -7599,7 +7606,7 @@ pub struct NodeStatusReply {
     #[prost(enumeration = "StoreFault", tag = "15")]
     pub store_fault: i32,
 }
-/// Occurrences since the node started.
+/// Event counts since the node started.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeCounters {
     /// Lock operations sent and callbacks received.
@@ -7612,12 +7619,12 @@ pub struct NodeCounters {
     pub page_fills: u64,
     #[prost(uint64, tag = "4")]
     pub page_write_backs: u64,
-    /// Inodes dropped from the cache because their glock went.
+    /// Inodes dropped from the cache because the node gave up their glock.
     #[prost(uint64, tag = "5")]
     pub invalidations: u64,
     #[prost(uint64, tag = "6")]
     pub io_errors: u64,
-    /// Glocks that tasks asked for, and those of them that were granted without a message.
+    /// Glock requests by tasks, and how many of them were granted without a message.
     #[prost(uint64, tag = "7")]
     pub glock_requests: u64,
     #[prost(uint64, tag = "8")]
@@ -7634,7 +7641,7 @@ pub struct TextPiece {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WithdrawRequest {
-    /// For the log.
+    /// The reason, for the log.
     #[prost(string, tag = "1")]
     pub why: ::prost::alloc::string::String,
 }
@@ -7644,10 +7651,10 @@ pub struct WithdrawReply {}
 pub struct FailStoreRequest {
     #[prost(enumeration = "StoreFault", tag = "1")]
     pub fault: i32,
-    /// With STORE_FAULT_DELAY: at most a minute.
+    /// The delay for `STORE_FAULT_DELAY`; at most a minute.
     #[prost(uint64, tag = "2")]
     pub delay_us: u64,
-    /// How long; not set: until STORE_FAULT_NONE.
+    /// How long the fault lasts. If not set, it lasts until a request with `STORE_FAULT_NONE`.
     #[prost(uint64, optional, tag = "3")]
     pub for_us: ::core::option::Option<u64>,
 }
@@ -7655,7 +7662,7 @@ pub struct FailStoreRequest {
 pub struct FailStoreReply {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuotasRequest {
-    /// What the reply before this one said; 0: the first ones.
+    /// The previous reply's `next`, or 0 for the first page.
     #[prost(uint64, tag = "1")]
     pub from: u64,
 }
@@ -7664,24 +7671,24 @@ pub struct QuotasReply {
     /// At most 10,000.
     #[prost(message, repeated, tag = "1")]
     pub quotas: ::prost::alloc::vec::Vec<Quota>,
-    /// Not set: these are the last ones.
+    /// The `from` for the next page. Not set on the last page.
     #[prost(uint64, optional, tag = "2")]
     pub next: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Quota {
-    /// A user's number, or a group's.
+    /// A user ID or group ID.
     #[prost(uint32, tag = "1")]
     pub id: u32,
     #[prost(bool, tag = "2")]
     pub is_group: bool,
-    /// Not set: any number.
+    /// The hard limit. Not set means unlimited.
     #[prost(uint64, optional, tag = "3")]
     pub bytes_max: ::core::option::Option<u64>,
-    /// From how many bytes on its owner is to be warned, by programs that do that. Not set: never.
+    /// The usage at which programs that issue warnings should warn the owner. Not set means never.
     #[prost(uint64, optional, tag = "4")]
     pub bytes_warn: ::core::option::Option<u64>,
-    /// Below 0 where something was given back that nobody had counted.
+    /// Bytes in use. Can be negative if uncounted blocks were freed.
     #[prost(sint64, tag = "5")]
     pub bytes: i64,
 }
@@ -7691,7 +7698,7 @@ pub struct SetQuotaRequest {
     pub id: u32,
     #[prost(bool, tag = "2")]
     pub is_group: bool,
-    /// As in Quota; whole blocks of the volume, and at least one.
+    /// The limits, as in `Quota`. Each is rounded down to whole blocks of the volume, but is at least one block.
     #[prost(uint64, optional, tag = "3")]
     pub bytes_max: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "4")]
@@ -7701,37 +7708,37 @@ pub struct SetQuotaRequest {
 pub struct SetQuotaReply {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Workload {
-    /// A number of the caller's, the same for all nodes and another one for each workload.
+    /// The run number, chosen by the caller: the same on all nodes, and different for each workload.
     #[prost(uint64, tag = "1")]
     pub run: u64,
     #[prost(enumeration = "WorkloadGroup", tag = "2")]
     pub group: i32,
     #[prost(enumeration = "WorkloadPolicy", tag = "3")]
     pub policy: i32,
-    /// How many nodes run it, and which of them this is, from 0.
+    /// The number of nodes that run the workload, and this node's index among them, from 0.
     #[prost(uint32, tag = "4")]
     pub nodes: u32,
     #[prost(uint32, tag = "5")]
     pub index: u32,
-    /// On each node, a thread each.
+    /// The number of tasks on each node. Each task is a thread.
     #[prost(uint32, tag = "6")]
     pub tasks: u32,
-    /// In the directory `workload`, with one more for the witness.
+    /// The number of files in the directory `workload`. The witness uses one additional file.
     #[prost(uint32, tag = "7")]
     pub files: u32,
-    /// Pages of 4 KiB in one I/O.
+    /// The number of 4 KiB pages in one I/O.
     #[prost(uint32, tag = "8")]
     pub io_pages: u32,
-    /// All choices come from it, the node and the task.
+    /// All random choices derive from this seed, the node and the task.
     #[prost(uint64, tag = "9")]
     pub seed: u64,
-    /// Of a hundred operations, how many read.
+    /// The percentage of operations that are reads.
     #[prost(uint32, tag = "10")]
     pub reads_percent: u32,
-    /// How long it runs.
+    /// How long the workload runs.
     #[prost(uint64, tag = "11")]
     pub length_us: u64,
-    /// How many I/Os' worth of pages each task has in each file for itself, from 2 on; 2 where it is 0.
+    /// The size of each task's own part of each file, in I/Os: at least 2. The value 0 means 2.
     #[prost(uint32, tag = "12")]
     pub part_ios: u32,
 }
@@ -7744,7 +7751,7 @@ pub struct PrepareWorkloadReply {
 pub struct StartWorkloadRequest {
     #[prost(uint64, tag = "1")]
     pub run: u64,
-    /// How long it runs, where that is not what was said when it was prepared: preparing takes time.
+    /// How long the workload runs. If set, overrides the length given to `PrepareWorkload`, because preparing takes time.
     #[prost(uint64, optional, tag = "2")]
     pub length_us: ::core::option::Option<u64>,
 }
@@ -7754,7 +7761,7 @@ pub struct StartWorkloadReply {}
 pub struct WatchWorkloadRequest {
     #[prost(uint64, tag = "1")]
     pub run: u64,
-    /// The first interval that is wanted.
+    /// The first interval to report.
     #[prost(uint64, tag = "2")]
     pub from: u64,
 }
@@ -7778,7 +7785,7 @@ pub struct WorkloadProgress {
     /// The number of the first interval in `ops`. An interval is a tenth of a second, counted from the start.
     #[prost(uint64, tag = "1")]
     pub first: u64,
-    /// Operations that ended in each interval.
+    /// The number of operations that finished in each interval.
     #[prost(uint32, repeated, tag = "2")]
     pub ops: ::prost::alloc::vec::Vec<u32>,
     #[prost(uint64, tag = "3")]
@@ -7788,10 +7795,10 @@ pub struct WorkloadProgress {
 pub struct WorkloadResult {
     #[prost(message, optional, tag = "1")]
     pub tally: ::core::option::Option<WorkloadTally>,
-    /// Of each task.
+    /// One for each task.
     #[prost(message, repeated, tag = "2")]
     pub ledgers: ::prost::alloc::vec::Vec<WorkloadLedger>,
-    /// The longest time in which no operation ended, and when it began, counted from the start.
+    /// The longest period in which no operation finished, and when it began, counted from the workload's start.
     #[prost(uint64, tag = "3")]
     pub stall_us: u64,
     #[prost(uint64, tag = "4")]
@@ -7803,7 +7810,7 @@ pub struct WorkloadResult {
 pub struct WorkloadErrors {
     #[prost(uint64, tag = "1")]
     pub count: u64,
-    /// The first few, in words.
+    /// Descriptions of the first few errors.
     #[prost(string, repeated, tag = "2")]
     pub first: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -7836,8 +7843,8 @@ pub struct WorkloadTally {
     #[prost(uint64, tag = "13")]
     pub elapsed_us: u64,
 }
-/// A histogram: buckets below 64 are the value itself; above, 32 to each power of two, so that bucket b has the values
-/// whose five bits after the leading one are b % 32, in the octave b / 32 + 4.
+/// A histogram. Each value below 64 has its own bucket, numbered by the value. From 64 on, there are 32 buckets per
+/// power of two: bucket `b` holds the values in octave `b / 32 + 4` whose five bits after the leading one are `b % 32`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Latencies {
     #[prost(uint32, repeated, tag = "1")]
@@ -7847,7 +7854,7 @@ pub struct Latencies {
     #[prost(uint64, tag = "3")]
     pub max: u64,
 }
-/// What a task knows of the pages that it alone writes.
+/// A task's record of the pages that only it writes.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WorkloadLedger {
     #[prost(uint32, tag = "1")]
@@ -7859,19 +7866,19 @@ pub struct WorkloadLedger {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LedgerFile {
-    /// For each page: the last sequence number that is certain to be there, and the last that may be.
+    /// For each page: the last sequence number that was certainly written, and the last that may have been.
     #[prost(uint64, repeated, tag = "1")]
     pub certain: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "2")]
     pub attempted: ::prost::alloc::vec::Vec<u64>,
 }
-/// What one task found that took turns with those of the other nodes under a lock, and wrote down its token in a place
-/// that all of them look at.
+/// The findings of the witness: a task that takes turns with the other nodes' witnesses under a lock, and writes its
+/// token to a place that all of them read.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WorkloadWitness {
     #[prost(uint64, tag = "1")]
     pub grants: u64,
-    /// Turns in which somebody else had been there meanwhile, or had a later token.
+    /// Turns in which the witness found that another had written during the turn, or had a later token.
     #[prost(message, optional, tag = "2")]
     pub violations: ::core::option::Option<WorkloadErrors>,
     /// The longest time without a turn.
@@ -7882,7 +7889,7 @@ pub struct WorkloadWitness {
 pub struct StopWorkloadRequest {
     #[prost(uint64, tag = "1")]
     pub run: u64,
-    /// Waits for locks are interrupted: for a deadlock.
+    /// Also interrupts the tasks' waits for locks. Use this to end a deadlock.
     #[prost(bool, tag = "2")]
     pub interrupt: bool,
 }
@@ -7892,7 +7899,7 @@ pub struct StopWorkloadReply {}
 pub struct VerifyWorkloadRequest {
     #[prost(uint64, tag = "1")]
     pub run: u64,
-    /// Of other nodes.
+    /// The ledgers of other nodes.
     #[prost(message, repeated, tag = "2")]
     pub ledgers: ::prost::alloc::vec::Vec<WorkloadLedger>,
 }
@@ -7906,7 +7913,7 @@ pub struct VerifyWorkloadReply {
 pub enum WorkloadPhase {
     Unspecified = 0,
     Idle = 1,
-    /// Its part of the files is being written, or is there.
+    /// The node is writing its part of the files, or has written it.
     Prepared = 2,
     Running = 3,
     Ended = 4,
@@ -7942,11 +7949,11 @@ impl WorkloadPhase {
 pub enum StoreFault {
     Unspecified = 0,
     None = 1,
-    /// Every read and write waits until the fault is gone.
+    /// Every read and write waits until the fault is cleared.
     Stall = 2,
-    /// Every read and write takes so much longer.
+    /// Every read and write takes `delay_us` longer.
     Delay = 3,
-    /// Every read and write ends with EIO.
+    /// Every read and write fails with `EIO`.
     Fail = 4,
 }
 impl StoreFault {
@@ -7979,9 +7986,9 @@ impl StoreFault {
 #[repr(i32)]
 pub enum WorkloadGroup {
     Unspecified = 0,
-    /// Direct I/O whose buffer lies in mappings of other files.
+    /// Direct I/O whose buffer is in mappings of other files.
     Cross = 1,
-    /// Direct and buffered I/O whose buffer lies in a mapping of the very same file; private mappings.
+    /// Direct and buffered I/O whose buffer is in a mapping of the same file; private mappings.
     SameFile = 2,
     /// Loads and stores of words in pages that all nodes share.
     Counters = 3,
@@ -7989,13 +7996,13 @@ pub enum WorkloadGroup {
     Mixed = 4,
     /// Logs to which the tasks of all nodes append records.
     Append = 5,
-    /// Mailboxes: messages are written aside, renamed into their place, taken, and unlinked.
+    /// Mailboxes: messages are written under a temporary name, renamed into place, taken, and unlinked.
     Spool = 6,
-    /// Trees of directories that are made, moved, listed and removed.
+    /// Directory trees that are created, moved, listed and removed.
     Tree = 7,
-    /// Files that are open and have no name.
+    /// Open files that have no name.
     Unlinked = 8,
-    /// All of that on one volume, but the counters.
+    /// All of the above except the counters, on one volume.
     Everything = 9,
 }
 impl WorkloadGroup {
@@ -8171,7 +8178,7 @@ pub mod node_client {
             req.extensions_mut().insert(GrpcMethod::new("glockwork.v1.Node", "Status"));
             self.inner.unary(req, path, codec).await
         }
-        /// Its glocks, in the format of gfs2's debugfs file.
+        /// Returns the node's glocks, in the format of gfs2's debugfs file.
         pub async fn glocks(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeGlocksRequest>,
@@ -8193,8 +8200,8 @@ pub mod node_client {
             req.extensions_mut().insert(GrpcMethod::new("glockwork.v1.Node", "Glocks"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Stops the node's volume: no more I/O and no more writes, then its session ends without a goodbye, and the cluster
-        /// fences it. The process ends.
+        /// Stops the node's volume: all I/O and writes stop, then the node's session ends without a goodbye, and the cluster
+        /// fences the node. The process exits.
         pub async fn withdraw(
             &mut self,
             request: impl tonic::IntoRequest<super::WithdrawRequest>,
@@ -8216,7 +8223,8 @@ pub mod node_client {
                 .insert(GrpcMethod::new("glockwork.v1.Node", "Withdraw"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes the storage under the node fail. FAILED_PRECONDITION unless it was started with --allow-faults.
+        /// Injects a fault into the node's storage. Fails with `FAILED_PRECONDITION` unless the node was started with
+        /// `--allow-faults`.
         pub async fn fail_store(
             &mut self,
             request: impl tonic::IntoRequest<super::FailStoreRequest>,
@@ -8238,8 +8246,8 @@ pub mod node_client {
                 .insert(GrpcMethod::new("glockwork.v1.Node", "FailStore"));
             self.inner.unary(req, path, codec).await
         }
-        /// What users and groups may have on the volume, and have, as far as this node knows; in the order of their numbers.
-        /// Like SetQuota FAILED_PRECONDITION where the node was started without quotas.
+        /// Lists the limits and usage of users and groups on the volume, as far as this node knows, ordered by ID. Like
+        /// `SetQuota`, fails with `FAILED_PRECONDITION` if the node was started without quotas.
         pub async fn quotas(
             &mut self,
             request: impl tonic::IntoRequest<super::QuotasRequest>,
@@ -8258,7 +8266,7 @@ pub mod node_client {
             req.extensions_mut().insert(GrpcMethod::new("glockwork.v1.Node", "Quotas"));
             self.inner.unary(req, path, codec).await
         }
-        /// Says what one may have from now on, on all nodes.
+        /// Sets the limits of a user or group, for all nodes.
         pub async fn set_quota(
             &mut self,
             request: impl tonic::IntoRequest<super::SetQuotaRequest>,
@@ -8281,9 +8289,10 @@ pub mod node_client {
             self.inner.unary(req, path, codec).await
         }
         /// A workload runs on several nodes at once: prepare all of them, start all of them, watch each, and when all have
-        /// ended have each one verify what another wrote. A node has one at a time.
+        /// ended, have each node verify what another wrote. A node has one workload at a time.
         ///
-        /// Writes this node's part of the files, so that others may read it. Ended tasks of an earlier workload are dropped.
+        /// Writes this node's part of the files, so that other nodes can read it. Discards an earlier workload that has ended
+        /// or was never started.
         pub async fn prepare_workload(
             &mut self,
             request: impl tonic::IntoRequest<super::Workload>,
@@ -8308,7 +8317,7 @@ pub mod node_client {
                 .insert(GrpcMethod::new("glockwork.v1.Node", "PrepareWorkload"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lets the prepared tasks go; they end by themselves when the time of the workload is over.
+        /// Starts the prepared tasks. They stop by themselves when the workload's time is up.
         pub async fn start_workload(
             &mut self,
             request: impl tonic::IntoRequest<super::StartWorkloadRequest>,
@@ -8333,7 +8342,8 @@ pub mod node_client {
                 .insert(GrpcMethod::new("glockwork.v1.Node", "StartWorkload"));
             self.inner.unary(req, path, codec).await
         }
-        /// What it does, from its start on, and then its result. It may be called again at any time, also after the end.
+        /// Streams the workload's progress from its start, and then its result. Can be called again at any time, even after
+        /// the workload has ended.
         pub async fn watch_workload(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchWorkloadRequest>,
@@ -8382,7 +8392,7 @@ pub mod node_client {
                 .insert(GrpcMethod::new("glockwork.v1.Node", "StopWorkload"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reads what other nodes say they wrote, through this node's locks.
+        /// Reads the data that other nodes report having written, through this node's locks.
         pub async fn verify_workload(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyWorkloadRequest>,
@@ -8433,37 +8443,39 @@ pub mod node_server {
             >
             + std::marker::Send
             + 'static;
-        /// Its glocks, in the format of gfs2's debugfs file.
+        /// Returns the node's glocks, in the format of gfs2's debugfs file.
         async fn glocks(
             &self,
             request: tonic::Request<super::NodeGlocksRequest>,
         ) -> std::result::Result<tonic::Response<Self::GlocksStream>, tonic::Status>;
-        /// Stops the node's volume: no more I/O and no more writes, then its session ends without a goodbye, and the cluster
-        /// fences it. The process ends.
+        /// Stops the node's volume: all I/O and writes stop, then the node's session ends without a goodbye, and the cluster
+        /// fences the node. The process exits.
         async fn withdraw(
             &self,
             request: tonic::Request<super::WithdrawRequest>,
         ) -> std::result::Result<tonic::Response<super::WithdrawReply>, tonic::Status>;
-        /// Makes the storage under the node fail. FAILED_PRECONDITION unless it was started with --allow-faults.
+        /// Injects a fault into the node's storage. Fails with `FAILED_PRECONDITION` unless the node was started with
+        /// `--allow-faults`.
         async fn fail_store(
             &self,
             request: tonic::Request<super::FailStoreRequest>,
         ) -> std::result::Result<tonic::Response<super::FailStoreReply>, tonic::Status>;
-        /// What users and groups may have on the volume, and have, as far as this node knows; in the order of their numbers.
-        /// Like SetQuota FAILED_PRECONDITION where the node was started without quotas.
+        /// Lists the limits and usage of users and groups on the volume, as far as this node knows, ordered by ID. Like
+        /// `SetQuota`, fails with `FAILED_PRECONDITION` if the node was started without quotas.
         async fn quotas(
             &self,
             request: tonic::Request<super::QuotasRequest>,
         ) -> std::result::Result<tonic::Response<super::QuotasReply>, tonic::Status>;
-        /// Says what one may have from now on, on all nodes.
+        /// Sets the limits of a user or group, for all nodes.
         async fn set_quota(
             &self,
             request: tonic::Request<super::SetQuotaRequest>,
         ) -> std::result::Result<tonic::Response<super::SetQuotaReply>, tonic::Status>;
         /// A workload runs on several nodes at once: prepare all of them, start all of them, watch each, and when all have
-        /// ended have each one verify what another wrote. A node has one at a time.
+        /// ended, have each node verify what another wrote. A node has one workload at a time.
         ///
-        /// Writes this node's part of the files, so that others may read it. Ended tasks of an earlier workload are dropped.
+        /// Writes this node's part of the files, so that other nodes can read it. Discards an earlier workload that has ended
+        /// or was never started.
         async fn prepare_workload(
             &self,
             request: tonic::Request<super::Workload>,
@@ -8471,7 +8483,7 @@ pub mod node_server {
             tonic::Response<super::PrepareWorkloadReply>,
             tonic::Status,
         >;
-        /// Lets the prepared tasks go; they end by themselves when the time of the workload is over.
+        /// Starts the prepared tasks. They stop by themselves when the workload's time is up.
         async fn start_workload(
             &self,
             request: tonic::Request<super::StartWorkloadRequest>,
@@ -8485,7 +8497,8 @@ pub mod node_server {
             >
             + std::marker::Send
             + 'static;
-        /// What it does, from its start on, and then its result. It may be called again at any time, also after the end.
+        /// Streams the workload's progress from its start, and then its result. Can be called again at any time, even after
+        /// the workload has ended.
         async fn watch_workload(
             &self,
             request: tonic::Request<super::WatchWorkloadRequest>,
@@ -8500,7 +8513,7 @@ pub mod node_server {
             tonic::Response<super::StopWorkloadReply>,
             tonic::Status,
         >;
-        /// Reads what other nodes say they wrote, through this node's locks.
+        /// Reads the data that other nodes report having written, through this node's locks.
         async fn verify_workload(
             &self,
             request: tonic::Request<super::VerifyWorkloadRequest>,
@@ -9112,17 +9125,18 @@ pub mod node_server {
 pub struct FenceRequest {
     #[prost(uint64, tag = "1")]
     pub session: u64,
-    /// What the session is called: the label of its node's containers.
+    /// The session's name, which is the label of its node's containers.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// 16 bytes: whose session it is, since sessions' numbers are the cluster's. Not set: nobody knows, and nothing is
-    /// remembered of it.
+    /// 16 bytes that identify the session's cluster, because session numbers are unique only within a cluster. If unset,
+    /// the cluster is unknown and the agent does not remember the fence.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub cluster: ::core::option::Option<::prost::bytes::Bytes>,
-    /// The session joined at least so long ago; a container that was started since then is another session's.
+    /// The session joined at least this long ago. A container started since then belongs to another session.
     #[prost(uint64, tag = "4")]
     pub age_us: u64,
-    /// How much longer the session may hold a lease by its own clock. Not set: nobody knows, and it is a whole one.
+    /// How much longer the session may hold a lease by its own clock. If unset, the time is unknown and the agent
+    /// assumes a full lease.
     #[prost(uint64, optional, tag = "5")]
     pub lease_left_us: ::core::option::Option<u64>,
 }
@@ -9130,7 +9144,7 @@ pub struct FenceRequest {
 pub struct FenceReply {
     #[prost(enumeration = "FenceOutcome", tag = "1")]
     pub outcome: i32,
-    /// The containers that are called so, by their names.
+    /// The names of the containers that are labelled with the session's name.
     #[prost(string, repeated, tag = "2")]
     pub containers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -9138,13 +9152,13 @@ pub struct FenceReply {
 #[repr(i32)]
 pub enum FenceOutcome {
     Unspecified = 0,
-    /// Its containers ran, and were killed.
+    /// The session's containers were running and were killed.
     Killed = 1,
-    /// Its containers do not run.
+    /// The session's containers are not running.
     Down = 2,
-    /// It was fenced before, or its containers were started since it joined.
+    /// The session was fenced earlier, or its containers were started after it joined.
     Earlier = 3,
-    /// It has no container here, and what was left of its lease is over.
+    /// The session has no container here, and the rest of its lease has expired.
     Lease = 4,
 }
 impl FenceOutcome {
@@ -9254,10 +9268,11 @@ pub mod fence_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Answers when the session surely writes nothing more, and not before. An error means that it may.
-        ///   NOT_FOUND            no container is the node's, and this agent vouches for none but its own
-        ///   UNAVAILABLE          the engine does not answer
-        ///   FAILED_PRECONDITION  the engine does not do it, or not in time
+        /// Returns only once the session certainly cannot write any more. An error means that it may still write.
+        ///   NOT_FOUND            the node has no container here, and this agent vouches only for its own containers
+        ///   UNAVAILABLE          the container engine does not respond, or the agent is stopping
+        ///   RESOURCE_EXHAUSTED   the agent is running too many fences
+        ///   FAILED_PRECONDITION  the container engine does not stop the container, or not in time
         pub async fn fence(
             &mut self,
             request: impl tonic::IntoRequest<super::FenceRequest>,
@@ -9292,10 +9307,11 @@ pub mod fence_server {
     /// Generated trait containing gRPC methods that should be implemented for use with FenceServer.
     #[async_trait]
     pub trait Fence: std::marker::Send + std::marker::Sync + 'static {
-        /// Answers when the session surely writes nothing more, and not before. An error means that it may.
-        ///   NOT_FOUND            no container is the node's, and this agent vouches for none but its own
-        ///   UNAVAILABLE          the engine does not answer
-        ///   FAILED_PRECONDITION  the engine does not do it, or not in time
+        /// Returns only once the session certainly cannot write any more. An error means that it may still write.
+        ///   NOT_FOUND            the node has no container here, and this agent vouches only for its own containers
+        ///   UNAVAILABLE          the container engine does not respond, or the agent is stopping
+        ///   RESOURCE_EXHAUSTED   the agent is running too many fences
+        ///   FAILED_PRECONDITION  the container engine does not stop the container, or not in time
         async fn fence(
             &self,
             request: tonic::Request<super::FenceRequest>,
