@@ -15,6 +15,9 @@ async fn a_cached_glock_costs_no_message() {
     assert!(held.token().0 > 0);
     drop(held);
     let before = node.client.counters();
+    // The first lock takes more than one message if its reply is slow.
+    let messages = node.glocks.counters().messages;
+    assert!(messages > 0);
     for state in [State::Sh, State::Df, State::Ex] {
         let held = node.lock(state).await.unwrap();
         assert_eq!((held.state(), held.cached_state()), (state, State::Ex));
@@ -23,7 +26,7 @@ async fn a_cached_glock_costs_no_message() {
     let counters = node.glocks.counters();
     assert_eq!(
         (counters.granted, counters.cached, counters.messages),
-        (4, 3, 1)
+        (4, 3, messages)
     );
 }
 

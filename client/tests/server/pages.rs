@@ -8,16 +8,24 @@ use dlm_client::{GlockName, Role, State};
 use dlm_server::embedded::Server;
 use glockwork_proto::GLOCKS_PER_PAGE_MAX;
 
-use crate::stage::{Node, PLAIN, client, lockspace, request, server, servers};
+use crate::stage::{Node, PLAIN, client, lockspace, request, server, servers, within};
 
+/// Repeats the dump until every session answers. On a busy machine a session can miss the server's time limit.
 async fn pages(server: &Server, session: Option<u64>) -> Vec<NodeGlocks> {
     let servers = servers(server);
-    let mut glocks = inspect::glocks(&servers, None, session).await.unwrap();
-    let mut pages = Vec::new();
-    while let Some(page) = glocks.next_page().await.unwrap() {
-        pages.push(page);
-    }
-    pages
+    within(async {
+        loop {
+            let mut glocks = inspect::glocks(&servers, None, session).await.unwrap();
+            let mut pages: Vec<NodeGlocks> = Vec::new();
+            while let Some(page) = glocks.next_page().await.unwrap() {
+                pages.push(page);
+            }
+            if pages.iter().all(|page| !page.silent) {
+                return pages;
+            }
+        }
+    })
+    .await
 }
 
 /// Leaves a glock cached, without a holder.

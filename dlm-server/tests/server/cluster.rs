@@ -13,7 +13,9 @@ use glockwork_proto::wire::cluster_client::ClusterClient;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-/// Far longer than anything here takes: what does not happen in it does not happen.
+use crate::counters::patient;
+
+/// Far longer than any step takes.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 async fn client(cluster: &Cluster, server: u64) -> ClusterClient<Channel> {
@@ -27,7 +29,7 @@ async fn status(client: &mut ClusterClient<Channel>) -> wire::ClusterStatusReply
     client.status(request).await.expect("a status").into_inner()
 }
 
-/// Asks until it is so.
+/// Polls the status until the condition holds.
 async fn until(
     client: &mut ClusterClient<Channel>,
     so: impl Fn(&wire::ClusterStatusReply) -> bool,
@@ -48,7 +50,7 @@ fn slot_of(slot: &wire::SlotState) -> u64 {
     slot.master.as_ref().map_or(0, |master| master.server)
 }
 
-/// Whether all slots are served, each by one of these.
+/// Returns whether exactly these servers serve all slots.
 fn served_by(status: &wire::ClusterStatusReply, servers: &[u64]) -> bool {
     let state = status.state.as_ref().expect("a state");
     state.slots.len() == 256
@@ -80,7 +82,7 @@ async fn three_servers_found_a_cluster_and_agree_on_a_session() {
     let mut first = client(&cluster, 1).await;
     until(&mut first, |status| served_by(status, &[1, 2, 3])).await;
 
-    // Any server may be asked; one that does not lead says who does.
+    // A follower answers with the leader's address.
     let leader = status(&mut first).await.leader;
     let other = leader % 3 + 1;
     let reply = join(&mut client(&cluster, other).await, 7).await;
@@ -145,7 +147,8 @@ async fn a_cluster_that_was_stopped_goes_on_and_a_wiped_server_does_not_come_bac
 #[tokio::test]
 async fn a_fourth_server_is_added_and_takes_its_share() {
     let dir = tempfile::tempdir().expect("a directory");
-    let cluster = Cluster::start(3, dir.path()).await.expect("started");
+    let cluster = Cluster::start_with(3, dir.path(), patient).await;
+    let cluster = cluster.expect("started");
     timeout(WAIT_MAX, cluster.ready()).await.expect("ready");
     let settings = cluster.settings(ServerId(1));
     let settings = Settings {
@@ -153,6 +156,7 @@ async fn a_fourth_server_is_added_and_takes_its_share() {
         join: true,
         data: Some(dir.path().join("4")),
         peers: settings.peers.clone(),
+        timing: settings.timing,
         ..Settings::alone(([127, 0, 0, 1], 0).into())
     };
     let fourth = Server::start_with(&settings).await.expect("started");

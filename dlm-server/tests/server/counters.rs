@@ -16,8 +16,8 @@ use crate::raw::{PATIENCE, Raw, Told, connect};
 
 const PAIRS: u64 = 1000;
 
-/// Nobody is elected and nobody is lost because the machine is busy.
-fn patient(settings: Settings) -> Settings {
+/// Lengthens the timeouts, so that a busy machine causes no election and no lost lease.
+pub(crate) fn patient(settings: Settings) -> Settings {
     let timing = Timing {
         election_us_min: 2_000_000,
         election_us_max: 3_000_000,
