@@ -142,8 +142,10 @@ async fn a_dropped_wait_leaves_the_queue() {
             () = b.shows("f:W") => {}
         }
     }
+    // If the wait outlasted a newcomer's time limit, the glock stays cached with a lock in NL.
+    let is_idle = |line: &str| line.starts_with("G:  s:UN") && line.contains(" t:UN");
     within(async {
-        while !b.glocks.dump().is_empty() {
+        while !b.glocks.dump().lines().all(is_idle) {
             tokio::task::yield_now().await;
         }
     })
