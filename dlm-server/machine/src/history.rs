@@ -110,10 +110,12 @@ impl LockHistory {
     /// processor's cache. The resources keep their events.
     pub(crate) fn drop_unwatched(&mut self) {
         if self.last.len() > UNWATCHED_MAX && Arc::strong_count(&self.watching.0) == 1 {
-            let shown = self.last.split_off(self.last.len() - EVENTS_SHOWN_MAX);
-            // Unlike draining, clearing rewinds the ring to the start of its buffer, which is still cached.
-            self.last.clear();
-            self.last.extend(shown);
+            // Draining the front would move the ring through its whole buffer, and so out of the cache.
+            let dropped = self.last.len() - EVENTS_SHOWN_MAX;
+            for at in 0..EVENTS_SHOWN_MAX {
+                self.last.swap(at, dropped + at);
+            }
+            self.last.truncate(EVENTS_SHOWN_MAX);
         }
     }
 
