@@ -3,13 +3,20 @@
 mod alone;
 mod command;
 mod contents;
+mod damage;
+mod devices;
+mod durability;
 mod files;
+mod identity;
+mod judge;
+mod lease;
 mod locks;
 mod loss;
 #[path = "../machine/mod.rs"]
 #[allow(dead_code, reason = "a mount needs no userfaultfd")]
 mod machine;
 mod names;
+mod orders;
 mod page;
 mod posix;
 mod programs;

@@ -135,9 +135,29 @@ impl Stage {
 
     /// Mounts the volume on `self.path(name)`, as the node of that name.
     pub(crate) fn mount(&self, name: &str, flags: &[&str]) -> Mounted {
+        self.mount_by(name, &mut self.mount_command(name, &self.volume, flags))
+    }
+
+    /// Prepares the command that mounts `volume` on `self.path(name)`, as the node of that name.
+    pub(crate) fn mount_command(&self, name: &str, volume: &Path, flags: &[&str]) -> Command {
         let mut command = self.fs_node(&["mount", "--foreground"]);
         command.env("GLOCKWORK_NODE_NAME", name).args(flags);
-        self.mount_by(name, command.arg(&self.volume).arg(self.path(name)))
+        command.arg(volume).arg(self.path(name));
+        command
+    }
+
+    /// Attaches a new loop device to the volume, as another machine would see it. Returns `None` if this machine cannot.
+    pub(crate) fn device(&self) -> Option<Device> {
+        let mut losetup = self.command("losetup");
+        let output = losetup.args(["-f", "--show"]).arg(&self.volume).output();
+        let path = match output {
+            Ok(output) if output.status.success() => Ok(output.stdout),
+            Ok(output) => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+            Err(error) => Err(error.to_string()),
+        };
+        has("loop", path.as_ref()).then(|| Device {
+            path: String::from_utf8(path.unwrap()).unwrap().trim().into(),
+        })
     }
 
     /// Starts a command that stays in the foreground, and waits until it serves `self.path(name)`.
@@ -238,6 +258,17 @@ impl Drop for Stage {
     }
 }
 
+/// A loop device, which is detached when it is dropped.
+pub(crate) struct Device {
+    pub(crate) path: PathBuf,
+}
+
+impl Drop for Device {
+    fn drop(&mut self) {
+        let _ = Command::new("losetup").arg("-d").arg(&self.path).status();
+    }
+}
+
 /// A mount and its daemon.
 pub(crate) struct Mounted {
     pub(crate) dir: PathBuf,
@@ -252,6 +283,10 @@ impl Mounted {
 
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(&self.log).expect("a log")
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.daemon.id()
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

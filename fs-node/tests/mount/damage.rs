@@ -1,0 +1,1 @@
+//! What programs see of a damaged volume, and that the damage does not spread.

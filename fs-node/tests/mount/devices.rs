@@ -1,0 +1,1 @@
+//! A mounted block device, and the other programs of its machine.

@@ -1,0 +1,1 @@
+//! Every way to ask for durability, on every kind of handle.

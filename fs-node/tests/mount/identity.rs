@@ -1,0 +1,1 @@
+//! A volume belongs to one cluster, and a lockspace to one volume.

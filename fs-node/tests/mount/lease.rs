@@ -1,0 +1,1 @@
+//! A node writes only under its lease.

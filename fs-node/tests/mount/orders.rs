@@ -1,0 +1,1 @@
+//! Who may give a node orders, and what silent connections cost it.
