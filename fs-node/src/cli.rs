@@ -167,7 +167,7 @@ pub(crate) struct MountArgs {
     /// that only reads, give -o ro
     #[arg(long)]
     pub(crate) read_only: bool,
-    /// Change ro, nosuid, nodev and noexec of the mount on DIR to what -o says, and nothing else
+    /// Change ro, sync, nosuid, nodev and noexec of the mount on DIR to what -o says, and nothing else
     #[arg(long)]
     pub(crate) remount: bool,
     /// Stay until the volume is unmounted, and log to standard error instead of syslog
@@ -232,6 +232,9 @@ pub(crate) enum Switch {
     #[value(alias = "atime")]
     Relatime,
     Noatime,
+    Sync,
+    Async,
+    Dirsync,
 }
 
 /// Flags of `umount`.

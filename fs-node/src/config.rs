@@ -177,6 +177,8 @@ pub(crate) fn mount_options(args: &NodeArgs, switches: &[Switch]) -> MountOption
             Switch::Dev | Switch::Nodev => options.devices = switch == Switch::Dev,
             Switch::Exec | Switch::Noexec => options.exec = switch == Switch::Exec,
             Switch::Relatime | Switch::Noatime => options.atime = switch == Switch::Relatime,
+            Switch::Sync | Switch::Async => options.sync = switch == Switch::Sync,
+            Switch::Dirsync => options.dirsync = true,
         }
     }
     options

@@ -7,6 +7,7 @@ use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags};
 use fs_core::limits::PAGE_BYTES;
+use rustix::fs::IFlags;
 
 use super::caller::Caller;
 use super::daemon::{Call, Daemon};
@@ -61,7 +62,7 @@ impl Call {
     pub(super) fn attributes_under_loan(self, caller: Caller, reply: Reply<(Dinode, bool)>) {
         let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
         let job = Job::ReadSize(Box::new(move |owner| {
-            let read = owner.and_then(|owner| Self { owner, ..self }.attributes());
+            let read = owner.and_then(|owner| self.by(owner).attributes());
             let size = read.as_ref().map_or(0, |(dinode, _)| dinode.size);
             reply(read);
             if !size.is_multiple_of(PAGE_BYTES as u64) {
@@ -179,6 +180,10 @@ impl Call {
                 self.change(|filesystem, owner, number| {
                     filesystem.set_flags(owner, number, flags)
                 })?;
+                // A crash must not take the flag from a file whose writers rely on it.
+                if flags & IFlags::SYNC.bits() != 0 {
+                    self.sync_changes()?;
+                }
                 self.daemon.kernel().drop_attributes(self.inode.number);
                 Ok(Vec::new())
             }

@@ -3,6 +3,7 @@
 //! One thread reads the kernel's requests, so that they keep their order. It never waits for a glock. All other work
 //! runs in pools, which are separate so that no kind of wait can take the threads that would end it.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -11,7 +12,7 @@ use std::time::{Duration, Instant};
 use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
 use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::Error;
-use fs_core::gfs2::disk::{Dinode, Inum};
+use fs_core::gfs2::disk::{Dinode, DinodeFlags, Inum};
 use fs_core::kernel_cache::Timing;
 use tokio::runtime::{Builder, Runtime};
 
@@ -20,6 +21,7 @@ use super::fuse::notify::Kernel;
 use super::inodes::{EIO, ESTALE, Errno, Inode, Inodes, locked};
 use super::locks::FileLocks;
 use super::options::MountOptions;
+use super::synchronous::SyncOption;
 use crate::cache::CachedInode;
 use crate::error::IoError;
 use crate::node::{Node, Sharing};
@@ -59,6 +61,7 @@ pub(super) struct Daemon {
     pub(super) inodes: Inodes,
     pub(super) locks: FileLocks,
     pub(super) kernel: OnceLock<Kernel>,
+    pub(super) sync_option: OnceLock<SyncOption>,
     pub(super) counters: Counters,
     pub(super) failure: OnceLock<String>,
     /// If set, only write-back is still served.
@@ -98,6 +101,7 @@ impl Daemon {
             inodes,
             locks: FileLocks::new(node),
             kernel: OnceLock::new(),
+            sync_option: OnceLock::new(),
             counters: Counters::default(),
             failure: OnceLock::new(),
             is_closing: AtomicBool::new(false),
@@ -165,6 +169,7 @@ impl Daemon {
             inode,
             formal,
             owner: Owner(0),
+            seen: Cell::new(None),
         })
     }
 
@@ -196,6 +201,14 @@ pub(super) struct Call {
     /// Which inode the block held when the request arrived.
     pub(super) formal: u64,
     pub(super) owner: Owner,
+    /// From the request's last look, since another one could fetch the glock back from another node.
+    seen: Cell<Option<Seen>>,
+}
+
+#[derive(Clone, Copy)]
+struct Seen {
+    is_directory: bool,
+    has_sync_flag: bool,
 }
 
 impl Call {
@@ -206,18 +219,17 @@ impl Call {
     /// Continues on a thread that may wait.
     pub(super) fn spawn(self, work: impl FnOnce(Self) + Send + 'static) {
         let daemon = Arc::clone(&self.daemon);
-        daemon.spawn(&daemon.requests, move |_, owner| {
-            work(Self { owner, ..self })
-        });
+        daemon.spawn(&daemon.requests, move |_, owner| work(self.by(owner)));
+    }
+
+    /// Hands the request to another task.
+    pub(super) fn by(self, owner: Owner) -> Self {
+        Self { owner, ..self }
     }
 
     /// Returns the same request for another inode that it names.
     pub(super) fn with(&self, number: u64) -> Result<Self, Errno> {
-        let other = self.daemon.call(number)?;
-        Ok(Self {
-            owner: self.owner,
-            ..other
-        })
+        Ok(self.daemon.call(number)?.by(self.owner))
     }
 
     /// Reads the inode under SH, and checks that no node has freed it.
@@ -228,6 +240,10 @@ impl Call {
             Err(IoError::Filesystem(Error::NotFound)) => return Err(ESTALE),
             read => read?,
         };
+        self.seen.set(Some(Seen {
+            is_directory: dinode.is_directory(),
+            has_sync_flag: dinode.flags.contains(DinodeFlags::SYNC),
+        }));
         let state = self.inode.state();
         let is_kept = dinode.links > 0 || state.is_nameless || !state.pins.is_empty();
         let is_same = dinode.inum.formal == self.formal || number == self.filesystem().root();
@@ -252,13 +268,43 @@ impl Call {
         }
     }
 
-    /// Runs an operation that changes the inode.
+    fn seen(&self) -> Result<Seen, Errno> {
+        if self.seen.get().is_none() {
+            self.look()?;
+        }
+        Ok(self.seen.get().expect("a look sets it"))
+    }
+
+    /// Returns whether the inode has the flag of `chattr +S`, which the kernel does not know.
+    pub(super) fn has_sync_flag(&self) -> Result<bool, Errno> {
+        Ok(self.seen()?.has_sync_flag)
+    }
+
+    /// Returns whether the inode's flag or the mount's options ask for every change to be durable.
+    fn is_synchronous(&self) -> Result<bool, Errno> {
+        let (seen, daemon) = (self.seen()?, &self.daemon);
+        Ok(seen.has_sync_flag
+            || seen.is_directory && daemon.options.dirsync
+            || daemon.sync_option.get().is_some_and(SyncOption::is_set))
+    }
+
+    /// Makes the inode's changes durable, without its glock.
+    pub(super) fn sync_changes(&self) -> Result<(), Errno> {
+        Ok(self.filesystem().sync_changes(self.inode.number)?)
+    }
+
+    /// Runs an operation that changes the inode, and makes it durable if the inode is synchronous.
     pub(super) fn change<T>(
         &self,
         operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,
     ) -> Result<T, Errno> {
         let _pin = self.pin()?;
-        Ok(operation(self.filesystem(), self.owner, self.inode.number)?)
+        let is_synchronous = self.is_synchronous()?;
+        let result = operation(self.filesystem(), self.owner, self.inode.number)?;
+        if is_synchronous {
+            self.sync_changes()?;
+        }
+        Ok(result)
     }
 
     /// Runs an operation that only reads the inode. Checking it twice costs less than a pin, which is a cluster lock.

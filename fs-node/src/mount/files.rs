@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dlm_locks::State;
 use fs_core::gfs2::disk::DinodeFlags;
-use fs_core::gfs2::namespace::New;
+use fs_core::gfs2::namespace::{Content, New, RenameMode};
 use fs_core::kernel_cache::Input;
 
 use super::daemon::{Call, Daemon, WOULD_WAIT, until};
@@ -13,8 +13,11 @@ use super::inodes::{ESTALE, Errno, Job, Reply};
 use super::names::Entry;
 use crate::cache::CachedInode;
 
-/// The bit of a handle that says that it can write.
+/// The low bits of a handle say how it was opened: for writing, past the kernel's cache, with `O_SYNC` or `O_DSYNC`.
 const WRITES: u64 = 1;
+const BYPASSES_CACHE: u64 = 2;
+const SYNCS: u64 = 4;
+const HANDLE_BITS: u32 = 3;
 
 impl Call {
     /// Opens the file with the flags of `open(2)`, and answers with a handle.
@@ -42,7 +45,10 @@ impl Call {
     }
 
     fn open_pinned(&self, pin: Arc<CachedInode>, flags: i32, reply: Reply<u64>) {
-        let handle = self.daemon.new_id() << 1 | u64::from(can_write(flags));
+        let mut handle = self.daemon.new_id() << HANDLE_BITS;
+        handle |= u64::from(can_write(flags)) * WRITES;
+        handle |= u64::from(bypasses_cache(flags)) * BYPASSES_CACHE;
+        handle |= u64::from(asks_for_sync(flags)) * SYNCS;
         let inode = Arc::clone(&self.inode);
         let opened = move |result: Result<(), Errno>| {
             if result.is_ok() {
@@ -69,7 +75,7 @@ impl Call {
         flags: i32,
         reply: Reply<(Entry, u64)>,
     ) {
-        let entry = match self.make(name, new, umask) {
+        let entry = match self.make_child(name, new, umask) {
             Ok(entry) => entry,
             // Another node made it since the lookup. The kernel has to check its permissions.
             Err(Errno(libc::EEXIST)) if flags & libc::O_EXCL == 0 => return reply(Err(ESTALE)),
@@ -83,13 +89,76 @@ impl Call {
             }
             reply(result.map(|handle| (entry, handle)));
         });
-        let pinned = self.with(number).and_then(|file| match name {
-            Some(_) => Ok((file.pin()?, file)),
-            None => Ok((self.filesystem().open_inode(number)?, file)),
-        });
-        match pinned {
+        match self.pin_child(number, name) {
             Ok((pin, file)) => file.open_pinned(pin, flags, opened),
             Err(errno) => opened(Err(errno)),
+        }
+    }
+
+    fn pin_child(
+        &self,
+        number: u64,
+        name: Option<&[u8]>,
+    ) -> Result<(Arc<CachedInode>, Self), Errno> {
+        let child = self.with(number)?;
+        match name {
+            Some(_) => Ok((child.pin()?, child)),
+            None => Ok((self.filesystem().open_inode(number)?, child)),
+        }
+    }
+
+    /// Works like [`Self::make`], and passes this directory's flag of `chattr +S` on, as ext4 and XFS do.
+    pub(super) fn make_child(
+        &self,
+        name: Option<&[u8]>,
+        new: &New<'_>,
+        umask: u32,
+    ) -> Result<Entry, Errno> {
+        let entry = self.make(name, new, umask)?;
+        if !matches!(new.content, Content::Regular | Content::Directory) || !self.has_sync_flag()? {
+            return Ok(entry);
+        }
+        let number = entry.dinode.as_ref().expect("it was made").inum.address;
+        let flagged = self
+            .pin_child(number, name)
+            .and_then(|_pinned| Ok(self.filesystem().make_synchronous(self.owner, number)?));
+        match flagged {
+            // Another node may have removed it already.
+            Ok(()) | Err(ESTALE | Errno(libc::ENOENT)) => Ok(entry),
+            Err(errno) => {
+                self.daemon.forget(number, 1);
+                Err(errno)
+            }
+        }
+    }
+
+    /// Works like [`Self::rename`], which heeds only this directory's flag of `chattr +S`, and heeds the target's too.
+    pub(super) fn move_child(
+        &self,
+        from: &[u8],
+        to: (u64, &[u8]),
+        mode: RenameMode,
+    ) -> Result<(), Errno> {
+        let target = self.with(to.0)?;
+        let is_synchronous = to.0 != self.inode.number && target.has_sync_flag()?;
+        self.rename(from, to, mode)?;
+        if is_synchronous {
+            target.sync_changes()?;
+        }
+        Ok(())
+    }
+
+    /// Serves `fsync`, `fdatasync` and `msync`.
+    pub(super) fn fsync(&self) -> Result<(), Errno> {
+        let _pin = self.pin()?;
+        Ok(self.filesystem().sync_file(self.owner, self.inode.number)?)
+    }
+
+    /// Makes a truncation or an allocation durable if its handle was opened with `O_SYNC` or `O_DSYNC`.
+    pub(super) fn sync_for(&self, handle: u64) -> Result<(), Errno> {
+        match handle & SYNCS {
+            0 => Ok(()),
+            _ => self.sync_changes(),
         }
     }
 
@@ -107,7 +176,7 @@ impl Call {
         };
         let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
         let job = Job::Resize(Box::new(move |owner| {
-            let result = owner.and_then(|owner| operation(&Self { owner, ..self }));
+            let result = owner.and_then(|owner| operation(&self.by(owner)));
             drop(pin);
             reply(result);
         }));
@@ -167,6 +236,22 @@ impl Daemon {
             self.step_locked(&inode, state, Input::Closed);
         }
     }
+}
+
+/// Returns whether a write must be durable before its answer. The kernel sends an FSYNC after a synchronous write, but
+/// not if the handle bypasses its cache. It puts `RWF_SYNC`, `RWF_DSYNC` and the mount's `sync` into `flags`.
+pub(super) const fn must_sync(handle: u64, flags: i32) -> bool {
+    handle & BYPASSES_CACHE != 0 && asks_for_sync(flags)
+}
+
+/// Returns whether an open with these flags gets `FOPEN_DIRECT_IO`. A later `fcntl` does not change that.
+pub(super) const fn bypasses_cache(flags: i32) -> bool {
+    flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_WRONLY | libc::O_APPEND
+}
+
+/// Covers `O_SYNC` too, which includes the bit of `O_DSYNC`.
+const fn asks_for_sync(flags: i32) -> bool {
+    flags & libc::O_DSYNC != 0
 }
 
 const fn can_write(flags: i32) -> bool {

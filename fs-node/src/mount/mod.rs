@@ -8,6 +8,7 @@
 //! | `names.rs`, `attributes.rs`, `files.rs` | requests about names, attributes and open files |
 //! | `pages.rs` | the loop around [`fs_core::kernel_cache`], which keeps pages coherent |
 //! | `transfer.rs` | reads and writes, once that machine allows them |
+//! | `synchronous.rs` | whether the mount has the option `sync` now |
 //! | `locks.rs` | `flock` and `fcntl` |
 
 mod attributes;
@@ -21,6 +22,7 @@ mod locks;
 mod names;
 mod options;
 mod pages;
+mod synchronous;
 mod transfer;
 
 use std::path::Path;

@@ -21,6 +21,10 @@ pub struct MountOptions {
     pub exec: bool,
     /// Whether reading updates access times, as with `relatime`.
     pub atime: bool,
+    /// Whether every change is durable when its call returns. A remount can change this.
+    pub sync: bool,
+    /// The same for changes of directories only.
+    pub dirsync: bool,
     /// Whether the kernel may cache names. Revoking them detaches any mounts inside this one.
     pub name_cache: bool,
     /// How long a file's pages stay in the kernel at least, before another node gets the file.
@@ -37,6 +41,8 @@ impl Default for MountOptions {
             devices: false,
             exec: true,
             atime: true,
+            sync: false,
+            dirsync: false,
             name_cache: true,
             hold: Duration::from_micros(Timing::DEFAULT.hold),
         }

@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use crate::cli::{MountArgs, Switch};
 
 /// Options that are meant for mount(8) or systemd, or that ask for what always holds.
-const IGNORED: [&str; 20] = [
+const IGNORED: [&str; 19] = [
     "",
     "defaults",
     "auto",
@@ -21,7 +21,6 @@ const IGNORED: [&str; 20] = [
     "owner",
     "group",
     "comment",
-    "async",
     "acl",
     "nodiratime",
     "default_permissions",

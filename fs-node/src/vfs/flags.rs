@@ -62,6 +62,18 @@ impl Filesystem {
             .sum())
     }
 
+    /// Gives an inode the flag of `chattr +S`, durably.
+    pub(crate) fn make_synchronous(&self, owner: Owner, number: u64) -> Result<(), IoError> {
+        let holder = self.hold(owner, number, State::Ex)?;
+        self.change(owner, number, |transaction| {
+            let mut dinode = inode(transaction, number)?;
+            dinode.flags.insert(DinodeFlags::SYNC);
+            transaction.put_inode(&dinode)
+        })?;
+        drop(holder);
+        self.sync_changes(number)
+    }
+
     /// Sets the bits of `FS_IOC_SETFLAGS`, or fails with [`Error::Invalid`] if the inode cannot have one of them.
     pub(crate) fn set_flags(&self, owner: Owner, number: u64, bits: u32) -> Result<(), IoError> {
         let cached = self.open_inode(number)?;

@@ -27,6 +27,8 @@ pub(crate) enum WriteKind {
     Buffered,
     /// The device has the data when the write returns.
     Direct,
+    /// The write returns as if an `fsync` had followed it.
+    Durable,
     /// Write-back of mapped pages. It never grows the file, and inode flags set after the stores do not forbid it.
     WriteBack,
 }
@@ -94,10 +96,10 @@ impl Filesystem {
         // itself.
         drop(holder);
         let (glock, is_direct) = (GlockName::inode(number), how == WriteKind::Direct);
-        if dinode.flags.contains(DinodeFlags::SYNC) || is_direct && is_journaled {
-            self.volume
-                .sync(glock)
-                .map_err(|error| self.failed(&error))?;
+        if how == WriteKind::Durable {
+            self.sync_file(owner, number)?;
+        } else if dinode.flags.contains(DinodeFlags::SYNC) || is_direct && is_journaled {
+            self.sync_changes(number)?;
         } else if is_direct {
             self.volume
                 .drain(glock)
@@ -110,6 +112,13 @@ impl Filesystem {
             written
         };
         Ok(offset..offset + done as u64)
+    }
+
+    /// Makes an inode's transactions and its queued data durable. That needs no glock: a node that has given it up has
+    /// written both.
+    pub(crate) fn sync_changes(&self, number: u64) -> Result<(), IoError> {
+        let synced = self.volume.sync(GlockName::inode(number));
+        synced.map_err(|error| self.failed(&error))
     }
 
     /// Checks whether a write up to byte `end` goes through the journal.

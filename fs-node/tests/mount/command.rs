@@ -59,7 +59,7 @@ fn hear(socket: &UnixDatagram) -> String {
     String::from_utf8_lossy(&bytes[..length]).into()
 }
 
-fn get(address: &str, path: &str) -> String {
+pub(crate) fn get(address: &str, path: &str) -> String {
     let (mut stream, mut text) = (TcpStream::connect(address).unwrap(), String::new());
     stream
         .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
@@ -171,11 +171,11 @@ fn fstab_works_through_the_helpers() {
     script(
         &stage,
         r#"
-        options=defaults,_netdev,nofail,noatime,nosuid,x-systemd.mount-timeout=5,name=tab
+        options=defaults,_netdev,nofail,noatime,nosuid,sync,dirsync,x-systemd.mount-timeout=5,name=tab
         echo "$PWD/volume $PWD/a fuse.glockwork $options,endpoints=$GLOCKWORK_ENDPOINTS,$GLOCKWORK_ENDPOINTS" > fstab
         mount -a
         mount -a
-        grep "^$PWD/volume $PWD/a fuse.glockwork rw,nosuid,noatime" /proc/mounts
+        grep "^$PWD/volume $PWD/a fuse.glockwork rw,sync,dirsync,nosuid,noatime" /proc/mounts
         mount -v -t fuse.glockwork -o ro volume b
         echo shared > a/file
         grep shared b/file

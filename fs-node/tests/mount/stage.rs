@@ -31,6 +31,7 @@ pub(crate) struct Plan {
     /// The volume's size, as `mkfs` takes it.
     pub(crate) size: &'static str,
     pub(crate) session_lease_ms: u32,
+    pub(crate) server_flags: &'static [&'static str],
     pub(crate) watchdog_seconds: u64,
 }
 
@@ -41,6 +42,7 @@ impl Default for Plan {
             size: "256m",
             // A busy machine must not cost a node its session.
             session_lease_ms: 30_000,
+            server_flags: &[],
             watchdog_seconds: 240,
         }
     }
@@ -162,18 +164,31 @@ impl Stage {
 
     /// Starts a command that stays in the foreground, and waits until it serves `self.path(name)`.
     pub(crate) fn mount_by(&self, name: &str, command: &mut Command) -> Mounted {
+        let mounted = self.try_mount_by(name, command);
+        mounted.unwrap_or_else(|status| panic!("{name} ended with {status}"))
+    }
+
+    /// Works like [`Self::mount_by`], but returns how the command ended if it mounted nothing.
+    pub(crate) fn try_mount_by(
+        &self,
+        name: &str,
+        command: &mut Command,
+    ) -> Result<Mounted, ExitStatus> {
         let dir = self.path(name);
         if !is_mounted(&dir) {
             fs::create_dir_all(&dir).expect("a mount point");
         }
         let log = self.path(&format!("{name}.log"));
         let mut daemon = start(command, &log);
+        let mut ended = None;
         until("the volume is mounted", || {
-            assert_eq!(daemon.try_wait().expect("a child"), None, "{name} ended");
+            ended = daemon.try_wait().expect("a child");
             // The mount of a dead daemon may still be there, and may go at any moment.
-            rustix::fs::statfs(&dir).is_ok_and(|found| found.f_type == libc::FUSE_SUPER_MAGIC)
+            ended.is_some()
+                || rustix::fs::statfs(&dir)
+                    .is_ok_and(|found| found.f_type == libc::FUSE_SUPER_MAGIC)
         });
-        Mounted { dir, daemon, log }
+        ended.map_or(Ok(Mounted { dir, daemon, log }), Err)
     }
 
     /// Mounts the nodes `one` and `other`.
@@ -222,6 +237,7 @@ impl Stage {
         command
             .args(["--listen", &self.addresses[index], "--session-lease-ms"])
             .arg(self.plan.session_lease_ms.to_string())
+            .args(self.plan.server_flags)
             .env("STATE_DIRECTORY", self.dir.path());
         if self.addresses.len() > 1 {
             command.args(["--id", &id, "--data"]);
@@ -299,9 +315,14 @@ impl Mounted {
     }
 
     /// Kills the daemon, and leaves its dead mount in place.
-    pub(crate) fn kill(self) {
+    pub(crate) fn kill(mut self) {
+        self.crash();
+    }
+
+    /// Works like [`Self::kill`], for a mount that the caller is about to replace.
+    pub(crate) fn crash(&mut self) {
         self.signal(Signal::KILL);
-        self.wait();
+        self.daemon.wait().expect("a child");
     }
 
     /// Unmounts, and checks that the daemon ends well.

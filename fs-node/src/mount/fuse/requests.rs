@@ -23,6 +23,7 @@ use super::answers::{Answer, volume_time};
 use crate::advisory::LockKind;
 use crate::mount::caller::Caller;
 use crate::mount::daemon::{Call, Daemon, WOULD_WAIT};
+use crate::mount::files::must_sync;
 use crate::mount::inodes::{Errno, Job, Reply, Write};
 use crate::mount::locks::LockRequest;
 use crate::vfs::{SetAttributes, WriteKind};
@@ -230,7 +231,7 @@ impl fuser::Filesystem for Requests {
         accessed: Option<TimeOrNow>,
         modified: Option<TimeOrNow>,
         _: Option<SystemTime>,
-        _: Option<FileHandle>,
+        handle: Option<FileHandle>,
         _: Option<SystemTime>,
         _: Option<SystemTime>,
         _: Option<SystemTime>,
@@ -253,10 +254,9 @@ impl fuser::Filesystem for Requests {
         };
         // The kernel applies this answer even after an invalidation, so it must not be cached on a shared volume.
         let work = move |call: &Call| {
-            Ok((
-                call.set_attributes(&set, names_a_time, drops_privileges)?,
-                !call.daemon.is_shared,
-            ))
+            let dinode = call.set_attributes(&set, names_a_time, drops_privileges)?;
+            handle.map_or(Ok(()), |handle| call.sync_for(handle.0))?;
+            Ok((dinode, !call.daemon.is_shared))
         };
         match size {
             Some(_) => self.resize("setattr", node, reply, work),
@@ -291,7 +291,7 @@ impl fuser::Filesystem for Requests {
         };
         let (name, new) = (owned(name), new(content, mode, owner));
         self.serve("mknod", parent, reply, move |call| {
-            call.make(Some(&name), &new, umask)
+            call.make_child(Some(&name), &new, umask)
         });
     }
 
@@ -307,7 +307,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let (name, new) = (owned(name), new(Content::Directory, mode, owner));
         self.serve("mkdir", parent, reply, move |call| {
-            call.make(Some(&name), &new, umask)
+            call.make_child(Some(&name), &new, umask)
         });
     }
 
@@ -322,7 +322,7 @@ impl fuser::Filesystem for Requests {
     ) {
         let (name, target) = (owned(name), owned(target.as_os_str()));
         self.serve("symlink", parent, reply, move |call| {
-            call.make(Some(&name), &new(Content::Link(&target), 0o777, owner), 0)
+            call.make_child(Some(&name), &new(Content::Link(&target), 0o777, owner), 0)
         });
     }
 
@@ -388,7 +388,7 @@ impl fuser::Filesystem for Requests {
         };
         let (from, new, to) = (owned(from), self.number(new), owned(to));
         self.serve("rename", old, reply, move |call| {
-            call.rename(&from, (new, &to), mode?)
+            call.move_child(&from, (new, &to), mode?)
         });
     }
 
@@ -441,7 +441,7 @@ impl fuser::Filesystem for Requests {
         &self,
         _: &Request,
         node: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         offset: u64,
         data: &[u8],
         how: WriteFlags,
@@ -451,6 +451,8 @@ impl fuser::Filesystem for Requests {
     ) {
         let (name, kind) = if how.contains(WriteFlags::FUSE_WRITE_CACHE) {
             ("write_back", WriteKind::WriteBack)
+        } else if must_sync(handle.0, flags) {
+            ("write", WriteKind::Durable)
         } else if flags & libc::O_DIRECT != 0 {
             ("direct_write", WriteKind::Direct)
         } else {
@@ -496,9 +498,7 @@ impl fuser::Filesystem for Requests {
     }
 
     fn fsync(&self, _: &Request, node: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.serve("fsync", node, reply, |call| {
-            call.change(|fs, owner, number| fs.sync_file(owner, number))
-        });
+        self.serve("fsync", node, reply, Call::fsync);
     }
 
     fn fsyncdir(&self, _: &Request, node: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
@@ -651,7 +651,7 @@ impl fuser::Filesystem for Requests {
         &self,
         request: &Request,
         node: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         offset: u64,
         len: u64,
         mode: i32,
@@ -662,7 +662,8 @@ impl fuser::Filesystem for Requests {
             if !caller.is_root() {
                 call.drop_privileges(caller)?;
             }
-            call.fallocate(offset..offset + len, mode)
+            call.fallocate(offset..offset + len, mode)?;
+            call.sync_for(handle.0)
         };
         self.resize("fallocate", node, reply, work);
     }

@@ -11,6 +11,7 @@ use super::notify::Kernel;
 use super::requests::Requests;
 use crate::mount::daemon::Daemon;
 use crate::mount::inodes::locked;
+use crate::mount::synchronous::SyncOption;
 
 /// Larger reads suit the device, but a page fault reads as much again after each recall.
 const READ_AHEAD_KIB: &str = "512";
@@ -56,7 +57,11 @@ pub(in crate::mount) fn start(
         if options.devices { M::Dev } else { M::NoDev },
         if options.exec { M::Exec } else { M::NoExec },
         if options.atime { M::Atime } else { M::NoAtime },
+        if options.sync { M::Sync } else { M::Async },
     ];
+    if options.dirsync {
+        config.mount_options.push(M::DirSync);
+    }
     if options.allow_other {
         config.acl = SessionACL::All;
     }
@@ -67,6 +72,9 @@ pub(in crate::mount) fn start(
         .kernel
         .get_or_init(|| Kernel::new(session.notifier(), root));
     let device @ (major, minor) = device(&at)?;
+    daemon
+        .sync_option
+        .get_or_init(|| SyncOption::new(device, options.sync));
     // Only root may do this, and the default is merely slower.
     let _ = fs::write(
         format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb"),

@@ -1,0 +1,55 @@
+//! Finds out whether the mount has the option `sync`.
+//!
+//! The kernel marks the writes of such a mount, but no other request, and it does not tell the daemon of a remount. It
+//! does tell the readers of the mount table.
+
+use std::fs::{self, File};
+use std::sync::Mutex;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use super::inodes::locked;
+
+const TABLE: &str = "/proc/self/mountinfo";
+
+pub(super) struct SyncOption {
+    /// `None` without `/proc`.
+    table: Option<File>,
+    /// The mount's device number, as the table has it.
+    device: String,
+    /// Locked during a look, because only the first `poll` after a change reports it.
+    is_set: Mutex<bool>,
+}
+
+impl SyncOption {
+    /// Follows the mount with this device number. `is_set` holds until the table says otherwise.
+    pub(super) fn new((major, minor): (u32, u32), is_set: bool) -> Self {
+        let (table, device) = (File::open(TABLE).ok(), format!("{major}:{minor}"));
+        Self {
+            is_set: Mutex::new(read(&device).unwrap_or(is_set)),
+            table,
+            device,
+        }
+    }
+
+    /// Returns whether the mount has the option now. Costs one system call unless a mount has changed.
+    pub(super) fn is_set(&self) -> bool {
+        let mut is_set = locked(&self.is_set);
+        if let Some(table) = &self.table {
+            let mut changes = [PollFd::new(table, PollFlags::PRI)];
+            if poll(&mut changes, Some(&Timespec::default())) != Ok(0) {
+                // A mount that was detached lazily has no line, and keeps its options.
+                *is_set = read(&self.device).unwrap_or(*is_set);
+            }
+        }
+        *is_set
+    }
+}
+
+fn read(device: &str) -> Option<bool> {
+    let table = fs::read(TABLE).ok()?;
+    let table = String::from_utf8_lossy(&table);
+    let is_ours = |line: &&str| line.split(' ').nth(2) == Some(device);
+    let options = table.lines().find(is_ours)?.rsplit(' ').next()?;
+    Some(options.split(',').any(|option| option == "sync"))
+}
