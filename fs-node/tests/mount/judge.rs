@@ -1,1 +1,124 @@
-//! Writers on three mounts under seeded faults, and a judge of what they were promised.
+//! The judge of the data: three nodes write while faults strike, and nothing that was acknowledged may be lost.
+//!
+//! `GLOCKWORK_LONG=1` strikes 200 times. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
+
+mod faults;
+mod ledger;
+mod nodes;
+
+use std::path::Path;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+use std::{env, fs, io};
+
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use self::faults::{Fault, LEASE_MS, ROUND, SERVERS, Striker};
+use self::ledger::Ledger;
+use self::nodes::{Life, Node};
+use crate::site::together;
+use crate::stage::{Plan, Stage};
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+#[test]
+fn no_acknowledged_byte_is_lost_whatever_strikes() {
+    let seed = env::var("GLOCKWORK_SEED")
+        .map_or_else(|_| std::process::id().into(), |seed| seed.parse().unwrap());
+    println!("GLOCKWORK_SEED={seed}");
+    let count = env::var_os("GLOCKWORK_LONG").map_or(ROUND, |_| 200);
+    let faults = faults::draw(&mut StdRng::seed_from_u64(seed), count);
+    let plan = Plan {
+        servers: SERVERS,
+        size: "256m",
+        session_lease_ms: LEASE_MS,
+        // With the default, a busy machine has little time left between failovers.
+        server_flags: &["--allow-faults", "--server-lease-ms", "1000"],
+        watchdog_seconds: 600 + 20 * count as u64,
+    };
+    let Some(stage) = Stage::with(plan) else {
+        return;
+    };
+    let [Some(a), Some(b), Some(c)] = NAMES.map(|name| Node::new(&stage, name)) else {
+        return;
+    };
+    let (nodes, ledger) = ([a, b, c], Ledger::new());
+    let striker = Striker {
+        stage: &stage,
+        nodes: &nodes,
+        ledger: &ledger,
+    };
+    with_all_mounted(&nodes, |root| ledger.prepare(root));
+    run(&striker, &faults, seed);
+    // The verdict comes from the device, not from a cache.
+    nodes.iter().for_each(|node| _ = node.unmount());
+    with_all_mounted(&nodes, |root| ledger.check_all(root));
+
+    let mounts: usize = nodes.iter().map(|node| node.mounts.load(SeqCst)).sum();
+    let (changes, errors) = (ledger.changes.load(SeqCst), ledger.errors.lock().unwrap());
+    println!("{changes} changes were acknowledged, in {mounts} mounts; errors: {errors:#?}");
+    for name in NAMES {
+        let log = fs::read_to_string(stage.path(&format!("{name}.log"))).unwrap();
+        let is_alarming = |line: &&str| line.contains("panicked") || line.contains("is damaged");
+        if let Some(line) = log.lines().find(is_alarming) {
+            ledger.find(format!("{name} logged: {line}"));
+        }
+    }
+    let findings = ledger.findings.lock().unwrap();
+    assert!(findings.is_empty(), "GLOCKWORK_SEED={seed}: {findings:#?}");
+    stage.fsck();
+}
+
+/// Mounts all nodes, which replays every journal, does `work` on one, and unmounts. Starts over if a node fails.
+fn with_all_mounted(nodes: &[Node<'_>; 3], work: impl Fn(&Path) -> io::Result<()>) {
+    for _ in 0..5 {
+        together::<3, _>(|node, _| nodes[node].keep_mounted());
+        let worked = work(&nodes[0].life().as_ref().expect("a mount").mount.dir);
+        let closed = nodes.each_ref().map(Node::unmount);
+        if worked.is_ok() && closed == [true; 3] {
+            return;
+        }
+        println!("without any fault: {worked:?}; journals closed: {closed:?}");
+    }
+    panic!("the volume cannot be used without a failure");
+}
+
+/// Runs the faults, and for each node an administrator and two writers.
+fn run(striker: &Striker<'_>, faults: &[Fault], seed: u64) {
+    let (start, ledger) = (Instant::now(), striker.ledger);
+    together::<10, _>(|thread, goes_on| {
+        let node = &striker.nodes[thread % 3];
+        let mut random = StdRng::seed_from_u64(seed ^ ((thread as u64) << 32));
+        match thread {
+            0..3 => {
+                while goes_on(true) {
+                    node.keep_mounted();
+                    sleep(Duration::from_millis(200));
+                }
+            }
+            3..9 => {
+                while goes_on(true) {
+                    let works = |life: &Life| ledger.work(&life.mount.dir, &mut random);
+                    let has_worked =
+                        !node.rests.load(SeqCst) && node.life().as_ref().is_some_and(works);
+                    sleep(Duration::from_millis(if has_worked { 2 } else { 50 }));
+                }
+            }
+            _ => {
+                for (number, &fault) in (1..).zip(faults) {
+                    if !goes_on(false) || ledger.has_findings() {
+                        return;
+                    }
+                    println!(
+                        "{:5.1} s: fault {number}: {fault:?}",
+                        start.elapsed().as_secs_f32()
+                    );
+                    striker.strike(fault);
+                }
+                striker.await_progress();
+            }
+        }
+    });
+}

@@ -1,0 +1,261 @@
+//! The faults, and the order in which a seed makes them strike.
+
+use std::hint::spin_loop;
+use std::num::NonZero;
+use std::path::Path;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rustix::process::Signal;
+
+use super::ledger::Ledger;
+use super::nodes::{Life, Node};
+use crate::stage::{Stage, until};
+
+pub(super) const LEASE_MS: u32 = 5000;
+pub(super) const SERVERS: usize = 3;
+/// At this pace, the write-back of the batch lasts for several leases.
+const SLOW_WRITE_MS: u64 = 1500;
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    /// Lasts until another node has replayed the journal and overwritten what the daemon was writing back.
+    StopInWriteBack,
+    /// The same with an eviction, on a device so slow that the write-back would outlast the lease.
+    EvictionInWriteBack,
+    ShortStop,
+    LongStop,
+    Kill,
+    Eviction,
+    SlowDevice,
+    StalledDevice,
+    FailingDevice,
+    /// Between a node and all servers.
+    ShortCut,
+    LongCut,
+    CutBetweenServers,
+    DyingServer,
+    BusyProcessors,
+}
+
+/// Each kind, with the least and the most milliseconds that it lasts.
+const KINDS: [(Kind, u32, u32); 14] = [
+    (Kind::StopInWriteBack, 0, 0),
+    (Kind::EvictionInWriteBack, 0, 0),
+    (Kind::ShortStop, 100, LEASE_MS * 3 / 4),
+    (Kind::LongStop, LEASE_MS, LEASE_MS + 2000),
+    (Kind::Kill, 0, 0),
+    (Kind::Eviction, 0, 0),
+    (Kind::SlowDevice, 500, 2000),
+    (Kind::StalledDevice, 200, LEASE_MS + 1000),
+    (Kind::FailingDevice, 100, 1000),
+    (Kind::ShortCut, 100, LEASE_MS * 3 / 4),
+    (Kind::LongCut, LEASE_MS, LEASE_MS + 2000),
+    (Kind::CutBetweenServers, 500, 2000),
+    (Kind::DyingServer, 100, 2000),
+    (Kind::BusyProcessors, 500, 2000),
+];
+
+/// So many faults have one of each kind.
+pub(super) const ROUND: usize = KINDS.len();
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fault {
+    kind: Kind,
+    /// Which node or server it strikes.
+    victim: usize,
+    length: Duration,
+    /// The writers' time before it. Without any, it strikes while the cluster recovers from the last one.
+    calm: Option<Duration>,
+}
+
+/// Draws faults in rounds, each in another order.
+pub(super) fn draw(random: &mut StdRng, count: usize) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    while faults.len() < count {
+        let mut kinds = KINDS;
+        kinds.shuffle(random);
+        faults.extend(kinds.map(|(kind, least, most)| {
+            let calm = Duration::from_millis(random.random_range(0..1000));
+            Fault {
+                kind,
+                victim: random.random_range(0..SERVERS),
+                length: Duration::from_millis(random.random_range(least..=most).into()),
+                calm: random.random_ratio(3, 4).then_some(calm),
+            }
+        }));
+    }
+    faults.truncate(count);
+    faults
+}
+
+pub(super) struct Striker<'a> {
+    pub(super) stage: &'a Stage,
+    pub(super) nodes: &'a [Node<'a>; 3],
+    pub(super) ledger: &'a Ledger,
+}
+
+/// A stopped daemon. It continues if the test fails too, or its writers would wait for ever.
+struct Stopped<'a>(&'a Life);
+
+impl<'a> Stopped<'a> {
+    fn new(life: &'a Life) -> Self {
+        life.mount.signal(Signal::STOP);
+        Self(life)
+    }
+}
+
+impl Drop for Stopped<'_> {
+    fn drop(&mut self) {
+        self.0.mount.signal(Signal::CONT);
+    }
+}
+
+impl Striker<'_> {
+    /// Strikes, and tries again if the victim has failed by itself just then.
+    pub(super) fn strike(&self, fault: Fault) {
+        if let Some(calm) = fault.calm {
+            self.await_progress();
+            sleep(calm);
+        }
+        let node = &self.nodes[fault.victim];
+        until("the fault has struck", || {
+            let life = node.life();
+            life.as_ref()
+                .is_some_and(|life| self.strike_once(fault, life))
+        });
+        if matches!(
+            fault.kind,
+            Kind::StopInWriteBack | Kind::EvictionInWriteBack
+        ) {
+            // Only the victim's next mount has nothing cached, and so shows what is on the device.
+            self.on_any(&[fault.victim], |root| self.ledger.check_batch(root));
+        }
+    }
+
+    /// Waits until the writers have got somewhere, so that a cluster that only fails cannot pass.
+    pub(super) fn await_progress(&self) {
+        let changes = || self.ledger.changes.load(SeqCst);
+        let before = changes();
+        until("changes are acknowledged", || changes() >= before + 20);
+    }
+
+    /// Repeats `work` on these nodes in turn, until it succeeds on one.
+    pub(super) fn on_any(&self, nodes: &[usize], work: impl Fn(&Path) -> io::Result<()>) {
+        until("a node can do its work", || {
+            nodes.iter().any(|&node| {
+                let life = self.nodes[node].life();
+                life.as_ref()
+                    .is_some_and(|life| work(&life.mount.dir).is_ok())
+            })
+        });
+    }
+
+    fn dlm(&self, line: &str) -> bool {
+        let words: Vec<&str> = line.split(' ').collect();
+        let output = self.stage.dlm(&words).output().unwrap();
+        if !output.status.success() {
+            print!("dlm {line}: {}", String::from_utf8_lossy(&output.stderr));
+        }
+        output.status.success()
+    }
+
+    fn strike_once(&self, fault: Fault, life: &Life) -> bool {
+        let (name, ms) = (&life.name, fault.length.as_millis());
+        let server = fault.victim + 1;
+        let for_a_while = |lines: &[String]| {
+            let has_begun = lines
+                .iter()
+                .all(|line| self.dlm(&format!("{line} --for {ms}ms")));
+            sleep(fault.length);
+            has_begun
+        };
+        let store = |how: &str| for_a_while(&[format!("node store {name} {how}")]);
+        let cut = |one: &str, other: usize| format!("fault partition {one},{other}");
+        match fault.kind {
+            _ if !life.answers() => return false,
+            Kind::StopInWriteBack | Kind::EvictionInWriteBack => {
+                let rests = &self.nodes[fault.victim].rests;
+                // Each glock that its writers lost would start the write-back too early.
+                rests.store(true, SeqCst);
+                let has_struck = self.strike_write_back(fault, life);
+                rests.store(false, SeqCst);
+                return has_struck;
+            }
+            Kind::ShortStop | Kind::LongStop => {
+                let _stopped = Stopped::new(life);
+                sleep(fault.length);
+            }
+            Kind::Kill => life.mount.signal(Signal::KILL),
+            Kind::Eviction => return self.dlm(&format!("evict {name}")),
+            Kind::SlowDevice => return store("slow --delay 50ms"),
+            Kind::StalledDevice => return store("stall"),
+            Kind::FailingDevice => return store("fail"),
+            Kind::ShortCut | Kind::LongCut => {
+                return for_a_while(&[1, 2, 3].map(|server| cut(name, server)));
+            }
+            Kind::CutBetweenServers => {
+                return for_a_while(&[cut(&server.to_string(), server % SERVERS + 1)]);
+            }
+            Kind::DyingServer => self
+                .stage
+                .crash_server(fault.victim, || sleep(fault.length)),
+            Kind::BusyProcessors => keep_processors_busy(fault.length),
+        }
+        true
+    }
+
+    /// Makes the victim write many inodes back, and strikes after the first few.
+    fn strike_write_back(&self, fault: Fault, life: &Life) -> bool {
+        let (node, name) = (&self.nodes[fault.victim], &life.name);
+        let others = [1, 2].map(|step| (fault.victim + step) % self.nodes.len());
+        let stops = matches!(fault.kind, Kind::StopInWriteBack);
+        // A slow device leaves time to strike. A stopped daemon finds it fast again when it wakes.
+        let slow = match stops {
+            true => format!("--delay 100ms --for {LEASE_MS}ms"),
+            false => format!("--delay {SLOW_WRITE_MS}ms --for 30s"),
+        };
+        if self.ledger.rewrite_batch(&life.mount.dir).is_err()
+            || !self.dlm(&format!("node store {name} slow {slow}"))
+        {
+            return false;
+        }
+        let before = node.device_writes();
+        thread::scope(|scope| {
+            let wants_a_file = |root: &Path| fs::read(root.join("batch/slot0.0")).map(drop);
+            let reader = scope.spawn(move || self.on_any(&others, wants_a_file));
+            while node.device_writes() < before + 2 && !reader.is_finished() {
+                sleep(Duration::from_millis(2));
+            }
+            let _stopped = stops.then(|| Stopped::new(life));
+            let has_struck = stops || self.dlm(&format!("evict {name}"));
+            // The second node's reads make the first write in place, so that no journal can repair a late write.
+            self.on_any(&others, |root| self.ledger.rewrite_batch(root));
+            self.on_any(&others[1..], |root| self.ledger.check_batch(root));
+            if !stops {
+                // Leave the victim time for one more write before it is unmounted.
+                sleep(Duration::from_millis(SLOW_WRITE_MS));
+            }
+            has_struck
+        })
+    }
+}
+
+fn keep_processors_busy(length: Duration) {
+    let end = Instant::now() + length;
+    let processors = thread::available_parallelism().map_or(2, NonZero::get);
+    thread::scope(|scope| {
+        for _ in 0..4 * processors {
+            scope.spawn(|| {
+                while Instant::now() < end {
+                    spin_loop();
+                }
+            });
+        }
+    });
+}

@@ -1,0 +1,355 @@
+//! The writers' calls, and the record of what was acknowledged, which the test keeps outside the volume.
+//!
+//! A file consists of sectors, each filled with a stamp that no other sector has ever had. So a wrong sector tells
+//! which write it came from.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use rand::Rng;
+use rand::rngs::StdRng;
+
+const SECTOR_BYTES: usize = 512;
+/// What a sector reads as if it is cut short or has several stamps.
+const GARBAGE: u64 = u64::MAX;
+
+const DIRECTORIES: usize = 3;
+/// Enough for the directories to outgrow their inodes.
+const SLOTS: usize = 240;
+const BATCH: usize = 16;
+const LOGS: usize = 2;
+
+/// The stamps of the files under a slot's two names.
+type State = [Option<Vec<u64>>; 2];
+
+/// Two names, which any node may change, but only one writer at a time.
+struct Slot {
+    names: [PathBuf; 2],
+    acknowledged: State,
+    /// The aim of a call that failed. It may have taken effect, and a write may have done so in part.
+    attempted: Option<State>,
+}
+
+/// The stamps of each acknowledged record of a file to which all nodes append at once.
+type Log = Mutex<Vec<Range<u64>>>;
+
+pub(super) struct Ledger {
+    slots: Vec<Mutex<Slot>>,
+    /// Small files that only [`Self::rewrite_batch`] changes.
+    batch: Vec<Mutex<Slot>>,
+    logs: [Log; LOGS],
+    stamps: AtomicU64,
+    /// How many changes were acknowledged.
+    pub(super) changes: AtomicUsize,
+    /// How often the writers got each error.
+    pub(super) errors: Mutex<BTreeMap<String, usize>>,
+    pub(super) findings: Mutex<Vec<String>>,
+}
+
+/// A way to make a write durable: flags for `open`, and a call after the write.
+type Way = (i32, fn(&File) -> io::Result<()>);
+
+const WAYS: [Way; 5] = [
+    (0, File::sync_data),
+    (0, File::sync_all),
+    (libc::O_DSYNC, |_| Ok(())),
+    (libc::O_SYNC, |_| Ok(())),
+    (libc::O_DIRECT, File::sync_data),
+];
+
+fn bytes(stamps: Range<u64>) -> Vec<u8> {
+    let sector = |stamp: u64| stamp.to_le_bytes().repeat(SECTOR_BYTES / 8);
+    stamps.map(sector).collect::<Vec<_>>().concat()
+}
+
+fn read(path: &Path) -> io::Result<Option<Vec<u64>>> {
+    let stamp = |sector: &[u8]| match sector.first_chunk() {
+        Some(first) if sector == first.repeat(SECTOR_BYTES / 8) => u64::from_le_bytes(*first),
+        _ => GARBAGE,
+    };
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes.chunks(SECTOR_BYTES).map(stamp).collect())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(path.parent().expect("a directory"))?.sync_all()
+}
+
+impl Slot {
+    fn new(names: [String; 2]) -> Mutex<Self> {
+        Mutex::new(Self {
+            names: names.map(PathBuf::from),
+            acknowledged: [None, None],
+            attempted: None,
+        })
+    }
+
+    fn allows(&self, found: &State) -> bool {
+        let (before, Some(after)) = (&self.acknowledged, &self.attempted) else {
+            return *found == self.acknowledged;
+        };
+        // A write changes one name only, and sector by sector.
+        let is_torn = |name: usize| {
+            let (Some(file), Some(new)) = (&found[name], &after[name]) else {
+                return false;
+            };
+            let old = before[name].as_deref().unwrap_or_default();
+            let is_known = |(at, stamp)| [old.get(at), new.get(at)].contains(&Some(stamp));
+            [&found[1 - name], &after[1 - name]] == [&before[1 - name]; 2]
+                && file.len() >= old.len()
+                && file.iter().enumerate().all(is_known)
+        };
+        found == before || found == after || is_torn(0) || is_torn(1)
+    }
+
+    /// Runs a change that aims at `state`, and records how it ended.
+    fn change(&mut self, state: State, calls: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.attempted = Some(state.clone());
+        calls()?;
+        (self.acknowledged, self.attempted) = (state, None);
+        Ok(())
+    }
+
+    /// Writes from sector `at` on, which is not past the end. Creates the file if necessary.
+    fn write(
+        &mut self,
+        root: &Path,
+        name: usize,
+        at: usize,
+        stamps: Range<u64>,
+        (flags, sync): Way,
+    ) -> io::Result<()> {
+        let (path, mut state) = (root.join(&self.names[name]), self.acknowledged.clone());
+        let is_new = state[name].is_none();
+        let file = state[name].get_or_insert_default();
+        file.splice(
+            at..file.len().min(at + stamps.clone().count()),
+            stamps.clone(),
+        );
+        self.change(state, || {
+            let mut options = File::options();
+            options.write(true).create_new(is_new).custom_flags(flags);
+            let file = options.open(&path)?;
+            file.write_all_at(&bytes(stamps), (at * SECTOR_BYTES) as u64)?;
+            sync(&file)?;
+            if is_new { sync_parent(&path) } else { Ok(()) }
+        })
+    }
+
+    /// Renames a file to the slot's other name, which may replace a file.
+    fn rename(&mut self, root: &Path, name: usize) -> io::Result<()> {
+        let [from, to] = [name, 1 - name].map(|name| root.join(&self.names[name]));
+        let mut state = self.acknowledged.clone();
+        state[1 - name] = state[name].take();
+        self.change(state, || {
+            fs::rename(&from, &to)?;
+            sync_parent(&from).and_then(|()| sync_parent(&to))
+        })
+    }
+
+    fn remove(&mut self, root: &Path, name: usize) -> io::Result<()> {
+        let (path, mut state) = (root.join(&self.names[name]), self.acknowledged.clone());
+        state[name] = None;
+        self.change(state, || {
+            fs::remove_file(&path).and_then(|()| sync_parent(&path))
+        })
+    }
+}
+
+impl Ledger {
+    pub(super) fn new() -> Self {
+        let names = |slot: usize| {
+            let directory = |name: usize| (slot + name * (slot / DIRECTORIES)) % DIRECTORIES;
+            [0, 1].map(|name| format!("shared{}/slot{slot}.{name}", directory(name)))
+        };
+        let batch = |slot: usize| [0, 1].map(|name| format!("batch/slot{slot}.{name}"));
+        Self {
+            slots: (0..SLOTS).map(names).map(Slot::new).collect(),
+            batch: (0..BATCH).map(batch).map(Slot::new).collect(),
+            logs: Default::default(),
+            stamps: AtomicU64::new(1),
+            changes: AtomicUsize::new(0),
+            errors: Mutex::default(),
+            findings: Mutex::default(),
+        }
+    }
+
+    fn directories() -> impl Iterator<Item = String> {
+        let shared = (0..DIRECTORIES).map(|number| format!("shared{number}"));
+        shared.chain(["batch".into()])
+    }
+
+    fn new_stamps(&self, count: u64) -> Range<u64> {
+        let first = self.stamps.fetch_add(count, SeqCst);
+        first..first + count
+    }
+
+    pub(super) fn find(&self, finding: String) {
+        println!("FOUND: {finding}");
+        self.findings.lock().unwrap().push(finding);
+    }
+
+    pub(super) fn has_findings(&self) -> bool {
+        !self.findings.lock().unwrap().is_empty()
+    }
+
+    /// Makes the directories, the logs and the batch. It can be repeated after a failure.
+    pub(super) fn prepare(&self, root: &Path) -> io::Result<()> {
+        Self::directories().try_for_each(|name| fs::create_dir_all(root.join(name)))?;
+        (0..LOGS).try_for_each(|log| fs::write(root.join(format!("log{log}")), ""))?;
+        File::open(root)?.sync_all()?;
+        for slot in &self.batch {
+            let slot = &mut slot.lock().unwrap();
+            self.check(root, slot)?;
+            // The second file lies between this inode and the next, so that each needs a device write of its own.
+            for name in [0, 1] {
+                slot.write(root, name, 0, self.new_stamps(1), WAYS[0])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares a slot with the volume, and settles the outcome of a call that failed.
+    fn check(&self, root: &Path, slot: &mut Slot) -> io::Result<()> {
+        let paths = slot.names.each_ref().map(|name| root.join(name));
+        let found = [read(&paths[0])?, read(&paths[1])?];
+        if found == slot.acknowledged && slot.attempted.is_none() {
+            return Ok(());
+        }
+        // What a node has read counts only if it can still sync: the kernel's cache outlives a daemon's lease.
+        for (path, file) in paths.iter().zip(&found) {
+            if file.is_some() {
+                File::open(path)?.sync_all()?;
+            }
+            sync_parent(path)?;
+        }
+        if !slot.allows(&found) {
+            self.find(format!(
+                "{paths:?} have the stamps {found:?}; acknowledged: {:?}; attempted: {:?}",
+                slot.acknowledged, slot.attempted
+            ));
+        }
+        (slot.acknowledged, slot.attempted) = (found, None);
+        Ok(())
+    }
+
+    /// Makes one random change through the mount on `root`, and returns whether it was acknowledged.
+    pub(super) fn work(&self, root: &Path, random: &mut StdRng) -> bool {
+        let way = WAYS[random.random_range(0..WAYS.len())];
+        let result = match self.slots[random.random_range(0..SLOTS)].try_lock() {
+            Ok(mut slot) if random.random_ratio(4, 5) => self.change(root, &mut slot, way, random),
+            _ => self.append(root, way, random),
+        };
+        match &result {
+            Ok(()) => _ = self.changes.fetch_add(1, SeqCst),
+            Err(error) => {
+                *self
+                    .errors
+                    .lock()
+                    .unwrap()
+                    .entry(error.to_string())
+                    .or_default() += 1
+            }
+        }
+        result.is_ok()
+    }
+
+    fn change(
+        &self,
+        root: &Path,
+        slot: &mut Slot,
+        way: Way,
+        random: &mut StdRng,
+    ) -> io::Result<()> {
+        self.check(root, slot)?;
+        let name = random.random_range(0..2);
+        let sectors = slot.acknowledged[name].as_ref().map(Vec::len);
+        // Within an inode, within a block or two, and across many.
+        let most = [4, 4, 16, 16, 200][random.random_range(0..5)];
+        let stamps = self.new_stamps(random.random_range(1..=most));
+        match (sectors, random.random_range(0..6)) {
+            (None, _) => slot.write(root, name, 0, stamps, way),
+            (Some(_), 0) => slot.remove(root, name),
+            (Some(_), 1 | 2) => slot.rename(root, name),
+            (Some(end), 3) => slot.write(root, name, end, stamps, way),
+            (Some(end), _) => slot.write(root, name, random.random_range(0..=end), stamps, way),
+        }
+    }
+
+    fn append(&self, root: &Path, (flags, sync): Way, random: &mut StdRng) -> io::Result<()> {
+        let log = random.random_range(0..LOGS);
+        let stamps = self.new_stamps(random.random_range(1..=3));
+        let mut options = File::options();
+        options.append(true).custom_flags(flags);
+        let mut file = options.open(root.join(format!("log{log}")))?;
+        file.write_all(&bytes(stamps.clone()))?;
+        sync(&file)?;
+        self.logs[log].lock().unwrap().push(stamps);
+        Ok(())
+    }
+
+    /// Overwrites the batch. Its inodes then wait in this node's journal, until another node wants one of them.
+    pub(super) fn rewrite_batch(&self, root: &Path) -> io::Result<()> {
+        self.check_batch(root)?;
+        self.batch.iter().try_for_each(|slot| {
+            let slot = &mut slot.lock().unwrap();
+            slot.write(root, 0, 0, self.new_stamps(1), WAYS[0])
+        })
+    }
+
+    pub(super) fn check_batch(&self, root: &Path) -> io::Result<()> {
+        let mut slots = self.batch.iter();
+        slots.try_for_each(|slot| self.check(root, &mut slot.lock().unwrap()))
+    }
+
+    /// Compares the whole volume with the record. No writer may be at work.
+    pub(super) fn check_all(&self, root: &Path) -> io::Result<()> {
+        let (mut expected, mut listed) = (BTreeSet::new(), BTreeSet::new());
+        for slot in self.slots.iter().chain(&self.batch) {
+            let slot = &mut slot.lock().unwrap();
+            self.check(root, slot)?;
+            let names = (0..2).filter(|&name| slot.acknowledged[name].is_some());
+            expected.extend(names.map(|name| root.join(&slot.names[name])));
+        }
+        for directory in Self::directories() {
+            for entry in fs::read_dir(root.join(directory))? {
+                listed.insert(entry?.path());
+            }
+        }
+        for path in listed.symmetric_difference(&expected) {
+            self.find(format!("the listing is wrong about {path:?}"));
+        }
+        (0..LOGS).try_for_each(|log| self.check_log(root, log))
+    }
+
+    fn check_log(&self, root: &Path, log: usize) -> io::Result<()> {
+        let found = read(&root.join(format!("log{log}")))?.unwrap_or_default();
+        let places: BTreeMap<u64, usize> = found.iter().copied().zip(0..).collect();
+        if places.len() < found.len() || places.contains_key(&0) || places.contains_key(&GARBAGE) {
+            self.find(format!("log{log} has zeros, garbage or a sector twice"));
+        }
+        let is_whole = |record: &&Range<u64>| {
+            let first = places.get(&record.start);
+            let mut stamps = Range::clone(record).zip(0..);
+            first.is_some_and(|first| {
+                stamps.all(|(stamp, nth)| found.get(first + nth) == Some(&stamp))
+            })
+        };
+        let records = self.logs[log].lock().unwrap();
+        let lost: Vec<_> = records.iter().filter(|record| !is_whole(record)).collect();
+        if !lost.is_empty() {
+            self.find(format!("log{log} lacks the acknowledged records {lost:?}"));
+        }
+        Ok(())
+    }
+}

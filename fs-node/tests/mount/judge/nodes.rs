@@ -1,0 +1,101 @@
+//! A machine with a loop device of its own, whose administrator mounts the volume again whenever the mount has failed.
+
+use std::os::unix::process::ExitStatusExt;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{RwLock, RwLockReadGuard};
+use std::time::Duration;
+use std::{fs, thread};
+
+use crate::stage::{Device, Mounted, Stage, is_mounted, until};
+
+/// Other faults can cost a few attempts in a row, but a sound volume is mounted in the end.
+const ATTEMPTS_MAX: usize = 20;
+
+pub(super) struct Node<'a> {
+    stage: &'a Stage,
+    directory: &'static str,
+    device: Device,
+    /// Whoever uses the mount holds this for reading, and so never reaches the directory beneath it.
+    life: RwLock<Option<Life>>,
+    /// How often the volume was mounted here, or that was tried.
+    pub(super) mounts: AtomicUsize,
+    /// Whether the writers take a break.
+    pub(super) rests: AtomicBool,
+}
+
+/// One mount, from its start to its failure.
+pub(super) struct Life {
+    pub(super) mount: Mounted,
+    /// The session's name. An earlier session of the node may still be known to the servers.
+    pub(super) name: String,
+}
+
+impl Life {
+    pub(super) fn answers(&self) -> bool {
+        rustix::fs::statfs(&self.mount.dir).is_ok()
+    }
+}
+
+impl<'a> Node<'a> {
+    pub(super) fn new(stage: &'a Stage, directory: &'static str) -> Option<Self> {
+        Some(Self {
+            stage,
+            directory,
+            device: stage.device()?,
+            life: RwLock::default(),
+            mounts: AtomicUsize::new(0),
+            rests: AtomicBool::new(false),
+        })
+    }
+
+    /// Keeps the present mount in place, if there is one.
+    pub(super) fn life(&self) -> RwLockReadGuard<'_, Option<Life>> {
+        self.life.read().unwrap()
+    }
+
+    /// Returns how many writes the device has completed.
+    pub(super) fn device_writes(&self) -> u64 {
+        let name = self.device.path.file_name().expect("a device").display();
+        let numbers = fs::read_to_string(format!("/sys/block/{name}/stat")).unwrap();
+        numbers.split_whitespace().nth(4).unwrap().parse().unwrap()
+    }
+
+    /// Mounts the volume, unless it is mounted and answers. Only one thread calls this.
+    pub(super) fn keep_mounted(&self) {
+        if self.life().as_ref().is_some_and(Life::answers) {
+            return;
+        }
+        self.unmount();
+        for _ in 0..ATTEMPTS_MAX {
+            let name = format!("{}{}", self.directory, self.mounts.fetch_add(1, SeqCst));
+            let flags = ["--allow-faults", "--wait", "30", "--name", &name];
+            let mut command = self
+                .stage
+                .mount_command(self.directory, &self.device.path, &flags);
+            match self.stage.try_mount_by(self.directory, &mut command) {
+                Ok(mount) => return *self.life.write().unwrap() = Some(Life { mount, name }),
+                Err(status) => println!("{name} was not mounted: {status}"),
+            }
+            thread::sleep(Duration::from_secs(1));
+        }
+        panic!("{} cannot mount the volume any more", self.directory);
+    }
+
+    /// Waits for the mount's users, unmounts, and returns whether the daemon has closed its journal.
+    pub(super) fn unmount(&self) -> bool {
+        let Some(Life { mount, name }) = self.life.write().unwrap().take() else {
+            return false;
+        };
+        let mut umount = self.stage.command("umount");
+        umount.arg("-cil").arg(&mount.dir);
+        until("the mount is detached", || {
+            !is_mounted(&mount.dir) || umount.status().unwrap().success()
+        });
+        let status = mount.wait();
+        let is_expected =
+            matches!(status.code(), Some(0 | 1)) || status.signal() == Some(libc::SIGKILL);
+        assert!(is_expected, "{name} ended with {status}");
+        status.success()
+    }
+}
