@@ -57,7 +57,7 @@ pub(crate) fn mount(
     service::serve(config)
 }
 
-/// Changes the flags that the kernel enforces. The daemon is not involved.
+/// Changes the flags that the kernel enforces. The daemon reads `sync` from the mount table.
 pub(crate) fn remount(args: &MountArgs) -> anyhow::Result<ExitCode> {
     let at = directory::resolve(&args.directory)?;
     let shown = at.display();
@@ -66,7 +66,12 @@ pub(crate) fn remount(args: &MountArgs) -> anyhow::Result<ExitCode> {
         "{shown}: no volume is mounted there; findmnt -t fuse.glockwork lists the mounts"
     );
     let options = mount_options(&args.node, &args.switches);
+    ensure!(
+        !options.dirsync || directory::has_dirsync(&at),
+        "{shown}: Linux cannot add dirsync in a remount; use sync, or unmount it and mount it again"
+    );
     let mut flags = MountFlags::empty();
+    flags.set(MountFlags::SYNCHRONOUS, options.sync);
     flags.set(MountFlags::RDONLY, options.read_only || args.read_only);
     flags.set(MountFlags::NOSUID, !options.suid);
     flags.set(MountFlags::NODEV, !options.devices);

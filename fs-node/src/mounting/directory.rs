@@ -16,6 +16,7 @@ pub(super) struct Entry {
     /// The device number and the source, if the mount is of our type. Bind mounts share them. The number alone is
     /// reused at once.
     pub(super) identity: Option<String>,
+    has_dirsync: bool,
 }
 
 /// Reads the mount table of a directory in /proc. A process that has ended has none.
@@ -23,13 +24,16 @@ pub(super) fn table(process: &Path) -> Vec<Entry> {
     let table = fs::read(process.join("mountinfo")).unwrap_or_default();
     let entries = table.split(|&byte| byte == b'\n').filter_map(|line| {
         let fields: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();
-        let [_, _, device, _, directory, .., kind, source, _] = fields[..] else {
+        let [_, _, device, _, directory, .., kind, source, options] = fields[..] else {
             return None;
         };
         let identity = || format!("{} {}", device.escape_ascii(), source.escape_ascii());
         Some(Entry {
             directory: directory.to_vec(),
             identity: (kind == b"fuse.glockwork").then(identity),
+            has_dirsync: options
+                .split(|&byte| byte == b',')
+                .any(|one| one == b"dirsync"),
         })
     });
     entries.collect()
@@ -37,6 +41,14 @@ pub(super) fn table(process: &Path) -> Vec<Entry> {
 
 /// Returns the identity of the topmost mount on a resolved directory, if it is of our type.
 pub(crate) fn mounted_on(directory: &Path) -> Option<String> {
+    topmost(directory)?.identity
+}
+
+pub(super) fn has_dirsync(directory: &Path) -> bool {
+    topmost(directory).is_some_and(|entry| entry.has_dirsync)
+}
+
+fn topmost(directory: &Path) -> Option<Entry> {
     let bytes = directory.as_os_str().as_bytes().iter();
     let escaped = bytes.flat_map(|&byte| match byte {
         b' ' | b'\t' | b'\n' | b'\\' => format!("\\{byte:03o}").into_bytes(),
@@ -44,7 +56,7 @@ pub(crate) fn mounted_on(directory: &Path) -> Option<String> {
     });
     let escaped: Vec<u8> = escaped.collect();
     let mut entries = table("/proc/self".as_ref()).into_iter();
-    entries.rfind(|entry| entry.directory == escaped)?.identity
+    entries.rfind(|entry| entry.directory == escaped)
 }
 
 /// Returns a directory's path as the mount table has it, also if the mount there does not answer.

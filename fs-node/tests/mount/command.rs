@@ -180,7 +180,11 @@ fn fstab_works_through_the_helpers() {
         echo shared > a/file
         grep shared b/file
         fails 1 Read-only touch b/file
-        mount -o remount,rw b
+        fails 1 'cannot add dirsync' mount -o remount,dirsync b
+        mount -o remount,async a
+        grep "$PWD/a fuse.glockwork rw,dirsync," /proc/mounts
+        mount -o remount,rw,sync b
+        grep "$PWD/b fuse.glockwork rw,sync," /proc/mounts
         touch b/file
         mount -o remount,ro b
         fails 1 Read-only touch b/file
