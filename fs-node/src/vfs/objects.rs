@@ -56,8 +56,9 @@ impl Retirement {
 
 impl Objects for Hooks {
     fn sync(&self, name: GlockName) {
-        if volume_is_gone(&self.volume) {
-            return;
+        if let Some(why) = self.volume.withdrawn() {
+            // The glock is not written back, so the session must end before it can release it.
+            return self.retirement.client.abandon(why);
         }
         let _duty = self.retirement.duties.begin("writing back under a glock");
         let inode = inode_of(name).and_then(|number| self.cache.cached(number));
@@ -110,11 +111,6 @@ impl Objects for Hooks {
             _ => None,
         }
     }
-}
-
-/// Checks for a withdrawal. Skipping the sync is safe then: the glock stays locked until this node is fenced.
-fn volume_is_gone(volume: &Volume) -> bool {
-    volume.withdrawn().is_some()
 }
 
 fn inode_of(name: GlockName) -> Option<u64> {
