@@ -3,7 +3,8 @@
 //! [`direct_io`] is the protocol for a task that holds one file's cluster lock and needs a page of another file. It
 //! relies on the lock order in [`order`]. [`page`] tracks the state of an inode's pages. [`gfs2`] has the volume's
 //! format and the filesystem's operations. [`ranges`] builds byte-range locks from the lock manager's modes.
-//! [`kernel_cache`] keeps a mount's pages coherent. The crate uses no clock, I/O or thread.
+//! [`kernel_cache`] keeps a mount's pages coherent. [`tenure`] keeps a volume to one cluster. The crate uses no clock,
+//! I/O or thread.
 #![no_std]
 
 extern crate alloc;
@@ -18,6 +19,7 @@ pub mod limits;
 pub mod order;
 pub mod page;
 pub mod ranges;
+pub mod tenure;
 
 #[doc(hidden)]
 pub use compat::fault;

@@ -1,0 +1,102 @@
+//! A cluster's *tenure* of a volume, which it proves through the disk.
+//!
+//! Locks cannot keep two clusters off one volume, or two volumes out of one lockspace. Two sectors do: the [`Owner`]
+//! names the tenure, and every node of it keeps changing the [`Beat`].
+//!
+//! | a node | does |
+//! |---|---|
+//! | of the tenure | writes a beat, then reads the owner. If that is still its tenure, it may write for one lease, counted from before the beat |
+//! | first in its lockspace | makes a [`Bid`] for a new tenure |
+//! | later in its lockspace | joins only after it has seen a beat of the lockspace's tenure appear on its own device |
+//!
+//! A bidder writes the owner and then reads the beat; a node of the tenure writes the beat and then reads the owner. So
+//! however long either is delayed, one of them sees the other's write. The same holds for two bidders.
+
+mod sectors;
+#[cfg(test)]
+mod tests;
+
+pub use sectors::{BEAT_OFFSET, Beat, OWNER_OFFSET, Owner, SECTOR_BYTES};
+
+/// What the bidder has to do next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Answer with [`Input::Beat`].
+    ReadBeat,
+    /// Pause briefly, and answer with [`Input::Beat`].
+    WatchBeat,
+    /// Answer with [`Input::Owner`].
+    ReadOwner,
+    /// Write the bidder's own [`Owner`], and answer with [`Input::Written`]. The volume has no writer at this point.
+    WriteOwner,
+    /// The bidder is a node of its tenure, and may write after its first beat has confirmed that.
+    Won,
+    /// A node of another tenure is alive.
+    InUse,
+}
+
+/// The result of an [`Output`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Input {
+    Beat(Beat),
+    /// The lease of the recorded owner in microseconds, or `None` if the volume is free.
+    Owner(Option<u64>),
+    Written,
+}
+
+/// An attempt to begin a tenure. Its first step is [`Output::ReadBeat`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bid {
+    beat: Beat,
+    /// When the bidder first saw `beat`, in microseconds.
+    since_us: u64,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Starting,
+    Watching { until_us: u64 },
+    Written,
+}
+
+impl Bid {
+    /// Starts from a beat that was read by `now_us`. If the bid finds the same one, the time since then counts.
+    #[must_use]
+    pub const fn new(now_us: u64, beat: Beat) -> Self {
+        Self {
+            beat,
+            since_us: now_us,
+            phase: Phase::Starting,
+        }
+    }
+
+    /// Takes the result of the last output, which was complete by `now_us`.
+    pub fn step(&mut self, now_us: u64, input: Input) -> Output {
+        match (input, self.phase) {
+            (Input::Beat(beat), Phase::Starting) => {
+                if beat != self.beat {
+                    *self = Self::new(now_us, beat);
+                }
+                Output::ReadOwner
+            }
+            (Input::Owner(None), _) => Output::WriteOwner,
+            (Input::Owner(Some(lease_us)), _) => {
+                // An eighth covers the drift of clocks, and writes in flight.
+                let until_us = self.since_us + lease_us + lease_us / 8;
+                self.phase = Phase::Watching { until_us };
+                Output::WatchBeat
+            }
+            (Input::Beat(beat), _) if beat != self.beat => Output::InUse,
+            (Input::Beat(_), Phase::Watching { until_us }) if now_us < until_us => {
+                Output::WatchBeat
+            }
+            (Input::Beat(_), Phase::Watching { .. }) => Output::WriteOwner,
+            (Input::Written, _) => {
+                self.phase = Phase::Written;
+                Output::ReadBeat
+            }
+            (Input::Beat(_), Phase::Written) => Output::Won,
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! The two sectors of a tenure. They lie before the superblock, where gfs2 keeps nothing and `mkfs` writes zeros. Each
+//! has 4 KiB to itself, so that a write of one never rewrites the other. Numbers are big-endian, as in gfs2.
+
+use alloc::string::String;
+
+use crc::{CRC_32_ISCSI, Crc};
+
+use crate::gfs2::disk::SUPERBLOCK_OFFSET;
+
+/// The size of a read or write. Only the first 512 bytes are used, which no device tears.
+pub const SECTOR_BYTES: usize = 4096;
+/// The byte offset of the [`Owner`].
+pub const OWNER_OFFSET: u64 = SUPERBLOCK_OFFSET - 2 * SECTOR_BYTES as u64;
+/// The byte offset of the [`Beat`].
+pub const BEAT_OFFSET: u64 = SUPERBLOCK_OFFSET - SECTOR_BYTES as u64;
+
+const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
+const MAGIC: &[u8; 16] = b"Glockwork owner1";
+const CHECKSUM_AT: usize = 508;
+/// The offset and size of each text.
+const TEXTS: [(usize, usize); 4] = [(40, 256), (296, 64), (360, 64), (424, 64)];
+/// A day. It keeps a record from making a bidder's sums overflow.
+const LEASE_US_MAX: u64 = 86_400_000_000;
+
+/// The cluster that has the volume mounted, or had it when its nodes crashed. The last node to leave erases this.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Owner {
+    /// A random number.
+    pub tenure: u64,
+    /// How long a beat lets a node write, in microseconds.
+    pub lease_us: u64,
+    /// Whether silence is not enough to take the nodes for dead.
+    pub fenced: bool,
+    /// The lock servers' addresses, as the first node was given them.
+    pub servers: String,
+    pub lockspace: String,
+    /// The superblock's `CLUSTER:FILESYSTEM` when the tenure began.
+    pub lock_table: String,
+    /// The first node's name.
+    pub node: String,
+}
+
+impl Owner {
+    /// Returns `None` if the sector has no intact record.
+    #[must_use]
+    pub fn decode(sector: &[u8]) -> Option<Self> {
+        let checksum = CRC.checksum(&sector[..CHECKSUM_AT]).to_be_bytes();
+        if !sector.starts_with(MAGIC) || sector[CHECKSUM_AT..][..4] != checksum {
+            return None;
+        }
+        let [servers, lockspace, lock_table, node] = TEXTS.map(|(at, bytes)| {
+            let text = String::from_utf8_lossy(&sector[at..][..bytes]);
+            text.chars().filter(|c| !c.is_control()).collect()
+        });
+        Some(Self {
+            tenure: number(sector, 16),
+            lease_us: number(sector, 24).min(LEASE_US_MAX),
+            fenced: sector[32] != 0,
+            servers,
+            lockspace,
+            lock_table,
+            node,
+        })
+    }
+
+    /// Writes the record into a sector of zeros. Cuts texts that are too long.
+    pub fn encode(&self, sector: &mut [u8]) {
+        sector[..16].copy_from_slice(MAGIC);
+        sector[16..24].copy_from_slice(&self.tenure.to_be_bytes());
+        sector[24..32].copy_from_slice(&self.lease_us.to_be_bytes());
+        sector[32] = self.fenced.into();
+        let texts = [&self.servers, &self.lockspace, &self.lock_table, &self.node];
+        for ((at, bytes), text) in TEXTS.into_iter().zip(texts) {
+            let bytes = bytes.min(text.len());
+            sector[at..][..bytes].copy_from_slice(&text.as_bytes()[..bytes]);
+        }
+        let checksum = CRC.checksum(&sector[..CHECKSUM_AT]).to_be_bytes();
+        sector[CHECKSUM_AT..][..4].copy_from_slice(&checksum);
+    }
+}
+
+impl core::fmt::Display for Owner {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str("the cluster ")?;
+        if let Some((name, _)) = self.lock_table.split_once(':') {
+            write!(f, "{name} ")?;
+        }
+        let (servers, lockspace, node) = (&self.servers, &self.lockspace, &self.node);
+        write!(f, "at {servers} (lockspace {lockspace}, first node {node})")
+    }
+}
+
+/// A node's sign of life. No two are alike.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Beat {
+    pub tenure: u64,
+    pub session: u64,
+    /// The number of the session's beats.
+    pub count: u64,
+}
+
+impl Beat {
+    /// Reads any bytes as a beat, since only changes matter.
+    #[must_use]
+    pub fn decode(sector: &[u8]) -> Self {
+        let [tenure, session, count] = [0, 8, 16].map(|at| number(sector, at));
+        Self {
+            tenure,
+            session,
+            count,
+        }
+    }
+
+    pub fn encode(&self, sector: &mut [u8]) {
+        let numbers = [self.tenure, self.session, self.count].map(u64::to_be_bytes);
+        sector[..24].copy_from_slice(numbers.as_flattened());
+    }
+}
+
+fn number(sector: &[u8], at: usize) -> u64 {
+    u64::from_be_bytes(sector[at..][..8].try_into().expect("eight bytes"))
+}
