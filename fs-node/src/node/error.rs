@@ -1,6 +1,6 @@
 //! The errors of a node as a whole.
 
-use dlm_locks::{ConnectError, LockError, SessionLost};
+use dlm_locks::{Client, ConnectError, LockError, SessionLost};
 use fs_core::limits::PAGE_BYTES;
 
 use crate::cache::OpenError;
@@ -48,4 +48,11 @@ pub enum NodeError {
         what: &'static str,
         source: std::io::Error,
     },
+}
+
+impl NodeError {
+    /// Explains why a lockspace cannot be opened, with the missing right if a server has named one.
+    pub(super) fn opening(client: &Client, error: LockError) -> Self {
+        client.denial().map_or(Self::Lockspace(error), Self::from)
+    }
 }

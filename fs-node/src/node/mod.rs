@@ -6,6 +6,7 @@ mod claim;
 mod committer;
 mod config;
 mod error;
+mod membership;
 mod mount;
 mod open;
 mod operations;
@@ -38,6 +39,7 @@ pub use raw_page::RawPage;
 pub use task::Task;
 
 use self::committer::Committer;
+use self::membership::Membership;
 use self::mount::Mounted;
 use self::publisher::Publisher;
 use self::recover::Recovery;
@@ -95,6 +97,8 @@ pub(crate) struct Inner {
     usage: Usage,
     faults: PageFaultHandler,
     mounted: Mounted,
+    /// `None` without a cluster.
+    membership: Option<Membership>,
     recovery: Recovery,
     /// `None` on a read-only volume.
     writers: Option<Writers>,
@@ -306,6 +310,10 @@ impl Node {
         inner.faults.stop();
         // Recovery stops last, because the steps above may wait for a dead node's lock.
         inner.recovery.stop(inner.runtime());
+        if let Some(membership) = &inner.membership {
+            membership.leave(inner.runtime());
+        }
+        filesystem.volume.give_up();
         inner.runtime().block_on(inner.client.clone().close());
         inner.usage.end();
         Ok(result?)

@@ -18,6 +18,7 @@ use fs_core::gfs2::journal;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
+use super::recover::MOUNT;
 use super::{Cancel, NodeConfig, NodeError};
 use crate::cache::{ALL, Cache};
 use crate::error::IoError;
@@ -31,12 +32,6 @@ const GLOCKS_KEPT: usize = 1 << 18;
 /// How long a node waits for a journal. Its predecessor's becomes free after the fence and the replay.
 const JOURNAL_WAIT_MAX: Duration = Duration::from_secs(60);
 const JOURNAL_WAIT: Duration = Duration::from_millis(100);
-
-/// gfs2's `GFS2_MOUNT_LOCK`.
-const MOUNT: GlockName = GlockName {
-    kind: GlockType::Nondisk,
-    number: 0,
-};
 
 /// The ownership of a journal. On a read-only volume a node owns none.
 #[derive(Default)]
@@ -103,7 +98,8 @@ pub(super) fn mount(
     };
     let glocks = Glocks::new(lockspace, Arc::new(hooks), glock_config);
     glocks.shrink_above(GLOCKS_KEPT);
-    let one = lock(&glocks, MOUNT, HolderFlags::empty(), cancel).map_err(IoError::from)?;
+    // It is not cached, so that a dead node has it only if it died while it mounted.
+    let one = lock(&glocks, MOUNT, HolderFlags::NOCACHE, cancel).map_err(IoError::from)?;
     // No glock protects the blocks that were read so far.
     volume.forget_all();
     let (mounted, quotas) = if volume.store().is_read_only() {

@@ -8,9 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use dlm_locks::{LockError, Lockspace, SessionId};
+use dlm_admin::inspect::{self, Resource};
+use dlm_locks::{GlockName, GlockType, LockError, Lockspace, Mode, SessionId};
+use fs_core::gfs2::System;
 use fs_core::gfs2::disk::LogFlags;
-use fs_core::gfs2::journal;
+use fs_core::gfs2::journal::{self, Head};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -22,6 +24,12 @@ use crate::vfs::{Filesystem, Retirement};
 use crate::volume::{Uncached, Volume, now};
 
 const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(100);
+
+/// gfs2's `GFS2_MOUNT_LOCK`. A node holds it from before it takes a journal until that names its session.
+pub(super) const MOUNT: GlockName = GlockName {
+    kind: GlockType::Nondisk,
+    number: 0,
+};
 
 /// The task that runs the replays assigned to this node. It starts before the node has a journal, because the node may
 /// be waiting for a dead node's journal with no other node left to replay it.
@@ -108,8 +116,14 @@ async fn wait(
         // The session has ended, which is reported elsewhere.
         let Ok(order) = order else { return };
         let _duty = retirement.duties.begin("replaying a journal");
-        let dead_ones = Arc::clone(&volume);
-        let done = spawn_blocking(move || replay_of(&dead_ones, order.dead)).await;
+        let (volume_of_dead, locks) = (Arc::clone(&volume), lockspace.clone());
+        let done = spawn_blocking(move || {
+            let heads = heads(&volume_of_dead, volume_of_dead.system());
+            let heads = heads.map_err(|error| error.to_string())?;
+            check_found(&heads, &locks, order.dead)?;
+            replay_of(&volume_of_dead, &heads, order.dead).map_err(|error| error.to_string())
+        });
+        let done = done.await;
         let journals = match done {
             Ok(Ok(journals)) => journals,
             Ok(Err(error)) => {
@@ -148,18 +162,67 @@ async fn report(lockspace: &Lockspace, dead: SessionId) -> Result<(), LockError>
 }
 
 /// Replays the journals of the session `dead`, and returns their count. A journal whose replay fails stays dirty.
-pub(super) fn replay_of(volume: &Volume, dead: SessionId) -> Result<u64, VolumeError> {
+fn replay_of(volume: &Volume, heads: &[Head], dead: SessionId) -> Result<u64, VolumeError> {
     let mut replayed = 0;
-    for (number, &files) in volume.system().journals.iter().enumerate() {
-        let raw = Uncached::new(volume);
-        let found = journal::Journal::find(&raw, files)?;
-        let head = journal::look(&raw, &found)?;
+    for (number, head) in heads.iter().enumerate() {
         if head.session == dead.0 && !head.is_clean() {
             replay(volume, number)?;
             replayed += 1;
         }
     }
     Ok(replayed)
+}
+
+/// Reads the newest header of each journal.
+fn heads(volume: &Volume, system: &System) -> Result<Vec<Head>, VolumeError> {
+    let raw = Uncached::new(volume);
+    let head = |&files| Ok(journal::look(&raw, &journal::Journal::find(&raw, files)?)?);
+    system.journals.iter().map(head).collect()
+}
+
+/// Returns whether a journal is dirty. It needs no lock, and may be called before the node has found the system files.
+pub(super) fn has_dirty_journal(volume: &Volume) -> Result<bool, VolumeError> {
+    let system = System::find(&Uncached::new(volume), volume.superblock())?;
+    Ok(heads(volume, &system)?.iter().any(|head| !head.is_clean()))
+}
+
+/// Fails if the session `dead` owned a journal, and this volume shows neither that nor an earlier replay of it. Its
+/// changes are then on another volume or destroyed, and its locks must stay.
+fn check_found(heads: &[Head], lockspace: &Lockspace, dead: SessionId) -> Result<(), String> {
+    if heads.iter().any(|head| head.session == dead.0) {
+        return Ok(());
+    }
+    let Some(number) = Handle::current().block_on(journal_of(lockspace, dead)) else {
+        return Ok(());
+    };
+    let is_replayed = |head: &Head| head.flags.contains(LogFlags::RECOVERY);
+    if heads.get(number).is_some_and(is_replayed) {
+        return Ok(());
+    }
+    Err(format!(
+        "the dead node had journal {number}, but on this device that journal is not its own; check that all nodes \
+         see the same volume"
+    ))
+}
+
+/// Returns the journal of a dead node that had finished mounting, as its locks show.
+async fn journal_of(lockspace: &Lockspace, dead: SessionId) -> Option<usize> {
+    let glock = |resource: &Resource| {
+        let mut locks = resource.locks.iter();
+        let is_held = locks.any(|lock| lock.session == dead.0 && lock.granted == Some(Mode::Ex));
+        GlockName::of_resource(&resource.object.name).filter(|_| is_held)
+    };
+    let is_wanted = |one: &Resource| {
+        glock(one).is_some_and(|name| name == MOUNT || name.kind == GlockType::Journal)
+    };
+    let held = inspect::search(lockspace.client().servers(), lockspace.name(), is_wanted).await;
+    let held = held.inspect_err(
+        |error| tracing::warn!(%error, "a dead node left no journal, and the servers cannot say whether it had one"),
+    );
+    match held.ok()?.iter().filter_map(glock).collect::<Vec<_>>()[..] {
+        [journal] if journal != MOUNT => journal.number.try_into().ok(),
+        _ => None,
+    }
 }
 
 /// Replays the journal `number` if it is dirty, and returns whether it was. The journal must have no writer: its owner
@@ -193,7 +256,13 @@ pub(super) fn replay_owed(volume: &Volume, lockspace: &Lockspace) -> Result<u64,
     for _ in lockspace.replays() {
         // Each replay is also queued as an order, which must be consumed.
         let order = runtime.block_on(lockspace.replay_wanted())?;
-        replayed += replay_of(volume, order.dead)?;
+        let heads = heads(volume, volume.system())?;
+        // No node is alive, so the volume may have been repaired or made anew. If this is a copy instead, the original
+        // loses nothing: its first node replays every dirty journal.
+        if let Err(error) = check_found(&heads, lockspace, order.dead) {
+            tracing::warn!(%error, "the journal of {} is not replayed", order.name);
+        }
+        replayed += replay_of(volume, &heads, order.dead)?;
         let told = runtime.block_on(lockspace.replayed(order.dead));
         told.map_err(NodeError::Lockspace)?;
     }

@@ -15,9 +15,9 @@ use crate::volume::{Log, Uncached, Volume, now};
 /// Opens the volume as it would be after a replay of all journals.
 pub(super) fn open(device: Arc<dyn Store>) -> Result<Volume, NodeError> {
     let what = "replaying the journals in memory";
-    let overlay = replay_all(&Volume::open(Arc::clone(&device))?, device);
+    let overlay = replay_all(&Volume::open(Arc::clone(&device), None)?, device);
     let overlay = overlay.map_err(|source| NodeError::System { what, source })?;
-    let volume = Volume::open(Arc::new(overlay))?;
+    let volume = Volume::open(Arc::new(overlay), None)?;
     if let Err(error) = find_system(&volume) {
         tracing::warn!("{error}; going on without its system files");
         volume.do_without_system();

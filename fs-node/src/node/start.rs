@@ -1,5 +1,6 @@
 //! Starting a node. A failed or cancelled start closes its session, so that the cluster does not fence the node.
 
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -7,8 +8,9 @@ use std::time::Duration;
 
 use dlm_locks::{Client, ConnectOptions, SessionId, internal};
 use glockwork_volume::Usage;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 
+use super::membership::Membership;
 use super::recover::{Recovery, replay_owed};
 use super::{
     Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, committer, mount, publisher,
@@ -16,7 +18,7 @@ use super::{
 };
 use crate::advisory::RangeLocks;
 use crate::cache::{Cache, OpenError, PageFaultHandler, ReadAhead, Userfaultfd};
-use crate::store::{DeviceFile, FaultyStore, Store, VolumeError, gate, lone_session};
+use crate::store::{DeviceFile, Door, FaultyStore, Store, VolumeError, gate, lone_session};
 use crate::vfs::{Duties, Filesystem, Orphans, Retirement};
 use crate::volume::Volume;
 
@@ -62,7 +64,12 @@ impl Node {
         cancel: &Cancel,
     ) -> Result<Self, NodeError> {
         let (device, usage) = open_device(&config.volume, sharing)?;
-        let mut device: Arc<dyn Store> = Arc::new(device);
+        let (mut device, door): (Arc<dyn Store>, _) = if sharing == Sharing::ReadOnly {
+            (Arc::new(device), None)
+        } else {
+            let door = Door::new(device, sharing == Sharing::Cluster);
+            (Arc::<Door>::clone(&door), Some(door))
+        };
         let mut store = None;
         if config.allow_faults {
             let faulty = Arc::new(FaultyStore::new(device));
@@ -70,11 +77,12 @@ impl Node {
             device = faulty;
         }
         let volume = Arc::new(match sharing {
-            Sharing::Cluster | Sharing::Alone => Volume::open(device)?,
+            Sharing::Cluster | Sharing::Alone => Volume::open(device, door)?,
             Sharing::ReadOnly => rescue::open(device)?,
         });
         let uffd = Arc::new(open_uffd()?);
-        let cache = Arc::new(Cache::new(volume, uffd, config.cache_pages_max.max(1)));
+        let pages_max = config.cache_pages_max.max(1);
+        let cache = Arc::new(Cache::new(Arc::clone(&volume), uffd, pages_max));
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("locks")
@@ -82,8 +90,30 @@ impl Node {
             .build()
             .map_err(system("starting the runtime"))?;
         let client = runtime.block_on(connect(&config, sharing, cancel))?;
-        let mut inner = join(config, sharing, usage, cache, &client, &runtime, cancel)
-            .inspect_err(|_| runtime.block_on(client.close()))?;
+        let retirement = Arc::new(Retirement {
+            client: client.clone(),
+            on_withdraw: config.on_withdraw.clone(),
+            duties: Duties::default(),
+            kernel: OnceLock::new(),
+        });
+        let say_goodbye = |_: &NodeError| {
+            volume.give_up();
+            runtime.block_on(client.clone().close());
+        };
+        let membership = (sharing == Sharing::Cluster).then(|| {
+            let _entered = runtime.enter();
+            // Only the later check is free of races, but by then the node may owe a replay and be unable to leave.
+            pass_gate(&config, &volume, &client, cancel)?;
+            Membership::enter(&config, &volume, &retirement, cancel)
+        });
+        let membership = membership.transpose().inspect_err(say_goodbye)?;
+        if sharing == Sharing::Cluster {
+            runtime.block_on(warn_if_unfenced(&config));
+        }
+        let mut inner = join(config, sharing, usage, cache, retirement, &runtime, cancel)
+            .inspect_err(|_| membership.iter().for_each(|one| one.leave(&runtime)))
+            .inspect_err(say_goodbye)?;
+        inner.membership = membership;
         inner.store = store;
         inner.runtime = Some(runtime);
         inner
@@ -122,45 +152,56 @@ async fn connect(
     Ok(cancel.or_within(ANSWER_WAIT_MAX, connecting).await??)
 }
 
+/// Warns if only the lease keeps a dead node's writes from a block device, which other machines may share.
+async fn warn_if_unfenced(config: &NodeConfig) {
+    let is_device = config
+        .volume
+        .metadata()
+        .is_ok_and(|file| file.file_type().is_block_device());
+    if is_device && !config.fenced {
+        tracing::warn!(
+            "{} has no fence, so a paused machine or a write that the storage delays can damage it; set fence-command \
+             on the lock servers, or give all nodes --fenced (docs/fencing.md)",
+            config.volume.display()
+        );
+    }
+}
+
+/// Checks that no command on another machine writes the volume.
+fn pass_gate(
+    config: &NodeConfig,
+    volume: &Volume,
+    client: &Client,
+    cancel: &Cancel,
+) -> Result<(), NodeError> {
+    let passing = gate::pass_in_cluster(&config.volume, volume.superblock(), client);
+    Ok(Handle::current().block_on(cancel.or_within(ANSWER_WAIT_MAX, passing))??)
+}
+
 /// Mounts the volume in a new session. After an error nothing writes to the volume any more.
 fn join(
     config: NodeConfig,
     sharing: Sharing,
     usage: Usage,
     cache: Arc<Cache>,
-    client: &Client,
+    retirement: Arc<Retirement>,
     runtime: &Runtime,
     cancel: &Cancel,
 ) -> Result<Inner, NodeError> {
     let _entered = runtime.enter();
     let volume = &cache.volume;
-    let pass_gate = || {
-        if sharing != Sharing::Cluster {
-            return Ok(Ok(()));
-        }
-        let passing = gate::pass_in_cluster(&config.volume, volume.superblock(), client);
-        runtime.block_on(cancel.or_within(ANSWER_WAIT_MAX, passing))
-    };
-    // Only the second check is free of races, but by then the node may owe a replay and be unable to leave cleanly.
-    pass_gate()??;
+    let client = retirement.client.clone();
     let name = config.lockspace_of(volume.superblock());
-    let opening = mount::open_lockspace(client, &name, config.fenced);
+    let opening = mount::open_lockspace(&client, &name, config.fenced);
     let lockspace = runtime.block_on(cancel.or_within(ANSWER_WAIT_MAX, opening))?;
-    let lockspace = lockspace.map_err(|error| match client.denial() {
-        Some(denial) => denial.into(),
-        None => NodeError::Lockspace(error),
-    })?;
-    pass_gate()??;
+    let lockspace = lockspace.map_err(|error| NodeError::opening(&client, error))?;
+    if sharing == Sharing::Cluster {
+        pass_gate(&config, volume, &client, cancel)?;
+    }
     if sharing != Sharing::ReadOnly {
         volume.find_system()?;
     }
     let replayed = replay_owed(volume, &lockspace)?;
-    let retirement = Arc::new(Retirement {
-        client: client.clone(),
-        on_withdraw: config.on_withdraw.clone(),
-        duties: Duties::default(),
-        kernel: OnceLock::new(),
-    });
     let recovery = Recovery::start(replayed, volume, &retirement, &lockspace);
     let (filesystem, mounted) = mount::mount(&config, cache, retirement, &lockspace, cancel)
         .inspect_err(|_| recovery.stop(runtime))?;
@@ -172,14 +213,15 @@ fn join(
         })?;
     recovery.mounted(&filesystem, mounted.found_unfinished());
     Ok(Inner {
-        ranges: RangeLocks::new(client, lockspace.name(), config.fenced, runtime.handle()),
+        ranges: RangeLocks::new(&client, lockspace.name(), config.fenced, runtime.handle()),
         filesystem,
-        client: client.clone(),
+        client,
         lockspace,
         store: None,
         usage,
         faults,
         mounted,
+        membership: None,
         recovery,
         writers,
         sharing,

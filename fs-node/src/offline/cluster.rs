@@ -15,17 +15,20 @@ use dlm_locks::{
     Client, ConnectOptions, DEFAULT_ENDPOINT, GlockName, GlockType, Servers, SessionId,
 };
 use fs_node::gfs2::journal::{self, Journal};
-use fs_node::store::{is_lone_session, writer_name};
+use fs_node::store::{LeaseTimer, Permit, is_lone_session, writer_name};
 use glockwork_volume::{Access, Device};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::cli::ClusterArgs;
 use crate::config;
 
 /// How long a command that only reads waits for the lock servers.
 const GLANCE_MAX: Duration = Duration::from_secs(2);
+
+/// How often a command that writes looks at its lease.
+const LEASE_POLL: Duration = Duration::from_millis(50);
 
 /// The servers to query about a volume, and how to recognize its users.
 pub(super) struct Inquiry {
@@ -38,8 +41,9 @@ pub(super) struct Inquiry {
     runtime: Runtime,
 }
 
-/// The session that keeps nodes from mounting. The process ends if the session is lost.
+/// The session that keeps nodes from mounting. The process ends if the session is lost, even if it is stopped.
 pub(crate) struct Reservation {
+    permit: Option<Permit>,
     client: Client,
     watch: tokio::task::JoinHandle<()>,
     runtime: Runtime,
@@ -107,9 +111,18 @@ impl Inquiry {
         }
         reached.map_err(|error| self.unknown(&error.into()))?;
         let client = self.runtime.block_on(self.join())?;
+        let timer = LeaseTimer::start(&client)?;
+        let permit = Some(timer.permit()?);
         let (watched, path) = (client.clone(), self.path);
         let watch = self.runtime.spawn(async move {
-            let why = about(&path, watched.ended().await);
+            // Exit with a reason before the timer kills the process without one.
+            while !timer.is_ending() {
+                sleep(LEASE_POLL).await;
+            }
+            let why = match watched.lease() {
+                Ok(_) => about(&path, "the lock servers do not renew its session"),
+                Err(lost) => about(&path, lost),
+            };
             let _ = writeln!(
                 io::stderr(),
                 "fs-node: {why}; stopped because nodes may mount it now, run this again"
@@ -117,6 +130,7 @@ impl Inquiry {
             process::exit(1);
         });
         Ok(Some(Reservation {
+            permit,
             client,
             watch,
             runtime: self.runtime,
@@ -232,6 +246,7 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.watch.abort();
+        self.permit = None;
         self.runtime.block_on(self.client.clone().close());
     }
 }

@@ -6,6 +6,7 @@ use std::io::stdout;
 use std::path::Path;
 use std::process::ExitCode;
 
+use fs_node::store::live_owner;
 use glockwork_volume::inspect::Inspect;
 use glockwork_volume::mkfs::Mkfs;
 use glockwork_volume::quotacheck::Quotacheck;
@@ -52,7 +53,7 @@ pub(crate) fn keep_for_demo(
 ) -> anyhow::Result<(Usage, Option<Reservation>)> {
     await_unmounted(path);
     let usage = Usage::begin(path, Use::Demo).map_err(|error| about(path, error))?;
-    Ok((usage, reserve_in_cluster(path, cluster)?))
+    Ok((usage, reserve_in_cluster(path, cluster, false)?))
 }
 
 /// Checks that the volume is unused before `mount --alone`, and says what no check can rule out.
@@ -61,8 +62,7 @@ pub(crate) fn keep_for_alone(
     cluster: &ClusterArgs,
 ) -> anyhow::Result<Option<Reservation>> {
     refuse_if_used_here(path)?;
-    let reserved =
-        Inquiry::new(path, cluster)?.map_or(Ok(None), |inquiry| inquiry.reserve(true))?;
+    let reserved = reserve_in_cluster(path, cluster, true)?;
     let risk = "--alone takes no locks; if another machine mounts the volume at the same time, the two destroy it";
     warn(about(path, risk));
     Ok(reserved)
@@ -92,7 +92,7 @@ fn reserve_unless(
 /// this machine, and reports a path that cannot be opened.
 fn reserve(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
     refuse_if_used_here(path)?;
-    let reserved = reserve_in_cluster(path, cluster)?;
+    let reserved = reserve_in_cluster(path, cluster, false)?;
     if let Some(reserved) = &reserved {
         reserved.defer_first_signal()?;
     }
@@ -107,8 +107,22 @@ fn refuse_if_used_here(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn reserve_in_cluster(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
-    Inquiry::new(path, cluster)?.map_or(Ok(None), |inquiry| inquiry.reserve(false))
+/// Asks the lock servers, and then the volume itself, which also knows the nodes of other clusters.
+fn reserve_in_cluster(
+    path: &Path,
+    cluster: &ClusterArgs,
+    is_strict: bool,
+) -> anyhow::Result<Option<Reservation>> {
+    let Some(inquiry) = Inquiry::new(path, cluster)? else {
+        return Ok(None);
+    };
+    let reserved = inquiry.reserve(is_strict)?;
+    // The command itself reports a device that cannot be opened.
+    if let Ok(Some(owner)) = live_owner(path) {
+        let why = format!("{owner} has it mounted; unmount it there first");
+        return Err(about(path, why));
+    }
+    Ok(reserved)
 }
 
 pub(crate) fn warn_if_used(path: &Path, cluster: &ClusterArgs) {

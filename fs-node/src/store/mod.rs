@@ -1,20 +1,26 @@
 //! The device that all nodes share, without any cache in between.
 
 mod aligned;
+mod door;
 mod error;
 mod fault_injection;
 mod file;
 pub(crate) mod gate;
+mod lease_timer;
 pub(crate) mod lone_session;
 mod overlay;
+pub(crate) mod tenure;
 
 pub(crate) use aligned::{read_block, write_blocks};
+pub(crate) use door::Door;
 pub use error::VolumeError;
 pub use fault_injection::{FaultyStore, StoreFault};
 pub use file::DeviceFile;
 pub use gate::writer_name;
+pub use lease_timer::{LeaseTimer, Permit};
 pub use lone_session::is_lone_session;
 pub(crate) use overlay::Overlay;
+pub use tenure::live_owner;
 
 use std::io;
 

@@ -138,7 +138,7 @@ impl Volume {
         bufs: &[RawBuf],
     ) -> io::Result<usize> {
         transfer(segments, offset, bufs, |segment, bufs| match segment {
-            Some(at) => self.write(at, bufs),
+            Some(at) => self.store.write(at, bufs),
             None => Ok(bufs.iter().map(|buf| buf.len).sum()),
         })
     }

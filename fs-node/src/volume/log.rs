@@ -262,7 +262,6 @@ impl Log {
     }
 
     fn write(&self, volume: &Volume, flush: &Flush) -> io::Result<()> {
-        volume.alive()?;
         let (store, bytes) = (volume.store(), volume.geometry().block_bytes());
         let blocks = flush.blocks.iter().map(|(number, block)| (*number, block));
         write_blocks(store, bytes, blocks)?;
@@ -296,7 +295,6 @@ impl Log {
     }
 
     fn place(volume: &Volume, blocks: &[WriteBack]) -> io::Result<()> {
-        volume.alive()?;
         let (store, bytes) = (volume.store(), volume.geometry().block_bytes());
         let runs: Vec<&[WriteBack]> = blocks
             .chunk_by(|one, next| one.number + 1 == next.number)

@@ -30,11 +30,13 @@ pub(crate) use self::data::{is_plain, segments};
 pub(crate) use self::log::Log;
 pub(crate) use self::remembered::Remembered;
 pub(crate) use self::uncached::Uncached;
-use crate::store::{RawBuf, Store, VolumeError, read_block, write_blocks};
+use crate::store::{Door, Store, VolumeError, read_block, write_blocks};
 
 #[derive(Debug)]
 pub(crate) struct Volume {
     store: Arc<WriteBehind>,
+    /// What lies beneath `store`. `None` if nothing is ever written.
+    door: Option<Arc<Door>>,
     superblock: Superblock,
     /// The device's size in blocks.
     length: u64,
@@ -50,7 +52,10 @@ pub(crate) struct Volume {
 
 impl Volume {
     /// Reads the superblock, which never changes while the volume is in use.
-    pub(crate) fn open(store: Arc<dyn Store>) -> Result<Self, VolumeError> {
+    pub(crate) fn open(
+        store: Arc<dyn Store>,
+        door: Option<Arc<Door>>,
+    ) -> Result<Self, VolumeError> {
         let page = fs_core::limits::PAGE_BYTES;
         // A device that is too short for a superblock has none.
         let first = read_block(&*store, SUPERBLOCK_OFFSET, page);
@@ -63,6 +68,7 @@ impl Volume {
         Ok(Self {
             length: store.size() >> superblock.geometry.block_shift(),
             store: WriteBehind::new(store),
+            door,
             superblock,
             index: OnceLock::new(),
             system: OnceLock::new(),
@@ -111,6 +117,16 @@ impl Volume {
 
     pub(crate) fn store(&self) -> &dyn Store {
         &*self.store
+    }
+
+    /// Returns the door of a volume that is not read-only.
+    pub(crate) fn door(&self) -> &Door {
+        self.door.as_ref().expect("it can be written")
+    }
+
+    /// Ends all writing, and waits for the writes under way. The session may say goodbye only after this.
+    pub(crate) fn give_up(&self) {
+        self.door.as_ref().inspect(|door| door.give_up());
     }
 
     /// Returns the resource group index, which is empty before [`Self::find_system`].
@@ -181,7 +197,6 @@ impl Volume {
 
     /// Tells the device that it may forget these bytes.
     pub(crate) fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
-        self.alive()?;
         self.store.discard(offset, len)
     }
 
@@ -207,7 +222,6 @@ impl Volume {
             };
             return log.add(self, changes, None, || {});
         }
-        self.alive()?;
         write_blocks(&*self.store, block.len(), [(number, &block)])?;
         self.blocks.put(under, number, block);
         Ok(())
@@ -246,6 +260,7 @@ impl Volume {
     /// Stops all writes, because the volume is inconsistent or its device failed. Returns whether this is the first
     /// withdrawal.
     pub(crate) fn withdraw(&self, why: &str) -> bool {
+        self.door.as_ref().inspect(|door| door.close(why));
         self.store.stop(why);
         self.withdrawn.set(why.to_owned()).is_ok()
     }
@@ -255,18 +270,12 @@ impl Volume {
         self.withdrawn.get().map(String::as_str)
     }
 
-    /// Fails if the volume was withdrawn.
+    /// Fails if the volume was withdrawn. This spares work in vain; it is the [`Door`] that stops writes.
     fn alive(&self) -> io::Result<()> {
         match self.withdrawn() {
             None => Ok(()),
             Some(why) => Err(io::Error::other(format!("the volume was withdrawn: {why}"))),
         }
-    }
-
-    /// Writes to the device, unless the volume was withdrawn.
-    fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
-        self.alive()?;
-        self.store.write(offset, bufs)
     }
 }
 

@@ -94,7 +94,6 @@ impl Store for Uncached<'_> {
     }
 
     fn write(&self, number: u64, block: Block) -> Result<(), VolumeError> {
-        self.volume.alive().map_err(VolumeError::Write)?;
         // The read-ahead buffer may contain this block.
         self.ahead.borrow_mut().blocks.clear();
         let bytes = self.geometry().block_bytes();

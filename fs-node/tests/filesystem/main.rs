@@ -382,3 +382,20 @@ fn a_store_beside_a_write_through_the_journal_stays() {
     drop((task, other));
     stage.end(nodes);
 }
+
+#[test]
+fn no_write_of_the_library_passes_once_the_session_has_ended() {
+    let Some(stage) = Stage::new(1) else { return };
+    let node = stage.node("one");
+    let task = node.task("one");
+    let file = task.create_file(task.root(), "file").expect("a file");
+    task.allocate(file, 0..8192, false).expect("blocks");
+    let mut page = node.raw_page(file).expect("a page");
+    page.write().expect("written");
+    node.client().abandon("a test");
+    stage.runtime.block_on(node.lost());
+    for result in [page.write(), page.read()] {
+        let error = result.expect_err("refused").to_string();
+        assert!(error.contains("a test"), "{error}");
+    }
+}

@@ -1,1 +1,254 @@
 //! A volume belongs to one cluster, and a lockspace to one volume.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::process::Command;
+use std::thread;
+
+use fs_core::tenure::{BEAT_OFFSET, OWNER_OFFSET, Owner, SECTOR_BYTES};
+
+use crate::stage::{LOCKSPACE, Mounted, Plan, Stage, run, umount, until};
+
+/// Shortens the lease, because a refusal and a move each take one.
+fn stage() -> Option<Stage> {
+    Stage::with(Plan {
+        session_lease_ms: 5_000,
+        ..Plan::default()
+    })
+}
+
+fn save(stage: &Stage, mount: &Mounted, name: &str) {
+    stage.sh(&mount.dir, &format!("echo {name} >{name}; sync {name} ."));
+}
+
+fn copy(stage: &Stage, name: &str) {
+    let mut cp = stage.command("cp");
+    run(cp.args(["--sparse=always", "volume", name]));
+}
+
+/// Checks that `command`, which mounts on `stage.path(name)`, fails with one line. Returns that line.
+#[track_caller]
+fn refusal(stage: &Stage, name: &str, command: &mut Command) -> String {
+    let Err(status) = stage.try_mount_by(name, command) else {
+        panic!("{name} was mounted");
+    };
+    let said = fs::read_to_string(stage.path(&format!("{name}.log"))).unwrap();
+    assert_eq!(
+        (status.code(), said.lines().count()),
+        (Some(1), 1),
+        "{said}"
+    );
+    said
+}
+
+fn owner(stage: &Stage) -> Option<Owner> {
+    let (volume, mut sector) = (File::open(&stage.volume).unwrap(), [0; SECTOR_BYTES]);
+    volume.read_exact_at(&mut sector, OWNER_OFFSET).unwrap();
+    Owner::decode(&sector)
+}
+
+#[test]
+fn a_copy_or_a_namesake_is_refused_beside_the_original_and_told_how_to_mount() {
+    let Some(stage) = stage() else { return };
+    copy(&stage, "cold");
+    let mut mkfs = stage.fs_node(&["mkfs", "-q", "-J", "8", "-t"]);
+    run(mkfs
+        .arg(format!("staging:{LOCKSPACE}"))
+        .args(["namesake", "64m"]));
+    let one = stage.mount("one", &[]);
+    save(&stage, &one, "before");
+    copy(&stage, "snapshot");
+    let mount =
+        |volume: &str, name: &str, flags| stage.mount_command(name, &stage.path(volume), flags);
+    thread::scope(|scope| {
+        for volume in ["cold", "snapshot", "namesake"] {
+            let (stage, name) = (&stage, format!("on-{volume}"));
+            let mut command = mount(volume, &name, &["-o", "ro"]);
+            scope.spawn(move || {
+                let said = refusal(stage, &name, &mut command);
+                assert!(said.contains("one has another volume"), "{said}");
+                assert!(said.contains("--lockspace"), "{said}");
+            });
+        }
+    });
+    let beside = stage.mount_by(
+        "beside",
+        &mut mount("snapshot", "beside", &["--lockspace", "copy"]),
+    );
+    let other = stage.mount("other", &[]);
+    save(&stage, &one, "after");
+    one.kill();
+    assert_eq!(stage.sh(&other.dir, "cat *"), "after\nbefore\n");
+    assert_eq!(stage.sh(&beside.dir, "cat *"), "before\n");
+    stage.finish([other, beside]);
+}
+
+#[test]
+fn a_copy_that_is_first_after_a_crash_costs_the_original_nothing() {
+    let Some(stage) = stage() else { return };
+    copy(&stage, "cold");
+    let one = stage.mount("one", &[]);
+    save(&stage, &one, "kept");
+    one.kill();
+    let cold = stage.mount_by(
+        "copy",
+        &mut stage.mount_command("copy", &stage.path("cold"), &[]),
+    );
+    assert!(cold.log().contains("the journal of one is not replayed"));
+    cold.unmount();
+    let again = stage.mount("one", &[]);
+    assert_eq!(stage.sh(&again.dir, "cat *"), "kept\n");
+    stage.finish([again]);
+}
+
+#[test]
+fn a_replay_that_finds_no_journal_fails_and_releases_no_lock() {
+    let Some(stage) = stage() else { return };
+    let other = stage.mount("other", &["--fenced"]);
+    copy(&stage, "older");
+    let one = stage.mount("one", &["--fenced"]);
+    save(&stage, &one, "lost");
+    one.kill();
+    run(stage
+        .command("dd")
+        .args(["if=older", "of=volume", "bs=64k", "conv=notrunc,sparse"]));
+    until("the fence is confirmed", || {
+        let confirmed = stage.dlm(&["fence", "confirm", "one"]).output();
+        confirmed.unwrap().status.success()
+    });
+    let listed = fs::read_dir(&other.dir).and_then(|mut names| names.next().transpose());
+    assert_eq!(listed.unwrap_err().raw_os_error(), Some(libc::EIO));
+    until("the survivor says why", || {
+        other.log().contains("had journal 1")
+    });
+}
+
+#[test]
+fn another_cluster_or_lockspace_is_refused_with_the_name_of_the_first() {
+    let (Some(stage), Some(second)) = (stage(), stage()) else {
+        return;
+    };
+    let one = stage.mount("one", &[]);
+    let endpoints = second.endpoints();
+    for (name, flags) in [
+        ("server", ["--endpoints", &endpoints]),
+        ("label", ["--lockspace", "renamed"]),
+    ] {
+        let said = refusal(
+            &stage,
+            name,
+            &mut stage.mount_command(name, &stage.volume, &flags),
+        );
+        let first = format!(
+            "the cluster test at {} (lockspace {LOCKSPACE}",
+            stage.endpoints()
+        );
+        assert!(said.contains(&first), "{said}");
+    }
+    save(&stage, &one, "kept");
+    one.unmount();
+    assert_eq!(owner(&stage), None, "the last node frees the volume");
+    let moved = stage.mount("moved", &["--endpoints", &endpoints]);
+    assert_eq!(stage.sh(&moved.dir, "cat *"), "kept\n");
+    stage.finish([moved]);
+}
+
+#[test]
+fn offline_commands_see_the_nodes_of_a_cluster_that_they_do_not_ask() {
+    let (Some(stage), Some(second)) = (stage(), stage()) else {
+        return;
+    };
+    let one = stage.mount("one", &[]);
+    // This machine's kernel knows that the volume is in use. Another machine sees only its bytes.
+    copy(&stage, "afar");
+    fs::create_dir(second.path("at")).unwrap();
+    let near = File::open(&stage.volume).unwrap();
+    let afar = File::options()
+        .write(true)
+        .open(stage.path("afar"))
+        .unwrap();
+    for words in [
+        "replay",
+        "quotacheck",
+        "mkfs -O",
+        "mount --foreground --alone",
+    ] {
+        let mut command = second.fs_node(&words.split(' ').collect::<Vec<_>>());
+        command.arg(stage.path("afar"));
+        command.args(words.starts_with("mount").then(|| second.path("at")));
+        let output = thread::scope(|scope| {
+            let running = scope.spawn(|| command.output().unwrap());
+            until("the command has ended", || {
+                let mut sector = [0; SECTOR_BYTES];
+                near.read_exact_at(&mut sector, BEAT_OFFSET).unwrap();
+                afar.write_all_at(&sector, BEAT_OFFSET).unwrap();
+                running.is_finished()
+            });
+            running.join().unwrap()
+        });
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{words}: {said}");
+        assert!(said.contains(&stage.endpoints()), "{words}: {said}");
+    }
+    stage.finish([one]);
+}
+
+#[test]
+fn a_crashed_volume_moves_to_a_new_cluster_and_outlives_a_server_without_data() {
+    let (Some(stage), Some(second)) = (stage(), stage()) else {
+        return;
+    };
+    let one = stage.mount("one", &["--endpoints", &second.endpoints()]);
+    save(&stage, &one, "first");
+    one.kill();
+    let one = stage.mount("one", &[]);
+    save(&stage, &one, "second");
+    stage.crash_server(0, || one.kill());
+    let one = stage.mount("one", &["--wait", "60"]);
+    assert_eq!(stage.sh(&one.dir, "cat *"), "first\nsecond\n");
+    one.kill();
+    run(&mut stage.fs_node(&["replay", "--no-cluster-check", "volume"]));
+    assert!(owner(&stage).is_some());
+    stage.fsck();
+}
+
+#[test]
+fn silence_does_not_move_a_volume_that_needs_a_fence() {
+    let (Some(stage), Some(second)) = (stage(), stage()) else {
+        return;
+    };
+    let one = stage.mount("one", &["--fenced", "--endpoints", &second.endpoints()]);
+    save(&stage, &one, "kept");
+    one.kill();
+    let said = refusal(
+        &stage,
+        "early",
+        &mut stage.mount_command("early", &stage.volume, &[]),
+    );
+    assert!(
+        said.contains(&second.endpoints()) && said.contains("fs-node replay"),
+        "{said}"
+    );
+    run(&mut stage.fs_node(&["replay", "volume"]));
+    let moved = stage.mount("moved", &[]);
+    assert_eq!(stage.sh(&moved.dir, "cat *"), "kept\n");
+    stage.finish([moved]);
+}
+
+#[test]
+fn a_node_withdraws_if_its_volume_is_made_anew_under_it() {
+    let Some(stage) = stage() else { return };
+    let one = stage.mount("one", &[]);
+    let volume = File::options().write(true).open(&stage.volume).unwrap();
+    volume
+        .write_all_at(&[0; SECTOR_BYTES], OWNER_OFFSET)
+        .unwrap();
+    until("the node says why", || {
+        one.log().contains("overwritten the start of the volume")
+    });
+    until("the mount fails", || {
+        fs::create_dir(one.path("new")).is_err_and(|error| error.raw_os_error() == Some(libc::EIO))
+    });
+    umount(&one.dir);
+    assert_eq!(one.wait().code(), Some(1));
+}

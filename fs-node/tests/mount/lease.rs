@@ -1,1 +1,271 @@
 //! A node writes only under its lease.
+
+use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::{Child, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::stage::{Device, Mounted, Plan, Stage, has_program, program, run, until};
+
+/// Each has an inode block that is a write of its own when the node gives its glocks up.
+const FILES: usize = 60;
+
+/// Two machines, of which `one` has files whose inodes are only in its journal.
+struct Scene {
+    one: Mounted,
+    /// The daemon of `one`.
+    pid: u32,
+    other: Mounted,
+    device: Device,
+    other_device: Device,
+    stage: Stage,
+}
+
+impl Scene {
+    /// Mounts both. With `is_init`, the daemon of `one` is the first process of its container.
+    fn new(is_init: bool) -> Option<Self> {
+        let stage = Stage::with(Plan {
+            session_lease_ms: 5_000,
+            ..Plan::default()
+        })?;
+        has_program("strace", "strace").then_some(())?;
+        let (device, other_device) = (stage.device()?, stage.device()?);
+        let mut command = stage.command("unshare");
+        command
+            .args(is_init.then_some("-pf"))
+            .arg(program("fs-node"));
+        command.args(["mount", "--foreground", "--name", "one"]);
+        let one = stage.mount_by("one", command.arg(&device.path).arg(stage.path("one")));
+        let mut pid = one.pid();
+        if is_init {
+            let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+            pid = children.unwrap().trim().parse().expect("one child");
+        }
+        let mut command = stage.mount_command("other", &other_device.path, &[]);
+        let other = stage.mount_by("other", &mut command);
+        fs::create_dir(one.path("in")).unwrap();
+        fill(&one, "old");
+        Some(Self {
+            one,
+            pid,
+            other,
+            device,
+            other_device,
+            stage,
+        })
+    }
+
+    /// Delays each write of the daemon as strace's `how` says.
+    fn slow_down(&self, how: &str) -> Child {
+        let mut strace = self.stage.command("strace");
+        strace.args([
+            "-fqq",
+            "-e",
+            "trace=pwritev",
+            "-p",
+            &self.pid.to_string(),
+            "-o",
+        ]);
+        strace.arg(self.stage.path("trace"));
+        let strace = strace.arg(format!("--inject=pwritev:{how}")).spawn();
+        until("every thread is traced", || {
+            let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).unwrap();
+            threads.flatten().all(|thread| {
+                let status = fs::read_to_string(thread.path().join("status"));
+                !status.is_ok_and(|status| status.contains("TracerPid:\t0\n"))
+            })
+        });
+        strace.expect("strace starts")
+    }
+
+    /// Makes `one` write its inodes back, and returns once it has called for `writes` writes. The returned reader ends
+    /// when the other node has the glocks.
+    fn begin_write_back(&self, writes: usize) -> Child {
+        let mut reader = self.stage.command("cat");
+        let reader = reader.arg(self.other.path("in/0")).stdout(Stdio::null());
+        let reader = reader.spawn().expect("cat starts");
+        until("the write-back has begun", || {
+            let trace = fs::read_to_string(self.stage.path("trace")).unwrap_or_default();
+            trace.matches("pwritev(").count() >= writes
+        });
+        reader
+    }
+
+    /// Returns the number of sectors that `one` has written.
+    fn written(&self) -> u64 {
+        let name = self.device.path.file_name().expect("a name");
+        let stat = fs::read_to_string(Path::new("/sys/block").join(name).join("stat")).unwrap();
+        stat.split_whitespace().nth(6).unwrap().parse().unwrap()
+    }
+
+    fn signal(&self, signal: Signal) {
+        // The timer may have ended the daemon already.
+        let _ = kill_process(Pid::from_raw(self.pid.cast_signed()).unwrap(), signal);
+    }
+
+    /// Lets the survivor overwrite all files, and then `one` run freely to its end. Checks that `one` has written
+    /// nothing since the replay, and returns its exit status as a shell shows it.
+    fn finish(self, mut reader: Child, mut strace: Child) -> i32 {
+        assert!(reader.wait().unwrap().success());
+        let written = self.written();
+        fill(&self.other, "new");
+        run(self.stage.fs_node(&["umount"]).arg(&self.other.dir));
+        strace.kill().unwrap();
+        strace.wait().unwrap();
+        self.signal(Signal::CONT);
+        until("the daemon has withdrawn or ended", || {
+            fs::metadata(self.one.path("absent"))
+                .is_err_and(|error| error.raw_os_error() != Some(libc::ENOENT))
+        });
+        self.stage.sh(
+            Path::new("/"),
+            &format!("umount -cl {}", self.one.dir.display()),
+        );
+        until("the daemon has ended", || {
+            let status = fs::read_to_string(format!("/proc/{}/status", self.pid));
+            status.map_or(true, |status| status.contains("State:\tZ"))
+        });
+        assert_eq!(self.written(), written, "sectors written after the replay");
+        let mut command = self
+            .stage
+            .mount_command("other", &self.other_device.path, &[]);
+        let again = self.stage.mount_by("other", &mut command);
+        for number in 0..FILES {
+            let found = fs::read_to_string(again.path(format!("in/{number}"))).unwrap();
+            assert!(found == content("new"), "file {number}");
+        }
+        self.stage.finish([again]);
+        let status = self.one.wait();
+        status
+            .code()
+            .unwrap_or_else(|| 128 + status.signal().unwrap())
+    }
+}
+
+fn content(word: &str) -> String {
+    word.repeat(if word == "old" { 2_000 } else { 1 })
+}
+
+fn fill(mount: &Mounted, word: &str) {
+    for number in 0..FILES {
+        fs::write(mount.path(format!("in/{number}")), content(word)).unwrap();
+    }
+    for name in [format!("in/{}", FILES - 1), "in".to_owned()] {
+        File::open(mount.path(name)).unwrap().sync_all().unwrap();
+    }
+}
+
+#[test]
+fn a_daemon_that_is_stopped_in_a_write_back_writes_nothing_after_its_lease() {
+    let Some(scene) = Scene::new(false) else {
+        return;
+    };
+    let strace = scene.slow_down("delay_exit=200ms");
+    let reader = scene.begin_write_back(5);
+    scene.signal(Signal::STOP);
+    scene.finish(reader, strace);
+}
+
+#[test]
+fn the_kernel_ends_a_daemon_that_is_held_between_its_check_and_its_write() {
+    let Some(scene) = Scene::new(false) else {
+        return;
+    };
+    let strace = scene.slow_down("delay_enter=200s");
+    let reader = scene.begin_write_back(1);
+    scene.signal(Signal::STOP);
+    assert_eq!(scene.finish(reader, strace), 128 + libc::SIGKILL);
+}
+
+#[test]
+fn the_timer_also_ends_the_first_process_of_a_container() {
+    let Some(scene) = Scene::new(true) else {
+        return;
+    };
+    let strace = scene.slow_down("delay_exit=200s");
+    let reader = scene.begin_write_back(1);
+    scene.signal(Signal::STOP);
+    assert_eq!(scene.finish(reader, strace), 128 + libc::SIGKILL);
+}
+
+#[test]
+fn an_evicted_node_with_a_slow_device_writes_nothing_after_its_replay() {
+    let Some(scene) = Scene::new(false) else {
+        return;
+    };
+    let strace = scene.slow_down("delay_exit=500ms");
+    let reader = scene.begin_write_back(3);
+    run(&mut scene.stage.dlm(&["evict", "one"]));
+    scene.finish(reader, strace);
+}
+
+#[test]
+fn a_write_that_outlasts_several_leases_ends_nothing_while_they_are_renewed() {
+    let Some(scene) = Scene::new(false) else {
+        return;
+    };
+    let mut strace = scene.slow_down("delay_exit=200s");
+    let mut reader = scene.begin_write_back(1);
+    std::thread::sleep(std::time::Duration::from_secs(10));
+    strace.kill().unwrap();
+    strace.wait().unwrap();
+    assert!(reader.wait().unwrap().success());
+    scene.stage.finish([scene.one, scene.other]);
+}
+
+#[test]
+fn an_offline_command_that_is_stopped_past_its_lease_is_ended() {
+    let plan = Plan {
+        session_lease_ms: 5_000,
+        ..Plan::default()
+    };
+    let Some(stage) = Stage::with(plan).filter(|_| has_program("strace", "strace")) else {
+        return;
+    };
+    let mut strace = stage.command("strace");
+    strace.args([
+        "-fqq",
+        "-o",
+        "/dev/null",
+        "--inject=pwrite64,pwritev:signal=STOP",
+    ]);
+    strace
+        .arg(program("fs-node"))
+        .args(["mkfs", "-q", "-O", "-J", "8"]);
+    let mut strace = strace.arg(&stage.volume).spawn().expect("strace starts");
+    until("the command has ended", || {
+        strace.try_wait().unwrap().is_some()
+    });
+    assert_eq!(strace.wait().unwrap().signal(), Some(libc::SIGKILL));
+}
+
+#[test]
+fn a_mount_of_a_block_device_says_once_if_it_has_no_fence() {
+    for (server_flags, flags, lines) in [
+        (&[][..], &[][..], 1),
+        (&[], &["--fenced"], 0),
+        (&[], &["--alone"], 0),
+    ] {
+        let plan = Plan {
+            server_flags,
+            ..Plan::default()
+        };
+        let Some(stage) = Stage::with(plan) else {
+            return;
+        };
+        let Some(device) = stage.device() else { return };
+        let one = stage.mount_by("one", &mut stage.mount_command("one", &device.path, flags));
+        let log = one.log();
+        let warnings = log.lines().filter(|line| line.contains("has no fence"));
+        assert_eq!(
+            warnings
+                .filter(|line| line.contains("fence-command"))
+                .count(),
+            lines,
+            "{log}"
+        );
+        one.unmount();
+    }
+}

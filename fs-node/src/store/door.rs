@@ -1,0 +1,114 @@
+//! A node's only way to its device. Every write and discard passes the same checks here, one by one.
+
+use std::sync::{Arc, OnceLock};
+use std::{fmt, io};
+
+use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
+
+use super::lease_timer::{LeaseTimer, Permit};
+use super::tenure::Tenure;
+use super::{DeviceFile, RawBuf, Store};
+
+/// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume.
+pub(crate) struct Door {
+    device: DeviceFile,
+    is_shared: bool,
+    lease: OnceLock<Arc<LeaseTimer>>,
+    tenure: OnceLock<Arc<Tenure>>,
+    /// Why no write passes any more.
+    closed: OnceLock<String>,
+}
+
+impl Door {
+    /// Takes the device. If it `is_shared`, no write passes before [`Self::set_lease`] and [`Self::set_tenure`].
+    pub(crate) fn new(device: DeviceFile, is_shared: bool) -> Arc<Self> {
+        Arc::new(Self {
+            device,
+            is_shared,
+            lease: OnceLock::new(),
+            tenure: OnceLock::new(),
+            closed: OnceLock::new(),
+        })
+    }
+
+    pub(crate) fn set_lease(&self, lease: Arc<LeaseTimer>) {
+        assert!(self.lease.set(lease).is_ok(), "a node has one session");
+    }
+
+    pub(crate) fn set_tenure(&self, tenure: Arc<Tenure>) {
+        assert!(self.tenure.set(tenure).is_ok(), "a node mounts once");
+    }
+
+    /// Lets no further write begin.
+    pub(crate) fn close(&self, why: &str) {
+        self.closed.get_or_init(|| why.to_owned());
+    }
+
+    /// Gives the device up: closes the door, and waits for the writes under way. A goodbye must follow this, because
+    /// the cluster then releases the node's locks at once.
+    pub(crate) fn give_up(&self) {
+        self.close("the node has left");
+        if let Some(lease) = self.lease.get() {
+            lease.await_writes();
+        }
+    }
+
+    /// Runs `write`, which changes the device from byte `offset` on, if the node may.
+    fn pass<T>(&self, offset: u64, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let _permit = self.is_shared.then(|| self.permit(offset)).transpose()?;
+        if let Some(why) = self.closed.get() {
+            return Err(io::Error::other(format!("the volume was withdrawn: {why}")));
+        }
+        self.under_lease(write())
+    }
+
+    fn permit(&self, offset: u64) -> io::Result<Permit> {
+        let early = || io::Error::other("the node has not joined the volume's cluster");
+        // The tenure's own sectors lie before the superblock.
+        if offset >= SUPERBLOCK_OFFSET {
+            self.tenure.get().ok_or_else(early)?.confirm(self)?;
+        }
+        self.lease.get().ok_or_else(early)?.permit()
+    }
+
+    /// Fails an operation that ended after the lease. A read may then have found another file's data, and a write may
+    /// have missed the replay.
+    fn under_lease<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        if let Some(lease) = self.lease.get() {
+            lease.lease()?;
+        }
+        result
+    }
+}
+
+impl Store for Door {
+    fn size(&self) -> u64 {
+        self.device.size()
+    }
+
+    fn read(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
+        self.under_lease(self.device.read(offset, bufs))
+    }
+
+    fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
+        self.pass(offset, || self.device.write(offset, bufs))
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        self.under_lease(self.device.flush())
+    }
+
+    fn alignment(&self) -> usize {
+        self.device.alignment()
+    }
+
+    fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.pass(offset, || self.device.discard(offset, len))
+    }
+}
+
+impl fmt::Debug for Door {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Door").field(&self.device).finish()
+    }
+}

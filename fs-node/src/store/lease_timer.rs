@@ -1,0 +1,229 @@
+//! Lets a write begin only under the session's lease, and has the kernel enforce that.
+//!
+//! A process can be stopped between its look at the clock and its system call. So while a write is under way, a POSIX
+//! timer is set for the lease's end. It sends SIGKILL, which also ends a stopped process. A process that is not writing
+//! has no such gap, because its next write must look at the clock again. Its timer is off, and it outlives its lease.
+//!
+//! The kernel drops a timer's SIGKILL if the process is the first of a container. There each writing thread also gets
+//! a timer of its own, whose signal the thread must handle before it runs any other code. The handler exits.
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::thread::Thread;
+use std::time::Duration;
+use std::{io, mem, process, ptr, thread};
+
+use dlm_locks::{Client, Lease};
+
+/// No write begins in the last such part of a lease. Those under way can then finish, so that a node that is cut off
+/// is not killed.
+const PARTS: u32 = 8;
+
+/// How often in a lease the timer's thread wakes while the timer is set.
+const LOOKS: u32 = 64;
+
+/// How often a waiting thread looks at the lease or the writes again.
+const POLL: Duration = Duration::from_millis(5);
+
+/// Ends the process if a write may still begin when a session's lease ends.
+#[doc(hidden)]
+pub struct LeaseTimer {
+    client: Client,
+    is_init: bool,
+    state: Mutex<State>,
+    follower: OnceLock<Thread>,
+}
+
+struct State {
+    writes: usize,
+    /// The boot time for which all timers are set, or zero if they are off.
+    set_for: Duration,
+    of_process: Timer,
+    of_threads: Vec<Timer>,
+}
+
+/// The permission for the thread that got it to write, until it is dropped.
+#[doc(hidden)]
+pub struct Permit {
+    timer: Arc<LeaseTimer>,
+    of_thread: Option<usize>,
+}
+
+impl LeaseTimer {
+    /// Starts the thread that moves the timer along with the lease.
+    ///
+    /// # Errors
+    /// If the session has ended, or the process can have no more timers or threads.
+    pub fn start(client: &Client) -> io::Result<Arc<Self>> {
+        let whole = client.lease().map_err(io::Error::other)?.whole;
+        let is_init = process::id() == 1;
+        if is_init {
+            // SAFETY: the handler only calls `_exit`, which is safe in a handler.
+            unsafe { libc::signal(libc::SIGRTMAX(), exit as *const () as libc::sighandler_t) };
+        }
+        let state = Mutex::new(State {
+            writes: 0,
+            set_for: Duration::ZERO,
+            of_process: Timer::new(libc::SIGEV_SIGNAL, libc::SIGKILL)?,
+            of_threads: Vec::new(),
+        });
+        let this = Arc::new(Self {
+            client: client.clone(),
+            is_init,
+            state,
+            follower: OnceLock::new(),
+        });
+        let weak = Arc::downgrade(&this);
+        let thread = thread::Builder::new().name("lease-timer".into());
+        let thread = thread.spawn(move || Self::follow(&weak, whole))?;
+        this.follower.get_or_init(|| thread.thread().clone());
+        Ok(this)
+    }
+
+    fn follow(this: &Weak<Self>, whole: Duration) {
+        loop {
+            thread::sleep(whole / LOOKS);
+            let Some(this) = this.upgrade() else { return };
+            let mut state = this.state();
+            match this.client.lease() {
+                _ if state.writes == 0 => state.set(Duration::ZERO),
+                Ok(lease) => state.set(lease.ends),
+                Err(_) => {}
+            }
+            let is_off = state.set_for.is_zero();
+            drop(state);
+            drop(this);
+            if is_off {
+                thread::park_timeout(whole);
+            }
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the lease by the clock, or fails if the session has ended.
+    pub(super) fn lease(&self) -> io::Result<Lease> {
+        self.client.lease().map_err(io::Error::other)
+    }
+
+    /// Returns whether so little is left of the lease that no write may begin.
+    #[must_use]
+    pub fn is_ending(&self) -> bool {
+        !self.lease().is_ok_and(|lease| has_left(lease, 1))
+    }
+
+    /// Permits one write. If the lease is about to end, waits for its renewal or its end.
+    ///
+    /// # Errors
+    /// If the session has ended.
+    pub fn permit(self: &Arc<Self>) -> io::Result<Permit> {
+        let (mut state, lease) = loop {
+            let (state, lease) = (self.state(), self.lease()?);
+            if has_left(lease, 1) {
+                break (state, lease);
+            }
+            drop(state);
+            thread::sleep(POLL);
+        };
+        let mut of_thread = None;
+        if self.is_init {
+            let timer = Timer::new(libc::SIGEV_THREAD_ID, libc::SIGRTMAX())?;
+            timer.set(state.set_for);
+            of_thread = Some(timer.0);
+            state.of_threads.push(timer);
+        }
+        if state.set_for.is_zero() {
+            self.follower.get().inspect(|thread| thread.unpark());
+        }
+        state.set(lease.ends);
+        state.writes += 1;
+        drop(state);
+        let timer = Arc::clone(self);
+        let permit = Permit { timer, of_thread };
+        // The process may have been stopped before the timer was set.
+        self.lease().map(|_| permit)
+    }
+
+    /// Waits until no write is under way, and turns the timer off.
+    pub(super) fn await_writes(&self) {
+        loop {
+            let mut state = self.state();
+            if state.writes == 0 {
+                return state.set(Duration::ZERO);
+            }
+            drop(state);
+            thread::sleep(POLL);
+        }
+    }
+}
+
+fn has_left(lease: Lease, parts: u32) -> bool {
+    lease.left() > lease.whole / PARTS * parts
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut state = self.timer.state();
+        state.writes -= 1;
+        state.of_threads.retain(|one| Some(one.0) != self.of_thread);
+        // While renewals arrive, the timer's thread turns it off. That saves each write two system calls.
+        let is_renewed = |lease| has_left(lease, PARTS / 2);
+        if state.writes == 0 && !self.timer.client.lease().is_ok_and(is_renewed) {
+            state.set(Duration::ZERO);
+        }
+    }
+}
+
+impl State {
+    fn set(&mut self, at: Duration) {
+        if mem::replace(&mut self.set_for, at) != at {
+            self.of_process.set(at);
+            self.of_threads.iter().for_each(|timer| timer.set(at));
+        }
+    }
+}
+
+extern "C" fn exit(_signal: libc::c_int) {
+    // SAFETY: it takes no pointer, and runs none of our code.
+    unsafe { libc::_exit(128 + libc::SIGKILL) }
+}
+
+/// The id of a POSIX timer on boot time, the clock of leases.
+struct Timer(usize);
+
+impl Timer {
+    fn new(notify: libc::c_int, signal: libc::c_int) -> io::Result<Self> {
+        // SAFETY: all zeros are a valid sigevent.
+        let mut event: libc::sigevent = unsafe { mem::zeroed() };
+        (event.sigev_notify, event.sigev_signo) = (notify, signal);
+        event.sigev_notify_thread_id = rustix::thread::gettid().as_raw_nonzero().get();
+        let mut id: libc::timer_t = ptr::null_mut();
+        // SAFETY: both pointers are valid for the call.
+        match unsafe { libc::timer_create(libc::CLOCK_BOOTTIME, &raw mut event, &raw mut id) } {
+            0 => Ok(Self(id as usize)),
+            _ => Err(io::Error::last_os_error()),
+        }
+    }
+
+    /// Sets the timer for a boot time. Zero turns it off.
+    fn set(&self, at: Duration) {
+        // SAFETY: all zeros are a valid itimerspec.
+        let mut time: libc::itimerspec = unsafe { mem::zeroed() };
+        time.it_value.tv_sec = at.as_secs().cast_signed();
+        time.it_value.tv_nsec = at.subsec_nanos().into();
+        let id = self.0 as libc::timer_t;
+        // SAFETY: the timer exists, and the pointer is valid for the call.
+        let result = unsafe {
+            libc::timer_settime(id, libc::TIMER_ABSTIME, &raw const time, ptr::null_mut())
+        };
+        assert_eq!(result, 0, "the timer and the time are valid");
+    }
+}
+
+impl Drop for Timer {
+    fn drop(&mut self) {
+        // SAFETY: the timer exists, and is not used again.
+        unsafe { libc::timer_delete(self.0 as libc::timer_t) };
+    }
+}
