@@ -1,7 +1,7 @@
 //! Accepts HTTP connections and limits their number, duration and request size, which `axum::serve` cannot do.
 //!
 //! A connection carries one request and is closed after [`CONNECTION_WAIT_MAX`] at the latest. Event listeners are
-//! exempt, but they can take only half of the connections and are dropped if they stop reading.
+//! exempt, but they can take only a part of the connections and are dropped if they stop reading.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +12,15 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tracing::debug;
 
-use super::live::{LISTENERS_MAX, Visit};
+use super::live::Visit;
 use super::{Site, live, routes};
 use crate::inspect::Look;
 
-/// Leaves as many connections for requests as for listeners. A browser opens six at most, and Prometheus one.
-const CONNECTIONS_MAX: usize = 2 * LISTENERS_MAX;
+/// The most concurrent connections, of all users and hosts. A browser opens six at most, and Prometheus one.
+const CONNECTIONS_MAX: u64 = 256;
 
 /// The time limit for a connection other than a listener's. The slowest response is a graph with a server missing.
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -34,21 +33,15 @@ const HEADERS_MAX: usize = 64;
 
 /// Serves HTTP until the future is dropped.
 pub async fn serve<L: Look>(listener: TcpListener, site: Site<L>) {
-    let mut listener = Listener::new(listener, Port::Http);
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut listener = Listener::new(listener, Port::Http).at_most(CONNECTIONS_MAX);
     let router = routes::router(site.clone());
     let answering = async {
         // Dropping the set ends all connections.
         let mut visitors = JoinSet::new();
         loop {
             while visitors.try_join_next().is_some() {}
-            let place = Arc::clone(&places).acquire_owned().await;
-            let place = place.expect("nobody closes it");
             let (arrival, router) = (listener.accept().await, router.clone());
-            visitors.spawn(async move {
-                let _place = place;
-                connection(arrival, router).await;
-            });
+            visitors.spawn(connection(arrival, router));
         }
     };
     match &site {

@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -18,14 +17,13 @@ use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::metrics::Metrics;
 use super::watch::{failure, stall};
 
-/// The most concurrent connections. Prometheus uses one.
-const CONNECTIONS_MAX: usize = 32;
+/// The most concurrent connections, of all users and hosts. Prometheus uses one.
+const CONNECTIONS_MAX: u64 = 128;
 /// How long a connection may last.
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The largest request in bytes, including its headers.
@@ -54,16 +52,12 @@ impl Http {
     /// Answers requests until the future is dropped.
     pub(super) async fn serve(self, node: Node, mount: Option<Mount>) -> Infallible {
         let routes = routes(node, mount);
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        let mut listener = Listener::new(self.listener, Port::Http);
+        let mut listener = Listener::new(self.listener, Port::Http).at_most(CONNECTIONS_MAX);
         loop {
-            let place = Arc::clone(&places).acquire_owned().await;
-            let place = place.expect("nobody closes it");
             let arrival = listener.accept().await;
             let routes = routes.clone();
             // The timeout disconnects slow clients.
             tokio::spawn(timeout(CONNECTION_WAIT_MAX, async move {
-                let _place = place;
                 if let Some((stream, _file)) = arrival.http().await {
                     connection(stream, routes).await;
                 }

@@ -1,8 +1,10 @@
 //! The limit on open files, and how much of it accepted connections may use.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::LazyLock;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
+
+use crate::places::{Party, Place, Places};
 
 /// The kernel's default for `fs.nr_open`. Children inherit the limit, and some close every descriptor below it.
 const RAISED_MAX: u64 = 1 << 20;
@@ -24,10 +26,10 @@ pub(crate) fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Says that the process is full.
-pub(crate) fn shortage() -> String {
+/// Says that the process takes no more connections from this party.
+pub(crate) fn shortage(party: Party) -> String {
     format!(
-        "too many connections for a limit of {} open files; raise it (LimitNOFILE, ulimit -n)",
+        "too many connections from {party} for a limit of {} open files; close some, or raise it (LimitNOFILE, ulimit -n)",
         limit()
     )
 }
@@ -39,16 +41,16 @@ pub(crate) enum Share {
     Clients,
     /// Connections to a node or a fence agent, which need most files for other things.
     Orders,
-    /// In a full process: connections that have yet to say whether they come from a server.
+    /// For a party without room: connections that have yet to say whether they come from a server.
     Unknown,
-    /// In a full process: connections from other servers.
+    /// For a party without room: connections from other servers.
     Servers,
-    /// In a full process: connections to an HTTP port, so that it can still be monitored.
+    /// For a party without room: connections to an HTTP port, so that the process can still be monitored.
     Http,
 }
 
-/// How many files of each [`Share`] are in use.
-static USED: [AtomicU64; 5] = [const { AtomicU64::new(0) }; 5];
+/// Who uses the files of each [`Share`].
+static USED: LazyLock<[Places; 5]> = LazyLock::new(Default::default);
 
 impl Share {
     fn size(self, limit: u64) -> u64 {
@@ -61,26 +63,30 @@ impl Share {
         }
     }
 
-    pub(crate) fn take(self) -> Option<Permit> {
-        let used = USED[self as usize].fetch_add(1, Ordering::Relaxed);
-        // Dropping it undoes the addition.
-        let permit = Permit(self);
-        (used < self.size(limit())).then_some(permit)
+    pub(crate) fn take(self, party: Party) -> Option<Permit> {
+        let file = USED[self as usize].take(party, self.size(limit()))?;
+        Some(Permit {
+            share: self,
+            party,
+            _file: file,
+            _at_port: None,
+        })
     }
 }
 
 /// Counts a connection as open until it is dropped.
 #[derive(Debug)]
-pub struct Permit(Share);
-
-impl Permit {
-    pub(crate) const fn share(&self) -> Share {
-        self.0
-    }
+pub struct Permit {
+    pub(crate) share: Share,
+    pub(crate) party: Party,
+    _file: Place,
+    _at_port: Option<Place>,
 }
 
-impl Drop for Permit {
-    fn drop(&mut self) {
-        USED[self.0 as usize].fetch_sub(1, Ordering::Relaxed);
+impl Permit {
+    /// Makes it hold a place at a port with a limit of its own, too.
+    pub(crate) fn with(self, at_port: Place) -> Self {
+        let _at_port = Some(at_port);
+        Self { _at_port, ..self }
     }
 }

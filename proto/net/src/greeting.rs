@@ -50,6 +50,11 @@ pub(crate) fn bad_request(why: &str) -> Vec<u8> {
     format!("HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n{why}\n").into()
 }
 
+/// Builds the reply of an HTTP port that is full.
+pub(crate) fn unavailable(why: &str) -> Vec<u8> {
+    format!("HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\n\r\n{why}\n").into()
+}
+
 /// The protocol that the peer uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {

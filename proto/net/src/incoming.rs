@@ -65,10 +65,11 @@ pub struct Incoming<S: Connected> {
 impl<S: Connected> Incoming<S> {
     /// Accepts from `listener`. `wrap` can put a layer between each socket and TLS.
     pub fn new(
-        listener: Listener,
+        mut listener: Listener,
         tls: Option<Credentials>,
         wrap: impl Fn(TcpStream) -> S + Send + 'static,
     ) -> Self {
+        listener.has_tls = tls.is_some();
         Self {
             listener,
             tls,
@@ -108,8 +109,8 @@ impl<S: Connected<ConnectInfo: Unpin> + Io> Incoming<S> {
             if tls.is_some() {
                 openings.wait().await;
             }
-            let (within, late) = match permit.share() {
-                Share::Unknown => (OPENING_IF_FULL_MAX, files::shortage()),
+            let (within, late) = match permit.share {
+                Share::Unknown => (OPENING_IF_FULL_MAX, files::shortage(permit.party)),
                 _ => (OPENING_MAX, "the caller did not begin gRPC in time".into()),
             };
             let mut permit = permit;
@@ -215,11 +216,12 @@ async fn open<S: Connected + Io>(
             Ok(bytes) => read.extend(&more[..bytes]),
         }
     }
-    if permit.share() == Share::Unknown {
-        let freed = port.permit().filter(|one| one.share() != Share::Unknown);
-        let kept = || Share::Servers.take().filter(|_| read == of_server);
+    if permit.share == Share::Unknown {
+        let party = permit.party;
+        let freed = port.permit(party).filter(|one| one.share != Share::Unknown);
+        let kept = || Share::Servers.take(party).filter(|_| read == of_server);
         let Some(lasting) = freed.or_else(kept) else {
-            let why = files::shortage();
+            let why = files::shortage(party);
             let answer = greeting::overloaded(&why);
             return Err(Failure::Refused { why, io, answer });
         };

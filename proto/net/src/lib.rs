@@ -12,11 +12,13 @@ pub mod log_filter;
 pub mod size;
 pub mod systemd;
 pub mod tls;
+pub mod user;
 
 mod dialer;
 mod greeting;
 mod incoming;
 mod listener;
+mod places;
 mod socket;
 mod turns;
 

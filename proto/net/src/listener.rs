@@ -1,4 +1,6 @@
 //! Accepting sockets without using up the process's files, and without spinning if they run out anyway.
+//!
+//! A caller without room is accepted and closed at once. In the kernel's queue it would hold up all callers behind it.
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -7,13 +9,16 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use rustix::net::{SendFlags, send};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Sleep, sleep, timeout};
 
 use crate::files::{self, Permit, Share};
 use crate::greeting::{self, Protocol};
 use crate::log::Bounded;
+use crate::places::{Party, Places};
 use crate::socket::dismiss;
+use crate::user;
 
 /// How long nothing is accepted when there is no file for it.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -33,13 +38,13 @@ pub enum Port {
 }
 
 impl Port {
-    pub(crate) fn permit(self) -> Option<Permit> {
+    pub(crate) fn permit(self, party: Party) -> Option<Permit> {
         let (usual, spare) = match self {
             Self::Locks => (Share::Clients, Share::Unknown),
             Self::Orders => (Share::Orders, Share::Unknown),
             Self::Http => (Share::Clients, Share::Http),
         };
-        usual.take().or_else(|| spare.take())
+        usual.take(party).or_else(|| spare.take(party))
     }
 }
 
@@ -48,6 +53,12 @@ impl Port {
 pub struct Listener {
     socket: TcpListener,
     port: Port,
+    /// Whether callers begin with TLS, and so cannot read a refusal in plain text.
+    pub(crate) has_tls: bool,
+    /// Whether the kernel says which user a local caller is.
+    finds_users: bool,
+    /// The port's own limit on connections, and those that count against it.
+    bound: Option<(u64, Places)>,
     pause: Option<Pin<Box<Sleep>>>,
     log: Bounded,
 }
@@ -72,11 +83,21 @@ impl Listener {
         // second. If this fails, the backlog stays as it is.
         let _ = rustix::net::listen(&socket, i32::MAX);
         Self {
+            finds_users: socket.local_addr().is_ok_and(user::can_find_quickly),
             socket,
             port,
+            has_tls: false,
+            bound: None,
             pause: None,
             log: Bounded::default(),
         }
+    }
+
+    /// Limits an HTTP port to so many connections at once, and to an eighth of the process's files.
+    #[must_use]
+    pub fn at_most(mut self, connections: u64) -> Self {
+        self.bound = Some((connections, Places::default()));
+        self
     }
 
     /// Waits for the next caller.
@@ -91,12 +112,15 @@ impl Listener {
                 ready!(pause.as_mut().poll(context));
                 self.pause = None;
             }
-            let Some(permit) = self.port.permit() else {
-                self.back_off(&files::shortage());
-                continue;
-            };
             match ready!(self.socket.poll_accept(context)) {
                 Ok((socket, remote)) => {
+                    let permit = match self.admit(self.party(&socket, remote)) {
+                        Ok(permit) => permit,
+                        Err(why) => {
+                            self.turn_away(&socket, remote, &why);
+                            continue;
+                        }
+                    };
                     // Otherwise an answer can wait 40 ms for the acknowledgement of the one before. It only fails
                     // on a dead socket, which the first read reports.
                     let _ = socket.set_nodelay(true);
@@ -116,6 +140,48 @@ impl Listener {
                 )),
             }
         }
+    }
+
+    fn party(&self, socket: &TcpStream, remote: SocketAddr) -> Party {
+        let (ip, local) = (remote.ip().to_canonical(), socket.local_addr());
+        let Ok(local) = local else {
+            return Party::Unnamed;
+        };
+        if !user::is_on_loopback(local, remote) && local.ip() != remote.ip() {
+            return Party::Host(ip);
+        }
+        let found = self.finds_users.then(|| user::find_quickly(local, remote));
+        match found.flatten() {
+            Some(user) if user::is_trusted(user) => Party::Trusted(ip),
+            Some(user) => Party::User(user),
+            None => Party::Unnamed,
+        }
+    }
+
+    fn admit(&self, party: Party) -> Result<Permit, String> {
+        let permit = self.port.permit(party);
+        let permit = permit.ok_or_else(|| files::shortage(party))?;
+        let Some((most, places)) = &self.bound else {
+            return Ok(permit);
+        };
+        match places.take(party, (files::limit() / 8).min(*most)) {
+            Some(place) => Ok(permit.with(place)),
+            None => Err(format!(
+                "too many connections from {party} to this port; close some"
+            )),
+        }
+    }
+
+    /// Tells the caller and the log why the connection ends, without waiting for anything.
+    fn turn_away(&self, socket: &TcpStream, remote: SocketAddr, why: &str) {
+        self.log.refused(remote, why);
+        let words = match self.port {
+            Port::Http => greeting::unavailable(why),
+            _ if self.has_tls => return,
+            Port::Locks | Port::Orders => greeting::overloaded(why),
+        };
+        // The connection ends either way.
+        let _ = send(socket, &words, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
     }
 
     fn back_off(&mut self, why: &str) {

@@ -1,4 +1,5 @@
-//! The programs' connections, with real processes: certificates, rights, wrong ports, open files, addresses, health.
+//! The programs' connections, with real processes: certificates, rights, wrong ports, open files, addresses, health,
+//! restarts, and what the systemd units allow.
 
 mod certificates;
 mod files;
@@ -7,6 +8,7 @@ mod looking;
 mod plain_link;
 mod rights;
 mod rights_table;
+mod silent;
 mod site;
 mod wrong_ports;
 mod zones;

@@ -1,0 +1,128 @@
+//! Divides a number of connections among users and hosts, so that none of them can shut out the others.
+//!
+//! A fixed quota would be too small for a benchmark, or too large for several strangers. So a party's limit follows
+//! what is still free:
+//!
+//! | places | go to |
+//! |---|---|
+//! | seven eighths | any party, but a stranger leaves an eighth of what the others have left it |
+//! | the next sixteenth | parties that have only a few |
+//! | the last sixteenth | root and the process's own user, if they have only a few |
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A party has only a few connections if it has less than a 128th of the places, within these bounds.
+const FEW_MIN: u64 = 4;
+const FEW_MAX: u64 = 32;
+
+/// Those whose connections are counted together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Party {
+    /// Root or the process's own user, at one of the machine's addresses.
+    Trusted(IpAddr),
+    /// Another user of this machine, who could choose among millions of addresses.
+    User(u32),
+    /// The users of this machine whom the kernel does not name.
+    Unnamed,
+    Host(IpAddr),
+}
+
+impl fmt::Display for Party {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Trusted(ip) | Self::Host(ip) => ip.fmt(f),
+            Self::User(user) => write!(f, "user {user}"),
+            Self::Unnamed => f.write_str("this machine"),
+        }
+    }
+}
+
+/// The places that are taken. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Places(Arc<Mutex<Taken>>);
+
+#[derive(Debug, Default)]
+struct Taken {
+    all: u64,
+    by: BTreeMap<Party, u64>,
+}
+
+impl Places {
+    /// Takes one of `size` places, unless the party has its part of them.
+    pub(crate) fn take(&self, party: Party, size: u64) -> Option<Place> {
+        let mut taken = self.taken();
+        let has = taken.by.get(&party).copied().unwrap_or(0);
+        let free = size.saturating_sub(taken.all);
+        let has_few = has < (size / 128).clamp(FEW_MIN, FEW_MAX).min(size.div_ceil(2));
+        let for_any = free.saturating_sub(size.div_ceil(8));
+        let may = match party {
+            Party::Trusted(_) => for_any > 0 || has_few && free > 0,
+            _ => has < 7 * for_any || has_few && free > size / 16,
+        };
+        may.then(|| {
+            taken.all += 1;
+            taken.by.insert(party, has + 1);
+            Place(self.clone(), party)
+        })
+    }
+
+    fn taken(&self) -> MutexGuard<'_, Taken> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A place, which is free again when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Place(Places, Party);
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut taken = self.0.taken();
+        taken.all -= 1;
+        if let Some(has @ 2..) = taken.by.remove(&self.1) {
+            taken.by.insert(self.1, has - 1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::from_fn;
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    const ROOT: Party = Party::Trusted(IpAddr::V4(Ipv4Addr::LOCALHOST));
+
+    fn grab(places: &Places, party: Party, size: u64) -> Vec<Place> {
+        from_fn(|| places.take(party, size)).collect()
+    }
+
+    #[test]
+    fn one_party_gets_most_places_and_never_all() {
+        for size in (2..300).chain([1024, 63_488]) {
+            for first in [ROOT, Party::User(1)] {
+                let places = Places::default();
+                let taken = grab(&places, first, size);
+                assert!(taken.len() as u64 >= size * 3 / 4 - 1, "{size}");
+                assert!(places.take(Party::User(2), size).is_some(), "{size}");
+                drop(taken);
+                assert!(places.taken().all == 0 && places.taken().by.is_empty());
+            }
+        }
+    }
+
+    #[test]
+    fn a_hundred_strangers_leave_room_for_another_and_any_number_for_root() {
+        let (places, size) = (Places::default(), 63_488);
+        let all: Vec<_> = (1..1000)
+            .map(|user| grab(&places, Party::User(user), size))
+            .collect();
+        assert!(all[1].len() > 5000 && all[100].len() as u64 == FEW_MAX);
+        assert!(all[998].is_empty());
+        assert_eq!(grab(&places, ROOT, size).len() as u64, FEW_MAX);
+    }
+}
