@@ -1,18 +1,19 @@
-//! Checks a certificate's rights with the lock servers, whose settings files hold the only copy of the rules.
+//! Checks a certificate's rights with the lock servers, whose settings files hold the only copy of the rules. Without
+//! TLS, checks the user of a caller on loopback.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dlm_core::cluster::Endpoint;
-use glockwork_net::ConnectInfo;
 use glockwork_net::address::certified_host;
+use glockwork_net::{ConnectInfo, user};
 use glockwork_proto::wire::rights_client::RightsClient;
 use glockwork_proto::wire::{CheckRightReply, CheckRightRequest};
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Request, Status};
@@ -93,6 +94,28 @@ async fn ask(
         }
     }
     Err(failures)
+}
+
+/// Refuses a caller without a certificate on loopback, unless it is root or this process's user.
+pub(crate) async fn require_trusted_user<T: Sync>(request: &Request<T>) -> Result<(), Status> {
+    let connection = request.extensions().get::<ConnectInfo<TcpConnectInfo>>();
+    if connection.is_some_and(|connection| connection.certificate.is_some()) {
+        return Ok(());
+    }
+    let ends = connection.and_then(|it| it.socket.local_addr.zip(it.socket.remote_addr));
+    let found = match ends {
+        Some((local, remote)) if !user::is_on_loopback(local, remote) => return Ok(()),
+        Some((local, remote)) => spawn_blocking(move || user::find(local, remote)).await,
+        None => Ok(None),
+    };
+    let who = match found {
+        Ok(Some(user)) if user::is_trusted(user) => return Ok(()),
+        Ok(Some(user)) => format!("user {user}"),
+        _ => "an unknown user".into(),
+    };
+    Err(Status::permission_denied(format!(
+        "{who} may not give this node orders; ask as root or as the node's user, or set up TLS"
+    )))
 }
 
 /// Checks the callers of a node or a fence agent. If it cannot learn a caller's rights, it refuses.

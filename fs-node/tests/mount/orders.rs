@@ -1,1 +1,95 @@
-//! Who may give a node orders, and what silent connections cost it.
+//! Who may give a node orders.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use crate::machine::has;
+use crate::stage::{Stage, program, run, until};
+
+const NOBODY: u32 = 65534;
+
+/// Returns a stage with copies of the programs, because other users may not reach the originals.
+fn stage() -> Option<Stage> {
+    let is_root = rustix::process::geteuid().is_root();
+    let may = has(
+        "root",
+        is_root.then_some(()).ok_or("another user runs this"),
+    );
+    let stage = may.then(Stage::new)??;
+    for name in ["dlm", "fs-node"] {
+        // A copy made here could be open in another test's child, and so not be run.
+        run(stage.command("cp").arg(program(name)).arg(name));
+    }
+    Some(stage)
+}
+
+fn command_of(stage: &Stage, user: u32, line: &str) -> Command {
+    let mut words = line.split(' ');
+    let mut command = stage.command(stage.path(words.next().unwrap()));
+    command.args(words).uid(user).gid(user);
+    command
+}
+
+#[track_caller]
+fn is_refused(stage: &Stage, user: u32, line: &str) {
+    let output = command_of(stage, user, line).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    let refusal = format!("user {user} may not give this node orders");
+    assert!(said.contains(&refusal), "{line}: {said}");
+    assert_eq!(output.status.code(), Some(1), "{line}");
+}
+
+#[test]
+fn another_user_may_look_at_roots_mount_and_change_nothing() {
+    let Some(stage) = stage() else { return };
+    let one = stage.mount("one", &["--quota", "on"]);
+    for order in [
+        "dlm node withdraw one",
+        "dlm node set-quota one --user 7 --limit 4k",
+        "dlm node store one fail",
+        "dlm workload --seconds 1",
+    ] {
+        is_refused(&stage, NOBODY, order);
+    }
+    for look in [
+        "dlm node list",
+        "dlm node glocks one",
+        "dlm node quotas one",
+    ] {
+        run(&mut command_of(&stage, NOBODY, look));
+    }
+    run(&mut stage.dlm(&["node", "set-quota", "one", "--user", "7", "--limit", "1g"]));
+    fs::write(one.path("file"), "works").unwrap();
+    stage.finish([one]);
+}
+
+#[test]
+fn a_node_obeys_its_own_user_and_root() {
+    let Some(stage) = stage() else { return };
+    fs::set_permissions(&stage.volume, PermissionsExt::from_mode(0o666)).unwrap();
+    // A mount needs no userfaultfd, but a way to /dev/fuse.
+    let mut command = stage.command("setpriv");
+    let rights = "+sys_admin,+dac_override";
+    command.args([
+        "--reuid=1234",
+        "--inh-caps",
+        rights,
+        "--ambient-caps",
+        rights,
+    ]);
+    command.args("./fs-node mount --foreground --name one --quota on volume one".split(' '));
+    fs::create_dir(stage.path("one")).unwrap();
+    let mut daemon = command.spawn().unwrap();
+    let order = "dlm node set-quota one --user 7 --limit 1g";
+    until("the node obeys its user", || {
+        assert_eq!(daemon.try_wait().unwrap(), None);
+        let output = command_of(&stage, 1234, order).output();
+        output.unwrap().status.success()
+    });
+    run(&mut command_of(&stage, 0, order));
+    is_refused(&stage, NOBODY, order);
+    daemon.kill().unwrap();
+    daemon.wait().unwrap();
+}

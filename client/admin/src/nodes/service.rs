@@ -18,7 +18,7 @@ use super::{
     Errors, NODE_MESSAGE_BYTES_MAX, NodeStatus, Progress, QuotaLimits, QuotaOwner, QuotaPage,
     Report, StoreFailure, Workload, WorkloadLedger, WorkloadResult,
 };
-use crate::rights::{Right, Warden};
+use crate::rights::{Right, Warden, require_trusted_user};
 use crate::service::{ServiceSocket, reflection, standard_routes};
 
 /// How often a watcher receives a progress report.
@@ -98,7 +98,8 @@ impl NodeService {
         self.0.addr
     }
 
-    /// Takes orders until the future is dropped.
+    /// Takes orders until the future is dropped. On loopback without TLS, every user may look, but only root and this
+    /// process's user may change anything.
     ///
     /// # Errors
     /// [`NodeServiceError::Tls`], [`NodeServiceError::Broken`].
@@ -149,7 +150,8 @@ impl OrderHandler {
     async fn check<T: Sync>(&self, request: &Request<T>, right: Right) -> Result<(), Status> {
         match &self.warden {
             Some(warden) => warden.check(request, right).await,
-            None => Ok(()),
+            None if right == Right::Look => Ok(()),
+            None => require_trusted_user(request).await,
         }
     }
 
