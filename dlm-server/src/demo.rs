@@ -28,6 +28,7 @@ mod settings;
 mod stall;
 mod storage {
     pub mod draft;
+    pub mod guarded;
     pub mod last_run;
 
     pub use dlm_machine::storage::*;

@@ -28,6 +28,7 @@ pub mod draft;
 pub mod engine;
 mod files;
 mod force;
+pub(crate) mod guarded;
 pub(crate) mod last_run;
 mod mark;
 

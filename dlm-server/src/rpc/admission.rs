@@ -1,16 +1,18 @@
 //! Checks a session's calls before they reach the loop: its certificate's rights, its name, and the session limit.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use dlm_core::call::{Call, CallAnswer};
+use dlm_core::cluster::{ClusterOptions, CommandRefusal};
 use glockwork_proto::wire;
 use glockwork_proto::wire::rights_client::RightsClient;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
+use tracing::warn;
 
-use super::context::ServiceContext;
+use super::context::{Running, ServiceContext};
 use crate::access::Caller;
 use crate::access::owners::Room;
 
@@ -20,6 +22,26 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 /// How long a join waits before it retries, if its certificate's session count is in doubt.
 const DOUBT_PAUSE: Duration = Duration::from_millis(200);
 
+/// Refuses a `fenced` lockspace, as if it existed without that option.
+fn refuse_fenced(asked: &Call) -> Option<CallAnswer> {
+    static WARNED: Once = Once::new();
+    let Call::OpenLockspace { options, .. } = asked else {
+        return None;
+    };
+    let wanted = options.filter(|options| options.fenced)?;
+    WARNED.call_once(|| {
+        warn!(
+            "this server refuses fenced lockspaces, because it would forget them at a restart; give it --data, or a \
+             directory in XDG_STATE_HOME"
+        );
+    });
+    let possible = ClusterOptions {
+        fenced: false,
+        ..wanted
+    };
+    Some(CallAnswer::Refused(CommandRefusal::Options(possible)))
+}
+
 impl ServiceContext {
     /// Checks a call, and makes it on the caller's behalf.
     pub(super) async fn call_as(
@@ -27,7 +49,14 @@ impl ServiceContext {
         caller: &Caller,
         asked: Call,
     ) -> Result<CallAnswer, Status> {
-        let handle = self.handle()?;
+        let Running {
+            handle,
+            keeps_fences,
+            ..
+        } = self.running()?;
+        if !keeps_fences && let Some(refusal) = refuse_fenced(&asked) {
+            return Ok(refusal);
+        }
         let Some(owner) = caller.name() else {
             return Ok(handle.call(asked).await?);
         };

@@ -52,6 +52,8 @@ enum Stage {
 #[derive(Clone, Debug)]
 pub(crate) struct Running {
     pub(crate) identity: Identity,
+    /// Whether a `fenced` lockspace would stay closed after a restart.
+    pub(crate) keeps_fences: bool,
     pub(crate) handle: Handle,
 }
 

@@ -8,6 +8,7 @@ use dlm_core::cluster::{ClusterState, Timing};
 use dlm_core::{LogIndex, Tick};
 use tracing::warn;
 
+use crate::storage::guarded::Guarded;
 use crate::storage::last_run::LastRun;
 use crate::storage::{Storage, StorageError, Stored, Write};
 
@@ -26,23 +27,35 @@ pub(super) struct Found {
     pub(super) stored: Stored,
     /// How long a previous run's clients, unknown to this storage, may still hold locks.
     pub(super) wait_us: u64,
+    /// Whether the next run would know the sessions that have to be fenced.
+    pub(super) keeps_fences: bool,
 }
 
-/// Keeps the run's file ahead of the leases and tokens that the server gives out.
+/// Keeps the run's files ahead of the leases, tokens and lockspaces that the server gives out.
 #[derive(Debug)]
 pub(super) struct Promises {
     run: LastRun,
     timing: Timing,
+    has_fence_command: bool,
+    /// As last written.
+    guarded: Guarded,
     applied: LogIndex,
     /// The time from which a new lease would outlast the file's promise. `None` while there is no session.
     renew_at: Option<Tick>,
 }
 
 impl Promises {
-    pub(super) const fn new(run: LastRun, timing: Timing) -> Self {
+    pub(super) const fn new(
+        run: LastRun,
+        guarded: Guarded,
+        timing: Timing,
+        has_fence_command: bool,
+    ) -> Self {
         Self {
             run,
             timing,
+            has_fence_command,
+            guarded,
             applied: LogIndex(0),
             renew_at: None,
         }
@@ -54,6 +67,11 @@ impl Promises {
             self.applied = state.applied();
             let epoch = state.slots().map(|(_, slot)| slot.epoch).max();
             self.run.reach(epoch.unwrap_or_default())?;
+            let guarded = Guarded::of(state, self.has_fence_command);
+            if guarded != self.guarded {
+                guarded.write(&self.run.guarded_path())?;
+                self.guarded = guarded;
+            }
         }
         if state.sessions().is_empty() {
             if self.renew_at.take().is_some() {
@@ -160,7 +178,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Records the epochs and leases that the next run must respect, if the server has no data directory.
+    /// Records the epochs, leases and sessions that the next run must respect, if the server has no data directory.
     pub(super) fn record(&mut self, now: Tick, state: &ClusterState) -> Result<(), StorageError> {
         let promises = self.promises.as_mut();
         promises.map_or(Ok(()), |promises| promises.record(now, state))

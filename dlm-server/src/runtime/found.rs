@@ -53,6 +53,7 @@ pub(super) async fn storage(
         storage,
         stored,
         wait_us: 0,
+        keeps_fences: true,
     })
 }
 

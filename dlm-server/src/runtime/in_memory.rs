@@ -1,9 +1,10 @@
 //! A server without a data directory: how it takes over from its previous run, and records state for its next.
 
+use std::fs;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
-use dlm_core::cluster::ClusterState;
 use glockwork_proto::render;
 use tracing::{info, warn};
 
@@ -11,12 +12,33 @@ use super::disk::{Found, Medium, Promises};
 use super::random;
 use crate::members::ServerIdentity;
 use crate::settings::Settings;
+use crate::storage::guarded::Guarded;
 use crate::storage::last_run::{self, Former, LastRun};
 use crate::storage::{ClusterId, Founding, Identity, MemoryStorage, StorageError};
 
 /// Founds a cluster of one, which starts granting once the leases of a previous run's clients have expired.
 pub(super) fn found(settings: &Settings, bound: SocketAddr) -> Result<Found, StorageError> {
-    let (run, former) = take_over(settings, bound)?;
+    let dirs = last_run::directories();
+    let (guarded, taken_over) = match settings.listen.port() {
+        0 => Default::default(),
+        _ => Guarded::inherit(&dirs.readable, bound)?,
+    };
+    let (run, former) = take_over(settings, bound, dirs.writable.as_deref())?;
+    let state = guarded
+        .state(former.epoch)
+        .map_err(|source| StorageError::io(format!("cannot take over {taken_over:?}"), source))?;
+    if let Some(run) = &run {
+        guarded.write(&run.guarded_path())?;
+        for path in taken_over {
+            let _ = fs::remove_file(path);
+        }
+    }
+    if let count @ 1.. = guarded.count() {
+        warn!(
+            "{count} of the former server's sessions may still write: their lockspaces stay closed until the fence \
+             command succeeds or you run dlm fence confirm; with --data a restart keeps sessions"
+        );
+    }
     if former.wait_us > 0 {
         let wait = Duration::from_micros(former.wait_us);
         info!(
@@ -31,33 +53,31 @@ pub(super) fn found(settings: &Settings, bound: SocketAddr) -> Result<Found, Sto
     };
     let mut storage = MemoryStorage::create(identity, Founding::First);
     let mut stored = storage.open()?;
-    let mut parts = ClusterState::new().parts();
-    for slot in &mut parts.slots {
-        slot.epoch = former.epoch;
-    }
-    let state = ClusterState::from_parts(parts).expect("slots can begin at any epoch");
     stored.snapshot.data = render::snapshot(&state);
     let storage = Medium {
         storage: Box::new(storage),
         name: "memory".into(),
-        promises: run.map(|run| Promises::new(run, settings.timing)),
+        promises: run
+            .map(|run| Promises::new(run, guarded, settings.timing, settings.fence.is_some())),
     };
     Ok(Found {
         storage,
         stored,
         wait_us: former.wait_us,
+        keeps_fences: dirs.lasts,
     })
 }
 
 fn take_over(
     settings: &Settings,
     bound: SocketAddr,
+    dir: Option<&Path>,
 ) -> Result<(Option<LastRun>, Former), StorageError> {
     let (lease_us, any_port) = (
         settings.timing.session_lease_us,
         settings.listen.port() == 0,
     );
-    let Some(dir) = last_run::directory() else {
+    let Some(dir) = dir else {
         warn!(
             "this server can write nowhere, so it repeats the fencing tokens of former runs; give it --data, \
              or a directory in XDG_STATE_HOME"
@@ -71,6 +91,6 @@ fn take_over(
             },
         ));
     };
-    let (run, former) = LastRun::begin(&dir, (bound, any_port), lease_us, random::number() as u64)?;
+    let (run, former) = LastRun::begin(dir, (bound, any_port), lease_us, random::number() as u64)?;
     Ok((Some(run), former))
 }

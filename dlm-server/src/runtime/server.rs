@@ -354,12 +354,13 @@ impl Life {
             failure = vital.failure() => return Err(failure),
             _ = &mut stopped => return Ok(()),
         };
-        let identity = found.stored.identity;
+        let (identity, keeps_fences) = (found.stored.identity, found.keeps_fences);
         let (handle, receiver) = Handle::new();
         let (searches, wanted) = watch::channel(false);
         let server_loop = self.server_loop(found, handle.clone(), searches)?;
         self.context.runs(Running {
             identity,
+            keeps_fences,
             handle: handle.clone(),
         });
         report(&self.health, ServingStatus::Serving).await;
@@ -448,7 +449,8 @@ impl Life {
         let disk = Disk::new(found.storage, says).map_err(ServeError::Runtime)?;
         let mut first = Vec::new();
         let mut machine = ServerMachine::new(now, config, replica, actions, &mut first);
-        machine.serve_from(now.plus(found.wait_us));
+        let serves_from = now.plus(found.wait_us);
+        machine.serve_from(serves_from);
         Ok(ServerLoop::new(Begin {
             machine,
             first,
@@ -457,6 +459,7 @@ impl Life {
             metrics: context.metrics.clone(),
             spans: std::mem::take(spans),
             fence: settings.fence.clone(),
+            serves_from,
             cluster: identity.cluster.0,
             handle,
             others: context.others.clone(),

@@ -12,6 +12,7 @@ use std::future::poll_fn;
 use std::iter;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 use std::vec::Drain;
 
 use dlm_core::call::{CallAnswer, CallId};
@@ -24,6 +25,7 @@ use glockwork_proto::spare;
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{coop, yield_now};
+use tokio::time::sleep;
 use tracing::{info, trace, warn};
 
 use super::batching::Batching;
@@ -75,6 +77,8 @@ pub(super) struct ServerLoop {
     order: u64,
     swept: Tick,
     fence: Option<FenceCommand>,
+    /// When the leases of a former run's clients are over. A fence command may count on that.
+    serves_from: Tick,
     /// The cluster's number, for fence commands.
     cluster: u128,
     /// For fence commands, which may outlive the loop.
@@ -111,6 +115,7 @@ pub(super) struct Begin {
     pub(super) metrics: Metrics,
     pub(super) spans: Spans,
     pub(super) fence: Option<FenceCommand>,
+    pub(super) serves_from: Tick,
     pub(super) cluster: u128,
     pub(super) handle: Handle,
     pub(super) others: watch::Sender<Others>,
@@ -143,6 +148,7 @@ impl ServerLoop {
             order: 0,
             swept: clock::now(),
             fence: begin.fence,
+            serves_from: begin.serves_from,
             cluster: begin.cluster,
             handle: begin.handle,
             peers_index: LogIndex(0),
@@ -511,7 +517,7 @@ impl ServerLoop {
                         age,
                         cluster,
                     };
-                    fence(&self.fence, &self.handle, dead);
+                    fence(&self.fence, &self.handle, dead, self.serves_from);
                 }
                 Output::Ordered { order, outcome } => {
                     if let Some(asked) = self.orders.remove(&order) {
@@ -552,7 +558,7 @@ const fn flush(message: &FromServer, lazy_reply: bool) -> Flush {
 
 // The spawned future is large and is built on the stack. Keep it out of the hot path's stack frame.
 #[inline(never)]
-fn fence(command: &Option<FenceCommand>, handle: &Handle, dead: DeadSession) {
+fn fence(command: &Option<FenceCommand>, handle: &Handle, dead: DeadSession, from: Tick) {
     let (session, name) = (dead.session, &dead.name);
     let Some(command) = command.clone() else {
         warn!(
@@ -571,6 +577,7 @@ fn fence(command: &Option<FenceCommand>, handle: &Handle, dead: DeadSession) {
     );
     let handle = handle.clone();
     tokio::spawn(async move {
+        sleep(Duration::from_micros(from.since(clock::now()))).await;
         // The leader retries only after an outcome, so a panic must give one too.
         let attempt = tokio::spawn(async move { command.run(&dead).await }).await;
         let outcome =

@@ -25,7 +25,7 @@ pub(super) fn of_settings(settings: &Settings, given: &Layer) -> Vec<String> {
         doubts.push((Key::Data, text));
     }
     if settings.fence.is_some() && settings.data.is_none() {
-        let text = "a server without --data forgets at a restart whom it has to fence; give it a directory";
+        let text = "a server without --data can forget at a restart whom it has to fence; give it a directory";
         doubts.push((Key::FenceCommand, text.into()));
     }
     if listens_elsewhere(settings, given) {

@@ -32,8 +32,25 @@ const FORMAT: u64 = 1;
 const ANY_PORT: &str = ".any";
 const ANY_PORT_KEPT: Duration = Duration::from_secs(600);
 
-/// Finds the first directory for these files that is this user's own and can be written.
-pub(crate) fn directory() -> Option<PathBuf> {
+/// Begins the name of the file that lists a run's sessions for a fence. The rest is the name of the run's own file.
+pub(super) const GUARDED: &str = "guarded-";
+
+/// The last resorts, which a boot empties.
+const FLEETING: [&str; 2] = ["/tmp", "/dev/shm"];
+
+/// The directories for these files that are this user's own.
+#[derive(Debug, Default)]
+pub(crate) struct Directories {
+    /// The first that can be written.
+    pub(crate) writable: Option<PathBuf>,
+    /// That one and those before it, which a former run may have been able to write.
+    pub(crate) readable: Vec<PathBuf>,
+    /// Whether the writable one outlasts a boot.
+    pub(crate) lasts: bool,
+}
+
+/// Finds the directories, and creates the writable one if necessary.
+pub(crate) fn directories() -> Directories {
     let user = geteuid().as_raw();
     let named = [
         ("STATE_DIRECTORY", "last-run"),
@@ -47,18 +64,26 @@ pub(crate) fn directory() -> Option<PathBuf> {
                 .join(below),
         )
     });
-    let shared =
-        ["/var/tmp", "/tmp", "/dev/shm"].map(|dir| format!("{dir}/glockwork-{user}").into());
-    named.chain(shared).find(|dir| {
-        dir.is_absolute()
+    let own = |dir| PathBuf::from(format!("{dir}/glockwork-{user}"));
+    let (mut found, fleeting) = (Directories::default(), FLEETING.map(own));
+    for dir in named.chain([own("/var/tmp")]).chain(fleeting.clone()) {
+        let is_ours = dir.is_absolute()
             && DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
-                .create(dir)
+                .create(&dir)
                 .is_ok()
-            && fs::symlink_metadata(dir).is_ok_and(|found| found.uid() == user)
-            && access(dir, Access::WRITE_OK).is_ok()
-    })
+            && fs::symlink_metadata(&dir).is_ok_and(|found| found.uid() == user);
+        if is_ours && access(&dir, Access::READ_OK).is_ok() {
+            found.readable.push(dir.clone());
+            if access(&dir, Access::WRITE_OK).is_ok() {
+                found.lasts = !fleeting.contains(&dir);
+                found.writable = Some(dir);
+                break;
+            }
+        }
+    }
+    found
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -149,6 +174,11 @@ impl LastRun {
         Ok((run, former))
     }
 
+    /// Returns where this run lists its sessions for a fence.
+    pub(crate) fn guarded_path(&self) -> PathBuf {
+        guarded_beside(&self.path)
+    }
+
     /// Makes an epoch durable before the server gives out its tokens.
     pub(crate) fn reach(&mut self, epoch: Epoch) -> Result<(), StorageError> {
         if epoch.0 <= self.line.epoch {
@@ -206,6 +236,9 @@ fn read_former(dir: &Path, at: Option<SocketAddr>) -> Result<(Former, Vec<PathBu
             former.wait_us = former.wait_us.max(line.left_us(boot_us()));
         }
         let has_ended = flock(&file, FlockOperation::NonBlockingLockShared).is_ok();
+        if has_ended && expired && !precedes {
+            outdated.push(guarded_beside(&path));
+        }
         if has_ended && (expired || at.is_some_and(|ours| ours.ip() == theirs.ip())) {
             outdated.push(path);
         }
@@ -228,21 +261,26 @@ fn read(file: &File, path: &Path) -> Result<Option<Line>, StorageError> {
         .ok_or_else(|| failed(path)(io::Error::other(damaged)))
 }
 
-fn address_in(name: &str) -> Option<SocketAddr> {
+fn guarded_beside(run: &Path) -> PathBuf {
+    let name = run.file_name().unwrap_or_default();
+    run.with_file_name(format!("{GUARDED}{}", name.display()))
+}
+
+pub(super) fn address_in(name: &str) -> Option<SocketAddr> {
     let mut parts = name.split('-');
     let port = parts.next()?.parse().ok()?;
     Some(SocketAddr::new(parts.next()?.parse().ok()?, port))
 }
 
 /// Returns whether one endpoint can lead to both: `localhost` has an address of each family.
-fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+pub(super) fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let [a, b]: [IpAddr; 2] = [one, other].map(|at| at.ip().to_canonical());
     let same_host =
         a == b || a.is_unspecified() || b.is_unspecified() || a.is_ipv4() != b.is_ipv4();
     one.port() == other.port() && same_host
 }
 
-fn failed(path: &Path) -> impl Fn(io::Error) -> StorageError {
+pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> StorageError {
     move |source| StorageError::io(format!("cannot use {}", path.display()), source)
 }
 

@@ -1,0 +1,186 @@
+//! The sessions that the next run of a server without a data directory must have fenced.
+//!
+//! The end of a lease is no fence for a session that has a `fenced` lockspace open, nor for a volume's node if there is
+//! a fence command. The next run begins with these sessions dead. It knows none of their locks, so their lockspaces
+//! stay closed until they are purged, as after the loss of a master.
+//!
+//! While a run has such sessions, `guarded-NAME` lies beside its file `NAME`. It holds the run's network namespace in
+//! eight bytes, and a snapshot of the state with which the next run begins.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use dlm_core::cluster::{
+    ClusterOptions, ClusterState, Death, Fence, Lockspace, Name, Session, SessionPhase,
+};
+use dlm_core::{Epoch, LockspaceId, LogIndex, SessionId};
+use glockwork_proto::{convert, render};
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+
+use super::last_run::{GUARDED, address_in, failed, overlap};
+use super::{StorageError, draft};
+
+/// Sessions, each as the next run knows it, and their lockspaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Guarded {
+    sessions: BTreeMap<SessionId, Session>,
+    lockspaces: BTreeMap<Name, (ClusterOptions, BTreeSet<SessionId>)>,
+}
+
+impl Guarded {
+    /// Picks the sessions of a running server.
+    pub(crate) fn of(state: &ClusterState, has_fence_command: bool) -> Self {
+        let mut guarded = Self::default();
+        guarded.add(state, |options| {
+            options.fenced || options.replayed && has_fence_command
+        });
+        guarded
+    }
+
+    /// Collects the sessions of the former runs whose clients could come to this address, and lists their files.
+    pub(crate) fn inherit(
+        dirs: &[PathBuf],
+        at: SocketAddr,
+    ) -> Result<(Self, Vec<PathBuf>), StorageError> {
+        let (mut guarded, mut files) = (Self::default(), Vec::new());
+        for dir in dirs {
+            for entry in fs::read_dir(dir).map_err(failed(dir))? {
+                let path = entry.map_err(failed(dir))?.path();
+                let name = path.file_name().unwrap_or_default().to_string_lossy();
+                let run = name.strip_prefix(GUARDED).unwrap_or_default();
+                let Some(theirs) = address_in(run).filter(|theirs| overlap(at, *theirs)) else {
+                    continue;
+                };
+                let Some((network, state)) = read(&path).map_err(failed(&path))? else {
+                    continue;
+                };
+                // A run that had our very socket is ending, even if it still has its file locked.
+                if !runs(&dir.join(run)) || (theirs, network) == (at, our_network()) {
+                    guarded.add(&state, |_| true);
+                    files.push(path);
+                }
+            }
+        }
+        Ok((guarded, files))
+    }
+
+    fn add(&mut self, state: &ClusterState, is_guarded: impl Fn(ClusterOptions) -> bool) {
+        let lockspaces = state.lockspaces().values();
+        for lockspace in lockspaces.filter(|one| is_guarded(one.options)) {
+            for &id in &lockspace.sessions {
+                let session = &state.sessions()[&id];
+                // Only its replay is left, and the first node to mount replays every journal.
+                if matches!(session.phase, SessionPhase::Fenced { .. }) {
+                    continue;
+                }
+                let id = self.add_session(id, session);
+                let known = self.lockspaces.entry(lockspace.name.clone());
+                let (options, members) =
+                    known.or_insert_with(|| (lockspace.options, BTreeSet::new()));
+                options.fenced |= lockspace.options.fenced;
+                members.insert(id);
+            }
+        }
+    }
+
+    /// Adds a session under its number, by which a replay finds its journal, unless another run's session has that.
+    fn add_session(&mut self, mut id: SessionId, session: &Session) -> SessionId {
+        let is_another = |known: &Session| known.nonce != session.nonce;
+        while self.sessions.get(&id).is_some_and(is_another) {
+            id.0 += 1;
+        }
+        self.sessions.entry(id).or_insert_with(|| Session {
+            joined: LogIndex(0),
+            phase: SessionPhase::Dead {
+                at: LogIndex(0),
+                why: Death::Forced,
+                fence: Fence::default(),
+            },
+            ..session.clone()
+        });
+        id
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.sessions.len()
+    }
+
+    /// Builds the state with which a run begins. Fails if several former runs together exceed a limit.
+    pub(crate) fn state(&self, epoch: Epoch) -> io::Result<ClusterState> {
+        let mut parts = ClusterState::new().parts();
+        for slot in &mut parts.slots {
+            slot.epoch = epoch;
+        }
+        if let Some((last, _)) = self.sessions.last_key_value() {
+            parts.session_next = SessionId(last.0 + 1);
+        }
+        parts.sessions.clone_from(&self.sessions);
+        let numbers = &mut parts.numbers;
+        for (name, (options, sessions)) in self.lockspaces.clone() {
+            let (base, generation) = (numbers.base_next, numbers.generation_first);
+            numbers.generations.insert(base, generation + 1);
+            numbers.base_next = base.following();
+            let id = LockspaceId::new(base, generation).expect("the first generation fits");
+            let lockspace = Lockspace {
+                name,
+                options,
+                sessions,
+            };
+            parts.lockspaces.insert(id, lockspace);
+        }
+        ClusterState::from_parts(parts).map_err(|broken| io::Error::other(broken.detail))
+    }
+
+    /// Replaces the file durably, or removes it if there is no session.
+    pub(crate) fn write(&self, path: &Path) -> Result<(), StorageError> {
+        let (dir, name) = (path.parent(), path.file_name());
+        let (dir, name) = dir.zip(name).expect("a file in a directory");
+        let write = || {
+            if self.sessions.is_empty() {
+                // If the file stays or comes back, the next run only fences once more.
+                let _ = fs::remove_file(path);
+                return Ok(());
+            }
+            let new = dir.join(format!("new-{}", name.display()));
+            let mut options = File::options();
+            // A nonce is its session's password.
+            options.write(true).create(true).truncate(true).mode(0o600);
+            let mut file = options.open(&new)?;
+            file.write_all(&our_network().to_le_bytes())?;
+            file.write_all(&render::snapshot(&self.state(Epoch(0))?))?;
+            file.sync_all()?;
+            fs::rename(new, path)?;
+            draft::sync_with_parents(dir)
+        };
+        write().map_err(failed(path))
+    }
+}
+
+/// Returns `None` if the run has removed the file meanwhile.
+fn read(path: &Path) -> io::Result<Option<(u64, ClusterState)>> {
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read?,
+    };
+    let parsed = bytes.split_first_chunk().and_then(|(network, snapshot)| {
+        let state = convert::snapshot(snapshot).ok()?;
+        (!state.sessions().is_empty()).then_some((u64::from_le_bytes(*network), state))
+    });
+    let damaged = "it is damaged; remove it once no former client can write to shared storage";
+    parsed.map(Some).ok_or_else(|| io::Error::other(damaged))
+}
+
+fn runs(run: &Path) -> bool {
+    let is_locked =
+        |file| flock(file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK);
+    File::open(run).is_ok_and(is_locked)
+}
+
+fn our_network() -> u64 {
+    fs::metadata("/proc/self/ns/net").map_or(0, |namespace| namespace.ino())
+}
