@@ -11,5 +11,6 @@ mod rights;
 mod rights_table;
 mod silent;
 mod site;
+mod units;
 mod wrong_ports;
 mod zones;
