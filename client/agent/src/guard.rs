@@ -3,101 +3,71 @@
 //! The watchdog runs while there are such locks, and is fed only while the session lives. So it also resets a machine
 //! whose agent is dead or hangs.
 
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::net::IpAddr;
 use std::process::Stdio;
 use std::time::Duration;
 
+use glockwork_net::address;
 use glockwork_net::log::warn;
-use rustix::fs::{Access, Mode, OFlags, access, open};
 use tokio::process::Command;
 use tokio::task::JoinHandle;
 
 use crate::options::{AgentError, Options};
+use crate::watchdog::Watchdog;
 
 const COMMAND_PAUSE: Duration = Duration::from_secs(5);
 
-/// If this is the last byte before `close`, the kernel stops the watchdog. Any write feeds it.
-const STOP: &[u8] = b"V";
-const FEED: &[u8] = b".";
-
 pub(crate) struct Guard {
     command: Option<String>,
-    watchdog: Option<PathBuf>,
-    device: Option<File>,
-    /// An earlier agent may have left it running.
-    may_run: bool,
+    watchdog: Option<Watchdog>,
     /// Present from an alarm until the lost lockspaces are released.
     alarm: Option<JoinHandle<()>>,
 }
 
-fn unusable(path: &Path, source: impl Into<io::Error>) -> AgentError {
-    let (path, source) = (path.to_owned(), source.into());
-    AgentError::Watchdog { path, source }
+fn is_loopback(endpoint: &str) -> bool {
+    let host = address::certified_host(endpoint);
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 impl Guard {
-    pub(crate) fn new(options: &Options) -> Result<Self, AgentError> {
-        if let Some(path) = &options.watchdog {
-            // Opening it would feed it.
-            access(path, Access::WRITE_OK).map_err(|errno| unusable(path, errno))?;
-        }
+    /// Takes over from an earlier agent. It `is_needed` if storage depends on that one's locks, held or lost.
+    pub(crate) fn new(options: &Options, is_needed: bool) -> Result<Self, AgentError> {
+        let mut endpoints = options.servers.endpoints().iter();
+        let is_trial = endpoints.all(|endpoint| is_loopback(endpoint.as_str()));
+        let mark = options.directory.join("state/watchdog");
+        let watchdog = options.watchdog.as_deref();
+        let watchdog = watchdog.map(|path| Watchdog::new(path, mark, is_needed, is_trial));
         Ok(Self {
             command: options.stop_command.clone(),
-            watchdog: options.watchdog.clone(),
-            device: None,
-            may_run: true,
+            watchdog: watchdog.transpose()?,
             alarm: None,
         })
     }
 
-    pub(crate) const fn stops_anything(&self) -> bool {
-        self.command.is_some() || self.watchdog.is_some()
+    pub(crate) fn stops_anything(&self) -> bool {
+        self.command.is_some() || self.resets()
     }
 
-    pub(crate) const fn is_unarmed(&self) -> bool {
-        self.watchdog.is_some() && self.device.is_none()
+    fn resets(&self) -> bool {
+        self.watchdog.as_ref().is_some_and(Watchdog::resets)
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), AgentError> {
-        let Some(path) = &self.watchdog else {
-            return Ok(());
-        };
-        let opened = || -> io::Result<OwnedFd> {
-            Ok(open(
-                path,
-                OFlags::WRONLY | OFlags::APPEND | OFlags::CLOEXEC,
-                Mode::empty(),
-            )?)
-        };
-        let device = match &mut self.device {
-            Some(device) => device,
-            none => none.insert(opened().map_err(|error| unusable(path, error))?.into()),
-        };
-        device
-            .write_all(bytes)
-            .map_err(|error| unusable(path, error))
+    pub(crate) fn is_unarmed(&self) -> bool {
+        self.watchdog.as_ref().is_some_and(|it| !it.is_open())
     }
 
-    /// Starts or feeds the watchdog, unless there is an alarm.
-    pub(crate) fn feed(&mut self) -> Result<(), AgentError> {
-        if self.alarm.is_none() {
-            self.may_run = true;
-            self.write(FEED)?;
+    /// Starts or feeds the watchdog, unless there is an alarm or the session has no lease.
+    pub(crate) fn feed(&mut self, has_lease: &dyn Fn() -> bool) -> Result<(), AgentError> {
+        match &mut self.watchdog {
+            Some(watchdog) if self.alarm.is_none() && has_lease() => watchdog.feed(has_lease),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Ends an alarm and stops the watchdog, because storage depends on no lock.
     pub(crate) fn rest(&mut self) -> Result<(), AgentError> {
         self.end_alarm();
-        if self.may_run {
-            self.write(STOP)?;
-            (self.device, self.may_run) = (None, false);
-        }
-        Ok(())
+        self.watchdog.as_mut().map_or(Ok(()), Watchdog::stop)
     }
 
     pub(crate) fn end_alarm(&mut self) {
@@ -110,10 +80,10 @@ impl Guard {
         if self.alarm.is_some() {
             return;
         }
-        let next = match (&self.watchdog, &self.command) {
-            (Some(_), _) => "the watchdog resets this machine unless they are released in time",
-            (None, Some(_)) => "running the stop command",
-            (None, None) => {
+        let next = match (self.resets(), &self.command) {
+            (true, _) => "the watchdog resets this machine unless they are released in time",
+            (false, Some(_)) => "running the stop command",
+            (false, None) => {
                 "NOTHING STOPS THIS MACHINE'S WRITING: stop it by hand, then run dlm fence confirm"
             }
         };

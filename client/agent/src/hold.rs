@@ -1,29 +1,41 @@
 //! The gRPC stream `Hold`. Each stream is a task that uses the desk as a program would: it opens a handle, takes one
 //! lock, and closes the handle.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use dlm_core::{Mode, RequestFlags, StatusFlags};
 use dlm_locks::Client;
 use dlm_socket::{Addresses, Call, Event, Kind, Reply};
-use glockwork_proto::wire::agent_server::{Agent, AgentServer};
+use glockwork_proto::wire::agent_server::Agent;
 use glockwork_proto::wire::{HoldReply, HoldRequest};
 use rustix::io::Errno;
-use tokio::net::UnixListener;
 use tokio::net::unix::UCred;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval};
-use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
-use tonic::transport::server::UdsConnectInfo;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+
+use crate::callers::{self, Quota};
 
 /// How often a stream looks for a renewal of the lease.
 const RENEWAL_PERIOD: Duration = Duration::from_millis(100);
 
+/// The other end of a connection.
+#[derive(Clone)]
+pub(crate) struct Peer {
+    pub(crate) credentials: UCred,
+    /// It came through the directory for containers.
+    pub(crate) is_contained: bool,
+    /// How often it has called gRPC's reflection.
+    pub(crate) reflections: Arc<AtomicUsize>,
+}
+
 /// A stream's call of the desk.
 pub(crate) struct HoldCall {
     pub(crate) call: Call,
-    pub(crate) credentials: UCred,
+    pub(crate) peer: Peer,
     pub(crate) caller: HoldCaller,
 }
 
@@ -34,24 +46,17 @@ pub(crate) struct HoldCaller {
     pub(crate) events: Option<mpsc::UnboundedSender<Event>>,
 }
 
-pub(crate) async fn serve(listener: UnixListener, desk: mpsc::Sender<HoldCall>) {
-    let reflection = || {
-        let builder = tonic_reflection::server::Builder::configure();
-        builder.register_encoded_file_descriptor_set(glockwork_proto::AGENT_DESCRIPTORS)
-    };
-    let served = tonic::transport::Server::builder()
-        .add_service(AgentServer::new(Service(desk)).max_decoding_message_size(4096))
-        .add_optional_service(reflection().build_v1().ok())
-        .add_optional_service(reflection().build_v1alpha().ok())
-        .serve_with_incoming(UnixListenerStream::new(listener));
-    if let Err(error) = served.await {
-        glockwork_net::log::warn(&format!(
-            "Hold is no longer served: {error}; restart the agent"
-        ));
-    }
+pub(crate) struct Service {
+    desk: mpsc::Sender<HoldCall>,
+    streams: Quota,
 }
 
-struct Service(mpsc::Sender<HoldCall>);
+impl Service {
+    pub(crate) fn new(desk: mpsc::Sender<HoldCall>) -> Self {
+        let streams = Quota::of_streams();
+        Self { desk, streams }
+    }
+}
 
 #[tonic::async_trait]
 impl Agent for Service {
@@ -61,13 +66,15 @@ impl Agent for Service {
         &self,
         request: Request<Streaming<HoldRequest>>,
     ) -> Result<Response<Self::HoldStream>, Status> {
-        let peer = request.extensions().get::<UdsConnectInfo>();
-        let credentials = peer.and_then(|peer| peer.peer_cred);
+        let peer = request.extensions().get::<Peer>().cloned();
+        let peer = peer.ok_or_else(|| Status::unauthenticated("the caller's user is unknown"))?;
+        let account = callers::account(peer.credentials.uid(), peer.is_contained);
+        let permit = self.streams.take(account);
+        let permit = permit.ok_or_else(|| status(Errno::MFILE.raw_os_error()))?;
         let (replies, stream) = mpsc::channel(2);
         let mut hold = Hold {
-            desk: self.0.clone(),
-            credentials: credentials
-                .ok_or_else(|| Status::unauthenticated("the caller's user is unknown"))?,
+            desk: self.desk.clone(),
+            peer,
             began: Duration::from_micros(glockwork_clock::boot_us()),
             requests: request.into_inner(),
             replies,
@@ -77,6 +84,7 @@ impl Agent for Service {
             value: None,
         };
         tokio::spawn(async move {
+            let _permit = permit;
             let ended = hold.run().await;
             if hold.opened.handle != 0 {
                 let _ = hold.call(Call::of(Kind::Close), None).await;
@@ -91,7 +99,7 @@ impl Agent for Service {
 
 struct Hold {
     desk: mpsc::Sender<HoldCall>,
-    credentials: UCred,
+    peer: Peer,
     /// In boot time. The client started its call earlier, so a time counted from here ends earlier there.
     began: Duration,
     requests: Streaming<HoldRequest>,
@@ -146,7 +154,7 @@ impl Hold {
                 lock: self.opened.lock,
                 ..call
             },
-            credentials: self.credentials,
+            peer: self.peer.clone(),
             caller: HoldCaller { reply, events },
         };
         let stopping = || Status::unavailable("the agent is stopping");

@@ -7,18 +7,23 @@
 //! | `serve.rs` | the loop around the machine |
 //! | `sockets.rs` | calls and pipes of libdlm's programs |
 //! | `hold.rs` | the gRPC stream for one lock |
-//! | `guard.rs` | what stops this machine's writing after a lost session |
+//! | `hold_sockets.rs` | its sockets, for the machine and for containers |
+//! | `callers.rs` | who is trusted, and the limits of each user |
+//! | `guard.rs`, `watchdog.rs` | what stops this machine's writing after a lost session |
 //! | `tree.rs` | the files that lvmlockd reads |
 
+mod callers;
 mod desk;
 mod guard;
 mod hold;
+mod hold_sockets;
 mod journal;
 mod options;
 mod records;
 mod serve;
 mod sockets;
 mod tree;
+mod watchdog;
 
 pub use options::{AgentError, Options, Policy};
 pub use serve::serve;

@@ -56,7 +56,7 @@ pub enum AgentError {
         path.display()
     )]
     State { path: PathBuf, why: String },
-    #[error("cannot use the watchdog {}: {source}; load its driver, or name another --watchdog", path.display())]
+    #[error("cannot use the watchdog {}: {source}, or name another --watchdog", path.display())]
     Watchdog { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Connect(ConnectError),

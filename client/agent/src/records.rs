@@ -149,6 +149,9 @@ pub(crate) struct Handle {
     pub(crate) is_hold: bool,
     #[prost(bool, tag = "6")]
     pub(crate) is_closing: bool,
+    /// The user whose limits it counts against, unless that is trusted.
+    #[prost(uint32, optional, tag = "7")]
+    pub(crate) account: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]

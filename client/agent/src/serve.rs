@@ -2,11 +2,10 @@
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::pin::{Pin, pin};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dlm_core::cluster::Attest;
 use dlm_core::{Owner, Tick};
@@ -17,22 +16,25 @@ use glock_core::session::SavedSession;
 use glockwork_net::log::warn;
 use rustix::fs::{FlockOperation, Mode, flock};
 use rustix::io::Errno;
-use rustix::net::SocketType;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
+use crate::callers::{self, Quota};
 use crate::desk::{Action, Caller, Desk, Input};
 use crate::guard::Guard;
-use crate::hold::{self, HoldCall, HoldCaller};
+use crate::hold::{HoldCall, HoldCaller};
+use crate::hold_sockets::{self, CONTAINERS_SOCKET, HOLD_SOCKET};
 use crate::journal::Journal;
 use crate::options::{AgentError, Options, at};
 use crate::records::{Change, EventFor, ReplyTo};
-use crate::sockets::{self, Arrival, Sockets};
+use crate::sockets::{self, Arrival, Connection, Sockets};
 use crate::tree::Tree;
 
 const TICK: Duration = Duration::from_millis(250);
 const JOIN_PAUSE: Duration = Duration::from_millis(200);
-const HOLD_SOCKET: &str = "hold";
+
+/// How long the loop runs before it lets the session's tasks run, however many calls wait.
+const TURNS_MAX: Duration = Duration::from_millis(2);
 
 /// The most calls that wait for replies. Each takes a file descriptor. Users that are not trusted get the first half.
 const CALLS_MAX: usize = 8192;
@@ -50,7 +52,7 @@ struct Waiting {
 }
 
 enum By {
-    Socket(OwnedFd),
+    Socket(Connection),
     Hold(HoldCaller),
 }
 
@@ -89,24 +91,28 @@ pub async fn serve(
 ) -> Result<(), AgentError> {
     let directory = options.directory.clone();
     let _only_agent = claim(&directory)?;
-    let mut agent = Agent::start(options)?;
-    let path = directory.join(HOLD_SOCKET);
-    let listener = sockets::listen(&path, SocketType::STREAM)
-        .and_then(|listener| tokio::net::UnixListener::from_std(listener.into()));
+    glockwork_net::files::raise_limit();
+    let descriptors = Quota::of_descriptors();
+    let mut agent = Agent::start(options, descriptors.clone())?;
     let (sender, mut hold_calls) = mpsc::channel(64);
-    tokio::spawn(hold::serve(listener.map_err(at(&path))?, sender));
+    let hold_sockets = hold_sockets::start(&directory, descriptors, sender)?;
     ready();
     let mut stop = pin!(stop);
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut yielded = Instant::now();
     loop {
         agent.finish_turn()?;
+        if yielded.elapsed() > TURNS_MAX {
+            tokio::task::yield_now().await;
+            yielded = Instant::now();
+        }
         let due = agent
             .desk
             .wake_at()
             .map(|at| Duration::from_micros(at.since(now())));
         tokio::select! {
-            _ = &mut stop => return agent.stop().await,
+            _ = &mut stop => break,
             arrivals = agent.sockets.next() => agent.arrived(arrivals.map_err(at(&directory))?),
             Some(call) = hold_calls.recv() => agent.called_by_hold(call),
             news = session_news(&mut agent.line, &mut agent.joining) => agent.heard(news?),
@@ -114,6 +120,8 @@ pub async fn serve(
             () = async { sleep(due.unwrap_or_default()).await }, if due.is_some() => agent.desk.step(now(), Input::Clock),
         }
     }
+    drop(hold_sockets);
+    agent.stop().await
 }
 
 /// Makes the directory, and locks it against a second agent.
@@ -158,6 +166,10 @@ async fn session_news(
         }
         (None, None) => std::future::pending().await,
     }
+}
+
+fn has_lease(line: Option<&Line>) -> bool {
+    line.is_some_and(|line| line.client.lease().is_ok())
 }
 
 /// Continues a session. No server can have kept it for longer than a lease without hearing from it.
@@ -209,8 +221,8 @@ async fn join(
 }
 
 impl Agent {
-    fn start(options: Options) -> Result<Self, AgentError> {
-        let (directory, guard) = (&options.directory, Guard::new(&options)?);
+    fn start(options: Options, descriptors: Quota) -> Result<Self, AgentError> {
+        let directory = &options.directory;
         let boot = Path::new("/proc/sys/kernel/random/boot_id");
         let boot = fs::read_to_string(boot).map_err(at(boot))?;
         let (journal, saved) = Journal::read(directory.join("state/journal"), &boot)?;
@@ -223,13 +235,14 @@ impl Agent {
             locks,
             saved.serial,
         );
+        let guard = Guard::new(&options, desk.guards_storage() || desk.is_alarmed())?;
         let replies = desk.accepted().chain(saved.replies);
         let (socket, configfs) = (directory.join(SOCKET), directory.join("configfs"));
         let mut agent = Self {
             unclaimed: replies.map(|it| (it.call, (it.reply, now()))).collect(),
             tree: Tree::new(&configfs, &options.cluster_name, options.servers.clone())
                 .map_err(at(&configfs))?,
-            sockets: Sockets::new(&socket, directory.join("state/pipes")).map_err(at(&socket))?,
+            sockets: Sockets::new(directory, descriptors).map_err(at(&socket))?,
             desk,
             journal,
             guard,
@@ -241,8 +254,8 @@ impl Agent {
             has_warned: false,
         };
         let with_pipes = agent.desk.handles().values().filter(|it| !it.is_hold);
-        for owner in Vec::from_iter(with_pipes.map(|handle| handle.owner)) {
-            match agent.sockets.reopen_pipe(owner) {
+        for (owner, account) in Vec::from_iter(with_pipes.map(|it| (it.owner, it.account))) {
+            match agent.sockets.reopen_pipe(owner, account) {
                 Err(Errno::NXIO | Errno::NOENT) => agent.desk.step(now(), Input::Closed(owner)),
                 // Any other error says nothing about the program.
                 reopened => reopened.map_err(at(&agent.options.directory))?,
@@ -311,14 +324,15 @@ impl Agent {
         for arrival in arrivals {
             match arrival {
                 Arrival::Closed(owner) => self.desk.step(now(), Input::Closed(owner)),
-                Arrival::Call(call, credentials, socket) => {
+                Arrival::Call(call, connection) => {
+                    let credentials = connection.credentials;
                     let caller = Caller {
                         process: credentials.pid().unsigned_abs(),
                         user: credentials.uid(),
                         group: credentials.gid(),
                         ..Caller::default()
                     };
-                    self.called(call, caller, By::Socket(socket));
+                    self.called(call, caller, By::Socket(connection));
                 }
             }
         }
@@ -328,7 +342,7 @@ impl Agent {
         &mut self,
         HoldCall {
             mut call,
-            credentials,
+            peer,
             caller,
         }: HoldCall,
     ) {
@@ -336,18 +350,25 @@ impl Agent {
         if call.kind() == Kind::Close && self.desk.handle_of(&call).is_some() {
             self.desk.step(now(), Input::Closed(call.handle));
         }
+        let credentials = peer.credentials;
         let who = Caller {
             process: credentials.pid().unwrap_or(0).unsigned_abs(),
             user: credentials.uid(),
             group: credentials.gid(),
             is_hold: true,
+            is_contained: peer.is_contained,
             ..Caller::default()
         };
         self.called(Box::new(call), who, By::Hold(caller));
     }
 
     fn called(&mut self, mut call: Box<Call>, mut caller: Caller, by: By) {
-        caller.is_trusted = [0, rustix::process::geteuid().as_raw()].contains(&caller.user);
+        caller.is_privileged = callers::is_privileged(caller.user);
+        // Calls in an open lockspace need no rights, and are too frequent for a look into /proc.
+        if caller.is_trusted() && matches!(call.kind(), Kind::Create | Kind::Open | Kind::Release) {
+            caller.is_contained = callers::looks_contained(caller.process);
+        }
+        let is_excess = matches!(&by, By::Socket(connection) if connection.permit.is_none());
         let waiting = Waiting {
             waits_for_completion: call.waits,
             opens: matches!(call.kind(), Kind::Create | Kind::Open),
@@ -359,9 +380,10 @@ impl Agent {
             Some((reply, _)) => return self.answer(call.id, waiting, reply),
             None => {}
         }
-        let is_crowded = self.waiting.len() >= CALLS_MAX >> u8::from(!caller.is_trusted);
+        let is_crowded =
+            is_excess || self.waiting.len() >= CALLS_MAX >> u8::from(!caller.is_trusted());
         let adds_work = waiting.opens || call.kind() == Kind::Lock;
-        let is_refused = if caller.is_trusted || caller.is_hold {
+        let is_refused = if caller.is_trusted() || caller.is_hold {
             adds_work && is_crowded
         } else {
             is_crowded
@@ -391,15 +413,17 @@ impl Agent {
         let goes_on =
             waiting.waits_for_completion && reply.errno == 0 && reply.completion.is_none();
         match waiting.by {
-            By::Socket(ref socket) => {
+            By::Socket(ref connection) => {
+                let handle = self.desk.handles().get(&reply.handle);
+                let account = handle.and_then(|handle| handle.account);
                 let pipe = has_opened
-                    .then(|| self.sockets.new_pipe(reply.handle))
+                    .then(|| self.sockets.new_pipe(reply.handle, account))
                     .transpose();
                 if let Err(errno) = pipe {
                     self.desk.step(now(), Input::Closed(reply.handle));
                     reply = refusal(errno);
                 }
-                sockets::send(socket, &reply, pipe.ok().flatten().as_ref());
+                sockets::send(&connection.socket, &reply, pipe.ok().flatten().as_ref());
             }
             By::Hold(_) if goes_on => {}
             By::Hold(caller) => {
@@ -502,24 +526,17 @@ impl Agent {
             if !self.guard.stops_anything() && !std::mem::replace(&mut self.has_warned, true) {
                 warn(UNGUARDED);
             }
-            if self.guard.is_unarmed() && self.has_lease() {
-                self.guard.feed()?;
+            if self.guard.is_unarmed() {
+                self.guard.feed(&|| has_lease(self.line.as_ref()))?;
             }
         }
         Ok(())
     }
 
-    fn has_lease(&self) -> bool {
-        self.line
-            .as_ref()
-            .is_some_and(|line| line.client.lease().is_ok())
-    }
-
     fn tend_watchdog(&mut self) -> Result<(), AgentError> {
-        let is_alarmed = self.desk.spaces().iter().any(|space| space.is_alarming);
-        match (self.desk.guards_storage(), is_alarmed) {
+        match (self.desk.guards_storage(), self.desk.is_alarmed()) {
             (false, false) => self.guard.rest(),
-            (true, false) if self.has_lease() => self.guard.feed(),
+            (true, false) => self.guard.feed(&|| has_lease(self.line.as_ref())),
             _ => Ok(()),
         }
     }
@@ -563,7 +580,7 @@ impl Agent {
                 "the session stays for the next agent: unless one starts within the lease, this machine's locks are lost and it is fenced",
             );
         } else {
-            for name in [SOCKET, HOLD_SOCKET] {
+            for name in [SOCKET, HOLD_SOCKET, CONTAINERS_SOCKET] {
                 let _ = fs::remove_file(self.options.directory.join(name));
             }
         }

@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use dlm_socket::{Call, Event, MESSAGE_BYTES_MAX, Reply};
+use dlm_socket::{Call, Event, MESSAGE_BYTES_MAX, Reply, SOCKET};
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::socket::{UnixCredentials, getsockopt};
 use prost::Message;
@@ -22,10 +22,10 @@ use rustix::net::{self, AddressFamily, RecvFlags, SendAncillaryBuffer, SendAncil
 use rustix::net::{SendFlags, SocketAddrUnix, SocketFlags, SocketType};
 use tokio::net::unix::pipe;
 
+use crate::callers::{self, Account, Permit, Quota};
 use crate::records::EventFor;
 
-/// The most connections that have not sent their call, and how long each may take to.
-const SILENT_MAX: usize = 1024;
+/// How long a connection may take to send its call.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The most events that wait for room in one pipe. A program that has so many unread gets no more blocking
@@ -34,11 +34,21 @@ const BACKLOG_MAX: usize = 1 << 16;
 
 const ARRIVALS_AT_ONCE_MAX: usize = 256;
 
+/// The most calls of one turn that exceed a limit. Until they are answered, they use the agent's own descriptors.
+const EXCESS_MAX: usize = 8;
+
 /// In epoll's data, this bit marks a pipe's owner. Otherwise it has a descriptor.
 const PIPE: u64 = 1 << 63;
 
+pub(crate) struct Connection {
+    pub(crate) socket: OwnedFd,
+    pub(crate) credentials: UnixCredentials,
+    /// Is missing if the connection exceeds a limit.
+    pub(crate) permit: Option<Permit>,
+}
+
 pub(crate) enum Arrival {
-    Call(Box<Call>, UnixCredentials, OwnedFd),
+    Call(Box<Call>, Connection),
     /// The last copy of this handle's pipe was closed.
     Closed(u64),
 }
@@ -46,6 +56,7 @@ pub(crate) enum Arrival {
 struct Pipe {
     writer: OwnedFd,
     backlog: VecDeque<Event>,
+    _permit: Permit,
 }
 
 pub(crate) struct Sockets {
@@ -53,18 +64,20 @@ pub(crate) struct Sockets {
     epoll: pipe::Receiver,
     listener: OwnedFd,
     is_listening: bool,
-    silent: HashMap<RawFd, (OwnedFd, Instant)>,
+    silent: HashMap<RawFd, (Connection, Instant)>,
+    descriptors: Quota,
     folder: PathBuf,
     pipes: HashMap<u64, Pipe>,
     /// The first sequence number of each backlog, with its owner.
     backlogs: BTreeMap<u64, u64>,
 }
 
-/// Makes a listening socket that replaces `path` at once, so that a program finds a socket there at all times.
-pub(crate) fn listen(path: &Path, kind: SocketType) -> io::Result<OwnedFd> {
+/// Makes a listening socket that replaces `path` at once, so that a program finds a socket there at all times. It is
+/// prepared in the agent's `directory`, where no container can swap it for a link.
+pub(crate) fn listen(directory: &Path, path: &Path, kind: SocketType) -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let listener = net::socket_with(AddressFamily::UNIX, kind, flags, None)?;
-    let new = path.with_extension("new");
+    let new = directory.join("new");
     let _ = fs::remove_file(&new);
     net::bind(&listener, &SocketAddrUnix::new(&new)?)?;
     net::listen(&listener, 4096)?;
@@ -92,15 +105,16 @@ pub(crate) fn send(socket: &OwnedFd, reply: &Reply, pipe: Option<&OwnedFd>) {
 }
 
 impl Sockets {
-    /// Listens at `path`, and keeps the pipes in `folder`.
-    pub(crate) fn new(path: &Path, folder: PathBuf) -> io::Result<Self> {
+    pub(crate) fn new(directory: &Path, descriptors: Quota) -> io::Result<Self> {
+        let folder = directory.join("state/pipes");
         fs::create_dir_all(&folder)?;
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         let mut sockets = Self {
             epoll: pipe::Receiver::from_owned_fd_unchecked(epoll)?,
-            listener: listen(path, SocketType::SEQPACKET)?,
+            listener: listen(directory, &directory.join(SOCKET), SocketType::SEQPACKET)?,
             is_listening: false,
             silent: HashMap::new(),
+            descriptors,
             folder,
             pipes: HashMap::new(),
             backlogs: BTreeMap::new(),
@@ -153,60 +167,82 @@ impl Sockets {
     }
 
     fn receive(&mut self, fd: RawFd, arrivals: &mut Vec<Arrival>) {
-        if let Some((socket, _)) = self.silent.remove(&fd) {
-            let _ = epoll::delete(&self.epoll, &socket);
-            return self.read_call(socket, arrivals);
+        if let Some((connection, _)) = self.silent.remove(&fd) {
+            let _ = epoll::delete(&self.epoll, &connection.socket);
+            return self.read_call(connection, arrivals);
         }
+        let mut excess = 0;
         for _ in 0..ARRIVALS_AT_ONCE_MAX {
-            match net::accept_with(&self.listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK) {
-                Ok(socket) => self.read_call(socket, arrivals),
+            let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+            let socket = match net::accept_with(&self.listener, flags) {
+                Ok(socket) => socket,
                 Err(Errno::AGAIN | Errno::CONNABORTED) => return,
                 Err(_) => {
                     let _ = epoll::delete(&self.epoll, &self.listener);
                     self.is_listening = false;
                     return;
                 }
+            };
+            // rustix cannot return process 0, which a caller in another PID namespace has.
+            let Ok(credentials) = getsockopt(socket.as_raw_fd(), PeerCredentials) else {
+                continue;
+            };
+            let account = callers::account(credentials.uid(), false);
+            let permit = self.descriptors.take(account);
+            excess += usize::from(permit.is_none());
+            let connection = Connection {
+                socket,
+                credentials,
+                permit,
+            };
+            self.read_call(connection, arrivals);
+            if excess == EXCESS_MAX {
+                return;
             }
         }
     }
 
-    fn read_call(&mut self, socket: OwnedFd, arrivals: &mut Vec<Arrival>) {
-        let mut bytes = [0; MESSAGE_BYTES_MAX];
-        match net::recv(&socket, &mut bytes, RecvFlags::empty()) {
+    /// Reads the call, or waits for it. A connection without a permit is closed instead, and the library repeats it.
+    fn read_call(&mut self, connection: Connection, arrivals: &mut Vec<Arrival>) {
+        let (socket, mut bytes) = (&connection.socket, [0; MESSAGE_BYTES_MAX]);
+        match net::recv(socket, &mut bytes, RecvFlags::empty()) {
             Ok((length @ 1.., _)) => {
-                // rustix cannot return process 0, which a caller in another PID namespace has.
-                let credentials = getsockopt(socket.as_raw_fd(), PeerCredentials);
-                if let (Ok(call), Ok(credentials)) = (Call::decode(&bytes[..length]), credentials) {
-                    arrivals.push(Arrival::Call(Box::new(call), credentials, socket));
+                if let Ok(call) = Call::decode(&bytes[..length]) {
+                    arrivals.push(Arrival::Call(Box::new(call), connection));
                 }
             }
-            Err(Errno::AGAIN) if self.silent.len() < SILENT_MAX && self.watch(&socket).is_ok() => {
+            Err(Errno::AGAIN) if connection.permit.is_some() && self.watch(socket).is_ok() => {
                 self.silent
-                    .insert(socket.as_raw_fd(), (socket, Instant::now()));
+                    .insert(socket.as_raw_fd(), (connection, Instant::now()));
             }
             _ => {}
         }
     }
 
     /// Makes a handle's pipe, and returns the program's end.
-    pub(crate) fn new_pipe(&mut self, owner: u64) -> Result<OwnedFd, Errno> {
+    pub(crate) fn new_pipe(&mut self, owner: u64, account: Account) -> Result<OwnedFd, Errno> {
         let path = self.folder.join(owner.to_string());
         let _ = fs::remove_file(&path);
         mkfifoat(CWD, &path, Mode::RUSR | Mode::WUSR)?;
         // As a writer too, the program sees no end of file while no agent runs.
         let programs = open(&path, OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
-        self.reopen_pipe(owner)?;
+        self.reopen_pipe(owner, account)?;
         Ok(programs)
     }
 
     /// Opens the agent's end of a pipe. Fails with `ENXIO` if no program has the other.
-    pub(crate) fn reopen_pipe(&mut self, owner: u64) -> Result<(), Errno> {
+    pub(crate) fn reopen_pipe(&mut self, owner: u64, account: Account) -> Result<(), Errno> {
         let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let writer = open(self.folder.join(owner.to_string()), flags, Mode::empty())?;
         let data = EventData::new_u64(owner | PIPE);
         epoll::add(&self.epoll, &writer, data, EventFlags::OUT | EventFlags::ET)?;
-        let backlog = VecDeque::new();
-        self.pipes.insert(owner, Pipe { writer, backlog });
+        let pipe = Pipe {
+            writer,
+            backlog: VecDeque::new(),
+            // It takes the place of the connection that has opened it.
+            _permit: self.descriptors.inherit(account),
+        };
+        self.pipes.insert(owner, pipe);
         Ok(())
     }
 

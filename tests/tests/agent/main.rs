@@ -1,9 +1,12 @@
 //! Programs on machines with agents: C programs on our libdlm, lvmlockd, Python and Go.
 
 mod conformance;
+mod guest;
 mod holds;
 mod loss;
 mod lvm;
 mod programs;
 mod recordings;
 mod stage;
+mod strangers;
+mod watchdog;

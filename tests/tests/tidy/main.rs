@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// The files that may contain `unsafe`. All are at the boundary with the kernel or with C.
 const UNSAFE: &[&str] = &[
+    "client/agent/src/watchdog.rs",
     "client/libdlm/src/lib.rs",
     "client/libdlm/src/lockspace.rs",
     "client/libdlm/src/status_block.rs",

@@ -41,12 +41,20 @@ pub(crate) struct Caller {
     pub(crate) user: u32,
     pub(crate) group: u32,
     /// It is root, or the agent's own user.
-    pub(crate) is_trusted: bool,
+    pub(crate) is_privileged: bool,
+    /// It runs in a container, whose root is not the machine's.
+    pub(crate) is_contained: bool,
     /// It is a `Hold` stream.
     pub(crate) is_hold: bool,
     /// For a call that opens a handle: the program's name, and a random secret.
     pub(crate) program: String,
     pub(crate) secret: u64,
+}
+
+impl Caller {
+    pub(crate) const fn is_trusted(&self) -> bool {
+        self.is_privileged && !self.is_contained
+    }
 }
 
 #[derive(Debug)]
@@ -228,6 +236,11 @@ impl Desk {
 
     pub(crate) fn spaces(&self) -> &[Space] {
         &self.machine.spaces
+    }
+
+    /// Returns whether storage may depend on a lock that this machine has lost.
+    pub(crate) fn is_alarmed(&self) -> bool {
+        self.machine.spaces.iter().any(|space| space.is_alarming)
     }
 
     /// Returns whether storage may depend on a lock of this machine.

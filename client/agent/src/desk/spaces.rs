@@ -15,6 +15,9 @@ use crate::records::{Handle, Space};
 /// trusted get only the first half.
 pub(crate) const HANDLES_MAX: usize = 8192;
 
+/// How many of the session's lockspaces only trusted users can join, so that lvmlockd always finds room.
+const SPACES_RESERVED: usize = 8;
+
 /// An owner is its process id, plus a multiple of this if that is taken. Linux's process ids are below 2^22.
 pub(super) const OWNER_STEP: u64 = 10_000_000;
 
@@ -37,13 +40,14 @@ impl Desk {
     }
 
     fn may_manage(&self, caller: &Caller, name: &Name) -> bool {
-        caller.is_trusted || self.policy.allows(caller.user, name.as_str())
+        caller.is_trusted() || self.policy.allows(caller.user, name.as_str())
     }
 
     /// Applies the permissions of the kernel's device, which a program opens for reading and writing.
     fn may_open(&self, caller: &Caller, name: &Name) -> bool {
         let by_permissions = |space: &Space| {
             let shift = match caller {
+                _ if caller.is_contained => 0,
                 Caller { user, .. } if *user == space.user => 6,
                 Caller { group, .. } if *group == space.group => 3,
                 _ => 0,
@@ -53,8 +57,15 @@ impl Desk {
         self.may_manage(caller, name) || self.named(name).is_some_and(by_permissions)
     }
 
+    /// Returns whether a lockspace is, or is going to be, libdlm's. A container's root must not keep the machine from
+    /// its locks, store its values, or create it without fencing.
+    fn is_libdlms(&self, name: &Name) -> bool {
+        let is_known = |space: &Space| space.creations > 0 || space.is_fenced;
+        name.as_str().starts_with("lvm_") || self.named(name).is_some_and(is_known)
+    }
+
     /// Returns the lockspace's key if the session has it open. Otherwise starts to open it.
-    fn join(&mut self, name: &Name, fenced: bool) -> Result<Option<u64>, Errno> {
+    fn join(&mut self, name: &Name, fenced: bool, caller: &Caller) -> Result<Option<u64>, Errno> {
         if let Some(&errno) = self.refused.get(name.as_str()) {
             return Err(errno);
         }
@@ -65,7 +76,8 @@ impl Desk {
             let is_open = self.is_joined && space.id.is_some() && !space.is_leaving;
             return Ok(is_open.then_some(space.key));
         }
-        if self.machine.spaces.len() >= LOCKSPACES_OF_SESSION_MAX {
+        let reserved = usize::from(!caller.is_trusted()) * SPACES_RESERVED;
+        if self.machine.spaces.len() + reserved >= LOCKSPACES_OF_SESSION_MAX {
             // A lockspace that nothing uses makes room.
             self.used.clear();
             self.leave_idle();
@@ -157,7 +169,7 @@ impl Desk {
             return Err(Errno::EXIST);
         }
         let fenced = self.policy.fences(name.as_str());
-        let Some(key) = self.join(&name, fenced)? else {
+        let Some(key) = self.join(&name, fenced, caller)? else {
             return Ok(Progress::Parked);
         };
         let space = self.space(key).ok_or(Errno::NOENT)?;
@@ -200,10 +212,12 @@ impl Desk {
             return self.reattach(call);
         }
         let name = name_of(call)?;
-        if !self.may_open(caller, &name) {
+        // A parked call is checked again once the cluster has said whether the lockspace is fenced.
+        let is_roots = caller.is_privileged && !self.is_libdlms(&name);
+        if !is_roots && !self.may_open(caller, &name) {
             return Err(Errno::ACCESS);
         }
-        match self.join(&name, false)? {
+        match self.join(&name, false, caller)? {
             Some(key) => self.new_handle(key, caller),
             None => Ok(Progress::Parked),
         }
@@ -233,7 +247,7 @@ impl Desk {
     }
 
     fn new_handle(&mut self, space: u64, caller: &Caller) -> Outcome {
-        if self.handles.len() >= HANDLES_MAX >> u8::from(!caller.is_trusted) {
+        if self.handles.len() >= HANDLES_MAX >> u8::from(!caller.is_trusted()) {
             return Err(Errno::NFILE);
         }
         let mut owner = u64::from(caller.process);
@@ -250,6 +264,7 @@ impl Desk {
             program: format!("{}[{}]", caller.program, caller.process),
             is_hold: caller.is_hold,
             is_closing: false,
+            account: (!caller.is_trusted()).then_some(caller.user),
         };
         self.handles.insert(owner, handle);
         self.changed_handles.insert(owner);

@@ -34,12 +34,13 @@ pub(crate) struct AgentArguments {
     #[arg(long, value_name = "USER=PATTERN", value_parser = allowance)]
     allow: Vec<(Option<u32>, String)>,
 
-    /// Run this watchdog while libdlm's programs have locks, and feed it only while the session lives.
+    /// Run this watchdog while libdlm's programs have locks, and feed it only while the session lives. The
+    /// agent sets its timeout, and refuses a device that cannot reset this machine.
     #[arg(long, value_name = "DEVICE")]
     watchdog: Option<PathBuf>,
 
     /// Run this shell command, until it succeeds, if libdlm's programs lose their locks. It finds the
-    /// lockspaces in GLOCKWORK_LOCKSPACES.
+    /// lockspaces in GLOCKWORK_LOCKSPACES. For LVM, give glockwork-stop-volumes.
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     stop_command: Option<String>,
 

@@ -1,0 +1,201 @@
+//! The sockets of `Hold`: one for the machine's programs, and one in a directory of its own for containers.
+//!
+//! They have their own thread, so that no amount of HTTP/2 traffic keeps the session from renewing its lease.
+
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use std::{fs, io, thread};
+
+use glockwork_net::log::warn;
+use glockwork_proto::wire::agent_server::AgentServer;
+use rustix::net::SocketType;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::server::Connected;
+use tonic::{Request, Status};
+
+use crate::callers::{self, Permit, Quota};
+use crate::hold::{HoldCall, Peer, Service};
+use crate::options::{AgentError, at};
+use crate::sockets::listen;
+
+pub(crate) const HOLD_SOCKET: &str = "hold";
+pub(crate) const CONTAINERS_SOCKET: &str = "containers/hold";
+
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The most calls of gRPC's reflection on one connection. They have no permit that would count them while they last.
+const REFLECTIONS_MAX: usize = 64;
+
+/// How many bytes of a connection's requests the agent buffers. It is the least that HTTP/2 allows.
+const WINDOW_BYTES: u32 = 65_535;
+
+/// Serves until it is dropped, which breaks all streams. Their clients then wait for the next agent, whereas a stream
+/// that outlived the desk would report its lock as lost.
+pub(crate) struct HoldSockets(Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>);
+
+impl Drop for HoldSockets {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}
+
+pub(crate) fn start(
+    directory: &Path,
+    descriptors: Quota,
+    desk: mpsc::Sender<HoldCall>,
+) -> Result<HoldSockets, AgentError> {
+    let (path, contained) = (
+        directory.join(HOLD_SOCKET),
+        directory.join(CONTAINERS_SOCKET),
+    );
+    let own = listen(directory, &path, SocketType::STREAM).map_err(at(&path))?;
+    let mut listeners = vec![(own, false)];
+    // The folder itself stays, because containers have it mounted.
+    let folder = contained.parent().map_or(Ok(()), fs::create_dir_all);
+    match folder.and_then(|()| listen(directory, &contained, SocketType::STREAM)) {
+        Ok(listener) => listeners.push((listener, true)),
+        // A container that may write there must not keep the agent from starting.
+        Err(error) => warn(&format!(
+            "containers cannot take locks: {error}; remove {}, and restart the agent",
+            contained.display()
+        )),
+    }
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().build().map_err(at(&path))?;
+    let (stop, stopped) = oneshot::channel();
+    let serving = move || {
+        runtime.block_on(async {
+            tokio::select! {
+                _ = stopped => {}
+                Err(error) = serve(listeners, descriptors, desk) => {
+                    warn(&format!("Hold is no longer served: {error}; restart the agent"));
+                }
+            }
+        });
+    };
+    let thread = thread::Builder::new().name("hold".into());
+    let thread = thread.spawn(serving).map_err(at(&path))?;
+    Ok(HoldSockets(Some((stop, thread))))
+}
+
+async fn serve(
+    listeners: Vec<(OwnedFd, bool)>,
+    descriptors: Quota,
+    desk: mpsc::Sender<HoldCall>,
+) -> io::Result<()> {
+    let (sender, accepted) = mpsc::channel(16);
+    for (listener, is_contained) in listeners {
+        let listener = UnixListener::from_std(listener.into())?;
+        let (descriptors, sender) = (descriptors.clone(), sender.clone());
+        tokio::spawn(accept(listener, is_contained, descriptors, sender));
+    }
+    let reflection = || {
+        let builder = tonic_reflection::server::Builder::configure();
+        builder.register_encoded_file_descriptor_set(glockwork_proto::AGENT_DESCRIPTORS)
+    };
+    let (new, old) = (reflection().build_v1(), reflection().build_v1alpha());
+    tonic::transport::Server::builder()
+        .initial_connection_window_size(WINDOW_BYTES)
+        .add_service(AgentServer::new(Service::new(desk)).max_decoding_message_size(4096))
+        .add_optional_service(new.ok().map(|it| InterceptedService::new(it, reflect)))
+        .add_optional_service(old.ok().map(|it| InterceptedService::new(it, reflect)))
+        .serve_with_incoming(ReceiverStream::new(accepted))
+        .await
+        .map_err(io::Error::other)
+}
+
+/// Admits a call of reflection.
+fn reflect(request: Request<()>) -> Result<Request<()>, Status> {
+    let peer = request.extensions().get::<Peer>();
+    if peer.is_some_and(|it| it.reflections.fetch_add(1, Ordering::Relaxed) < REFLECTIONS_MAX) {
+        return Ok(request);
+    }
+    Err(Status::resource_exhausted(
+        "this connection has used reflection too often; connect again",
+    ))
+}
+
+/// Passes connections on, and closes those that exceed a limit.
+async fn accept(
+    listener: UnixListener,
+    is_contained: bool,
+    descriptors: Quota,
+    accepted: mpsc::Sender<io::Result<Connection>>,
+) {
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        if let Ok(credentials) = stream.peer_cred()
+            && let Some(permit) =
+                descriptors.take(callers::account(credentials.uid(), is_contained))
+        {
+            let peer = Peer {
+                credentials,
+                is_contained,
+                reflections: Arc::new(AtomicUsize::new(0)),
+            };
+            let connection = Connection {
+                stream,
+                peer,
+                _permit: permit,
+            };
+            let _ = accepted.send(Ok(connection)).await;
+        }
+    }
+}
+
+struct Connection {
+    stream: UnixStream,
+    peer: Peer,
+    _permit: Permit,
+}
+
+impl Connected for Connection {
+    type ConnectInfo = Peer;
+
+    fn connect_info(&self) -> Peer {
+        self.peer.clone()
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
