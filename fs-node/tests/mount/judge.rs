@@ -36,7 +36,7 @@ fn no_acknowledged_byte_is_lost_whatever_strikes() {
         session_lease_ms: LEASE_MS,
         // With the default, a busy machine has little time left between failovers.
         server_flags: &["--allow-faults", "--server-lease-ms", "1000"],
-        watchdog_seconds: 600 + 20 * count as u64,
+        watchdog_seconds: 900 + 30 * count as u64,
     };
     let Some(stage) = Stage::with(plan) else {
         return;

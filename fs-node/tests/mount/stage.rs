@@ -370,8 +370,13 @@ pub(crate) fn run(command: &mut Command) -> String {
 }
 
 #[track_caller]
-pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(90);
+pub(crate) fn until(what: &str, is_so: impl FnMut() -> bool) {
+    within(Duration::from_secs(90), what, is_so);
+}
+
+#[track_caller]
+pub(crate) fn within(patience: Duration, what: &str, mut is_so: impl FnMut() -> bool) {
+    let deadline = Instant::now() + patience;
     while !is_so() {
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         thread::sleep(Duration::from_millis(20));

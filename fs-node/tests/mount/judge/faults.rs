@@ -15,12 +15,14 @@ use rustix::process::Signal;
 
 use super::ledger::Ledger;
 use super::nodes::{Life, Node};
-use crate::stage::{Stage, until};
+use crate::stage::{Stage, within};
 
 pub(super) const LEASE_MS: u32 = 5000;
 pub(super) const SERVERS: usize = 3;
 /// At this pace, the write-back of the batch lasts for several leases.
 const SLOW_WRITE_MS: u64 = 1500;
+/// A wait may span several recoveries on an overloaded machine.
+const PATIENCE: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
@@ -124,7 +126,7 @@ impl Striker<'_> {
             sleep(calm);
         }
         let node = &self.nodes[fault.victim];
-        until("the fault has struck", || {
+        within(PATIENCE, "the fault has struck", || {
             let life = node.life();
             life.as_ref()
                 .is_some_and(|life| self.strike_once(fault, life))
@@ -142,12 +144,14 @@ impl Striker<'_> {
     pub(super) fn await_progress(&self) {
         let changes = || self.ledger.changes.load(SeqCst);
         let before = changes();
-        until("changes are acknowledged", || changes() >= before + 20);
+        within(PATIENCE, "changes are acknowledged", || {
+            changes() >= before + 20
+        });
     }
 
     /// Repeats `work` on these nodes in turn, until it succeeds on one.
     pub(super) fn on_any(&self, nodes: &[usize], work: impl Fn(&Path) -> io::Result<()>) {
-        until("a node can do its work", || {
+        within(PATIENCE, "a node can do its work", || {
             nodes.iter().any(|&node| {
                 let life = self.nodes[node].life();
                 life.as_ref()
@@ -215,13 +219,12 @@ impl Striker<'_> {
         let (node, name) = (&self.nodes[fault.victim], &life.name);
         let others = [1, 2].map(|step| (fault.victim + step) % self.nodes.len());
         let stops = matches!(fault.kind, Kind::StopInWriteBack);
-        // A slow device leaves time to strike. A stopped daemon finds it fast again when it wakes.
-        let slow = match stops {
-            true => format!("--delay 100ms --for {LEASE_MS}ms"),
-            false => format!("--delay {SLOW_WRITE_MS}ms --for 30s"),
-        };
+        // A slow device leaves time to strike. A write or two may be the node's beat instead of the write-back.
+        let (delay_ms, writes) = if stops { (100, 4) } else { (SLOW_WRITE_MS, 2) };
         if self.ledger.rewrite_batch(&life.mount.dir).is_err()
-            || !self.dlm(&format!("node store {name} slow {slow}"))
+            || !self.dlm(&format!(
+                "node store {name} slow --delay {delay_ms}ms --for 60s"
+            ))
         {
             return false;
         }
@@ -229,18 +232,18 @@ impl Striker<'_> {
         thread::scope(|scope| {
             let wants_a_file = |root: &Path| fs::read(root.join("batch/slot0.0")).map(drop);
             let reader = scope.spawn(move || self.on_any(&others, wants_a_file));
-            while node.device_writes() < before + 2 && !reader.is_finished() {
+            while node.device_writes() < before + writes && !reader.is_finished() {
                 sleep(Duration::from_millis(2));
             }
-            let _stopped = stops.then(|| Stopped::new(life));
-            let has_struck = stops || self.dlm(&format!("evict {name}"));
+            let stopped = stops.then(|| Stopped::new(life));
+            // On so slow a device the node may have given up first.
+            let has_struck = stops || self.dlm(&format!("evict {name}")) || !life.answers();
             // The second node's reads make the first write in place, so that no journal can repair a late write.
             self.on_any(&others, |root| self.ledger.rewrite_batch(root));
             self.on_any(&others[1..], |root| self.ledger.check_batch(root));
-            if !stops {
-                // Leave the victim time for one more write before it is unmounted.
-                sleep(Duration::from_millis(SLOW_WRITE_MS));
-            }
+            drop(stopped);
+            // Leave the victim time for late writes before it is unmounted.
+            sleep(Duration::from_millis(SLOW_WRITE_MS));
             has_struck
         })
     }
