@@ -7,6 +7,8 @@ use std::sync::{RwLock, RwLockReadGuard};
 use std::time::Duration;
 use std::{fs, thread};
 
+use rustix::process::Signal;
+
 use crate::stage::{Device, Mounted, Stage, is_mounted, until};
 
 /// Other faults can cost a few attempts in a row, but a sound volume is mounted in the end.
@@ -87,12 +89,14 @@ impl<'a> Node<'a> {
         let Some(Life { mount, name }) = self.life.write().unwrap().take() else {
             return false;
         };
+        // After a mere unmount, the copy in another test's mount namespace would keep the daemon from ending.
+        mount.signal(Signal::TERM);
+        let (dir, status) = (mount.dir.clone(), mount.wait());
         let mut umount = self.stage.command("umount");
-        umount.arg("-cil").arg(&mount.dir);
-        until("the mount is detached", || {
-            !is_mounted(&mount.dir) || umount.status().unwrap().success()
+        umount.arg("-cil").arg(&dir);
+        until("a dead daemon's mount is detached", || {
+            !is_mounted(&dir) || umount.status().unwrap().success()
         });
-        let status = mount.wait();
         let is_expected =
             matches!(status.code(), Some(0 | 1)) || status.signal() == Some(libc::SIGKILL);
         assert!(is_expected, "{name} ended with {status}");
