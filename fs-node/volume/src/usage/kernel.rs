@@ -1,8 +1,10 @@
-//! The system calls that neither std nor rustix has: locks of open file descriptions, and a loop device's status.
+//! The system calls that neither std nor our build of rustix has: locks of open file descriptions, `poll`, and a loop
+//! device's status.
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::time::Duration;
 
 #[derive(Clone, Copy)]
 pub(super) enum Lock {
@@ -24,19 +26,50 @@ pub(super) fn unlock(file: &File) -> io::Result<()> {
     set(file, libc::F_UNLCK, 0, 0)
 }
 
+pub(super) fn unlock_byte(file: &File, byte: u64) -> io::Result<()> {
+    set(file, libc::F_UNLCK, byte.cast_signed(), 1)
+}
+
+/// Returns whether another open file has a lock on just this byte. A lock on a wider range does not count.
+pub(super) fn is_locked_exactly(file: &File, byte: u64) -> bool {
+    let mut range = range(libc::F_WRLCK, byte.cast_signed(), 1);
+    // SAFETY: the structure is ours, and belongs to this command.
+    let result = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_GETLK, &raw mut range) };
+    result == 0
+        && range.l_type != libc::F_UNLCK as i16
+        && (range.l_start, range.l_len) == (byte.cast_signed(), 1)
+}
+
 fn set(file: &File, kind: i32, start: i64, length: i64) -> io::Result<()> {
-    let range = libc::flock {
-        l_type: kind as i16,
-        l_whence: libc::SEEK_SET as i16,
-        l_start: start,
-        l_len: length,
-        l_pid: 0,
-    };
+    let range = range(kind, start, length);
     // SAFETY: the kernel only reads the structure, which belongs to this command.
     match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const range) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
+}
+
+const fn range(kind: i32, start: i64, length: i64) -> libc::flock {
+    libc::flock {
+        l_type: kind as i16,
+        l_whence: libc::SEEK_SET as i16,
+        l_start: start,
+        l_len: length,
+        l_pid: 0,
+    }
+}
+
+/// Waits until a file can be read, `pause` is over or a signal arrives. Returns which files can be read.
+pub(super) fn poll(files: [Option<BorrowedFd<'_>>; 2], pause: Option<Duration>) -> [bool; 2] {
+    let mut files = files.map(|file| libc::pollfd {
+        fd: file.map_or(-1, |file| file.as_raw_fd()),
+        events: libc::POLLIN,
+        revents: 0,
+    });
+    let pause_ms = pause.map_or(-1, |pause| pause.as_millis() as i32);
+    // SAFETY: the array is ours, and has that many entries.
+    unsafe { libc::poll(files.as_mut_ptr(), files.len() as _, pause_ms) };
+    files.map(|file| file.revents != 0)
 }
 
 /// What lies behind a loop device: `loop_info64` of `linux/loop.h`.

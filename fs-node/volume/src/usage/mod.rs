@@ -6,19 +6,26 @@
 //! in every namespace, and the kernel drops them when their process ends.
 //!
 //! Each process sets its own marks before it looks for others. So if two start at once, at least one sees the other.
+//!
+//! Other programs know nothing of marks. A node keeps them off a block device with a [`Claim`].
 
+mod claim;
+mod handover;
 mod kernel;
 mod place;
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rustix::fs::{MemfdFlags, OFlags, memfd_create};
 
+use self::claim::Claim;
+pub(crate) use self::claim::busy;
 use self::kernel::Lock;
 use self::place::DeviceLocation;
 
@@ -72,15 +79,29 @@ pub struct Usage {
     volume: File,
     marks: File,
     place: DeviceLocation,
+    claim: Mutex<Option<Claim>>,
 }
 
 impl Usage {
-    /// Begins to use the file or block device at `path`.
+    /// Begins to use the file or block device at `path`. For [`Use::Mount`], it also claims a block device, so that the
+    /// kernel refuses it to other filesystems and their tools.
     ///
     /// # Errors
-    /// The [`Use::refusal`] of a conflicting use, or an I/O error.
+    /// The [`Use::refusal`] of a conflicting use, or an I/O error: "busy" if another program has claimed the device.
     pub fn begin(path: &Path, wanted: Use) -> io::Result<Self> {
-        Self::begin_as(path, wanted, wanted == Use::Write)
+        let mut usage = Self::begin_as(path, wanted, wanted == Use::Write)?;
+        let volume = usage.volume.metadata()?;
+        if wanted == Use::Mount && volume.file_type().is_block_device() {
+            let held = mark(
+                wanted as u64,
+                DeviceLocation::claim_key(volume.rdev()),
+                false,
+            );
+            let is_marked = || Ok(usage.marks_of_others()?.contains(&held));
+            let claim = Claim::take(path, &usage.volume, (&usage.marks, held), is_marked)?;
+            usage.claim = Mutex::new(Some(claim));
+        }
+        Ok(usage)
     }
 
     /// Begins a mount without cluster locks, which others see as [`Use::Write`]. Unless it `writes`, it needs only the
@@ -121,6 +142,8 @@ impl Usage {
 
     /// Ends the use. Closing the files would not do that while a child process that is being started shares them.
     pub fn end(&self) {
+        // The claim goes first, because a command that waits for the marks then claims the device.
+        *self.claim.lock().unwrap_or_else(PoisonError::into_inner) = None;
         for file in [&self.volume, &self.marks] {
             // If the unlock fails, the file was never locked.
             let _ = kernel::unlock(file);
@@ -138,6 +161,7 @@ impl Usage {
             place: DeviceLocation::of(&volume)?,
             marks: memfd_create(c"glockwork-usage", MemfdFlags::CLOEXEC)?.into(),
             volume,
+            claim: Mutex::default(),
         })
     }
 

@@ -42,6 +42,11 @@ impl DeviceLocation {
         u64::from_le_bytes(*hash.as_ref().first_chunk().expect("32 bytes"))
     }
 
+    /// Returns the key for the claim on a block device. No location has it, because no file has this inode number.
+    pub(super) fn claim_key(device: u64) -> u64 {
+        Self::of_file(device, u64::MAX).key()
+    }
+
     fn of_file(device: u64, inode: u64) -> Self {
         Self {
             device,

@@ -1,0 +1,117 @@
+//! How a node gets a copy of the descriptor with which another node of its machine has claimed a device.
+//!
+//! All holders of a claim share one datagram socket, whose abstract name follows from the device's number. Any process
+//! can write to it, so an asker proves that it may open the device: it locks the byte of the device file that its own
+//! address selects. The asker sends no descriptor, because anyone may have taken that name. A holder keeps nothing for
+//! an asker and never waits for one.
+
+use std::fs::File;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+
+use ring::digest::{SHA256, digest};
+use rustix::net::{
+    AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, SocketAddrUnix, SocketFlags, SocketType,
+};
+use rustix::rand::{GetRandomFlags, getrandom};
+
+use super::kernel::{self, Lock};
+
+/// Opens the holders' socket for the device with this number.
+pub(super) fn listen(device: u64) -> io::Result<OwnedFd> {
+    bind(holders(device).as_bytes())
+}
+
+/// Takes one request from the holders' socket, and grants it if the asker has its lock on `claim`'s device file.
+pub(super) fn answer(socket: &OwnedFd, claim: &File) -> io::Result<()> {
+    let (_, _, asker) = rustix::net::recvfrom(socket, &mut [0; 1], RecvFlags::empty())?;
+    let Some(Ok(asker)) = asker.map(SocketAddrUnix::try_from) else {
+        return Ok(());
+    };
+    let name = asker.abstract_name();
+    if name.is_some_and(|name| kernel::is_locked_exactly(claim, proof(name))) {
+        let both = [claim.as_fd(), socket.as_fd()];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
+        let mut control = SendAncillaryBuffer::new(&mut space);
+        control.push(SendAncillaryMessage::ScmRights(&both));
+        let data = [IoSlice::new(&[0])];
+        rustix::net::sendmsg_addr(socket, &asker, &data, &mut control, SendFlags::NOSIGNAL)?;
+    }
+    Ok(())
+}
+
+/// A node that wants a copy of the claim.
+#[derive(Debug)]
+pub(super) struct Asker {
+    socket: OwnedFd,
+    volume: File,
+    proof: u64,
+}
+
+impl Asker {
+    pub(super) fn new(volume: &File) -> io::Result<Self> {
+        let mut random = [0; 16];
+        getrandom(&mut random, GetRandomFlags::empty())?;
+        let name = format!("glockwork-asker-{:x}", u128::from_ne_bytes(random));
+        // The lock exists only while the name is ours.
+        let asker = Self {
+            socket: bind(name.as_bytes())?,
+            volume: volume.try_clone()?,
+            proof: proof(name.as_bytes()),
+        };
+        kernel::lock(volume, Lock::Shared, asker.proof)?;
+        Ok(asker)
+    }
+
+    /// Sends a request. Fails if no holder is within reach.
+    pub(super) fn ask(&self, device: u64) -> io::Result<()> {
+        let holders = SocketAddrUnix::new_abstract_name(holders(device).as_bytes())?;
+        rustix::net::sendto(&self.socket, &[0], SendFlags::NOSIGNAL, &holders)?;
+        Ok(())
+    }
+
+    /// Returns the claim and the holders' socket, if they have arrived.
+    pub(super) fn receive(&self) -> Option<(File, OwnedFd)> {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        let mut byte = [0];
+        let data = &mut [IoSliceMut::new(&mut byte)];
+        rustix::net::recvmsg(&self.socket, data, &mut control, RecvFlags::CMSG_CLOEXEC).ok()?;
+        let RecvAncillaryMessage::ScmRights(mut both) = control.drain().next()? else {
+            return None;
+        };
+        Some((both.next()?.into(), both.next()?))
+    }
+}
+
+impl AsFd for Asker {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+}
+
+impl Drop for Asker {
+    fn drop(&mut self) {
+        // If the unlock fails, the byte was never locked.
+        let _ = kernel::unlock_byte(&self.volume, self.proof);
+    }
+}
+
+fn holders(device: u64) -> String {
+    format!("glockwork-claim-{device}")
+}
+
+/// Returns the byte that an asker of this name must lock. Nobody can find a name for a byte that another has locked.
+fn proof(name: &[u8]) -> u64 {
+    let hash = digest(&SHA256, name);
+    u64::from_le_bytes(*hash.as_ref().first_chunk().expect("32 bytes")) >> 2
+}
+
+fn bind(name: &[u8]) -> io::Result<OwnedFd> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::DGRAM, flags, None)?;
+    rustix::net::bind(&socket, &SocketAddrUnix::new_abstract_name(name)?)?;
+    Ok(socket)
+}
