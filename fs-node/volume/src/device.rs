@@ -1,10 +1,10 @@
 //! A volume's file or device, read and written in blocks.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use fs_core::gfs2::disk::{Geometry, SUPERBLOCK_OFFSET, Superblock};
@@ -12,12 +12,16 @@ use fs_core::gfs2::journal::Store;
 use fs_core::gfs2::space::Index;
 use fs_core::gfs2::{Block, Blocks, Corrupt, Error, System};
 use glock_core::GlockName;
-use rustix::fs::{OFlags, SeekFrom};
+use rustix::fs::OFlags;
 
+use crate::direct::DirectFile;
 use crate::{Usage, Use, VolumeError};
 
 /// The most blocks in the cache. Directory leaves and an inode's pointer blocks are read repeatedly.
 const CACHED_MAX: usize = 4096;
+
+/// The most blocks in one read. The kernel does not read ahead for direct I/O.
+const RUN_MAX: u64 = 256;
 
 /// How a volume is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,11 +36,13 @@ pub enum Access {
 #[derive(Debug)]
 pub struct Device {
     path: PathBuf,
-    file: File,
+    file: DirectFile,
     length: u64,
     superblock: Superblock,
     index: Index,
     cached: RefCell<BTreeMap<u64, Block>>,
+    /// The end of the last read, and its length in blocks.
+    last_run: Cell<(u64, u64)>,
     _usage: Option<Usage>,
 }
 
@@ -77,18 +83,17 @@ impl Device {
             .write(access == Access::Write)
             .custom_flags(exclusive.bits() as i32)
             .open(path)
+            .and_then(DirectFile::new)
             .map_err(io)?;
-        let mut bytes = [0; Superblock::BYTES];
-        let superblock = match file.read_exact_at(&mut bytes, SUPERBLOCK_OFFSET) {
-            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(io(error)),
-            _ => Superblock::decode(&bytes).map_err(|source| VolumeError::Superblock {
-                path: path.into(),
-                source,
-            })?,
-        };
-        // Seek to the end for the size, because a block device's metadata do not report it.
-        let size = rustix::fs::seek(&file, SeekFrom::End(0));
-        let size = size.map_err(|error| io(error.into()))?;
+        let mut bytes = file
+            .read(SUPERBLOCK_OFFSET, Superblock::BYTES)
+            .map_err(io)?;
+        bytes.resize(Superblock::BYTES, 0);
+        let superblock = Superblock::decode(&bytes).map_err(|source| VolumeError::Superblock {
+            path: path.into(),
+            source,
+        })?;
+        let size = file.size().map_err(io)?;
         Ok(Self {
             path: path.into(),
             file,
@@ -96,6 +101,7 @@ impl Device {
             superblock,
             index: Index::default(),
             cached: RefCell::default(),
+            last_run: Cell::default(),
             _usage: usage,
         })
     }
@@ -165,7 +171,7 @@ impl Device {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         let offset = number << self.geometry().block_shift();
-        self.file.write_all_at(&block, offset)?;
+        self.file.write(offset, &block)?;
         self.remember(number, block);
         Ok(())
     }
@@ -175,7 +181,21 @@ impl Device {
     /// # Errors
     /// The device's error.
     pub fn flush(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.file.file().sync_data()
+    }
+
+    /// Reads up to `count` blocks into the cache, and returns the first.
+    fn read_run(&self, first: u64, count: u64) -> Option<Block> {
+        let (shift, bytes) = (self.geometry().block_shift(), self.geometry().block_bytes());
+        let run = self
+            .file
+            .read(first << shift, count as usize * bytes)
+            .ok()?;
+        for (number, block) in (first..).zip(run.chunks_exact(bytes)) {
+            self.remember(number, block.into());
+        }
+        self.last_run.set((first + count, count));
+        run.get(..bytes).map(Block::from)
     }
 
     fn remember(&self, number: u64, block: Block) {
@@ -205,13 +225,13 @@ impl Blocks for Device {
         if let Some(block) = self.cached.borrow().get(&number) {
             return Ok(Block::clone(block));
         }
-        let mut bytes = vec![0; self.geometry().block_bytes()];
-        let offset = number << self.geometry().block_shift();
-        let read = self.file.read_exact_at(&mut bytes, offset);
-        read.map_err(|_| Error::Io { block: number })?;
-        let block = Block::from(bytes);
-        self.remember(number, Block::clone(&block));
-        Ok(block)
+        // Journals and files have a block of pointers between their runs of data.
+        let (end, count) = self.last_run.get();
+        let follows = (end..end + 2).contains(&number);
+        let ahead = follows.then(|| self.read_run(number, (count * 4).clamp(1, RUN_MAX)));
+        // A bad sector further on must not fail this block.
+        let block = ahead.flatten().or_else(|| self.read_run(number, 1));
+        block.ok_or(Error::Io { block: number })
     }
 }
 

@@ -4,6 +4,7 @@
 //! and output.
 
 mod device;
+mod direct;
 mod error;
 pub mod inspect;
 pub mod mkfs;

@@ -1,17 +1,19 @@
 //! The file or device that becomes a volume.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read};
-use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use fs_core::gfs2::disk::{Geometry, SUPERBLOCK_OFFSET};
 use fs_core::gfs2::format::{Layout, Stripe};
-use rustix::fs::{FallocateFlags, OFlags, SeekFrom};
+use rustix::fs::{FallocateFlags, OFlags};
 
 use super::content::{Content, LOOKED_AT};
 use super::topology::Topology;
 use super::{MkfsError, Size};
+use crate::direct::DirectFile;
+use crate::usage::busy;
 use crate::{Usage, Use};
 
 /// The most bytes in one write.
@@ -21,7 +23,9 @@ const WRITE_BYTES_MAX: usize = 1 << 20;
 pub(super) struct Target {
     path: PathBuf,
     /// `None` if the file does not exist yet.
-    file: Option<File>,
+    file: Option<DirectFile>,
+    /// Whether a node has claimed the device, so that it can only be read.
+    is_mounted: bool,
     /// The size in bytes.
     length: u64,
     /// The topology that a block device reports.
@@ -35,6 +39,7 @@ impl Target {
         let mut target = Self {
             path: path.into(),
             file: None,
+            is_mounted: false,
             length: 0,
             topology: None,
             geometry,
@@ -52,9 +57,20 @@ impl Target {
         } else if !metadata.is_file() {
             return Err(MkfsError::Kind { path: path.into() });
         }
-        let file = options.open(path).map_err(|source| target.error(source))?;
-        let end = rustix::fs::seek(&file, SeekFrom::End(0));
-        target.length = end.map_err(|error| target.error(error.into()))?;
+        let file = match options.open(path) {
+            // `--if-missing` must still see what is there.
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+                target.is_mounted = matches!(Usage::find(path), Ok(Some(Use::Mount)));
+                match target.is_mounted {
+                    true => File::open(path),
+                    false => Err(busy()),
+                }
+            }
+            opened => opened,
+        };
+        let file = file.and_then(DirectFile::new);
+        let file = file.map_err(|source| target.error(source))?;
+        target.length = file.size().map_err(|source| target.error(source))?;
         target.file = Some(file);
         Ok(target)
     }
@@ -102,14 +118,11 @@ impl Target {
 
     /// Detects the target's current content.
     pub(super) fn content(&self) -> Result<Content, MkfsError> {
-        let Some(mut file) = self.file.as_ref() else {
+        let Some(file) = &self.file else {
             return Ok(Content::Nothing);
         };
-        let mut bytes = Vec::new();
-        let start = rustix::fs::seek(file, SeekFrom::Start(0));
-        let read = start.map_err(io::Error::from);
-        let read = read.and_then(|_| file.by_ref().take(LOOKED_AT as u64).read_to_end(&mut bytes));
-        read.map_err(|source| self.error(source))?;
+        let bytes = file.read(0, LOOKED_AT);
+        let bytes = bytes.map_err(|source| self.error(source))?;
         Ok(Content::of_bytes(&bytes))
     }
 
@@ -142,16 +155,15 @@ impl Target {
         let is_new = self.file.is_none();
         let file = match self.file.take() {
             Some(file) => file,
-            None => OpenOptions::new()
-                .read(true)
-                .write(true)
-                .create_new(true)
-                .open(&self.path)?,
+            None => DirectFile::new(File::create_new(&self.path)?)?,
         };
         let _usage = Usage::begin(&self.path, Use::Write)?;
+        if self.is_mounted {
+            return Err(Use::Mount.refusal());
+        }
         let length = layout.length() << self.geometry.block_shift();
         if self.length == 0
-            && let Err(error) = file.set_len(length)
+            && let Err(error) = file.file().set_len(length)
         {
             if is_new {
                 // The empty file would be useless and in the way.
@@ -162,28 +174,28 @@ impl Target {
         if discard && self.topology.is_some_and(|topology| topology.can_discard) {
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             // A failed discard does no harm.
-            let _ = rustix::fs::fallocate(&file, flags, 0, length);
+            let _ = rustix::fs::fallocate(file.file(), flags, 0, length);
         }
         let block = vec![0; self.geometry.block_bytes()];
-        file.write_all_at(&block, SUPERBLOCK_OFFSET)?;
-        file.sync_data()?;
+        file.write(SUPERBLOCK_OFFSET, &block)?;
+        file.file().sync_data()?;
         let mut run = Run::new(&file, self.geometry);
         let superblock = SUPERBLOCK_OFFSET >> self.geometry.block_shift();
         for (number, block) in layout.blocks() {
             if number == superblock {
                 run.flush()?;
-                file.sync_data()?;
+                file.file().sync_data()?;
             }
             run.put(number, &block)?;
         }
         run.flush()?;
-        file.sync_all()
+        file.file().sync_all()
     }
 }
 
 /// Consecutive blocks, collected for a single write.
 struct Run<'a> {
-    file: &'a File,
+    file: &'a DirectFile,
     geometry: Geometry,
     bytes: Vec<u8>,
     /// The number of the block that follows the run.
@@ -191,7 +203,7 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn new(file: &'a File, geometry: Geometry) -> Self {
+    fn new(file: &'a DirectFile, geometry: Geometry) -> Self {
         Self {
             file,
             geometry,
@@ -212,7 +224,7 @@ impl<'a> Run<'a> {
     fn flush(&mut self) -> io::Result<()> {
         let end = self.next << self.geometry.block_shift();
         self.file
-            .write_all_at(&self.bytes, end - self.bytes.len() as u64)?;
+            .write(end - self.bytes.len() as u64, &self.bytes)?;
         self.bytes.clear();
         Ok(())
     }
