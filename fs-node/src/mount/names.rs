@@ -63,7 +63,11 @@ impl Call {
                 false => None,
             };
             let _child = daemon.hold(self.owner, number, State::Sh)?;
-            let dinode = daemon.with_times(filesystem.inode(number)?);
+            let dinode = daemon.with_times(match name {
+                // The parent of a removed directory may be gone.
+                b"." | b".." => filesystem.inode(number)?,
+                _ => filesystem.named_inode(parent.inum.address, found)?,
+            });
             let inode = daemon.inodes.remember(dinode.inum);
             if let Some(pin) = pin {
                 daemon.inodes.linger(inode, pin);

@@ -15,7 +15,7 @@ impl Filesystem {
     /// whether it had any of them.
     pub(crate) fn drop_privileges(&self, owner: Owner, number: u64) -> Result<bool, IoError> {
         let _holder = self.hold(owner, number, State::Ex)?;
-        let dinode = self.inode(number)?;
+        let dinode = self.inode_for(owner, number)?;
         let bits = match dinode.mode & libc::S_IXGRP {
             0 => libc::S_ISUID,
             _ => libc::S_ISUID | libc::S_ISGID,
@@ -58,7 +58,7 @@ impl Filesystem {
         number: u64,
     ) -> Result<Vec<Vec<u8>>, IoError> {
         let _holder = self.hold(owner, number, State::Sh)?;
-        let inode = self.inode(number)?;
+        let inode = self.inode_for(owner, number)?;
         let found = attribute::list(&*self.volume, &inode);
         let found = found.map_err(|error| self.broken(error))?;
         Ok(found.iter().map(attribute::Attribute::full_name).collect())
@@ -73,7 +73,7 @@ impl Filesystem {
     ) -> Result<Vec<u8>, IoError> {
         let (class, name) = self.attribute_name(name)?;
         let _holder = self.hold(owner, number, State::Sh)?;
-        let inode = self.inode(number)?;
+        let inode = self.inode_for(owner, number)?;
         let value = attribute::get(&*self.volume, &inode, class, name);
         value.map_err(|error| self.broken(error))
     }

@@ -162,6 +162,9 @@ impl<'a> Change<'a> {
         let filesystem = self.filesystem;
         filesystem.volume.writable()?;
         loop {
+            for &group in self.held.keys() {
+                filesystem.check_group(group)?;
+            }
             let done = match self.attempt(&operation) {
                 Ok(done) => done,
                 Err(error @ Error::Needs(Need::Inode(_))) => {

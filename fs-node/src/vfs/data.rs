@@ -40,7 +40,7 @@ impl Filesystem {
     ) -> Result<Dinode, IoError> {
         let cached = self.open_inode(number)?;
         let _holder = self.hold(owner, number, State::Ex)?;
-        let dinode = self.inode(number)?;
+        let dinode = self.inode_for(owner, number)?;
         if dinode.flags.contains(DinodeFlags::IMMUTABLE) {
             return Err(IoError::Filesystem(Error::NotPermitted));
         }

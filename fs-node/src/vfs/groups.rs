@@ -5,6 +5,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use super::damage::Damage;
 use crate::volume::Volume;
 
 /// What the node remembers of the groups.
@@ -14,6 +15,7 @@ pub(crate) struct Groups {
     free: Vec<AtomicU32>,
     /// Where this node begins.
     home: usize,
+    pub(super) damage: Damage,
 }
 
 impl Groups {
@@ -22,6 +24,7 @@ impl Groups {
         Self {
             free: (0..groups).map(|_| AtomicU32::new(u32::MAX)).collect(),
             home: groups * journal / journals.max(1),
+            damage: Damage::default(),
         }
     }
 

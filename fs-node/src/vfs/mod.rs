@@ -7,6 +7,7 @@
 mod acl;
 mod attributes;
 mod change;
+mod damage;
 mod data;
 mod duties;
 mod flags;
@@ -29,7 +30,7 @@ use std::sync::Arc;
 
 use dlm_locks::glocks::{Glocks, Holder, HolderRequest};
 use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
-use fs_core::gfs2::{Error, Flaw};
+use fs_core::gfs2::{Corrupt, Error, Flaw};
 
 pub use self::data::SetAttributes;
 pub(crate) use self::duties::Duties;
@@ -71,18 +72,33 @@ impl Filesystem {
         })?)
     }
 
-    /// Converts a filesystem error, and logs any corruption. Damage to one inode fails only the operation. Damage to
-    /// shared structures withdraws the node.
+    /// Converts a filesystem error, and logs any damage. A bitmap that contradicts a block's use closes its group.
     pub(crate) fn broken(&self, error: Error) -> IoError {
-        if let Error::Corrupt(corrupt) = &error {
-            tracing::error!(%corrupt, "the volume is damaged");
-            if matches!(corrupt.flaw, Flaw::Bitmap | Flaw::Checksum)
-                && self.volume.writable().is_ok()
-            {
-                self.retirement.withdraw(&self.volume, &corrupt.to_string());
+        if let Error::Corrupt(corrupt) = error {
+            let at = self.volume.index().group_of(corrupt.block);
+            match at.filter(|_| corrupt.flaw == Flaw::Bitmap) {
+                Some(at) => self.close_group(at, corrupt),
+                None => self.groups.damage.log(corrupt),
             }
         }
         IoError::Filesystem(error)
+    }
+
+    /// Fails unless the bitmap of the group with index `at` can be trusted. The caller holds the group's glock.
+    fn check_group(&self, at: usize) -> Result<(), IoError> {
+        if let Some(corrupt) = self.groups.damage.of_group(at) {
+            return Err(self.broken(corrupt.into()));
+        }
+        let checked = self.volume.check_group(at);
+        if let Err(Error::Corrupt(corrupt)) = checked {
+            self.close_group(at, corrupt);
+        }
+        Ok(checked?)
+    }
+
+    fn close_group(&self, at: usize, corrupt: Corrupt) {
+        let group = self.volume.index().groups()[at];
+        self.groups.damage.close_group(at, group, corrupt);
     }
 
     /// Withdraws the node after a failed write of the journal or the data it protects, because the volume's state is

@@ -7,9 +7,9 @@
 use dlm_locks::glocks::{Holder, HolderRequest};
 use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::directory::{self, Batch, Found};
-use fs_core::gfs2::disk::{Dinode, FileType, Inum};
+use fs_core::gfs2::disk::{BlockState, Dinode, FileType, Inum};
 use fs_core::gfs2::namespace::{self, Dentry, New, RenameMode};
-use fs_core::gfs2::{Error, Need, file};
+use fs_core::gfs2::{Blocks, Corrupt, Error, Need, file, inode};
 
 use super::{Filesystem, acl};
 use crate::error::IoError;
@@ -44,15 +44,48 @@ impl Filesystem {
 
     fn find(&self, owner: Owner, number: u64, name: &[u8]) -> Result<Option<Found>, IoError> {
         let _holder = self.hold(owner, number, State::Sh)?;
-        let inode = self.inode(number)?;
+        let inode = self.inode_for(owner, number)?;
         let found = directory::look_up(&*self.volume, &inode, name);
         found.map_err(|error| self.broken(error))
     }
 
-    /// Reads the inode in block `number`. The caller holds its glock.
+    /// Reads the inode in block `number`, whose glock the caller holds. Never waits. The number may be stale, so a
+    /// block without an inode is [`Error::NotFound`], unless it is the root's.
     pub(crate) fn inode(&self, number: u64) -> Result<Dinode, IoError> {
-        let inode = self.volume.inode(number);
-        inode.map_err(|error| self.broken(error))
+        match self.volume.inode(number) {
+            Err(Error::NotFound) if number == self.root() => self.certain_inode(number),
+            read => read.map_err(|error| self.broken(error)),
+        }
+    }
+
+    /// Works like [`Self::inode`], but asks the bitmap whether a missing inode was freed or is damaged. The caller holds
+    /// no resource group.
+    pub(super) fn inode_for(&self, owner: Owner, number: u64) -> Result<Dinode, IoError> {
+        match self.inode(number) {
+            Err(IoError::Filesystem(Error::NotFound))
+                if self.block_state(owner, number)? == BlockState::Dinode =>
+            {
+                self.certain_inode(number)
+            }
+            read => read,
+        }
+    }
+
+    /// Reads the inode that an entry of `directory` names. The caller holds both glocks, so the entry is not stale.
+    pub(crate) fn named_inode(&self, directory: u64, found: Found) -> Result<Dinode, IoError> {
+        let number = found.inum.address;
+        if !self.volume.contains(number) {
+            return Err(self.broken(Corrupt::pointer(directory, number).into()));
+        }
+        let dinode = self.certain_inode(number)?;
+        let checked = found.check(directory, &dinode);
+        checked.map_err(|corrupt| self.broken(corrupt.into()))?;
+        Ok(dinode)
+    }
+
+    /// Reads a block that must hold an inode.
+    fn certain_inode(&self, number: u64) -> Result<Dinode, IoError> {
+        inode(&*self.volume, number).map_err(|error| self.broken(error))
     }
 
     /// Lists a directory from `cookie`, which is 0 at the start.
@@ -68,7 +101,7 @@ impl Filesystem {
     ) -> Result<Batch, IoError> {
         let (inode, batch) = {
             let _holder = self.hold(owner, number, State::Sh)?;
-            let inode = self.inode(number)?;
+            let inode = self.inode_for(owner, number)?;
             let names_max = names_max.clamp(1, BATCH_MAX);
             let batch = directory::list_from(&*self.volume, &inode, cookie, names_max);
             (inode, batch.map_err(|error| self.broken(error))?)
@@ -89,7 +122,7 @@ impl Filesystem {
         new: &New<'_>,
     ) -> Result<Dinode, IoError> {
         let _parent = self.hold(owner, parent, State::Ex)?;
-        let goal = self.inode(parent)?.goal_metadata;
+        let goal = self.inode_for(owner, parent)?.goal_metadata;
         self.grow(owner, goal, |transaction| {
             namespace::create(transaction, parent, name, new)
         })
@@ -107,7 +140,7 @@ impl Filesystem {
     ) -> Result<Dinode, IoError> {
         loop {
             let holder = self.hold(owner, parent, State::Ex)?;
-            let directory = self.inode(parent)?;
+            let directory = self.inode_for(owner, parent)?;
             let made = self.grow(owner, directory.goal_metadata, |transaction| {
                 let mut made = match name {
                     Some(name) => namespace::create(transaction, parent, name, new)?,
@@ -301,8 +334,16 @@ impl Filesystem {
             None => Ok(false),
             Some(above) => namespace::is_ancestor(above, below, |number| {
                 let _holder = self.hold(owner, number, State::Sh)?;
+                // The parent of a removed directory may be gone.
+                if self.inode_for(owner, number)?.links == 0 {
+                    return Err(IoError::Filesystem(Error::NotFound));
+                }
                 let parent = namespace::parent_of(&*self.volume, number);
                 parent.map_err(IoError::Filesystem)
+            })
+            .map_err(|error| match error {
+                IoError::Filesystem(error) => self.broken(error),
+                error => error,
             }),
         };
         let into_itself = above(inode.filter(|&inode| inode != new), new)?;
@@ -322,11 +363,14 @@ impl Filesystem {
     /// Returns a symbolic link's target, or [`Error::Invalid`] for any other inode.
     pub(crate) fn read_link(&self, owner: Owner, number: u64) -> Result<Vec<u8>, IoError> {
         let _holder = self.hold(owner, number, State::Sh)?;
-        let inode = self.inode(number)?;
+        let inode = self.inode_for(owner, number)?;
         if inode.file_type() != Some(FileType::Link) {
             return Err(IoError::Filesystem(Error::Invalid));
         }
         let bytes_max = self.volume.superblock().geometry.link_bytes_max();
+        if !(1..=bytes_max as u64).contains(&inode.size) {
+            return Err(self.broken(Corrupt::field(number, "di_size", inode.size).into()));
+        }
         let target = file::read_all(&*self.volume, &inode, bytes_max);
         target.map_err(|error| self.broken(error))
     }
@@ -334,7 +378,7 @@ impl Filesystem {
     /// Returns an inode's attributes, including times that are not written yet.
     pub(crate) fn attributes(&self, owner: Owner, number: u64) -> Result<Dinode, IoError> {
         let _holder = self.hold(owner, number, State::Sh)?;
-        let mut inode = self.inode(number)?;
+        let mut inode = self.inode_for(owner, number)?;
         if let Some(cached) = self.cache.cached(number) {
             cached.refresh(&mut inode);
         }

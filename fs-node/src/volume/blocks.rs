@@ -1,6 +1,8 @@
 //! The cache of metadata blocks, keyed by the glock that covers each.
 
-use std::collections::BTreeMap;
+mod groups;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use dlm_locks::GlockName;
@@ -23,6 +25,8 @@ struct Inner {
     /// Each block with the value of `uses` at its last use.
     blocks: BTreeMap<(GlockName, u64), (Block, u64)>,
     uses: u64,
+    /// The resource groups that were found sound, and have lost no block from the cache since.
+    checked: BTreeSet<GlockName>,
 }
 
 impl BlockCache {
@@ -32,7 +36,7 @@ impl BlockCache {
     }
 
     pub(super) fn get(&self, under: GlockName, number: u64) -> Option<Block> {
-        let Inner { blocks, uses } = &mut *self.lock();
+        let Inner { blocks, uses, .. } = &mut *self.lock();
         let (block, used) = blocks.get_mut(&(under, number))?;
         *uses += 1;
         *used = *uses;
@@ -50,13 +54,14 @@ impl BlockCache {
     }
 
     pub(super) fn clear(&self) {
-        self.lock().blocks.clear();
+        *self.lock() = Inner::default();
     }
 
     /// Drops all blocks that a glock covers.
     pub(super) fn forget(&self, under: GlockName) {
         // Remove them individually: there are few, and the rest of the map stays untouched.
         let mut inner = self.lock();
+        inner.checked.remove(&under);
         let theirs = inner.blocks.range((under, 0)..=(under, u64::MAX));
         let theirs: Vec<_> = theirs.map(|(&place, _)| place).collect();
         for place in theirs {
@@ -71,7 +76,13 @@ impl Inner {
     fn evict(&mut self) {
         let mut uses: Vec<u64> = self.blocks.values().map(|&(_, used)| used).collect();
         let oldest_kept = *uses.select_nth_unstable(EVICTED).1;
-        self.blocks.retain(|_, (_, used)| *used >= oldest_kept);
+        self.blocks.retain(|(under, _), (_, used)| {
+            let is_kept = *used >= oldest_kept;
+            if !is_kept {
+                self.checked.remove(under);
+            }
+            is_kept
+        });
     }
 }
 

@@ -98,6 +98,10 @@ fn correct(
     let read = system.journals.iter();
     let read = read.map(|files| Pending::read(device, files.quota));
     let mut pending: Vec<Pending> = read.collect::<Result<_, _>>().map_err(failed)?;
+    // A new quota record may need a block, which a damaged bitmap would take from a file.
+    let mut groups = 0..device.index().groups().len();
+    let checked = groups.try_for_each(|at| device.index().check_group(device, at));
+    checked.map_err(failed)?;
     let Some(&files) = system.journals.first() else {
         return Ok(());
     };

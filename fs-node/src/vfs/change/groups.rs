@@ -51,7 +51,7 @@ impl Change<'_> {
                         Err(error) => return Err(error.into()),
                     }
                 }
-                if self.free(group)? > 0 {
+                if self.has_room(group)? {
                     self.source = Some(group);
                     return Ok(());
                 }
@@ -73,12 +73,31 @@ impl Change<'_> {
         // Another thread's flush may have ended during the first search, so there is always a second.
         let was_last = std::mem::replace(&mut self.is_last_search, true);
         if was_last && !volume.log().has_pending() && !self.await_freeing() {
-            return Err(IoError::Filesystem(Error::NoSpace));
+            // A closed group may have had room.
+            let damage = self.filesystem.groups.damage.of_any_group();
+            return Err(self
+                .filesystem
+                .broken(damage.map_or(Error::NoSpace, Error::Corrupt)));
         }
         let flushed = volume.log().flush(volume, LogFlags::NORMAL);
         flushed.map_err(|error| self.filesystem.failed(&error))?;
         self.full.clear();
         Ok(())
+    }
+
+    /// Returns whether a held group has free blocks and is sound.
+    fn has_room(&self, group: usize) -> Result<bool, IoError> {
+        let free = self.free(group);
+        if matches!(free, Ok(0)) {
+            return Ok(false);
+        }
+        match self.filesystem.check_group(group) {
+            Err(IoError::Filesystem(Error::Corrupt(_))) => {
+                self.filesystem.groups.seen(group, 0);
+                Ok(false)
+            }
+            checked => checked.and(free).map(|_| true),
+        }
     }
 
     /// Returns a held group's free block count, from its value block if that is valid, or else from its header.

@@ -6,7 +6,9 @@ use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
 use dlm_locks::{HolderFlags, Owner, Role, State};
 use fs_core::gfs2::disk::{BlockState, InodeValue};
 use fs_core::gfs2::space::Bitmap;
-use fs_core::gfs2::{Blocks, Error, Progress, Transaction, attribute, directory, file, inode};
+use fs_core::gfs2::{
+    Blocks, Corrupt, Error, Flaw, Progress, Transaction, attribute, directory, file, inode,
+};
 
 use crate::error::IoError;
 use crate::vfs::Filesystem;
@@ -101,6 +103,12 @@ impl Filesystem {
         if is_freed || !self.is_unlinked(owner, number)? {
             return Ok(Attempt::Done);
         }
+        let inode = inode(&*self.volume, number).map_err(|error| self.broken(error))?;
+        if inode.links > 0 {
+            // One flipped bit makes the bitmap say this of a file that has a name.
+            let (block, flaw) = (number, Flaw::Bitmap);
+            return Err(self.broken(Corrupt { block, flaw }.into()));
+        }
         let placed = self
             .orphans
             .awaited
@@ -110,7 +118,6 @@ impl Filesystem {
         if !self.cache.forget_idle(number) {
             return Ok(Attempt::UsedHere);
         }
-        let inode = self.inode(number)?;
         let (goal, deleted) = (inode.goal_data, inode.inum.formal);
         let step = || self.change(owner, goal, |transaction| release(transaction, number));
         while step().inspect(|_| self.orphans.awaited.step())? == Progress::More {}
@@ -119,6 +126,15 @@ impl Filesystem {
     }
 
     pub(super) fn is_unlinked(&self, owner: Owner, number: u64) -> Result<bool, IoError> {
+        Ok(self.block_state(owner, number)? == BlockState::Unlinked)
+    }
+
+    /// Returns what the bitmap says of a block.
+    pub(in crate::vfs) fn block_state(
+        &self,
+        owner: Owner,
+        number: u64,
+    ) -> Result<BlockState, IoError> {
         let index = self.volume.index();
         let at = index.group_of(number);
         let at = at.ok_or(IoError::Filesystem(Error::NotFound))?;
@@ -128,24 +144,29 @@ impl Filesystem {
         let part = Bitmap::new(group, self.volume.geometry()).part_of(offset);
         let bits = self.volume.read(part.block, index.glock(at));
         let bits = bits.map_err(|error| self.broken(error))?;
-        Ok(part.state(&bits, offset) == BlockState::Unlinked)
+        Ok(part.state(&bits, offset))
     }
 
+    /// Locks a group for reading its bitmap. Fails if it is damaged.
     pub(crate) fn hold_group(&self, owner: Owner, at: usize) -> Result<Holder, IoError> {
-        Ok(self.glocks.lock(HolderRequest {
+        let holder = self.glocks.lock(HolderRequest {
             name: self.volume.index().glock(at),
             state: State::Sh,
             flags: HolderFlags::empty(),
             owner,
             role: Role::Operation,
-        })?)
+        })?;
+        self.check_group(at).map(|()| holder)
     }
 
     pub(super) fn find_orphans(&self, owner: Owner) -> Result<Vec<u64>, IoError> {
         let mut found = Vec::new();
         let index = self.volume.index();
         for (at, &group) in index.groups().iter().enumerate() {
-            let _group = self.hold_group(owner, at)?;
+            let _group = match self.hold_group(owner, at) {
+                Err(IoError::Filesystem(Error::Corrupt(_))) => continue,
+                held => held?,
+            };
             let bitmap = Bitmap::new(group, self.volume.geometry());
             for part in (0..bitmap.parts()).map(|index| bitmap.part(index)) {
                 let bits = self.volume.read(part.block, index.glock(at));
@@ -175,6 +196,9 @@ fn release(transaction: &mut Transaction<'_>, number: u64) -> Result<Progress, E
         // A later step frees the inode's own block.
         let _ = attribute::release(transaction, &mut dinode)?;
         return Ok(Progress::More);
+    }
+    if dinode.blocks != 1 {
+        return Err(Corrupt::field(number, "di_blocks", dinode.blocks).into());
     }
     transaction.free_dinode(number)?;
     Ok(Progress::Done)

@@ -68,12 +68,11 @@ pub fn remove(
     directory: &mut Dinode,
     name: &[u8],
 ) -> Result<Found, Error> {
-    let (page, place) = find(tx, directory, name)?.ok_or(Error::NotFound)?;
+    let (page, all, place) = find(tx, directory, name)?.ok_or(Error::NotFound)?;
     let mut changed = directory.clone();
     let own = changed.inum.address;
     let fewer = changed.entries.checked_sub(1);
     changed.entries = fewer.ok_or_else(|| Corrupt::field(own, "di_entries", 0))?;
-    let all = records(&page.block, page.number, page.start..page.block.len())?;
     let found = of_entry(&all[place].entry, page.number)?;
     take_out(tx.edit(page.number, GlockName::inode(own))?, &all, place);
     count(tx, &changed, &page, -1)?;
@@ -92,8 +91,8 @@ pub fn replace(
     name: &[u8],
     inode: &Dinode,
 ) -> Result<Found, Error> {
-    let (page, place) = find(tx, directory, name)?.ok_or(Error::NotFound)?;
-    let record = records(&page.block, page.number, page.start..page.block.len())?[place];
+    let (page, all, place) = find(tx, directory, name)?.ok_or(Error::NotFound)?;
+    let record = all[place];
     let found = of_entry(&record.entry, page.number)?;
     let entry = Entry {
         length: record.entry.length,

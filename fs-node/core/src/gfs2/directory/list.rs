@@ -16,7 +16,6 @@ use glock_core::GlockName;
 
 use super::Found;
 use super::read::{each_page, of_entry};
-use super::records::records;
 use super::table::{index_of, leaf_at};
 use crate::gfs2::disk::{Dinode, DinodeFlags, Leaf};
 use crate::gfs2::{Blocks, Corrupt, Error};
@@ -105,7 +104,10 @@ pub fn list_from(
     let mut cookie = Cookie::of_number(cookie);
     // One that was removed has its block still, but no entries.
     if directory.entries == 0 {
-        return Ok(batch);
+        return match directory.links {
+            0 => Ok(batch),
+            _ => Err(Corrupt::field(directory.inum.address, "di_entries", 0).into()),
+        };
     }
     for _ in 0..LEAVES_MAX {
         if cookie.position >= Cookie::END {
@@ -180,7 +182,7 @@ fn each_name(
     mut look: impl FnMut(Key, Found, u32),
 ) -> Result<(), Error> {
     each_page(blocks, directory, position << 1, |page| {
-        let all = records(&page.block, page.number, page.start..page.block.len())?;
+        let all = page.records(position << 1)?;
         for record in all.iter().filter(|record| !record.is_free()) {
             let name = record.name(&page.block).to_vec();
             let hash = record.entry.hash;

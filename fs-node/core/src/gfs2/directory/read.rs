@@ -1,9 +1,12 @@
 //! Finding names.
 
+use alloc::vec::Vec;
+
 use glock_core::GlockName;
 
-use super::records::records;
+use super::records::{Record, records};
 use super::table::{index_of, leaf_at};
+use crate::gfs2::disk::fields::{u16_at, u32_at};
 use crate::gfs2::disk::{BlockKind, Dinode, DinodeFlags, Entry, FileType, Inum, Leaf, name_hash};
 use crate::gfs2::{Block, Blocks, Corrupt, Error, Flaw};
 
@@ -16,6 +19,24 @@ pub struct Found {
     pub kind: FileType,
 }
 
+impl Found {
+    /// Checks that `inode` is the one that this entry of the directory in block `directory` names. The caller holds
+    /// both glocks.
+    ///
+    /// # Errors
+    /// The inode has no links, or the entry has another number or type.
+    pub fn check(&self, directory: u64, inode: &Dinode) -> Result<(), Corrupt> {
+        let number = self.inum.address;
+        if inode.inum != self.inum || inode.mode >> 12 != self.kind as u32 || number == directory {
+            return Err(Corrupt::pointer(directory, number));
+        }
+        match inode.links {
+            0 => Err(Corrupt::field(number, "di_nlink", 0)),
+            _ => Ok(()),
+        }
+    }
+}
+
 /// A block with entries: the directory's own, or a leaf.
 #[derive(Clone)]
 pub(super) struct Page {
@@ -23,6 +44,48 @@ pub(super) struct Page {
     pub(super) block: Block,
     /// Where its entries begin.
     pub(super) start: usize,
+}
+
+impl Page {
+    /// Returns the records, if they are as many as the block's header says. A name of this `hash` led here, so a leaf's
+    /// names must begin with the same bits.
+    pub(super) fn records(&self, hash: u32) -> Result<Vec<Record>, Corrupt> {
+        let all = records(&self.block, self.number, self.start..self.block.len())?;
+        let used = &all[usize::from(all[0].is_free())..];
+        let bad = |name, value: u32| Err(Corrupt::field(self.number, name, value.into()));
+        if self.start == Dinode::BYTES {
+            let (links, entries) = (u32_at(&self.block, 52), u32_at(&self.block, 148));
+            // A removed directory keeps `.` and `..`, but does not count them.
+            if entries as usize != used.len() && links != 0 {
+                return bad("di_entries", entries);
+            }
+            return Ok(all);
+        }
+        let (depth, entries) = (u16_at(&self.block, 24), u16_at(&self.block, 26));
+        if usize::from(entries) != used.len() {
+            return bad("lf_entries", entries.into());
+        }
+        match used.first().map(|record| record.entry.hash) {
+            Some(first) if (first ^ hash).leading_zeros() < depth.into() => bad("de_hash", first),
+            _ => Ok(all),
+        }
+    }
+}
+
+/// Reads a leaf of `directory`.
+pub(super) fn read_leaf(
+    blocks: &dyn Blocks,
+    directory: &Dinode,
+    number: u64,
+) -> Result<(Leaf, Block), Error> {
+    let own = directory.inum.address;
+    let block = blocks.read(number, GlockName::inode(own))?;
+    let leaf = Leaf::decode(&block, number)?;
+    // Old kernels leave this field 0.
+    if leaf.directory != own && leaf.directory != 0 {
+        return Err(Corrupt::field(number, "lf_inode", leaf.directory).into());
+    }
+    Ok((leaf, block))
 }
 
 /// Looks for `name` in `directory`.
@@ -34,27 +97,26 @@ pub fn look_up(
     directory: &Dinode,
     name: &[u8],
 ) -> Result<Option<Found>, Error> {
-    let Some((page, place)) = find(blocks, directory, name)? else {
+    let Some((page, all, place)) = find(blocks, directory, name)? else {
         return Ok(None);
     };
-    let all = records(&page.block, page.number, page.start..page.block.len())?;
     Ok(Some(of_entry(&all[place].entry, page.number)?))
 }
 
-/// The block with the entry of `name`, and which of its records that is.
+/// Finds the block with the entry of `name`, its records, and which of them that is.
 pub(super) fn find(
     blocks: &dyn Blocks,
     directory: &Dinode,
     name: &[u8],
-) -> Result<Option<(Page, usize)>, Error> {
+) -> Result<Option<(Page, Vec<Record>, usize)>, Error> {
     let hash = name_hash(name);
     let mut found = None;
     each_page(blocks, directory, hash, |page| {
-        let all = records(&page.block, page.number, page.start..page.block.len())?;
+        let all = page.records(hash)?;
         let place = all.iter().position(|record| {
             !record.is_free() && record.entry.hash == hash && record.name(&page.block) == name
         });
-        found = place.map(|place| (page.clone(), place));
+        found = place.map(|place| (page.clone(), all, place));
         Ok(found.is_none())
     })?;
     Ok(found)
@@ -95,8 +157,7 @@ pub(super) fn each_page(
         if !blocks.contains(next) {
             return Err(Corrupt::pointer(from, next).into());
         }
-        let block = blocks.read_kind(next, glock, BlockKind::Leaf)?;
-        let leaf = Leaf::decode(&block, next)?;
+        let (leaf, block) = read_leaf(blocks, directory, next)?;
         let page = Page {
             number: next,
             block,

@@ -43,7 +43,7 @@ impl Record {
 /// All records between `within.start` and `within.end` of block `number`, free ones too.
 ///
 /// # Errors
-/// A record that reaches beyond the end, or is shorter than its name.
+/// A record that reaches beyond the end, or is shorter than its name; a free one that is not the first.
 pub(super) fn records(
     block: &[u8],
     number: u64,
@@ -63,7 +63,11 @@ pub(super) fn records(
         }
         let record = Record { at, entry };
         let name = usize::from(entry.name_length);
-        if !record.is_free() && (name == 0 || Entry::BYTES + name > length) {
+        if record.is_free() {
+            if at != within.start {
+                return Err(bad("de_inum", 0));
+            }
+        } else if name == 0 || Entry::BYTES + name > length {
             return Err(bad("de_name_len", entry.name_length));
         }
         found.push(record);

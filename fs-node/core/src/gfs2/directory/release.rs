@@ -5,9 +5,10 @@
 
 use glock_core::GlockName;
 
+use super::read::read_leaf;
 use super::table::{pointers, redirect};
 use crate::gfs2::disk::fields::{put_u64, u64_at};
-use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, DinodeFlags, FileType, Leaf};
+use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, DinodeFlags, FileType};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use crate::gfs2::{Blocks, Error, Progress, Transaction};
 
@@ -94,7 +95,6 @@ fn free_leaves(
     directory: &mut Dinode,
     step: &mut Step,
 ) -> Result<bool, Error> {
-    let glock = GlockName::inode(directory.inum.address);
     let pointers = pointers(tx, directory)?;
     let mut index = 0;
     while index < pointers.len() {
@@ -104,8 +104,7 @@ fn free_leaves(
         index = range.end as usize;
         let mut number = first;
         while number != 0 {
-            let block = tx.read_kind(number, glock, BlockKind::Leaf)?;
-            let next = Leaf::decode(&block, number)?.next;
+            let next = read_leaf(tx, directory, number)?.0.next;
             // A chain that comes back to itself ends here: what is free cannot be freed.
             if !step.free(tx, directory, number)? {
                 return Ok(false);

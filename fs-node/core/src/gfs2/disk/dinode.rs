@@ -200,7 +200,9 @@ impl Dinode {
         let Some(kind) = self.file_type() else {
             return bad("di_mode", self.mode.into());
         };
-        if u32::from(self.height) > 10 {
+        // No tree is higher than 2⁶⁴ bytes need, and most have two levels at most.
+        let height = u32::from(self.height);
+        if height > 2 && geometry.reach(height - 1) > u64::MAX >> geometry.block_shift() {
             return bad("di_height", self.height.into());
         }
         if self.depth > HASH_DEPTH_MAX {
@@ -215,7 +217,8 @@ impl Dinode {
         }
         if kind == FileType::Directory {
             let hashed = self.flags.contains(DinodeFlags::EXHASH);
-            if hashed && self.size != 8u64 << self.depth {
+            let is_small = (1 << self.depth) < geometry.hash_pointers_min();
+            if hashed && (is_small || self.size != 8u64 << self.depth) {
                 return bad("di_depth", self.depth.into());
             }
             if !hashed && !is_stuffed {

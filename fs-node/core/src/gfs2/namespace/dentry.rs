@@ -3,7 +3,7 @@
 use crate::gfs2::directory::Found;
 use crate::gfs2::disk::{Dinode, DinodeFlags};
 use crate::gfs2::limits::NAME_BYTES_MAX;
-use crate::gfs2::{Corrupt, Error, Need, Transaction, directory, system};
+use crate::gfs2::{Error, Need, Transaction, directory, system};
 
 /// A name in a directory, and the inode that the caller found under it and locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,9 +30,7 @@ impl Dentry<'_> {
             return Err(Error::Needs(Need::Inode(number)));
         }
         let inode = system::inode(tx, number)?;
-        if inode.inum != found.inum || number == self.directory {
-            return Err(Corrupt::pointer(self.directory, number).into());
-        }
+        found.check(self.directory, &inode)?;
         Ok(Some(inode))
     }
 

@@ -2,7 +2,7 @@
 
 use super::dentry::{Dentry, check_absent, check_arrival, check_departure};
 use crate::gfs2::disk::{Dinode, DinodeFlags, Inum};
-use crate::gfs2::{Error, Transaction, directory, system};
+use crate::gfs2::{Corrupt, Error, Transaction, directory, system};
 
 /// Gives the inode in block `number` one more name.
 ///
@@ -95,6 +95,10 @@ pub fn remove_directory(tx: &mut Transaction<'_>, dentry: &Dentry<'_>) -> Result
 
 /// Checks that a directory contains only `.` and `..`.
 pub(super) fn check_empty(directory: &Dinode) -> Result<(), Error> {
+    if directory.entries < 2 {
+        let (number, entries) = (directory.inum.address, directory.entries.into());
+        return Err(Corrupt::field(number, "di_entries", entries).into());
+    }
     match directory.entries > 2 || directory.links > 2 {
         true => Err(Error::NotEmpty),
         false => Ok(()),

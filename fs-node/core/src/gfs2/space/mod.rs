@@ -2,6 +2,7 @@
 
 mod allocate;
 mod bitmap;
+mod check;
 mod free;
 mod index;
 mod search;

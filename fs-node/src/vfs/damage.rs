@@ -1,0 +1,81 @@
+//! What a node remembers of damage: the blocks that it has logged, and the resource groups that it leaves alone.
+//!
+//! Damage fails only the operations that meet it. A withdrawal would pass it on: the node that replays the journal
+//! would meet the same block.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use fs_core::gfs2::Corrupt;
+use fs_core::gfs2::disk::IndexEntry;
+
+/// In each period, the log names a block once, and no more than this many.
+const LOGGED_MAX: usize = 100;
+const PERIOD: Duration = Duration::from_secs(10 * 60);
+
+#[derive(Debug, Default)]
+pub(super) struct Damage {
+    inner: Mutex<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    period_end: Option<Instant>,
+    logged: BTreeSet<u64>,
+    /// The first damage of each group, by the group's index.
+    groups: BTreeMap<usize, Corrupt>,
+}
+
+impl Damage {
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn log(&self, corrupt: Corrupt) {
+        let Some(nth) = self.lock().count(corrupt.block, Instant::now()) else {
+            return;
+        };
+        tracing::error!(%corrupt, "the volume is damaged; unmount it everywhere and run fsck.gfs2");
+        if nth == LOGGED_MAX {
+            tracing::error!("further damaged blocks are not logged for up to ten minutes");
+        }
+    }
+
+    /// Closes the group with index `at` until the node stops.
+    pub(super) fn close_group(&self, at: usize, group: IndexEntry, corrupt: Corrupt) {
+        self.log(corrupt);
+        let mut inner = self.lock();
+        let is_logged = inner.groups.contains_key(&at) || inner.groups.len() >= LOGGED_MAX;
+        inner.groups.entry(at).or_insert(corrupt);
+        drop(inner);
+        if !is_logged {
+            let (first, last) = (group.address, group.data_start - 1);
+            tracing::error!(
+                "the bitmap in block {first} to block {last} cannot be trusted, so this node neither allocates nor frees in its resource group"
+            );
+        }
+    }
+
+    /// Returns why a group is closed, if it is.
+    pub(super) fn of_group(&self, at: usize) -> Option<Corrupt> {
+        self.lock().groups.get(&at).copied()
+    }
+
+    /// Returns why the first closed group is closed, if there is one.
+    pub(super) fn of_any_group(&self) -> Option<Corrupt> {
+        self.lock().groups.values().next().copied()
+    }
+}
+
+impl Inner {
+    /// Counts a block, and returns its number within the period if it is to be logged.
+    fn count(&mut self, block: u64, now: Instant) -> Option<usize> {
+        if self.period_end.is_none_or(|end| end <= now) {
+            self.period_end = Some(now + PERIOD);
+            self.logged.clear();
+        }
+        let is_new = self.logged.len() < LOGGED_MAX && self.logged.insert(block);
+        is_new.then_some(self.logged.len())
+    }
+}
