@@ -60,7 +60,7 @@ impl Filesystem {
 
     /// Works like [`Self::inode`], but asks the bitmap whether a missing inode was freed or is damaged. The caller holds
     /// no resource group.
-    pub(super) fn inode_for(&self, owner: Owner, number: u64) -> Result<Dinode, IoError> {
+    pub(crate) fn inode_for(&self, owner: Owner, number: u64) -> Result<Dinode, IoError> {
         match self.inode(number) {
             Err(IoError::Filesystem(Error::NotFound))
                 if self.block_state(owner, number)? == BlockState::Dinode =>

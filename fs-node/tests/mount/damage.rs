@@ -262,7 +262,7 @@ fn many_damaged_blocks_do_not_flood_the_log() {
 
 #[test]
 fn a_damaged_group_gives_no_block_away() {
-    const OLD: &str = "yes old | head -c 24M";
+    const OLD: &str = "yes old | head -c 13M";
     let Some(stage) = small() else { return };
     // With small blocks, a bitmap has several.
     let mut mkfs = stage.fs_node(&["mkfs", "-qO", "-b1024", "-J8", "-r32", "volume"]);

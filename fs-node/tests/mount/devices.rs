@@ -133,7 +133,7 @@ fn the_claim_goes_to_nobody_who_has_not_opened_the_device() {
     let asker = UnixDatagram::bind_addr(&address(format!("stranger-{}", one.pid()))).unwrap();
     let holders = address(format!("glockwork-claim-{number}"));
     asker.send_to_addr(&[0], &holders).unwrap();
-    // The first node takes requests in order, and has taken this one's once it is unmounted.
+    // Requests are taken in order, so the second node gets its copy only after this one was refused.
     let two = mount(&stage, "two", &device.path, &[]);
     stage.finish([one, two]);
     let mut space = [MaybeUninit::uninit(); 64];

@@ -61,7 +61,7 @@ impl core::fmt::Display for SuperblockError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::None => {
-                f.write_str("there is no gfs2 on it; make one with `fs-node mkfs` or mkfs.gfs2")
+                f.write_str("there is no gfs2 on it; make one with `fs-node mkfs`, or run fsck.gfs2 if there was one")
             }
             Self::Format { name, value } => write!(
                 f,
