@@ -3569,6 +3569,9 @@ pub struct ClusterStatusReply {
     /// The full duration of a server's lease.
     #[prost(uint64, tag = "10")]
     pub server_lease_us: u64,
+    /// Whether `server` has a fence command. Servers of earlier versions never set this.
+    #[prost(bool, tag = "11")]
+    pub fence_command: bool,
 }
 /// A server's report on its own state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

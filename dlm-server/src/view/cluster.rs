@@ -43,6 +43,7 @@ pub(crate) fn status_with(
         lags: lags.collect(),
         session_lease_us: machine.timing().session_lease_us,
         server_lease_us: machine.timing().server_lease_us,
+        fence_command: machine.has_fence_command(),
         ..render::status(machine.state(), machine.leader(), machine.server())
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use dlm_admin::inspect;
 use dlm_locks::{Client, ConnectOptions, SessionId, internal};
 use glockwork_volume::Usage;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -108,7 +109,8 @@ impl Node {
         });
         let membership = membership.transpose().inspect_err(say_goodbye)?;
         if sharing == Sharing::Cluster {
-            runtime.block_on(warn_if_unfenced(&config));
+            // The next wait reports a cancel.
+            let _ = runtime.block_on(cancel.or(warn_if_unfenced(&config)));
         }
         let mut inner = join(config, sharing, usage, cache, retirement, &runtime, cancel)
             .inspect_err(|_| membership.iter().for_each(|one| one.leave(&runtime)))
@@ -158,7 +160,13 @@ async fn warn_if_unfenced(config: &NodeConfig) {
         .volume
         .metadata()
         .is_ok_and(|file| file.file_type().is_block_device());
-    if is_device && !config.fenced {
+    if !is_device || config.fenced {
+        return;
+    }
+    if !inspect::has_fence_command(&config.servers)
+        .await
+        .unwrap_or(false)
+    {
         tracing::warn!(
             "{} has no fence, so a paused machine or a write that the storage delays can damage it; set fence-command \
              on the lock servers, or give all nodes --fenced (docs/fencing.md)",

@@ -246,6 +246,7 @@ fn a_mount_of_a_block_device_says_once_if_it_has_no_fence() {
     for (server_flags, flags, lines) in [
         (&[][..], &[][..], 1),
         (&[], &["--fenced"], 0),
+        (&["--fence-command", "true"], &[], 0),
         (&[], &["--alone"], 0),
     ] {
         let plan = Plan {

@@ -18,7 +18,7 @@ use serde::Serialize;
 use tonic::metadata::MetadataValue;
 
 pub use caches::{Cache, Caches, SilentSession, caches};
-pub use cluster::cluster;
+pub use cluster::{cluster, has_fence_command};
 pub use dlm_core::deadlock::Queue;
 pub use glocks::{Glocks, NodeGlock, NodeGlocks, glocks};
 pub use glockwork_views::{
