@@ -23,7 +23,7 @@ fn a_node_that_is_ended_while_it_waits_for_a_journal_or_its_turn_leaves_at_once(
         let sessions = stage.status().sessions;
         sessions
             .iter()
-            .any(|one| one.name == "second" && one.operations > 3)
+            .any(|one| one.name == "second" && one.operations > 5)
     });
     let mut third = Process::node(&stage, "third");
     until("the third one queues", || stage.status().waiting == 1);
