@@ -20,6 +20,7 @@ mod orders;
 mod page;
 mod posix;
 mod programs;
+mod readme;
 mod shared;
 mod site;
 mod stage;

@@ -1,0 +1,57 @@
+//! The README's example for two machines, run as it is written.
+
+use std::fs;
+
+use crate::machine::has;
+use crate::stage::{Stage, free_addresses, program};
+
+#[test]
+fn the_readmes_two_machines_share_a_volume_and_wait_for_a_fence() {
+    let Some(stage) = Stage::new() else { return };
+    if !has("openssl", stage.command("openssl").arg("version").output()) {
+        return;
+    }
+    fs::File::create(&stage.volume)
+        .unwrap()
+        .set_len(1 << 30)
+        .unwrap();
+    let (Some(one), Some(two)) = (stage.device(), stage.device()) else {
+        return;
+    };
+    let readme = include_str!("../../../README.md").replace("\\\n", "");
+    let (here, address) = (stage.path(""), free_addresses(1).remove(0));
+    let (host, here) = (address.split(':').next().unwrap(), here.display());
+    let programs = program("dlm").with_file_name("");
+    let mut script = format!("PATH={}:$PATH; mkdir one two\n", programs.display());
+    // One machine stands for both, each with a device and a directory of its own.
+    for (machine, line) in readme.lines().filter_map(|line| line.split_once("# ")) {
+        let device = match machine {
+            "one" | "both" if !line.starts_with("scp") => &one.path,
+            "two" => &two.path,
+            _ => continue,
+        };
+        let line = line
+            .replace("0.0.0.0:7170", &address)
+            .replace("one:7170", &address)
+            .replace("DNS:one", &format!("IP:{host}"))
+            .replace("/etc/", &here.to_string())
+            .replace("/var/lib/", &here.to_string())
+            .replace("/mnt", &format!("{here}{machine}"))
+            .replace("/dev/shared", &device.display().to_string());
+        script += &match line.strip_suffix(" &") {
+            Some(server) => format!("{server} >readme.log 2>&1 &\n"),
+            None => format!("{line}\n"),
+        };
+    }
+    script += r#"
+        cat one/file
+        echo last >two/file && sync two/file
+        kill -KILL "$(pgrep -f "^fs-node mount .*name two .*$PWD")"
+        until dlm status | grep -q 'dlm fence confirm'; do sleep 0.2; done
+        dlm fence confirm two >/dev/null
+        cat one/file
+        fs-node umount one"#;
+    let said = stage.sh(&stage.path(""), &script);
+    assert!(said.ends_with("hello\nlast\n"), "{said}");
+    stage.fsck();
+}
