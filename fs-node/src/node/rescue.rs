@@ -9,11 +9,12 @@ use fs_core::gfs2::journal::{self, Head, Journal, Replay};
 use fs_core::gfs2::{Blocks, Error, JournalFiles, System};
 
 use super::NodeError;
-use crate::store::{Overlay, Store, VolumeError};
+use crate::store::{Overlay, Sectors, Store, VolumeError};
 use crate::volume::{Log, Uncached, Volume, now};
 
 /// Opens the volume as it would be after a replay of all journals.
 pub(super) fn open(device: Arc<dyn Store>) -> Result<Volume, NodeError> {
+    let device: Arc<dyn Store> = Arc::new(Sectors(device));
     let what = "replaying the journals in memory";
     let overlay = replay_all(&Volume::open(Arc::clone(&device), None)?, device);
     let overlay = overlay.map_err(|source| NodeError::System { what, source })?;

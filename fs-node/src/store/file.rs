@@ -44,19 +44,16 @@ impl DeviceFile {
         Self::open_with(path, true, libc::O_DIRECT | libc::O_EXCL)
     }
 
-    /// Opens the device read-only. Uses the kernel's cache unless direct I/O supports every block size, because an
-    /// image that is being rescued may be on any filesystem.
+    /// Opens the device read-only. Uses the kernel's cache only for an image on a filesystem without direct I/O.
     pub(crate) fn open_read_only(path: &Path) -> Result<Self, VolumeError> {
         // Without `O_NONBLOCK`, opening a named pipe would wait for a writer.
         let open = |flags| Self::open_with(path, false, flags | libc::O_EXCL | libc::O_NONBLOCK);
-        let alignment = SECTOR_BYTES;
-        let direct = open(libc::O_DIRECT).ok();
-        match direct.filter(|direct| direct.alignment == alignment) {
-            Some(direct) => Ok(direct),
-            None => Ok(Self {
-                alignment,
+        match open(libc::O_DIRECT) {
+            Err(VolumeError::NoDirectIo { .. }) => Ok(Self {
+                alignment: SECTOR_BYTES,
                 ..open(0)?
             }),
+            direct => direct,
         }
     }
 

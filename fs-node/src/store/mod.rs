@@ -9,6 +9,7 @@ pub(crate) mod gate;
 mod lease_timer;
 pub(crate) mod lone_session;
 mod overlay;
+mod sectors;
 pub(crate) mod tenure;
 
 pub(crate) use aligned::{read_block, write_blocks};
@@ -20,6 +21,7 @@ pub use gate::writer_name;
 pub use lease_timer::{LeaseTimer, Permit};
 pub use lone_session::is_lone_session;
 pub(crate) use overlay::Overlay;
+pub(crate) use sectors::Sectors;
 pub use tenure::live_owner;
 
 use std::io;

@@ -195,6 +195,20 @@ fn offline_commands_see_what_another_machine_wrote() {
 }
 
 #[test]
+fn a_rescue_sees_what_another_machine_wrote() {
+    for sector_bytes in ["512", "4096"] {
+        let Some((stage, device)) = with_sectors(sector_bytes) else {
+            return;
+        };
+        let _open = cached(&device.path);
+        crash_elsewhere(&stage, "kept");
+        let two = mount(&stage, "two", &device.path, &["--read-only"]);
+        stage.sh(&two.dir, "seq 9999 | cmp - kept");
+        two.unmount();
+    }
+}
+
+#[test]
 fn mkfs_sees_the_volume_that_another_machine_made() {
     let Some((stage, device)) = with_device() else {
         return;
