@@ -236,7 +236,15 @@ impl Call {
     pub(super) fn look(&self) -> Result<(Holder, Dinode), Errno> {
         let number = self.inode.number;
         let holder = self.daemon.hold(self.owner, number, State::Sh)?;
-        let dinode = match self.filesystem().inode(number) {
+        let read = match self.filesystem().inode(number) {
+            // Only the bitmap tells a freed inode from a damaged one.
+            Err(IoError::Filesystem(Error::NotFound)) => match self.owner {
+                Owner(0) => return Err(WOULD_WAIT),
+                owner => self.filesystem().inode_for(owner, number),
+            },
+            read => read,
+        };
+        let dinode = match read {
             Err(IoError::Filesystem(Error::NotFound)) => return Err(ESTALE),
             read => read?,
         };

@@ -158,8 +158,7 @@ impl Filesystem {
 
     /// Reads an inode and checks that it is a regular file. The caller holds its glock.
     pub(crate) fn regular(&self, number: u64) -> Result<Dinode, IoError> {
-        let dinode = self.volume.inode(number);
-        let dinode = dinode.map_err(|error| self.broken(error))?;
+        let dinode = self.inode_for(Owner(0), number)?;
         match dinode.file_type() {
             Some(FileType::Regular) => Ok(dinode),
             Some(FileType::Directory) => Err(IoError::Filesystem(Error::IsDirectory)),

@@ -243,6 +243,24 @@ fn a_damaged_root_gives_eio() {
 }
 
 #[test]
+fn an_open_file_whose_inode_is_damaged_gives_eio() {
+    let Some(stage) = small() else { return };
+    let [one, other] = stage.pair(&[]);
+    fs::write(one.path("file"), "old").unwrap();
+    let file = File::open(one.path("file")).unwrap();
+    let block = number(one.path("file"));
+    // This makes the first node forget the block.
+    fs::write(other.path("file"), "new").unwrap();
+    other.unmount();
+    Disk::of(&stage).write(block, 0, &[0; 512]);
+    assert_eio(file.metadata(), "fstat");
+    assert_eio(file.read_at(&mut [0], 0), "read");
+    assert_logged_once(&one, block, "the open file");
+    drop(file);
+    one.unmount();
+}
+
+#[test]
 fn many_damaged_blocks_do_not_flood_the_log() {
     let Some(stage) = small() else { return };
     let one = mount(&stage);
