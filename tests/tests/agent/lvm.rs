@@ -15,8 +15,10 @@ use crate::stage::{Agent, Stage, output, run, text, until};
 /// Long enough for an agent's restart on a busy machine.
 const LEASE_MS: u32 = 5000;
 
-/// Gives the host its own `/run`, and the agent's files in place of configfs.
-const HOST: &str = "mount -t tmpfs run /run; mkdir -p /run/lvm /run/lock/lvm
+/// Gives the host its own `/run`, and the agent's files in place of configfs. A copy of another test's mount would
+/// keep its daemon from ending.
+const HOST: &str = "umount -acil -t fuse.glockwork || true
+    mount -t tmpfs run /run; mkdir -p /run/lvm /run/lock/lvm
     mount -t tmpfs kernel /sys/kernel; mkdir /sys/kernel/config
     mount --bind -o ro $GLOCKWORK_AGENT/configfs /sys/kernel/config; echo ready; exec sleep infinity";
 
