@@ -57,19 +57,23 @@ impl Scene {
         })
     }
 
-    /// Delays each write of the daemon as strace's `how` says.
+    /// Delays each device write of the daemon as strace's `how` says.
     fn slow_down(&self, how: &str) -> Child {
+        self.delay("pwritev", how)
+    }
+
+    fn delay(&self, call: &str, how: &str) -> Child {
         let mut strace = self.stage.command("strace");
         strace.args([
             "-fqq",
             "-e",
-            "trace=pwritev",
+            &format!("trace={call}"),
             "-p",
             &self.pid.to_string(),
             "-o",
         ]);
         strace.arg(self.stage.path("trace"));
-        let strace = strace.arg(format!("--inject=pwritev:{how}")).spawn();
+        let strace = strace.arg(format!("--inject={call}:{how}")).spawn();
         until("every thread is traced", || {
             let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).unwrap();
             threads.flatten().all(|thread| {
@@ -199,6 +203,25 @@ fn an_evicted_node_with_a_slow_device_writes_nothing_after_its_replay() {
     let reader = scene.begin_write_back(3);
     run(&mut scene.stage.dlm(&["evict", "one"]));
     scene.finish(reader, strace);
+}
+
+#[test]
+fn a_node_that_withdraws_releases_no_glock_that_it_has_not_written_back() {
+    let Some(scene) = Scene::new(false) else {
+        return;
+    };
+    // The daemon takes its time to empty the kernel's caches, and only then ends its session.
+    let mut strace = scene.delay("writev", "delay_exit=100ms");
+    run(&mut scene.stage.dlm(&["node", "withdraw", "one"]));
+    until("the node has withdrawn", || {
+        File::create(scene.one.path("probe")).is_err()
+    });
+    let names = fs::read_dir(scene.other.path("in")).unwrap();
+    assert_eq!(names.count(), FILES);
+    strace.kill().unwrap();
+    strace.wait().unwrap();
+    scene.one.kill();
+    scene.stage.finish([scene.other]);
 }
 
 #[test]
