@@ -119,22 +119,31 @@ impl Drop for Stopped<'_> {
 }
 
 impl Striker<'_> {
-    /// Strikes, and tries again if the victim has failed by itself just then.
+    /// Strikes, and tries again if the victim has failed by itself just then, or its write-back was missed.
     pub(super) fn strike(&self, fault: Fault) {
         if let Some(calm) = fault.calm {
             self.await_progress();
             sleep(calm);
         }
         let node = &self.nodes[fault.victim];
+        let is_aimed = matches!(
+            fault.kind,
+            Kind::StopInWriteBack | Kind::EvictionInWriteBack
+        );
+        let rest = |on| {
+            self.nodes
+                .iter()
+                .for_each(|node| node.rests.store(on, SeqCst))
+        };
+        // Each glock that a writer took from the victim would start the write-back too early.
+        rest(is_aimed);
         within(PATIENCE, "the fault has struck", || {
             let life = node.life();
             life.as_ref()
                 .is_some_and(|life| self.strike_once(fault, life))
         });
-        if matches!(
-            fault.kind,
-            Kind::StopInWriteBack | Kind::EvictionInWriteBack
-        ) {
+        rest(false);
+        if is_aimed {
             // Only the victim's next mount has nothing cached, and so shows what is on the device.
             self.on_any(&[fault.victim], |root| self.ledger.check_batch(root));
         }
@@ -184,12 +193,7 @@ impl Striker<'_> {
         match fault.kind {
             _ if !life.answers() => return false,
             Kind::StopInWriteBack | Kind::EvictionInWriteBack => {
-                let rests = &self.nodes[fault.victim].rests;
-                // Each glock that its writers lost would start the write-back too early.
-                rests.store(true, SeqCst);
-                let has_struck = self.strike_write_back(fault, life);
-                rests.store(false, SeqCst);
-                return has_struck;
+                return self.strike_write_back(fault, life);
             }
             Kind::ShortStop | Kind::LongStop => {
                 let _stopped = Stopped::new(life);
@@ -219,8 +223,8 @@ impl Striker<'_> {
         let (node, name) = (&self.nodes[fault.victim], &life.name);
         let others = [1, 2].map(|step| (fault.victim + step) % self.nodes.len());
         let stops = matches!(fault.kind, Kind::StopInWriteBack);
-        // A slow device leaves time to strike. A write or two may be the node's beat instead of the write-back.
-        let (delay_ms, writes) = if stops { (100, 4) } else { (SLOW_WRITE_MS, 2) };
+        // A slow device leaves time to strike. Before the write-back, a commit counts as four writes, and a beat as one.
+        let (delay_ms, writes) = if stops { (100, 7) } else { (SLOW_WRITE_MS, 2) };
         if self.ledger.rewrite_batch(&life.mount.dir).is_err()
             || !self.dlm(&format!(
                 "node store {name} slow --delay {delay_ms}ms --for 60s"
@@ -234,6 +238,10 @@ impl Striker<'_> {
             let reader = scope.spawn(move || self.on_any(&others, wants_a_file));
             while node.device_writes() < before + writes && !reader.is_finished() {
                 sleep(Duration::from_millis(2));
+            }
+            if reader.is_finished() {
+                self.dlm(&format!("node store {name} works"));
+                return false;
             }
             let stopped = stops.then(|| Stopped::new(life));
             // On so slow a device the node may have given up first.
