@@ -157,7 +157,8 @@ impl Caller {
         match &self.0 {
             Some(known) if !covers(&known.lockspaces, lockspace) => Err(AccessError::Lockspace {
                 name: known.name.clone(),
-                lockspace: lockspace.into(),
+                // A rule for the volume covers all lockspaces of its nodes.
+                lockspace: volume_of(lockspace).unwrap_or(lockspace).into(),
             }),
             _ => Ok(()),
         }
@@ -235,14 +236,15 @@ impl Caller {
 /// Nodes open extra lockspaces, named after their volume's lockspace plus one of these suffixes.
 const BESIDE_A_VOLUME: [&str; 2] = [".nodes", ".ranges"];
 
+fn volume_of(lockspace: &str) -> Option<&str> {
+    let mut ends = BESIDE_A_VOLUME.iter();
+    ends.find_map(|end| lockspace.strip_suffix(end))
+}
+
 /// Returns whether the patterns match a lockspace, or the volume that it belongs to.
 fn covers(patterns: &[Pattern], lockspace: &str) -> bool {
-    let volume = BESIDE_A_VOLUME
-        .iter()
-        .filter_map(|end| lockspace.strip_suffix(end));
-    volume
-        .chain([lockspace])
-        .any(|name| any_matches(patterns, name))
+    let mut names = volume_of(lockspace).into_iter().chain([lockspace]);
+    names.any(|name| any_matches(patterns, name))
 }
 
 fn any_matches(patterns: &[Pattern], name: &str) -> bool {
