@@ -7,8 +7,7 @@
 //! The kernel drops a timer's SIGKILL if the process is the first of a container. There each writing thread also gets
 //! a timer of its own, whose signal the thread must handle before it runs any other code. The handler exits.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
-use std::thread::Thread;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use std::{io, mem, process, ptr, thread};
 
@@ -18,8 +17,8 @@ use dlm_locks::{Client, Lease};
 /// is not killed.
 const PARTS: u32 = 8;
 
-/// How often in a lease the timer's thread wakes while the timer is set.
-const LOOKS: u32 = 64;
+/// How often in a lease the timer's thread moves the timer for a write that hangs.
+const LOOKS: u32 = 16;
 
 /// How often a waiting thread looks at the lease or the writes again.
 const POLL: Duration = Duration::from_millis(5);
@@ -30,7 +29,6 @@ pub struct LeaseTimer {
     client: Client,
     is_init: bool,
     state: Mutex<State>,
-    follower: OnceLock<Thread>,
 }
 
 struct State {
@@ -70,12 +68,10 @@ impl LeaseTimer {
             client: client.clone(),
             is_init,
             state,
-            follower: OnceLock::new(),
         });
         let weak = Arc::downgrade(&this);
         let thread = thread::Builder::new().name("lease-timer".into());
-        let thread = thread.spawn(move || Self::follow(&weak, whole))?;
-        this.follower.get_or_init(|| thread.thread().clone());
+        thread.spawn(move || Self::follow(&weak, whole))?;
         Ok(this)
     }
 
@@ -84,16 +80,10 @@ impl LeaseTimer {
             thread::sleep(whole / LOOKS);
             let Some(this) = this.upgrade() else { return };
             let mut state = this.state();
-            match this.client.lease() {
-                _ if state.writes == 0 => state.set(Duration::ZERO),
-                Ok(lease) => state.set(lease.ends),
-                Err(_) => {}
-            }
-            let is_off = state.set_for.is_zero();
-            drop(state);
-            drop(this);
-            if is_off {
-                thread::park_timeout(whole);
+            if state.writes > 0
+                && let Ok(lease) = this.client.lease()
+            {
+                state.set(lease.ends);
             }
         }
     }
@@ -110,7 +100,7 @@ impl LeaseTimer {
     /// Returns whether so little is left of the lease that no write may begin.
     #[must_use]
     pub fn is_ending(&self) -> bool {
-        !self.lease().is_ok_and(|lease| has_left(lease, 1))
+        !self.lease().is_ok_and(has_time_for_a_write)
     }
 
     /// Permits one write. If the lease is about to end, waits for its renewal or its end.
@@ -120,7 +110,7 @@ impl LeaseTimer {
     pub fn permit(self: &Arc<Self>) -> io::Result<Permit> {
         let (mut state, lease) = loop {
             let (state, lease) = (self.state(), self.lease()?);
-            if has_left(lease, 1) {
+            if has_time_for_a_write(lease) {
                 break (state, lease);
             }
             drop(state);
@@ -133,9 +123,6 @@ impl LeaseTimer {
             of_thread = Some(timer.0);
             state.of_threads.push(timer);
         }
-        if state.set_for.is_zero() {
-            self.follower.get().inspect(|thread| thread.unpark());
-        }
         state.set(lease.ends);
         state.writes += 1;
         drop(state);
@@ -145,21 +132,16 @@ impl LeaseTimer {
         self.lease().map(|_| permit)
     }
 
-    /// Waits until no write is under way, and turns the timer off.
+    /// Waits until no write is under way, and thus the timer is off.
     pub(super) fn await_writes(&self) {
-        loop {
-            let mut state = self.state();
-            if state.writes == 0 {
-                return state.set(Duration::ZERO);
-            }
-            drop(state);
+        while self.state().writes > 0 {
             thread::sleep(POLL);
         }
     }
 }
 
-fn has_left(lease: Lease, parts: u32) -> bool {
-    lease.left() > lease.whole / PARTS * parts
+fn has_time_for_a_write(lease: Lease) -> bool {
+    lease.left() > lease.whole / PARTS
 }
 
 impl Drop for Permit {
@@ -167,9 +149,7 @@ impl Drop for Permit {
         let mut state = self.timer.state();
         state.writes -= 1;
         state.of_threads.retain(|one| Some(one.0) != self.of_thread);
-        // While renewals arrive, the timer's thread turns it off. That saves each write two system calls.
-        let is_renewed = |lease| has_left(lease, PARTS / 2);
-        if state.writes == 0 && !self.timer.client.lease().is_ok_and(is_renewed) {
+        if state.writes == 0 {
             state.set(Duration::ZERO);
         }
     }

@@ -249,9 +249,14 @@ fn a_lost_session_fails_waits_and_frees_locks() {
     far.does("flock-wait f w");
     far.does("wait f w 0 0");
     lost.signal(Signal::CONT);
-    one.ends("wait f w 1 1", EIO);
+    // The kernel has killed the daemon if the signal fell into one of its beats.
+    let later = match one.answer("wait f w 1 1").parse() {
+        Ok(EIO) => EIO,
+        Ok(libc::ECONNABORTED) => libc::ENOTCONN,
+        other => panic!("the wait ended with {other:?}"),
+    };
     for order in ["set f w 0 1", "get f w 0 1", "flock f w"] {
-        one.gets(order, EIO);
+        one.gets(order, later);
     }
     drop((one, far));
     lost.kill();
