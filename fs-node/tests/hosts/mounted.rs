@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use fs_core::tenure::{BEAT_OFFSET, SECTOR_BYTES};
 use fs_node::store::writer_name;
 use glockwork_volume::{Access, Device, Usage, Use};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
@@ -29,8 +30,15 @@ fn assert_refused(command: &mut Command, why: &str) {
     );
 }
 
+/// Reads the volume without the sector in which a running node beats.
+fn contents(path: &Path) -> Vec<u8> {
+    let mut bytes = fs::read(path).expect("the volume");
+    bytes[BEAT_OFFSET as usize..][..SECTOR_BYTES].fill(0);
+    bytes
+}
+
 fn assert_left_alone(stage: &Stage, path: &Path, why: &str) {
-    let before = fs::read(path).expect("the volume");
+    let before = contents(path);
     for writer in WRITERS {
         assert_refused(&mut stage.command(writer, path), why);
     }
@@ -42,10 +50,7 @@ fn assert_left_alone(stage: &Stage, path: &Path, why: &str) {
         );
     }
     ends(&mut stage.command("mkfs --if-missing", path), 0);
-    assert!(
-        fs::read(path).expect("the volume") == before,
-        "it was written"
-    );
+    assert!(contents(path) == before, "it was written");
 }
 
 /// Returns the volume as another machine sees it: the same bytes, and no trace of its nodes in the kernel.
