@@ -29,7 +29,8 @@ fn functions(directory: &Path, found: &mut BTreeSet<String>) {
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = fs::read_to_string(&path).expect("a source");
             for line in text.lines() {
-                let line = line.trim_start().trim_start_matches("async ");
+                let line = line.trim_start().trim_start_matches("pub(crate) ");
+                let line = line.trim_start_matches("async ");
                 if let Some((name, _)) = line.strip_prefix("fn ").and_then(|it| it.split_once('('))
                 {
                     found.insert(name.to_owned());
