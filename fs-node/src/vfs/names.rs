@@ -84,7 +84,7 @@ impl Filesystem {
     }
 
     /// Reads a block that must hold an inode.
-    fn certain_inode(&self, number: u64) -> Result<Dinode, IoError> {
+    pub(super) fn certain_inode(&self, number: u64) -> Result<Dinode, IoError> {
         inode(&*self.volume, number).map_err(|error| self.broken(error))
     }
 
@@ -282,9 +282,22 @@ impl Filesystem {
     pub(crate) fn move_name(
         &self,
         owner: Owner,
+        from: (u64, &[u8]),
+        to: (u64, &[u8]),
+        mode: RenameMode,
+    ) -> Result<Option<Inum>, IoError> {
+        self.move_name_leaving(owner, from, to, mode, None)
+    }
+
+    /// Works like [`Self::move_name`]. If `whiteout` names a user and a group, leaves a whiteout of theirs under the old
+    /// name, as [`namespace::rename_with_whiteout`] does.
+    pub(crate) fn move_name_leaving(
+        &self,
+        owner: Owner,
         (old, from): (u64, &[u8]),
         (new, to): (u64, &[u8]),
         mode: RenameMode,
+        whiteout: Option<(u32, u32)>,
     ) -> Result<Option<Inum>, IoError> {
         // No directory moves without this glock, so ancestry stays stable.
         let moves = (old != new).then(|| self.hold_renames(owner)).transpose()?;
@@ -309,8 +322,9 @@ impl Filesystem {
                 inode,
             };
             let (from, to) = (dentry(old, from, inode), dentry(new, to, target));
-            self.change(owner, new, |transaction| {
-                namespace::rename(transaction, &from, &to, mode)
+            self.change(owner, new, |transaction| match whiteout {
+                None => namespace::rename(transaction, &from, &to, mode),
+                Some(ids) => namespace::rename_with_whiteout(transaction, &from, &to, mode, ids),
             })
         })?;
         drop(moves);

@@ -10,6 +10,7 @@ mod one;
 mod tree;
 #[path = "../volume/mod.rs"]
 mod volume;
+mod whiteout;
 
 use fs_core::gfs2::disk::Dinode;
 use fs_core::gfs2::namespace::{self, Content, Dentry, New};

@@ -141,7 +141,7 @@ impl Node<'_> {
         };
         let contents = [Content::Regular, Content::Directory, Content::Link(other)];
         let content = contents[self.random.random_range(0..3)];
-        let kind = self.random.random_range(0..6);
+        let kind = self.random.random_range(0..7);
         let dentry = |name, found: &Option<(u64, Vec<u8>)>| Dentry {
             directory: root,
             name,
@@ -153,6 +153,10 @@ impl Node<'_> {
             (Some(number), 0) => namespace::link(tx, number, root, other),
             (Some(_), 1) => namespace::rename(tx, &from, &to, RenameMode::Replace).map(drop),
             (Some(number), 2..4) => append(tx, number, &data),
+            (Some(_), 6) => {
+                namespace::rename_with_whiteout(tx, &from, &to, RenameMode::Replace, (0, 0))
+                    .map(drop)
+            }
             (Some(_), _) => match namespace::unlink(tx, &from) {
                 Err(Error::IsDirectory) => namespace::remove_directory(tx, &from).map(drop),
                 unlinked => unlinked.map(drop),

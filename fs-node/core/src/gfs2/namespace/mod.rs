@@ -17,4 +17,4 @@ pub use ancestry::{check_move, is_ancestor, parent_of};
 pub use create::{Content, New, create, create_unnamed, goal};
 pub use dentry::Dentry;
 pub use link::{link, link_unnamed, remove_directory, unlink};
-pub use rename::{RenameMode, rename};
+pub use rename::{RenameMode, rename, rename_with_whiteout};

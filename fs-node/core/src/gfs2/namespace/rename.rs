@@ -1,5 +1,6 @@
 //! Renaming and exchanging names.
 
+use super::create::{Content, New, create};
 use super::dentry::{Dentry, check_arrival, check_departure};
 use super::link::{check_empty, drop_link};
 use crate::gfs2::disk::{Dinode, Inum};
@@ -86,6 +87,36 @@ pub fn rename(
             move_to(tx, from, to, inode, Some(target))
         }
     }
+}
+
+/// Works like [`rename`], and leaves a whiteout under the old name: `RENAME_WHITEOUT`. That is a character device 0:0
+/// without permissions, which `uid` and `gid` create. overlayfs hides a lower layer's file with it.
+///
+/// # Errors
+/// [`Error::Invalid`] for [`RenameMode::Exchange`], and as [`rename`] and [`create`].
+pub fn rename_with_whiteout(
+    tx: &mut Transaction<'_>,
+    from: &Dentry<'_>,
+    to: &Dentry<'_>,
+    mode: RenameMode,
+    (uid, gid): (u32, u32),
+) -> Result<Option<Inum>, Error> {
+    if mode == RenameMode::Exchange {
+        return Err(Error::Invalid);
+    }
+    let gone = rename(tx, from, to, mode)?;
+    let old = system::inode(tx, from.directory)?;
+    // The old name stays if both names refer to the same inode.
+    if from.inode(tx, &old)?.is_none() {
+        let whiteout = New {
+            content: Content::CharacterDevice(0, 0),
+            permissions: 0,
+            uid,
+            gid,
+        };
+        create(tx, from.directory, from.name, &whiteout)?;
+    }
+    Ok(gone)
 }
 
 /// Moves the entry. Rereads each directory before changing it, because the two may be the same.
