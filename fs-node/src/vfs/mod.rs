@@ -12,6 +12,7 @@ mod data;
 mod duties;
 mod flags;
 mod groups;
+mod handles;
 mod inodes;
 mod names;
 mod numbers;

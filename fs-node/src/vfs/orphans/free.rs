@@ -125,7 +125,9 @@ impl Filesystem {
         Ok(Attempt::Freed)
     }
 
-    pub(super) fn is_unlinked(&self, owner: Owner, number: u64) -> Result<bool, IoError> {
+    /// Checks whether a block holds an inode that has no links and is not freed yet. If the caller has opened that
+    /// inode, it stays so. The caller may hold the inode's glock, but no resource group.
+    pub(crate) fn is_unlinked(&self, owner: Owner, number: u64) -> Result<bool, IoError> {
         Ok(self.block_state(owner, number)? == BlockState::Unlinked)
     }
 
