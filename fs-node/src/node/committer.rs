@@ -10,7 +10,7 @@ use crate::vfs::{Filesystem, VitalThread};
 const LOOK: Duration = Duration::from_secs(1);
 /// Checks between commits. This bounds the work that a crash loses if tasks do not sync.
 const LOOKS_COMMIT: u32 = 5;
-/// Checks between write-backs of all dirty data, as in the kernel.
+/// Checks between write-backs of the node's own page cache, as in the kernel. A mount's data bypass that cache.
 const LOOKS_WRITE: u32 = 30;
 
 pub(super) type Committer = VitalThread<Sender<()>>;
@@ -31,7 +31,7 @@ fn run(filesystem: &Filesystem, stopped: &Receiver<()>) {
         let done = if looks.is_multiple_of(LOOKS_WRITE) {
             filesystem.sync_all()
         } else if looks.is_multiple_of(LOOKS_COMMIT) {
-            filesystem.commit()
+            filesystem.commit_with_data()
         } else {
             let written = volume.log().write_back_if_half_full(volume);
             written.map_err(|error| filesystem.failed(&error))

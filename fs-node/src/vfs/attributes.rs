@@ -2,7 +2,7 @@
 
 use dlm_locks::{Owner, State};
 use fs_core::gfs2::attribute::{self, SetMode, parse_name};
-use fs_core::gfs2::disk::AttributeClass;
+use fs_core::gfs2::disk::{AttributeClass, Dinode, DinodeFlags};
 use fs_core::gfs2::{Error, inode};
 
 use super::Filesystem;
@@ -20,12 +20,7 @@ impl Filesystem {
             0 => libc::S_ISUID,
             _ => libc::S_ISUID | libc::S_ISGID,
         };
-        let is_capable =
-            match attribute::get(&*self.volume, &dinode, AttributeClass::Security, CAPABILITY) {
-                Ok(_) => true,
-                Err(Error::NoAttribute) => false,
-                Err(error) => return Err(self.broken(error)),
-            };
+        let is_capable = self.is_capable(&dinode)?;
         if dinode.is_directory() || dinode.mode & bits == 0 && !is_capable {
             return Ok(false);
         }
@@ -44,6 +39,38 @@ impl Filesystem {
             dinode.changed = transaction.now();
             transaction.put_inode(&dinode).map(|()| true)
         })
+    }
+
+    /// Removes the capabilities of a file whose contents are about to change, whoever changes them. The kernel cannot
+    /// be relied on for that: it remembers that a file had none. The caller holds EX.
+    pub(super) fn drop_capabilities(&self, owner: Owner, dinode: &Dinode) -> Result<(), IoError> {
+        if !self.is_capable(dinode)? {
+            return Ok(());
+        }
+        let number = dinode.inum.address;
+        self.change(owner, number, |transaction| {
+            let mut dinode = inode(transaction, number)?;
+            // An append-only file loses them too, although no program may remove its attributes.
+            let append_only = dinode.flags & DinodeFlags::APPEND_ONLY;
+            dinode.flags.remove(append_only);
+            attribute::remove(
+                transaction,
+                &mut dinode,
+                AttributeClass::Security,
+                CAPABILITY,
+            )?;
+            dinode.flags.insert(append_only);
+            transaction.put_inode(&dinode)
+        })
+    }
+
+    /// Checks whether a file has capabilities. Reads no block if it has no extended attributes.
+    fn is_capable(&self, dinode: &Dinode) -> Result<bool, IoError> {
+        match attribute::get(&*self.volume, dinode, AttributeClass::Security, CAPABILITY) {
+            Ok(_) => Ok(true),
+            Err(Error::NoAttribute) => Ok(false),
+            Err(error) => Err(self.broken(error)),
+        }
     }
 
     fn attribute_name<'a>(&self, name: &'a [u8]) -> Result<(AttributeClass, &'a [u8]), IoError> {

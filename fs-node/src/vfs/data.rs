@@ -79,6 +79,7 @@ impl Filesystem {
         if size > i64::MAX as u64 {
             return Err(IoError::Filesystem(Error::TooLarge));
         }
+        self.drop_capabilities(owner, &dinode)?;
         let cached = self.open_inode(number)?;
         // Zero everything beyond the smaller of the two sizes, in the cache and, after write-back, on the volume.
         let kept = size.min(dinode.size);
@@ -156,6 +157,7 @@ impl Filesystem {
         if range.end > i64::MAX as u64 {
             return Err(IoError::Filesystem(Error::TooLarge));
         }
+        self.drop_capabilities(owner, &dinode)?;
         let size = if keep_size { 0 } else { range.end };
         if size > dinode.size {
             // A store into a mapping of the last page may have left data beyond the end.
@@ -216,6 +218,7 @@ impl Filesystem {
         let dinode = self.regular(number)?;
         check_changeable(&dinode)?;
         self.volume.writable()?;
+        self.drop_capabilities(owner, &dinode)?;
         cached.touch(crate::volume::now());
         let shift = self.block_shift();
         let block = 1 << shift;
@@ -297,6 +300,14 @@ impl Filesystem {
     /// Commits all completed operations by flushing the journal.
     pub(crate) fn commit(&self) -> Result<(), IoError> {
         let flushed = self.volume.log().flush(&self.volume, LogFlags::NORMAL);
+        flushed.map_err(|error| self.failed(&error))
+    }
+
+    /// Works like [`Self::commit`], and makes overwritten data durable too, which no transaction covers. That leaves
+    /// only the dirty pages of the node's own cache, of which a mount has none. An idle node does no I/O.
+    pub(crate) fn commit_with_data(&self) -> Result<(), IoError> {
+        self.commit()?;
+        let flushed = self.volume.flush_if_written();
         flushed.map_err(|error| self.failed(&error))
     }
 

@@ -90,6 +90,10 @@ impl Filesystem {
             ),
             _ => (place.check(&dinode, data.len())?, data.len()),
         };
+        // A store into a mapping keeps them on local filesystems too.
+        if how != WriteKind::WriteBack && wanted > 0 {
+            self.drop_capabilities(owner, &dinode)?;
+        }
         let written = self.write_at(owner, cached, &dinode, offset, &data[..wanted], false)?;
         let is_journaled = self.is_journaled(&dinode, offset + written as u64);
         // Release the glock before waiting for the device, so that other tasks can run. A demotion waits for the device

@@ -9,7 +9,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -36,6 +36,8 @@ pub(super) struct WriteBehind {
     /// Flushes are numbered as they begin. `flushed` is the highest number among those that have ended.
     flushes: AtomicU64,
     flushed: AtomicU64,
+    /// Whether a write was queued or has ended since the last flush began.
+    is_written: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -115,6 +117,7 @@ impl WriteBehind {
             written: Condvar::new(),
             flushes: AtomicU64::new(0),
             flushed: AtomicU64::new(0),
+            is_written: AtomicBool::new(false),
         })
     }
 
@@ -153,6 +156,7 @@ impl WriteBehind {
         let buffer = run.data.as_mut().expect("no thread writes it");
         buffer[(at - run.bytes.start) as usize..][..data.len()].copy_from_slice(data);
         run.bytes.end = run.bytes.end.max(bytes.end);
+        self.is_written.store(true, Ordering::SeqCst);
         if queue.next_due().is_some() {
             self.call_writer(queue);
         }
@@ -268,6 +272,11 @@ impl WriteBehind {
         }
     }
 
+    /// Returns whether there is a write that no flush covers, not even one under way.
+    pub(super) fn is_written(&self) -> bool {
+        self.is_written.load(Ordering::SeqCst)
+    }
+
     pub(super) fn has(&self, under: GlockName) -> bool {
         self.lock().runs.iter().any(|run| run.under == under)
     }
@@ -291,11 +300,14 @@ impl Store for WriteBehind {
 
     fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
         self.drain_at(offset, bufs)?;
-        self.device.write(offset, bufs)
+        let written = self.device.write(offset, bufs);
+        self.is_written.store(true, Ordering::SeqCst);
+        written
     }
 
     fn flush(&self) -> io::Result<()> {
         let number = self.flushes.fetch_add(1, Ordering::SeqCst) + 1;
+        self.is_written.store(false, Ordering::SeqCst);
         self.drain(|_| true)?;
         self.device.flush()?;
         self.flushed.fetch_max(number, Ordering::SeqCst);

@@ -190,6 +190,14 @@ impl Volume {
         })
     }
 
+    /// Makes all queued and written blocks durable, if there are any.
+    pub(crate) fn flush_if_written(&self) -> io::Result<()> {
+        match self.store.is_written() {
+            true => self.store.flush(),
+            false => Ok(()),
+        }
+    }
+
     /// Waits until the device has the data that were queued under a glock.
     pub(crate) fn drain(&self, name: GlockName) -> io::Result<()> {
         self.store.drain_under(name)
