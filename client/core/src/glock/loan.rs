@@ -3,10 +3,11 @@
 //! Emptying such a cache takes holders: the kernel writes dirty pages back, and waits for reads in flight. So a lent
 //! glock keeps its state and grants every holder that the state covers, even past a due demand or a waiter that needs
 //! more. Those two recall the loan instead, and proceed once it is returned. A promotion has to wait too, because it
-//! can end in UN.
+//! can end in UN. Only a reader's loan stays through a promotion, and is recalled if the master refuses that.
 
 use dlm_core::Tick;
 
+use super::holder::Holder;
 use super::state::State;
 use super::{Glock, Outputs};
 
@@ -14,6 +15,7 @@ use super::{Glock, Outputs};
 pub(crate) struct Loan {
     state: State,
     recall: Recall,
+    is_promotable: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,7 +38,25 @@ impl Glock {
         self.loan = (state != State::Un && !self.is_lost()).then_some(Loan {
             state,
             recall: Recall::No,
+            is_promotable: false,
         });
+    }
+
+    /// Lends the glock in SH, as [`Self::lend`] does, to a cache that this node's own changes keep right. A promotion
+    /// to EX then needs no recall.
+    pub fn lend_to_reader(&mut self) {
+        self.lend(State::Sh);
+        if let Some(loan) = &mut self.loan {
+            loan.is_promotable = true;
+        }
+    }
+
+    /// Recalls the loan, because a promotion has to go through UN.
+    pub(super) fn recall_for_retry(&mut self, now: Tick, out: &mut Outputs) {
+        if let Some(loan) = &mut self.loan {
+            loan.is_promotable = false;
+        }
+        self.run(now, out);
     }
 
     /// Returns true once if the borrower has to return its loan. Call it after each step.
@@ -56,13 +76,23 @@ impl Glock {
             return;
         }
         let (state, granted) = (self.state, self.queue.granted);
-        let waiters = &mut self.queue.holders.make_contiguous()[granted..];
-        waiters.sort_by_key(|waiter| !waiter.accepts(state));
+        let promotes = loan.is_promotable && !loan.is_recalled() && !is_demanded;
+        if !promotes {
+            let waiters = &mut self.queue.holders.make_contiguous()[granted..];
+            waiters.sort_by_key(|waiter| !waiter.accepts(state));
+        }
         self.grant(now, out);
+        let wants_ex = |first: &Holder| first.state == State::Ex && state == State::Sh;
+        if promotes && self.queue.first_waiter().is_some_and(wants_ex) {
+            return self.promote(now, out);
+        }
         if self.fail_tries(out) {
             self.grant(now, out);
         }
-        if is_demanded || self.queue.waiters().any(|waiter| !waiter.accepts(state)) {
+        // A waiter for EX behind others gets its promotion when it is first.
+        let needs_recall =
+            |waiter: &Holder| !(waiter.accepts(state) || promotes && wants_ex(waiter));
+        if is_demanded || self.queue.waiters().any(needs_recall) {
             loan.recall = loan.recall.max(Recall::Due);
             self.loan = Some(loan);
         }

@@ -259,6 +259,7 @@ impl Glock {
                 self.run(now, out);
             }
             Why::Promote if self.state == State::Un => self.run(now, out),
+            Why::Promote if self.loan.is_some() => self.recall_for_retry(now, out),
             Why::Promote => self.start(State::Un, Why::Retry, out),
             Why::Demote if change.to != State::Un => self.start(State::Un, Why::Demote, out),
             // A demotion to UN is always granted. A lock manager that denies it cannot be trusted.

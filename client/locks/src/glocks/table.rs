@@ -190,11 +190,11 @@ impl GlockTable {
         self.finish(effects);
     }
 
-    pub(super) fn lend(self: &Arc<Self>, name: GlockName, state: State) {
+    pub(super) fn lend(self: &Arc<Self>, name: GlockName, lend: &dyn Fn(&mut Glock)) {
         let mut effects = Effects::default();
         let mut shard = self.shard(name);
         if let Some(entry) = shard.glocks.get_mut(&name) {
-            entry.glock.lend(state);
+            lend(&mut entry.glock);
         }
         self.step_locked(&mut shard, name, Input::Timer, None, &mut effects);
         drop(shard);

@@ -12,6 +12,14 @@ impl Play {
         play
     }
 
+    fn lent_to_reader() -> Self {
+        let mut play = Self::cached(State::Sh);
+        play.enqueue(98, State::Sh, PLAIN);
+        play.glock.lend_to_reader();
+        assert_eq!(play.release(98), []);
+        play
+    }
+
     fn lend(&mut self, state: State) -> Vec<Output> {
         self.glock.lend(state);
         self.step(Input::Timer)
@@ -39,6 +47,31 @@ fn a_demand_recalls_once_and_lets_holders_pass_until_the_return() {
 fn a_promotion_recalls_and_is_overtaken() {
     let mut play = Play::lent(State::Sh, State::Sh);
     assert_eq!(play.enqueue(1, State::Ex, PLAIN), []);
+    assert!(play.glock.take_recall());
+    assert_eq!(play.enqueue(2, State::Sh, PLAIN), [granted(2)]);
+    assert_eq!(play.release(2), []);
+    assert_eq!(play.lend(State::Un), [convert(Mode::Ex, QUECVT, 1)]);
+}
+
+#[test]
+fn a_readers_loan_stays_through_a_promotion_that_nobody_overtakes() {
+    let mut play = Play::lent_to_reader();
+    play.enqueue(1, State::Sh, PLAIN);
+    assert_eq!(play.enqueue(2, State::Ex, PLAIN), []);
+    assert_eq!(play.enqueue(3, State::Sh, PLAIN), []);
+    assert_eq!(play.release(1), [convert(Mode::Ex, QUECVT, 2)]);
+    assert_eq!(play.granted(Mode::Ex), [granted(2)]);
+    assert_eq!(play.release(2), [granted(3)]);
+    assert!(!play.glock.take_recall());
+    assert_eq!(play.callback(Mode::Ex), []);
+    assert!(play.glock.take_recall());
+}
+
+#[test]
+fn a_readers_loan_is_recalled_if_its_promotion_deadlocks() {
+    let mut play = Play::lent_to_reader();
+    play.enqueue(1, State::Ex, PLAIN);
+    assert_eq!(play.reply(Status::Deadlock, Some(Mode::Pr)), []);
     assert!(play.glock.take_recall());
     assert_eq!(play.enqueue(2, State::Sh, PLAIN), [granted(2)]);
     assert_eq!(play.release(2), []);
