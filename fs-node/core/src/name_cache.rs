@@ -1,0 +1,177 @@
+//! Keeps the kernel's names of one directory coherent with other nodes, under a FUSE mount.
+//!
+//! The kernel uses a cached name without a request, so the directory's glock is lent to it
+//! ([`glock_core::Glock::lend_to_reader`]) until every name has ended. A name ends in one of two ways: the driver
+//! expires it, or its lifetime runs out.
+//!
+//! | rule | without it |
+//! |---|---|
+//! | Nothing ends before the answers that gave the names are applied. | A starved thread would begin a name's lifetime afterwards. |
+//! | A name that outlives its lifetime has ended, even while its expiry waits. | Expiry needs the kernel's lock on the directory. Two nodes that remove names would hold theirs, and wait for each other. |
+//! | No name is expired or begun while a rename is under way, and its target counts as cached. | The kernel moves a name together with its lifetime. |
+//! | A recall begins no name. | A busy reader could keep the loan for ever. |
+//! | Absence is never cached. | Some kernels cannot expire it. |
+//!
+//! The lifetime is enforced by the kernel and counted here from a later moment, so a delay only makes a recall slow.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::mem::take;
+
+use glock_core::Tick;
+
+/// The most names of a directory that are cached at once. A recall takes a system call for each.
+pub const NAMES_MAX: usize = 16_384;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// An answer is about to let the kernel cache this name. The driver has asked [`NameCache::may_cache`], and has a
+    /// holder.
+    Cached(Vec<u8>),
+    /// A rename into or out of this directory begins. It may bring a cached name here, and then the driver has a holder.
+    Renaming(Option<Vec<u8>>),
+    /// That rename is about to be answered, and a later [`Output::Confirm`] waits for its answer.
+    Renamed,
+    /// The glock wants its loan back.
+    Recalled,
+    /// Ends an [`Output::Confirm`].
+    Confirmed,
+    /// Ends the [`Output::Expire`] with this number.
+    Expired(u32),
+    /// The kernel has evicted the directory, or the mount serves no more.
+    Evicted,
+    /// Time has passed. The driver sends this now and then while there is a loan.
+    Tick,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Begin or end the loan, before the next step.
+    Lend(bool),
+    /// Wait until the kernel has applied all answers with a name so far, in any directory.
+    Confirm,
+    /// Expire these names, on a thread that serves no request.
+    Expire(u32, BTreeSet<Vec<u8>>),
+}
+
+/// The state of one directory's names in the kernel. The module's documentation has the rules.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct NameCache {
+    /// The longest time in microseconds for which the kernel keeps a name after applying its answer.
+    lifetime: u64,
+    can_expire: bool,
+    is_lent: bool,
+    is_recalled: bool,
+    /// Apart from those that are being expired.
+    names: BTreeSet<Vec<u8>>,
+    renames: u32,
+    has_new_answers: bool,
+    is_confirming: bool,
+    /// When the names of all confirmed answers have run out.
+    ends_at: Tick,
+    /// Whether the loan waits for the expiry `round`. An earlier one may still be stuck.
+    is_expiring: bool,
+    round: u32,
+}
+
+impl NameCache {
+    #[must_use]
+    pub fn new(lifetime: u64, can_expire: bool) -> Self {
+        Self {
+            lifetime,
+            can_expire,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the kernel may have a name of this directory.
+    #[must_use]
+    pub const fn is_lent(&self) -> bool {
+        self.is_lent
+    }
+
+    #[must_use]
+    pub const fn is_recalled(&self) -> bool {
+        self.is_recalled
+    }
+
+    /// Returns whether the kernel may have this name.
+    #[must_use]
+    pub fn may_have(&self, name: &[u8]) -> bool {
+        self.is_expiring || self.names.contains(name)
+    }
+
+    /// Returns whether an answer may let the kernel cache this name.
+    #[must_use]
+    pub fn may_cache(&self, name: &[u8]) -> bool {
+        let has_room = self.names.len() < NAMES_MAX || self.names.contains(name);
+        has_room && !self.is_recalled && self.renames == 0
+    }
+
+    pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
+        let is_tick = input == Input::Tick;
+        match input {
+            Input::Cached(name) => self.add(name, out),
+            Input::Renaming(name) => {
+                self.renames += 1;
+                name.into_iter().for_each(|name| self.add(name, out));
+            }
+            Input::Renamed => {
+                self.renames -= 1;
+                self.has_new_answers |= !self.names.is_empty();
+            }
+            Input::Recalled => self.is_recalled = self.is_lent,
+            Input::Confirmed => {
+                self.is_confirming = false;
+                self.ends_at = now.plus(self.lifetime);
+            }
+            Input::Expired(round) => self.is_expiring &= round != self.round,
+            Input::Evicted => return self.end_loan(out),
+            Input::Tick => {}
+        }
+        if self.is_lent && (is_tick || self.is_recalled) {
+            self.end_names(now, out);
+        }
+        debug_assert!(self.is_lent || !(self.is_recalled || self.is_expiring));
+        debug_assert!(self.is_lent || self.names.is_empty());
+    }
+
+    /// Moves the time that the machine has stored, so that a model checker can compare states from different times.
+    pub fn rebase(&mut self, shift: impl Fn(Tick) -> Tick) {
+        self.ends_at = shift(self.ends_at);
+    }
+
+    fn add(&mut self, name: Vec<u8>, out: &mut Vec<Output>) {
+        self.names.insert(name);
+        self.has_new_answers = true;
+        if !self.is_lent {
+            self.is_lent = true;
+            out.push(Output::Lend(true));
+        }
+    }
+
+    fn end_names(&mut self, now: Tick, out: &mut Vec<Output>) {
+        if self.is_confirming {
+            return;
+        }
+        if take(&mut self.has_new_answers) {
+            self.is_confirming = true;
+            return out.push(Output::Confirm);
+        }
+        if self.ends_at <= now || self.names.is_empty() && !self.is_expiring {
+            return self.end_loan(out);
+        }
+        if self.is_recalled && self.can_expire && self.renames == 0 && !self.is_expiring {
+            (self.is_expiring, self.round) = (true, self.round.wrapping_add(1));
+            out.push(Output::Expire(self.round, take(&mut self.names)));
+        }
+    }
+
+    fn end_loan(&mut self, out: &mut Vec<Output>) {
+        self.names.clear();
+        (self.is_recalled, self.is_expiring, self.has_new_answers) = (false, false, false);
+        if take(&mut self.is_lent) {
+            out.push(Output::Lend(false));
+        }
+    }
+}
