@@ -176,7 +176,7 @@ pub(crate) struct MountArgs {
     /// Let all users in, as root's mounts always do; needs user_allow_other in /etc/fuse.conf
     #[arg(long)]
     pub(crate) allow_other: bool,
-    /// Let the kernel cache no names: slower, but mounts inside this one survive the changes of other nodes
+    /// Let the kernel cache no names: paths are slower, but another node never waits for them to be dropped
     #[arg(long)]
     pub(crate) no_name_cache: bool,
     /// Options as in /etc/fstab, with commas between them. Each long flag is an option too, such as quota=on

@@ -1,17 +1,14 @@
 //! Requests about an inode's attributes, extended attributes and flags.
 
-use std::sync::Arc;
-use std::time::Instant;
-
+use dlm_locks::glocks::Holder;
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
-use fs_core::gfs2::disk::{Dinode, DinodeFlags};
-use fs_core::limits::PAGE_BYTES;
+use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType};
 use rustix::fs::IFlags;
 
-use super::caller::Caller;
 use super::daemon::{Call, Daemon};
-use super::inodes::{Errno, Job, Reply};
+use super::inodes::{ENOENT, ESTALE, Errno};
+use super::unapplied::Subject;
 use crate::vfs::SetAttributes;
 
 const ACLS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
@@ -36,40 +33,48 @@ impl Daemon {
 
 impl Call {
     /// Returns the attributes, and whether the kernel may cache them.
-    ///
-    /// Cached attributes need an invalidation, which makes the kernel discard an answer that it has not applied yet. If
-    /// that answer had another node's new size, a read would stop at the old end. So the first answers are not cached.
     pub(super) fn attributes(&self) -> Result<(Dinode, bool), Errno> {
-        let mut state = self.inode.state();
-        let may_cache = state.is_settled();
-        state.has_attributes |= may_cache;
-        drop(state);
-        let (_holder, dinode) = self.look()?;
-        self.inode
-            .state()
-            .refreshed_at
-            .get_or_insert_with(Instant::now);
-        Ok((self.daemon.with_times(dinode), may_cache))
-    }
-
-    /// Returns whether an answer with the size has to be ordered with the reads of the file.
-    pub(super) fn size_needs_loan(&self) -> bool {
-        let state = self.inode.state();
-        state.handles > 0 && (state.is_contended() || !state.is_settled())
-    }
-
-    /// Answers with the attributes, and keeps the file on this node until the kernel has zeroed the rest of its last page.
-    pub(super) fn attributes_under_loan(self, caller: Caller, reply: Reply<(Dinode, bool)>) {
-        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
-        let job = Job::ReadSize(Box::new(move |owner| {
-            let read = owner.and_then(|owner| self.by(owner).attributes());
-            let size = read.as_ref().map_or(0, |(dinode, _)| dinode.size);
-            reply(read);
-            if !size.is_multiple_of(PAGE_BYTES as u64) {
-                caller.await_applied();
+        match self.show(Self::look) {
+            Ok((_holder, dinode)) => Ok((dinode, true)),
+            // The daemon hears of no working directory and no open pipe, so it cannot keep them from being freed.
+            Err(errno @ (ENOENT | ESTALE)) => {
+                let shown = self.inode.state().shown.clone();
+                let is_file = |kind| matches!(kind, FileType::Regular | FileType::Link);
+                let last = shown.filter(|last| !last.file_type().is_some_and(is_file));
+                Ok((
+                    Dinode {
+                        links: 0,
+                        ..last.ok_or(errno)?
+                    },
+                    false,
+                ))
             }
-        }));
-        daemon.submit(number, job);
+            Err(errno) => Err(errno),
+        }
+    }
+
+    /// Reads the attributes with `look` for an answer, which must follow without a wait for a glock.
+    pub(super) fn show(
+        &self,
+        look: fn(&Self) -> Result<(Holder, Dinode), Errno>,
+    ) -> Result<(Holder, Dinode), Errno> {
+        let (holder, dinode) = self.prepare_answer(|| {
+            let (holder, dinode) = look(self)?;
+            Ok((holder, self.daemon.with_times(dinode)))
+        })?;
+        self.note_answer(&dinode);
+        Ok((holder, dinode))
+    }
+
+    /// Reads the attributes after a change of them. The kernel takes that answer whatever has happened since.
+    pub(super) fn impose_attributes(&self) -> Result<Dinode, Errno> {
+        let (_holder, dinode) = self.show(Self::look_at_any)?;
+        self.inode.state().size.impose(dinode.size);
+        if self.daemon.is_shared {
+            let subject = Subject::Attributes(self.inode.number);
+            self.daemon.unapplied.expect(self.caller, subject);
+        }
+        Ok(dinode)
     }
 
     pub(super) fn set_attributes(
@@ -96,12 +101,12 @@ impl Call {
     }
 
     /// Clears the set-ID bits for a request whose answer has no attributes.
-    pub(super) fn drop_privileges(&self, caller: Caller) -> Result<(), Errno> {
+    pub(super) fn drop_privileges(&self) -> Result<(), Errno> {
         let has_changed = self.change(|filesystem, owner, number| {
             let has_changed = filesystem.drop_privileges(owner, number)?;
             let Dinode { mode, gid, .. } = filesystem.attributes(owner, number)?;
             // Only the group's members keep the bit on a file that the group cannot run.
-            if mode & libc::S_ISGID == 0 || caller.is_in(gid) {
+            if mode & libc::S_ISGID == 0 || self.caller.is_in(gid) {
                 return Ok(has_changed);
             }
             let set = SetAttributes {
@@ -117,8 +122,6 @@ impl Call {
     }
 
     pub(super) fn extended(&self, name: &[u8]) -> Result<Vec<u8>, Errno> {
-        // The kernel caches ACLs with the attributes.
-        self.inode.state().has_attributes |= ACLS.contains(&name);
         let (_holder, dinode) = self.look()?;
         let volume = &*self.filesystem().volume;
         let value = attribute::parse_name(name, volume.superblock().format)
@@ -127,10 +130,10 @@ impl Call {
     }
 
     /// Lists the names of the extended attributes, each ended by a zero.
-    pub(super) fn list_extended(&self, caller: Caller) -> Result<Vec<u8>, Errno> {
+    pub(super) fn list_extended(&self) -> Result<Vec<u8>, Errno> {
         let mut names =
             self.read(|filesystem, owner, number| filesystem.list_attributes(owner, number))?;
-        names.retain(|name| caller.is_root() || !name.starts_with(b"trusted."));
+        names.retain(|name| self.caller.is_root() || !name.starts_with(b"trusted."));
         names.iter_mut().for_each(|name| name.push(0));
         Ok(names.concat())
     }
@@ -138,7 +141,6 @@ impl Call {
     /// Sets an extended attribute, or removes it if `value` is `None`.
     pub(super) fn set_extended(
         &self,
-        caller: Caller,
         name: &[u8],
         value: Option<&[u8]>,
         mode: SetMode,
@@ -146,7 +148,7 @@ impl Call {
         self.change(|filesystem, owner, number| match value {
             _ if ACLS.contains(&name) => {
                 let group = filesystem.attributes(owner, number)?.gid;
-                let keeps_setgid = caller.is_root() || caller.is_in(group);
+                let keeps_setgid = self.caller.is_root() || self.caller.is_in(group);
                 filesystem.set_acl(owner, number, name, value, keeps_setgid)
             }
             Some(value) => filesystem.set_attribute(owner, number, name, value, mode),
@@ -154,15 +156,10 @@ impl Call {
         })
     }
 
-    pub(super) fn ioctl(
-        &self,
-        caller: Caller,
-        command: u32,
-        input: &[u8],
-    ) -> Result<Vec<u8>, Errno> {
+    pub(super) fn ioctl(&self, command: u32, input: &[u8]) -> Result<Vec<u8>, Errno> {
         let flags = || self.read(|filesystem, owner, number| filesystem.flags(owner, number));
         match command {
-            FITRIM => self.trim(caller, input),
+            FITRIM => self.trim(input),
             FS_IOC_FSGETXATTR => {
                 let flags = flags()?;
                 let set = XFLAGS.iter().filter(|(flag, _)| flags & flag != 0);
@@ -191,9 +188,9 @@ impl Call {
         }
     }
 
-    fn trim(&self, caller: Caller, input: &[u8]) -> Result<Vec<u8>, Errno> {
+    fn trim(&self, input: &[u8]) -> Result<Vec<u8>, Errno> {
         // The kernel passes this call on unchecked.
-        if !caller.is_root() {
+        if !self.caller.is_root() {
             return Err(Errno(libc::EPERM));
         }
         if self.daemon.options.read_only {

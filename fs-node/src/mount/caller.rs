@@ -1,22 +1,27 @@
 //! The thread behind a request, and what `/proc` knows of it. A thread outside the daemon's PID namespace has no entry.
 
-use std::fs;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::sync::LazyLock;
+use std::{fs, process};
+
+use fs_core::gfs2::disk::{Dinode, FileType};
+use rustix::process::geteuid;
 
 /// Far more processor time than the kernel needs to apply an answer.
-const APPLYING_NANOS: u64 = 1_000_000;
-/// How long to wait for a thread that gets no processor.
-const RUNNABLE_MAX: Duration = Duration::from_secs(2);
-/// The same for one that waits for a page, which may belong to a file that another node has.
-const BLOCKED_MAX: Duration = Duration::from_millis(200);
-const LOOK: Duration = Duration::from_micros(500);
+const APPLYING_NANOS: u64 = 5_000_000;
 
-#[derive(Clone, Copy)]
+/// Whether `/proc` shows the daemon's own PID namespace, by which requests number their threads.
+static SEES_THREADS: LazyLock<bool> = LazyLock::new(|| {
+    fs::read_link("/proc/self").is_ok_and(|own| own == Path::new(&process::id().to_string()))
+});
+
+#[derive(Clone, Copy, Default)]
 pub(super) struct Caller {
     pub(super) uid: Option<u32>,
     pub(super) gid: Option<u32>,
+    /// The thread's id, or 0.
     pub(super) pid: u32,
+    pub(super) request: u64,
 }
 
 impl Caller {
@@ -27,7 +32,7 @@ impl Caller {
     pub(super) fn is_in(self, group: u32) -> bool {
         // A request does not carry the supplementary groups.
         let listed = || {
-            let status = self.read("status")?;
+            let status = read(self.pid, "status")?;
             let groups = status
                 .lines()
                 .find_map(|line| line.strip_prefix("Groups:"))?;
@@ -40,43 +45,77 @@ impl Caller {
         self.gid == Some(group) || listed() == Some(true)
     }
 
-    /// Waits until the thread has applied the answer that just woke it: it sleeps again, or has run for long enough.
-    pub(super) fn await_applied(self) {
-        let (since, before) = (Instant::now(), self.nanos_run());
-        loop {
-            let patience = match self.state() {
-                Some('R') => RUNNABLE_MAX,
-                Some('D') => BLOCKED_MAX,
-                _ => return,
-            };
-            if since.elapsed() > patience || self.nanos_run() > before + APPLYING_NANOS {
-                return;
-            }
-            sleep(LOOK);
+    /// Returns whether the kernel would certainly let the caller open this file for reading and writing.
+    pub(super) fn may_open(self, directory: &Dinode, file: &Dinode) -> bool {
+        let owns = self.uid == Some(file.uid);
+        // An access list is an extended attribute, and changes nothing for the owner.
+        let allows = match owns {
+            true => file.mode & 0o600 == 0o600,
+            false if file.attributes != 0 => false,
+            false if self.is_in(file.gid) => file.mode & 0o060 == 0o060,
+            false => file.mode & 0o066 == 0o066,
+        };
+        // `fs.protected_regular` may refuse even root.
+        let is_protected = directory.mode & libc::S_ISVTX != 0 && !owns;
+        file.file_type() == Some(FileType::Regular) && allows && !is_protected
+    }
+
+    /// Returns whether [`Progress`] can follow the thread. `/proc` may hide those of other users.
+    pub(super) fn is_visible(self) -> bool {
+        static OWN: LazyLock<u32> = LazyLock::new(|| geteuid().as_raw());
+        self.pid != 0 && *SEES_THREADS && (*OWN == 0 || self.uid == Some(*OWN))
+    }
+}
+
+/// Follows a thread that an answer has woken. The thread applies the answer itself, whenever it gets a processor.
+pub(super) struct Progress {
+    pid: u32,
+    nanos_run: Option<u64>,
+}
+
+impl Progress {
+    pub(super) const fn of(pid: u32) -> Self {
+        Self {
+            pid,
+            nanos_run: None,
         }
     }
 
-    fn state(self) -> Option<char> {
-        self.read("stat")?.rsplit_once(") ")?.1.chars().next()
+    /// Returns whether the thread is in a sleep that no signal ends, as for a page.
+    pub(super) fn is_blocked(&self) -> bool {
+        let is_blocked = |stat: String| Some(stat.rsplit_once(") ")?.1.starts_with('D'));
+        read(self.pid, "stat").and_then(is_blocked) == Some(true)
     }
 
-    fn nanos_run(self) -> u64 {
-        let exact = || self.read("schedstat")?.split(' ').next()?.parse().ok();
-        // Not every kernel has that file. The user time counts in hundredths of a second.
-        let ticks = || {
-            self.read("stat")?
-                .rsplit_once(") ")?
-                .1
-                .split(' ')
-                .nth(11)?
-                .parse::<u64>()
-                .ok()
+    /// Returns whether the thread has ended, sleeps again, or has run for long enough since the first call.
+    pub(super) fn has_moved_on(&mut self) -> bool {
+        let Some(stat) = read(self.pid, "stat") else {
+            // A daemon without a free descriptor cannot read the file of a living thread either.
+            return !Path::new(&format!("/proc/{}", self.pid)).exists();
         };
-        exact().unwrap_or_else(|| ticks().unwrap_or(0) * 10_000_000)
+        let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
+        if !fields.starts_with('R') {
+            return true;
+        }
+        let exact = || read(self.pid, "schedstat")?.split(' ').next()?.parse().ok();
+        // Not every kernel has that file. User and system time count in hundredths of a second, and one step of each
+        // proves nothing.
+        let coarse = || {
+            let times = fields.split(' ').skip(11).take(2);
+            times.flat_map(str::parse::<u64>).sum::<u64>() * APPLYING_NANOS / 2
+        };
+        let now = exact().filter(|&nanos| nanos > 0).unwrap_or_else(coarse);
+        now > *self.nanos_run.get_or_insert(now) + APPLYING_NANOS
     }
+}
 
-    fn read(self, file: &str) -> Option<String> {
-        let bytes = fs::read(format!("/proc/{0}/task/{0}/{file}", self.pid)).ok()?;
-        Some(String::from_utf8_lossy(&bytes).into_owned())
-    }
+/// Returns whether one of the daemon's threads sleeps in this system call. Without `/proc` it has to assume so.
+pub(super) fn is_asleep_in(thread: u32, call: libc::c_long) -> bool {
+    let is_in_call = |text: String| text.split(' ').next() == Some(&call.to_string());
+    !*SEES_THREADS || read(thread, "syscall").is_none_or(is_in_call)
+}
+
+fn read(pid: u32, file: &str) -> Option<String> {
+    let bytes = fs::read(format!("/proc/{pid}/task/{pid}/{file}")).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }

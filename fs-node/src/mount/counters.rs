@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 pub struct MountCounters {
     /// Requests of the kernel, by their FUSE names.
     pub requests: Vec<(&'static str, u64)>,
-    /// What the kernel was told to drop: `pages`, `repair`, `attributes` or `names`.
+    /// What the kernel was told to drop: `pages`, `repair`, `attributes`, `size` or `names`.
     pub invalidations: Vec<(&'static str, u64)>,
     /// Waits and their total time: for the `glock` of a file's pages, and for the kernel's `invalidation` of them.
     pub waits: Vec<(&'static str, u64, Duration)>,

@@ -2,6 +2,9 @@
 //!
 //! One thread reads the kernel's requests, so that they keep their order. It never waits for a glock. All other work
 //! runs in pools, which are separate so that no kind of wait can take the threads that would end it.
+//!
+//! This file, `inodes.rs` and the files beside them import each other: each topic keeps its part of the state together
+//! with the methods of `Daemon` that use it.
 
 use std::cell::Cell;
 use std::io;
@@ -13,15 +16,18 @@ use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
 use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, Inum};
-use fs_core::kernel_cache::Timing;
+use fs_core::kernel_cache::{Tick, Timing};
 use tokio::runtime::{Builder, Runtime};
 
+use super::caller::Caller;
 use super::counters::Counters;
-use super::fuse::notify::Kernel;
-use super::inodes::{EIO, ESTALE, Errno, Inode, Inodes, locked};
+use super::fuse::notify::{Abilities, Kernel};
+use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode, Inodes, locked};
 use super::locks::FileLocks;
 use super::options::MountOptions;
+use super::own_calls::OwnCalls;
 use super::synchronous::SyncOption;
+use super::unapplied::Unapplied;
 use crate::cache::CachedInode;
 use crate::error::IoError;
 use crate::node::{Node, Sharing};
@@ -32,6 +38,9 @@ const THREADS_MAX: usize = 512;
 
 /// Ends an attempt on the reading thread.
 pub(super) const WOULD_WAIT: Errno = Errno(libc::EAGAIN);
+
+/// How often the daemon looks at a thread whose progress no request would show.
+pub(super) const LOOK: Duration = Duration::from_micros(200);
 
 /// Threads that start on demand and end when idle.
 pub(super) struct Pool(Option<Runtime>);
@@ -61,20 +70,31 @@ pub(super) struct Daemon {
     pub(super) inodes: Inodes,
     pub(super) locks: FileLocks,
     pub(super) kernel: OnceLock<Kernel>,
+    pub(super) abilities: OnceLock<Abilities>,
+    /// The id of the thread that reads the requests.
+    pub(super) reader: OnceLock<u32>,
+    pub(super) unapplied: Unapplied,
+    pub(super) own_calls: Arc<OwnCalls>,
     pub(super) sync_option: OnceLock<SyncOption>,
     pub(super) counters: Counters,
     pub(super) failure: OnceLock<String>,
     /// If set, only write-back is still served.
     pub(super) is_closing: AtomicBool,
+    /// Whether a write-back has arrived since the stores were last saved.
+    pub(super) has_write_backs: AtomicBool,
     /// For work that may wait for another node's inode.
     pub(super) requests: Pool,
     /// For work under a loan, which an invalidation may wait for.
     pub(super) transfers: Pool,
     pub(super) invalidations: Pool,
+    pub(super) recalls: Pool,
     pub(super) freeing: Pool,
+    pub(super) confirming: Pool,
+    /// Directories that wait until the answers with their names are applied.
+    pub(super) to_confirm: Mutex<Vec<Arc<Inode>>>,
     /// Inodes without a name that the kernel has forgotten.
     pub(super) to_free: Mutex<Vec<Inum>>,
-    pub(super) started: Instant,
+    started: Instant,
     /// Tasks of the lock graph that no thread uses now.
     idle_owners: Mutex<Vec<Owner>>,
     busy: AtomicUsize,
@@ -101,14 +121,22 @@ impl Daemon {
             inodes,
             locks: FileLocks::new(node),
             kernel: OnceLock::new(),
+            abilities: OnceLock::new(),
+            reader: OnceLock::new(),
+            unapplied: Unapplied::default(),
+            own_calls: Arc::default(),
             sync_option: OnceLock::new(),
             counters: Counters::default(),
             failure: OnceLock::new(),
             is_closing: AtomicBool::new(false),
+            has_write_backs: AtomicBool::new(false),
             requests: Pool::new("mount-request", THREADS_MAX)?,
             transfers: Pool::new("mount-transfer", THREADS_MAX)?,
             invalidations: Pool::new("mount-inval", THREADS_MAX)?,
+            recalls: Pool::new("mount-recall", THREADS_MAX)?,
             freeing: Pool::new("mount-free", 1)?,
+            confirming: Pool::new("mount-confirm", 1)?,
+            to_confirm: Mutex::default(),
             to_free: Mutex::default(),
             started: Instant::now(),
             idle_owners: Mutex::default(),
@@ -121,6 +149,14 @@ impl Daemon {
         self.kernel
             .get()
             .expect("it is set before the first request")
+    }
+
+    pub(super) fn abilities(&self) -> Abilities {
+        self.abilities.get().copied().unwrap_or_default()
+    }
+
+    pub(super) fn now(&self) -> Tick {
+        Tick(self.started.elapsed().as_micros() as u64)
     }
 
     /// Returns a number for a handle or a job.
@@ -160,17 +196,21 @@ impl Daemon {
     }
 
     /// Begins a request about an inode, on the reading thread.
-    pub(super) fn call(self: &Arc<Self>, number: u64) -> Result<Call, Errno> {
+    pub(super) fn call(self: &Arc<Self>, caller: Caller, number: u64) -> Result<Call, Errno> {
         self.check_serving()?;
-        let inode = self.inodes.get(number).ok_or(ESTALE)?;
+        Ok(self.call_on(caller, self.inodes.get(number).ok_or(ESTALE)?))
+    }
+
+    pub(super) fn call_on(self: &Arc<Self>, caller: Caller, inode: Arc<Inode>) -> Call {
         let formal = inode.state().formal;
-        Ok(Call {
+        Call {
             daemon: Arc::clone(self),
             inode,
             formal,
+            caller,
             owner: Owner(0),
             seen: Cell::new(None),
-        })
+        }
     }
 
     /// Takes an inode's glock. The reading thread passes owner 0, and gets [`WOULD_WAIT`] unless it is cached.
@@ -200,6 +240,7 @@ pub(super) struct Call {
     pub(super) inode: Arc<Inode>,
     /// Which inode the block held when the request arrived.
     pub(super) formal: u64,
+    pub(super) caller: Caller,
     pub(super) owner: Owner,
     /// From the request's last look, since another one could fetch the glock back from another node.
     seen: Cell<Option<Seen>>,
@@ -229,11 +270,31 @@ impl Call {
 
     /// Returns the same request for another inode that it names.
     pub(super) fn with(&self, number: u64) -> Result<Self, Errno> {
-        Ok(self.daemon.call(number)?.by(self.owner))
+        Ok(self.daemon.call(self.caller, number)?.by(self.owner))
     }
 
     /// Reads the inode under SH, and checks that no node has freed it.
     pub(super) fn look(&self) -> Result<(Holder, Dinode), Errno> {
+        let (holder, dinode) = self.look_at_any()?;
+        let state = self.inode.state();
+        let is_kept = dinode.links > 0 || state.is_nameless || !state.pins.is_empty();
+        drop(state);
+        is_kept
+            .then_some((holder, dinode))
+            .ok_or_else(|| self.gone())
+    }
+
+    /// Returns the error for an inode that another node has removed. A removed directory is empty and stays so. Another
+    /// file may have been replaced, so the kernel has to look its name up again.
+    fn gone(&self) -> Errno {
+        match self.inode.state().shown.iter().any(Dinode::is_directory) {
+            true => ENOENT,
+            false => ESTALE,
+        }
+    }
+
+    /// Works like [`Self::look`], but also returns an inode without links, which may be free.
+    pub(super) fn look_at_any(&self) -> Result<(Holder, Dinode), Errno> {
         let number = self.inode.number;
         let holder = self.daemon.hold(self.owner, number, State::Sh)?;
         let read = match self.filesystem().inode(number) {
@@ -245,19 +306,17 @@ impl Call {
             read => read,
         };
         let dinode = match read {
-            Err(IoError::Filesystem(Error::NotFound)) => return Err(ESTALE),
+            Err(IoError::Filesystem(Error::NotFound)) => return Err(self.gone()),
             read => read?,
         };
         self.seen.set(Some(Seen {
             is_directory: dinode.is_directory(),
             has_sync_flag: dinode.flags.contains(DinodeFlags::SYNC),
         }));
-        let state = self.inode.state();
-        let is_kept = dinode.links > 0 || state.is_nameless || !state.pins.is_empty();
         let is_same = dinode.inum.formal == self.formal || number == self.filesystem().root();
-        (is_kept && is_same)
+        is_same
             .then_some((holder, dinode))
-            .ok_or(ESTALE)
+            .ok_or_else(|| self.gone())
     }
 
     /// Checks the inode as [`Self::look`] does, and keeps all nodes from freeing it while the result lives.
@@ -269,16 +328,21 @@ impl Call {
             return Err(WOULD_WAIT);
         }
         let pin = self.filesystem().open_inode(self.inode.number)?;
-        match self.look()?.1.links {
-            // Another node's search for orphans may have freed it already.
-            0 => Err(Errno(libc::ENOENT)),
-            _ => Ok(pin),
+        let (_holder, dinode) = self.look_at_any()?;
+        // A file that lost its name since the lookup can still be opened, unless a node has freed it already.
+        match dinode.links > 0
+            || self
+                .filesystem()
+                .is_unlinked(self.owner, self.inode.number)?
+        {
+            true => Ok(pin),
+            false => Err(self.gone()),
         }
     }
 
     fn seen(&self) -> Result<Seen, Errno> {
         if self.seen.get().is_none() {
-            self.look()?;
+            self.look_at_any()?;
         }
         Ok(self.seen.get().expect("a look sets it"))
     }

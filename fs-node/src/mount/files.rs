@@ -8,16 +8,20 @@ use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::namespace::{Content, New, RenameMode};
 use fs_core::kernel_cache::Input;
 
+use super::caller::Caller;
 use super::daemon::{Call, Daemon, WOULD_WAIT, until};
-use super::inodes::{ESTALE, Errno, Job, Reply};
+use super::inodes::{ENOENT, ESTALE, Errno, Job, Reply, locked};
 use super::names::Entry;
 use crate::cache::CachedInode;
+use crate::vfs::SetAttributes;
 
-/// The low bits of a handle say how it was opened: for writing, past the kernel's cache, with `O_SYNC` or `O_DSYNC`.
+/// The low bits of a handle say how it was opened: for writing, past the kernel's cache, with `O_SYNC` or `O_DSYNC`, so
+/// that it can be mapped for stores.
 const WRITES: u64 = 1;
 const BYPASSES_CACHE: u64 = 2;
 const SYNCS: u64 = 4;
-const HANDLE_BITS: u32 = 3;
+const MAPS: u64 = 8;
+const HANDLE_BITS: u32 = 4;
 
 impl Call {
     /// Opens the file with the flags of `open(2)`, and answers with a handle.
@@ -38,7 +42,7 @@ impl Call {
         }
         let mut forbidding = DinodeFlags::IMMUTABLE;
         forbidding.set(DinodeFlags::APPEND_ONLY, flags & libc::O_APPEND == 0);
-        match self.look()?.1.flags.intersects(forbidding) {
+        match self.look_at_any()?.1.flags.intersects(forbidding) {
             true => Err(Errno(libc::EPERM)),
             false => Ok(()),
         }
@@ -49,12 +53,21 @@ impl Call {
         handle |= u64::from(can_write(flags)) * WRITES;
         handle |= u64::from(bypasses_cache(flags)) * BYPASSES_CACHE;
         handle |= u64::from(asks_for_sync(flags)) * SYNCS;
-        let inode = Arc::clone(&self.inode);
+        handle |= u64::from(flags & libc::O_ACCMODE == libc::O_RDWR) * MAPS;
+        if let Err(errno) = self.daemon.refresh_size(self.owner, &self.inode) {
+            return reply(Err(errno));
+        }
+        let (daemon, inode) = (Arc::clone(&self.daemon), Arc::clone(&self.inode));
         let opened = move |result: Result<(), Errno>| {
             if result.is_ok() {
                 let mut state = inode.state();
                 state.pins.push(pin);
                 state.handles += 1;
+                state.has_cached_appends |= handle & MAPS != 0 && flags & libc::O_APPEND != 0;
+                if handle & MAPS != 0 {
+                    state.mappers += 1;
+                    locked(&daemon.inodes.mappable).insert(inode.number, Arc::clone(&inode));
+                }
             }
             reply(result.map(|()| handle));
         };
@@ -77,22 +90,115 @@ impl Call {
     ) {
         let entry = match self.make_child(name, new, umask) {
             Ok(entry) => entry,
-            // Another node made it since the lookup. The kernel has to check its permissions.
-            Err(Errno(libc::EEXIST)) if flags & libc::O_EXCL == 0 => return reply(Err(ESTALE)),
+            Err(Errno(libc::EEXIST)) if flags & libc::O_EXCL == 0 => {
+                return self.open_rival(name.unwrap_or_default(), new, umask, flags, reply);
+            }
             Err(errno) => return reply(Err(errno)),
         };
         let number = entry.dinode.as_ref().expect("it was made").inum.address;
-        let daemon = Arc::clone(&self.daemon);
-        let opened: Reply<u64> = Box::new(move |result| {
+        match self.pin_child(number, name) {
+            Ok((pin, file)) => file.open_pinned(pin, flags, file.answer_with(entry, reply)),
+            Err(errno) => {
+                self.daemon.forget(number, 1);
+                match errno {
+                    // Another node has removed and freed it already.
+                    ESTALE => self.create(name, new, umask, flags, reply),
+                    _ => reply(Err(errno)),
+                }
+            }
+        }
+    }
+
+    /// Returns the function that answers a create once this file is open.
+    fn answer_with(&self, entry: Entry, reply: Reply<(Entry, u64)>) -> Reply<u64> {
+        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
+        Box::new(move |result| {
             if result.is_err() {
                 daemon.forget(number, 1);
             }
             reply(result.map(|handle| (entry, handle)));
+        })
+    }
+
+    /// Opens the file that another node has made since the kernel's lookup.
+    ///
+    /// The kernel takes it for a new file, so it checks no permission and truncates nothing. Unless the mode alone
+    /// allows the open, `ESTALE` makes it begin again.
+    fn open_rival(
+        &self,
+        name: &[u8],
+        new: &New<'_>,
+        umask: u32,
+        flags: i32,
+        reply: Reply<(Entry, u64)>,
+    ) {
+        // The open waits for a glock, so nothing may wait for its answer.
+        let unseen = Caller {
+            pid: 0,
+            ..self.caller
+        };
+        let directory = self
+            .daemon
+            .call_on(unseen, Arc::clone(&self.inode))
+            .by(self.owner);
+        let mut entry = match directory.look_up(name) {
+            Ok(entry) => entry,
+            Err(errno) => return reply(Err(errno)),
+        };
+        let Some(dinode) = &mut entry.dinode else {
+            return self.create(Some(name), new, umask, flags, reply);
+        };
+        let number = dinode.inum.address;
+        let is_allowed = self
+            .look()
+            .is_ok_and(|(_, parent)| self.caller.may_open(&parent, dinode));
+        let (pin, file) = match directory.pin_child(number, Some(name)) {
+            Ok(pinned) if is_allowed => pinned,
+            failed => {
+                self.daemon.forget(number, 1);
+                return match failed.err() {
+                    Some(ESTALE) => self.create(Some(name), new, umask, flags, reply),
+                    errno => reply(Err(errno.unwrap_or(ESTALE))),
+                };
+            }
+        };
+        let truncates = flags & libc::O_TRUNC != 0;
+        dinode.size *= u64::from(!truncates);
+        let opened = file.answer_with(entry, reply);
+        let this = file.clone();
+        let open: Reply<()> = Box::new(move |result| {
+            this.spawn(
+                move |file| match result.and_then(|()| file.check_open(flags)) {
+                    Ok(()) => file.open_pinned(pin, flags, opened),
+                    Err(errno) => opened(Err(errno)),
+                },
+            );
         });
-        match self.pin_child(number, name) {
-            Ok((pin, file)) => file.open_pinned(pin, flags, opened),
-            Err(errno) => opened(Err(errno)),
+        match truncates {
+            true => file.resize(Self::empty, open),
+            false => open(Ok(())),
         }
+    }
+
+    /// Truncates the file behind the kernel's back.
+    fn empty(&self) -> Result<(), Errno> {
+        let set = SetAttributes {
+            size: Some(0),
+            ..SetAttributes::default()
+        };
+        self.set_attributes(&set, false, !self.caller.is_root())?;
+        let mut state = self.inode.state();
+        state.size.is_right = false;
+        state.size.offer(0);
+        drop(state);
+        self.daemon.refresh_size(self.owner, &self.inode)
+    }
+
+    /// Keeps a directory from being freed while it is open. Otherwise its block could become another inode.
+    pub(super) fn open_directory(&self) -> Result<(), Errno> {
+        let pin = self.pin()?;
+        self.inode.state().pins.push(pin);
+        Ok(())
     }
 
     fn pin_child(
@@ -124,7 +230,7 @@ impl Call {
             .and_then(|_pinned| Ok(self.filesystem().make_synchronous(self.owner, number)?));
         match flagged {
             // Another node may have removed it already.
-            Ok(()) | Err(ESTALE | Errno(libc::ENOENT)) => Ok(entry),
+            Ok(()) | Err(ESTALE | ENOENT) => Ok(entry),
             Err(errno) => {
                 self.daemon.forget(number, 1);
                 Err(errno)
@@ -137,11 +243,11 @@ impl Call {
         &self,
         from: &[u8],
         to: (u64, &[u8]),
-        mode: RenameMode,
+        how: (RenameMode, Option<(u32, u32)>),
     ) -> Result<(), Errno> {
         let target = self.with(to.0)?;
         let is_synchronous = to.0 != self.inode.number && target.has_sync_flag()?;
-        self.rename(from, to, mode)?;
+        self.rename(from, to, how)?;
         if is_synchronous {
             target.sync_changes()?;
         }
@@ -186,7 +292,12 @@ impl Call {
     pub(super) fn fallocate(&self, bytes: Range<u64>, mode: i32) -> Result<(), Errno> {
         let keeps_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
         match mode & !libc::FALLOC_FL_KEEP_SIZE {
-            0 => self.change(|fs, owner, number| fs.allocate(owner, number, bytes, keeps_size)),
+            0 => {
+                let end = if keeps_size { 0 } else { bytes.end };
+                self.change(|fs, owner, number| fs.allocate(owner, number, bytes, keeps_size))?;
+                self.inode.state().size.extend(end);
+                Ok(())
+            }
             libc::FALLOC_FL_PUNCH_HOLE => {
                 self.change(|fs, owner, number| fs.punch_hole(owner, number, bytes))
             }
@@ -232,6 +343,10 @@ impl Daemon {
         let mut state = inode.state();
         state.pins.pop();
         state.handles = state.handles.saturating_sub(1);
+        state.mappers -= u32::from(handle & MAPS != 0);
+        if handle & MAPS != 0 && state.mappers == 0 {
+            locked(&self.inodes.mappable).remove(&number);
+        }
         if handle & WRITES != 0 {
             self.step_locked(&inode, state, Input::Closed);
         }

@@ -9,28 +9,30 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
-use fs_core::gfs2::disk::Inum;
+use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::kernel_cache::{KernelCache, Timing};
+use fs_core::name_cache::NameCache;
 
+use super::caller::{Caller, Progress};
+use super::pages::Loan;
+use super::sizes::KernelSize;
 use crate::cache::CachedInode;
 use crate::error::IoError;
 use crate::vfs::WriteKind;
 
-/// How long a lookup keeps its inode from being freed, and how many inodes may be kept so.
+/// How long a lookup keeps its inode from being freed at least, and how many inodes may be kept so.
 const LINGER: Duration = Duration::from_secs(1);
-const LINGERING_MAX: usize = 256;
+const LINGERING_MAX: usize = 1024;
 
 /// How long an inode counts as contended after the node gave up its glock.
 const CONTENDED: Duration = Duration::from_secs(5);
-
-/// How long the kernel gets to apply an answer with attributes.
-const SETTLED: Duration = Duration::from_millis(100);
 
 /// The error of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Errno(pub(super) i32);
 
 pub(super) const EIO: Errno = Errno(libc::EIO);
+pub(super) const ENOENT: Errno = Errno(libc::ENOENT);
 /// Makes the kernel look the path up once more.
 pub(super) const ESTALE: Errno = Errno(libc::ESTALE);
 
@@ -48,8 +50,7 @@ pub(super) enum Job {
     Open(Reply<()>),
     /// Does the work as the given task, and answers.
     Resize(Reply<Owner>),
-    /// The same for an answer that has the size.
-    ReadSize(Reply<Owner>),
+    Keep(Reply<Loan>),
     Read(Range<u64>, DataReply),
     Write(Write, Reply<u32>),
     /// A write that was applied.
@@ -61,7 +62,8 @@ impl Job {
     pub(super) fn end(self) {
         match self {
             Self::Open(reply) => reply(Err(EIO)),
-            Self::Resize(reply) | Self::ReadSize(reply) => reply(Err(EIO)),
+            Self::Resize(reply) => reply(Err(EIO)),
+            Self::Keep(reply) => reply(Err(EIO)),
             Self::Read(_, reply) => reply(Err(EIO)),
             Self::Write(_, reply) => reply(Err(EIO)),
             Self::Answer(result, reply) => reply(result),
@@ -70,6 +72,7 @@ impl Job {
 }
 
 pub(super) struct Write {
+    pub(super) caller: Caller,
     pub(super) offset: u64,
     pub(super) data: Vec<u8>,
     pub(super) kind: WriteKind,
@@ -81,6 +84,8 @@ pub(super) struct Write {
 
 pub(super) struct Inode {
     pub(super) number: u64,
+    /// Held while the kernel's size is corrected, and before the state.
+    pub(super) correcting: Mutex<()>,
     state: Mutex<InodeState>,
 }
 
@@ -88,24 +93,30 @@ pub(super) struct InodeState {
     pub(super) formal: u64,
     /// Answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
+    /// Whether a lookup has found it, so that another is worth caching.
+    pub(super) was_looked_up: bool,
+    /// Open files, and those of them that can be mapped for stores.
     pub(super) handles: u32,
+    pub(super) mappers: u32,
     /// One for each open handle or lingering lookup. They keep all nodes from freeing the inode.
     pub(super) pins: Vec<Arc<CachedInode>>,
     /// Whether this node removed the last name, and frees the inode once the kernel forgets it.
     pub(super) is_nameless: bool,
-    /// What the kernel may cache besides pages. A request sets its mark before it takes the glock: if an invalidation
-    /// clears the mark in between, the kernel discards that request's answer.
-    pub(super) has_attributes: bool,
-    pub(super) has_listing: bool,
-    pub(super) has_names: bool,
+    /// The attributes of the last answer.
+    pub(super) shown: Option<Dinode>,
+    pub(super) size: KernelSize,
+    /// Whether a program appends through the cache, and the last request of an append that is under way.
+    pub(super) has_cached_appends: bool,
+    pub(super) append: Option<u64>,
     /// When the node last gave up the inode's glock.
     pub(super) revoked_at: Option<Instant>,
-    /// When the kernel first got the attributes after that.
-    pub(super) refreshed_at: Option<Instant>,
+    /// Whether it has done so since the last loan in EX.
+    pub(super) is_revoked: bool,
     /// The first read under the present loan. Without one, the kernel has no page of a hole.
     pub(super) first_read: Option<u64>,
     pub(super) pages: KernelCache,
     pub(super) jobs: HashMap<u64, Job>,
+    pub(super) names: Option<Box<NameCache>>,
 }
 
 impl InodeState {
@@ -113,9 +124,25 @@ impl InodeState {
         self.revoked_at.is_some_and(|at| at.elapsed() < CONTENDED)
     }
 
-    /// Returns whether the kernel knows all changes that other nodes have made to the attributes.
-    pub(super) fn is_settled(&self) -> bool {
-        self.revoked_at.is_none() || self.refreshed_at.is_some_and(|at| at.elapsed() > SETTLED)
+    /// Ends the append, unless a later request has continued it.
+    pub(super) fn end_append(&mut self, caller: Caller) {
+        self.append.take_if(|request| *request == caller.request);
+    }
+
+    pub(super) fn has_names(&self, which: impl FnOnce(&NameCache) -> bool) -> bool {
+        self.names.as_deref().is_some_and(which)
+    }
+
+    /// Returns whether `dinode` gives other permissions than the last answer.
+    pub(super) fn has_other_rights(&self, dinode: &Dinode) -> bool {
+        let rights = |dinode: &Dinode| (dinode.mode, dinode.uid, dinode.gid);
+        let mut shown = self.shown.iter();
+        shown.any(|shown| rights(shown) != rights(dinode))
+    }
+
+    /// Returns whether the glock is not lent, and no machine expects an input.
+    pub(super) fn is_idle(&self) -> bool {
+        self.pages.is_idle() && !self.has_names(NameCache::is_lent)
     }
 }
 
@@ -129,9 +156,10 @@ impl Inode {
 pub(super) struct Inodes {
     timing: Timing,
     table: Mutex<HashMap<u64, Arc<Inode>>>,
-    /// The `revoked_at` of forgotten inodes. Dropping the names makes the kernel forget the very directory that caused it.
-    revoked: Mutex<HashMap<u64, Instant>>,
-    lingering: Mutex<VecDeque<(Instant, Arc<Inode>)>>,
+    /// The directories with a loan, and the files with mappers. Lock these after an inode.
+    pub(super) with_names: Mutex<HashMap<u64, Arc<Inode>>>,
+    pub(super) mappable: Mutex<HashMap<u64, Arc<Inode>>>,
+    lingering: Mutex<VecDeque<(Instant, Progress, Arc<Inode>)>>,
 }
 
 impl Inodes {
@@ -139,7 +167,8 @@ impl Inodes {
         Self {
             timing,
             table: Mutex::default(),
-            revoked: Mutex::default(),
+            with_names: Mutex::default(),
+            mappable: Mutex::default(),
             lingering: Mutex::default(),
         }
     }
@@ -162,20 +191,25 @@ impl Inodes {
         let inode = table.entry(inum.address).or_insert_with(|| {
             Arc::new(Inode {
                 number: inum.address,
+                correcting: Mutex::default(),
                 state: Mutex::new(InodeState {
                     formal: inum.formal,
                     lookups: 0,
+                    was_looked_up: false,
                     handles: 0,
+                    mappers: 0,
                     pins: Vec::new(),
                     is_nameless: false,
-                    has_attributes: false,
-                    has_listing: false,
-                    has_names: false,
-                    refreshed_at: None,
+                    shown: None,
+                    size: KernelSize::default(),
+                    has_cached_appends: false,
+                    append: None,
                     first_read: None,
-                    revoked_at: locked(&self.revoked).remove(&inum.address),
+                    revoked_at: None,
+                    is_revoked: false,
                     pages: KernelCache::new(self.timing),
                     jobs: HashMap::new(),
+                    names: None,
                 }),
             })
         });
@@ -183,6 +217,8 @@ impl Inodes {
         state.lookups += 1;
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
+            (state.shown, state.size) = (None, KernelSize::default());
+            state.was_looked_up = false;
         }
         Arc::clone(inode)
     }
@@ -190,38 +226,39 @@ impl Inodes {
     pub(super) fn remove_if_unused(&self, number: u64) {
         let mut table = locked(&self.table);
         let state = table.get(&number).map(|inode| inode.state());
-        if state.is_some_and(|state| state.lookups == 0 && state.pages.is_idle())
-            && let Some(inode) = table.remove(&number)
-            && let Some(at) = inode.state().revoked_at
-        {
-            locked(&self.revoked).insert(number, at);
+        if state.is_some_and(|state| state.lookups == 0 && state.is_idle()) {
+            table.remove(&number);
         }
     }
 
-    /// Pins an inode for a moment, so that the open after a lookup finds it even if another node has replaced it.
-    pub(super) fn linger(&self, inode: Arc<Inode>, pin: Arc<CachedInode>) {
+    /// Pins an inode for a while, so that the open after a lookup finds it even if another node has replaced it.
+    pub(super) fn linger(&self, caller: Caller, inode: Arc<Inode>, pin: Arc<CachedInode>) {
         inode.state().pins.push(pin);
-        locked(&self.lingering).push_back((Instant::now(), inode));
-        self.end_lingering();
+        let mut lingering = locked(&self.lingering);
+        lingering.push_back((Instant::now(), Progress::of(caller.pid), inode));
+        if lingering.len() > LINGERING_MAX
+            && let Some((.., oldest)) = lingering.pop_front()
+        {
+            oldest.state().pins.pop();
+        }
     }
 
     pub(super) fn end_lingering_now(&self) {
         locked(&self.lingering).clear();
     }
 
-    /// Drops what is kept only for a time.
-    pub(super) fn expire(&self) {
-        locked(&self.revoked).retain(|_, at| at.elapsed() < CONTENDED);
-        self.end_lingering();
-    }
-
-    fn end_lingering(&self) {
+    /// Drops the pins of old lookups, unless their threads are starved.
+    pub(super) fn end_lingering(&self) {
         let mut lingering = locked(&self.lingering);
-        while let Some((since, inode)) = lingering.front()
-            && (lingering.len() > LINGERING_MAX || since.elapsed() > LINGER)
-        {
-            inode.state().pins.pop();
-            lingering.pop_front();
+        let old = lingering.partition_point(|(since, ..)| since.elapsed() > LINGER);
+        let old = Vec::from_iter(lingering.drain(..old));
+        drop(lingering);
+        for (since, mut progress, inode) in old.into_iter().rev() {
+            if progress.has_moved_on() {
+                inode.state().pins.pop();
+            } else {
+                locked(&self.lingering).push_front((since, progress, inode));
+            }
         }
     }
 }

@@ -7,23 +7,35 @@
 //! | `inodes.rs` | the inodes that the kernel knows, and what it caches of each |
 //! | `names.rs`, `attributes.rs`, `files.rs` | requests about names, attributes and open files |
 //! | `pages.rs` | the loop around [`fs_core::kernel_cache`], which keeps pages coherent |
+//! | `directories.rs` | the loop around [`fs_core::name_cache`], which keeps names coherent |
+//! | `sizes.rs` | the kernel's size of a file that another node has changed |
+//! | `appends.rs` | follows an append that the kernel sends in parts |
+//! | `write_backs.rs` | gets stores into mappings out of the kernel |
+//! | `caller.rs`, `unapplied.rs` | the threads behind requests, and whether they have applied their answers |
+//! | `own_calls.rs` | the daemon's system calls on its own mount |
 //! | `transfer.rs` | reads and writes, once that machine allows them |
 //! | `synchronous.rs` | whether the mount has the option `sync` now |
 //! | `locks.rs` | `flock` and `fcntl` |
 
+mod appends;
 mod attributes;
 mod caller;
 mod counters;
 mod daemon;
+mod directories;
 mod files;
 mod fuse;
 mod inodes;
 mod locks;
 mod names;
 mod options;
+mod own_calls;
 mod pages;
+mod sizes;
 mod synchronous;
 mod transfer;
+mod unapplied;
+mod write_backs;
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -32,6 +44,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use fs_core::kernel_cache::Input;
+use fs_core::name_cache;
 use tokio::time::timeout;
 
 pub use self::counters::MountCounters;
@@ -43,6 +56,9 @@ use crate::vfs::KernelCaches;
 
 /// How often the mount checks the lease by its own clock, in case the session's thread hangs.
 const LOOK: Duration = Duration::from_millis(250);
+
+/// The pause between two savings of the stores. It leaves a second of the promised five for the work.
+const SAVE: Duration = Duration::from_secs(4);
 
 /// A mounted volume. Clones are the same mount. All calls may block, so do not make them on a runtime's thread.
 #[derive(Clone)]
@@ -67,18 +83,13 @@ impl Mount {
         let unmounter = session::start(&daemon, at, move |result| {
             let _ = end.set(result.map_err(|error| error.to_string()));
         })?;
-        if daemon.is_shared && !daemon.kernel().can_drop_names() {
-            // The same version made invalidations wait for write-back that is already under way.
-            tracing::warn!(
-                "before Linux 6.16, names are not cached, and stores into a mapped file can be lost while another node uses that file"
-            );
-        }
         let mount = Self {
             daemon,
             unmounter: Arc::new(unmounter),
             ended,
         };
-        mount.watch(node).inspect_err(|_| mount.unmount())?;
+        let started = mount.watch(node).and_then(|()| mount.save_regularly());
+        started.inspect_err(|_| mount.unmount())?;
         Ok(mount)
     }
 
@@ -127,6 +138,7 @@ impl Mount {
     pub fn refresh(&self) {
         for inode in self.daemon.inodes.all() {
             self.daemon.step(&inode, Input::Recalled);
+            self.daemon.recall_names(&inode);
             self.daemon.invalidate(inode.number);
         }
     }
@@ -142,8 +154,10 @@ impl Mount {
         until(|| {
             inodes.retain(|inode| {
                 self.daemon.step(inode, input.clone());
+                // Without its attributes, the kernel has to ask before it searches a directory.
                 self.daemon.invalidate(inode.number);
-                !inode.state().pages.is_idle()
+                self.daemon.step_names(inode, name_cache::Input::Evicted);
+                !inode.state().is_idle()
             });
             inodes.is_empty()
         });
@@ -164,10 +178,27 @@ impl Mount {
                     let withdrawn = mount.daemon.filesystem.volume.withdrawn();
                     return mount.fail(&withdrawn.map_or_else(|| lost.to_string(), str::to_owned));
                 }
-                mount.daemon.inodes.expire();
+                mount.daemon.inodes.end_lingering();
+                mount.daemon.unapplied.sweep();
+                mount.daemon.tick_names();
             }
         };
         let thread = thread::Builder::new().name("mount-watch".into());
         thread.spawn(watch).map(drop)
+    }
+
+    /// Starts the thread that saves the stores into mappings. The kernel alone would keep them for half a minute.
+    fn save_regularly(&self) -> io::Result<()> {
+        let daemon = Arc::downgrade(&self.daemon);
+        let save = move || {
+            thread::sleep(SAVE);
+            while let Some(daemon) = daemon.upgrade().filter(|it| it.check_serving().is_ok()) {
+                daemon.save_stores();
+                drop(daemon);
+                thread::sleep(SAVE);
+            }
+        };
+        let thread = thread::Builder::new().name("mount-save".into());
+        thread.spawn(save).map(drop)
     }
 }

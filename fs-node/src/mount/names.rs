@@ -1,9 +1,10 @@
 //! Requests about names.
 //!
-//! Invalidating one name waits for every request in its directory, which may in turn wait for the glock. So the mount
-//! drops all names at once, and lets the kernel cache none of a directory that other nodes are changing.
+//! On a shared volume the kernel may cache a name only from its second lookup on. The first may have to allocate the
+//! inode, so that its thread could sleep before it has applied the answer. It also spares `rm` and `tar` the recalls.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dlm_locks::{Owner, State};
 use fs_core::gfs2::directory::{self, Listed};
@@ -14,15 +15,20 @@ use fs_core::kernel_cache::Input;
 
 use super::caller::Caller;
 use super::daemon::{Call, Daemon, WOULD_WAIT};
-use super::inodes::{Errno, Reply, locked};
+use super::inodes::{Errno, locked};
+
+/// Glocks end all caching, so this only has to be long.
+pub(super) const CACHED: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The answer to a request for a name.
 pub(super) struct Entry {
     /// `None` if the directory has no such name.
     pub(super) dinode: Option<Dinode>,
-    pub(super) may_cache_name: bool,
+    pub(super) name_lifetime: Duration,
     /// False on a shared volume: an invalidation misses an inode that the kernel has not set up yet.
     pub(super) may_cache_attributes: bool,
+    /// The kernel has its own number for the root.
+    pub(super) is_root: bool,
 }
 
 impl Call {
@@ -30,19 +36,10 @@ impl Call {
         self.inode.state().is_contended()
     }
 
-    /// Runs an operation that finds or makes a name in this directory.
-    fn entry(
-        &self,
-        operation: impl FnOnce() -> Result<Option<Dinode>, Errno>,
-    ) -> Result<Entry, Errno> {
-        let may_cache_attributes = !self.daemon.is_shared;
-        let may_cache_name = self.daemon.caches_names() && !self.is_contended();
-        self.inode.state().has_names |= may_cache_name;
-        Ok(Entry {
-            dinode: operation()?,
-            may_cache_name,
-            may_cache_attributes,
-        })
+    /// Returns the same request for an inode that its answer gives to the kernel.
+    fn remember(&self, dinode: &Dinode) -> Self {
+        let inode = self.daemon.inodes.remember(dinode.inum);
+        self.daemon.call_on(self.caller, inode).by(self.owner)
     }
 
     pub(super) fn look_up(&self, name: &[u8]) -> Result<Entry, Errno> {
@@ -50,30 +47,48 @@ impl Call {
             return Err(Errno(libc::ENAMETOOLONG));
         }
         let (daemon, filesystem) = (&self.daemon, self.filesystem());
-        self.entry(|| {
-            let (_parent, parent) = self.look()?;
-            let found = directory::look_up(&*filesystem.volume, &parent, name);
-            let Some(found) = found.map_err(|error| filesystem.broken(error))? else {
-                return Ok(None);
+        let (holder, parent) = self.look()?;
+        let found = directory::look_up(&*filesystem.volume, &parent, name);
+        let Some(found) = found.map_err(|error| filesystem.broken(error))? else {
+            return Ok(daemon.entry(None));
+        };
+        let number = found.inum.address;
+        if name == b".." {
+            // Parents are locked before their children.
+            drop(holder);
+            return match self.owner {
+                Owner(0) => Err(WOULD_WAIT),
+                owner => daemon.look_up_number(self.caller, owner, number),
             };
-            let number = found.inum.address;
-            let pin = match self.is_contended() {
-                true if self.owner == Owner(0) => return Err(WOULD_WAIT),
-                true => Some(filesystem.open_inode(number)?),
-                false => None,
-            };
-            let _child = daemon.hold(self.owner, number, State::Sh)?;
-            let dinode = daemon.with_times(match name {
-                // The parent of a removed directory may be gone.
-                b"." | b".." => filesystem.inode(number)?,
-                _ => filesystem.named_inode(parent.inum.address, found)?,
-            });
-            let inode = daemon.inodes.remember(dinode.inum);
-            if let Some(pin) = pin {
-                daemon.inodes.linger(inode, pin);
-            }
-            Ok(Some(dinode))
-        })
+        }
+        let pin = match self.is_contended() {
+            true if self.owner == Owner(0) => return Err(WOULD_WAIT),
+            true => Some(filesystem.open_inode(number)?),
+            false => None,
+        };
+        let look = || {
+            let holder = daemon.hold(self.owner, number, State::Sh)?;
+            let dinode = filesystem.named_inode(parent.inum.address, found)?;
+            Ok((holder, daemon.with_times(dinode)))
+        };
+        let (_child, dinode) = match self.with(number) {
+            Ok(known) => known.prepare_answer(look)?,
+            Err(_) => look()?,
+        };
+        let child = self.remember(&dinode);
+        // A new size makes the kernel lock pages before it begins the name's lifetime.
+        let is_news = child.note_answer(&dinode);
+        let mut state = child.inode.state();
+        let is_second = std::mem::replace(&mut state.was_looked_up, true) && state.lookups > 1;
+        drop(state);
+        if let Some(pin) = pin {
+            daemon.inodes.linger(self.caller, child.inode, pin);
+        }
+        let mut entry = daemon.entry(Some(dinode));
+        if daemon.is_shared && daemon.options.name_cache && is_second && !is_news {
+            entry.name_lifetime = self.lend_name(name);
+        }
+        Ok(entry)
     }
 
     /// Creates an inode in this directory, without a name for `O_TMPFILE`.
@@ -83,24 +98,23 @@ impl Call {
         new: &New<'_>,
         umask: u32,
     ) -> Result<Entry, Errno> {
-        self.entry(|| {
-            let dinode =
-                self.change(|fs, owner, parent| fs.make(owner, parent, name, new, umask))?;
-            self.daemon.inodes.remember(dinode.inum).state().is_nameless = name.is_none();
-            Ok(Some(dinode))
-        })
+        let dinode = self.change(|fs, owner, parent| fs.make(owner, parent, name, new, umask))?;
+        let child = self.remember(&dinode);
+        let mut state = child.inode.state();
+        state.is_nameless = name.is_none();
+        state.size.offer(dinode.size);
+        state.shown = Some(dinode.clone());
+        Ok(self.daemon.entry(Some(dinode)))
     }
 
     pub(super) fn link(&self, number: u64, name: &[u8]) -> Result<Entry, Errno> {
         let target = self.with(number)?;
         let _pin = target.pin()?;
-        self.entry(|| {
-            self.change(|fs, owner, parent| fs.link(owner, number, parent, name))?;
-            target.inode.state().is_nameless = false;
-            let dinode = self.filesystem().attributes(self.owner, number)?;
-            self.daemon.inodes.remember(dinode.inum);
-            Ok(Some(dinode))
-        })
+        self.change(|fs, owner, parent| fs.link(owner, number, parent, name))?;
+        target.inode.state().is_nameless = false;
+        let (_holder, dinode) = target.show(Self::look_at_any)?;
+        self.remember(&dinode);
+        Ok(self.daemon.entry(Some(dinode)))
     }
 
     pub(super) fn remove(&self, name: &[u8], is_directory: bool) -> Result<(), Errno> {
@@ -110,29 +124,27 @@ impl Call {
         Ok(())
     }
 
+    /// Moves a name. `whiteout` has the user and group of a whiteout that takes its place.
     pub(super) fn rename(
         &self,
         from: &[u8],
         to: (u64, &[u8]),
-        mode: RenameMode,
+        (mode, whiteout): (RenameMode, Option<(u32, u32)>),
     ) -> Result<(), Errno> {
         let target = self.with(to.0)?;
         let _pin = target.pin()?;
-        // The kernel moves a name together with its permission to be cached.
-        let had_names = self.inode.state().has_names;
-        if had_names || target.inode.state().has_names {
-            self.inode.state().has_names = true;
-            target.inode.state().has_names = true;
-        }
-        let gone = self.change(|fs, owner, old| fs.move_name(owner, (old, from), to, mode))?;
-        self.daemon.lost_last_name(gone);
-        Ok(())
+        self.moving_names(from, (&target, to.1), mode == RenameMode::Exchange, || {
+            let gone = self.change(|fs, owner, old| {
+                fs.move_name_leaving(owner, (old, from), to, mode, whiteout)
+            })?;
+            self.daemon.lost_last_name(gone);
+            Ok(())
+        })
     }
 
     /// Lists up to `names_max` names from `cookie` on. An empty list is the end.
     pub(super) fn list(&self, mut cookie: u64, names_max: usize) -> Result<Vec<Listed>, Errno> {
         let filesystem = self.filesystem();
-        self.inode.state().has_listing = true;
         let (holder, dinode) = self.look()?;
         let names = loop {
             let batch = directory::list_from(&*filesystem.volume, &dinode, cookie, names_max);
@@ -154,29 +166,35 @@ impl Call {
 }
 
 impl Daemon {
-    /// Answers a lookup, with attributes that are read again if their size needs the loan.
-    pub(super) fn answer_lookup(
-        self: &Arc<Self>,
-        caller: Caller,
-        found: Result<Entry, Errno>,
-        reply: Reply<Entry>,
-    ) {
-        let dinode = found.as_ref().ok().and_then(|entry| entry.dinode.as_ref());
-        let file = dinode.and_then(|dinode| self.call(dinode.inum.address).ok());
-        match (found, file.filter(Call::size_needs_loan)) {
-            (Ok(mut entry), Some(file)) => file.attributes_under_loan(
-                caller,
-                Box::new(|read| {
-                    entry.dinode = read.ok().map(|(dinode, _)| dinode).or(entry.dinode);
-                    reply(Ok(entry));
-                }),
-            ),
-            (found, _) => reply(found),
+    /// Makes an answer whose name the kernel may cache only if there are no other nodes.
+    fn entry(&self, dinode: Option<Dinode>) -> Entry {
+        let is_root = dinode
+            .iter()
+            .any(|one| one.inum.address == self.filesystem.root());
+        Entry {
+            dinode,
+            name_lifetime: match self.options.name_cache && !self.is_shared {
+                true => CACHED,
+                false => Duration::ZERO,
+            },
+            may_cache_attributes: !self.is_shared && !is_root,
+            is_root,
         }
     }
 
-    fn caches_names(&self) -> bool {
-        self.options.name_cache && (!self.is_shared || self.kernel().can_drop_names())
+    /// Finds the inode of a file handle, or its parent. The number may be anything.
+    pub(super) fn look_up_number(
+        self: &Arc<Self>,
+        caller: Caller,
+        owner: Owner,
+        number: u64,
+    ) -> Result<Entry, Errno> {
+        self.check_serving()?;
+        let (_holder, dinode) = self.filesystem.inode_by_number(owner, number)?;
+        let dinode = self.with_times(dinode);
+        let call = self.call_on(caller, self.inodes.remember(dinode.inum));
+        call.note_answer(&dinode);
+        Ok(self.entry(Some(dinode)))
     }
 
     /// Frees an inode once the kernel forgets it. Until then it may be a working directory or an open pipe, of which
@@ -216,6 +234,7 @@ impl Daemon {
             address: number,
         });
         self.step_locked(&inode, state, Input::Evicted);
+        self.evict_names(&inode);
         if let Some(inum) = nameless {
             locked(&self.to_free).push(inum);
             self.spawn(&self.freeing, |daemon, _| daemon.free_forgotten());

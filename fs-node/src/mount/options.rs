@@ -25,7 +25,7 @@ pub struct MountOptions {
     pub sync: bool,
     /// The same for changes of directories only.
     pub dirsync: bool,
-    /// Whether the kernel may cache names. Revoking them detaches any mounts inside this one.
+    /// Whether the kernel may cache names.
     pub name_cache: bool,
     /// How long a file's pages stay in the kernel at least, before another node gets the file.
     pub hold: Duration,

@@ -1,25 +1,46 @@
 //! The loop around each file's [`fs_core::kernel_cache::KernelCache`], and the glocks' hooks into the kernel's caches.
 
-use std::mem::take;
 use std::ops::Range;
+use std::sync::mpsc::channel;
 use std::sync::{Arc, MutexGuard};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use dlm_locks::{GlockName, Owner, State};
-use fs_core::kernel_cache::{Input, Kind, Output, Purpose, Request, Tick};
+use fs_core::gfs2::disk::Dinode;
+use fs_core::kernel_cache::{Input, Kind, Output, Purpose, Request};
 
 use super::daemon::Daemon;
-use super::inodes::{Inode, InodeState, Job};
+use super::inodes::{EIO, Errno, Inode, InodeState, Job};
 use crate::vfs::{KernelCaches, WriteKind};
 
+/// Keeps a file on this node, and its requests served, until it is dropped.
+pub(super) struct Loan {
+    daemon: Arc<Daemon>,
+    inode: Arc<Inode>,
+    id: u64,
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.daemon.step(&self.inode, Input::Served(self.id));
+    }
+}
+
 impl Daemon {
+    /// Waits for a file's loan, and keeps it. The caller has no holder of its glock.
+    pub(super) fn keep(self: &Arc<Self>, number: u64) -> Result<Loan, Errno> {
+        let (done, loan) = channel();
+        self.submit(number, Job::Keep(Box::new(move |it| drop(done.send(it)))));
+        loan.recv().unwrap_or(Err(EIO))
+    }
+
     /// Hands a request to its file's machine.
     pub(super) fn submit(self: &Arc<Self>, number: u64, job: Job) {
         let (kind, bytes) = match &job {
             Job::Open(_) => (Kind::Open, 0..0),
             Job::Resize(_) => (Kind::Resize, 0..0),
-            Job::ReadSize(_) => (Kind::Read, 0..0),
+            Job::Keep(_) => (Kind::Read, 0..0),
             Job::Read(bytes, _) => (Kind::Read, bytes.clone()),
             Job::Write(write, _) => {
                 let (cached, append) = (write.cached, write.append);
@@ -40,11 +61,21 @@ impl Daemon {
             drop(state);
             return job.end();
         }
-        if kind == Kind::WriteBack && !is_lent && state.jobs.is_empty() {
-            tracing::warn!(
+        if kind == Kind::WriteBack && state.is_revoked && self.is_shared {
+            drop(state);
+            tracing::error!(
                 inode = number,
-                "the kernel wrote a page back after its invalidation, which may undo another node's write; if this repeats, do not share writable mappings on this kernel"
+                "the kernel wrote a page back after the file had gone to another node, so its stores are lost and msync reports EIO; mount as root, or use Linux 6.16"
             );
+            return job.end();
+        }
+        if let Job::Write(write, _) = &job
+            && write.cached
+            && write.append
+            && kind != Kind::WriteBack
+            && self.is_shared
+        {
+            (state.has_cached_appends, state.append) = (true, Some(write.caller.request));
         }
         let id = self.new_id();
         state.jobs.insert(id, job);
@@ -67,6 +98,7 @@ impl Daemon {
         for output in &outputs {
             if let Output::Lend(loan) = *output {
                 state.first_read.take_if(|_| loan == State::Un);
+                state.is_revoked &= loan != State::Ex;
                 self.filesystem
                     .glocks
                     .lend(GlockName::inode(inode.number), loan);
@@ -102,11 +134,22 @@ impl Daemon {
                     self.step(&inode, Input::Served(id));
                     reply(Ok(()));
                 }
+                Job::Keep(reply) => {
+                    let daemon = Arc::clone(self);
+                    reply(Ok(Loan { daemon, inode, id }));
+                }
                 job => self.spawn(&self.transfers, move |daemon, owner| {
                     daemon.serve(owner, &inode, (id, job), suspect, &patches);
                 }),
             },
-            Output::Answer(id) | Output::Fail(id) => job(id).end(),
+            Output::Answer(id) => job(id).end(),
+            Output::Fail(id) => {
+                let job = job(id);
+                if let Job::Write(write, _) = &job {
+                    inode.state().end_append(write.caller);
+                }
+                job.end();
+            }
             Output::Invalidate(purpose, pages) => {
                 self.spawn(&self.invalidations, move |daemon, _| {
                     daemon.drop_pages(&inode, purpose, &pages);
@@ -119,10 +162,6 @@ impl Daemon {
                 daemon.step(&inode, Input::Timer);
             }),
         }
-    }
-
-    fn now(&self) -> Tick {
-        Tick(self.started.elapsed().as_micros() as u64)
     }
 
     fn acquire(self: &Arc<Self>, inode: Arc<Inode>, state: State) {
@@ -149,7 +188,7 @@ impl Daemon {
         });
     }
 
-    fn drop_pages(&self, inode: &Inode, purpose: Purpose, pages: &[Range<u64>]) {
+    fn drop_pages(self: &Arc<Self>, inode: &Inode, purpose: Purpose, pages: &[Range<u64>]) {
         self.counters.invalidations.count(match purpose {
             Purpose::Pass => "pages",
             Purpose::Repair(_) => "repair",
@@ -157,9 +196,11 @@ impl Daemon {
         let duties = &self.filesystem.retirement.duties;
         let _duty = duties.begin("taking pages back from the kernel");
         self.counters.waits.time("invalidation", || {
+            self.await_attributes(inode.number);
             for run in pages {
                 self.kernel().drop_pages(inode.number, run.clone());
             }
+            self.await_overtaken(inode);
         });
     }
 }
@@ -171,31 +212,29 @@ impl KernelCaches for Daemon {
         };
         let mut state = inode.state();
         state.revoked_at = self.is_shared.then(Instant::now);
-        state.refreshed_at = None;
-        // Without other nodes, names and attributes stay valid until the mount stops serving.
-        if !self.is_shared && self.check_serving().is_ok() {
+        (state.is_revoked, state.size.is_right) = (state.pages.loan() != State::Ex, false);
+        let has_listing = !self.is_shared && state.shown.iter().all(Dinode::is_directory);
+        drop(state);
+        // Without other nodes, the kernel's caches stay valid until the mount stops serving.
+        let is_serving = self.check_serving().is_ok();
+        if !self.is_shared && is_serving {
             return;
         }
-        let has_attributes = take(&mut state.has_attributes) || !self.is_shared;
-        let (has_listing, has_names) = (take(&mut state.has_listing), take(&mut state.has_names));
-        drop(state);
-        if has_listing {
-            self.kernel().drop_pages(number, 0..u64::MAX);
+        if is_serving {
+            self.await_attributes(number);
         }
-        if has_attributes {
-            self.counters.invalidations.count("attributes");
-            self.kernel().drop_attributes(number);
-        }
-        if has_names {
-            self.counters.invalidations.count("names");
-            self.kernel().drop_names();
+        self.counters.invalidations.count("attributes");
+        match has_listing {
+            true => self.kernel().drop_pages(number, 0..u64::MAX),
+            false => self.kernel().drop_attributes(number),
         }
     }
 
     fn recall(self: Arc<Self>, number: u64) {
-        self.spawn(&self.transfers, move |daemon, _| {
+        self.spawn(&self.recalls, move |daemon, _| {
             if let Some(inode) = daemon.inodes.get(number) {
                 daemon.step(&inode, Input::Recalled);
+                daemon.recall_names(&inode);
             }
         });
     }

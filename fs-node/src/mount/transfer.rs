@@ -1,7 +1,9 @@
 //! Reads and writes under a loan.
 
+use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use dlm_locks::Owner;
 use fs_core::kernel_cache::{Input, Patch};
@@ -9,6 +11,7 @@ use fs_core::limits::PAGE_BYTES;
 
 use super::daemon::Daemon;
 use super::inodes::{DataReply, EIO, Errno, Inode, Job, Write};
+use super::sizes::await_cut;
 use crate::cache::CachedInode;
 use crate::vfs::{WriteKind, WritePosition};
 
@@ -23,11 +26,20 @@ impl Daemon {
         patches: &[Patch],
     ) {
         let file = inode.state().pins.last().cloned().ok_or(EIO);
-        if let Job::Read(..) = job {
-            inode.state().first_read.get_or_insert(id);
+        match &job {
+            Job::Read(..) => {
+                inode.state().first_read.get_or_insert(id);
+                self.try_refresh_size(owner, inode);
+            }
+            Job::Write(write, _) if write.kind == WriteKind::WriteBack => {}
+            Job::Write(write, _) if write.cached => {
+                self.try_refresh_size(owner, inode);
+                await_cut(inode);
+            }
+            _ => await_cut(inode),
         }
         match job {
-            Job::Resize(run) | Job::ReadSize(run) => run(Ok(owner)),
+            Job::Resize(run) => run(Ok(owner)),
             Job::Read(bytes, reply) => match file {
                 Ok(file) => self.read(owner, &file, bytes, reply),
                 Err(errno) => reply(Err(errno)),
@@ -37,15 +49,21 @@ impl Daemon {
                     patch.apply(write.offset, &mut write.data);
                 }
                 let mut patches = Vec::new();
-                let result = file.and_then(|file| match write.kind {
-                    WriteKind::WriteBack => self.write_back(owner, &file, &write, &mut patches),
-                    _ => self.write(owner, &file, write, suspect, &mut patches),
-                });
+                let (result, reply) = if write.kind == WriteKind::WriteBack {
+                    let saved = |file: Arc<_>| self.write_back(owner, &file, &write, &mut patches);
+                    (file.and_then(saved), reply)
+                } else {
+                    let suspect = take(&mut inode.state().size.was_cut) && write.cached || suspect;
+                    let landed = file
+                        .and_then(|file| self.write(owner, &file, &write, suspect, &mut patches));
+                    let reply = self.follow_write(inode, &write, landed.as_ref().ok(), reply);
+                    (landed.map(|at| (at.end - at.start) as u32), reply)
+                };
                 let mut state = inode.state();
                 state.jobs.insert(id, Job::Answer(result, reply));
                 return self.step_locked(inode, state, Input::Written { id, patches });
             }
-            Job::Open(_) | Job::Answer(..) => unreachable!("they need no thread"),
+            Job::Open(_) | Job::Keep(_) | Job::Answer(..) => unreachable!("they need no thread"),
         }
         self.step(inode, Input::Served(id));
     }
@@ -93,6 +111,7 @@ impl Daemon {
         let landed = self
             .filesystem
             .write_from_kernel(owner, file, at, &write.data, write.kind)?;
+        self.has_write_backs.store(true, Ordering::SeqCst);
         // The kernel ignores a short count here, so a full volume has to be an error.
         if landed.end < end {
             return Err(Errno(libc::ENOSPC));
@@ -106,19 +125,19 @@ impl Daemon {
         Ok(write.data.len() as u32)
     }
 
-    /// Applies a write, and adds a patch for each place where the kernel's pages may now be wrong.
+    /// Applies a write, adds a patch for each place where the kernel's pages may now be wrong, and returns its place.
     fn write(
         &self,
         owner: Owner,
         file: &CachedInode,
-        write: Write,
+        write: &Write,
         suspect: bool,
         patches: &mut Vec<Patch>,
-    ) -> Result<u32, Errno> {
+    ) -> Result<Range<u64>, Errno> {
         let (filesystem, number) = (&self.filesystem, file.number());
-        let Write {
+        let &Write {
             offset,
-            mut data,
+            ref data,
             kind,
             cached,
             append,
@@ -135,7 +154,7 @@ impl Daemon {
             false if may_be_missed => (WritePosition::At(offset), contents(data.len())?),
             false => (WritePosition::At(offset), Vec::new()),
         };
-        let landed = filesystem.write_from_kernel(owner, file, at, &data, kind)?;
+        let landed = filesystem.write_from_kernel(owner, file, at, data, kind)?;
         let count = (landed.end - landed.start) as usize;
         // The kernel appends at the end that it knows, which another node may have moved.
         let is_misplaced = landed.start != offset;
@@ -144,9 +163,8 @@ impl Daemon {
         }
         if is_misplaced || may_be_missed {
             old.truncate(count);
-            data.truncate(count);
-            patches.push(Patch::new(landed.start, old, data));
+            patches.push(Patch::new(landed.start, old, data[..count].to_vec()));
         }
-        Ok(count as u32)
+        Ok(landed)
     }
 }

@@ -8,7 +8,6 @@ use fs_core::gfs2::disk::{BlockState, Dinode, DinodeFlags};
 use super::Filesystem;
 use crate::error::IoError;
 
-#[allow(dead_code, reason = "the mount does not serve file handles yet")]
 impl Filesystem {
     /// Returns the inode in block `number`, with its glock in SH, if it has a name and is no system file. The caller
     /// holds no glock, and compares the formal number with the handle's.

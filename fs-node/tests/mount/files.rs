@@ -143,7 +143,8 @@ fn attributes_special_files_and_renames_reach_the_other_node() {
         fs::create_dir_all(one.path("d/e")).unwrap();
         let rename = |to, flags| sys::renameat_with(CWD, one.path("f"), CWD, one.path(to), flags);
         assert_eq!(rename("Fifo", RenameFlags::NOREPLACE), Err(Errno::EXIST));
-        assert_eq!(rename("g", RenameFlags::WHITEOUT), Err(Errno::INVAL));
+        let flags = RenameFlags::WHITEOUT | RenameFlags::NOREPLACE;
+        assert_eq!(rename("Fifo", flags), Err(Errno::EXIST));
         assert_eq!(rename("d/e", RenameFlags::EXCHANGE), Ok(()));
         assert_eq!(fs::read(other.path("d/e")).unwrap(), b"f");
         assert!(stat(other, "f").is_dir() && stat(other, "d").nlink() == 2);

@@ -20,6 +20,8 @@ const UNSAFE: &[&str] = &[
     "fs-node/src/cache/memfd.rs",
     "fs-node/src/cache/userfaultfd.rs",
     "fs-node/src/demo/child.rs",
+    "fs-node/src/mount/fuse/notify.rs",
+    "fs-node/src/mount/own_calls.rs",
     "fs-node/src/mounting/kernel.rs",
     "fs-node/src/store/file.rs",
     "fs-node/src/store/lease_timer.rs",

@@ -22,7 +22,8 @@ pub enum Kind {
     Open,
     /// Truncates, allocates or punches. The kernel may hold write-back until the answer.
     Resize,
-    /// Fills pages, which the kernel keeps locked until the answer. Without bytes, it reads the file's size.
+    /// Fills pages, which the kernel keeps locked until the answer. Without bytes it is the driver's own, and keeps
+    /// the loan while it is served.
     Read,
     /// Comes from `write(2)`. If `cached`, the kernel has already copied the bytes into its pages, and may keep a
     /// partial last page locked until the answer.
@@ -52,8 +53,8 @@ pub enum Input {
     Closed,
     /// The glock wants its loan back.
     Recalled,
-    /// Stores can be lost if this overtakes a write-back in the kernel's queue. Since Linux 6.16 it cannot, because an
-    /// invalidation waits for them all.
+    /// Stores are lost if this overtakes a write-back. Since Linux 6.16 an invalidation waits for them all, and before
+    /// that the driver has to.
     Invalidated(Purpose),
     /// The kernel has evicted the inode with all its pages.
     Evicted,

@@ -13,9 +13,25 @@
 //! | A parked request that an invalidation may wait for is served after all. | The two would wait for each other. |
 //! | A write is suspect if its pages were read since an invalidation. They are dropped again, and patched until then. | The kernel copies a write into a page before it sends it. If that page is dropped and refilled in between, its write-back undoes the write. |
 //! | A write-back that ends before both its page and the file is repaired in the same way. | Since Linux 6.17 the kernel zeroes the page beyond the size that it knows, and with it what another node appended. |
+//! | While the driver keeps the loan, a recall neither begins nor parks a request. | The kernel zeroes the last page past a lowered size, and waits for a parked read to do so. By then another node may have appended there. |
+//!
+//! A recall, while a program stores into page 0 and another faults on page 1:
+//!
+//! ```text
+//! glock           machine                         kernel
+//! Recalled   ──►  waits out the hold time
+//!                 Invalidate(Pass, all)      ──►  unmaps and locks page 0
+//!                 serves it at once          ◄──  write-back of page 0
+//!                 parks it                   ◄──  read of page 1, which the pass runs into
+//!                 serves it after `stall`    ──►  drops both pages
+//!                 waits for `settle`         ◄──  Invalidated
+//!                 parks it                   ◄──  read of page 1 again
+//!                 Invalidate(Pass, page 0)   ──►  finds nothing
+//! Lend(UN)   ◄──  nothing was filled         ◄──  Invalidated
+//! Granted    ──►  serves the parked read, once the driver has corrected the kernel's size
+//! ```
 //!
 //! `tests/model/src/mount/` checks the rules against a model of the kernel.
-//! | A size that another node may have changed is read under the loan, which lasts until the kernel has applied it. | The kernel zeroes the last page past a new size, and waits for a parked read to do so. By then another node may have appended there. |
 
 mod event;
 mod pages;
@@ -82,9 +98,6 @@ struct Invalidation {
     /// When the write of a repair is answered at the latest. `None` once it is answered.
     answer_at: Option<Tick>,
 }
-
-/// How many microseconds the kernel gets to apply a size, in case the driver cannot see that it has.
-const SIZE_MARGIN: u64 = 5_000;
 
 const NEVER: Tick = Tick(u64::MAX);
 
@@ -153,6 +166,13 @@ impl KernelCache {
             && self.invalidations.is_empty()
     }
 
+    /// Returns whether a write-back has arrived and is not yet answered.
+    #[must_use]
+    pub fn is_saving(&self) -> bool {
+        let mut requests = self.requests.iter();
+        requests.any(|(request, _)| request.kind == Kind::WriteBack)
+    }
+
     /// Handles one input. Each request gets one [`Output::Serve`] or [`Output::Fail`].
     pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
         match input {
@@ -162,7 +182,7 @@ impl KernelCache {
                 self.acquiring = None;
                 self.fail(|stage| matches!(stage, Stage::Waiting { .. }), out);
             }
-            Input::Served(id) => self.served(now, id),
+            Input::Served(id) => self.requests.retain(|(one, _)| one.id != id),
             Input::Written { id, patches } => self.written(now, id, patches, out),
             Input::Closed => self.writers = self.writers.saturating_sub(1),
             Input::Recalled => self.is_recalled = self.loan != State::Un,
@@ -181,8 +201,13 @@ impl KernelCache {
             self.fail(|stage| stage != Stage::Serving, out);
         }
         let due = self.end_patience(now, out).min(self.recall(now, out));
+        let was_kept = self.is_kept();
         let due = due.min(self.admit(now));
         self.serve(out);
+        if self.is_kept() && !was_kept {
+            self.admit(now);
+            self.serve(out);
+        }
         self.adjust_loan(out);
         if self.timer <= now {
             self.timer = NEVER;
@@ -191,6 +216,29 @@ impl KernelCache {
             self.timer = due;
             out.push(Output::ArmTimer(due));
         }
+        self.check();
+    }
+
+    /// Checks what holds after every step.
+    fn check(&self) {
+        let mut begun = self.requests.iter();
+        let has_begun = begun.any(|(_, stage)| !matches!(stage, Stage::Waiting { .. }));
+        let uses_loan = has_begun || self.is_recalled || !self.invalidations.is_empty();
+        assert!(
+            self.loan != State::Un || !uses_loan && self.filled.is_empty(),
+            "pages, requests in service and invalidations need a loan"
+        );
+        assert!(
+            self.loan != State::Sh || self.writers == 0,
+            "a handle that can write needs EX"
+        );
+        assert!(
+            self.loan != State::Un || self.requests.is_empty() || self.acquiring.is_some(),
+            "a request without a loan waits for one"
+        );
+        let passes = self.invalidations.iter();
+        let passes = passes.filter(|one| one.purpose == Purpose::Pass);
+        assert!(passes.count() <= 1, "passes run one at a time");
     }
 
     /// Moves every time that the machine has stored, so that a model checker can compare states from different times.
@@ -237,14 +285,6 @@ impl KernelCache {
         self.loan = state;
         if !self.is_recalled {
             self.held_until = now.plus(self.timing.hold);
-        }
-    }
-
-    fn served(&mut self, now: Tick, id: u64) {
-        for (request, _) in self.requests.extract_if(.., |(one, _)| one.id == id) {
-            if reads_size(&request) && !self.is_lost {
-                self.held_until = self.held_until.max(now.plus(SIZE_MARGIN));
-            }
         }
     }
 
@@ -361,10 +401,9 @@ impl KernelCache {
         repair.answer_at.unwrap_or(NEVER)
     }
 
-    fn is_telling_size(&self) -> bool {
+    fn is_kept(&self) -> bool {
         let mut requests = self.requests.iter();
-        !self.is_lost
-            && requests.any(|(request, stage)| reads_size(request) && *stage == Stage::Serving)
+        !self.is_lost && requests.any(|(request, stage)| keeps(request) && *stage == Stage::Serving)
     }
 
     fn is_passing(&self) -> bool {
@@ -374,7 +413,7 @@ impl KernelCache {
 
     /// Starts the next pass of a recall, or returns the loan. Returns when to look again.
     fn recall(&mut self, now: Tick, out: &mut Vec<Output>) -> Tick {
-        if !self.is_recalled || self.is_passing() || self.is_telling_size() {
+        if !self.is_recalled || self.is_passing() || self.is_kept() {
             return NEVER;
         }
         let not_before = self.held_until.max(self.next_pass);
@@ -451,12 +490,8 @@ impl KernelCache {
         let continues = request.kind == CACHED_APPEND
             && request.bytes.start.is_multiple_of(PAGE)
             && now < self.appending_until;
-        let is_parking = self.is_recalled
-            && match reads_size(request) {
-                true => self.held_until <= now.plus(SIZE_MARGIN),
-                false => self.held_until <= now && !self.is_telling_size(),
-            };
-        if !is_parking || continues || request.kind == Kind::WriteBack {
+        let is_parking = self.is_recalled && self.held_until <= now && !self.is_kept();
+        if !is_parking || continues || keeps(request) || request.kind == Kind::WriteBack {
             return now;
         }
         let stalled = self.invalidations.iter().map(|one| {
@@ -573,7 +608,7 @@ fn may_continue(write: &Request) -> bool {
         && covered(&write.bytes).is_empty()
 }
 
-fn reads_size(request: &Request) -> bool {
+fn keeps(request: &Request) -> bool {
     request.kind == Kind::Read && request.bytes.is_empty()
 }
 

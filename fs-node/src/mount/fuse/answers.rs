@@ -15,11 +15,10 @@ use fuser::{
 };
 
 use crate::advisory::LockKind;
+use crate::mount::files::bypasses_cache;
 use crate::mount::inodes::Errno;
-use crate::mount::names::Entry;
+use crate::mount::names::{CACHED, Entry};
 
-/// Glocks end all caching, so this only has to be long.
-const CACHED: Duration = Duration::from_secs(24 * 60 * 60);
 const SECTOR_SHIFT: u32 = 9;
 const NANOS: i128 = 1_000_000_000;
 
@@ -49,6 +48,7 @@ answers! {
     ReplyLseek, i64, |reply, offset, _| reply.offset(offset);
     ReplyIoctl, Vec<u8>, |reply, data, _| reply.ioctl(0, &data);
     ReplyOpen, (u64, i32), |reply, (handle, flags), _| reply.opened(FileHandle(handle), open_flags(flags));
+    ReplyOpen, (), |reply, (), _| reply.opened(FileHandle(0), FopenFlags::empty());
     ReplyAttr, (Dinode, bool), |reply, (dinode, may_cache), shift| {
         reply.attr(&lifetime(may_cache), &attributes(&dinode, shift));
     };
@@ -88,10 +88,8 @@ answers! {
 /// The kernel splits a cached write at page boundaries, so another node's record could land inside an appended one. A
 /// handle that only appends can bypass the cache safely, because it can be neither read nor mapped.
 fn open_flags(flags: i32) -> FopenFlags {
-    let only_appends =
-        flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_WRONLY | libc::O_APPEND;
     let mut chosen = FopenFlags::FOPEN_KEEP_CACHE;
-    chosen.set(FopenFlags::FOPEN_DIRECT_IO, only_appends);
+    chosen.set(FopenFlags::FOPEN_DIRECT_IO, bypasses_cache(flags));
     chosen
 }
 
@@ -101,6 +99,13 @@ const fn lifetime(may_cache: bool) -> Duration {
 
 fn parts(entry: &Entry, shift: u32) -> (Duration, Duration, FileAttr, Generation) {
     let (found, formal) = match &entry.dinode {
+        Some(dinode) if entry.is_root => (
+            FileAttr {
+                ino: INodeNo::ROOT,
+                ..attributes(dinode, shift)
+            },
+            0,
+        ),
         Some(dinode) => (attributes(dinode, shift), dinode.inum.formal),
         None => (ABSENT, 0),
     };
@@ -108,7 +113,7 @@ fn parts(entry: &Entry, shift: u32) -> (Duration, Duration, FileAttr, Generation
     let generation = Generation(formal & u64::from(u32::MAX));
     (
         lifetime(entry.may_cache_attributes),
-        lifetime(entry.may_cache_name),
+        entry.name_lifetime,
         found,
         generation,
     )

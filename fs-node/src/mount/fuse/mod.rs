@@ -1,6 +1,7 @@
 //! The kernel's FUSE protocol. No other module knows the crate `fuser`.
 
 mod answers;
+mod dispatch;
 pub(super) mod notify;
 mod requests;
 pub(super) mod session;

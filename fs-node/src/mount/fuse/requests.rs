@@ -1,31 +1,32 @@
 //! Decodes the kernel's requests, and passes each to the thread that may serve it.
 //!
-//! The kernel does three things itself after ENOSYS. It opens directories, and caches their listings. It serves
-//! `statx` from GETATTR, which has all that gfs2 stores. It serves `copy_file_range` through its pages.
+//! The kernel does three things itself after ENOSYS. Without other nodes it opens directories, and caches their
+//! listings. It serves `statx` from GETATTR, which has all that gfs2 stores. It serves `copy_file_range` through its
+//! pages.
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use fs_core::gfs2::attribute::SetMode;
 use fs_core::gfs2::namespace::{Content, New, RenameMode};
 use fuser::{
-    BsdFileFlags, FileHandle, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags,
-    Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
-    RequestId, TimeOrNow, WriteFlags,
+    BsdFileFlags, FileHandle, FopenFlags, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+    Request, RequestId, TimeOrNow, Version, WriteFlags,
 };
 
 use super::answers::{Answer, volume_time};
-use crate::advisory::LockKind;
+use super::dispatch::{Requests, caller};
+use super::notify::Abilities;
 use crate::mount::caller::Caller;
-use crate::mount::daemon::{Call, Daemon, WOULD_WAIT};
+use crate::mount::daemon::Call;
 use crate::mount::files::must_sync;
-use crate::mount::inodes::{Errno, Job, Reply, Write};
-use crate::mount::locks::LockRequest;
+use crate::mount::inodes::{ENOENT, Errno, Job, Write};
+use crate::mount::own_calls::OWN_HANDLE;
 use crate::vfs::{SetAttributes, WriteKind};
 
 /// Linux 6.1 has all of these. Two others must stay off: with `WRITEBACK_CACHE` the kernel ignores another node's
@@ -38,137 +39,13 @@ const CAPABILITIES: InitFlags = InitFlags::FUSE_PARALLEL_DIROPS
     .union(InitFlags::FUSE_POSIX_ACL)
     .union(InitFlags::FUSE_DONT_MASK)
     .union(InitFlags::FUSE_CACHE_SYMLINKS)
+    .union(InitFlags::FUSE_EXPORT_SUPPORT)
     .union(InitFlags::FUSE_HAS_IOCTL_DIR);
 
 /// The kernel's default limit.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// The smallest entry of a listing.
 const LISTED_BYTES_MIN: usize = 32;
-
-pub(super) struct Requests(pub(super) Arc<Daemon>);
-
-impl Requests {
-    fn number(&self, node: INodeNo) -> u64 {
-        if node == INodeNo::ROOT {
-            self.0.filesystem.root()
-        } else {
-            node.0
-        }
-    }
-
-    /// Counts a request, and returns the function that answers it.
-    fn accept<T>(&self, kind: &'static str, reply: impl Answer<T>) -> Reply<T> {
-        self.0.counters.requests.count(kind);
-        let shift = self.0.filesystem.block_shift();
-        Box::new(move |result| reply.answer(result, shift))
-    }
-
-    /// Hands a request and its reply to a thread that may wait.
-    fn begin<T: 'static>(
-        &self,
-        kind: &'static str,
-        node: INodeNo,
-        reply: impl Answer<T>,
-        work: impl FnOnce(Call, Reply<T>) + Send + 'static,
-    ) {
-        let reply = self.accept(kind, reply);
-        match self.0.call(self.number(node)) {
-            Ok(call) => call.spawn(|call| work(call, reply)),
-            Err(errno) => reply(Err(errno)),
-        }
-    }
-
-    fn serve<T: 'static>(
-        &self,
-        kind: &'static str,
-        node: INodeNo,
-        reply: impl Answer<T>,
-        work: impl FnOnce(&Call) -> Result<T, Errno> + Send + 'static,
-    ) {
-        self.begin(kind, node, reply, |call, reply| reply(work(&call)));
-    }
-
-    /// Serves a request on this thread if its glocks are cached, which saves waking another.
-    fn serve_cached<T: 'static>(
-        &self,
-        node: INodeNo,
-        reply: Reply<T>,
-        work: impl Fn(&Call) -> Result<T, Errno> + Send + 'static,
-    ) {
-        match self
-            .0
-            .call(self.number(node))
-            .map(|call| (work(&call), call))
-        {
-            Ok((Err(WOULD_WAIT), call)) => call.spawn(move |call| reply(work(&call))),
-            tried => reply(tried.and_then(|(result, _)| result)),
-        }
-    }
-
-    fn resize<T: 'static>(
-        &self,
-        kind: &'static str,
-        node: INodeNo,
-        reply: impl Answer<T>,
-        work: impl FnOnce(&Call) -> Result<T, Errno> + Send + 'static,
-    ) {
-        let reply = self.accept(kind, reply);
-        match self.0.call(node.0) {
-            Ok(call) => call.resize(work, reply),
-            Err(errno) => reply(Err(errno)),
-        }
-    }
-
-    fn accept_lock<T: 'static>(
-        &self,
-        kind: &'static str,
-        reply: impl Answer<T>,
-    ) -> Box<dyn FnOnce(Result<T, i32>) + Send> {
-        let reply = self.accept(kind, reply);
-        Box::new(|result| reply(result.map_err(Errno)))
-    }
-
-    /// Describes a lock on a whole file that does not wait.
-    fn lock(
-        &self,
-        request: &Request,
-        (node, handle): (INodeNo, FileHandle),
-        owner: LockOwner,
-        kind: i32,
-        pid: u32,
-    ) -> LockRequest {
-        LockRequest {
-            id: request.request_id().0,
-            inode: self.number(node),
-            handle: handle.0,
-            owner: owner.0,
-            pid,
-            kind: match kind {
-                libc::F_RDLCK => Some(LockKind::Shared),
-                libc::F_WRLCK => Some(LockKind::Exclusive),
-                _ => None,
-            },
-            first: 0,
-            last: i64::MAX.cast_unsigned(),
-            wait: false,
-        }
-    }
-
-    fn create_file(
-        &self,
-        parent: INodeNo,
-        name: Option<Vec<u8>>,
-        new: New<'static>,
-        umask: u32,
-        flags: i32,
-        reply: ReplyCreate,
-    ) {
-        self.begin("create", parent, reply, move |call, reply| {
-            let reply: Reply<_> = Box::new(move |made| reply(made.map(|made| (made, flags))));
-            call.create(name.as_deref(), &new, umask, flags, reply);
-        });
-    }
-}
 
 impl fuser::Filesystem for Requests {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
@@ -178,6 +55,12 @@ impl fuser::Filesystem for Requests {
                 "the kernel lacks {missing:?}; use Linux 6.1 or later"
             ))
         })?;
+        self.0.abilities.get_or_init(|| Abilities {
+            expires_names: config
+                .capabilities()
+                .contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),
+            awaits_write_backs: config.kernel_abi() >= Version(7, 44),
+        });
         // Read-ahead that waits for a glock shares this quota with the write-back that an invalidation waits for.
         config.set_max_background(u16::MAX).expect("it is not 0");
         config
@@ -193,11 +76,20 @@ impl fuser::Filesystem for Requests {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let name = owned(name);
-        let caller = caller(request);
-        let (daemon, reply) = (Arc::clone(&self.0), self.accept("lookup", reply));
-        let reply: Reply<_> = Box::new(move |found| daemon.answer_lookup(caller, found, reply));
-        self.serve_cached(parent, reply, move |call| call.look_up(&name));
+        let (name, caller) = (owned(name), caller(request));
+        if name != b"." {
+            return self.serve_cached(request, "lookup", parent, reply, move |call| {
+                call.look_up(&name)
+            });
+        }
+        // Only a file handle asks for this name, of an inode that the kernel does not have.
+        let (number, reply) = (self.number(parent), self.accept(request, "lookup", reply));
+        match self.0.own_calls.of(caller) {
+            Some(_) => reply(Err(ENOENT)),
+            None => self.0.spawn(&self.0.requests, move |daemon, owner| {
+                reply(daemon.look_up_number(caller, owner, number));
+            }),
+        }
     }
 
     fn forget(&self, _: &Request, node: INodeNo, lookups: u64) {
@@ -205,24 +97,14 @@ impl fuser::Filesystem for Requests {
     }
 
     fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let reply = self.accept("getattr", reply);
-        let caller = caller(request);
-        let call = match self.0.call(self.number(node)) {
-            Ok(call) if call.size_needs_loan() => return call.attributes_under_loan(caller, reply),
-            Ok(call) => call,
-            Err(errno) => return reply(Err(errno)),
-        };
-        // The file may go to another node while this request waits.
-        let reply: Reply<_> = Box::new(move |read| match call.size_needs_loan() {
-            true => call.attributes_under_loan(caller, reply),
-            false => reply(read),
-        });
-        self.serve_cached(node, reply, Call::attributes);
+        if let Some(reply) = self.own_attributes(request, node, reply) {
+            self.serve_cached(request, "getattr", node, reply, Call::attributes);
+        }
     }
 
     fn setattr(
         &self,
-        _: &Request,
+        request: &Request,
         node: INodeNo,
         permissions: Option<u32>,
         uid: Option<u32>,
@@ -254,25 +136,26 @@ impl fuser::Filesystem for Requests {
         };
         // The kernel applies this answer even after an invalidation, so it must not be cached on a shared volume.
         let work = move |call: &Call| {
-            let dinode = call.set_attributes(&set, names_a_time, drops_privileges)?;
+            let _pin = call.pin()?;
+            call.set_attributes(&set, names_a_time, drops_privileges)?;
             handle.map_or(Ok(()), |handle| call.sync_for(handle.0))?;
-            Ok((dinode, !call.daemon.is_shared))
+            Ok((call.impose_attributes()?, !call.daemon.is_shared))
         };
         match size {
-            Some(_) => self.resize("setattr", node, reply, work),
-            None => self.serve("setattr", node, reply, work),
+            Some(_) => self.resize(request, "setattr", node, reply, work),
+            None => self.serve(request, "setattr", node, reply, work),
         }
     }
 
-    fn readlink(&self, _: &Request, node: INodeNo, reply: ReplyData) {
-        self.serve("readlink", node, reply, |call| {
+    fn readlink(&self, request: &Request, node: INodeNo, reply: ReplyData) {
+        self.serve(request, "readlink", node, reply, |call| {
             call.read(|fs, owner, number| fs.read_link(owner, number))
         });
     }
 
     fn mknod(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -290,14 +173,14 @@ impl fuser::Filesystem for Requests {
             _ => Content::Regular,
         };
         let (name, new) = (owned(name), new(content, mode, owner));
-        self.serve("mknod", parent, reply, move |call| {
+        self.serve(request, "mknod", parent, reply, move |call| {
             call.make_child(Some(&name), &new, umask)
         });
     }
 
     fn mkdir(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -306,14 +189,14 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let (name, new) = (owned(name), new(Content::Directory, mode, owner));
-        self.serve("mkdir", parent, reply, move |call| {
+        self.serve(request, "mkdir", parent, reply, move |call| {
             call.make_child(Some(&name), &new, umask)
         });
     }
 
     fn symlink(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
@@ -321,14 +204,14 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let (name, target) = (owned(name), owned(target.as_os_str()));
-        self.serve("symlink", parent, reply, move |call| {
+        self.serve(request, "symlink", parent, reply, move |call| {
             call.make_child(Some(&name), &new(Content::Link(&target), 0o777, owner), 0)
         });
     }
 
     fn create(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -339,12 +222,19 @@ impl fuser::Filesystem for Requests {
         reply: ReplyCreate,
     ) {
         let new = new(Content::Regular, mode, owner);
-        self.create_file(parent, Some(owned(name)), new, umask, flags, reply);
+        self.create_file(
+            request,
+            parent,
+            Some(owned(name)),
+            new,
+            (umask, flags),
+            reply,
+        );
     }
 
     fn tmpfile(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         mode: u32,
         umask: u32,
@@ -354,58 +244,74 @@ impl fuser::Filesystem for Requests {
         reply: ReplyCreate,
     ) {
         let new = new(Content::Regular, mode, owner);
-        self.create_file(parent, None, new, umask, flags, reply);
+        self.create_file(request, parent, None, new, (umask, flags), reply);
     }
 
-    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
-        self.serve("unlink", parent, reply, move |call| {
+        self.serve(request, "unlink", parent, reply, move |call| {
             call.remove(&name, false)
         });
     }
 
-    fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
-        self.serve("rmdir", parent, reply, move |call| call.remove(&name, true));
+        self.serve(request, "rmdir", parent, reply, move |call| {
+            call.remove(&name, true)
+        });
     }
 
     fn rename(
         &self,
-        _: &Request,
+        request: &Request,
         old: INodeNo,
         from: &OsStr,
         new: INodeNo,
         to: &OsStr,
         flags: RenameFlags,
-        _: Option<Owner>,
+        whiteout: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let mode = match flags.bits() {
+        let mode = match flags.bits() & !libc::RENAME_WHITEOUT {
             0 => Ok(RenameMode::Replace),
             libc::RENAME_NOREPLACE => Ok(RenameMode::NoReplace),
             libc::RENAME_EXCHANGE => Ok(RenameMode::Exchange),
             _ => Err(Errno(libc::EINVAL)),
         };
         let (from, new, to) = (owned(from), self.number(new), owned(to));
-        self.serve("rename", old, reply, move |call| {
-            call.move_child(&from, (new, &to), mode?)
+        self.serve(request, "rename", old, reply, move |call| {
+            let whiteout = whiteout.map(|Owner { uid, gid }| (uid, gid));
+            call.move_child(&from, (new, &to), (mode?, whiteout))
         });
     }
 
-    fn link(&self, _: &Request, node: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn link(
+        &self,
+        request: &Request,
+        node: INodeNo,
+        parent: INodeNo,
+        name: &OsStr,
+        reply: ReplyEntry,
+    ) {
         let name = owned(name);
-        self.serve("link", parent, reply, move |call| call.link(node.0, &name));
+        self.serve(request, "link", parent, reply, move |call| {
+            call.link(node.0, &name)
+        });
     }
 
     fn open(
         &self,
-        _: &Request,
+        request: &Request,
         node: INodeNo,
         OpenFlags(flags): OpenFlags,
         _: bool,
         reply: ReplyOpen,
     ) {
-        self.begin("open", node, reply, move |call, reply| {
+        if self.is_own(request) {
+            let flags = FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO;
+            return reply.opened(FileHandle(OWN_HANDLE), flags | FopenFlags::FOPEN_NOFLUSH);
+        }
+        self.begin(request, "open", node, reply, move |call, reply| {
             call.open(
                 flags,
                 Box::new(move |handle| reply(handle.map(|handle| (handle, flags)))),
@@ -427,7 +333,8 @@ impl fuser::Filesystem for Requests {
         if direct.is_some() {
             // The buffer may be pinned pages of another file, which an invalidation takes away with the data in them.
             // After an empty answer the kernel unpins them, and copies from its cache with ordinary page faults.
-            return self.accept("direct_read", reply)(Ok(Vec::new()));
+            self.0.counters.requests.count("direct_read");
+            return reply.data(&[]);
         }
         self.0.counters.requests.count("read");
         let bytes = offset..offset + u64::from(len);
@@ -439,7 +346,7 @@ impl fuser::Filesystem for Requests {
 
     fn write(
         &self,
-        _: &Request,
+        request: &Request,
         node: INodeNo,
         handle: FileHandle,
         offset: u64,
@@ -458,7 +365,13 @@ impl fuser::Filesystem for Requests {
         } else {
             ("write", WriteKind::Buffered)
         };
+        // A write-back runs in the background, so it says nothing about the thread that began it.
+        let caller = match kind {
+            WriteKind::WriteBack => Caller::default(),
+            _ => caller(request),
+        };
         let write = Write {
+            caller,
             offset,
             data: data.to_vec(),
             kind,
@@ -466,13 +379,15 @@ impl fuser::Filesystem for Requests {
             append: flags & libc::O_APPEND != 0,
             drops_privileges: how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
-        self.0
-            .submit(node.0, Job::Write(write, self.accept(name, reply)));
+        self.0.submit(
+            node.0,
+            Job::Write(write, self.accept_from(caller, name, reply)),
+        );
     }
 
     fn flush(
         &self,
-        _: &Request,
+        request: &Request,
         node: INodeNo,
         _: FileHandle,
         owner: LockOwner,
@@ -480,7 +395,7 @@ impl fuser::Filesystem for Requests {
     ) {
         self.0
             .locks
-            .flush(node.0, owner.0, self.accept_lock("flush", reply));
+            .flush(node.0, owner.0, self.accept_lock(request, "flush", reply));
     }
 
     fn release(
@@ -493,61 +408,103 @@ impl fuser::Filesystem for Requests {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.0.release(node.0, handle.0);
-        self.accept("release", reply)(Ok(()));
+        if handle.0 != OWN_HANDLE {
+            self.0.counters.requests.count("release");
+            self.0.release(node.0, handle.0);
+        }
+        reply.ok();
     }
 
-    fn fsync(&self, _: &Request, node: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.serve("fsync", node, reply, Call::fsync);
+    fn fsync(&self, request: &Request, node: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.serve(request, "fsync", node, reply, Call::fsync);
     }
 
-    fn fsyncdir(&self, _: &Request, node: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.serve("fsyncdir", node, reply, |call| {
+    fn fsyncdir(
+        &self,
+        request: &Request,
+        node: INodeNo,
+        _: FileHandle,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.serve(request, "fsyncdir", node, reply, |call| {
             Ok(call.filesystem().commit()?)
         });
     }
 
-    fn syncfs(&self, _: &Request, node: INodeNo, reply: ReplyEmpty) {
-        self.serve("syncfs", node, reply, |call| {
+    fn syncfs(&self, request: &Request, node: INodeNo, reply: ReplyEmpty) {
+        self.serve(request, "syncfs", node, reply, |call| {
             Ok(call.filesystem().sync_all()?)
         });
     }
 
-    fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        reply.error(fuser::Errno::ENOSYS);
+    fn opendir(&self, request: &Request, node: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        // The kernel fills its cache of a listing after the answer, when an invalidation may have come and gone.
+        match node {
+            _ if !self.0.is_shared => reply.error(fuser::Errno::ENOSYS),
+            INodeNo::ROOT => reply.answer(Ok(()), 0),
+            _ => self.serve_cached(request, "opendir", node, reply, Call::open_directory),
+        }
+    }
+
+    fn releasedir(
+        &self,
+        _: &Request,
+        node: INodeNo,
+        _: FileHandle,
+        _: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
+        if let Some(inode) = self.0.inodes.get(node.0) {
+            inode.state().pins.pop();
+        }
+        reply.ok();
     }
 
     fn readdir(
         &self,
-        _: &Request,
+        request: &Request,
         node: INodeNo,
         _: FileHandle,
         cookie: u64,
         reply: ReplyDirectory,
     ) {
         let names_max = reply.remaining_capacity() / LISTED_BYTES_MIN;
-        self.serve("readdir", node, reply, move |call| {
+        self.serve(request, "readdir", node, reply, move |call| {
             call.list(cookie, names_max)
         });
     }
 
-    fn statfs(&self, _: &Request, node: INodeNo, reply: ReplyStatfs) {
-        self.serve("statfs", node, reply, |call| {
+    fn statfs(&self, request: &Request, node: INodeNo, reply: ReplyStatfs) {
+        self.serve(request, "statfs", node, reply, |call| {
             Ok(call.filesystem().numbers(call.owner)?)
         });
     }
 
-    fn getxattr(&self, _: &Request, node: INodeNo, name: &OsStr, room: u32, reply: ReplyXattr) {
-        let name = owned(name);
-        self.serve_cached(node, self.accept("getxattr", reply), move |call| {
+    fn getxattr(
+        &self,
+        request: &Request,
+        node: INodeNo,
+        name: &OsStr,
+        room: u32,
+        reply: ReplyXattr,
+    ) {
+        if self.is_own(request) {
+            // The kernel caches no error, and goes on to the daemon's capabilities.
+            return reply.error(fuser::Errno::EACCES);
+        }
+        let (name, mut reply) = (owned(name), self.accept(request, "getxattr", reply));
+        if name == b"security.capability" && self.0.is_shared {
+            reply = self.0.before_append(caller(request), node.0, reply);
+        }
+        self.serve_accepted(request, node, reply, move |call| {
             Ok((call.extended(&name)?, room))
         });
     }
 
     fn listxattr(&self, request: &Request, node: INodeNo, room: u32, reply: ReplyXattr) {
-        let caller = caller(request);
-        self.serve("listxattr", node, reply, move |call| {
-            Ok((call.list_extended(caller)?, room))
+        self.serve(request, "listxattr", node, reply, move |call| {
+            Ok((call.list_extended()?, room))
         });
     }
 
@@ -566,16 +523,16 @@ impl fuser::Filesystem for Requests {
             libc::XATTR_REPLACE => SetMode::Replace,
             _ => SetMode::Any,
         };
-        let (caller, name, value) = (caller(request), owned(name), value.to_vec());
-        self.serve("setxattr", node, reply, move |call| {
-            call.set_extended(caller, &name, Some(&value), mode)
+        let (name, value) = (owned(name), value.to_vec());
+        self.serve(request, "setxattr", node, reply, move |call| {
+            call.set_extended(&name, Some(&value), mode)
         });
     }
 
     fn removexattr(&self, request: &Request, node: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let (caller, name) = (caller(request), owned(name));
-        self.serve("removexattr", node, reply, move |call| {
-            call.set_extended(caller, &name, None, SetMode::Any)
+        let name = owned(name);
+        self.serve(request, "removexattr", node, reply, move |call| {
+            call.set_extended(&name, None, SetMode::Any)
         });
     }
 
@@ -593,7 +550,9 @@ impl fuser::Filesystem for Requests {
     ) {
         let mut lock = self.lock(request, (node, handle), owner, kind, pid);
         (lock.first, lock.last) = (first, last);
-        self.0.locks.test(lock, self.accept_lock("getlk", reply));
+        self.0
+            .locks
+            .test(lock, self.accept_lock(request, "getlk", reply));
     }
 
     fn setlk(
@@ -611,7 +570,8 @@ impl fuser::Filesystem for Requests {
     ) {
         let mut lock = self.lock(request, (node, handle), owner, kind, pid);
         (lock.first, lock.last, lock.wait) = (first, last, wait);
-        self.0.locks.set(lock, self.accept_lock("setlk", reply));
+        let done = self.accept_grant(request, "setlk", &lock, reply);
+        self.0.locks.set(lock, done);
     }
 
     fn flock(
@@ -627,7 +587,8 @@ impl fuser::Filesystem for Requests {
     ) {
         let mut lock = self.lock(request, (node, handle), owner, kind, pid);
         lock.wait = wait;
-        self.0.locks.flock(lock, self.accept_lock("flock", reply));
+        let done = self.accept_grant(request, "flock", &lock, reply);
+        self.0.locks.flock(lock, done);
     }
 
     fn ioctl(
@@ -641,9 +602,9 @@ impl fuser::Filesystem for Requests {
         _: u32,
         reply: ReplyIoctl,
     ) {
-        let (caller, input) = (caller(request), input.to_vec());
-        self.serve("ioctl", node, reply, move |call| {
-            call.ioctl(caller, command, &input)
+        let input = input.to_vec();
+        self.serve(request, "ioctl", node, reply, move |call| {
+            call.ioctl(command, &input)
         });
     }
 
@@ -657,27 +618,26 @@ impl fuser::Filesystem for Requests {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let caller = caller(request);
         let work = move |call: &Call| {
-            if !caller.is_root() {
-                call.drop_privileges(caller)?;
+            if !call.caller.is_root() {
+                call.drop_privileges()?;
             }
             call.fallocate(offset..offset + len, mode)?;
             call.sync_for(handle.0)
         };
-        self.resize("fallocate", node, reply, work);
+        self.resize(request, "fallocate", node, reply, work);
     }
 
     fn lseek(
         &self,
-        _: &Request,
+        request: &Request,
         node: INodeNo,
         _: FileHandle,
         offset: i64,
         whence: i32,
         reply: ReplyLseek,
     ) {
-        self.serve("lseek", node, reply, move |call| {
+        self.serve(request, "lseek", node, reply, move |call| {
             call.seek(offset, whence == libc::SEEK_HOLE)
         });
     }
@@ -685,14 +645,6 @@ impl fuser::Filesystem for Requests {
 
 fn owned(name: &OsStr) -> Vec<u8> {
     name.as_bytes().to_vec()
-}
-
-fn caller(request: &Request) -> Caller {
-    Caller {
-        uid: request.uid(),
-        gid: request.gid(),
-        pid: request.pid(),
-    }
 }
 
 const fn new(content: Content<'_>, mode: u32, Owner { uid, gid }: Owner) -> New<'_> {

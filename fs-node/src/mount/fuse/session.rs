@@ -1,14 +1,15 @@
 //! Mounts, and starts the thread that reads the kernel's requests.
 
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::{fs, io, thread};
 
 use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, open, openat, statx};
 
+use super::dispatch::Requests;
 use super::notify::Kernel;
-use super::requests::Requests;
 use crate::mount::daemon::Daemon;
 use crate::mount::inodes::locked;
 use crate::mount::synchronous::SyncOption;
@@ -18,23 +19,40 @@ const READ_AHEAD_KIB: &str = "512";
 
 pub(crate) struct Unmounter {
     session: Mutex<SessionUnmounter>,
+    place: Place,
+}
+
+/// Where the volume was mounted. After a move or a lazy unmount, the directory may have another daemon's mount.
+#[derive(Clone)]
+pub(crate) struct Place {
     at: PathBuf,
     device: (u32, u32),
 }
 
+impl Place {
+    /// Opens the mount's root directory, which keeps it from being unmounted.
+    pub(crate) fn open(&self) -> io::Result<OwnedFd> {
+        let root = open(&self.at, OFlags::PATH, Mode::empty())?;
+        if device(&root, Path::new(""))? != self.device {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok(openat(root, ".", OFlags::RDONLY, Mode::empty())?)
+    }
+}
+
 impl Unmounter {
     pub(crate) fn unmount(&self) -> io::Result<()> {
-        // After a lazy unmount, the directory may have another daemon's mount.
-        match device(&self.at) {
-            Ok(device) if device != self.device => Ok(()),
+        match device(CWD, &self.place.at) {
+            Ok(device) if device != self.place.device => Ok(()),
             _ => locked(&self.session).unmount(),
         }
     }
 }
 
 /// Returns a path's device number. Asking for no field sends no request.
-fn device(path: &Path) -> io::Result<(u32, u32)> {
-    let found = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
+fn device(from: impl AsFd, path: &Path) -> io::Result<(u32, u32)> {
+    let flags = AtFlags::STATX_DONT_SYNC | AtFlags::EMPTY_PATH;
+    let found = statx(from, path, flags, StatxFlags::empty())?;
     Ok((found.stx_dev_major, found.stx_dev_minor))
 }
 
@@ -67,11 +85,15 @@ pub(in crate::mount) fn start(
     }
     let at = at.canonicalize()?;
     let mut session = Session::new(Requests(Arc::clone(daemon)), &at, &config)?;
-    let root = daemon.filesystem.root();
-    daemon
-        .kernel
-        .get_or_init(|| Kernel::new(session.notifier(), root));
-    let device @ (major, minor) = device(&at)?;
+    let device @ (major, minor) = device(CWD, &at)?;
+    let place = Place { at, device };
+    let kernel = Kernel {
+        notifier: session.notifier(),
+        device: session.as_fd().try_clone_to_owned()?,
+        place: place.clone(),
+        root: daemon.filesystem.root(),
+    };
+    daemon.kernel.get_or_init(|| kernel);
     daemon
         .sync_option
         .get_or_init(|| SyncOption::new(device, options.sync));
@@ -82,8 +104,7 @@ pub(in crate::mount) fn start(
     );
     let unmounter = Unmounter {
         session: Mutex::new(session.unmount_callable()),
-        at,
-        device,
+        place,
     };
     let thread = thread::Builder::new().name("mount".into());
     thread.spawn(move || ended(session.run()))?;

@@ -1,0 +1,153 @@
+//! System calls that the daemon makes on its own mount, for what no notification can do.
+//!
+//! Each runs on a new thread with a descriptor table of its own. If it shared the daemon's, a killed daemon would never
+//! close `/dev/fuse`, and the thread would wait for its answer for ever. The requests by which it reaches a file are
+//! answered without any glock, because the daemon may hold one that another node is waiting for.
+
+use std::collections::HashMap;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::{io, ptr, thread};
+
+use fs_core::gfs2::disk::{Dinode, Inum};
+use rustix::fs::{AtFlags, StatxFlags, statx};
+use rustix::thread::gettid;
+
+use super::caller::{Caller, is_asleep_in};
+use super::daemon::Daemon;
+use super::inodes::locked;
+
+/// The handle of a file that the daemon has opened itself. Those of programs are greater.
+pub(super) const OWN_HANDLE: u64 = 0;
+
+/// One read names at most 2 GiB.
+const PROBE_BYTES: u64 = 1 << 30;
+
+/// The running calls, by their threads.
+#[derive(Default)]
+pub(super) struct OwnCalls(Mutex<HashMap<u32, Arc<OwnCall>>>);
+
+#[derive(Default)]
+pub(super) struct OwnCall {
+    thread: OnceLock<u32>,
+    /// The answer to its request for a file's attributes. `None` serves that request like any other.
+    pub(super) attributes: Option<Dinode>,
+    pub(super) has_attributes: AtomicBool,
+    has_ended: AtomicBool,
+}
+
+impl OwnCalls {
+    pub(super) fn of(&self, caller: Caller) -> Option<Arc<OwnCall>> {
+        locked(&self.0).get(&caller.pid).cloned()
+    }
+}
+
+impl OwnCall {
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether the kernel has taken the size from [`Self::attributes`], and waits to cut a locked page off.
+    pub(super) fn waits_for_page(&self) -> bool {
+        let is_asleep = |&thread: &u32| is_asleep_in(thread, libc::SYS_statx);
+        self.has_attributes.load(Ordering::SeqCst) && self.thread.get().is_some_and(is_asleep)
+    }
+}
+
+impl Daemon {
+    /// Starts `work` with the mount's root directory.
+    pub(super) fn call_self<T: Send + 'static>(
+        self: &Arc<Self>,
+        attributes: Option<Dinode>,
+        work: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
+    ) -> (Arc<OwnCall>, Receiver<io::Result<T>>) {
+        let call = Arc::new(OwnCall {
+            attributes,
+            ..OwnCall::default()
+        });
+        let (done, result) = channel();
+        // The thread must not own the daemon: dropping it there would close descriptors in the wrong table.
+        let (calls, place) = (Arc::clone(&self.own_calls), self.kernel().place().clone());
+        let (own, failed) = (Arc::clone(&call), done.clone());
+        let run = move || {
+            let thread = *own.thread.get_or_init(own_thread);
+            locked(&calls.0).insert(thread, Arc::clone(&own));
+            let root = leave_descriptors().and_then(|()| place.open());
+            let _ = done.send(root.and_then(|root| work(root.as_fd())));
+            own.has_ended.store(true, Ordering::SeqCst);
+            locked(&calls.0).remove(&thread);
+        };
+        if let Err(error) = thread::Builder::new().name("mount-call".into()).spawn(run) {
+            let _ = failed.send(Err(error));
+        }
+        (call, result)
+    }
+}
+
+pub(super) fn own_thread() -> u32 {
+    gettid().as_raw_nonzero().get().cast_unsigned()
+}
+
+/// Gives this thread an empty descriptor table. It blocks all signals first, since their handlers use the old one.
+fn leave_descriptors() -> io::Result<()> {
+    // SAFETY: the set is filled before it is read. The thread owns no descriptor, and closes only copies.
+    let status = unsafe {
+        let mut all = std::mem::zeroed();
+        libc::sigfillset(&raw mut all);
+        libc::pthread_sigmask(libc::SIG_BLOCK, &raw const all, ptr::null_mut());
+        libc::syscall(
+            libc::SYS_close_range,
+            3,
+            u32::MAX,
+            libc::CLOSE_RANGE_UNSHARE,
+        )
+    };
+    checked(status).map(drop)
+}
+
+/// Opens an inode without a name, which needs `CAP_DAC_READ_SEARCH`.
+fn open(root: BorrowedFd<'_>, inum: Inum, flags: i32) -> io::Result<OwnedFd> {
+    /// FUSE's type of handle: the node's number in two halves, and its generation.
+    const INO64_GEN: u32 = 0x81;
+    let (high, low) = ((inum.address >> 32) as u32, inum.address as u32);
+    let handle = [12, INO64_GEN, high, low, inum.formal as u32];
+    let (call, at) = (libc::SYS_open_by_handle_at, root.as_raw_fd());
+    // SAFETY: `handle` is a `struct file_handle` with the 12 bytes that it announces.
+    let file = checked(unsafe { libc::syscall(call, at, handle.as_ptr(), flags) })?;
+    // SAFETY: the descriptor is new.
+    Ok(unsafe { OwnedFd::from_raw_fd(file as i32) })
+}
+
+/// Makes the kernel ask for a file's attributes, and returns the size that it has afterwards.
+pub(super) fn ask_for_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<u64> {
+    let file = open(root, inum, libc::O_PATH)?;
+    let size = |how| statx(&file, "", AtFlags::EMPTY_PATH | how, StatxFlags::SIZE);
+    size(AtFlags::STATX_FORCE_SYNC)?;
+    Ok(size(AtFlags::STATX_DONT_SYNC)?.stx_size)
+}
+
+/// Waits until no write-back of a file's first `bytes` is under way. A direct read does that before it looks at its
+/// buffer, and takes the kernel's lock on the file only if there is one.
+pub(super) fn await_write_backs(root: BorrowedFd<'_>, inum: Inum, bytes: u64) -> io::Result<()> {
+    let file = open(root, inum, libc::O_RDONLY)?;
+    for offset in (0..bytes).step_by(PROBE_BYTES as usize) {
+        let (fd, len) = (file.as_raw_fd(), PROBE_BYTES.min(bytes - offset) as usize);
+        // SAFETY: nothing is mapped at address 0, so the read fails before it stores a byte.
+        let read = || unsafe { libc::pread(fd, ptr::null_mut(), len, offset.cast_signed()) };
+        // The error of an earlier write-back comes first, and only once.
+        while checked(read() as libc::c_long)
+            .is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)))
+        {
+        }
+    }
+    Ok(())
+}
+
+fn checked(status: libc::c_long) -> io::Result<libc::c_long> {
+    match status {
+        0.. => Ok(status),
+        _ => Err(io::Error::last_os_error()),
+    }
+}

@@ -1,0 +1,69 @@
+//! Gets stores into mappings out of the kernel, which writes them back when it likes.
+
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use dlm_locks::State;
+use fs_core::gfs2::disk::Inum;
+use fs_core::kernel_cache::Input;
+use rustix::fs::{fstatfs, syncfs};
+
+use super::daemon::{Daemon, until};
+use super::inodes::{Inode, locked};
+use super::own_calls::await_write_backs;
+
+/// How long the first probe for write-backs may take before the next one starts.
+const FIRST_PROBE: Duration = Duration::from_millis(2);
+
+impl Daemon {
+    /// Waits for the write-backs that an invalidation has overtaken, on kernels that send copies of the pages.
+    ///
+    /// A probe that finds one waits for the kernel's lock on the file, whose holder may wait for this invalidation. So
+    /// further probes follow, and any that ends will do.
+    pub(super) fn await_overtaken(self: &Arc<Self>, inode: &Inode) {
+        let state = inode.state();
+        let (address, formal, bytes) = (inode.number, state.formal, state.size.most());
+        let may_be_dirty = state.pages.loan() == State::Ex && state.mappers > 0;
+        drop(state);
+        if !self.is_shared || self.abilities().awaits_write_backs || !may_be_dirty {
+            return;
+        }
+        let inum = Inum { formal, address };
+        let (mut probes, mut patience) = (Vec::new(), FIRST_PROBE);
+        loop {
+            until(|| !inode.state().pages.is_saving());
+            let probe = move |root: BorrowedFd<'_>| await_write_backs(root, inum, bytes);
+            let (call, result) = self.call_self(None, probe);
+            probes.push(call);
+            if result.recv_timeout(patience).is_ok() || probes.iter().any(|call| call.has_ended()) {
+                return;
+            }
+            patience *= 2;
+        }
+    }
+
+    /// Makes the stores into all mappings durable.
+    pub(super) fn save_stores(self: &Arc<Self>) {
+        let mut files = Vec::from_iter(locked(&self.inodes.mappable).values().cloned());
+        files.retain(|inode| inode.state().pages.loan() == State::Ex);
+        if !files.is_empty() {
+            // The kernel only starts the write-backs. The second call's request is queued behind them.
+            let start = |root: BorrowedFd<'_>| Ok(syncfs(root).and_then(|()| fstatfs(root))?);
+            if !matches!(self.call_self(None, start).1.recv(), Ok(Ok(_))) {
+                // An invalidation needs no way to the mount, but costs the cache.
+                for inode in &files {
+                    self.step(inode, Input::Recalled);
+                }
+            }
+        }
+        for inode in files {
+            until(|| !inode.state().pages.is_saving());
+        }
+        if self.has_write_backs.swap(false, Ordering::SeqCst) {
+            // A failure withdraws the node.
+            let _ = self.filesystem.commit_with_data();
+        }
+    }
+}
