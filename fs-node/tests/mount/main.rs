@@ -1,14 +1,17 @@
 //! Ordinary programs on mounts of one volume, with real daemons and lock servers.
 
 mod alone;
+mod capabilities;
 mod command;
 mod contents;
 mod damage;
 mod devices;
 mod durability;
 mod files;
+mod handles;
 mod identity;
 mod judge;
+mod layers;
 mod lease;
 mod locks;
 mod loss;
@@ -18,9 +21,13 @@ mod machine;
 mod names;
 mod orders;
 mod page;
+mod paths;
 mod posix;
 mod programs;
+mod python;
 mod readme;
 mod shared;
 mod site;
+mod sizes;
 mod stage;
+mod unsynced;

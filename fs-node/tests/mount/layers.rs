@@ -1,0 +1,143 @@
+//! Mounts on top of a volume, as containers make them: inside it, and overlays with a layer on it.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
+
+use crate::machine::has;
+use crate::sizes::on_two_mounts;
+use crate::stage::{Stage, run};
+
+/// Drops the copies of other tests' mounts, which would keep their daemons from ending, and defines `disturb`. That
+/// has the node `other` read and change each of the given directories, and the node `one` see it.
+const PRELUDE: &str = r#"
+grep ' fuse.glockwork ' /proc/mounts | cut -d' ' -f2 | grep -vF "$PWD/" | xargs -r umount -cinl || true
+disturb() {
+    for dir; do
+        ls -l "one/$dir" "other/$dir" >/dev/null
+        touch "other/$dir/new"
+        test -e "one/$dir/new"
+        mv "other/$dir/new" "other/$dir/newer"
+        rm "one/$dir/newer"
+    done
+}
+set -x"#;
+
+/// Runs a script beside the mounts `one` and `other`, in a mount namespace that takes its own mounts along.
+fn apart(script: &str) {
+    let Some(stage) = Stage::new() else { return };
+    let unshare = |script: &str| {
+        let mut command = stage.command("unshare");
+        command.args(["-m", "sh", "-ec", &format!("{PRELUDE}\n{script}")]);
+        command
+    };
+    if script.contains("-t overlay") {
+        let probe = "mkdir a b; mount -t tmpfs a a; mkdir a/1 a/2; mount -t overlay -o lowerdir=a/1:a/2 b b";
+        let works = unshare(probe).output().unwrap().status.success();
+        if !has("overlay", works.then_some(()).ok_or("it does not mount")) {
+            return;
+        }
+    }
+    let mounts = stage.pair(&[]);
+    run(&mut unshare(script));
+    stage.finish(mounts);
+}
+
+#[test]
+fn mounts_inside_the_volume_outlive_the_other_nodes_changes() {
+    apart(
+        r#"mkdir -p one/root/tmp one/root/etc one/unrelated
+        touch one/root/etc/hosts
+        echo bound >hosts
+        mount -t tmpfs tmpfs one/root/tmp
+        mount --bind hosts one/root/etc/hosts
+        echo precious >one/root/tmp/file
+        for dir in unrelated . root root/etc; do
+            disturb $dir
+            test "$(cat one/root/tmp/file) $(cat one/root/etc/hosts)" = "precious bound"
+        done
+        # This changes the mount points themselves.
+        touch other/root/tmp/hidden other/root/etc/hosts
+        chmod 700 other/root/tmp other/root
+        test "$(ls one/root/tmp) $(cat one/root/etc/hosts)" = "file bound""#,
+    );
+}
+
+#[test]
+fn an_overlay_keeps_its_lower_layer_through_the_other_nodes_changes() {
+    apart(
+        r#"mkdir -p one/images/first/etc one/images/first/bin one/unrelated local root
+        echo hello >one/images/first/etc/motd
+        cp /bin/sh one/images/first/bin
+        mount -t tmpfs tmpfs local
+        mkdir local/upper local/work
+        mount -t overlay -o lowerdir=one/images/first,upperdir=local/upper,workdir=local/work overlay root
+        for dir in unrelated . images images/first images/first/etc; do
+            test "$(root/bin/sh -c 'cat root/etc/motd; ls root/etc')" = "$(printf 'hello\nmotd')"
+            disturb $dir
+        done
+        echo again >>root/etc/motd
+        test "$(cat root/etc/motd other/images/first/etc/motd | xargs)" = "hello again hello""#,
+    );
+}
+
+#[test]
+fn the_volume_is_the_upper_layer_of_an_overlay() {
+    apart(
+        r#"mkdir -p lower/kept lower/emptied one/box/upper one/box/work root
+        for name in changed removed moved kept/file emptied/file; do echo $name >lower/$name; done
+        view() { (cd root; find . -type f | sort | xargs grep -H . | xargs); }
+        wanted='./changed:changed ./changed:more ./emptied/new:new ./kept/file:kept/file ./kept/here:moved'
+
+        mount -t overlay -o lowerdir=lower,upperdir=one/box/upper,workdir=one/box/work overlay root
+        echo more >>root/changed
+        rm root/removed
+        disturb . box
+        mv root/moved root/kept/here
+        rm -r root/emptied
+        mkdir root/emptied
+        echo new >root/emptied/new
+        ls -lR other/box/upper >/dev/null
+        test "$(view)" = "$wanted"
+        umount root
+
+        # The container moves to the other node.
+        test "$(stat -c %F,%t,%T other/box/upper/moved)" = "character special file,0,0"
+        mount -t overlay -o lowerdir=lower,upperdir=other/box/upper,workdir=other/box/work overlay root
+        test "$(view)" = "$wanted""#,
+    );
+}
+
+#[test]
+fn both_nodes_see_the_whiteout_of_a_rename() {
+    on_two_mounts(|site| {
+        site.sh(0, "mkdir below; echo first >first; echo second >second");
+        let rename = |from, to, flags| {
+            let [from, to] = [from, to].map(|name| site.path(0, name));
+            renameat_with(CWD, from, CWD, to, RenameFlags::WHITEOUT | flags)
+        };
+        let caller = File::open(site.path(0, "first"))
+            .unwrap()
+            .metadata()
+            .unwrap();
+        for (name, flags) in [
+            ("first", RenameFlags::NOREPLACE),
+            ("second", RenameFlags::empty()),
+        ] {
+            assert_eq!(site.read(name), format!("{name}\n").as_bytes());
+            assert_eq!(
+                rename(name, "below", RenameFlags::NOREPLACE),
+                Err(Errno::EXIST)
+            );
+            assert_eq!(rename(name, "below/file", flags), Ok(()));
+            assert_eq!(site.read("below/file"), format!("{name}\n").as_bytes());
+            for side in [0, 1] {
+                let found = fs::symlink_metadata(site.path(side, name)).unwrap();
+                assert_eq!((found.mode(), found.rdev()), (libc::S_IFCHR, 0));
+                assert_eq!((found.uid(), found.gid()), (caller.uid(), caller.gid()));
+            }
+        }
+    });
+}

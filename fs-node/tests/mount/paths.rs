@@ -1,0 +1,310 @@
+//! What paths, open directories and the working directory give while names change.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread;
+use std::time::Duration;
+
+use rustix::fs::{self as sys, AtFlags, Dir, FlockOperation, Mode, OFlags};
+use rustix::io::Errno;
+
+use crate::python::Python;
+use crate::site::together;
+use crate::sizes::on_two_mounts;
+use crate::stage::{Stage, free_addresses, has_program};
+
+/// Replaces a file in the directory `written` over and over, while three threads use it in `read`.
+fn replace_under_readers(written: &Path, read: &Path) {
+    const TEXT: &str = "a whole page";
+    fs::write(written.join("index"), TEXT).unwrap();
+    together::<4, _>(|side, goes_on| {
+        let (path, mut rounds) = (read.join("index"), 0);
+        while goes_on(rounds >= 200) {
+            match side {
+                0 => {
+                    fs::write(written.join("new"), TEXT).unwrap();
+                    fs::rename(written.join("new"), written.join("index")).unwrap();
+                    thread::sleep(Duration::from_millis(2));
+                }
+                1 => assert_eq!(fs::metadata(&path).unwrap().len(), TEXT.len() as u64),
+                _ => assert_eq!(fs::read_to_string(&path).unwrap(), TEXT),
+            }
+            rounds += 1;
+        }
+    });
+}
+
+#[test]
+fn a_file_that_this_node_replaces_always_opens() {
+    on_two_mounts(|site| replace_under_readers(&site.path(0, ""), &site.path(0, "")));
+}
+
+#[test]
+fn a_file_that_the_other_node_replaces_always_opens() {
+    on_two_mounts(|site| replace_under_readers(&site.path(0, ""), &site.path(1, "")));
+}
+
+#[test]
+fn a_file_that_a_lone_node_replaces_always_opens() {
+    let Some(stage) = Stage::new() else { return };
+    let mount = stage.mount("one", &["--alone"]);
+    replace_under_readers(&mount.dir, &mount.dir);
+    stage.finish([mount]);
+}
+
+/// Side 1 changes the working directory's ancestors and unrelated directories, all of which side 0 keeps caching.
+#[test]
+fn the_working_directory_keeps_its_path() {
+    on_two_mounts(|site| {
+        if !has_program("git", "git") || Python::start(site.stage).is_none() {
+            return;
+        }
+        let git = |script: &str| {
+            // A hook that runs the tests passes on variables that name the developer's repository.
+            let isolated = "unset $(git rev-parse --local-env-vars)
+                export GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_NOSYSTEM=1";
+            site.sh(0, &format!("{isolated}\ncd home/me; {script}"))
+        };
+        site.sh(0, "mkdir -p home/me spool; cd spool; mkdir $(seq 0 99)");
+        git("git init -q; echo text >file");
+        let home = site.path(0, "home/me").canonicalize().unwrap();
+        together::<4, _>(|side, goes_on| {
+            let mut python = Python::start(site.stage).unwrap();
+            python.run(&format!("os.chdir({home:?})"));
+            let mut rounds = 0;
+            while goes_on(rounds >= if side == 1 { 130 } else { 10 }) {
+                match side {
+                    0 => assert_eq!(git("git status --porcelain"), "?? file\n"),
+                    1 => {
+                        let busy = match rounds {
+                            0..100 => format!("spool/{rounds}"),
+                            _ => ["home", "."][rounds % 2].into(),
+                        };
+                        let name = format!("{busy}/{rounds}");
+                        assert!(!fs::exists(site.path(0, &name)).unwrap());
+                        fs::write(site.path(1, &name), "").unwrap();
+                    }
+                    2 => {
+                        let paths = python.ask("'|'.join({os.getcwd() for _ in range(2000)})");
+                        assert_eq!(Path::new(&paths), home);
+                    }
+                    // It is a walk along the path that makes the kernel drop an invalid name.
+                    _ => assert!(fs::exists(home.join("file")).unwrap()),
+                }
+                rounds += 1;
+            }
+        });
+    });
+}
+
+#[test]
+fn a_change_in_one_directory_leaves_the_others_cached() {
+    let Some(stage) = Stage::new() else { return };
+    let Some(mut python) = Python::start(&stage) else {
+        return;
+    };
+    let address = free_addresses(1).remove(0);
+    let one = stage.mount("one", &["--http-listen", &address]);
+    let other = stage.mount("other", &[]);
+    python.run("import http.client");
+    let mut requests = || {
+        python.run(&format!(
+            "server = http.client.HTTPConnection({address:?}); server.request('GET', '/metrics')
+lines = [line for line in server.getresponse().read().decode().splitlines() if 'mount_requests_total' in line]"
+        ));
+        python.ask(r#"[line for line in lines if '"lookup"' in line or '"read"' in line]"#)
+    };
+    stage.sh(
+        &other.dir,
+        "mkdir -p quiet/below busy; seq 9999 >quiet/below/file",
+    );
+    let read = || fs::read(one.path("quiet/below/file")).unwrap();
+    // The first read changes the access time.
+    let (_, text) = (read(), read());
+    for name in ["busy/1", "busy/2", "busy/3"] {
+        assert!(!fs::exists(one.path(name)).unwrap());
+        fs::write(other.path(name), "").unwrap();
+        assert!(fs::exists(one.path(name)).unwrap());
+        let before = requests();
+        assert!(
+            before.contains("lookup") && before.contains("read"),
+            "{before}"
+        );
+        assert!(read() == text);
+        assert_eq!(requests(), before);
+    }
+    stage.finish([one, other]);
+}
+
+/// Passes a result on, unless its name was removed.
+#[track_caller]
+fn unless_removed<T>(result: Result<T, impl Into<io::Error>>) -> Option<T> {
+    match result.map_err(Into::into) {
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        result => Some(result.unwrap()),
+    }
+}
+
+/// Reads all below an open directory as backup programs do, and returns how many names it saw.
+fn crawl(directory: &OwnedFd) -> usize {
+    sys::fstat(directory).unwrap();
+    let mut count = 0;
+    let listing = Dir::new(directory.try_clone().unwrap()).unwrap();
+    for entry in listing.map_while(unless_removed) {
+        let name = entry.file_name();
+        if name.to_bytes().starts_with(b".") {
+            continue;
+        }
+        count += 1;
+        // A backup takes its time, and the names that it has listed grow old.
+        thread::sleep(Duration::from_millis(2));
+        let Some(found) = unless_removed(sys::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW))
+        else {
+            continue;
+        };
+        let flags = OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let open = || sys::openat(directory, name, flags, Mode::empty());
+        match sys::FileType::from_raw_mode(found.st_mode) {
+            sys::FileType::Symlink => drop(unless_removed(sys::readlinkat(directory, name, []))),
+            sys::FileType::Directory => count += unless_removed(open()).map_or(0, |fd| crawl(&fd)),
+            _ => {
+                if let Some(file) = unless_removed(open()).map(File::from) {
+                    file.metadata().unwrap();
+                    io::read_to_string(file).unwrap();
+                }
+            }
+        }
+    }
+    count
+}
+
+#[test]
+fn a_crawl_meets_only_missing_names_while_the_other_node_removes_trees() {
+    const BUILD: &str = "for dir in tree/1/1 tree/1/2 tree/2/1/1 tree/2/2 tree/3; do
+        mkdir -p $dir; echo text >$dir/file; ln -s file $dir/link; mkfifo $dir/pipe
+    done";
+    on_two_mounts(|site| {
+        for round in 0..10 {
+            // Each round has a directory of its own, which no node has had a reason to treat with care yet.
+            site.sh(round / 5, &format!("mkdir {round}; cd {round}; {BUILD}"));
+            together::<3, _>(|side, goes_on| {
+                if side == 1 {
+                    return drop(site.sh(1, &format!("rm -r {round}/tree")));
+                }
+                while goes_on(true) {
+                    if side == 0 {
+                        crawl(&File::open(site.path(0, &round.to_string())).unwrap().into());
+                    } else {
+                        let find = format!("LC_ALL=C find {round} -ls 2>&1 >/dev/null || true");
+                        let said = site.sh(0, &find);
+                        let is_missing = |line: &str| line.ends_with("No such file or directory");
+                        assert!(said.lines().all(is_missing), "{said}");
+                    }
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn an_open_directory_that_the_other_node_has_removed_is_empty() {
+    on_two_mounts(|site| {
+        site.sh(0, "mkdir -p gone/below; echo text >gone/file");
+        let directory = OwnedFd::from(File::open(site.path(0, "gone")).unwrap());
+        assert_eq!(crawl(&directory), 2);
+        // The new directories would get its block if it were free.
+        site.sh(
+            1,
+            "rm -r gone; for n in $(seq 30); do mkdir $n; sync .; done",
+        );
+        assert_eq!(sys::fstat(&directory).unwrap().st_nlink, 0);
+        sys::seek(&directory, sys::SeekFrom::Start(0)).unwrap();
+        assert_eq!(crawl(&directory), 0);
+        for flags in [OFlags::RDONLY, OFlags::CREATE] {
+            let opened = sys::openat(&directory, "file", flags, Mode::RUSR);
+            assert_eq!(opened.err(), Some(Errno::NOENT), "{flags:?}");
+        }
+    });
+}
+
+/// Nothing was looked up in this directory, and the kernel opens a pipe without a request.
+#[test]
+fn an_unused_directory_and_a_pipe_stay_open_after_the_other_node_has_removed_them() {
+    on_two_mounts(|site| {
+        site.sh(0, "mkdir directory; mkfifo pipe");
+        let flags = OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let open = ["directory", "pipe"]
+            .map(|name| sys::open(site.path(0, name), flags, Mode::empty()).unwrap());
+        site.sh(1, "rm -r *; for n in $(seq 30); do mkdir $n; sync .; done");
+        let links = open
+            .each_ref()
+            .map(|open| sys::fstat(open).map(|found| found.st_nlink));
+        assert_eq!(links, [Ok(0); 2]);
+        assert_eq!(crawl(&open[0]), 0);
+    });
+}
+
+/// Each user of a lock file creates it, locks it, and removes it when done.
+#[test]
+fn a_contended_name_can_always_be_created() {
+    on_two_mounts(|site| {
+        together::<4, _>(|side, goes_on| {
+            let (path, mut rounds) = (site.path(side, "lock"), 0);
+            while goes_on(rounds >= 100) {
+                let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC;
+                let file = File::from(sys::open(&path, flags, Mode::RWXU).unwrap());
+                sys::flock(&file, FlockOperation::LockExclusive).unwrap();
+                if file.metadata().unwrap().nlink() > 0 {
+                    fs::remove_file(&path).unwrap();
+                }
+                drop(file);
+                rounds += 1;
+                thread::sleep(Duration::from_millis(1));
+            }
+        });
+    });
+}
+
+/// Lists an open directory again. Unlike a new `opendir`, that asks for no attributes.
+fn rewound(directory: &mut Dir) -> BTreeSet<usize> {
+    directory.rewind();
+    let number = |entry: sys::DirEntry| entry.file_name().to_str().ok()?.parse().ok();
+    directory.map(Result::unwrap).filter_map(number).collect()
+}
+
+/// Side 0 lists all the time, so that the changes of side 1 fall into its listings.
+#[test]
+fn a_rewound_directory_shows_the_names_of_now() {
+    const KEPT: usize = 5;
+    on_two_mounts(|site| {
+        let (asked, made) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        together::<2, _>(|side, goes_on| {
+            let mut directory = Dir::new(File::open(site.path(side, "")).unwrap()).unwrap();
+            while goes_on(made.load(SeqCst) >= 600) {
+                let count = made.load(SeqCst);
+                let is_quiet = count == asked.load(SeqCst);
+                if side == 0 {
+                    let found = rewound(&mut directory);
+                    if is_quiet {
+                        assert_eq!(found, (count.saturating_sub(KEPT)..count).collect());
+                        asked.store(count + 3, SeqCst);
+                    }
+                } else if is_quiet {
+                    thread::yield_now();
+                } else {
+                    fs::create_dir(site.path(1, &count.to_string())).unwrap();
+                    if let Some(old) = count.checked_sub(KEPT) {
+                        fs::remove_dir(site.path(1, &old.to_string())).unwrap();
+                    }
+                    made.store(count + 1, SeqCst);
+                }
+            }
+        });
+    });
+}

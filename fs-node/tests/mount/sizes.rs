@@ -1,0 +1,305 @@
+//! What calls on an open file see after another node has changed its size.
+
+use std::fs::{self, File};
+use std::hint::spin_loop;
+use std::io::{IoSlice, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread;
+use std::time::Duration;
+
+use rustix::fs::{FlockOperation, fcntl_lock, flock};
+
+use crate::page::PAGE_BYTES;
+use crate::python::Python;
+use crate::site::{Site, together};
+use crate::stage::Stage;
+
+/// Sides 0 and 1 do the work. Two more read the file's start without a lock, and the rest keep the processors busy.
+const CROWD: usize = 8;
+
+/// Runs a workload on two mounts with default options.
+pub(crate) fn on_two_mounts(workload: impl FnOnce(&Site<'_>)) {
+    let Some(stage) = Stage::new() else { return };
+    let mounts = stage.pair(&[]);
+    workload(&Site::new(&stage, &mounts, "site"));
+    stage.finish(mounts);
+}
+
+/// Plays a side of the [`CROWD`] from 2 on.
+fn disturb(site: &Site<'_>, side: usize, goes_on: &dyn Fn(bool) -> bool) {
+    let file = (side < 4).then(|| File::open(site.path(side, "file")).unwrap());
+    while goes_on(true) {
+        match &file {
+            Some(file) => {
+                file.read_exact_at(&mut [0; 16], 0).unwrap();
+                thread::sleep(Duration::from_millis(2));
+            }
+            None => spin_loop(),
+        }
+    }
+}
+
+#[test]
+fn records_at_the_end_under_a_range_lock_all_stay() {
+    on_two_mounts(|site| records_at_the_end(site, |file, how| fcntl_lock(file, how).unwrap()));
+}
+
+#[test]
+fn records_at_the_end_under_flock_all_stay() {
+    on_two_mounts(|site| records_at_the_end(site, |file, how| flock(file, how).unwrap()));
+}
+
+fn records_at_the_end(site: &Site<'_>, lock: fn(&File, FlockOperation)) {
+    const HEADER_BYTES: usize = 2 * PAGE_BYTES;
+    fs::write(site.path(0, "file"), [b' '; HEADER_BYTES]).unwrap();
+    let record = |side: usize, number: usize| format!("{side} {number:97}\n");
+    let written = together::<CROWD, _>(|side, goes_on| {
+        if side >= 2 {
+            disturb(site, side, goes_on);
+            return 0;
+        }
+        let path = site.path(side, "file");
+        let mut file = File::options().read(true).write(true).open(path).unwrap();
+        let mut count = 0;
+        while goes_on(count >= 150) {
+            lock(&file, FlockOperation::LockExclusive);
+            // A read first, because the kernel then trusts the size that it has.
+            file.read_exact_at(&mut [0; 16], 0).unwrap();
+            file.seek(SeekFrom::End(0)).unwrap();
+            file.write_all(record(side, count).as_bytes()).unwrap();
+            lock(&file, FlockOperation::Unlock);
+            count += 1;
+            thread::sleep(Duration::from_millis(1));
+        }
+        count
+    });
+    let mut next = [0; 2];
+    for found in site.read("file")[HEADER_BYTES..].chunks(record(0, 0).len()) {
+        let side = (0..2).find(|&side| found == record(side, next[side]).as_bytes());
+        next[side.unwrap_or_else(|| panic!("a record after {next:?} is overwritten"))] += 1;
+    }
+    assert_eq!(next, written[..2]);
+}
+
+#[test]
+fn a_read_finds_what_the_other_node_has_appended() {
+    const RECORD: [u8; 700] = [b'r'; 700];
+    on_two_mounts(|site| {
+        fs::write(site.path(0, "file"), RECORD).unwrap();
+        let last = AtomicU64::new(0);
+        together::<CROWD, _>(|side, goes_on| {
+            if side >= 2 {
+                return disturb(site, side, goes_on);
+            }
+            let path = site.path(side, "file");
+            let file = File::options().read(true).write(true).open(path).unwrap();
+            let (mut at, mut turns) = (0, 0);
+            while goes_on(side == 0 || turns >= 150) {
+                if side == 0 {
+                    at += RECORD.len() as u64;
+                    file.write_all_at(&RECORD, at).unwrap();
+                    last.store(at, SeqCst);
+                    thread::sleep(Duration::from_millis(1));
+                    continue;
+                }
+                let before = std::mem::replace(&mut at, last.load(SeqCst));
+                let mut found = [0; RECORD.len()];
+                let count = file.read_at(&mut found, at).unwrap();
+                assert!(found == RECORD, "{count} bytes at {at}: {found:?}");
+                turns += u32::from(at > before);
+            }
+        });
+    });
+}
+
+/// LMDB reads through a mapping that is longer than its file, and a reader makes no system call for a transaction.
+#[test]
+fn an_lmdb_reader_follows_a_writer_on_the_other_node() {
+    on_two_mounts(|site| {
+        let start = || Python::with(site.stage, "lmdb", "import lmdb");
+        let (Some(mut writer), Some(mut reader)) = (start(), start()) else {
+            return;
+        };
+        let [written, read] = [0, 1].map(|side| site.path(side, "base"));
+        writer.run(&format!("base = lmdb.open({written:?}, 1 << 26)"));
+        reader.run(&format!(
+            "base = lmdb.open({read:?}, 1 << 26, readonly=True)"
+        ));
+        for count in [10, 11, 12, 100, 1000, 5000] {
+            writer.run(&format!(
+                "with base.begin(write=True) as t:
+                    for n in range(t.stat()['entries'], {count}): t.put(b'%08d' % n, b'v' * 100)"
+            ));
+            reader.run("with base.begin() as t: values = [value for _, value in t.cursor()]");
+            assert_eq!(reader.ask("values.count(b'v' * 100)"), count.to_string());
+        }
+    });
+}
+
+/// Returns a file's first bytes, which are neither zeros nor capitals.
+fn letters(count: usize) -> String {
+    ('a'..='w').cycle().take(count).collect()
+}
+
+/// Has side 1 open, map and cache the file `name` as `file`. Then changes its size on side 0.
+fn resize_behind(
+    site: &Site<'_>,
+    python: &mut Python,
+    (name, writes): (&str, bool),
+    (old, new): (usize, usize),
+) {
+    fs::write(site.path(0, name), letters(old)).unwrap();
+    let (path, writes) = (site.path(1, name), u8::from(writes));
+    python.run(&format!(
+        "file = Open({path:?}, {writes}); file.fstat(); file.read(ROOM)"
+    ));
+    let file = File::options()
+        .write(true)
+        .open(site.path(0, name))
+        .unwrap();
+    match new > old {
+        true => file.write_all_at(&letters(new).as_bytes()[old..], old as u64),
+        false => file.set_len(new as u64),
+    }
+    .unwrap();
+}
+
+#[test]
+fn a_store_into_the_new_part_of_the_last_page_is_kept() {
+    on_two_mounts(|site| {
+        let Some(mut python) = Python::start(site.stage) else {
+            return;
+        };
+        resize_behind(site, &mut python, ("file", true), (100, 200));
+        let mut wanted = letters(200);
+        assert_eq!(python.ask("file.load(150)"), wanted[150..151]);
+        assert_eq!(python.ask("file.store(150)"), "S");
+        wanted.replace_range(150..151, "S");
+        assert_eq!(site.read("file"), wanted.as_bytes());
+    });
+}
+
+/// The calls that use the kernel's size without a request.
+const SILENT: [&str; 6] = [
+    "append",
+    "sendfile",
+    "splice",
+    "copy_file_range",
+    "load",
+    "store",
+];
+
+/// Makes one of the [`SILENT`] calls on a file of `size` bytes, and returns whether all is as on a local filesystem.
+fn sees_size(site: &Site<'_>, python: &mut Python, name: &str, call: &str, size: usize) -> bool {
+    let mut wanted = letters(size);
+    let mut says = |call: String, answer: &str| python.ask(&format!("file.{call}")) == answer;
+    let is_right = match call {
+        "append" => {
+            wanted.push('A');
+            says("append(b'A')".into(), "1")
+        }
+        "load" | "store" => {
+            let last = size.saturating_sub(1);
+            if call == "store" && size > 0 {
+                wanted.replace_range(last.., "S");
+            }
+            let beyond = size.next_multiple_of(PAGE_BYTES);
+            (size == 0 || says(format!("{call}({last})"), &wanted[last..]))
+                && (size == beyond || says(format!("load({size})"), "0"))
+                && says(
+                    format!("{call}({beyond})"),
+                    &format!("signal {}", libc::SIGBUS),
+                )
+        }
+        _ => says(format!("{call}()"), &wanted),
+    };
+    python.run("file.close()");
+    is_right && site.read(name) == wanted.as_bytes()
+}
+
+/// Checks each silent call after each kind of change, with only `refresh` in between.
+fn silent_calls_follow(refresh: &str) {
+    const GROWTH: [(usize, usize); 4] =
+        [(0, 1), (4, 11), (100, 9000), (PAGE_BYTES, 3 * PAGE_BYTES)];
+    const TRUNCATION: [(usize, usize); 4] = [(11, 4), (9000, 100), (9000, PAGE_BYTES), (100, 0)];
+    on_two_mounts(|site| {
+        let Some(mut python) = Python::start(site.stage) else {
+            return;
+        };
+        let mut wrong = Vec::new();
+        for (old, new) in GROWTH.into_iter().chain(TRUNCATION) {
+            // The kernel answers a fault in a file that it takes for empty by itself.
+            if old == 0 && refresh.starts_with("load") {
+                continue;
+            }
+            for call in SILENT {
+                let name = format!("{call} from {old} to {new}");
+                let writes = matches!(call, "append" | "store");
+                resize_behind(site, &mut python, (&name, writes), (old, new));
+                python.run(&format!("file.{refresh}"));
+                if !sees_size(site, &mut python, &name, call, new) {
+                    wrong.push(name);
+                }
+            }
+        }
+        assert!(wrong.is_empty(), "after {refresh}: {wrong:#?}");
+    });
+}
+
+#[test]
+fn silent_calls_see_the_size_after_flock() {
+    silent_calls_follow("flock()");
+}
+
+#[test]
+fn silent_calls_see_the_size_after_a_range_lock() {
+    silent_calls_follow("lockf()");
+}
+
+#[test]
+fn silent_calls_see_the_size_after_a_read() {
+    silent_calls_follow("read(1)");
+}
+
+#[test]
+fn silent_calls_see_the_size_after_fstat() {
+    silent_calls_follow("fstat()");
+}
+
+#[test]
+fn silent_calls_see_the_size_after_a_page_fault() {
+    silent_calls_follow("load(0)");
+}
+
+/// The kernel puts up to 256 pages of memory into one request, and counts those of each piece anew.
+#[test]
+fn an_appending_writev_of_256_pages_stays_whole() {
+    let Some(stage) = Stage::new() else { return };
+    let mounts = stage.pair(&["--hold-ms", "0"]);
+    let site = Site::new(&stage, &mounts, "site");
+    for (pieces, bytes) in [(256, 1), (128, PAGE_BYTES), (1, 255 * PAGE_BYTES)] {
+        let name = format!("{pieces} pieces");
+        together::<2, _>(|side, _| {
+            let path = site.path(side, &name);
+            let mut file = File::options()
+                .create(true)
+                .append(true)
+                .open(path)
+                .unwrap();
+            for number in 0..20 {
+                let memory = vec![(2 * number + side) as u8; bytes + PAGE_BYTES];
+                // A piece that begins in the last byte of a page touches the most pages.
+                let start = PAGE_BYTES - 1 - memory.as_ptr().addr() % PAGE_BYTES;
+                let record = vec![IoSlice::new(&memory[start..][..bytes]); pieces];
+                assert_eq!(file.write_vectored(&record).unwrap(), pieces * bytes);
+            }
+        });
+        let found = site.read(&name);
+        assert_eq!(found.len(), 40 * pieces * bytes);
+        let is_whole = |record: &[u8]| record[1..] == record[..record.len() - 1];
+        assert!(found.chunks(pieces * bytes).all(is_whole), "{name}");
+    }
+    stage.finish(mounts);
+}

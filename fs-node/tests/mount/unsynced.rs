@@ -1,0 +1,78 @@
+//! Changes that no program syncs reach the device by themselves, and survive a killed daemon.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use crate::page::{PAGE_BYTES, Page};
+use crate::stage::{Plan, Stage, within};
+
+/// The promise is 5 s. This leaves room for a busy machine, and ends before any other timer of the node or the kernel.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// Makes a durable file of one block, and returns where the volume has that.
+fn place(stage: &Stage, path: &Path) -> u64 {
+    let block = [b'f'; PAGE_BYTES];
+    fs::write(path, block).unwrap();
+    File::open(path).unwrap().sync_all().unwrap();
+    let volume = fs::read(&stage.volume).unwrap();
+    let nth = volume.chunks(PAGE_BYTES).position(|found| found == block);
+    (nth.expect("the block is on the volume") * PAGE_BYTES) as u64
+}
+
+/// Changes a file's first word twice, so that the second change meets a page that was written back. Kills the daemon
+/// once the device has that, and reads the file on a new mount.
+fn survives(flags: &[&str], stores: bool) {
+    let plan = Plan {
+        size: "64m",
+        // The next mount waits for the end of the lease.
+        session_lease_ms: 5_000,
+        ..Plan::default()
+    };
+    let Some(stage) = Stage::with(plan) else {
+        return;
+    };
+    let one = stage.mount("one", flags);
+    let path = one.path("file");
+    let at = place(&stage, &path);
+    // Both stay open, because a close writes dirty pages back.
+    let page = stores.then(|| Page::map(&path));
+    let file = File::options().write(true).open(&path).unwrap();
+    let volume = File::open(&stage.volume).unwrap();
+    for word in [1_u64, 2] {
+        match &page {
+            Some(page) => page.word().store(word, SeqCst),
+            None => file.write_all_at(&word.to_ne_bytes(), 0).unwrap(),
+        }
+        within(PATIENCE, "the device has the change", || {
+            let mut found = [0; 8];
+            volume.read_exact_at(&mut found, at).unwrap();
+            found == word.to_ne_bytes()
+        });
+    }
+    one.kill();
+    drop((page, file));
+    let next = stage.mount("one", flags);
+    assert_eq!(
+        fs::read(next.path("file")).unwrap()[..8],
+        2_u64.to_ne_bytes()
+    );
+    stage.finish([next]);
+}
+
+#[test]
+fn an_overwrite_survives_without_a_sync() {
+    survives(&["--alone"], false);
+}
+
+#[test]
+fn a_store_on_a_lone_node_survives_without_a_sync() {
+    survives(&["--alone"], true);
+}
+
+#[test]
+fn a_store_in_a_cluster_survives_without_a_sync() {
+    survives(&[], true);
+}
