@@ -1,16 +1,16 @@
-//! Follows an append that goes through the kernel's cache, from its first request to its end.
+//! Keeps appended records whole.
 //!
-//! The kernel picks the offset from its own size, copies the record there, and sends it in parts. Until the end, the
-//! file must stay on this node, or another record would land between the parts. And a size that another node has
-//! outdated must stay as it is, because it hides the misplaced copy from this node's readers.
+//! The kernel picks an append's offset from its own size, copies the record into its cache there, and sends it in
+//! parts. So a handle that is opened with `O_APPEND` bypasses the cache, and its reads do too. Only an `O_APPEND` that
+//! `fcntl` sets later goes through the cache. Then the file stays on this node until the last part has arrived.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::caller::{Caller, Progress, is_asleep_in};
-use super::daemon::{Daemon, LOOK};
-use super::inodes::{Inode, Reply};
+use super::daemon::{Call, Daemon, LOOK};
+use super::inodes::{Errno, Inode, Reply, locked};
 use super::pages::Loan;
 
 /// How long a sleeping thread may take to send the next part. It may be waiting for its buffer, which another node
@@ -18,33 +18,14 @@ use super::pages::Loan;
 const ASLEEP_MAX: Duration = Duration::from_secs(1);
 
 impl Daemon {
-    /// Notes a request for a file's capabilities, which a write makes after it has picked its offset.
-    pub(super) fn before_append<T: 'static>(
-        self: &Arc<Self>,
-        caller: Caller,
-        number: u64,
-        reply: Reply<T>,
-    ) -> Reply<T> {
-        let Some(inode) = self.inodes.get(number) else {
-            return reply;
-        };
-        let mut state = inode.state();
-        if !state.has_cached_appends || state.size.is_right || state.append.is_some() {
-            return reply;
-        }
-        state.append = Some(caller.request);
-        drop(state);
-        self.until_next_part(caller, inode, None, reply)
-    }
-
     /// Keeps the append and its loan after the answer, until the thread has sent the next part or has left the call.
-    pub(super) fn until_next_part<T: 'static>(
+    pub(super) fn until_next_part(
         self: &Arc<Self>,
         caller: Caller,
         inode: Arc<Inode>,
         loan: Option<Loan>,
-        reply: Reply<T>,
-    ) -> Reply<T> {
+        reply: Reply<u32>,
+    ) -> Reply<u32> {
         let daemon = Arc::clone(self);
         Box::new(move |result| {
             reply(result);
@@ -70,5 +51,36 @@ impl Daemon {
             }
             sleep(LOOK);
         }
+    }
+}
+
+impl Call {
+    /// Reads through a handle that bypasses the cache.
+    pub(super) fn read_past_cache(&self, offset: u64, len: usize) -> Result<Vec<u8>, Errno> {
+        let daemon = &self.daemon;
+        let mappable = Vec::from_iter(locked(&daemon.inodes.mappable).values().cloned());
+        let may_be_mapped = mappable.iter().any(|file| file.state().had_pages);
+        if may_be_mapped
+            && self
+                .caller
+                .reads_into_mapping(daemon.kernel().place().device)
+        {
+            // The kernel has pinned the buffer's pages, and a recall would drop them together with the data.
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    pid = self.caller.pid,
+                    "a read into a shared mapping of the volume fails with EINVAL, because its file was opened with O_APPEND; open it without that flag for such reads"
+                );
+            });
+            return Err(Errno(libc::EINVAL));
+        }
+        if !daemon.abilities().maps_any_handle {
+            // The same kernels write no mapped page back before such a read.
+            self.collect_stores();
+        }
+        daemon.try_refresh_size(self.owner, &self.inode);
+        let file = self.pin()?;
+        daemon.contents(self.owner, &file, offset, len)
     }
 }

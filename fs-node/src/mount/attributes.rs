@@ -69,7 +69,7 @@ impl Call {
     /// Reads the attributes after a change of them. The kernel takes that answer whatever has happened since.
     pub(super) fn impose_attributes(&self) -> Result<Dinode, Errno> {
         let (_holder, dinode) = self.show(Self::look_at_any)?;
-        self.inode.state().size.impose(dinode.size);
+        self.inode.state().size.impose(self.caller, dinode.size);
         if self.daemon.is_shared {
             let subject = Subject::Attributes(self.inode.number);
             self.daemon.unapplied.expect(self.caller, subject);

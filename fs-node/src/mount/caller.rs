@@ -1,8 +1,13 @@
 //! The thread behind a request, and what `/proc` knows of it. A thread outside the daemon's PID namespace has no entry.
 
+use std::fs::{self, File};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::process;
 use std::sync::LazyLock;
-use std::{fs, process};
+use std::thread::sleep;
+use std::time::Duration;
 
 use fs_core::gfs2::disk::{Dinode, FileType};
 use rustix::process::geteuid;
@@ -58,6 +63,67 @@ impl Caller {
         // `fs.protected_regular` may refuse even root.
         let is_protected = directory.mode & libc::S_ISVTX != 0 && !owns;
         file.file_type() == Some(FileType::Regular) && allows && !is_protected
+    }
+
+    /// Returns whether the buffer of the thread's read may be a shared mapping of a file on `device`.
+    pub(super) fn reads_into_mapping(self, (major, minor): (u32, u32)) -> bool {
+        let number = |text: &str| u64::from_str_radix(text.trim_start_matches("0x"), 16).ok();
+        let device = format!("{major:02x}:{minor:02x}");
+        let mapping = |line: &str| {
+            let fields = Vec::from_iter(line.split(' ').take(4));
+            let &[range, "rw-s" | "rwxs" | "-w-s" | "-wxs", _, on] = &fields[..] else {
+                return None;
+            };
+            let (start, end) = range.split_once('-').filter(|_| on == device)?;
+            Some(number(start)?..number(end)?)
+        };
+        let maps = read(self.pid, "maps").unwrap_or_default();
+        let mappings = Vec::from_iter(maps.lines().filter_map(mapping));
+        !mappings.is_empty()
+            && self.buffers().is_none_or(|buffers| {
+                let overlap = |one: &Range<u64>, other: &Range<u64>| {
+                    one.start.max(other.start) < one.end.min(other.end)
+                };
+                buffers
+                    .iter()
+                    .any(|one| mappings.iter().any(|other| overlap(one, other)))
+            })
+    }
+
+    /// Returns the memory into which the thread is reading, or `None` if its system call does not show that.
+    fn buffers(self) -> Option<Vec<Range<u64>>> {
+        let call = loop {
+            // The thread is about to sleep for its answer.
+            match read(self.pid, "syscall")? {
+                running if running.starts_with("running") => sleep(Duration::from_micros(50)),
+                call => break call,
+            }
+        };
+        let mut words = call.split(' ');
+        let kind = words.next()?.parse().ok()?;
+        let mut arguments = words
+            .skip(1)
+            .map(|word| u64::from_str_radix(word.get(2..)?, 16).ok());
+        let (at, count) = (arguments.next()??, arguments.next()??);
+        let buffer = |at: u64, len: u64| at..at.saturating_add(len);
+        match kind {
+            libc::SYS_read | libc::SYS_pread64 => Some(vec![buffer(at, count)]),
+            libc::SYS_readv | libc::SYS_preadv | libc::SYS_preadv2 => {
+                let mut pieces = vec![0; 16 * count.min(libc::UIO_MAXIOV as u64) as usize];
+                let memory = File::open(format!("/proc/{}/mem", self.pid)).ok()?;
+                memory.read_exact_at(&mut pieces, at).ok()?;
+                let words =
+                    Vec::from_iter(pieces.as_chunks().0.iter().copied().map(u64::from_ne_bytes));
+                Some(
+                    words
+                        .chunks(2)
+                        .map(|piece| buffer(piece[0], piece[1]))
+                        .collect(),
+                )
+            }
+            libc::SYS_sendfile | libc::SYS_splice | libc::SYS_copy_file_range => Some(Vec::new()),
+            _ => None,
+        }
     }
 
     /// Returns whether [`Progress`] can follow the thread. `/proc` may hide those of other users.

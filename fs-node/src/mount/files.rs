@@ -51,7 +51,7 @@ impl Call {
     fn open_pinned(&self, pin: Arc<CachedInode>, flags: i32, reply: Reply<u64>) {
         let mut handle = self.daemon.new_id() << HANDLE_BITS;
         handle |= u64::from(can_write(flags)) * WRITES;
-        handle |= u64::from(bypasses_cache(flags)) * BYPASSES_CACHE;
+        handle |= u64::from(self.daemon.bypasses_cache(flags)) * BYPASSES_CACHE;
         handle |= u64::from(asks_for_sync(flags)) * SYNCS;
         handle |= u64::from(flags & libc::O_ACCMODE == libc::O_RDWR) * MAPS;
         if let Err(errno) = self.daemon.refresh_size(self.owner, &self.inode) {
@@ -63,7 +63,6 @@ impl Call {
                 let mut state = inode.state();
                 state.pins.push(pin);
                 state.handles += 1;
-                state.has_cached_appends |= handle & MAPS != 0 && flags & libc::O_APPEND != 0;
                 if handle & MAPS != 0 {
                     state.mappers += 1;
                     locked(&daemon.inodes.mappable).insert(inode.number, Arc::clone(&inode));
@@ -295,7 +294,7 @@ impl Call {
             0 => {
                 let end = if keeps_size { 0 } else { bytes.end };
                 self.change(|fs, owner, number| fs.allocate(owner, number, bytes, keeps_size))?;
-                self.inode.state().size.extend(end);
+                self.inode.state().size.extend(self.caller, end);
                 Ok(())
             }
             libc::FALLOC_FL_PUNCH_HOLE => {
@@ -308,7 +307,7 @@ impl Call {
 
     /// Waits until stores into mappings have their blocks, and returns whether there could be any. The kernel does not
     /// write them back before a seek, so `cp` would skip them as holes.
-    fn collect_stores(&self) -> bool {
+    pub(super) fn collect_stores(&self) -> bool {
         let state = self.inode.state();
         let first_read = state.first_read;
         if first_read.is_none() || state.pages.loan() != State::Ex {
@@ -334,6 +333,13 @@ impl Call {
 }
 
 impl Daemon {
+    /// Returns whether an open with these flags gets `FOPEN_DIRECT_IO`. A later `fcntl` does not change that.
+    fn bypasses_cache(&self, flags: i32) -> bool {
+        let mode = flags & libc::O_ACCMODE;
+        flags & libc::O_APPEND != 0
+            && (mode == libc::O_WRONLY || mode == libc::O_RDWR && self.is_shared)
+    }
+
     /// Closes a handle. The kernel has written its dirty pages back by now.
     pub(super) fn release(self: &Arc<Self>, number: u64, handle: u64) {
         self.locks.release(number, handle);
@@ -343,6 +349,9 @@ impl Daemon {
         let mut state = inode.state();
         state.pins.pop();
         state.handles = state.handles.saturating_sub(1);
+        if state.handles == 0 {
+            state.size.confirm(None);
+        }
         state.mappers -= u32::from(handle & MAPS != 0);
         if handle & MAPS != 0 && state.mappers == 0 {
             locked(&self.inodes.mappable).remove(&number);
@@ -356,12 +365,11 @@ impl Daemon {
 /// Returns whether a write must be durable before its answer. The kernel sends an FSYNC after a synchronous write, but
 /// not if the handle bypasses its cache. It puts `RWF_SYNC`, `RWF_DSYNC` and the mount's `sync` into `flags`.
 pub(super) const fn must_sync(handle: u64, flags: i32) -> bool {
-    handle & BYPASSES_CACHE != 0 && asks_for_sync(flags)
+    bypasses_cache(handle) && asks_for_sync(flags)
 }
 
-/// Returns whether an open with these flags gets `FOPEN_DIRECT_IO`. A later `fcntl` does not change that.
-pub(super) const fn bypasses_cache(flags: i32) -> bool {
-    flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_WRONLY | libc::O_APPEND
+pub(super) const fn bypasses_cache(handle: u64) -> bool {
+    handle & BYPASSES_CACHE != 0
 }
 
 /// Covers `O_SYNC` too, which includes the bit of `O_DSYNC`.

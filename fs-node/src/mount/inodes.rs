@@ -105,8 +105,9 @@ pub(super) struct InodeState {
     /// The attributes of the last answer.
     pub(super) shown: Option<Dinode>,
     pub(super) size: KernelSize,
-    /// Whether a program appends through the cache, and the last request of an append that is under way.
-    pub(super) has_cached_appends: bool,
+    /// Whether the kernel has ever had a page of it.
+    pub(super) had_pages: bool,
+    /// The last request of an append that is under way in the kernel's cache.
     pub(super) append: Option<u64>,
     /// When the node last gave up the inode's glock.
     pub(super) revoked_at: Option<Instant>,
@@ -202,7 +203,7 @@ impl Inodes {
                     is_nameless: false,
                     shown: None,
                     size: KernelSize::default(),
-                    has_cached_appends: false,
+                    had_pages: false,
                     append: None,
                     first_read: None,
                     revoked_at: None,

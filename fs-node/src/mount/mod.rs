@@ -9,7 +9,7 @@
 //! | `pages.rs` | the loop around [`fs_core::kernel_cache`], which keeps pages coherent |
 //! | `directories.rs` | the loop around [`fs_core::name_cache`], which keeps names coherent |
 //! | `sizes.rs` | the kernel's size of a file that another node has changed |
-//! | `appends.rs` | follows an append that the kernel sends in parts |
+//! | `appends.rs` | keeps appended records whole |
 //! | `write_backs.rs` | gets stores into mappings out of the kernel |
 //! | `caller.rs`, `unapplied.rs` | the threads behind requests, and whether they have applied their answers |
 //! | `own_calls.rs` | the daemon's system calls on its own mount |

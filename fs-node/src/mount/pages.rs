@@ -75,8 +75,10 @@ impl Daemon {
             && kind != Kind::WriteBack
             && self.is_shared
         {
-            (state.has_cached_appends, state.append) = (true, Some(write.caller.request));
+            state.append = Some(write.caller.request);
         }
+        let fills = matches!(kind, Kind::Read | Kind::Write { cached: true, .. });
+        state.had_pages |= fills && !bytes.is_empty();
         let id = self.new_id();
         state.jobs.insert(id, job);
         self.step_locked(&inode, state, Input::Arrived(Request { id, kind, bytes }));

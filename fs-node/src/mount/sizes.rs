@@ -23,7 +23,7 @@ use dlm_locks::{Owner, State};
 use fs_core::gfs2::disk::{Dinode, FileType};
 use fs_core::kernel_cache::Input;
 
-use super::caller::is_asleep_in;
+use super::caller::{Caller, is_asleep_in};
 use super::daemon::{Call, Daemon, LOOK, WOULD_WAIT, until};
 use super::inodes::{Errno, Inode, Reply, Write, locked};
 use super::own_calls::{OwnCall, ask_for_size, own_thread};
@@ -44,6 +44,8 @@ pub(super) struct KernelSize {
     pub(super) is_right: bool,
     /// Whether it may be too large all the same, because the daemon could not lower it.
     is_doubtful: bool,
+    /// The thread that will raise it once it gets a processor, and to what.
+    coming: Option<(u32, u64)>,
     /// Counts the changes of the bounds.
     changes: u64,
     /// Whether the kernel may have zeroed bytes that a waiting write has copied into its page.
@@ -63,15 +65,28 @@ impl KernelSize {
         take(&mut self.is_doubtful) || is_new
     }
 
-    /// Notes that the kernel will take this size.
-    pub(super) const fn impose(&mut self, size: u64) {
-        self.set(size, size);
+    /// Notes an answer from which the kernel will take this size.
+    pub(super) fn impose(&mut self, caller: Caller, size: u64) {
+        let (least, _) = self.bounds.unwrap_or_default();
+        self.set(least.min(size), size);
+        self.coming = Some((caller.pid, size));
     }
 
     /// Notes a write or an allocation, after which the kernel raises its size to `end`.
-    pub(super) fn extend(&mut self, end: u64) {
+    pub(super) fn extend(&mut self, caller: Caller, end: u64) {
         let (least, most) = self.bounds.unwrap_or_default();
-        self.set(least.max(end), most.max(end));
+        let end = self.coming.map_or(end, |(_, earlier)| end.max(earlier));
+        self.set(least, most.max(end));
+        self.coming = Some((caller.pid, end));
+    }
+
+    /// Notes that a thread has left its last call. `None` stands for all threads.
+    pub(super) fn confirm(&mut self, pid: Option<u32>) {
+        let is_done = |(by, _): &mut (u32, u64)| pid.is_none_or(|pid| pid == *by && pid != 0);
+        if let (Some((_, end)), Some((least, _))) = (self.coming.take_if(is_done), &mut self.bounds)
+        {
+            *least = end.max(*least);
+        }
     }
 
     pub(super) fn most(&self) -> u64 {
@@ -79,8 +94,14 @@ impl KernelSize {
     }
 
     const fn set(&mut self, least: u64, most: u64) {
-        self.bounds = Some((least, most));
+        (self.bounds, self.coming) = (Some((least, most)), None);
         self.changes += 1;
+    }
+}
+
+impl Inode {
+    fn has_right_size(&self) -> bool {
+        self.state().size.is_right
     }
 }
 
@@ -102,7 +123,7 @@ impl Daemon {
             if let Some(read) = self.try_with_size(owner, inode, &look)? {
                 return Ok(read);
             }
-            while inode.state().append.is_some() && !self.has_right_size(inode) {
+            while inode.state().append.is_some() && !inode.has_right_size() {
                 self.check_serving()?;
                 sleep(LOOK);
             }
@@ -119,7 +140,7 @@ impl Daemon {
         let mut loan = None;
         loop {
             let (holder, dinode) = look()?;
-            if self.has_right_size(inode) || dinode.file_type() != Some(FileType::Regular) {
+            if inode.has_right_size() || dinode.file_type() != Some(FileType::Regular) {
                 return Ok(Some((holder, dinode)));
             }
             if owner == Owner(0) {
@@ -140,7 +161,7 @@ impl Daemon {
         owner: Owner,
         inode: &Arc<Inode>,
     ) -> Result<(), Errno> {
-        if !self.has_right_size(inode) {
+        if !inode.has_right_size() {
             self.with_size(owner, inode, || self.look(owner, inode.number))?;
         }
         Ok(())
@@ -149,7 +170,7 @@ impl Daemon {
     /// Works like [`Self::refresh_size`] for a request that an append may be waiting for. If the inode cannot be read,
     /// that request fails by itself.
     pub(super) fn try_refresh_size(self: &Arc<Self>, owner: Owner, inode: &Arc<Inode>) {
-        if !self.has_right_size(inode) {
+        if !inode.has_right_size() {
             let _ = self.try_with_size(owner, inode, || self.look(owner, inode.number));
         }
     }
@@ -167,7 +188,7 @@ impl Daemon {
         loan: Option<Loan>,
     ) -> Result<(), Obstacle> {
         let _turn = locked(&inode.correcting);
-        if self.has_right_size(inode) {
+        if inode.has_right_size() {
             return Ok(());
         }
         self.await_attributes(inode.number);
@@ -189,7 +210,7 @@ impl Daemon {
             && loan.is_none_or(|loan| self.lower_size(inode, dinode, loan));
         let now = &mut inode.state().size;
         if is_right && now.changes == known.changes {
-            now.impose(size);
+            now.set(size, size);
             now.is_right = true;
         } else {
             now.offer(size);
@@ -200,10 +221,6 @@ impl Daemon {
     /// Waits for the answers that change an inode's size or permissions. A notification would discard them, or they it.
     pub(super) fn await_attributes(&self, number: u64) {
         self.unapplied.await_applied(Subject::Attributes(number));
-    }
-
-    pub(super) fn has_right_size(&self, inode: &Inode) -> bool {
-        !self.is_shared || inode.state().size.is_right
     }
 
     fn raise_size(self: &Arc<Self>, number: u64, size: u64) -> bool {
@@ -258,17 +275,17 @@ impl Daemon {
         reply: Reply<u32>,
     ) -> Reply<u32> {
         let (caller, is_append) = (write.caller, write.cached && write.append);
-        let Some(landed) = landed.filter(|_| self.is_shared) else {
+        let Some(landed) = landed else {
             inode.state().end_append(caller);
             return reply;
         };
         let (len, true_end) = (landed.end - landed.start, landed.end);
         let end = write.offset + len;
         let mut state = inode.state();
-        state.size.extend(end);
+        state.size.extend(caller, end);
         state.size.is_right &= end == true_end;
         // The kernel ends a request after a partial page that it does not have.
-        let may_continue = is_append && end.is_multiple_of(PAGE) && len < PAGE;
+        let may_continue = self.is_shared && is_append && end.is_multiple_of(PAGE) && len < PAGE;
         if end == true_end && !may_continue {
             state.end_append(caller);
             return reply;
@@ -292,7 +309,7 @@ impl Daemon {
                 let subject = Subject::Attributes(inode.number);
                 daemon.unapplied.expect(caller, subject);
                 let mut state = inode.state();
-                state.size.extend(end);
+                state.size.extend(caller, end);
                 state.size.is_right = false;
                 drop(state);
                 reply(result);
@@ -306,7 +323,7 @@ impl Daemon {
     pub(super) fn after_size(self: &Arc<Self>, number: u64, reply: Reply<()>) -> Reply<()> {
         let daemon = Arc::clone(self);
         Box::new(move |result| match daemon.inodes.get(number) {
-            Some(inode) if result.is_ok() && !daemon.has_right_size(&inode) => {
+            Some(inode) if result.is_ok() && !inode.has_right_size() => {
                 daemon.spawn(&daemon.requests, move |daemon, owner| {
                     // The lock is granted. If the file cannot be read, the next call says so.
                     let _ = daemon.refresh_size(owner, &inode);
@@ -325,10 +342,18 @@ impl Call {
         look: impl Fn() -> Result<(H, Dinode), Errno>,
     ) -> Result<(H, Dinode), Errno> {
         let read = look()?;
-        if self.inode.state().handles == 0 || self.daemon.has_right_size(&self.inode) {
+        let mut state = self.inode.state();
+        state.size.confirm(Some(self.caller.pid));
+        // A program must not hear of a write's new size before the writer has given it to the kernel.
+        let is_behind = state
+            .size
+            .bounds
+            .is_some_and(|(least, _)| least < read.1.size);
+        state.size.is_right &= !is_behind || state.handles == 0;
+        if state.handles == 0 || state.size.is_right {
             return Ok(read);
         }
-        drop(read);
+        drop((state, read));
         self.daemon.with_size(self.owner, &self.inode, look)
     }
 

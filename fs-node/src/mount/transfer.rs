@@ -84,7 +84,7 @@ impl Daemon {
         }
     }
 
-    fn contents(
+    pub(super) fn contents(
         &self,
         owner: Owner,
         file: &CachedInode,

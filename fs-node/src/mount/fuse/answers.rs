@@ -47,7 +47,7 @@ answers! {
     ReplyWrite, u32, |reply, count, _| reply.written(count);
     ReplyLseek, i64, |reply, offset, _| reply.offset(offset);
     ReplyIoctl, Vec<u8>, |reply, data, _| reply.ioctl(0, &data);
-    ReplyOpen, (u64, i32), |reply, (handle, flags), _| reply.opened(FileHandle(handle), open_flags(flags));
+    ReplyOpen, u64, |reply, handle, _| reply.opened(FileHandle(handle), open_flags(handle));
     ReplyOpen, (), |reply, (), _| reply.opened(FileHandle(0), FopenFlags::empty());
     ReplyAttr, (Dinode, bool), |reply, (dinode, may_cache), shift| {
         reply.attr(&lifetime(may_cache), &attributes(&dinode, shift));
@@ -56,9 +56,9 @@ answers! {
         let (kept, named, found, generation) = parts(&entry, shift);
         reply.entry_with_ttls(&kept, &named, &found, generation);
     };
-    ReplyCreate, ((Entry, u64), i32), |reply, ((entry, handle), flags), shift| {
+    ReplyCreate, (Entry, u64), |reply, (entry, handle), shift| {
         let (kept, named, found, generation) = parts(&entry, shift);
-        reply.created_with_ttls(&kept, &named, &found, generation, FileHandle(handle), open_flags(flags));
+        reply.created_with_ttls(&kept, &named, &found, generation, FileHandle(handle), open_flags(handle));
     };
     ReplyXattr, (Vec<u8>, u32), |reply, (value, room), _| match room {
         0 => reply.size(value.len() as u32),
@@ -85,11 +85,9 @@ answers! {
     };
 }
 
-/// The kernel splits a cached write at page boundaries, so another node's record could land inside an appended one. A
-/// handle that only appends can bypass the cache safely, because it can be neither read nor mapped.
-fn open_flags(flags: i32) -> FopenFlags {
+fn open_flags(handle: u64) -> FopenFlags {
     let mut chosen = FopenFlags::FOPEN_KEEP_CACHE;
-    chosen.set(FopenFlags::FOPEN_DIRECT_IO, bypasses_cache(flags));
+    chosen.set(FopenFlags::FOPEN_DIRECT_IO, bypasses_cache(handle));
     chosen
 }
 

@@ -117,17 +117,7 @@ impl Requests {
         reply: impl Answer<T>,
         work: impl Fn(&Call) -> Result<T, Errno> + Send + 'static,
     ) {
-        self.serve_accepted(request, node, self.accept(request, kind, reply), work);
-    }
-
-    /// Works like [`Self::serve_cached`] for a request that is already counted.
-    pub(super) fn serve_accepted<T: 'static>(
-        &self,
-        request: &Request,
-        node: INodeNo,
-        reply: Reply<T>,
-        work: impl Fn(&Call) -> Result<T, Errno> + Send + 'static,
-    ) {
+        let reply = self.accept(request, kind, reply);
         let call = self.0.call(caller(request), self.number(node));
         match call.map(|call| (work(&call), call)) {
             Ok((Err(WOULD_WAIT), call)) => call.spawn(move |call| reply(work(&call))),
@@ -211,7 +201,6 @@ impl Requests {
         reply: ReplyCreate,
     ) {
         self.begin(request, "create", parent, reply, move |call, reply| {
-            let reply: Reply<_> = Box::new(move |made| reply(made.map(|made| (made, flags))));
             call.create(name.as_deref(), &new, umask, flags, reply);
         });
     }

@@ -22,6 +22,8 @@ const SHORT_NAME_LIFETIME: Duration = Duration::from_millis(50);
 pub(crate) struct Abilities {
     /// Since Linux 6.2. Any other way to end a name also detaches what is mounted on it.
     pub(crate) expires_names: bool,
+    /// Since Linux 6.6, a handle that bypasses the cache can be mapped shared.
+    pub(crate) maps_any_handle: bool,
     /// Since Linux 6.16, an invalidation waits for write-backs that it has not started itself.
     pub(crate) awaits_write_backs: bool,
 }

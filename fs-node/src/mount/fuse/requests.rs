@@ -24,7 +24,7 @@ use super::dispatch::{Requests, caller};
 use super::notify::Abilities;
 use crate::mount::caller::Caller;
 use crate::mount::daemon::Call;
-use crate::mount::files::must_sync;
+use crate::mount::files::{bypasses_cache, must_sync};
 use crate::mount::inodes::{ENOENT, Errno, Job, Write};
 use crate::mount::own_calls::OWN_HANDLE;
 use crate::vfs::{SetAttributes, WriteKind};
@@ -55,7 +55,9 @@ impl fuser::Filesystem for Requests {
                 "the kernel lacks {missing:?}; use Linux 6.1 or later"
             ))
         })?;
+        let mapping = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
         self.0.abilities.get_or_init(|| Abilities {
+            maps_any_handle: mapping.is_ok(),
             expires_names: config
                 .capabilities()
                 .contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),
@@ -312,24 +314,26 @@ impl fuser::Filesystem for Requests {
             return reply.opened(FileHandle(OWN_HANDLE), flags | FopenFlags::FOPEN_NOFLUSH);
         }
         self.begin(request, "open", node, reply, move |call, reply| {
-            call.open(
-                flags,
-                Box::new(move |handle| reply(handle.map(|handle| (handle, flags)))),
-            );
+            call.open(flags, reply);
         });
     }
 
     fn read(
         &self,
-        _: &Request,
+        request: &Request,
         node: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         offset: u64,
         len: u32,
         _: OpenFlags,
         direct: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        if direct.is_some() && bypasses_cache(handle.0) {
+            return self.serve(request, "direct_read", node, reply, move |call| {
+                call.read_past_cache(offset, len as usize)
+            });
+        }
         if direct.is_some() {
             // The buffer may be pinned pages of another file, which an invalidation takes away with the data in them.
             // After an empty answer the kernel unpins them, and copies from its cache with ordinary page faults.
@@ -493,11 +497,8 @@ impl fuser::Filesystem for Requests {
             // The kernel caches no error, and goes on to the daemon's capabilities.
             return reply.error(fuser::Errno::EACCES);
         }
-        let (name, mut reply) = (owned(name), self.accept(request, "getxattr", reply));
-        if name == b"security.capability" && self.0.is_shared {
-            reply = self.0.before_append(caller(request), node.0, reply);
-        }
-        self.serve_accepted(request, node, reply, move |call| {
+        let name = owned(name);
+        self.serve_cached(request, "getxattr", node, reply, move |call| {
             Ok((call.extended(&name)?, room))
         });
     }

@@ -26,7 +26,7 @@ pub(crate) struct Unmounter {
 #[derive(Clone)]
 pub(crate) struct Place {
     at: PathBuf,
-    device: (u32, u32),
+    pub(crate) device: (u32, u32),
 }
 
 impl Place {
