@@ -34,8 +34,9 @@ impl Daemon {
 impl Call {
     /// Returns the attributes, and whether the kernel may cache them.
     pub(super) fn attributes(&self) -> Result<(Dinode, bool), Errno> {
+        self.await_arrivals()?;
         match self.show(Self::look) {
-            Ok((_holder, dinode)) => Ok((dinode, true)),
+            Ok((_holder, dinode)) => Ok((dinode, self.inode.state().arrivals.is_empty())),
             // The daemon hears of no working directory and no open pipe, so it cannot keep them from being freed.
             Err(errno @ (ENOENT | ESTALE)) => {
                 let shown = self.inode.state().shown.clone();

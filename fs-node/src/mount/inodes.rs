@@ -14,6 +14,7 @@ use fs_core::kernel_cache::{KernelCache, Timing};
 use fs_core::name_cache::NameCache;
 
 use super::caller::{Caller, Progress};
+use super::own_calls::OwnCall;
 use super::pages::Loan;
 use super::sizes::KernelSize;
 use crate::cache::CachedInode;
@@ -118,6 +119,10 @@ pub(super) struct InodeState {
     pub(super) pages: KernelCache,
     pub(super) jobs: HashMap<u64, Job>,
     pub(super) names: Option<Box<NameCache>>,
+    /// Where the kernel has this directory.
+    pub(super) parent: Option<u64>,
+    /// The calls that move directories into this one, each with the thread that needs it.
+    pub(super) arrivals: Vec<(u32, Arc<OwnCall>)>,
 }
 
 impl InodeState {
@@ -211,6 +216,8 @@ impl Inodes {
                     pages: KernelCache::new(self.timing),
                     jobs: HashMap::new(),
                     names: None,
+                    parent: None,
+                    arrivals: Vec::new(),
                 }),
             })
         });
@@ -219,7 +226,7 @@ impl Inodes {
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
             (state.shown, state.size) = (None, KernelSize::default());
-            state.was_looked_up = false;
+            (state.was_looked_up, state.parent) = (false, None);
         }
         Arc::clone(inode)
     }

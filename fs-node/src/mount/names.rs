@@ -81,6 +81,9 @@ impl Call {
         let mut state = child.inode.state();
         let is_second = std::mem::replace(&mut state.was_looked_up, true) && state.lookups > 1;
         drop(state);
+        if dinode.is_directory() {
+            self.found_directory(&child.inode, name);
+        }
         if let Some(pin) = pin {
             daemon.inodes.linger(self.caller, child.inode, pin);
         }
@@ -102,6 +105,7 @@ impl Call {
         let child = self.remember(&dinode);
         let mut state = child.inode.state();
         state.is_nameless = name.is_none();
+        state.parent = Some(self.inode.number);
         state.size.offer(dinode.size);
         state.shown = Some(dinode.clone());
         Ok(self.daemon.entry(Some(dinode)))

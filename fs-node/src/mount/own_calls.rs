@@ -9,14 +9,16 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
 use std::{io, ptr, thread};
 
 use fs_core::gfs2::disk::{Dinode, Inum};
-use rustix::fs::{AtFlags, StatxFlags, statx};
+use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, openat, statx};
+use rustix::io::Errno;
 use rustix::thread::gettid;
 
 use super::caller::{Caller, is_asleep_in};
-use super::daemon::Daemon;
+use super::daemon::{Daemon, LOOK};
 use super::inodes::locked;
 
 /// The handle of a file that the daemon has opened itself. Those of programs are greater.
@@ -81,6 +83,7 @@ impl Daemon {
         };
         if let Err(error) = thread::Builder::new().name("mount-call".into()).spawn(run) {
             let _ = failed.send(Err(error));
+            call.has_ended.store(true, Ordering::SeqCst);
         }
         (call, result)
     }
@@ -126,6 +129,30 @@ pub(super) fn ask_for_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<u64> 
     let size = |how| statx(&file, "", AtFlags::EMPTY_PATH | how, StatxFlags::SIZE);
     size(AtFlags::STATX_FORCE_SYNC)?;
     Ok(size(AtFlags::STATX_DONT_SYNC)?.stx_size)
+}
+
+/// Looks a name up in a directory, or in the root, until the kernel has accepted the answer.
+pub(super) fn look_up(
+    root: BorrowedFd<'_>,
+    directory: Option<Inum>,
+    name: &[u8],
+    patience: Duration,
+) -> io::Result<()> {
+    let opened = directory
+        .map(|inum| open(root, inum, libc::O_PATH))
+        .transpose()?;
+    let (directory, since) = (opened.as_ref().map_or(root, AsFd::as_fd), Instant::now());
+    loop {
+        match openat(
+            directory,
+            name,
+            OFlags::PATH | OFlags::NOFOLLOW,
+            Mode::empty(),
+        ) {
+            Err(Errno::STALE) if since.elapsed() < patience => thread::sleep(LOOK),
+            found => return Ok(found.map(drop)?),
+        }
+    }
 }
 
 /// Waits until no write-back of a file's first `bytes` is under way. A direct read does that before it looks at its
