@@ -68,9 +68,17 @@ impl Call {
     }
 
     /// Reads the attributes after a change of them. The kernel takes that answer whatever has happened since.
-    pub(super) fn impose_attributes(&self) -> Result<Dinode, Errno> {
-        let (_holder, dinode) = self.show(Self::look_at_any)?;
-        self.inode.state().size.impose(self.caller, dinode.size);
+    pub(super) fn impose_attributes(&self, has_resized: bool) -> Result<Dinode, Errno> {
+        let (_holder, dinode) = match has_resized {
+            // The kernel has to see the size change, in order to zero the rest of the last page.
+            true => self.look_at_any()?,
+            false => self.show(Self::look_at_any)?,
+        };
+        let dinode = self.daemon.with_times(dinode);
+        let mut state = self.inode.state();
+        state.size.impose(self.caller, dinode.size);
+        state.shown = Some(dinode.clone());
+        drop(state);
         if self.daemon.is_shared {
             let subject = Subject::Attributes(self.inode.number);
             self.daemon.unapplied.expect(self.caller, subject);

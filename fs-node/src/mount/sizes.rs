@@ -21,11 +21,11 @@ use std::thread::sleep;
 use dlm_locks::glocks::Holder;
 use dlm_locks::{Owner, State};
 use fs_core::gfs2::disk::{Dinode, FileType};
-use fs_core::kernel_cache::Input;
+use fs_core::kernel_cache::{Input, Patch};
 
 use super::caller::{Caller, is_asleep_in};
 use super::daemon::{Call, Daemon, LOOK, WOULD_WAIT, until};
-use super::inodes::{Errno, Inode, Reply, Write, locked};
+use super::inodes::{Errno, Inode, Job, Reply, Write, locked};
 use super::own_calls::{OwnCall, ask_for_size, own_thread};
 use super::pages::Loan;
 use super::unapplied::Subject;
@@ -50,6 +50,8 @@ pub(super) struct KernelSize {
     changes: u64,
     /// Whether the kernel may have zeroed bytes that a waiting write has copied into its page.
     pub(super) was_cut: bool,
+    /// Its bounds before it was raised beside a read.
+    raised_from: Option<(u64, u64)>,
     /// A call that has lowered the size, and still has pages to cut off.
     cutting: Option<Arc<OwnCall>>,
 }
@@ -87,6 +89,20 @@ impl KernelSize {
         {
             *least = end.max(*least);
         }
+    }
+
+    /// Returns patches that only make the kernel drop the pages that it may have zeroed for this write.
+    ///
+    /// A write beyond the size first zeroes the gap. If it waits for a read's page to do so, the size is outdated by
+    /// then. The patches change no byte, because such zeros cannot be told from a program's stores.
+    pub(super) fn zeroed_by(&mut self, write: &Write) -> Vec<Patch> {
+        let old = self.raised_from.take_if(|_| write.cached);
+        let Some((least, most)) = old.filter(|&(least, _)| least < write.offset) else {
+            return Vec::new();
+        };
+        let places = [least, most.min(write.offset), write.offset].into_iter();
+        let partial = places.filter(|place| !place.is_multiple_of(PAGE));
+        partial.map(|at| Patch::new(at, vec![0], vec![0])).collect()
     }
 
     pub(super) fn most(&self) -> u64 {
@@ -193,13 +209,18 @@ impl Daemon {
         }
         self.await_attributes(inode.number);
         await_cut(inode);
-        let state = inode.state();
+        let mut state = inode.state();
         let (known, size) = (state.size.clone(), dinode.size);
         let (least, most) = known.bounds.unwrap_or((size, size));
         // Raising the size discards the answers on their way, so new permissions have to come with it.
         let needs_call = most > size || least < size && state.has_other_rights(dinode);
         if (least, most) != (size, size) && state.append.is_some() {
             return Err(Obstacle::Append);
+        }
+        let is_read = |job: &Job| matches!(job, Job::Read(..));
+        let has_reads = state.first_read.is_some() || state.jobs.values().any(is_read);
+        if least < size && most != size && has_reads {
+            state.size.raised_from = Some((least, most));
         }
         drop(state);
         let loan = match loan {

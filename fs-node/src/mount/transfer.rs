@@ -32,11 +32,12 @@ impl Daemon {
                 self.try_refresh_size(owner, inode);
             }
             Job::Write(write, _) if write.kind == WriteKind::WriteBack => {}
-            Job::Write(write, _) if write.cached => {
+            Job::Write(write, _) if !write.cached => await_cut(inode),
+            // The kernel zeroes its pages from the size that it knows, when a call extends the file.
+            _ => {
                 self.try_refresh_size(owner, inode);
                 await_cut(inode);
             }
-            _ => await_cut(inode),
         }
         match job {
             Job::Resize(run) => run(Ok(owner)),
@@ -56,6 +57,7 @@ impl Daemon {
                     let suspect = take(&mut inode.state().size.was_cut) && write.cached || suspect;
                     let landed = file
                         .and_then(|file| self.write(owner, &file, &write, suspect, &mut patches));
+                    patches.extend(inode.state().size.zeroed_by(&write));
                     let reply = self.follow_write(inode, &write, landed.as_ref().ok(), reply);
                     (landed.map(|at| (at.end - at.start) as u32), reply)
                 };

@@ -141,7 +141,10 @@ impl fuser::Filesystem for Requests {
             let _pin = call.pin()?;
             call.set_attributes(&set, names_a_time, drops_privileges)?;
             handle.map_or(Ok(()), |handle| call.sync_for(handle.0))?;
-            Ok((call.impose_attributes()?, !call.daemon.is_shared))
+            Ok((
+                call.impose_attributes(size.is_some())?,
+                !call.daemon.is_shared,
+            ))
         };
         match size {
             Some(_) => self.resize(request, "setattr", node, reply, work),
