@@ -12,6 +12,7 @@ use super::caller::{Caller, Progress, is_asleep_in};
 use super::daemon::{Call, Daemon, LOOK};
 use super::inodes::{Errno, Inode, Reply, locked};
 use super::pages::Loan;
+use super::sizes::Patience;
 
 /// How long a sleeping thread may take to send the next part. It may be waiting for its buffer, which another node
 /// keeps for the same reason.
@@ -79,7 +80,7 @@ impl Call {
             // The same kernels write no mapped page back before such a read.
             self.collect_stores();
         }
-        daemon.try_refresh_size(self.owner, &self.inode);
+        daemon.refresh_size(self.owner, &self.inode, Patience::Short);
         let file = self.pin()?;
         daemon.contents(self.owner, &file, offset, len)
     }

@@ -8,6 +8,7 @@ use rustix::fs::IFlags;
 
 use super::daemon::{Call, Daemon};
 use super::inodes::{ENOENT, ESTALE, Errno};
+use super::sizes::{Obstacle, Patience};
 use super::unapplied::Subject;
 use crate::vfs::SetAttributes;
 
@@ -59,12 +60,20 @@ impl Call {
         &self,
         look: fn(&Self) -> Result<(Holder, Dinode), Errno>,
     ) -> Result<(Holder, Dinode), Errno> {
-        let (holder, dinode) = self.prepare_answer(|| {
+        let (daemon, mut is_patient) = (&self.daemon, true);
+        loop {
             let (holder, dinode) = look(self)?;
-            Ok((holder, self.daemon.with_times(dinode)))
-        })?;
-        self.note_answer(&dinode);
-        Ok((holder, dinode))
+            let dinode = daemon.with_times(dinode);
+            let Some(obstacle) = self.prepare_answer(&dinode)?.filter(|_| is_patient) else {
+                self.note_answer(&dinode);
+                return Ok((holder, dinode));
+            };
+            drop(holder);
+            is_patient = daemon.wait_for(&self.inode, &obstacle, Patience::Of(self.caller));
+            if !is_patient && let Obstacle::Lowering(call) = obstacle {
+                daemon.keep_until(self.inode.number, call);
+            }
+        }
     }
 
     /// Reads the attributes after a change of them. The kernel takes that answer whatever has happened since.
@@ -132,6 +141,8 @@ impl Call {
 
     pub(super) fn extended(&self, name: &[u8]) -> Result<Vec<u8>, Errno> {
         let (_holder, dinode) = self.look()?;
+        // The kernel caches ACLs with the attributes.
+        self.inode.state().has_attributes |= ACLS.contains(&name);
         let volume = &*self.filesystem().volume;
         let value = attribute::parse_name(name, volume.superblock().format)
             .and_then(|(class, name)| attribute::get(volume, &dinode, class, name));

@@ -90,15 +90,29 @@ impl Caller {
             })
     }
 
-    /// Returns the memory into which the thread is reading, or `None` if its system call does not show that.
-    fn buffers(self) -> Option<Vec<Range<u64>>> {
-        let call = loop {
-            // The thread is about to sleep for its answer.
+    /// Returns whether the thread that asks for a file's attributes may hold the kernel's lock on it, as `lseek` does.
+    pub(super) fn may_have_file_locked(self) -> bool {
+        use libc::{SYS_fstat, SYS_newfstatat, SYS_openat, SYS_statx};
+        use libc::{SYS_pread64, SYS_preadv, SYS_preadv2, SYS_read, SYS_readv};
+        let asks = [SYS_fstat, SYS_newfstatat, SYS_statx, SYS_openat];
+        let reads = [SYS_read, SYS_pread64, SYS_readv, SYS_preadv, SYS_preadv2];
+        let kind = || self.system_call()?.split(' ').next()?.parse().ok();
+        kind().is_none_or(|kind| !asks.contains(&kind) && !reads.contains(&kind))
+    }
+
+    /// Returns the number and the arguments of the call in which the thread waits for its answer.
+    fn system_call(self) -> Option<String> {
+        loop {
             match read(self.pid, "syscall")? {
                 running if running.starts_with("running") => sleep(Duration::from_micros(50)),
-                call => break call,
+                call => return Some(call),
             }
-        };
+        }
+    }
+
+    /// Returns the memory into which the thread is reading, or `None` if its system call does not show that.
+    fn buffers(self) -> Option<Vec<Range<u64>>> {
+        let call = self.system_call()?;
         let mut words = call.split(' ');
         let kind = words.next()?.parse().ok()?;
         let mut arguments = words

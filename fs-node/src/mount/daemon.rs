@@ -75,6 +75,8 @@ pub(super) struct Daemon {
     pub(super) reader: OnceLock<u32>,
     pub(super) unapplied: Unapplied,
     pub(super) own_calls: Arc<OwnCalls>,
+    /// Set once such a call has found that it cannot open the mount's files.
+    pub(super) cannot_call: AtomicBool,
     pub(super) sync_option: OnceLock<SyncOption>,
     pub(super) counters: Counters,
     pub(super) failure: OnceLock<String>,
@@ -125,6 +127,7 @@ impl Daemon {
             reader: OnceLock::new(),
             unapplied: Unapplied::default(),
             own_calls: Arc::default(),
+            cannot_call: AtomicBool::new(false),
             sync_option: OnceLock::new(),
             counters: Counters::default(),
             failure: OnceLock::new(),

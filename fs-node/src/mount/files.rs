@@ -12,6 +12,7 @@ use super::caller::Caller;
 use super::daemon::{Call, Daemon, WOULD_WAIT, until};
 use super::inodes::{ENOENT, ESTALE, Errno, Job, Reply, locked};
 use super::names::Entry;
+use super::sizes::Patience;
 use crate::cache::CachedInode;
 use crate::vfs::SetAttributes;
 
@@ -54,20 +55,22 @@ impl Call {
         handle |= u64::from(self.daemon.bypasses_cache(flags)) * BYPASSES_CACHE;
         handle |= u64::from(asks_for_sync(flags)) * SYNCS;
         handle |= u64::from(flags & libc::O_ACCMODE == libc::O_RDWR) * MAPS;
-        if let Err(errno) = self.daemon.refresh_size(self.owner, &self.inode) {
-            return reply(Err(errno));
-        }
+        // From here on, no answer changes the kernel's size.
+        self.inode.state().handles += 1;
+        self.daemon
+            .refresh_size(self.owner, &self.inode, Patience::Full);
         let (daemon, inode) = (Arc::clone(&self.daemon), Arc::clone(&self.inode));
         let opened = move |result: Result<(), Errno>| {
+            let mut state = inode.state();
+            state.handles -= u32::from(result.is_err());
             if result.is_ok() {
-                let mut state = inode.state();
                 state.pins.push(pin);
-                state.handles += 1;
                 if handle & MAPS != 0 {
                     state.mappers += 1;
                     locked(&daemon.inodes.mappable).insert(inode.number, Arc::clone(&inode));
                 }
             }
+            drop(state);
             reply(result.map(|()| handle));
         };
         match can_write(flags) {
@@ -189,8 +192,7 @@ impl Call {
         let mut state = self.inode.state();
         state.size.is_right = false;
         state.size.offer(0);
-        drop(state);
-        self.daemon.refresh_size(self.owner, &self.inode)
+        Ok(())
     }
 
     /// Keeps a directory from being freed while it is open. Otherwise its block could become another inode.

@@ -103,6 +103,8 @@ pub(super) struct InodeState {
     pub(super) pins: Vec<Arc<CachedInode>>,
     /// Whether this node removed the last name, and frees the inode once the kernel forgets it.
     pub(super) is_nameless: bool,
+    /// Whether an answer has had attributes or an access list since they were last dropped.
+    pub(super) has_attributes: bool,
     /// The attributes of the last answer.
     pub(super) shown: Option<Dinode>,
     pub(super) size: KernelSize,
@@ -206,6 +208,7 @@ impl Inodes {
                     mappers: 0,
                     pins: Vec::new(),
                     is_nameless: false,
+                    has_attributes: false,
                     shown: None,
                     size: KernelSize::default(),
                     had_pages: false,

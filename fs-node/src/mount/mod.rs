@@ -9,7 +9,7 @@
 //! | `pages.rs` | the loop around [`fs_core::kernel_cache`], which keeps pages coherent |
 //! | `directories.rs` | the loop around [`fs_core::name_cache`], which keeps names coherent |
 //! | `moved.rs` | directories that another node has moved |
-//! | `sizes.rs` | the kernel's size of a file that another node has changed |
+//! | `sizes.rs`, `truncations.rs` | the kernel's size of a file that another node has changed |
 //! | `appends.rs` | keeps appended records whole |
 //! | `write_backs.rs` | gets stores into mappings out of the kernel |
 //! | `caller.rs`, `unapplied.rs` | the threads behind requests, and whether they have applied their answers |
@@ -36,6 +36,7 @@ mod pages;
 mod sizes;
 mod synchronous;
 mod transfer;
+mod truncations;
 mod unapplied;
 mod write_backs;
 

@@ -30,7 +30,7 @@ impl Call {
         let directory = (address != self.filesystem().root()).then_some(Inum { formal, address });
         let (name, child) = (name.to_vec(), Arc::clone(child));
         let moves = move |root: BorrowedFd<'_>| look_up(root, directory, &name, RETRY_MAX);
-        let (call, result) = daemon.call_self(None, moves);
+        let (call, result) = daemon.call_self(false, moves);
         self.inode.state().arrivals.push((self.caller.pid, call));
         // The retry then asks for them, before it takes any lock.
         daemon.kernel().drop_attributes(address);

@@ -16,6 +16,7 @@ use fs_core::kernel_cache::Input;
 use super::caller::Caller;
 use super::daemon::{Call, Daemon, WOULD_WAIT};
 use super::inodes::{Errno, locked};
+use super::sizes::Patience;
 
 /// Glocks end all caching, so this only has to be long.
 pub(super) const CACHED: Duration = Duration::from_secs(24 * 60 * 60);
@@ -43,6 +44,11 @@ impl Call {
     }
 
     pub(super) fn look_up(&self, name: &[u8]) -> Result<Entry, Errno> {
+        self.look_up_with(name, true)
+    }
+
+    /// Looks a name up. If `is_patient`, it begins again after waiting for the kernel's size of the file.
+    fn look_up_with(&self, name: &[u8], is_patient: bool) -> Result<Entry, Errno> {
         if name.len() > NAME_BYTES_MAX {
             return Err(Errno(libc::ENAMETOOLONG));
         }
@@ -66,15 +72,18 @@ impl Call {
             true => Some(filesystem.open_inode(number)?),
             false => None,
         };
-        let look = || {
-            let holder = daemon.hold(self.owner, number, State::Sh)?;
-            let dinode = filesystem.named_inode(parent.inum.address, found)?;
-            Ok((holder, daemon.with_times(dinode)))
-        };
-        let (_child, dinode) = match self.with(number) {
-            Ok(known) => known.prepare_answer(look)?,
-            Err(_) => look()?,
-        };
+        let held = daemon.hold(self.owner, number, State::Sh)?;
+        let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
+        if let Ok(known) = self.with(number)
+            && let Some(obstacle) = known.prepare_answer(&dinode)?.filter(|_| is_patient)
+        {
+            // A call that has the file locked may be waiting for this directory.
+            drop((held, holder));
+            return self.look_up_with(
+                name,
+                daemon.wait_for(&known.inode, &obstacle, Patience::Full),
+            );
+        }
         let child = self.remember(&dinode);
         // A new size makes the kernel lock pages before it begins the name's lifetime.
         let is_news = child.note_answer(&dinode);

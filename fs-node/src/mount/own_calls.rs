@@ -12,12 +12,14 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use std::{io, ptr, thread};
 
-use fs_core::gfs2::disk::{Dinode, Inum};
-use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, openat, statx};
+use fs_core::gfs2::disk::Inum;
+use rustix::fs::{
+    AtFlags, Mode, OFlags, StatxFlags, Timespec, Timestamps, UTIME_OMIT, openat, statx, utimensat,
+};
 use rustix::io::Errno;
 use rustix::thread::gettid;
 
-use super::caller::{Caller, is_asleep_in};
+use super::caller::{Caller, Progress, is_asleep_in};
 use super::daemon::{Daemon, LOOK};
 use super::inodes::locked;
 
@@ -34,9 +36,9 @@ pub(super) struct OwnCalls(Mutex<HashMap<u32, Arc<OwnCall>>>);
 #[derive(Default)]
 pub(super) struct OwnCall {
     thread: OnceLock<u32>,
-    /// The answer to its request for a file's attributes. `None` serves that request like any other.
-    pub(super) attributes: Option<Dinode>,
-    pub(super) has_attributes: AtomicBool,
+    /// Whether it is to lower a size, and whether its request for that is answered.
+    pub(super) lowers: bool,
+    pub(super) is_answered: AtomicBool,
     has_ended: AtomicBool,
 }
 
@@ -51,10 +53,25 @@ impl OwnCall {
         self.has_ended.load(Ordering::SeqCst)
     }
 
-    /// Returns whether the kernel has taken the size from [`Self::attributes`], and waits to cut a locked page off.
-    pub(super) fn waits_for_page(&self) -> bool {
-        let is_asleep = |&thread: &u32| is_asleep_in(thread, libc::SYS_statx);
-        self.has_attributes.load(Ordering::SeqCst) && self.thread.get().is_some_and(is_asleep)
+    pub(super) fn is_answered(&self) -> bool {
+        self.is_answered.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether it waits for the kernel's lock on its file.
+    pub(super) fn waits_for_file(&self) -> bool {
+        let is_blocked = |&thread: &u32| {
+            Progress::of(thread).is_blocked() && is_asleep_in(thread, libc::SYS_utimensat)
+        };
+        self.thread.get().is_some_and(is_blocked) && !self.is_answered()
+    }
+
+    /// Waits until the kernel has taken the size from the answer that was just sent.
+    pub(super) fn await_applied(&self) {
+        let calls = [libc::SYS_utimensat, libc::SYS_statx];
+        let is_asleep = |&thread: &u32| calls.iter().any(|&call| is_asleep_in(thread, call));
+        while !self.has_ended() && !self.thread.get().is_some_and(is_asleep) {
+            thread::sleep(LOOK);
+        }
     }
 }
 
@@ -62,11 +79,11 @@ impl Daemon {
     /// Starts `work` with the mount's root directory.
     pub(super) fn call_self<T: Send + 'static>(
         self: &Arc<Self>,
-        attributes: Option<Dinode>,
+        lowers: bool,
         work: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
     ) -> (Arc<OwnCall>, Receiver<io::Result<T>>) {
         let call = Arc::new(OwnCall {
-            attributes,
+            lowers,
             ..OwnCall::default()
         });
         let (done, result) = channel();
@@ -123,12 +140,23 @@ fn open(root: BorrowedFd<'_>, inum: Inum, flags: i32) -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(file as i32) })
 }
 
-/// Makes the kernel ask for a file's attributes, and returns the size that it has afterwards.
-pub(super) fn ask_for_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<u64> {
+/// Makes the kernel lock a file and ask for its attributes. The daemon ignores the time that this sets.
+pub(super) fn ask_for_attributes(root: BorrowedFd<'_>, inum: Inum) -> io::Result<()> {
     let file = open(root, inum, libc::O_PATH)?;
-    let size = |how| statx(&file, "", AtFlags::EMPTY_PATH | how, StatxFlags::SIZE);
-    size(AtFlags::STATX_FORCE_SYNC)?;
-    Ok(size(AtFlags::STATX_DONT_SYNC)?.stx_size)
+    let [last_access, last_modification] =
+        [0, UTIME_OMIT].map(|tv_nsec| Timespec { tv_sec: 0, tv_nsec });
+    let times = Timestamps {
+        last_access,
+        last_modification,
+    };
+    match utimensat(&file, "", &times, AtFlags::EMPTY_PATH) {
+        // There are no writers to keep out.
+        Err(Errno::ROFS) => {
+            let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC;
+            Ok(statx(&file, "", flags, StatxFlags::SIZE).map(drop)?)
+        }
+        set => Ok(set?),
+    }
 }
 
 /// Looks a name up in a directory, or in the root, until the kernel has accepted the answer.

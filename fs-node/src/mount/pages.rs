@@ -1,5 +1,6 @@
 //! The loop around each file's [`fs_core::kernel_cache::KernelCache`], and the glocks' hooks into the kernel's caches.
 
+use std::mem::take;
 use std::ops::Range;
 use std::sync::mpsc::channel;
 use std::sync::{Arc, MutexGuard};
@@ -202,6 +203,7 @@ impl Daemon {
             for run in pages {
                 self.kernel().drop_pages(inode.number, run.clone());
             }
+            inode.state().pages.drain(purpose);
             self.await_overtaken(inode);
         });
     }
@@ -216,10 +218,12 @@ impl KernelCaches for Daemon {
         state.revoked_at = self.is_shared.then(Instant::now);
         (state.is_revoked, state.size.is_right) = (state.pages.loan() != State::Ex, false);
         let has_listing = !self.is_shared && state.shown.iter().all(Dinode::is_directory);
+        let has_attributes = take(&mut state.has_attributes);
         drop(state);
-        // Without other nodes, the kernel's caches stay valid until the mount stops serving.
+        // Without other nodes, the kernel's caches stay valid until the mount stops serving. A needless notification
+        // would discard the answer that `lseek` is waiting for.
         let is_serving = self.check_serving().is_ok();
-        if !self.is_shared && is_serving {
+        if is_serving && !(self.is_shared && has_attributes) {
             return;
         }
         if is_serving {

@@ -5,38 +5,35 @@
 //! to that size much later. So once another node has had the file, the daemon sets the size itself, under the glock,
 //! before it answers an open, a lock, a read or a request for attributes.
 //!
-//! | the file has | the daemon |
-//! |---|---|
-//! | grown | sends a notification |
-//! | shrunk | calls `statx` on its own mount, since no notification can lower a size |
+//! A notification raises the size, and `truncations.rs` lowers it.
 
-use std::io;
 use std::mem::take;
 use std::ops::Range;
-use std::os::fd::BorrowedFd;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::sync::{Arc, Once, OnceLock};
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::{Arc, OnceLock};
 use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use dlm_locks::glocks::Holder;
 use dlm_locks::{Owner, State};
 use fs_core::gfs2::disk::{Dinode, FileType};
-use fs_core::kernel_cache::{Input, Patch};
+use fs_core::kernel_cache::Patch;
 
 use super::caller::{Caller, is_asleep_in};
-use super::daemon::{Call, Daemon, LOOK, WOULD_WAIT, until};
+use super::daemon::{Call, Daemon, LOOK, WOULD_WAIT};
 use super::inodes::{Errno, Inode, Job, Reply, Write, locked};
-use super::own_calls::{OwnCall, ask_for_size, own_thread};
-use super::pages::Loan;
+use super::own_calls::{OwnCall, own_thread};
 use super::unapplied::Subject;
 
 const PAGE: u64 = fs_core::limits::PAGE_BYTES as u64;
 
-/// How often the daemon tries to lower a size at once. The kernel takes none while a local write extends the file.
-const ATTEMPTS: usize = 4;
+/// How long a read waits for a lower size while another call has the file locked. That may be a write that waits for
+/// the read's page.
+const LOCKED_MAX: Duration = Duration::from_millis(10);
 
 /// What the daemon knows of the kernel's size of a file.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct KernelSize {
     /// The least and the most that it can be, from the first answer on.
     bounds: Option<(u64, u64)>,
@@ -48,12 +45,10 @@ pub(super) struct KernelSize {
     coming: Option<(u32, u64)>,
     /// Counts the changes of the bounds.
     changes: u64,
-    /// Whether the kernel may have zeroed bytes that a waiting write has copied into its page.
-    pub(super) was_cut: bool,
     /// Its bounds before it was raised beside a read.
     raised_from: Option<(u64, u64)>,
-    /// A call that has lowered the size, and still has pages to cut off.
-    cutting: Option<Arc<OwnCall>>,
+    /// The last call that was to lower it.
+    pub(super) lowering: Option<Arc<OwnCall>>,
 }
 
 impl KernelSize {
@@ -105,6 +100,12 @@ impl KernelSize {
         partial.map(|at| Patch::new(at, vec![0], vec![0])).collect()
     }
 
+    /// Notes that the kernel has the file's size.
+    pub(super) const fn settle(&mut self, size: u64) {
+        self.set(size, size);
+        self.is_right = true;
+    }
+
     pub(super) fn most(&self) -> u64 {
         self.bounds.map_or(0, |(_, most)| most)
     }
@@ -121,122 +122,112 @@ impl Inode {
     }
 }
 
-/// What keeps the daemon from correcting a size.
-enum Obstacle {
-    NoLoan,
+/// What has to end before a size can be right. A caller waits for it without any holder.
+pub(super) enum Obstacle {
     Append,
+    Lowering(Arc<OwnCall>),
+}
+
+/// How long a request can wait for an [`Obstacle`].
+#[derive(Clone, Copy)]
+pub(super) enum Patience {
+    /// Its thread holds no lock of the file in the kernel.
+    Full,
+    /// It has pages locked.
+    Short,
+    /// It has the file locked.
+    None,
+    /// It depends on its thread's system call.
+    Of(Caller),
 }
 
 impl Daemon {
-    /// Reads an inode with `look`, which takes a holder, and gives the kernel its size if it may lack that.
-    pub(super) fn with_size<H>(
-        self: &Arc<Self>,
-        owner: Owner,
-        inode: &Arc<Inode>,
-        look: impl Fn() -> Result<(H, Dinode), Errno>,
-    ) -> Result<(H, Dinode), Errno> {
-        loop {
-            if let Some(read) = self.try_with_size(owner, inode, &look)? {
-                return Ok(read);
-            }
-            while inode.state().append.is_some() && !inode.has_right_size() {
-                self.check_serving()?;
-                sleep(LOOK);
-            }
-        }
-    }
-
-    /// Works like [`Self::with_size`], but returns `None` instead of waiting for an append.
-    fn try_with_size<H>(
-        self: &Arc<Self>,
-        owner: Owner,
-        inode: &Arc<Inode>,
-        look: impl Fn() -> Result<(H, Dinode), Errno>,
-    ) -> Result<Option<(H, Dinode)>, Errno> {
-        let mut loan = None;
-        loop {
-            let (holder, dinode) = look()?;
-            if inode.has_right_size() || dinode.file_type() != Some(FileType::Regular) {
-                return Ok(Some((holder, dinode)));
-            }
-            if owner == Owner(0) {
-                return Err(WOULD_WAIT);
-            }
-            match self.correct_size(inode, &dinode, loan) {
-                Ok(()) => return Ok(Some((holder, dinode))),
-                Err(Obstacle::Append) => return Ok(None),
-                Err(Obstacle::NoLoan) => drop(holder),
-            }
-            loan = Some(self.keep(inode.number)?);
-        }
-    }
-
-    /// Gives the kernel a file's size, if it may lack it. The caller has no holder.
+    /// Gives the kernel a file's size, if it may lack it. The caller has no holder. If the inode cannot be read, the
+    /// caller's request fails by itself.
     pub(super) fn refresh_size(
         self: &Arc<Self>,
         owner: Owner,
         inode: &Arc<Inode>,
-    ) -> Result<(), Errno> {
-        if !inode.has_right_size() {
-            self.with_size(owner, inode, || self.look(owner, inode.number))?;
+        patience: Patience,
+    ) {
+        while !inode.has_right_size() {
+            let look = self.look(owner, inode.number);
+            let obstacle = look.map(|(_holder, dinode)| self.correct_size(inode, &dinode));
+            match obstacle {
+                Ok(Some(obstacle)) if self.wait_for(inode, &obstacle, patience) => {}
+                // The recall of this read's pages would discard the answer that lowers the size.
+                Ok(Some(Obstacle::Lowering(call))) if matches!(patience, Patience::Short) => {
+                    return self.keep_until(inode.number, call);
+                }
+                _ => return,
+            }
         }
-        Ok(())
     }
 
-    /// Works like [`Self::refresh_size`] for a request that an append may be waiting for. If the inode cannot be read,
-    /// that request fails by itself.
-    pub(super) fn try_refresh_size(self: &Arc<Self>, owner: Owner, inode: &Arc<Inode>) {
-        if !inode.has_right_size() {
-            let _ = self.try_with_size(owner, inode, || self.look(owner, inode.number));
-        }
-    }
-
-    fn look(&self, owner: Owner, number: u64) -> Result<(Holder, Dinode), Errno> {
+    pub(super) fn look(&self, owner: Owner, number: u64) -> Result<(Holder, Dinode), Errno> {
         let holder = self.hold(owner, number, State::Sh)?;
         Ok((holder, self.with_times(self.filesystem.inode(number)?)))
     }
 
-    /// Gives the kernel the size in `dinode`, which the caller has read under its holder.
-    fn correct_size(
-        self: &Arc<Self>,
-        inode: &Arc<Inode>,
-        dinode: &Dinode,
-        loan: Option<Loan>,
-    ) -> Result<(), Obstacle> {
+    /// Gives the kernel the size in `dinode`, which the caller has read under its holder, or begins to.
+    fn correct_size(self: &Arc<Self>, inode: &Arc<Inode>, dinode: &Dinode) -> Option<Obstacle> {
         let _turn = locked(&inode.correcting);
-        if inode.has_right_size() {
-            return Ok(());
+        if inode.has_right_size() || dinode.file_type() != Some(FileType::Regular) {
+            return None;
         }
         self.await_attributes(inode.number);
-        await_cut(inode);
         let mut state = inode.state();
-        let (known, size) = (state.size.clone(), dinode.size);
-        let (least, most) = known.bounds.unwrap_or((size, size));
+        let (changes, size) = (state.size.changes, dinode.size);
+        let (least, most) = state.size.bounds.unwrap_or((size, size));
+        if least < size && state.append.is_some() {
+            return Some(Obstacle::Append);
+        }
         // Raising the size discards the answers on their way, so new permissions have to come with it.
         let needs_call = most > size || least < size && state.has_other_rights(dinode);
-        if (least, most) != (size, size) && state.append.is_some() {
-            return Err(Obstacle::Append);
-        }
         let is_read = |job: &Job| matches!(job, Job::Read(..));
         let has_reads = state.first_read.is_some() || state.jobs.values().any(is_read);
         if least < size && most != size && has_reads {
             state.size.raised_from = Some((least, most));
         }
         drop(state);
-        let loan = match loan {
-            None if needs_call => return Err(Obstacle::NoLoan),
-            loan => loan.filter(|_| needs_call),
-        };
-        let is_right = (least >= size || self.raise_size(inode.number, size))
-            && loan.is_none_or(|loan| self.lower_size(inode, dinode, loan));
-        let now = &mut inode.state().size;
-        if is_right && now.changes == known.changes {
-            now.set(size, size);
-            now.is_right = true;
+        let is_raised = least >= size || self.raise_size(inode.number, size);
+        let now = &mut inode.state();
+        if is_raised && now.size.changes == changes {
+            if !needs_call || self.cannot_call.load(Ordering::SeqCst) {
+                now.size.settle(size);
+                now.size.is_doubtful = needs_call;
+                return None;
+            }
+            now.size.set(size, most.max(size));
         } else {
-            now.offer(size);
+            now.size.offer(size);
         }
-        Ok(())
+        needs_call.then(|| Obstacle::Lowering(self.lowering(now, dinode.inum)))
+    }
+
+    /// Waits until an obstacle has gone. Returns false if the caller has to go on without the right size.
+    pub(super) fn wait_for(&self, inode: &Inode, obstacle: &Obstacle, patience: Patience) -> bool {
+        let mut locked_at = None;
+        while !inode.has_right_size() {
+            let is_locked = match obstacle {
+                Obstacle::Append if inode.state().append.is_none() => break,
+                Obstacle::Append => true,
+                Obstacle::Lowering(call) if call.has_ended() => return call.is_answered(),
+                Obstacle::Lowering(call) => call.waits_for_file(),
+            };
+            locked_at = is_locked.then(|| locked_at.unwrap_or_else(Instant::now));
+            let gives_up = match patience {
+                Patience::Full => false,
+                Patience::Short => locked_at.is_some_and(|at| at.elapsed() > LOCKED_MAX),
+                Patience::None => true,
+                Patience::Of(caller) => is_locked && caller.may_have_file_locked(),
+            };
+            if gives_up || self.check_serving().is_err() {
+                return false;
+            }
+            sleep(LOOK);
+        }
+        true
     }
 
     /// Waits for the answers that change an inode's size or permissions. A notification would discard them, or they it.
@@ -254,36 +245,12 @@ impl Daemon {
         });
         // The last page may be locked for a request that waits for this call. The size is set by then.
         let is_asleep = |&thread: &u32| is_asleep_in(thread, libc::SYS_writev);
-        result_unless(&result, || thread.get().is_some_and(is_asleep)).unwrap_or(true)
-    }
-
-    /// Returns false if the kernel has not taken the size, and may do so at a later time.
-    fn lower_size(self: &Arc<Self>, inode: &Arc<Inode>, dinode: &Dinode, loan: Loan) -> bool {
-        self.counters.invalidations.count("size");
-        let inum = dinode.inum;
-        inode.state().size.was_cut = true;
-        for _ in 0..ATTEMPTS {
-            let ask = move |root: BorrowedFd<'_>| ask_for_size(root, inum);
-            let (call, result) = self.call_self(Some(dinode.clone()), ask);
-            match result_unless(&result, || call.waits_for_page()) {
-                Some(Ok(size)) if size == dinode.size => {}
-                Some(Err(error)) if is_hopeless(&error) => inode.state().size.is_doubtful = true,
-                Some(_) => continue,
-                None => {
-                    inode.state().size.cutting = Some(call);
-                    let inode = Arc::clone(inode);
-                    self.spawn(&self.invalidations, move |daemon, _| {
-                        let _ = result.recv();
-                        // It may have zeroed what a program of this node has written meanwhile.
-                        daemon.step(&inode, Input::Recalled);
-                        drop(loan);
-                    });
-                }
+        loop {
+            match result.recv_timeout(LOOK) {
+                Err(RecvTimeoutError::Timeout) if !thread.get().is_some_and(is_asleep) => {}
+                ended => return ended.ok().or(result.try_recv().ok()).unwrap_or(true),
             }
-            inode.state().shown = Some(dinode.clone());
-            return true;
         }
-        false
     }
 
     /// Returns the function that answers a write, and follows the size that the kernel takes from it. That is wrong if
@@ -321,21 +288,8 @@ impl Daemon {
         Box::new(move |result| {
             daemon.spawn(&daemon.requests, move |daemon, owner| {
                 inode.state().end_append(caller);
-                if end < true_end {
-                    daemon.try_refresh_size(owner, &inode);
-                    return reply(result);
-                }
-                // The size becomes too large only after the answer.
-                let turn = locked(&inode.correcting);
-                let subject = Subject::Attributes(inode.number);
-                daemon.unapplied.expect(caller, subject);
-                let mut state = inode.state();
-                state.size.extend(caller, end);
-                state.size.is_right = false;
-                drop(state);
+                daemon.refresh_size(owner, &inode, Patience::None);
                 reply(result);
-                drop(turn);
-                daemon.try_refresh_size(owner, &inode);
             });
         })
     }
@@ -346,8 +300,7 @@ impl Daemon {
         Box::new(move |result| match daemon.inodes.get(number) {
             Some(inode) if result.is_ok() && !inode.has_right_size() => {
                 daemon.spawn(&daemon.requests, move |daemon, owner| {
-                    // The lock is granted. If the file cannot be read, the next call says so.
-                    let _ = daemon.refresh_size(owner, &inode);
+                    daemon.refresh_size(owner, &inode, Patience::Full);
                     reply(Ok(()));
                 });
             }
@@ -357,25 +310,23 @@ impl Daemon {
 }
 
 impl Call {
-    /// Reads the inode with `look` for an answer. The kernel gets the size of an open file beforehand.
-    pub(super) fn prepare_answer<H>(
-        &self,
-        look: impl Fn() -> Result<(H, Dinode), Errno>,
-    ) -> Result<(H, Dinode), Errno> {
-        let read = look()?;
+    /// Gives the kernel the size of an open file, before an answer with it. The caller has read it under its holder.
+    pub(super) fn prepare_answer(&self, dinode: &Dinode) -> Result<Option<Obstacle>, Errno> {
         let mut state = self.inode.state();
+        if state.handles == 0 {
+            return Ok(None);
+        }
         state.size.confirm(Some(self.caller.pid));
         // A program must not hear of a write's new size before the writer has given it to the kernel.
-        let is_behind = state
-            .size
-            .bounds
-            .is_some_and(|(least, _)| least < read.1.size);
-        state.size.is_right &= !is_behind || state.handles == 0;
-        if state.handles == 0 || state.size.is_right {
-            return Ok(read);
+        let is_behind = |(least, _)| least < dinode.size;
+        state.size.is_right &= !state.size.bounds.is_some_and(is_behind);
+        let is_right = state.size.is_right;
+        drop(state);
+        match self.owner {
+            _ if is_right => Ok(None),
+            Owner(0) => Err(WOULD_WAIT),
+            _ => Ok(self.daemon.correct_size(&self.inode, dinode)),
         }
-        drop((state, read));
-        self.daemon.with_size(self.owner, &self.inode, look)
     }
 
     /// Notes an answer with these attributes, under the same holder. Returns whether it changes size or permissions.
@@ -384,51 +335,11 @@ impl Call {
         let has_other_size =
             dinode.file_type() == Some(FileType::Regular) && state.size.offer(dinode.size);
         let is_news = self.daemon.is_shared && (has_other_size || state.has_other_rights(dinode));
-        state.shown = Some(dinode.clone());
+        (state.shown, state.has_attributes) = (Some(dinode.clone()), true);
         if is_news {
             let subject = Subject::Attributes(self.inode.number);
             self.daemon.unapplied.expect(self.caller, subject);
         }
         is_news
     }
-}
-
-/// Waits until the kernel has cut the file's pages to a lower size, or needs a request to be answered for that.
-pub(super) fn await_cut(inode: &Inode) {
-    let mut state = inode.state();
-    state.size.cutting.take_if(|call| call.has_ended());
-    let Some(call) = state.size.cutting.clone() else {
-        return;
-    };
-    drop(state);
-    until(|| call.has_ended() || call.waits_for_page());
-}
-
-/// Waits for a result, or returns `None` as soon as its thread is stuck.
-fn result_unless<T>(result: &Receiver<T>, is_stuck: impl Fn() -> bool) -> Option<T> {
-    loop {
-        match result.recv_timeout(LOOK) {
-            Err(RecvTimeoutError::Timeout) if is_stuck() => return result.try_recv().ok(),
-            Err(RecvTimeoutError::Timeout) => {}
-            ended => return ended.ok(),
-        }
-    }
-}
-
-/// Returns whether the daemon cannot reach the files of its mount at all, and says so once.
-fn is_hopeless(error: &io::Error) -> bool {
-    static WARNING: Once = Once::new();
-    let is_hopeless = matches!(
-        error.kind(),
-        io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound | io::ErrorKind::Unsupported
-    );
-    if is_hopeless {
-        WARNING.call_once(|| {
-            tracing::warn!(
-                %error,
-                "the daemon cannot open files of its own mount, so programs must call fstat to see another node's truncation; mount as root, and do not move the mount"
-            );
-        });
-    }
-    is_hopeless
 }

@@ -1,6 +1,5 @@
 //! Reads and writes under a loan.
 
-use std::mem::take;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,7 +10,7 @@ use fs_core::limits::PAGE_BYTES;
 
 use super::daemon::Daemon;
 use super::inodes::{DataReply, EIO, Errno, Inode, Job, Write};
-use super::sizes::await_cut;
+use super::sizes::Patience;
 use crate::cache::CachedInode;
 use crate::vfs::{WriteKind, WritePosition};
 
@@ -29,15 +28,11 @@ impl Daemon {
         match &job {
             Job::Read(..) => {
                 inode.state().first_read.get_or_insert(id);
-                self.try_refresh_size(owner, inode);
+                self.refresh_size(owner, inode, Patience::Short);
             }
-            Job::Write(write, _) if write.kind == WriteKind::WriteBack => {}
-            Job::Write(write, _) if !write.cached => await_cut(inode),
+            Job::Write(write, _) if write.kind == WriteKind::WriteBack || !write.cached => {}
             // The kernel zeroes its pages from the size that it knows, when a call extends the file.
-            _ => {
-                self.try_refresh_size(owner, inode);
-                await_cut(inode);
-            }
+            _ => self.refresh_size(owner, inode, Patience::None),
         }
         match job {
             Job::Resize(run) => run(Ok(owner)),
@@ -54,7 +49,6 @@ impl Daemon {
                     let saved = |file: Arc<_>| self.write_back(owner, &file, &write, &mut patches);
                     (file.and_then(saved), reply)
                 } else {
-                    let suspect = take(&mut inode.state().size.was_cut) && write.cached || suspect;
                     let landed = file
                         .and_then(|file| self.write(owner, &file, &write, suspect, &mut patches));
                     patches.extend(inode.state().size.zeroed_by(&write));

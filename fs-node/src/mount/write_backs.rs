@@ -35,7 +35,7 @@ impl Daemon {
         loop {
             until(|| !inode.state().pages.is_saving());
             let probe = move |root: BorrowedFd<'_>| await_write_backs(root, inum, bytes);
-            let (call, result) = self.call_self(None, probe);
+            let (call, result) = self.call_self(false, probe);
             probes.push(call);
             if result.recv_timeout(patience).is_ok() || probes.iter().any(|call| call.has_ended()) {
                 return;
@@ -51,7 +51,7 @@ impl Daemon {
         if !files.is_empty() {
             // The kernel only starts the write-backs. The second call's request is queued behind them.
             let start = |root: BorrowedFd<'_>| Ok(syncfs(root).and_then(|()| fstatfs(root))?);
-            if !matches!(self.call_self(None, start).1.recv(), Ok(Ok(_))) {
+            if !matches!(self.call_self(false, start).1.recv(), Ok(Ok(_))) {
                 // An invalidation needs no way to the mount, but costs the cache.
                 for inode in &files {
                     self.step(inode, Input::Recalled);

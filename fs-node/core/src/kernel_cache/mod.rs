@@ -97,6 +97,8 @@ struct Invalidation {
     patches: Vec<Patch>,
     /// When the write of a repair is answered at the latest. `None` once it is answered.
     answer_at: Option<Tick>,
+    /// Whether the pages are dropped, and only write-backs are awaited.
+    is_draining: bool,
 }
 
 const NEVER: Tick = Tick(u64::MAX);
@@ -171,6 +173,14 @@ impl KernelCache {
     pub fn is_saving(&self) -> bool {
         let mut requests = self.requests.iter();
         requests.any(|(request, _)| request.kind == Kind::WriteBack)
+    }
+
+    /// Notes that an invalidation has dropped its pages, and now waits for the write-backs that it has overtaken. No
+    /// locked page is in its way any more.
+    pub fn drain(&mut self, purpose: Purpose) {
+        for one in &mut self.invalidations {
+            one.is_draining |= one.purpose == purpose;
+        }
     }
 
     /// Handles one input. Each request gets one [`Output::Serve`] or [`Output::Fail`].
@@ -328,6 +338,7 @@ impl KernelCache {
                 since: now,
                 patches,
                 answer_at,
+                is_draining: false,
             };
             self.invalidate(repair, out);
         }
@@ -428,6 +439,7 @@ impl KernelCache {
                 since: now,
                 patches: Vec::new(),
                 answer_at: None,
+                is_draining: false,
             };
             self.invalidate(pass, out);
             return NEVER;
@@ -495,8 +507,8 @@ impl KernelCache {
             return now;
         }
         let stalled = self.invalidations.iter().map(|one| {
-            let is_in_the_way =
-                request.kind == Kind::Resize || one.pages.overlaps(&locked(request));
+            let is_in_the_way = request.kind == Kind::Resize
+                || !one.is_draining && one.pages.overlaps(&locked(request));
             let delay = match is_in_the_way {
                 true if fills(request).is_empty() => 0,
                 true => self.timing.stall,

@@ -1,7 +1,6 @@
 //! Chooses the thread that serves a request, and makes the function that answers it.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use fs_core::gfs2::namespace::New;
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyCreate, ReplyEmpty, Request};
@@ -56,7 +55,7 @@ impl Requests {
         self.0.own_calls.of(caller(request)).is_some()
     }
 
-    /// Answers the daemon's own request for attributes if no glock may be taken for it. Returns any other's reply.
+    /// Answers the daemon's own request for the root's attributes or for a size. Returns any other's reply.
     pub(super) fn own_attributes(
         &self,
         request: &Request,
@@ -66,18 +65,20 @@ impl Requests {
         let Some(call) = self.0.own_calls.of(caller(request)) else {
             return Some(reply);
         };
-        let dinode = match &call.attributes {
-            _ if node == INodeNo::ROOT => {
-                let root = self.0.inodes.get(self.number(node));
-                root.and_then(|root| root.state().shown.clone())
-            }
-            None => return Some(reply),
-            dinode => dinode.clone(),
+        let Some(inode) = self.0.inodes.get(self.number(node)) else {
+            return Some(reply);
         };
-        let result = dinode.map(|dinode| (dinode, false)).ok_or(EIO);
-        reply.answer(result, self.0.filesystem.block_shift());
-        call.has_attributes
-            .store(node != INodeNo::ROOT, Ordering::SeqCst);
+        if node == INodeNo::ROOT {
+            let shown = inode.state().shown.clone().map(|dinode| (dinode, false));
+            reply.answer(shown.ok_or(EIO), self.0.filesystem.block_shift());
+        } else if call.lowers {
+            let reply = self.accept_from(Caller::default(), "own", reply);
+            self.0.spawn(&self.0.requests, move |daemon, owner| {
+                daemon.answer_lowering(owner, &inode, &call, reply);
+            });
+        } else {
+            return Some(reply);
+        }
         None
     }
 

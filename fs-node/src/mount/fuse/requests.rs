@@ -123,6 +123,9 @@ impl fuser::Filesystem for Requests {
         drops_privileges: bool,
         reply: ReplyAttr,
     ) {
+        let Some(reply) = self.own_attributes(request, node, reply) else {
+            return;
+        };
         let names_a_time = [accessed, modified]
             .iter()
             .any(|time| matches!(time, Some(TimeOrNow::SpecificTime(_))));
