@@ -1,10 +1,13 @@
 //! File handles, as an NFS server uses them: `name_to_handle_at` and `open_by_handle_at`.
 
+use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
+use std::thread;
+use std::time::Duration;
 
 use crate::machine::has;
 use crate::python::Python;
-use crate::stage::{Mounted, Stage};
+use crate::stage::{Mounted, Stage, until};
 
 /// Makes a file in a directory, and keeps their handles as `file` and `directory`.
 fn start(stage: &Stage, mount: &Mounted) -> Option<Python> {
@@ -67,6 +70,38 @@ fn a_handle_is_valid_while_its_file_exists() {
     let one = stage.mount("one", &[]);
     for mount in [&one, &other] {
         assert_eq!(open(&mut python, mount), ["texts", "far/away/below"]);
+    }
+    stage.finish([one, other]);
+}
+
+#[test]
+fn a_handle_is_stale_once_its_file_is_freed() {
+    let Some(stage) = Stage::new() else { return };
+    let [one, other] = stage.pair(&[]);
+    let Some(mut python) = start(&stage, &one) else {
+        return;
+    };
+    let kept = File::open(one.path("top/below/file")).unwrap();
+    fs::remove_file(other.path("top/below/file")).unwrap();
+    drop_caches(&stage, &one);
+    assert_eq!(open(&mut python, &one), ["text", "top/below"]);
+    drop(kept);
+    fs::remove_dir(other.path("top/below")).unwrap();
+    // Both open until they are freed. The kernel of `one` still knows the directory, so it asks for no lookup.
+    until("both are freed", || {
+        // An open keeps them from being freed, so this must not try all the time.
+        thread::sleep(Duration::from_millis(200));
+        let [file, directory] = open(&mut python, &one);
+        assert!(["text", "ESTALE"].contains(&&*file), "{file}");
+        file == "ESTALE" && ["ENOENT", "ESTALE"].contains(&&*directory)
+    });
+    // The new inodes may get the blocks of the old ones.
+    for change in ["true", "mkdir top/below; cd top; touch $(seq 20)"] {
+        stage.sh(&other.dir, change);
+        for mount in [&one, &other] {
+            drop_caches(&stage, mount);
+            assert_eq!(open(&mut python, mount), ["ESTALE"; 2], "{change}");
+        }
     }
     stage.finish([one, other]);
 }

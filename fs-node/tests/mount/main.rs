@@ -1,6 +1,7 @@
 //! Ordinary programs on mounts of one volume, with real daemons and lock servers.
 
 mod alone;
+mod appending;
 mod capabilities;
 mod command;
 mod contents;

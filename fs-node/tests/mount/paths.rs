@@ -15,7 +15,7 @@ use rustix::fs::{self as sys, AtFlags, Dir, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::python::Python;
-use crate::site::together;
+use crate::site::{Site, together};
 use crate::sizes::on_two_mounts;
 use crate::stage::{Stage, free_addresses, has_program};
 
@@ -268,6 +268,53 @@ fn a_contended_name_can_always_be_created() {
                 thread::sleep(Duration::from_millis(1));
             }
         });
+    });
+}
+
+/// Side 1 removes the name as soon as it can, also before the call that made it has opened the file.
+#[test]
+fn each_exclusive_create_makes_one_file() {
+    let Some(stage) = Stage::new() else { return };
+    let mounts = stage.pair(&["--hold-ms", "0"]);
+    let site = Site::new(&stage, &mounts, "site");
+    let [made, removed] = together(|side, goes_on| {
+        let (path, mut count) = (site.path(side, "file"), 0);
+        while goes_on(count >= 150) {
+            let (result, expected) = match side {
+                0 => (File::create_new(&path).map(drop), ErrorKind::AlreadyExists),
+                _ => (fs::remove_file(&path), ErrorKind::NotFound),
+            };
+            match result {
+                Ok(()) => count += 1,
+                Err(error) => assert_eq!(error.kind(), expected),
+            }
+        }
+        count
+    });
+    let is_left = fs::exists(site.path(0, "file")).unwrap();
+    assert_eq!(made, removed + u32::from(is_left));
+    stage.finish(mounts);
+}
+
+/// The kernel still has each directory under its old parent, and may not move it while a rename holds its locks.
+#[test]
+fn a_directory_that_the_other_node_has_moved_can_be_renamed() {
+    on_two_mounts(|site| {
+        site.sh(0, "mkdir left right third");
+        for (first, second, last) in [
+            ("left/a", "right/a", "left/b"),
+            ("left/c", "right/c", "third/c"),
+            ("left/d", "right/d", "right/e"),
+            ("left/f", "left/g", "right/g"),
+        ] {
+            site.sh(0, &format!("mkdir {first}; printf {first} >{first}/file"));
+            let _open = File::open(site.path(1, first)).unwrap();
+            assert_eq!(site.read(&format!("{first}/file")), first.as_bytes());
+            fs::rename(site.path(0, first), site.path(0, second)).unwrap();
+            let renamed = fs::rename(site.path(1, second), site.path(1, last));
+            renamed.unwrap_or_else(|error| panic!("{second} to {last}: {error}"));
+            assert_eq!(site.read(&format!("{last}/file")), first.as_bytes());
+        }
     });
 }
 

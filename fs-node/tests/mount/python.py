@@ -30,8 +30,8 @@ def text(data):
 class Open:
     """An open file, and a shared mapping with room to grow, which Python's own module refuses."""
 
-    def __init__(self, path, writes):
-        self.path, self.fd = path, os.open(path, os.O_RDWR if writes else os.O_RDONLY)
+    def __init__(self, path, writes, flags=0):
+        self.path, self.fd = path, os.open(path, flags | (os.O_RDWR if writes else os.O_RDONLY))
         rights = mmap.PROT_READ | writes * mmap.PROT_WRITE
         self.at = libc.mmap(None, ctypes.c_size_t(ROOM), rights, mmap.MAP_SHARED, self.fd, ctypes.c_long(0))
 
@@ -41,6 +41,17 @@ class Open:
 
     def read(self, count):
         return text(os.pread(self.fd, count, 0))
+
+    def readv(self):
+        pieces = [bytearray(7), bytearray(ROOM)]
+        count = os.preadv(self.fd, pieces, 0)
+        return text(b"".join(pieces)[:count])
+
+    def read_to(self, address, count):
+        return checked(libc.pread(self.fd, ctypes.c_void_p(address), ctypes.c_size_t(count), ctypes.c_long(0)))
+
+    def memory(self, count):
+        return (ctypes.c_char * count).from_address(self.at)
 
     def fstat(self):
         return os.fstat(self.fd).st_size

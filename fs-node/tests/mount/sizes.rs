@@ -139,7 +139,7 @@ fn an_lmdb_reader_follows_a_writer_on_the_other_node() {
 }
 
 /// Returns a file's first bytes, which are neither zeros nor capitals.
-fn letters(count: usize) -> String {
+pub(crate) fn letters(count: usize) -> String {
     ('a'..='w').cycle().take(count).collect()
 }
 
