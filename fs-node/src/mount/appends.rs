@@ -6,17 +6,13 @@
 
 use std::sync::{Arc, Once};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use super::caller::{Caller, Progress, is_asleep_in};
-use super::daemon::{Call, Daemon, LOOK};
+use super::caller::{Caller, Progress};
+use super::daemon::{ASLEEP_MAX, Call, Daemon, LOOK};
 use super::inodes::{Errno, Inode, Reply, locked};
 use super::pages::Loan;
 use super::sizes::Patience;
-
-/// How long a sleeping thread may take to send the next part. It may be waiting for its buffer, which another node
-/// keeps for the same reason.
-const ASLEEP_MAX: Duration = Duration::from_secs(1);
 
 impl Daemon {
     /// Keeps the append and its loan after the answer, until the thread has sent the next part or has left the call.
@@ -45,8 +41,7 @@ impl Daemon {
                 moved_at = Some(Instant::now());
             }
             // The thread may sleep for the answer to a part that the daemon has not read yet.
-            let has_read_all = |&reader: &u32| is_asleep_in(reader, libc::SYS_read);
-            let has_left = || !progress.is_blocked() && self.reader.get().is_some_and(has_read_all);
+            let has_left = || !progress.is_blocked() && self.has_read_all();
             if moved_at.is_some_and(|at| at.elapsed() > ASLEEP_MAX || has_left()) {
                 return;
             }

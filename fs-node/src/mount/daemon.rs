@@ -19,7 +19,7 @@ use fs_core::gfs2::disk::{Dinode, DinodeFlags, Inum};
 use fs_core::kernel_cache::{Tick, Timing};
 use tokio::runtime::{Builder, Runtime};
 
-use super::caller::Caller;
+use super::caller::{Caller, is_asleep_in};
 use super::counters::Counters;
 use super::fuse::notify::{Abilities, Kernel};
 use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode, Inodes, locked};
@@ -41,6 +41,10 @@ pub(super) const WOULD_WAIT: Errno = Errno(libc::EAGAIN);
 
 /// How often the daemon looks at a thread whose progress no request would show.
 pub(super) const LOOK: Duration = Duration::from_micros(200);
+
+/// How long the daemon keeps a file or an answer for a thread that sleeps in the kernel, if it cannot tell why. That
+/// thread may be waiting for a file that another node keeps for the same reason.
+pub(super) const ASLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// Threads that start on demand and end when idle.
 pub(super) struct Pool(Option<Runtime>);
@@ -165,6 +169,12 @@ impl Daemon {
     /// Returns a number for a handle or a job.
     pub(super) fn new_id(&self) -> u64 {
         self.last_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Returns whether the kernel has no request that the daemon has not seen.
+    pub(super) fn has_read_all(&self) -> bool {
+        let is_waiting = |&reader: &u32| is_asleep_in(reader, libc::SYS_read);
+        self.reader.get().is_some_and(is_waiting)
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -120,6 +120,8 @@ pub(super) struct InodeState {
     pub(super) first_read: Option<u64>,
     pub(super) pages: KernelCache,
     pub(super) jobs: HashMap<u64, Job>,
+    /// The writes whose repairs run, each with the thread that does it once that has begun.
+    pub(super) repairs: HashMap<u64, Option<u32>>,
     pub(super) names: Option<Box<NameCache>>,
     /// Where the kernel has this directory.
     pub(super) parent: Option<u64>,
@@ -218,6 +220,7 @@ impl Inodes {
                     is_revoked: false,
                     pages: KernelCache::new(self.timing),
                     jobs: HashMap::new(),
+                    repairs: HashMap::new(),
                     names: None,
                     parent: None,
                     arrivals: Vec::new(),

@@ -11,8 +11,10 @@ use dlm_locks::{GlockName, Owner, State};
 use fs_core::gfs2::disk::Dinode;
 use fs_core::kernel_cache::{Input, Kind, Output, Purpose, Request};
 
-use super::daemon::Daemon;
+use super::caller::is_asleep_in;
+use super::daemon::{ASLEEP_MAX, Daemon, LOOK};
 use super::inodes::{EIO, Errno, Inode, InodeState, Job};
+use super::own_calls::own_thread;
 use crate::vfs::{KernelCaches, WriteKind};
 
 /// Keeps a file on this node, and its requests served, until it is dropped.
@@ -145,6 +147,13 @@ impl Daemon {
                     daemon.serve(owner, &inode, (id, job), suspect, &patches);
                 }),
             },
+            Output::Answer(id) if inode.state().repairs.contains_key(&id) => {
+                let job = job(id);
+                self.spawn(&self.transfers, move |daemon, _| {
+                    daemon.await_repair(&inode, id);
+                    job.end();
+                });
+            }
             Output::Answer(id) => job(id).end(),
             Output::Fail(id) => {
                 let job = job(id);
@@ -154,8 +163,16 @@ impl Daemon {
                 job.end();
             }
             Output::Invalidate(purpose, pages) => {
+                let repair = match purpose {
+                    Purpose::Repair(id) => Some(id),
+                    Purpose::Pass => None,
+                };
+                inode.state().repairs.extend(repair.map(|id| (id, None)));
                 self.spawn(&self.invalidations, move |daemon, _| {
+                    let begun = repair.map(|id| (id, Some(own_thread())));
+                    inode.state().repairs.extend(begun);
                     daemon.drop_pages(&inode, purpose, &pages);
+                    inode.state().repairs.retain(|&id, _| Some(id) != repair);
                     daemon.step(&inode, Input::Invalidated(purpose));
                 })
             }
@@ -189,6 +206,25 @@ impl Daemon {
                 Err(_) => daemon.step(&inode, Input::Refused),
             }
         });
+    }
+
+    /// Waits until a write's repair has ended, or waits for the page that the writer has locked. The machine can only
+    /// guess that from the time, which a starved thread takes as well.
+    fn await_repair(&self, inode: &Inode, id: u64) {
+        let mut asleep_at = None;
+        loop {
+            let Some(thread) = inode.state().repairs.get(&id).copied() else {
+                return;
+            };
+            let is_asleep = || thread.is_some_and(|it| is_asleep_in(it, libc::SYS_writev));
+            asleep_at = is_asleep().then(|| asleep_at.unwrap_or_else(Instant::now));
+            let is_stuck =
+                || self.has_read_all() && !inode.state().pages.has_requests() && is_asleep();
+            if asleep_at.is_some_and(|at| at.elapsed() > ASLEEP_MAX || is_stuck()) {
+                return;
+            }
+            sleep(LOOK);
+        }
     }
 
     fn drop_pages(self: &Arc<Self>, inode: &Inode, purpose: Purpose, pages: &[Range<u64>]) {

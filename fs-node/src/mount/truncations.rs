@@ -8,18 +8,14 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dlm_locks::Owner;
 use fs_core::gfs2::disk::{Dinode, Inum};
 
-use super::daemon::{Daemon, until};
+use super::daemon::{ASLEEP_MAX, Daemon, until};
 use super::inodes::{Inode, InodeState, Reply, locked};
 use super::own_calls::{OwnCall, ask_for_attributes};
-
-/// How long the file stays for a program's call that lowers the size. The next holder of the kernel's lock may be
-/// waiting for another node, which does the same.
-const KEEP_MAX: Duration = Duration::from_secs(1);
 
 impl Daemon {
     /// Returns the call that gives the kernel a file's attributes, and starts it if none is under way.
@@ -73,7 +69,7 @@ impl Daemon {
         if let Ok(loan) = self.keep(number) {
             self.spawn(&self.invalidations, move |_, _| {
                 let since = Instant::now();
-                until(|| call.has_ended() || since.elapsed() > KEEP_MAX);
+                until(|| call.has_ended() || since.elapsed() > ASLEEP_MAX);
                 drop(loan);
             });
         }

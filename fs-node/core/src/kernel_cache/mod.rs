@@ -175,6 +175,12 @@ impl KernelCache {
         requests.any(|(request, _)| request.kind == Kind::WriteBack)
     }
 
+    /// Returns whether a request has arrived and is not yet answered, apart from a write that waits for its repair.
+    #[must_use]
+    pub const fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
     /// Notes that an invalidation has dropped its pages, and now waits for the write-backs that it has overtaken. No
     /// locked page is in its way any more.
     pub fn drain(&mut self, purpose: Purpose) {
