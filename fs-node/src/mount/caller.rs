@@ -96,8 +96,22 @@ impl Caller {
         use libc::{SYS_pread64, SYS_preadv, SYS_preadv2, SYS_read, SYS_readv};
         let asks = [SYS_fstat, SYS_newfstatat, SYS_statx, SYS_openat];
         let reads = [SYS_read, SYS_pread64, SYS_readv, SYS_preadv, SYS_preadv2];
-        let kind = || self.system_call()?.split(' ').next()?.parse().ok();
-        kind().is_none_or(|kind| !asks.contains(&kind) && !reads.contains(&kind))
+        let may_lock = |kind| !asks.contains(&kind) && !reads.contains(&kind);
+        self.kind_of_call().is_none_or(may_lock)
+    }
+
+    pub(super) fn is_renaming(self) -> bool {
+        #[cfg(target_arch = "x86_64")]
+        let renames = [libc::SYS_rename, libc::SYS_renameat, libc::SYS_renameat2];
+        // `renameat` in the kernel's generic table, which not every target of `libc` names.
+        #[cfg(not(target_arch = "x86_64"))]
+        let renames = [38, libc::SYS_renameat2];
+        self.kind_of_call()
+            .is_some_and(|kind| renames.contains(&kind))
+    }
+
+    fn kind_of_call(self) -> Option<libc::c_long> {
+        self.system_call()?.split(' ').next()?.parse().ok()
     }
 
     /// Returns the number and the arguments of the call in which the thread waits for its answer.

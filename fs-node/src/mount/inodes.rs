@@ -14,6 +14,7 @@ use fs_core::kernel_cache::{KernelCache, Timing};
 use fs_core::name_cache::NameCache;
 
 use super::caller::{Caller, Progress};
+use super::moved::Find;
 use super::own_calls::OwnCall;
 use super::pages::Loan;
 use super::sizes::KernelSize;
@@ -123,6 +124,7 @@ pub(super) struct InodeState {
     /// The writes whose repairs run, each with the thread that does it once that has begun.
     pub(super) repairs: HashMap<u64, Option<u32>>,
     pub(super) names: Option<Box<NameCache>>,
+    pub(super) finds: Vec<Find>,
     /// Where the kernel has this directory.
     pub(super) parent: Option<u64>,
     /// The calls that move directories into this one, each with the thread that needs it.
@@ -222,6 +224,7 @@ impl Inodes {
                     jobs: HashMap::new(),
                     repairs: HashMap::new(),
                     names: None,
+                    finds: Vec::new(),
                     parent: None,
                     arrivals: Vec::new(),
                 }),

@@ -8,7 +8,7 @@
 //! | `names.rs`, `attributes.rs`, `files.rs` | requests about names, attributes and open files |
 //! | `pages.rs` | the loop around [`fs_core::kernel_cache`], which keeps pages coherent |
 //! | `directories.rs` | the loop around [`fs_core::name_cache`], which keeps names coherent |
-//! | `moved.rs` | directories that another node has moved |
+//! | `moved.rs` | files and directories that another node has moved |
 //! | `sizes.rs`, `truncations.rs` | the kernel's size of a file that another node has changed |
 //! | `appends.rs` | keeps appended records whole |
 //! | `write_backs.rs` | gets stores into mappings out of the kernel |

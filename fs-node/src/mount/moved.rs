@@ -1,24 +1,70 @@
-//! Helps the kernel to follow a directory that another node has moved.
+//! Helps the kernel to follow what another node has moved.
 //!
 //! The kernel keeps one place for each directory. If a lookup finds it elsewhere, the kernel only tries the locks that
 //! the move needs. A `rename` holds one of them itself, so it would fail with `ESTALE`, also at its one retry. The
 //! daemon therefore looks the new name up on a thread of its own, and holds the retry back until that has worked.
+//!
+//! A `rename` looks its two names up one after the other. If another node moves the file in between, the kernel finds
+//! it under both, and reports success without a request. The daemon makes that call begin again.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
-use fs_core::gfs2::disk::Inum;
+use fs_core::gfs2::disk::{Dinode, Inum, Time};
 
 use super::daemon::{Call, WOULD_WAIT, until};
-use super::inodes::{Errno, Inode};
-use super::own_calls::look_up;
+use super::inodes::{ESTALE, Errno, Inode};
+use super::own_calls::{OwnCall, look_up};
 
 /// How long a retry waits. The locks may belong to a call that waits for this very thread.
-const RETRY_MAX: Duration = Duration::from_secs(10);
+const RETRY_MAX: Duration = Duration::from_secs(2);
+/// The same if the daemon's lookup waits for a lock. The retry would then queue behind it.
+const QUEUED_MAX: Duration = Duration::from_millis(20);
+
+/// How many threads' lookups of one inode are remembered.
+const FINDS_MAX: usize = 8;
+
+/// A thread's last lookup of an inode.
+pub(super) struct Find {
+    pid: u32,
+    /// A hash of the directory and the name.
+    place: u64,
+    changed: Time,
+}
 
 impl Call {
+    /// Notes that a lookup has found an inode. Fails if a rename has just found it under a name that it has lost since.
+    pub(super) fn check_find(
+        &self,
+        child: &Inode,
+        name: &[u8],
+        dinode: &Dinode,
+    ) -> Result<(), Errno> {
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let (pid, place) = (self.caller.pid, hasher.hash_one((self.inode.number, name)));
+        let mut state = child.state();
+        let last = state.finds.extract_if(.., |find| find.pid == pid).next();
+        if state.finds.len() == FINDS_MAX {
+            state.finds.remove(0);
+        }
+        let changed = dinode.changed;
+        state.finds.push(Find {
+            pid,
+            place,
+            changed,
+        });
+        drop(state);
+        let has_moved = last.is_some_and(|last| last.place != place && last.changed != changed);
+        if has_moved && self.caller.is_renaming() {
+            child.state().finds.retain(|find| find.pid != pid);
+            return Err(ESTALE);
+        }
+        Ok(())
+    }
+
     /// Notes that a lookup has found a directory in this one.
     pub(super) fn found_directory(&self, child: &Arc<Inode>, name: &[u8]) {
         let (daemon, address) = (&self.daemon, self.inode.number);
@@ -43,17 +89,27 @@ impl Call {
 
     /// Waits until the directories that the caller has found here have arrived.
     pub(super) fn await_arrivals(&self) -> Result<(), Errno> {
-        let is_awaited = || {
+        let awaited = || {
             let arrivals = &mut self.inode.state().arrivals;
             arrivals.retain(|(_, call)| !call.has_ended());
-            arrivals.iter().any(|(pid, _)| *pid == self.caller.pid)
+            let own = arrivals.iter().find(|(pid, _)| *pid == self.caller.pid);
+            own.map(|(_, call)| Arc::clone(call))
         };
-        if is_awaited() {
+        if awaited().is_some() {
             if self.owner == Owner(0) {
                 return Err(WOULD_WAIT);
             }
             let since = Instant::now();
-            until(|| !is_awaited() || since.elapsed() > RETRY_MAX);
+            until(|| {
+                let patience = |call: Arc<OwnCall>| {
+                    if call.is_blocked() {
+                        QUEUED_MAX
+                    } else {
+                        RETRY_MAX
+                    }
+                };
+                awaited().is_none_or(|call| since.elapsed() > patience(call))
+            });
         }
         Ok(())
     }

@@ -85,14 +85,18 @@ impl Call {
             );
         }
         let child = self.remember(&dinode);
+        if dinode.is_directory() {
+            self.found_directory(&child.inode, name);
+        }
+        if daemon.is_shared {
+            let checked = self.check_find(&child.inode, name, &dinode);
+            checked.inspect_err(|_| daemon.forget(number, 1))?;
+        }
         // A new size makes the kernel lock pages before it begins the name's lifetime.
         let is_news = child.note_answer(&dinode);
         let mut state = child.inode.state();
         let is_second = std::mem::replace(&mut state.was_looked_up, true) && state.lookups > 1;
         drop(state);
-        if dinode.is_directory() {
-            self.found_directory(&child.inode, name);
-        }
         if let Some(pin) = pin {
             daemon.inodes.linger(self.caller, child.inode, pin);
         }

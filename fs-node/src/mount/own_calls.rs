@@ -59,10 +59,14 @@ impl OwnCall {
 
     /// Returns whether it waits for the kernel's lock on its file.
     pub(super) fn waits_for_file(&self) -> bool {
-        let is_blocked = |&thread: &u32| {
-            Progress::of(thread).is_blocked() && is_asleep_in(thread, libc::SYS_utimensat)
-        };
-        self.thread.get().is_some_and(is_blocked) && !self.is_answered()
+        let is_in_call = |&thread: &u32| is_asleep_in(thread, libc::SYS_utimensat);
+        self.is_blocked() && self.thread.get().is_some_and(is_in_call) && !self.is_answered()
+    }
+
+    /// Returns whether it waits for a lock in the kernel, and not for an answer.
+    pub(super) fn is_blocked(&self) -> bool {
+        let is_blocked = |&thread: &u32| Progress::of(thread).is_blocked();
+        self.thread.get().is_some_and(is_blocked)
     }
 
     /// Waits until the kernel has taken the size from the answer that was just sent.
