@@ -3,6 +3,7 @@
 mod alone;
 mod appending;
 mod capabilities;
+mod checker;
 mod command;
 mod contents;
 mod damage;

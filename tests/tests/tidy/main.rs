@@ -25,6 +25,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/src/mounting/kernel.rs",
     "fs-node/src/store/file.rs",
     "fs-node/src/store/lease_timer.rs",
+    "fs-node/tests/mount/checker/calls.rs",
     "fs-node/tests/mount/durability.rs",
     "fs-node/tests/mount/locks/program.rs",
     "fs-node/tests/mount/page.rs",

@@ -1,0 +1,114 @@
+//! The checker for two mounts: random programs run on both at once, and must see what one local filesystem could show.
+//!
+//! A run is a series of rounds, each with its own seed and one of the games in this folder. Counters outside the volume
+//! tell which calls had ended before another began. The checker allows only what the kernel forces on a mount:
+//!
+//! - `sendfile`, `splice`, `copy_file_range`, `RWF_APPEND` and mappings send no request. They may use an old size until
+//!   a lock, read, `stat`, `open` or page fault of that file on their mount.
+//! - A change may begin without another node's new size, if no such call came first. Until it returns, a read on its
+//!   mount may see zeros: past the end after a truncation, and after growth, if the change is a write past the old end,
+//!   in the old last page and the first one written.
+//! - The file position after an append may be wrong.
+//!
+//! | variable | effect |
+//! |---|---|
+//! | `GLOCKWORK_SEED=7` | begins with that round, and repeats its choices, though not its timing |
+//! | `GLOCKWORK_AGAIN=1` | plays the same round again and again |
+//! | `GLOCKWORK_LONG=1` | runs for an hour on the mounts: a third of it idle, the rest starved |
+//! | `GLOCKWORK_SECONDS=100` | runs each test for that long |
+//! | `GLOCKWORK_GAME=Names` | plays only that game |
+//! | `GLOCKWORK_LOUD=1` | shows all the calls that the programs remember before a violation |
+
+mod appends;
+mod calls;
+mod names;
+mod order;
+mod program;
+mod round;
+mod series;
+mod starver;
+mod turns;
+mod versions;
+mod ways;
+mod words;
+
+use std::time::{Duration, Instant};
+use std::{env, fs};
+
+use self::round::Game;
+use self::series::{Series, number, plan};
+use crate::stage::{Stage, run, umount};
+
+/// The seed of a round picks its game from these.
+const GAMES: [Game; 9] = [
+    Game::Locks,
+    Game::Names,
+    Game::Turns,
+    Game::Stores,
+    Game::Appends,
+    Game::Locks,
+    Game::Names,
+    Game::Turns,
+    Game::Words,
+];
+
+#[test]
+fn a_local_directory_passes() {
+    round::play_if_asked();
+    let time = time(6, 60);
+    let Some(stage) = Stage::with(plan(time)) else {
+        return;
+    };
+    let [local, one, other] = ["local", "one", "other"].map(|name| stage.path(name));
+    fs::create_dir(&local).unwrap();
+    let dirs = [one, other];
+    for dir in &dirs {
+        fs::create_dir(dir).unwrap();
+        run(stage.command("mount").arg("--bind").args([&local, dir]));
+    }
+    let mut series = Series::new(&stage, dirs.clone(), Vec::new());
+    play(&mut series, time / 2, false);
+    play(&mut series, time / 2, true);
+    series.finish();
+    dirs.iter().for_each(|dir| umount(dir));
+}
+
+#[test]
+fn two_mounts_pass() {
+    check_mounts(time(12, 1200), false);
+}
+
+#[test]
+fn two_starved_mounts_pass() {
+    check_mounts(time(20, 2400), true);
+}
+
+fn time(short_seconds: u64, long_seconds: u64) -> Duration {
+    let usual = env::var_os("GLOCKWORK_LONG").map_or(short_seconds, |_| long_seconds);
+    Duration::from_secs(number("GLOCKWORK_SECONDS").unwrap_or(usual))
+}
+
+fn check_mounts(time: Duration, starves: bool) {
+    let Some(stage) = Stage::with(plan(time)) else {
+        return;
+    };
+    let mounts = stage.pair(&[]);
+    let mut series = Series::on(&stage, &mounts);
+    play(&mut series, time, starves);
+    series.finish();
+    stage.finish(mounts);
+}
+
+/// Plays rounds until the time is over and each game has had its turn.
+fn play(series: &mut Series<'_>, time: Duration, starves: bool) {
+    let round_time = (time / 12).min(Duration::from_secs(if starves { 3 } else { 1 }));
+    let (start, mut rounds) = (Instant::now(), 0);
+    while rounds < GAMES.len() || start.elapsed() < time {
+        series.play(
+            GAMES[series.seed as usize % GAMES.len()],
+            round_time,
+            starves,
+        );
+        rounds += 1;
+    }
+}

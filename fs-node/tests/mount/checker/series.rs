@@ -1,0 +1,118 @@
+//! A series of rounds on two mounts. It goes on after a violation, so that one run shows several kinds.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use std::{env, fs, process};
+
+use super::round::{Game, Round};
+use crate::stage::{Mounted, Plan, Stage};
+
+const VIOLATIONS_MAX: usize = 10;
+/// A guest that is silent for long counts as hung.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+pub(super) struct Series<'a> {
+    /// The seed of the next round.
+    pub(super) seed: u64,
+    rounds: usize,
+    stage: &'a Stage,
+    mounts: [PathBuf; 2],
+    daemons: Vec<u32>,
+    only: Option<Game>,
+    /// The calls of the rounds without a violation, and the longest wait for one.
+    calls: BTreeMap<Game, (usize, Duration)>,
+    violations: Vec<(u64, Game)>,
+    started: Instant,
+    reported: Instant,
+}
+
+pub(super) fn number(variable: &str) -> Option<u64> {
+    Some(env::var(variable).ok()?.parse().expect(variable))
+}
+
+pub(super) fn first_seed() -> u64 {
+    number("GLOCKWORK_SEED").unwrap_or_else(|| 10_000 * u64::from(process::id()))
+}
+
+/// Plans a stage on which programs play for `time`.
+pub(super) fn plan(time: Duration) -> Plan {
+    Plan {
+        watchdog_seconds: Plan::default().watchdog_seconds + 3 * time.as_secs(),
+        ..Plan::default()
+    }
+}
+
+impl<'a> Series<'a> {
+    pub(super) fn new(stage: &'a Stage, mounts: [PathBuf; 2], daemons: Vec<u32>) -> Self {
+        let seed = first_seed();
+        println!("GLOCKWORK_SEED={seed}");
+        let only = env::var("GLOCKWORK_GAME")
+            .ok()
+            .filter(|name| !name.is_empty());
+        Self {
+            seed,
+            rounds: 0,
+            stage,
+            mounts,
+            daemons,
+            only: only.map(|name| serde_json::from_value(name.into()).expect("a game")),
+            calls: BTreeMap::new(),
+            violations: Vec::new(),
+            started: Instant::now(),
+            reported: Instant::now(),
+        }
+    }
+
+    pub(super) fn on(stage: &'a Stage, mounts: &[Mounted; 2]) -> Self {
+        let dirs = mounts.each_ref().map(|mount| mount.dir.clone());
+        Self::new(stage, dirs, mounts.iter().map(Mounted::pid).collect())
+    }
+
+    /// Plays one round. With `starves`, stalls the programs and the daemons.
+    pub(super) fn play(&mut self, game: Game, time: Duration, starves: bool) {
+        let (seed, game) = (self.seed, self.only.unwrap_or(game));
+        self.seed += u64::from(env::var_os("GLOCKWORK_AGAIN").is_none());
+        self.rounds += 1;
+        let name = format!("round{}", self.rounds);
+        let round = Round {
+            seed,
+            game,
+            dirs: (self.mounts.each_ref()).map(|mount| mount.join(&name)),
+            daemons: self.daemons.clone(),
+            board: self.stage.path("board"),
+        };
+        fs::create_dir(&round.dirs[0]).unwrap();
+        match round.run(self.stage, time, starves) {
+            Ok(diaries) => {
+                let (calls, wait_max) = self.calls.entry(game).or_default();
+                for diary in diaries {
+                    *calls += diary.calls;
+                    *wait_max = diary.wait_max.max(*wait_max);
+                }
+            }
+            Err(why) => {
+                println!("\nGLOCKWORK_SEED={seed} GLOCKWORK_GAME={game:?}: {why}");
+                self.violations.push((seed, game));
+            }
+        }
+        if self.violations.len() == VIOLATIONS_MAX {
+            self.finish();
+        } else if self.reported.elapsed() > SILENCE_MAX {
+            self.report();
+        }
+    }
+
+    /// Fails if any round has found a violation.
+    pub(super) fn finish(&mut self) {
+        self.report();
+        let violations = &self.violations;
+        assert!(violations.is_empty(), "violations in {violations:?}");
+    }
+
+    fn report(&mut self) {
+        let (time, calls) = (self.started.elapsed(), &self.calls);
+        println!("calls and longest waits after {time:.0?}: {calls:.1?}");
+        self.reported = Instant::now();
+    }
+}

@@ -1,0 +1,236 @@
+//! The model of a file that one program at a time changes: its last versions, and what a call beside them may see.
+//!
+//! A call that overlaps no change must see exactly the newest version. Otherwise each byte may come from any version
+//! that it overlaps, as on ext4.
+
+use std::fs::File;
+use std::ops::{Range, RangeInclusive};
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::Ordering::SeqCst;
+
+use super::program::{Board, Checked, open_or_create, require};
+use super::ways::Get;
+use crate::page::PAGE_BYTES;
+
+pub(super) const FILE_BYTES_MAX: usize = 160 << 10;
+/// A call that overlaps more changes than this goes unchecked.
+const KEPT: usize = 256;
+
+// The board's counters.
+const BEGUN: usize = 0;
+const DONE: usize = 1;
+/// For each mount, the oldest version whose size its kernel may still believe in.
+const HEARD: usize = 2;
+const SIZES: usize = 4;
+/// For each version, the mount that made it, that mount's `HEARD` before, and the offset if it was a write.
+const SIDES: usize = SIZES + KEPT;
+const HEARD_BEFORE: usize = SIDES + KEPT;
+const WRITTEN_AT: usize = HEARD_BEFORE + KEPT;
+pub(super) const COUNTERS: usize = WRITTEN_AT + KEPT;
+
+pub(super) struct Versions<'a> {
+    board: &'a Board,
+    bytes: File,
+}
+
+/// The versions that were the newest before a call.
+#[derive(Clone, Copy)]
+pub(super) struct Before {
+    done: usize,
+    heard: usize,
+    side: usize,
+}
+
+/// What a read may see while its mount runs a change that began without the other node's size.
+#[derive(Default)]
+struct Leeway {
+    /// After a truncation, zeros up to this size.
+    size: usize,
+    /// After growth, zeros in these pages.
+    pages: Vec<usize>,
+}
+
+impl<'a> Versions<'a> {
+    pub(super) fn open(board: &'a Board) -> Self {
+        let bytes = open_or_create(&board.dir.join("versions")).expect("a file");
+        Self { board, bytes }
+    }
+
+    pub(super) fn newest(&self) -> Vec<u8> {
+        self.part(self.board.get(DONE), &(0..FILE_BYTES_MAX))
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.size_of(self.board.get(DONE))
+    }
+
+    /// Publishes the next version, and runs the call that makes it on the mount `side`.
+    pub(super) fn change(
+        &self,
+        side: usize,
+        to: &[u8],
+        written_at: Option<usize>,
+        call: impl FnOnce() -> Checked,
+    ) -> Checked {
+        let (old, keeps_size) = (self.board.get(DONE), self.size() == to.len());
+        let new = old + 1;
+        self.bytes.write_all_at(to, place(new)).expect("room");
+        self.board.set(SIZES + new % KEPT, to.len());
+        self.board.set(SIDES + new % KEPT, side);
+        (self.board).set(HEARD_BEFORE + new % KEPT, self.board.get(HEARD + side));
+        (self.board).set(WRITTEN_AT + new % KEPT, written_at.unwrap_or(0));
+        self.board.set(BEGUN, new);
+        call()?;
+        self.board.set(DONE, new);
+        for mount in (0..2).filter(|&mount| mount == side || keeps_size) {
+            let heard = self.board.counter(HEARD + mount);
+            let _ = heard.compare_exchange(old as u64, new as u64, SeqCst, SeqCst);
+        }
+        Ok(())
+    }
+
+    pub(super) fn before(&self, side: usize) -> Before {
+        // In this order, `heard` is never the newer one.
+        let heard = self.board.get(HEARD + side);
+        let done = self.board.get(DONE);
+        Before { done, heard, side }
+    }
+
+    /// Notes that a lock, read, `stat`, `open` or page fault has ended, after which every call must know the size.
+    pub(super) fn hear(&self, side: usize, before: Before) {
+        let heard = self.board.counter(HEARD + side);
+        heard.fetch_max(before.done as u64, SeqCst);
+    }
+
+    pub(super) fn has_heard(&self, side: usize) -> bool {
+        self.board.get(HEARD + side) == self.board.get(DONE)
+    }
+
+    pub(super) fn check_size(&self, before: Before, size: usize) -> Checked {
+        let sizes = self.sizes(before.done..=self.board.get(BEGUN));
+        let fits = bounds(&sizes).contains(&size) || self.has_forgotten(before.done);
+        require(fits, || format!("the size is {size}, not of {sizes:?}"))
+    }
+
+    /// Checks what a call has just read. `None` stands for `SIGBUS`.
+    pub(super) fn check_bytes(
+        &self,
+        before: Before,
+        way: Get,
+        range: &Range<usize>,
+        got: Option<&[u8]>,
+    ) -> Checked {
+        let begun = self.board.get(BEGUN);
+        let oldest = match way.asks_for_size() {
+            true => before.done,
+            false => before.heard,
+        };
+        let mut sizes = self.sizes(oldest..=begun);
+        let leeway = self.leeway(before, begun);
+        let versions = (before.done..=begun).take(KEPT);
+        let parts: Vec<_> = versions.map(|one| self.part(one, range)).collect();
+        if self.has_forgotten(before.done) {
+            return Ok(());
+        } else if self.has_forgotten(oldest) {
+            sizes = vec![FILE_BYTES_MAX, 0];
+        }
+        let what = || format!("{way:?} of {range:?}, with a size of {sizes:?},");
+        let (least, most) = bounds(&sizes).into_inner();
+        let most = most.max(leeway.size);
+        let last_page = (range.end - 1) / PAGE_BYTES * PAGE_BYTES;
+        let Some(got) = got else {
+            return require(last_page >= least, || format!("{} raised SIGBUS", what()));
+        };
+        let [shortest, longest] = [least, most].map(|size| size.clamp(range.start, range.end));
+        let fits = match way {
+            Get::Load => last_page < most,
+            _ => (shortest..=longest).contains(&(range.start + got.len())),
+        };
+        require(fits, || format!("{} gave {} bytes", what(), got.len()))?;
+        if parts.iter().any(|part| part == got) {
+            return Ok(());
+        }
+        // A mapping has zeros past the end, and a truncation clears the page under a reader. An append shows none.
+        let shows_zeros = way == Get::Load || !sizes.is_sorted() || leeway.size > 0;
+        let is_wrong = |&index: &usize| {
+            let (at, byte) = (range.start + index, got[index]);
+            let may_be_zero =
+                shows_zeros && at >= least || leeway.pages.contains(&(at / PAGE_BYTES));
+            !(may_be_zero && byte == 0 || parts.iter().any(|part| part.get(index) == Some(&byte)))
+        };
+        let wrong: Vec<usize> = (0..got.len()).filter(is_wrong).collect();
+        let (Some(&first), Some(last)) = (wrong.first(), wrong.last()) else {
+            return Ok(());
+        };
+        let shown = &got[first..got.len().min(first + 8)];
+        let (count, at, last) = (wrong.len(), range.start + first, range.start + last);
+        let story = self.story(at..at + shown.len(), begun);
+        Err(format!(
+            "{} gave {count} wrong bytes in {at}..={last}, first {shown:02x?}; it began at version {}, and there{story}",
+            what(),
+            before.done
+        ))
+    }
+
+    /// Finds the leeway of a call that has overlapped the changes up to `begun`.
+    fn leeway(&self, before: Before, begun: usize) -> Leeway {
+        let mut leeway = Leeway::default();
+        for version in (before.done + 1..=begun).take(KEPT) {
+            let [side, heard, written_at] = [SIDES, HEARD_BEFORE, WRITTEN_AT]
+                .map(|first| self.board.get(first + version % KEPT));
+            if side != before.side {
+                continue;
+            }
+            let size = self.size_of(version - 1);
+            for believed in self.sizes(heard..=version - 1) {
+                if believed > size {
+                    leeway.size = leeway.size.max(believed);
+                } else if believed < size && written_at > believed {
+                    (leeway.pages).extend([believed, written_at].map(|at| at / PAGE_BYTES));
+                }
+            }
+        }
+        leeway
+    }
+
+    /// Tells what the last changes of a range have left there.
+    fn story(&self, range: Range<usize>, newest: usize) -> String {
+        let versions = newest.saturating_sub(KEPT / 2)..=newest;
+        let mut parts: Vec<_> = versions.map(|one| (one, self.part(one, &range))).collect();
+        parts.dedup_by(|later, earlier| later.1 == earlier.1);
+        let tell = |(version, part): &(_, _)| format!("\n    version {version} has {part:02x?}");
+        let lines: Vec<String> = parts.iter().rev().take(4).map(tell).collect();
+        lines.concat()
+    }
+
+    /// Tells whether the place of a version may have been used again. One more may be on its way than has begun.
+    fn has_forgotten(&self, version: usize) -> bool {
+        self.board.get(BEGUN) + 1 >= version + KEPT
+    }
+
+    fn size_of(&self, version: usize) -> usize {
+        self.board.get(SIZES + version % KEPT)
+    }
+
+    fn sizes(&self, versions: RangeInclusive<usize>) -> Vec<usize> {
+        let mut sizes: Vec<_> = versions.take(KEPT).map(|one| self.size_of(one)).collect();
+        sizes.dedup();
+        sizes
+    }
+
+    fn part(&self, version: usize, range: &Range<usize>) -> Vec<u8> {
+        let end = range.end.min(self.size_of(version));
+        let mut part = vec![0; end.saturating_sub(range.start)];
+        let at = place(version) + range.start as u64;
+        self.bytes.read_exact_at(&mut part, at).expect("a version");
+        part
+    }
+}
+
+fn place(version: usize) -> u64 {
+    (version % KEPT * FILE_BYTES_MAX) as u64
+}
+
+fn bounds(sizes: &[usize]) -> RangeInclusive<usize> {
+    *sizes.iter().min().expect("a size")..=*sizes.iter().max().expect("a size")
+}
