@@ -1,6 +1,7 @@
 //! Nodes on machines as they really are: with an old kernel, few open files, a hypervisor that pauses them, and people
 //! who run a command on the wrong volume.
 
+mod emulator;
 mod guest;
 #[path = "../machine/mod.rs"]
 mod machine;

@@ -21,6 +21,9 @@
 
 mod appends;
 mod calls;
+#[path = "../hosts/emulator.rs"]
+mod emulator;
+mod guest;
 mod names;
 mod order;
 mod program;

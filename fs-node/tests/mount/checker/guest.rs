@@ -1,0 +1,87 @@
+//! The checker in an emulated machine with an old kernel, which lacks some of the ways to take a cache back.
+
+use std::env;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::emulator::{Emulator, installed};
+use super::round::Game;
+use super::series::{Series, first_seed, number, plan};
+use crate::machine::has;
+use crate::stage::{Plan, Stage, has_program, program};
+
+const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
+/// How long the programs play. Booting, mounting and starting them take about as long again.
+const SECONDS: u64 = 40;
+
+/// What a stage runs, if busybox has none or takes other options.
+const TOOLS: [&str; 4] = ["fsck.gfs2", "sh", "timeout", "umount"];
+
+#[test]
+fn two_mounts_pass_on_an_old_kernel() {
+    if env::var_os(INSIDE).is_some() {
+        return check_inside();
+    }
+    let Some(emulator) = Emulator::find() else {
+        return;
+    };
+    let modules = PathBuf::from(format!("{}.modules", emulator.kernel.display()));
+    if !has("old-modules", modules.read_dir()) || !has_program("gfs2-utils", "fsck.gfs2") {
+        return;
+    }
+    let tests = env::current_exe().expect("this program");
+    let tools = TOOLS.map(|name| installed(name).expect("a tool"));
+    let programs = ["fs-node", "dlm", "dlm-server"].map(program);
+    let (fuse, mut files) = (modules.join("fuse.ko"), [&tools[..], &programs].concat());
+    let links: Vec<String> = files.iter().map(|file| format!("{file:?}")).collect();
+    // A newer kernel has FUSE built in.
+    files.extend(
+        [tests.clone(), fuse.clone()]
+            .into_iter()
+            .filter(|file| file.exists()),
+    );
+    let (links, seed) = (links.join(" "), first_seed());
+    let seconds = number("GLOCKWORK_SECONDS").unwrap_or(SECONDS);
+    let game = env::var("GLOCKWORK_GAME").unwrap_or_default();
+    let script = format!(
+        "uname -r
+        grep -q fuse /proc/filesystems || insmod {fuse:?}
+        ln -sf {links} /applets
+        export GLOCKWORK_REQUIRE=fuse,gfs2-utils GLOCKWORK_PROGRAMS=/applets {INSIDE}=1
+        export GLOCKWORK_SEED={seed} GLOCKWORK_SECONDS={seconds} GLOCKWORK_GAME={game}
+        {tests:?} --nocapture checker::guest:: | cat"
+    );
+    emulator.run(&files, &script, |_, _| ());
+}
+
+/// Runs in the guest. Starting anything takes seconds there, so it plays few rounds on one stage.
+fn check_inside() {
+    let time = Duration::from_secs(number("GLOCKWORK_SECONDS").expect("the host sets it"));
+    let plan = Plan {
+        // With the default, an emulated server is often too late to renew it.
+        server_flags: &["--server-lease-ms", "3000"],
+        ..plan(time)
+    };
+    let stage = Stage::with(plan).expect("FUSE");
+    let mounts = stage.pair(&[]);
+    let mut series = Series::on(&stage, &mounts);
+    let passes = time.as_secs().div_ceil(SECONDS);
+    let part = time / passes as u32 / 10;
+    for _ in 0..passes {
+        // Old kernels differ most in how write-back meets an invalidation.
+        series.play(Game::Stores, 3 * part, false);
+        series.play(Game::Stores, 2 * part, true);
+        for game in [
+            Game::Locks,
+            Game::Turns,
+            Game::Appends,
+            Game::Words,
+            Game::Names,
+        ] {
+            let starves = series.seed.is_multiple_of(2);
+            series.play(game, part, starves);
+        }
+    }
+    series.finish();
+    stage.finish(mounts);
+}
