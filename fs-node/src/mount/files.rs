@@ -58,7 +58,7 @@ impl Call {
         // From here on, no answer changes the kernel's size.
         self.inode.state().handles += 1;
         self.daemon
-            .refresh_size(self.owner, &self.inode, Patience::Full);
+            .refresh_size(self.owner, &self.inode, Patience::Of(self.caller));
         let (daemon, inode) = (Arc::clone(&self.daemon), Arc::clone(&self.inode));
         let opened = move |result: Result<(), Errno>| {
             let mut state = inode.state();
