@@ -90,7 +90,7 @@ impl Call {
         flags: i32,
         reply: Reply<(Entry, u64)>,
     ) {
-        let entry = match self.make_child(name, new, umask) {
+        let mut entry = match self.make_child(name, new, umask) {
             Ok(entry) => entry,
             Err(Errno(libc::EEXIST)) if flags & libc::O_EXCL == 0 => {
                 return self.open_rival(name.unwrap_or_default(), new, umask, flags, reply);
@@ -98,15 +98,12 @@ impl Call {
             Err(errno) => return reply(Err(errno)),
         };
         let number = entry.dinode.as_ref().expect("it was made").inum.address;
-        match self.pin_child(number, name) {
-            Ok((pin, file)) => file.open_pinned(pin, flags, file.answer_with(entry, reply)),
+        let pin = entry.pin.take().expect("it is a regular file");
+        match self.with(number) {
+            Ok(file) => file.open_pinned(pin, flags, file.answer_with(entry, reply)),
             Err(errno) => {
                 self.daemon.forget(number, 1);
-                match errno {
-                    // Another node has removed and freed it already.
-                    ESTALE => self.create(name, new, umask, flags, reply),
-                    _ => reply(Err(errno)),
-                }
+                reply(Err(errno));
             }
         }
     }

@@ -17,6 +17,7 @@ use super::caller::Caller;
 use super::daemon::{Call, Daemon, WOULD_WAIT};
 use super::inodes::{Errno, locked};
 use super::sizes::Patience;
+use crate::cache::CachedInode;
 
 /// Glocks end all caching, so this only has to be long.
 pub(super) const CACHED: Duration = Duration::from_secs(24 * 60 * 60);
@@ -30,6 +31,8 @@ pub(super) struct Entry {
     pub(super) may_cache_attributes: bool,
     /// The kernel has its own number for the root.
     pub(super) is_root: bool,
+    /// Keeps a new regular file from being freed until it is opened.
+    pub(super) pin: Option<Arc<CachedInode>>,
 }
 
 impl Call {
@@ -114,14 +117,18 @@ impl Call {
         new: &New<'_>,
         umask: u32,
     ) -> Result<Entry, Errno> {
-        let dinode = self.change(|fs, owner, parent| fs.make(owner, parent, name, new, umask))?;
+        let (dinode, pin) =
+            self.change(|fs, owner, parent| fs.make(owner, parent, name, new, umask))?;
         let child = self.remember(&dinode);
         let mut state = child.inode.state();
         state.is_nameless = name.is_none();
         state.parent = Some(self.inode.number);
         state.size.offer(dinode.size);
         state.shown = Some(dinode.clone());
-        Ok(self.daemon.entry(Some(dinode)))
+        Ok(Entry {
+            pin,
+            ..self.daemon.entry(Some(dinode))
+        })
     }
 
     pub(super) fn link(&self, number: u64, name: &[u8]) -> Result<Entry, Errno> {
@@ -196,6 +203,7 @@ impl Daemon {
             },
             may_cache_attributes: !self.is_shared && !is_root,
             is_root,
+            pin: None,
         }
     }
 

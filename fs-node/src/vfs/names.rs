@@ -4,14 +4,17 @@
 //! to another inode by the time the glocks are held. The operation then fails without effect ([`Need::Inode`]) and
 //! starts over.
 
+use std::sync::Arc;
+
 use dlm_locks::glocks::{Holder, HolderRequest};
 use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::directory::{self, Batch, Found};
 use fs_core::gfs2::disk::{BlockState, Dinode, FileType, Inum};
-use fs_core::gfs2::namespace::{self, Dentry, New, RenameMode};
+use fs_core::gfs2::namespace::{self, Content, Dentry, New, RenameMode};
 use fs_core::gfs2::{Blocks, Corrupt, Error, Need, file, inode};
 
 use super::{Filesystem, acl};
+use crate::cache::CachedInode;
 use crate::error::IoError;
 
 /// gfs2's `GFS2_RENAME_LOCK`.
@@ -130,6 +133,8 @@ impl Filesystem {
 
     /// Works like [`Self::create`], and applies the parent's default ACL or else `umask`. A file without a name stays
     /// until [`Self::link`] gives it one or the caller passes it to [`Self::orphaned`].
+    ///
+    /// Also opens a regular file, before any other node can find its name and free it.
     pub(crate) fn make(
         &self,
         owner: Owner,
@@ -137,7 +142,7 @@ impl Filesystem {
         name: Option<&[u8]>,
         new: &New<'_>,
         umask: u32,
-    ) -> Result<Dinode, IoError> {
+    ) -> Result<(Dinode, Option<Arc<CachedInode>>), IoError> {
         loop {
             let holder = self.hold(owner, parent, State::Ex)?;
             let directory = self.inode_for(owner, parent)?;
@@ -149,9 +154,12 @@ impl Filesystem {
                 acl::inherit(transaction, &directory, &mut made, umask)?;
                 Ok(made)
             })?;
+            let open =
+                (new.content == Content::Regular).then(|| self.open_inode(made.inum.address));
+            let open = open.transpose()?;
             drop(holder);
             if name.is_some() || self.keep_unnamed(owner, made.inum)? {
-                return Ok(made);
+                return Ok((made, open));
             }
         }
     }
