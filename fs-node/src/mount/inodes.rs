@@ -121,6 +121,8 @@ pub(super) struct InodeState {
     pub(super) first_read: Option<u64>,
     pub(super) pages: KernelCache,
     pub(super) jobs: HashMap<u64, Job>,
+    /// The passes of the present recall.
+    pub(super) passes: u32,
     /// The writes whose repairs run, each with the thread that does it once that has begun.
     pub(super) repairs: HashMap<u64, Option<u32>>,
     pub(super) names: Option<Box<NameCache>>,
@@ -222,6 +224,7 @@ impl Inodes {
                     is_revoked: false,
                     pages: KernelCache::new(self.timing),
                     jobs: HashMap::new(),
+                    passes: 0,
                     repairs: HashMap::new(),
                     names: None,
                     finds: Vec::new(),

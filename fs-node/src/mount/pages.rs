@@ -101,7 +101,9 @@ impl Daemon {
         state.pages.step(self.now(), input, &mut outputs);
         // Loans change under the inode's mutex, so that the glock sees them in the machine's order.
         for output in &outputs {
+            state.passes += u32::from(matches!(output, Output::Invalidate(Purpose::Pass, _)));
             if let Output::Lend(loan) = *output {
+                state.passes = 0;
                 state.first_read.take_if(|_| loan == State::Un);
                 state.is_revoked &= loan != State::Ex;
                 self.filesystem
@@ -178,7 +180,8 @@ impl Daemon {
             }
             // tokio's timers count whole milliseconds, which is longer than most of these.
             Output::ArmTimer(at) => self.spawn(&self.transfers, move |daemon, _| {
-                sleep(Duration::from_micros(at.since(daemon.now())));
+                let passes = inode.state().passes;
+                sleep(Duration::from_micros(at.since(daemon.now())) + back_off(passes));
                 daemon.step(&inode, Input::Timer);
             }),
         }
@@ -243,6 +246,13 @@ impl Daemon {
             self.await_overtaken(inode);
         });
     }
+}
+
+/// Returns how much later a timer fires after this many passes of one recall. On a slow machine a pass outlasts the
+/// machine's delays, so that the reads that it lets through would spoil every one.
+fn back_off(passes: u32) -> Duration {
+    let doublings = passes.checked_sub(4).map(|count| count.min(9));
+    doublings.map_or(Duration::ZERO, |count| Duration::from_micros(500 << count))
 }
 
 impl KernelCaches for Daemon {
