@@ -17,7 +17,7 @@
 //! actions. `task.rs` defines a task's steps, and `turn.rs` executes them. `io.rs` and `bounce.rs` model the node's
 //! direct I/O. `site.rs` is a node's side of a lock, and `master.rs` the lock manager's. [`trace`] prints executions.
 //!
-//! [`mount`] is a second model, of the kernel's page cache above a FUSE mount.
+//! [`mount`] is a second model, of the kernel's pages, names and sizes above a FUSE mount.
 //!
 //! # Abstractions
 //!

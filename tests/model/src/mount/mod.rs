@@ -11,22 +11,31 @@
 //! | `daemon.rs` | the driver of the machine, and its sabotages |
 //! | `search.rs` | the exhaustive check |
 //!
+//! [`names`] and [`sizes`] are smaller models beside it, in which a thread may apply its answer late. They share
+//! `lock.rs` and `faults.rs`.
+//!
 //! # Abstractions
 //!
 //! A page has two cells, each of which stands for half of its bytes. Requests arrive in any order that the kernel's own
 //! waits allow. The daemon works directly on the stored file, because the direct-I/O model covers a node's own cache.
 //! There is no direct write, and a new size in an attribute reply drops no page.
 //!
-//! On [`Linux::V6_1`] the model's driver reads the kernel's queue empty after each invalidation. The real one does not:
-//! it has [`Sabotage::NoBarrier`] there, which is why shared writable mappings need Linux 6.16.
+//! On [`Linux::V6_1`] the model's driver reads the kernel's queue empty after each invalidation. That stands for the
+//! real one's wait for the write-backs that the invalidation has overtaken, including those that a truncation holds
+//! back (`fs-node/src/mount/write_backs.rs`). [`Sabotage::NoBarrier`] shows what is lost without it.
 
 mod daemon;
+mod faults;
 mod file;
 mod kernel;
+mod lock;
+pub mod names;
 mod program;
 mod search;
+pub mod sizes;
 
 pub use daemon::{Call, Mount, Sabotage, Step};
+pub use faults::{Fault, Found};
 pub use file::{Broken, CELLS, File};
 pub use kernel::Linux;
 pub use program::Op;

@@ -2,10 +2,12 @@
 
 mod families;
 mod mount;
+mod names;
 mod ordered;
 mod policies;
 mod sabotage;
 mod simulated;
+mod sizes;
 
 use fs_core::direct_io::Policy;
 use glockwork_model::catalogue;

@@ -1,0 +1,125 @@
+//! What can go wrong with names and sizes, and the search for it.
+
+use std::cell::Cell;
+use std::fmt::{Debug, Write};
+use std::hash::Hash;
+
+use stateright::Model;
+
+use crate::check::STATES_MAX;
+use crate::graph::Graph;
+use crate::master::Masters;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Fault {
+    /// The kernel would use a name that a completed call has changed.
+    StaleName,
+    /// The kernel has dropped a name with a mount on it.
+    DetachedMount,
+    /// A write at the end has landed on another record.
+    Overwritten,
+    /// A read has stopped at an old end.
+    ShortRead,
+    /// A call has used a size from before a truncation.
+    StaleSize,
+    /// A load within the file has raised SIGBUS.
+    Sigbus,
+    /// A write's bytes were zeroed before the daemon had read them.
+    ZeroedWrite,
+    /// The programs can never end.
+    Deadlock,
+}
+
+/// A fault, and the shortest way to it.
+#[derive(Clone, Debug)]
+pub struct Found {
+    pub fault: Fault,
+    pub trace: String,
+}
+
+/// The state of both nodes.
+pub(super) trait World: Clone + Debug + Eq + Hash {
+    type Action: Copy + Debug + Ord;
+
+    /// Lists the actions that may be possible.
+    fn candidates(&self) -> Vec<Self::Action>;
+    /// Takes an action. If that is impossible, it returns `None`, and the state must be thrown away.
+    fn act(&mut self, masters: &Masters, action: Self::Action) -> Option<()>;
+    fn describe(&self, action: Self::Action) -> String;
+    fn fault(&self) -> Option<Fault>;
+    fn has_ended(&self) -> bool;
+
+    fn after(&self, masters: &Masters, action: Self::Action) -> Option<Self> {
+        let mut next = self.clone();
+        next.act(masters, action).map(|()| next)
+    }
+
+    /// Runs the programs to their end, always with the first action that is possible.
+    fn finish(&mut self, masters: &Masters) {
+        while !self.has_ended() {
+            let mut actions = self.candidates().into_iter();
+            let next = actions.find_map(|action| self.after(masters, action));
+            *self = next.expect("a program that runs alone ends");
+        }
+    }
+}
+
+/// Checks every state from `start` on, and that an end can be reached from each. Returns the number of states.
+pub(super) fn search<W: World>(masters: &Masters, start: W) -> Result<usize, Found> {
+    let search = Search {
+        masters,
+        start,
+        has_found: Cell::new(false),
+    };
+    let graph = Graph::explore(&search, STATES_MAX).expect("the scene is small");
+    let is_trap = |states: &&Vec<u32>| {
+        let mut edges = states.iter().flat_map(|&state| graph.edges_of(state));
+        edges.all(|(_, to)| states.binary_search(to).is_ok())
+    };
+    let components = graph.components(&vec![true; graph.states()]);
+    let Some(trap) = components.iter().find(is_trap) else {
+        return Ok(graph.states());
+    };
+    let (mut world, mut trace) = (search.start, String::new());
+    for action in graph.path_to(trap[0]).into_iter().flatten() {
+        let _ = writeln!(trace, "{}", world.describe(action));
+        world.act(masters, action).expect("it was possible");
+    }
+    let fault = world.fault().unwrap_or(Fault::Deadlock);
+    Err(Found { fault, trace })
+}
+
+struct Search<'a, W> {
+    masters: &'a Masters,
+    start: W,
+    has_found: Cell<bool>,
+}
+
+impl<W: World> Model for Search<'_, W> {
+    type State = W;
+    /// `None` stays in a state that is no good end, so that one search for traps finds faults and deadlocks.
+    type Action = Option<W::Action>;
+
+    fn init_states(&self) -> Vec<W> {
+        vec![self.start.clone()]
+    }
+
+    fn actions(&self, world: &W, actions: &mut Vec<Self::Action>) {
+        if self.has_found.get() {
+            return;
+        }
+        if world.fault().is_some() {
+            self.has_found.set(true);
+            actions.push(None);
+        } else if !world.has_ended() {
+            actions.extend(world.candidates().into_iter().map(Some).chain([None]));
+        }
+    }
+
+    fn next_state(&self, world: &W, action: Self::Action) -> Option<W> {
+        match action {
+            Some(action) => world.after(self.masters, action),
+            None => Some(world.clone()),
+        }
+    }
+}

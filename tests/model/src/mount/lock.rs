@@ -1,0 +1,117 @@
+//! One real glock on two nodes, with its lock table, for the models of names and sizes.
+
+use glock_core::{GlockName, HolderId, Input, State};
+
+use super::daemon::Call;
+use crate::master::{Master, Masters};
+use crate::shared::Shared;
+use crate::site::{HolderResult, Site};
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Lock {
+    sites: [Shared<Site>; 2],
+    master: Master,
+    /// A bit for each thread whose holder is granted.
+    granted: u8,
+    /// Whether a node's glock has recalled its loan, and the driver has not heard of it yet.
+    pub(super) recalls: [bool; 2],
+    /// Whether messages take time to reach a glock.
+    pub(super) is_remote: bool,
+    /// Whether an invalidation lasts until [`Self::end_invalidation`].
+    pub(super) has_hook: bool,
+}
+
+impl Lock {
+    pub(super) fn new(number: u64) -> Self {
+        Self {
+            sites: [(); 2].map(|()| Shared::new(Site::new(GlockName::inode(number), false))),
+            master: Master::NEW,
+            granted: 0,
+            recalls: [false; 2],
+            is_remote: false,
+            has_hook: false,
+        }
+    }
+
+    pub(super) const fn is_held_by(&self, thread: usize) -> bool {
+        self.granted >> thread & 1 == 1
+    }
+
+    pub(super) fn has_news(&self, node: usize) -> bool {
+        !self.sites[node].down.is_empty()
+    }
+
+    pub(super) fn is_invalidating(&self, node: usize) -> bool {
+        self.sites[node].invalidating().is_some()
+    }
+
+    pub(super) fn hold(&mut self, masters: &Masters, node: usize, thread: usize, state: State) {
+        self.call(masters, node, Call::Hold(HolderId(thread as u64), state));
+    }
+
+    pub(super) fn release(&mut self, masters: &Masters, node: usize, thread: usize) {
+        self.granted &= !(1 << thread);
+        self.call(masters, node, Call::Release(HolderId(thread as u64)));
+    }
+
+    /// Begins or ends a reader's loan.
+    pub(super) fn lend(&mut self, masters: &Masters, node: usize, is_lent: bool) {
+        self.step(masters, node, |site, answers| {
+            match is_lent {
+                true => site.glock.lend_to_reader(),
+                false => site.glock.lend(State::Un),
+            }
+            site.step(Input::Timer, answers);
+        });
+    }
+
+    pub(super) fn hear(&mut self, masters: &Masters, node: usize) {
+        self.step(masters, node, Site::hear);
+    }
+
+    pub(super) fn end_invalidation(&mut self, masters: &Masters, node: usize) {
+        self.step(masters, node, |site, answers| {
+            site.step(Input::HookDone, answers);
+        });
+    }
+
+    fn call(&mut self, masters: &Masters, node: usize, call: Call) {
+        self.step(masters, node, |site, answers| {
+            let input = call.begin(&mut site.glock);
+            site.step(input, answers);
+        });
+    }
+
+    /// Steps a node's glock, and passes on what follows from it.
+    fn step(
+        &mut self,
+        masters: &Masters,
+        node: usize,
+        step: impl FnOnce(&mut Site, &mut Vec<HolderResult>),
+    ) {
+        let (site, mut answers) = (self.sites[node].edit(), Vec::new());
+        step(site, &mut answers);
+        while site.syncing().is_some() || site.invalidating().is_some() && !self.has_hook {
+            site.step(Input::HookDone, &mut answers);
+        }
+        assert_eq!(site.violation, None);
+        for (holder, result) in answers {
+            assert_eq!(result, Ok(()));
+            self.granted |= 1 << holder.0;
+        }
+        self.recalls[node] |= site.glock.take_recall();
+        for message in std::mem::take(&mut site.up) {
+            let (master, news) = masters.step(self.master, node, message);
+            self.master = master;
+            for (to, news) in news {
+                self.sites[to].edit().down.push_back(news);
+            }
+        }
+        self.sites.iter_mut().for_each(Shared::seal);
+        if !self.is_remote
+            && let Some(to) = (0..2).find(|&to| self.has_news(to))
+        {
+            self.hear(masters, to);
+        }
+    }
+}
