@@ -175,3 +175,73 @@ impl NameCache {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+
+    const LIFETIME: u64 = 10;
+
+    fn step(cache: &mut NameCache, now: u64, input: Input) -> Vec<Output> {
+        let mut out = Vec::new();
+        cache.step(Tick(now), input, &mut out);
+        out
+    }
+
+    /// Caches a name and recalls it. Returns the number of its expiry.
+    fn begin_expiry(cache: &mut NameCache, now: u64) -> u32 {
+        let cached = Input::Cached(vec![b'a']);
+        assert_eq!(step(cache, now, cached), [Output::Lend(true)]);
+        assert_eq!(step(cache, now, Input::Recalled), [Output::Confirm]);
+        match step(cache, now, Input::Confirmed)[..] {
+            [Output::Expire(round, _)] => round,
+            ref other => panic!("{other:?} is no expiry"),
+        }
+    }
+
+    #[test]
+    fn a_full_directory_only_renews_its_names() {
+        let mut cache = NameCache::new(LIFETIME, true);
+        for name in (0..NAMES_MAX).map(usize::to_le_bytes) {
+            assert!(cache.may_cache(&name));
+            step(&mut cache, 0, Input::Cached(name.to_vec()));
+        }
+        assert!(!cache.may_cache(b"new") && cache.may_cache(&0_usize.to_le_bytes()));
+        assert_eq!(step(&mut cache, 0, Input::Tick), [Output::Confirm]);
+        step(&mut cache, 0, Input::Confirmed);
+        assert_eq!(
+            step(&mut cache, LIFETIME, Input::Tick),
+            [Output::Lend(false)]
+        );
+        assert!(cache.may_cache(b"new"));
+    }
+
+    #[test]
+    fn the_end_of_an_earlier_expiry_returns_no_loan() {
+        let mut cache = NameCache::new(LIFETIME, true);
+        let stuck = begin_expiry(&mut cache, 0);
+        assert_eq!(step(&mut cache, LIFETIME - 1, Input::Tick), []);
+        assert_eq!(
+            step(&mut cache, LIFETIME, Input::Tick),
+            [Output::Lend(false)]
+        );
+        let round = begin_expiry(&mut cache, LIFETIME);
+        assert_eq!(step(&mut cache, LIFETIME, Input::Expired(stuck)), []);
+        assert!(cache.may_have(b"a"));
+        assert_eq!(
+            step(&mut cache, LIFETIME, Input::Expired(round)),
+            [Output::Lend(false)]
+        );
+    }
+
+    #[test]
+    fn an_eviction_returns_the_loan_during_an_expiry() {
+        let mut cache = NameCache::new(LIFETIME, true);
+        let round = begin_expiry(&mut cache, 0);
+        assert_eq!(step(&mut cache, 0, Input::Evicted), [Output::Lend(false)]);
+        assert_eq!(step(&mut cache, 0, Input::Expired(round)), []);
+        assert!(cache.may_cache(b"a") && !cache.may_have(b"a"));
+    }
+}
