@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process;
 use std::sync::LazyLock;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fs_core::gfs2::disk::{Dinode, FileType};
 use rustix::process::geteuid;
@@ -165,6 +165,9 @@ impl Caller {
 pub(super) struct Progress {
     pid: u32,
     nanos_run: Option<u64>,
+    /// How long a sleep that no signal ends proves nothing, and when the first was seen.
+    blocked_max: Duration,
+    blocked_at: Option<Instant>,
 }
 
 impl Progress {
@@ -172,6 +175,16 @@ impl Progress {
         Self {
             pid,
             nanos_run: None,
+            blocked_max: Duration::ZERO,
+            blocked_at: None,
+        }
+    }
+
+    /// Follows a thread that may sleep for memory before it has applied the answer.
+    pub(super) const fn of_allocating(pid: u32, blocked_max: Duration) -> Self {
+        Self {
+            blocked_max,
+            ..Self::of(pid)
         }
     }
 
@@ -188,6 +201,9 @@ impl Progress {
             return !Path::new(&format!("/proc/{}", self.pid)).exists();
         };
         let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
+        if fields.starts_with('D') {
+            return self.blocked_at.get_or_insert_with(Instant::now).elapsed() >= self.blocked_max;
+        }
         if !fields.starts_with('R') {
             return true;
         }

@@ -386,6 +386,7 @@ impl Call {
         let _pin = self.pin()?;
         let is_synchronous = self.is_synchronous()?;
         let result = operation(self.filesystem(), self.owner, self.inode.number)?;
+        self.inode.state().changed_at = Some(Instant::now());
         if is_synchronous {
             self.sync_changes()?;
         }

@@ -14,6 +14,10 @@ use super::unapplied::Subject;
 /// The kernel counts a lifetime in ticks of up to 10 ms, and rounds up at both ends.
 const ROUNDING: Duration = Duration::from_millis(30);
 
+/// How long after a change no name of the directory is cached. The next change would hold the directory's lock in the
+/// kernel during most recalls, and another node would have to wait until the names run out.
+const BUSY: Duration = Duration::from_millis(10);
+
 impl Daemon {
     pub(super) fn step_names(self: &Arc<Self>, inode: &Arc<Inode>, input: Input) {
         self.step_names_locked(inode, inode.state(), input);
@@ -115,7 +119,8 @@ impl Call {
     pub(super) fn lend_name(&self, name: &[u8]) -> Duration {
         let (daemon, state) = (&self.daemon, self.inode.state());
         let is_refused = state.has_names(|names| !names.may_cache(name));
-        if is_refused || state.is_contended() || !self.caller.is_visible() {
+        let is_busy = state.changed_at.is_some_and(|at| at.elapsed() < BUSY);
+        if is_refused || is_busy || state.is_contended() || !self.caller.is_visible() {
             return Duration::ZERO;
         }
         daemon.unapplied.expect(self.caller, Subject::Name);

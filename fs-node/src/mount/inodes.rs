@@ -95,8 +95,8 @@ pub(super) struct InodeState {
     pub(super) formal: u64,
     /// Answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
-    /// Whether a lookup has found it, so that another is worth caching.
-    pub(super) was_looked_up: bool,
+    /// Whether this node has made the file, and no lookup has found it yet.
+    pub(super) is_new: bool,
     /// Open files, and those of them that can be mapped for stores.
     pub(super) handles: u32,
     pub(super) mappers: u32,
@@ -113,6 +113,8 @@ pub(super) struct InodeState {
     pub(super) had_pages: bool,
     /// The last request of an append that is under way in the kernel's cache.
     pub(super) append: Option<u64>,
+    /// When a request last changed it.
+    pub(super) changed_at: Option<Instant>,
     /// When the node last gave up the inode's glock.
     pub(super) revoked_at: Option<Instant>,
     /// Whether it has done so since the last loan in EX.
@@ -209,7 +211,7 @@ impl Inodes {
                 state: Mutex::new(InodeState {
                     formal: inum.formal,
                     lookups: 0,
-                    was_looked_up: false,
+                    is_new: false,
                     handles: 0,
                     mappers: 0,
                     pins: Vec::new(),
@@ -220,6 +222,7 @@ impl Inodes {
                     had_pages: false,
                     append: None,
                     first_read: None,
+                    changed_at: None,
                     revoked_at: None,
                     is_revoked: false,
                     pages: KernelCache::new(self.timing),
@@ -238,7 +241,7 @@ impl Inodes {
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
             (state.shown, state.size) = (None, KernelSize::default());
-            (state.was_looked_up, state.parent) = (false, None);
+            (state.is_new, state.parent) = (false, None);
         }
         Arc::clone(inode)
     }

@@ -1,7 +1,4 @@
 //! Requests about names.
-//!
-//! On a shared volume the kernel may cache a name only from its second lookup on. The first may have to allocate the
-//! inode, so that its thread could sleep before it has applied the answer. It also spares `rm` and `tar` the recalls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,14 +94,13 @@ impl Call {
         }
         // A new size makes the kernel lock pages before it begins the name's lifetime.
         let is_news = child.note_answer(&dinode);
-        let mut state = child.inode.state();
-        let is_second = std::mem::replace(&mut state.was_looked_up, true) && state.lookups > 1;
-        drop(state);
+        // A new file's first lookup is often that of its rename, which would take the name to another directory.
+        let is_new = std::mem::take(&mut child.inode.state().is_new);
         if let Some(pin) = pin {
             daemon.inodes.linger(self.caller, child.inode, pin);
         }
         let mut entry = daemon.entry(Some(dinode));
-        if daemon.is_shared && daemon.options.name_cache && is_second && !is_news {
+        if daemon.is_shared && daemon.options.name_cache && !is_new && !is_news {
             entry.name_lifetime = self.lend_name(name);
         }
         Ok(entry)
@@ -122,7 +118,7 @@ impl Call {
         let child = self.remember(&dinode);
         let mut state = child.inode.state();
         state.is_nameless = name.is_none();
-        state.parent = Some(self.inode.number);
+        (state.parent, state.is_new) = (Some(self.inode.number), !dinode.is_directory());
         state.size.offer(dinode.size);
         state.shown = Some(dinode.clone());
         Ok(Entry {

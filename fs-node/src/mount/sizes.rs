@@ -248,7 +248,7 @@ impl Daemon {
         loop {
             match result.recv_timeout(LOOK) {
                 Err(RecvTimeoutError::Timeout) if !thread.get().is_some_and(is_asleep) => {}
-                ended => return ended.ok().or(result.try_recv().ok()).unwrap_or(true),
+                ended => return ended.or_else(|_| result.try_recv()).unwrap_or(true),
             }
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::thread::sleep;
 
 use super::caller::{Caller, Progress};
-use super::daemon::LOOK;
+use super::daemon::{ASLEEP_MAX, LOOK};
 use super::inodes::locked;
 
 /// What an answer changes in the kernel.
@@ -71,7 +71,14 @@ impl Unapplied {
     fn select(&self, which: impl Fn(&Answer) -> bool) -> Vec<(u32, u64, Progress)> {
         let table = locked(&self.0);
         let chosen = table.iter().filter(|(_, answer)| which(answer));
-        let follow = |(&pid, answer): (&u32, &Answer)| (pid, answer.request, Progress::of(pid));
+        let follow = |(&pid, answer): (&u32, &Answer)| match answer.subject {
+            Subject::Name => (
+                pid,
+                answer.request,
+                Progress::of_allocating(pid, ASLEEP_MAX),
+            ),
+            Subject::Attributes(_) => (pid, answer.request, Progress::of(pid)),
+        };
         chosen.map(follow).collect()
     }
 
