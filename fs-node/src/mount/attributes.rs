@@ -36,6 +36,7 @@ impl Call {
     /// Returns the attributes, and whether the kernel may cache them.
     pub(super) fn attributes(&self) -> Result<(Dinode, bool), Errno> {
         self.await_arrivals()?;
+        self.begin_turn()?;
         match self.show(Self::look) {
             Ok((_holder, dinode)) => Ok((dinode, self.inode.state().arrivals.is_empty())),
             // The daemon hears of no working directory and no open pipe, so it cannot keep them from being freed.

@@ -95,8 +95,8 @@ pub(super) struct InodeState {
     pub(super) formal: u64,
     /// Answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
-    /// Whether this node has made the file, and no lookup has found it yet.
-    pub(super) is_new: bool,
+    /// When this node made the file, if no lookup has found it yet.
+    pub(super) made_at: Option<Instant>,
     /// Open files, and those of them that can be mapped for stores.
     pub(super) handles: u32,
     pub(super) mappers: u32,
@@ -211,7 +211,7 @@ impl Inodes {
                 state: Mutex::new(InodeState {
                     formal: inum.formal,
                     lookups: 0,
-                    is_new: false,
+                    made_at: None,
                     handles: 0,
                     mappers: 0,
                     pins: Vec::new(),
@@ -241,7 +241,7 @@ impl Inodes {
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
             (state.shown, state.size) = (None, KernelSize::default());
-            (state.is_new, state.parent) = (false, None);
+            (state.made_at, state.parent) = (None, None);
         }
         Arc::clone(inode)
     }

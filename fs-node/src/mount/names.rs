@@ -1,7 +1,7 @@
 //! Requests about names.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dlm_locks::{Owner, State};
 use fs_core::gfs2::directory::{self, Listed};
@@ -18,6 +18,9 @@ use crate::cache::CachedInode;
 
 /// Glocks end all caching, so this only has to be long.
 pub(super) const CACHED: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How long a file counts as new.
+const NEW: Duration = Duration::from_millis(200);
 
 /// The answer to a request for a name.
 pub(super) struct Entry {
@@ -95,7 +98,8 @@ impl Call {
         // A new size makes the kernel lock pages before it begins the name's lifetime.
         let is_news = child.note_answer(&dinode);
         // A new file's first lookup is often that of its rename, which would take the name to another directory.
-        let is_new = std::mem::take(&mut child.inode.state().is_new);
+        let made_at = child.inode.state().made_at.take();
+        let is_new = made_at.is_some_and(|at| at.elapsed() < NEW);
         if let Some(pin) = pin {
             daemon.inodes.linger(self.caller, child.inode, pin);
         }
@@ -118,7 +122,8 @@ impl Call {
         let child = self.remember(&dinode);
         let mut state = child.inode.state();
         state.is_nameless = name.is_none();
-        (state.parent, state.is_new) = (Some(self.inode.number), !dinode.is_directory());
+        state.parent = Some(self.inode.number);
+        state.made_at = (!dinode.is_directory()).then(Instant::now);
         state.size.offer(dinode.size);
         state.shown = Some(dinode.clone());
         Ok(Entry {

@@ -310,6 +310,18 @@ impl Daemon {
 }
 
 impl Call {
+    /// Begins the hold time of a file that a program is following, so that its `stat` and its read share one turn.
+    pub(super) fn begin_turn(&self) -> Result<(), Errno> {
+        let state = self.inode.state();
+        let is_followed = state.handles > 0 && !state.pages.has_writers() && !state.size.is_right;
+        drop(state);
+        match self.owner {
+            _ if !is_followed => Ok(()),
+            Owner(0) => Err(WOULD_WAIT),
+            _ => self.daemon.keep(self.inode.number).map(drop),
+        }
+    }
+
     /// Gives the kernel the size of an open file, before an answer with it. The caller has read it under its holder.
     pub(super) fn prepare_answer(&self, dinode: &Dinode) -> Result<Option<Obstacle>, Errno> {
         let mut state = self.inode.state();

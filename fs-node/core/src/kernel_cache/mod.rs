@@ -168,6 +168,12 @@ impl KernelCache {
             && self.invalidations.is_empty()
     }
 
+    /// Returns whether a handle can write, so that any loan is EX.
+    #[must_use]
+    pub const fn has_writers(&self) -> bool {
+        self.writers > 0
+    }
+
     /// Returns whether a write-back has arrived and is not yet answered.
     #[must_use]
     pub fn is_saving(&self) -> bool {
