@@ -16,7 +16,7 @@ use dlm_locks::Owner;
 use fs_core::gfs2::disk::{Dinode, Inum, Time};
 
 use super::daemon::{Call, WOULD_WAIT, until};
-use super::inodes::{ESTALE, Errno, Inode};
+use super::inodes::{ESTALE, Errno, Inode, locked};
 use super::own_calls::{OwnCall, look_up};
 
 /// How long a retry waits. The locks may belong to a call that waits for this very thread.
@@ -24,15 +24,31 @@ const RETRY_MAX: Duration = Duration::from_secs(2);
 /// The same if the daemon's lookup waits for a lock. The retry would then queue behind it.
 const QUEUED_MAX: Duration = Duration::from_millis(20);
 
-/// How many threads' lookups of one inode are remembered.
+/// How many threads' lookups of one inode are remembered, and how many refused ones.
 const FINDS_MAX: usize = 8;
+/// Stands for the kernel's cache of names.
+const ANY_THREAD: u32 = u32::MAX;
 
 /// A thread's last lookup of an inode.
+#[derive(Clone, Copy)]
 pub(super) struct Find {
     pid: u32,
+    /// The kernel numbers its requests in ascending order.
+    request: u64,
     /// A hash of the directory and the name.
     place: u64,
     changed: Time,
+}
+
+impl Find {
+    /// Takes the place of the same thread's last one, or else of the oldest.
+    fn add_to(self, finds: &mut Vec<Self>) {
+        finds.retain(|find| find.pid != self.pid);
+        if finds.len() == FINDS_MAX {
+            finds.remove(0);
+        }
+        finds.push(self);
+    }
 }
 
 impl Call {
@@ -43,26 +59,43 @@ impl Call {
         name: &[u8],
         dinode: &Dinode,
     ) -> Result<(), Errno> {
-        let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        let (pid, place) = (self.caller.pid, hasher.hash_one((self.inode.number, name)));
+        let new = self.find(self.caller.pid, name, dinode);
+        // The kernel retries only once, and then looks both names up anew.
+        let refusals = locked(&self.daemon.refusals);
+        let refusal = refusals.iter().find(|one| one.pid == new.pid);
+        let since = refusal.map_or(0, |refusal| refusal.request);
+        drop(refusals);
         let mut state = child.state();
-        let last = state.finds.extract_if(.., |find| find.pid == pid).next();
-        if state.finds.len() == FINDS_MAX {
-            state.finds.remove(0);
-        }
-        let changed = dinode.changed;
-        state.finds.push(Find {
-            pid,
-            place,
-            changed,
-        });
+        let may_have_used = |find: &Find| {
+            find.request > since
+                && (find.pid == new.pid || find.pid == ANY_THREAD && state.is_contended())
+        };
+        let has_moved = |find: &Find| find.place != new.place && find.changed != new.changed;
+        let mut finds = state.finds.iter();
+        let is_suspect = finds.any(|find| may_have_used(find) && has_moved(find));
+        new.add_to(&mut state.finds);
         drop(state);
-        let has_moved = last.is_some_and(|last| last.place != place && last.changed != changed);
-        if has_moved && self.caller.is_renaming() {
-            child.state().finds.retain(|find| find.pid != pid);
+        if is_suspect && self.caller.is_renaming() {
+            new.add_to(&mut locked(&self.daemon.refusals));
             return Err(ESTALE);
         }
         Ok(())
+    }
+
+    /// Notes that the kernel caches a name, which any thread can then find without a lookup.
+    pub(super) fn note_cached(&self, child: &Inode, name: &[u8], dinode: &Dinode) {
+        let find = self.find(ANY_THREAD, name, dinode);
+        find.add_to(&mut child.state().finds);
+    }
+
+    fn find(&self, pid: u32, name: &[u8], dinode: &Dinode) -> Find {
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        Find {
+            pid,
+            request: self.caller.request,
+            place: hasher.hash_one((self.inode.number, name)),
+            changed: dinode.changed,
+        }
     }
 
     /// Notes that a lookup has found a directory in this one.

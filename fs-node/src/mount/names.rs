@@ -101,11 +101,16 @@ impl Call {
         let made_at = child.inode.state().made_at.take();
         let is_new = made_at.is_some_and(|at| at.elapsed() < NEW);
         if let Some(pin) = pin {
-            daemon.inodes.linger(self.caller, child.inode, pin);
+            daemon
+                .inodes
+                .linger(self.caller, Arc::clone(&child.inode), pin);
         }
-        let mut entry = daemon.entry(Some(dinode));
+        let mut entry = daemon.entry(Some(dinode.clone()));
         if daemon.is_shared && daemon.options.name_cache && !is_new && !is_news {
             entry.name_lifetime = self.lend_name(name);
+            if !entry.name_lifetime.is_zero() {
+                self.note_cached(&child.inode, name, &dinode);
+            }
         }
         Ok(entry)
     }

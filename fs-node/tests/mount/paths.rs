@@ -318,6 +318,20 @@ fn a_directory_that_the_other_node_has_moved_can_be_renamed() {
     });
 }
 
+/// Each of the two names makes the daemon suspect a move between the rename's lookups, and the kernel retries only once.
+#[test]
+fn files_that_the_other_node_has_swapped_can_be_renamed() {
+    on_two_mounts(|site| {
+        site.sh(0, "printf 1 >a; printf 2 >b");
+        for name in ["a", "b", "a", "b"] {
+            fs::metadata(site.path(1, name)).unwrap();
+        }
+        site.sh(0, "mv a c; mv b a; mv c b");
+        fs::rename(site.path(1, "a"), site.path(1, "b")).unwrap();
+        assert_eq!(site.read("b"), b"2");
+    });
+}
+
 /// Lists an open directory again. Unlike a new `opendir`, that asks for no attributes.
 fn rewound(directory: &mut Dir) -> BTreeSet<usize> {
     directory.rewind();
