@@ -9,6 +9,7 @@
 //!   mount may see zeros: past the end after a truncation, and after growth, if the change is a write past the old end,
 //!   in the old last page and the first one written.
 //! - The file position after an append may be wrong.
+//! - A rename may fail with `ESTALE` while the other mount moves one of its names, because the kernel retries only once.
 //!
 //! | variable | effect |
 //! |---|---|

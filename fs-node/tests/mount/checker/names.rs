@@ -205,6 +205,8 @@ impl Player<'_> {
             libc::EISDIR,
             libc::ENOTDIR,
             libc::ENOTEMPTY,
+            // The search for an order refuses it, unless the other mount was moving the same names.
+            libc::ESTALE,
         ];
         require(errno.is_none_or(|errno| expected.contains(&errno)), || text)?;
         if matches!(verb, Verb::Replace) && errno.is_some() {

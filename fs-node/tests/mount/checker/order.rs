@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use libc::{EEXIST, EISDIR, ENOENT, ENOTDIR};
+use libc::{EEXIST, EISDIR, ENOENT, ENOTDIR, ESTALE};
 use serde::{Deserialize, Serialize};
 
 use super::program::{Checked, Line};
@@ -96,6 +96,21 @@ impl Event {
         (self.call.apply(&mut names) == self.errno).then_some(names)
     }
 
+    /// Returns whether this is a rename that the kernel gave up, while the other mount moved one of its names. Such a
+    /// call must have changed nothing.
+    fn has_lost_races(&self, events: &[Self]) -> bool {
+        let moves = |event: &Self| event.call.names()[0] != event.call.names()[1];
+        let is_rival = |other: &Self| {
+            let (own, its) = (&self.line, &other.line);
+            let overlaps = its.began < own.ended && own.began < its.ended;
+            let mut names = other.call.names().into_iter();
+            let shares_a_name = names.any(|name| self.call.names().contains(&name));
+            let is_remote = own.program % 2 != its.program % 2;
+            moves(other) && other.errno == 0 && is_remote && overlaps && shares_a_name
+        };
+        self.errno == ESTALE && moves(self) && events.iter().any(is_rival)
+    }
+
     fn changes_nothing(&self) -> bool {
         self.errno != 0 || matches!(self.call, Call::Find(..))
     }
@@ -107,6 +122,7 @@ type State = (Names, Vec<usize>);
 /// Checks that some order of the calls explains the history.
 pub(super) fn check(start: Names, events: &[Event]) -> Checked {
     let moments = events.iter().enumerate();
+    let moments = moments.filter(|(_, event)| !event.has_lost_races(events));
     let moments = moments.flat_map(|(index, Event { line, .. })| {
         [(line.began, false, index), (line.ended, true, index)]
     });
