@@ -52,6 +52,7 @@ impl Glock {
     }
 
     /// Recalls the loan, because a promotion has to go through UN.
+    #[cold]
     pub(super) fn recall_for_retry(&mut self, now: Tick, out: &mut Outputs) {
         if let Some(loan) = &mut self.loan {
             loan.is_promotable = false;
@@ -65,15 +66,19 @@ impl Glock {
         due.map(|loan| loan.recall = Recall::Reported).is_some()
     }
 
-    /// Advances an idle glock that is lent.
+    /// Advances an idle glock that is lent. Returns true if it is to be promoted as if it were not.
     #[cold]
-    pub(super) fn run_lent(&mut self, now: Tick, mut loan: Loan, out: &mut Outputs) {
+    #[inline(never)]
+    pub(super) fn run_lent(&mut self, now: Tick, out: &mut Outputs) -> bool {
+        let Some(mut loan) = self.loan else {
+            return true;
+        };
         self.drop_satisfied_demand();
         let is_demanded = self
             .demand
             .is_some_and(|demand| demand.is_due(now) && demand.to != loan.state);
         if !is_demanded && self.run_demand(now, out) {
-            return;
+            return false;
         }
         let (state, granted) = (self.state, self.queue.granted);
         let promotes = loan.is_promotable && !loan.is_recalled() && !is_demanded;
@@ -84,7 +89,7 @@ impl Glock {
         self.grant(now, out);
         let wants_ex = |first: &Holder| first.state == State::Ex && state == State::Sh;
         if promotes && self.queue.first_waiter().is_some_and(wants_ex) {
-            return self.promote(now, out);
+            return true;
         }
         if self.fail_tries(out) {
             self.grant(now, out);
@@ -96,5 +101,6 @@ impl Glock {
             loan.recall = loan.recall.max(Recall::Due);
             self.loan = Some(loan);
         }
+        false
     }
 }

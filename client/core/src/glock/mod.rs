@@ -185,10 +185,11 @@ impl Glock {
             GlockPhase::Lost(_) => return self.run_lost(out),
             _ => return,
         }
-        if let Some(loan) = self.loan {
-            return self.run_lent(now, loan, out);
-        }
-        if self.run_demand(now, out) {
+        let may_promote = match self.loan {
+            Some(_) => self.run_lent(now, out),
+            None => !self.run_demand(now, out),
+        };
+        if !may_promote {
             return;
         }
         self.promote(now, out);
