@@ -11,6 +11,9 @@
 //! - The file position after an append may be wrong.
 //! - A rename may fail with `ESTALE` while the other mount moves one of its names, because the kernel retries only once.
 //!
+//! A long run and `GLOCKWORK_GAME=Names` also move the contested names, and still find the faults that
+//! docs/mount-semantics.md lists under "racing renames". Other runs only rename new files onto them.
+//!
 //! | variable | effect |
 //! |---|---|
 //! | `GLOCKWORK_SEED=7` | begins with that round, and repeats its choices, though not its timing |
