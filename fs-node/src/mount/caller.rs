@@ -29,6 +29,14 @@ pub(super) struct Caller {
     pub(super) request: u64,
 }
 
+#[derive(Clone, Copy)]
+pub(super) enum NameUse {
+    Rename,
+    /// Includes `open` with `O_CREAT`, which opens no directory.
+    MakeOrRemove,
+    Other,
+}
+
 impl Caller {
     pub(super) fn is_root(self) -> bool {
         self.uid == Some(0)
@@ -100,18 +108,42 @@ impl Caller {
         self.kind_of_call().is_none_or(may_lock)
     }
 
-    pub(super) fn is_renaming(self) -> bool {
-        #[cfg(target_arch = "x86_64")]
-        let renames = [libc::SYS_rename, libc::SYS_renameat, libc::SYS_renameat2];
-        // `renameat` in the kernel's generic table, which not every target of `libc` names.
-        #[cfg(not(target_arch = "x86_64"))]
-        let renames = [38, libc::SYS_renameat2];
-        self.kind_of_call()
-            .is_some_and(|kind| renames.contains(&kind))
+    /// Returns what the thread's call does with a path that ends in this name.
+    pub(super) fn use_of(self, name: &[u8]) -> NameUse {
+        let Some((kind, arguments)) = self.arguments() else {
+            return NameUse::Other;
+        };
+        let creates = kind == libc::SYS_openat && arguments[2] & libc::O_CREAT as u64 != 0;
+        let paths = if creates { &[1] } else { changed_paths(kind) };
+        let ends_in_name = |&index: &usize| {
+            let mut path = vec![0; libc::PATH_MAX as usize];
+            // The read ends early where the memory does.
+            let _ = (self.memory()).map(|memory| memory.read_at(&mut path, arguments[index]));
+            path.truncate(path.iter().take_while(|&&byte| byte != 0).count());
+            let mut parts = path.rsplit(|&byte| byte == b'/');
+            parts.find(|part| !part.is_empty()) == Some(name)
+        };
+        match paths.iter().any(ends_in_name) {
+            true if paths.len() == 2 => NameUse::Rename,
+            true => NameUse::MakeOrRemove,
+            false => NameUse::Other,
+        }
+    }
+
+    fn memory(self) -> Option<File> {
+        File::open(format!("/proc/{}/mem", self.pid)).ok()
+    }
+
+    fn arguments(self) -> Option<(libc::c_long, [u64; 6])> {
+        let call = self.system_call()?;
+        let mut words = call.split(' ');
+        let kind = words.next()?.parse().ok()?;
+        let numbers = words.map_while(|word| u64::from_str_radix(word.get(2..)?, 16).ok());
+        Some((kind, *Vec::from_iter(numbers).first_chunk()?))
     }
 
     fn kind_of_call(self) -> Option<libc::c_long> {
-        self.system_call()?.split(' ').next()?.parse().ok()
+        Some(self.arguments()?.0)
     }
 
     /// Returns the number and the arguments of the call in which the thread waits for its answer.
@@ -126,20 +158,13 @@ impl Caller {
 
     /// Returns the memory into which the thread is reading, or `None` if its system call does not show that.
     fn buffers(self) -> Option<Vec<Range<u64>>> {
-        let call = self.system_call()?;
-        let mut words = call.split(' ');
-        let kind = words.next()?.parse().ok()?;
-        let mut arguments = words
-            .skip(1)
-            .map(|word| u64::from_str_radix(word.get(2..)?, 16).ok());
-        let (at, count) = (arguments.next()??, arguments.next()??);
+        let (kind, [_, at, count, ..]) = self.arguments()?;
         let buffer = |at: u64, len: u64| at..at.saturating_add(len);
         match kind {
             libc::SYS_read | libc::SYS_pread64 => Some(vec![buffer(at, count)]),
             libc::SYS_readv | libc::SYS_preadv | libc::SYS_preadv2 => {
                 let mut pieces = vec![0; 16 * count.min(libc::UIO_MAXIOV as u64) as usize];
-                let memory = File::open(format!("/proc/{}/mem", self.pid)).ok()?;
-                memory.read_exact_at(&mut pieces, at).ok()?;
+                self.memory()?.read_exact_at(&mut pieces, at).ok()?;
                 let words =
                     Vec::from_iter(pieces.as_chunks().0.iter().copied().map(u64::from_ne_bytes));
                 Some(
@@ -217,6 +242,36 @@ impl Progress {
         let now = exact().filter(|&nanos| nanos > 0).unwrap_or_else(coarse);
         now > *self.nanos_run.get_or_insert(now) + APPLYING_NANOS
     }
+}
+
+/// Returns which arguments of a system call are paths that it makes, moves or removes. Only a rename has two.
+const fn changed_paths(kind: libc::c_long) -> &'static [usize] {
+    match kind {
+        libc::SYS_mkdirat | libc::SYS_mknodat | libc::SYS_unlinkat => &[1],
+        libc::SYS_symlinkat => &[2],
+        libc::SYS_linkat => &[3],
+        libc::SYS_renameat2 => &[1, 3],
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_mkdir | libc::SYS_mknod | libc::SYS_unlink | libc::SYS_rmdir => &[0],
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_symlink | libc::SYS_link => &[1],
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_rename => &[0, 1],
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_renameat => &[1, 3],
+        // `renameat` in the kernel's generic table, which not every target of `libc` names.
+        #[cfg(not(target_arch = "x86_64"))]
+        38 => &[1, 3],
+        _ => &[],
+    }
+}
+
+/// Returns whether a thread is in a rename, or running, which hides its call.
+pub(super) fn may_be_renaming(thread: u32) -> bool {
+    read(thread, "syscall").is_some_and(|call| {
+        let kind = call.split(' ').next().and_then(|word| word.parse().ok());
+        kind.is_none_or(|kind| changed_paths(kind).len() == 2)
+    })
 }
 
 /// Returns whether one of the daemon's threads sleeps in this system call. Without `/proc` it has to assume so.

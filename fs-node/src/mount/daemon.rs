@@ -24,7 +24,6 @@ use super::counters::Counters;
 use super::fuse::notify::{Abilities, Kernel};
 use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode, Inodes, locked};
 use super::locks::FileLocks;
-use super::moved::Find;
 use super::options::MountOptions;
 use super::own_calls::OwnCalls;
 use super::synchronous::SyncOption;
@@ -79,8 +78,6 @@ pub(super) struct Daemon {
     /// The id of the thread that reads the requests.
     pub(super) reader: OnceLock<u32>,
     pub(super) unapplied: Unapplied,
-    /// The last lookups that made a rename begin again.
-    pub(super) refusals: Mutex<Vec<Find>>,
     pub(super) own_calls: Arc<OwnCalls>,
     /// Set once such a call has found that it cannot open the mount's files.
     pub(super) cannot_call: AtomicBool,
@@ -133,7 +130,6 @@ impl Daemon {
             abilities: OnceLock::new(),
             reader: OnceLock::new(),
             unapplied: Unapplied::default(),
-            refusals: Mutex::default(),
             own_calls: Arc::default(),
             cannot_call: AtomicBool::new(false),
             sync_option: OnceLock::new(),

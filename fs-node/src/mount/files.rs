@@ -148,6 +148,10 @@ impl Call {
             return self.create(Some(name), new, umask, flags, reply);
         };
         let number = dinode.inum.address;
+        if dinode.is_directory() {
+            self.daemon.forget(number, 1);
+            return reply(Err(Errno(libc::EISDIR)));
+        }
         let is_allowed = self
             .look()
             .is_ok_and(|(_, parent)| self.caller.may_open(&parent, dinode));

@@ -14,7 +14,7 @@ use fs_core::kernel_cache::{KernelCache, Timing};
 use fs_core::name_cache::NameCache;
 
 use super::caller::{Caller, Progress};
-use super::moved::Find;
+use super::moved::Whereabouts;
 use super::own_calls::OwnCall;
 use super::pages::Loan;
 use super::sizes::KernelSize;
@@ -128,9 +128,7 @@ pub(super) struct InodeState {
     /// The writes whose repairs run, each with the thread that does it once that has begun.
     pub(super) repairs: HashMap<u64, Option<u32>>,
     pub(super) names: Option<Box<NameCache>>,
-    pub(super) finds: Vec<Find>,
-    /// Where the kernel has this directory.
-    pub(super) parent: Option<u64>,
+    pub(super) whereabouts: Whereabouts,
     /// The calls that move directories into this one, each with the thread that needs it.
     pub(super) arrivals: Vec<(u32, Arc<OwnCall>)>,
 }
@@ -230,8 +228,7 @@ impl Inodes {
                     passes: 0,
                     repairs: HashMap::new(),
                     names: None,
-                    finds: Vec::new(),
-                    parent: None,
+                    whereabouts: Whereabouts::default(),
                     arrivals: Vec::new(),
                 }),
             })
@@ -241,7 +238,7 @@ impl Inodes {
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
             (state.shown, state.size) = (None, KernelSize::default());
-            (state.made_at, state.parent) = (None, None);
+            (state.made_at, state.whereabouts) = (None, Whereabouts::default());
         }
         Arc::clone(inode)
     }

@@ -1,11 +1,18 @@
 //! Helps the kernel to follow what another node has moved.
 //!
-//! The kernel keeps one place for each directory. If a lookup finds it elsewhere, the kernel only tries the locks that
-//! the move needs. A `rename` holds one of them itself, so it would fail with `ESTALE`, also at its one retry. The
-//! daemon therefore looks the new name up on a thread of its own, and holds the retry back until that has worked.
+//! The kernel assumes that no name changes while it has the directory locked. Two things go wrong if one does:
 //!
-//! A `rename` looks its two names up one after the other. If another node moves the file in between, the kernel finds
-//! it under both, and reports success without a request. The daemon makes that call begin again.
+//! - A `rename` looks its two names up one after the other. If another node moves the file in between, the kernel finds
+//!   it under both, and reports success without a request.
+//! - The kernel keeps one place for each directory. If a lookup finds it elsewhere, the kernel only tries the locks that
+//!   the move needs, and gives `ESTALE` if it misses one. A `rename` holds one of them itself.
+//!
+//! A call that changes a name needs only the type and the permissions of what it finds there, because its request
+//! carries the name. The daemon answers such a lookup with a *stand-in*: the inode's attributes under a number that is
+//! used once. The kernel takes it for another inode, sends the request, and drops it at the next lookup.
+//!
+//! Any other call gets the directory itself. The daemon also looks the new name up on a thread of its own, and holds
+//! the call's retry back until that has worked.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::fd::BorrowedFd;
@@ -13,10 +20,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
-use fs_core::gfs2::disk::{Dinode, Inum, Time};
+use fs_core::gfs2::disk::{Dinode, Inum};
 
+use super::caller::may_be_renaming;
 use super::daemon::{Call, WOULD_WAIT, until};
-use super::inodes::{ESTALE, Errno, Inode, locked};
+use super::inodes::{Errno, Inode, InodeState};
 use super::own_calls::{OwnCall, look_up};
 
 /// How long a retry waits. The locks may belong to a call that waits for this very thread.
@@ -24,100 +32,155 @@ const RETRY_MAX: Duration = Duration::from_secs(2);
 /// The same if the daemon's lookup waits for a lock. The retry would then queue behind it.
 const QUEUED_MAX: Duration = Duration::from_millis(20);
 
-/// How many threads' lookups of one inode are remembered, and how many refused ones.
-const FINDS_MAX: usize = 8;
+/// After this many threads have found a file, those that are in no rename are forgotten.
+const FINDS_MAX: usize = 32;
 /// Stands for the kernel's cache of names.
 const ANY_THREAD: u32 = u32::MAX;
+/// Marks the numbers of stand-ins. No volume has that many blocks.
+const STAND_IN: u64 = 1 << 63;
 
-/// A thread's last lookup of an inode.
-#[derive(Clone, Copy)]
-pub(super) struct Find {
-    pid: u32,
-    /// The kernel numbers its requests in ascending order.
-    request: u64,
-    /// A hash of the directory and the name.
-    place: u64,
-    changed: Time,
+/// A hash of a directory and a name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Place(u64);
+
+/// Where the kernel has found an inode.
+#[derive(Default)]
+pub(super) struct Whereabouts {
+    /// Each thread's last lookup of a file.
+    finds: Vec<(u32, Place, Instant)>,
+    /// Where the kernel has a directory, or will have it after the move.
+    place: Option<Place>,
+    moving: Option<Move>,
 }
 
-impl Find {
-    /// Takes the place of the same thread's last one, or else of the oldest.
-    fn add_to(self, finds: &mut Vec<Self>) {
-        finds.retain(|find| find.pid != self.pid);
-        if finds.len() == FINDS_MAX {
-            finds.remove(0);
+/// The daemon's lookup that moves a directory in the kernel.
+struct Move {
+    call: Arc<OwnCall>,
+    /// Whether a program has got the directory itself, which moves it even if the daemon cannot make such calls.
+    is_shown: bool,
+}
+
+impl Whereabouts {
+    pub(super) fn of_new_directory(place: Place) -> Self {
+        Self {
+            place: Some(place),
+            ..Self::default()
         }
-        finds.push(self);
+    }
+
+    fn is_elsewhere(&self, place: Place) -> bool {
+        let has_arrived =
+            |one: &Move| one.call.has_worked() || one.is_shown && one.call.has_ended();
+        self.place.is_some_and(|known| known != place) || !self.moving.iter().all(has_arrived)
+    }
+
+    fn add_find(&mut self, pid: u32, place: Place) {
+        self.finds.retain(|find| find.0 != pid);
+        if self.finds.len() >= FINDS_MAX {
+            let is_needed = |pid| pid == ANY_THREAD || may_be_renaming(pid);
+            self.finds.retain(|find| is_needed(find.0));
+        }
+        self.finds.push((pid, place, Instant::now()));
+    }
+}
+
+impl InodeState {
+    /// Returns whether a thread may have found this file under another name, before another node had it.
+    fn has_moved_under(&self, thread: u32, here: Place) -> bool {
+        self.whereabouts.finds.iter().any(|&(pid, place, at)| {
+            let is_revoked = self.revoked_at.is_some_and(|revoked| revoked >= at);
+            (pid == thread || pid == ANY_THREAD) && place != here && is_revoked
+        })
     }
 }
 
 impl Call {
-    /// Notes that a lookup has found an inode. Fails if a rename has just found it under a name that it has lost since.
-    pub(super) fn check_find(
-        &self,
-        child: &Inode,
-        name: &[u8],
-        dinode: &Dinode,
-    ) -> Result<(), Errno> {
-        let new = self.find(self.caller.pid, name, dinode);
-        // The kernel retries only once, and then looks both names up anew.
-        let refusals = locked(&self.daemon.refusals);
-        let refusal = refusals.iter().find(|one| one.pid == new.pid);
-        let since = refusal.map_or(0, |refusal| refusal.request);
-        drop(refusals);
-        let mut state = child.state();
-        let may_have_used = |find: &Find| {
-            find.request > since
-                && (find.pid == new.pid || find.pid == ANY_THREAD && state.is_contended())
-        };
-        let has_moved = |find: &Find| find.place != new.place && find.changed != new.changed;
-        let mut finds = state.finds.iter();
-        let is_suspect = finds.any(|find| may_have_used(find) && has_moved(find));
-        new.add_to(&mut state.finds);
-        drop(state);
-        if is_suspect && self.caller.is_renaming() {
-            new.add_to(&mut locked(&self.daemon.refusals));
-            return Err(ESTALE);
-        }
-        Ok(())
-    }
-
-    /// Notes that the kernel caches a name, which any thread can then find without a lookup.
-    pub(super) fn note_cached(&self, child: &Inode, name: &[u8], dinode: &Dinode) {
-        let find = self.find(ANY_THREAD, name, dinode);
-        find.add_to(&mut child.state().finds);
-    }
-
-    fn find(&self, pid: u32, name: &[u8], dinode: &Dinode) -> Find {
+    pub(super) fn place(&self, name: &[u8]) -> Place {
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        Find {
-            pid,
-            request: self.caller.request,
-            place: hasher.hash_one((self.inode.number, name)),
-            changed: dinode.changed,
+        Place(hasher.hash_one((self.inode.number, name)))
+    }
+
+    /// Returns whether the kernel may have the inode, which a lookup has found here, under a name that it has lost.
+    pub(super) fn has_moved(&self, child: &Inode, name: &[u8], dinode: &Dinode) -> bool {
+        let (state, place) = (child.state(), self.place(name));
+        let has_moved = match dinode.is_directory() {
+            true => state.whereabouts.is_elsewhere(place),
+            false => state.has_moved_under(self.caller.pid, place),
+        };
+        has_moved && state.formal == dinode.inum.formal
+    }
+
+    /// Makes the attributes of a stand-in. Any request about it gets `ESTALE`.
+    pub(super) fn stand_in(&self, child: &Inode, name: &[u8], mut dinode: Dinode) -> Dinode {
+        if dinode.is_directory() {
+            self.found_directory(child, name, false);
+        }
+        dinode.inum.address = STAND_IN | self.daemon.new_id();
+        dinode
+    }
+
+    /// Notes that a lookup gives the kernel this inode.
+    pub(super) fn found(&self, child: &Inode, name: &[u8], dinode: &Dinode) {
+        match dinode.is_directory() {
+            true => self.found_directory(child, name, true),
+            false => (child.state().whereabouts).add_find(self.caller.pid, self.place(name)),
         }
     }
 
-    /// Notes that a lookup has found a directory in this one.
-    pub(super) fn found_directory(&self, child: &Arc<Inode>, name: &[u8]) {
-        let (daemon, address) = (&self.daemon, self.inode.number);
-        let is_here = *child.state().parent.get_or_insert(address) == address;
-        if is_here || !daemon.is_shared || daemon.own_calls.of(self.caller).is_some() {
+    /// Notes that the kernel caches a file's name, which any thread can then find without a lookup.
+    pub(super) fn note_cached(&self, child: &Inode, name: &[u8]) {
+        (child.state().whereabouts).add_find(ANY_THREAD, self.place(name));
+    }
+
+    /// Follows a rename by this node. The kernel has both directories locked, so no other rename has found the name.
+    pub(super) fn note_renamed(&self, number: u64, from: Place, to: Place) {
+        let Some(inode) = self.daemon.inodes.get(number) else {
+            return;
+        };
+        let whereabouts = &mut inode.state().whereabouts;
+        for find in whereabouts.finds.iter_mut().filter(|find| find.1 == from) {
+            (find.1, find.2) = (to, Instant::now());
+        }
+        if whereabouts.place.is_some() && !whereabouts.is_elsewhere(from) {
+            whereabouts.place = Some(to);
+        }
+    }
+
+    /// Makes the kernel move a directory here, if it has it elsewhere.
+    fn found_directory(&self, child: &Inode, name: &[u8], is_shown: bool) {
+        let (daemon, place) = (&self.daemon, self.place(name));
+        let mut state = child.state();
+        let whereabouts = &mut state.whereabouts;
+        if !whereabouts.is_elsewhere(place) {
+            (whereabouts.place, whereabouts.moving) = (Some(place), None);
             return;
         }
-        let formal = self.formal;
-        let directory = (address != self.filesystem().root()).then_some(Inum { formal, address });
-        let (name, child) = (name.to_vec(), Arc::clone(child));
-        let moves = move |root: BorrowedFd<'_>| look_up(root, directory, &name, RETRY_MAX);
-        let (call, result) = daemon.call_self(false, moves);
-        self.inode.state().arrivals.push((self.caller.pid, call));
-        // The retry then asks for them, before it takes any lock.
-        daemon.kernel().drop_attributes(address);
-        daemon.spawn(&daemon.requests, move |_, _| {
-            if matches!(result.recv(), Ok(Ok(()))) {
-                child.state().parent = Some(address);
-            }
+        let is_same = whereabouts.place.replace(place) == Some(place);
+        let running = (whereabouts.moving.take()).filter(|one| is_same && !one.call.has_ended());
+        let own = daemon.own_calls.of(self.caller);
+        let is_own = own.is_some();
+        let mut moving = running.unwrap_or_else(|| Move {
+            call: own.unwrap_or_else(|| self.look_up_again(name)),
+            is_shown: false,
         });
+        moving.is_shown |= is_shown && !is_own;
+        let call = Arc::clone(&whereabouts.moving.insert(moving).call);
+        drop(state);
+        if !is_own {
+            let mut state = self.inode.state();
+            state.arrivals.retain(|(_, call)| !call.has_ended());
+            state.arrivals.push((self.caller.pid, call));
+            drop(state);
+            // The retry then asks for them, before it takes any lock.
+            daemon.kernel().drop_attributes(self.inode.number);
+        }
+    }
+
+    fn look_up_again(&self, name: &[u8]) -> Arc<OwnCall> {
+        let (formal, address, name) = (self.formal, self.inode.number, name.to_vec());
+        let directory = (address != self.filesystem().root()).then_some(Inum { formal, address });
+        let moves = move |root: BorrowedFd<'_>| look_up(root, directory, &name, RETRY_MAX);
+        self.daemon.call_self(false, moves).0
     }
 
     /// Waits until the directories that the caller has found here have arrived.

@@ -10,9 +10,10 @@ use fs_core::gfs2::limits::NAME_BYTES_MAX;
 use fs_core::gfs2::namespace::{New, RenameMode};
 use fs_core::kernel_cache::Input;
 
-use super::caller::Caller;
+use super::caller::{Caller, NameUse};
 use super::daemon::{Call, Daemon, WOULD_WAIT};
 use super::inodes::{Errno, locked};
+use super::moved::Whereabouts;
 use super::sizes::Patience;
 use crate::cache::CachedInode;
 
@@ -47,11 +48,17 @@ impl Call {
     }
 
     pub(super) fn look_up(&self, name: &[u8]) -> Result<Entry, Errno> {
-        self.look_up_with(name, true)
+        self.look_up_with(name, true, None)
     }
 
     /// Looks a name up. If `is_patient`, it begins again after waiting for the kernel's size of the file.
-    fn look_up_with(&self, name: &[u8], is_patient: bool) -> Result<Entry, Errno> {
+    /// `name_use` is only found out if the inode has moved.
+    fn look_up_with(
+        &self,
+        name: &[u8],
+        is_patient: bool,
+        name_use: Option<NameUse>,
+    ) -> Result<Entry, Errno> {
         if name.len() > NAME_BYTES_MAX {
             return Err(Errno(libc::ENAMETOOLONG));
         }
@@ -77,7 +84,29 @@ impl Call {
         };
         let held = daemon.hold(self.owner, number, State::Sh)?;
         let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
-        if let Ok(known) = self.with(number)
+        let known = self.with(number).ok();
+        let follows_moves = daemon.is_shared && name != b".";
+        if let Some(known) = &known
+            && follows_moves
+            && self.has_moved(&known.inode, name, &dinode)
+        {
+            match (name_use, dinode.is_directory()) {
+                (None, _) if self.owner == Owner(0) => return Err(WOULD_WAIT),
+                (None, _) => {
+                    // The caller's path may lie in a mapping of this volume.
+                    drop((held, holder));
+                    return self.look_up_with(name, is_patient, Some(self.caller.use_of(name)));
+                }
+                (Some(NameUse::Rename), _) | (Some(NameUse::MakeOrRemove), true) => {
+                    return Ok(Entry {
+                        may_cache_attributes: true,
+                        ..daemon.entry(Some(self.stand_in(&known.inode, name, dinode)))
+                    });
+                }
+                (Some(_), _) => {}
+            }
+        }
+        if let Some(known) = known
             && let Some(obstacle) = known.prepare_answer(&dinode)?.filter(|_| is_patient)
         {
             // A call that has the file locked may be waiting for this directory.
@@ -85,15 +114,12 @@ impl Call {
             return self.look_up_with(
                 name,
                 daemon.wait_for(&known.inode, &obstacle, Patience::Full),
+                name_use,
             );
         }
         let child = self.remember(&dinode);
-        if dinode.is_directory() {
-            self.found_directory(&child.inode, name);
-        }
-        if daemon.is_shared {
-            let checked = self.check_find(&child.inode, name, &dinode);
-            checked.inspect_err(|_| daemon.forget(number, 1))?;
+        if follows_moves {
+            self.found(&child.inode, name, &dinode);
         }
         // A new size makes the kernel lock pages before it begins the name's lifetime.
         let is_news = child.note_answer(&dinode);
@@ -108,8 +134,8 @@ impl Call {
         let mut entry = daemon.entry(Some(dinode.clone()));
         if daemon.is_shared && daemon.options.name_cache && !is_new && !is_news {
             entry.name_lifetime = self.lend_name(name);
-            if !entry.name_lifetime.is_zero() {
-                self.note_cached(&child.inode, name, &dinode);
+            if !entry.name_lifetime.is_zero() && !dinode.is_directory() {
+                self.note_cached(&child.inode, name);
             }
         }
         Ok(entry)
@@ -127,7 +153,9 @@ impl Call {
         let child = self.remember(&dinode);
         let mut state = child.inode.state();
         state.is_nameless = name.is_none();
-        state.parent = Some(self.inode.number);
+        if let Some(name) = name.filter(|_| dinode.is_directory()) {
+            state.whereabouts = Whereabouts::of_new_directory(self.place(name));
+        }
         state.made_at = (!dinode.is_directory()).then(Instant::now);
         state.size.offer(dinode.size);
         state.shown = Some(dinode.clone());
@@ -164,10 +192,14 @@ impl Call {
         let target = self.with(to.0)?;
         let _pin = target.pin()?;
         self.moving_names(from, (&target, to.1), mode == RenameMode::Exchange, || {
-            let gone = self.change(|fs, owner, old| {
+            let moved = self.change(|fs, owner, old| {
                 fs.move_name_leaving(owner, (old, from), to, mode, whiteout)
             })?;
-            self.daemon.lost_last_name(gone);
+            let (old, new) = (self.place(from), target.place(to.1));
+            for (number, from, to) in [(moved.forth, old, new), (moved.back, new, old)] {
+                number.inspect(|&number| self.note_renamed(number, from, to));
+            }
+            self.daemon.lost_last_name(moved.gone);
             Ok(())
         })
     }

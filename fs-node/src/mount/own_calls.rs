@@ -40,6 +40,7 @@ pub(super) struct OwnCall {
     pub(super) lowers: bool,
     pub(super) is_answered: AtomicBool,
     has_ended: AtomicBool,
+    has_worked: AtomicBool,
 }
 
 impl OwnCalls {
@@ -51,6 +52,10 @@ impl OwnCalls {
 impl OwnCall {
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn has_worked(&self) -> bool {
+        self.has_worked.load(Ordering::SeqCst)
     }
 
     pub(super) fn is_answered(&self) -> bool {
@@ -98,7 +103,9 @@ impl Daemon {
             let thread = *own.thread.get_or_init(own_thread);
             locked(&calls.0).insert(thread, Arc::clone(&own));
             let root = leave_descriptors().and_then(|()| place.open());
-            let _ = done.send(root.and_then(|root| work(root.as_fd())));
+            let result = root.and_then(|root| work(root.as_fd()));
+            own.has_worked.store(result.is_ok(), Ordering::SeqCst);
+            let _ = done.send(result);
             own.has_ended.store(true, Ordering::SeqCst);
             locked(&calls.0).remove(&thread);
         };

@@ -26,6 +26,13 @@ const RENAME: GlockName = GlockName {
 /// The most entries in one batch of a listing.
 const BATCH_MAX: usize = 1024;
 
+/// The inodes that a rename has moved in each direction, and the one that has lost its last name.
+pub(crate) struct Moved {
+    pub(crate) forth: Option<u64>,
+    pub(crate) back: Option<u64>,
+    pub(crate) gone: Option<Inum>,
+}
+
 impl Filesystem {
     pub(crate) fn root(&self) -> u64 {
         self.volume.superblock().root.address
@@ -294,7 +301,7 @@ impl Filesystem {
         to: (u64, &[u8]),
         mode: RenameMode,
     ) -> Result<Option<Inum>, IoError> {
-        self.move_name_leaving(owner, from, to, mode, None)
+        Ok(self.move_name_leaving(owner, from, to, mode, None)?.gone)
     }
 
     /// Works like [`Self::move_name`]. If `whiteout` names a user and a group, leaves a whiteout of theirs under the old
@@ -306,10 +313,10 @@ impl Filesystem {
         (new, to): (u64, &[u8]),
         mode: RenameMode,
         whiteout: Option<(u32, u32)>,
-    ) -> Result<Option<Inum>, IoError> {
+    ) -> Result<Moved, IoError> {
         // No directory moves without this glock, so ancestry stays stable.
         let moves = (old != new).then(|| self.hold_renames(owner)).transpose()?;
-        let gone = again(|| {
+        let moved = again(|| {
             let number = |found: Option<Found>| found.map(|found| found.inum.address);
             let inode = number(self.find(owner, old, from)?);
             let target = number(self.find(owner, new, to)?);
@@ -330,13 +337,21 @@ impl Filesystem {
                 inode,
             };
             let (from, to) = (dentry(old, from, inode), dentry(new, to, target));
-            self.change(owner, new, |transaction| match whiteout {
+            let gone = self.change(owner, new, |transaction| match whiteout {
                 None => namespace::rename(transaction, &from, &to, mode),
                 Some(ids) => namespace::rename_with_whiteout(transaction, &from, &to, mode, ids),
+            })?;
+            Ok(Moved {
+                forth: inode,
+                back: target.filter(|_| mode == RenameMode::Exchange),
+                gone,
             })
         })?;
         drop(moves);
-        Ok(gone.inspect(|inum| self.orphans.awaited.add(inum.address)))
+        if let Some(inum) = moved.gone {
+            self.orphans.awaited.add(inum.address);
+        }
+        Ok(moved)
     }
 
     /// Returns a rename's directories in lock order. An ancestor comes first, because other operations lock a parent

@@ -9,10 +9,8 @@
 //!   mount may see zeros: past the end after a truncation, and after growth, if the change is a write past the old end,
 //!   in the old last page and the first one written.
 //! - The file position after an append may be wrong.
-//! - A rename may fail with `ESTALE` while the other mount moves one of its names, because the kernel retries only once.
-//!
-//! A long run and `GLOCKWORK_GAME=Names` also move the contested names, and still find the faults that
-//! docs/mount-semantics.md lists under "racing renames". Other runs only rename new files onto them.
+//! - A rename may be refused for its target although its source is gone by then, because the kernel looks the two up one
+//!   after the other. It changes nothing.
 //!
 //! | variable | effect |
 //! |---|---|

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::AtomicUsize;
@@ -318,7 +318,7 @@ fn a_directory_that_the_other_node_has_moved_can_be_renamed() {
     });
 }
 
-/// Each of the two names makes the daemon suspect a move between the rename's lookups, and the kernel retries only once.
+/// Each of the two names makes the daemon suspect a move between the rename's lookups.
 #[test]
 fn files_that_the_other_node_has_swapped_can_be_renamed() {
     on_two_mounts(|site| {
@@ -329,6 +329,57 @@ fn files_that_the_other_node_has_swapped_can_be_renamed() {
         site.sh(0, "mv a c; mv b a; mv c b");
         fs::rename(site.path(1, "a"), site.path(1, "b")).unwrap();
         assert_eq!(site.read("b"), b"2");
+    });
+}
+
+/// Both nodes pass one file or directory between two names. The kernel's two lookups can then find it under both.
+#[test]
+fn a_rename_that_succeeds_has_moved_its_file() {
+    on_two_mounts(|site| {
+        site.sh(0, "mkdir left right left/directory; touch left/file");
+        for names in [
+            ["left/file", "right/file"],
+            ["left/directory", "left/other"],
+            ["left/directory", "right/directory"],
+        ] {
+            let moves = [0, 1].map(|_| AtomicUsize::new(0));
+            thread::scope(|scope| {
+                for node in 0..2 {
+                    let (paths, moves) = (names.map(|name| site.path(node, name)), &moves);
+                    scope.spawn(move || {
+                        for way in (0..400).map(|turn| turn % 2) {
+                            let moved = fs::rename(&paths[way], &paths[1 - way]);
+                            moves[way].fetch_add(unless_removed(moved).iter().len(), SeqCst);
+                        }
+                    });
+                }
+            });
+            // Each node ends with a move back.
+            let [forth, back] = moves.map(AtomicUsize::into_inner);
+            assert!(forth > 0 && forth == back, "{names:?}: {forth} and {back}");
+            assert!(site.path(1, names[0]).exists() && !site.path(1, names[1]).exists());
+        }
+    });
+}
+
+/// A stand-in in its place would cut the directory off from its path.
+#[test]
+fn an_open_directory_follows_its_renames_on_either_node() {
+    on_two_mounts(|site| {
+        site.sh(0, "mkdir left right left/a");
+        let open = File::open(site.path(0, "left/a")).unwrap();
+        let link = format!("/proc/self/fd/{}", open.as_raw_fd());
+        let names = [
+            "left/a", "left/b", "right/c", "left/d", "right/d", "right/e",
+        ];
+        for (pair, node) in names.windows(2).zip([0, 0, 1, 0, 1]) {
+            fs::rename(site.path(node, pair[0]), site.path(node, pair[1])).unwrap();
+            let path = site.path(0, pair[1]);
+            fs::metadata(&path).unwrap();
+            let error = fs::create_dir(&path).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::AlreadyExists);
+            assert_eq!(fs::read_link(&link).unwrap(), path);
+        }
     });
 }
 

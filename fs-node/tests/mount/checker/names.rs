@@ -148,13 +148,6 @@ pub(super) fn judge(board: &Board, dirs: &[PathBuf; 2]) -> Checked {
     order::check(board.load::<Names>("names"), &events)
 }
 
-/// Returns whether programs move the names that they compete for. Two mounts are known to fail then, about once in
-/// 20,000 calls, so only a run that asks for it does.
-fn moves_shared_names() -> bool {
-    let asks = ["GLOCKWORK_LONG", "GLOCKWORK_GAME"];
-    asks.iter().any(|name| std::env::var_os(name).is_some())
-}
-
 fn check_link_counts(dir: &Path) -> io::Result<()> {
     let linked = (0..PROGRAMS).map(|number| format!("linked{number}").into());
     let paths = (0..NAMES).map(relative).chain(linked);
@@ -177,12 +170,6 @@ impl Player<'_> {
     }
 
     fn step(&mut self, verb: Verb) -> Checked {
-        let verb = match verb {
-            Verb::Rename | Verb::RenameNoReplace | Verb::Exchange if !moves_shared_names() => {
-                Verb::Replace
-            }
-            verb => verb,
-        };
         let program = self.program;
         let name = match verb {
             Verb::Unlink | Verb::Rmdir | Verb::Rename | Verb::RenameNoReplace | Verb::Exchange => {
@@ -218,8 +205,6 @@ impl Player<'_> {
             libc::EISDIR,
             libc::ENOTDIR,
             libc::ENOTEMPTY,
-            // The search for an order refuses it, unless the other mount was moving the same names.
-            libc::ESTALE,
         ];
         require(errno.is_none_or(|errno| expected.contains(&errno)), || text)?;
         if matches!(verb, Verb::Replace) && errno.is_some() {

@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use libc::{EEXIST, EISDIR, ENOENT, ENOTDIR, ESTALE};
+use libc::{EEXIST, EISDIR, ENOENT, ENOTDIR};
 use serde::{Deserialize, Serialize};
 
 use super::program::{Checked, Line};
@@ -96,19 +96,19 @@ impl Event {
         (self.call.apply(&mut names) == self.errno).then_some(names)
     }
 
-    /// Returns whether this is a rename that the kernel gave up, while the other mount moved one of its names. Such a
-    /// call must have changed nothing.
-    fn has_lost_races(&self, events: &[Self]) -> bool {
-        let moves = |event: &Self| event.call.names()[0] != event.call.names()[1];
+    /// Returns whether this is a rename that the kernel has refused for its target, while the other mount changed one of
+    /// its names. The kernel may have seen the source before that change, and the target after it.
+    fn is_refused_in_a_race(&self, events: &[Self]) -> bool {
+        let (own, names) = (&self.line, self.call.names());
         let is_rival = |other: &Self| {
-            let (own, its) = (&self.line, &other.line);
+            let its = &other.line;
             let overlaps = its.began < own.ended && own.began < its.ended;
-            let mut names = other.call.names().into_iter();
-            let shares_a_name = names.any(|name| self.call.names().contains(&name));
+            let shares_a_name = other.call.names().iter().any(|name| names.contains(name));
             let is_remote = own.program % 2 != its.program % 2;
-            moves(other) && other.errno == 0 && is_remote && overlaps && shares_a_name
+            !other.changes_nothing() && is_remote && overlaps && shares_a_name
         };
-        self.errno == ESTALE && moves(self) && events.iter().any(is_rival)
+        let is_refused = [EEXIST, EISDIR, ENOTDIR].contains(&self.errno);
+        names[0] != names[1] && is_refused && events.iter().any(is_rival)
     }
 
     fn changes_nothing(&self) -> bool {
@@ -122,7 +122,7 @@ type State = (Names, Vec<usize>);
 /// Checks that some order of the calls explains the history.
 pub(super) fn check(start: Names, events: &[Event]) -> Checked {
     let moments = events.iter().enumerate();
-    let moments = moments.filter(|(_, event)| !event.has_lost_races(events));
+    let moments = moments.filter(|(_, event)| !event.is_refused_in_a_race(events));
     let moments = moments.flat_map(|(index, Event { line, .. })| {
         [(line.began, false, index), (line.ended, true, index)]
     });
