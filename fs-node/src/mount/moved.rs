@@ -43,6 +43,12 @@ const STAND_IN: u64 = 1 << 63;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Place(u64);
 
+impl Place {
+    const fn bit(self) -> u64 {
+        1 << (self.0 % u64::BITS as u64)
+    }
+}
+
 /// Where the kernel has found an inode.
 #[derive(Default)]
 pub(super) struct Whereabouts {
@@ -51,6 +57,8 @@ pub(super) struct Whereabouts {
     /// Where the kernel has a directory, or will have it after the move.
     place: Option<Place>,
     moving: Option<Move>,
+    /// A bit for each place from which this node has renamed it. Places that share a bit only lose their caching.
+    left: u64,
 }
 
 /// The daemon's lookup that moves a directory in the kernel.
@@ -127,6 +135,12 @@ impl Call {
         }
     }
 
+    /// Returns whether this node may have renamed the inode away from here. A lookup that began before that would give
+    /// its lifetime to the new name, because the kernel applies it to the entry that has moved.
+    pub(super) fn has_returned(&self, child: &Inode, name: &[u8]) -> bool {
+        child.state().whereabouts.left & self.place(name).bit() != 0
+    }
+
     /// Notes that the kernel caches a file's name, which any thread can then find without a lookup.
     pub(super) fn note_cached(&self, child: &Inode, name: &[u8]) {
         (child.state().whereabouts).add_find(ANY_THREAD, self.place(name));
@@ -138,6 +152,7 @@ impl Call {
             return;
         };
         let whereabouts = &mut inode.state().whereabouts;
+        whereabouts.left |= from.bit();
         for find in whereabouts.finds.iter_mut().filter(|find| find.1 == from) {
             (find.1, find.2) = (to, Instant::now());
         }

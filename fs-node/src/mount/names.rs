@@ -132,7 +132,8 @@ impl Call {
                 .linger(self.caller, Arc::clone(&child.inode), pin);
         }
         let mut entry = daemon.entry(Some(dinode.clone()));
-        if daemon.is_shared && daemon.options.name_cache && !is_new && !is_news {
+        let may_cache = daemon.options.name_cache && !is_new && !is_news;
+        if daemon.is_shared && may_cache && !self.has_returned(&child.inode, name) {
             entry.name_lifetime = self.lend_name(name);
             if !entry.name_lifetime.is_zero() && !dinode.is_directory() {
                 self.note_cached(&child.inode, name);

@@ -61,6 +61,8 @@ pub enum Sabotage {
     NoLifetime,
     /// Tells the machine of no rename.
     HiddenRename,
+    /// Caches a name from which this node has once renamed the same file.
+    CachesReturned,
 }
 
 /// The programs of two nodes, and their circumstances.
@@ -90,6 +92,7 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
         entries: Vec::new(),
         directories: [directory.clone(), directory],
         expiries: Vec::new(),
+        left: [0; 6],
     };
     let mut pair = Pair {
         stored: [0, 1, 2, 3, 4, 5].map(|name| scene.names.contains(&name).then_some(name)),
@@ -148,6 +151,8 @@ struct Node {
     entries: Vec<Option<Entry>>,
     directories: [Directory; 2],
     expiries: Vec<Expiring>,
+    /// For each inode, a bit for each name from which this node has renamed it.
+    left: [u8; 6],
 }
 
 impl Node {
@@ -470,8 +475,13 @@ impl Pair {
         let (node, directory) = (self.threads[id].node, directory_of(name));
         let inode = self.stored[usize::from(name)];
         let cache = &self.nodes[node].directories[directory].cache;
-        let is_cached =
-            inode.is_some() && (node == 0 || self.is_mutual) && cache.may_cache(&[name]);
+        let has_returned = |inode: u8| {
+            self.nodes[node].left[usize::from(inode)] >> name & 1 == 1
+                && self.sabotage != Some(Sabotage::CachesReturned)
+        };
+        let is_cached = inode.is_some_and(|inode| !has_returned(inode))
+            && (node == 0 || self.is_mutual)
+            && cache.may_cache(&[name]);
         if is_cached {
             self.threads[id].is_expected = true;
             self.tell(masters, node, directory, Input::Cached(vec![name]));
@@ -514,6 +524,9 @@ impl Pair {
         if let Some(to) = to {
             let target = &mut self.stored[usize::from(to)];
             *target = inode.or(*target);
+            if let Some(inode) = inode {
+                self.nodes[thread.node].edit().left[usize::from(inode)] |= 1 << from;
+            }
             let is_followed = self.sabotage != Some(Sabotage::HiddenRename);
             thread
                 .steps

@@ -84,12 +84,13 @@ fn a_lifetime_is_followed_into_another_directory() {
     assert_clean(&renamed(3));
 }
 
-/// A known anomaly. The file has its old name again when the daemon answers, and the kernel gives that lifetime to the
+/// The file has its old name again when the daemon answers, and the kernel would give that lifetime to the
 /// entry that the first rename has moved.
 #[test]
-fn a_lookup_that_a_rename_overtakes_can_give_its_lifetime_to_the_wrong_name() {
+fn a_lookup_that_a_rename_overtakes_gets_no_lifetime() {
     let scene = scene(&[&[Rename(0, 2)], &[Stat(0)]], &[Rename(2, 0)]);
-    assert_found(scene, None, Fault::StaleName);
+    assert_clean(&scene);
+    assert_found(scene, Some(Sabotage::CachesReturned), Fault::StaleName);
 }
 
 #[test]
