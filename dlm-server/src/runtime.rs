@@ -32,9 +32,7 @@ mod crowding;
 mod dial;
 mod disk;
 mod following;
-#[cfg(not(demo))]
 mod force;
-#[cfg(not(demo))]
 mod found;
 mod handle;
 mod http;
@@ -49,7 +47,6 @@ mod standing;
 
 pub use crate::error::EngineError;
 pub use cluster::Cluster;
-#[cfg(not(demo))]
 pub use force::force_single;
 pub use server::Server;
 

@@ -350,7 +350,7 @@ impl Life {
     ) -> Result<(), ServeError> {
         let mut stopped = stopped;
         let found = tokio::select! {
-            found = self.storage() => found?,
+            found = super::found::storage(&self.settings, self.bound, &self.context) => found?,
             failure = vital.failure() => return Err(failure),
             _ = &mut stopped => return Ok(()),
         };
@@ -387,16 +387,6 @@ impl Life {
         let mut run = Box::pin(Box::new(server_loop).run(receiver));
         poll_fn(|context| poll_apart(run.as_mut(), context)).await?;
         failed.try_recv().map_or(Ok(()), Err)
-    }
-
-    #[cfg(not(demo))]
-    async fn storage(&self) -> Result<Found, ServeError> {
-        super::found::storage(&self.settings, self.bound, &self.context).await
-    }
-
-    #[cfg(demo)]
-    async fn storage(&self) -> Result<Found, ServeError> {
-        Ok(super::in_memory::found(&self.settings, self.bound)?)
     }
 
     fn server_loop(

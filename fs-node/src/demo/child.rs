@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 #[cfg(feature = "demo")]
-use dlm_server_demo::run_alone;
+use dlm_server::embedded::run_alone;
 use fs_node::{Node, NodeConfig, NodeError};
 
 use super::protocol::{Event, Order};

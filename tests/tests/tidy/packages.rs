@@ -122,8 +122,7 @@ fn the_product_builds_without_its_laboratory() {
         ("dlm-agent", "clap raft"),
         ("dlm-server", "dlm-locks"),
         ("dlm-machine", "clap raft-engine tokio"),
-        ("fs-node --no-default-features", "dlm-server-demo raft"),
-        ("dlm-server-demo", "raft-engine"),
+        ("fs-node --no-default-features", "dlm-server raft"),
     ] {
         let tree = cargo(&format!("tree -e no-dev --prefix none -p {package}"));
         let names: BTreeSet<&str> = tree
