@@ -78,7 +78,13 @@ fn excused(run: &Run) -> Vec<String> {
 
 fn verdict(run: &Run) -> String {
     if run.verdict.clean {
-        return "Every word that was read was right, and so is what others read afterwards. The run was clean.".into();
+        let end = match run.deadlock {
+            Some(_) => "The run ended in a deadlock, which this policy does not prevent.",
+            None => "The run was clean.",
+        };
+        return format!(
+            "Every word that was read was right, and so is what others read afterwards. {end}"
+        );
     }
     let faults = counted(run.verdict.faults.len() as u64, "reason");
     format!("The run was not clean, for {faults}; see above.")

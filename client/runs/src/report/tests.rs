@@ -62,6 +62,15 @@ fn runs_are_compared_in_a_line_each() {
 }
 
 #[test]
+fn a_run_that_deadlocked_is_not_called_clean() {
+    let runs = sample::policies();
+    let deadlocked = runs.iter().find(|run| run.deadlock.is_some()).unwrap();
+    let text = Vec::from_iter(run(deadlocked).split_whitespace()).join(" ");
+    assert!(text.contains("The run ended in a deadlock"), "{text}");
+    assert!(!text.contains("was clean"), "{text}");
+}
+
+#[test]
 fn the_largest_numbers_fit() {
     let mut seen = sample::seen(Policy::Ordered, 16, 20);
     for (number, node) in seen.nodes.iter_mut().enumerate() {
