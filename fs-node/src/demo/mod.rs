@@ -221,6 +221,7 @@ fn conclude(config: &DemoConfig, document: &Document) -> io::Result<()> {
     let same = "Same file: the buffer lies in a mapping of the same file, or in private mappings";
     writeln!(out, "\n{}", table::render(cross, &document.policies))?;
     writeln!(out, "{}", table::render(same, &document.same_file))?;
+    writeln!(out, "{}", table::LEGEND)?;
     for sentence in document.sentences() {
         writeln!(out, "{sentence}")?;
     }

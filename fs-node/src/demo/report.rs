@@ -145,24 +145,16 @@ fn sentence(record: &Record) -> String {
         let waits = counted(record.cycle.len() as u64, "wait");
         return format!("{policy}: deadlocked after {operations}, in a cycle of {waits}.");
     }
-    let fallbacks = counted(record.fallbacks, "fallback");
-    match policy.parse() {
-        Ok(Policy::Block) => {
-            format!("{policy}: did not deadlock this time; give it more --seconds.")
-        }
-        Ok(Policy::Ordered) => format!(
-            "{policy}: all {operations} ended; {} failed, which cost {}, at most {} in one operation, \
-             and {fallbacks}.",
-            counted(record.trylock_failed, "trylock"),
-            counted(record.lock_cycles_total, "lock cycle"),
-            record.lock_cycles_max,
-        ),
-        _ => format!(
-            "{policy}: all {operations} ended, with {fallbacks}, {} and at worst {:.0} ms for one.",
-            counted(record.retries, "new start"),
-            record.max_us as f64 / 1e3,
-        ),
+    if policy == Policy::Block.name() {
+        return format!("{policy}: did not deadlock this time; give it more --seconds.");
     }
+    let [least, most] = record.node_share_min_max.map(|share| share * 100.0);
+    format!(
+        "{policy}: {operations}, {} (at most {} in one), {}; each node did {least:.0} to {most:.0} %.",
+        counted(record.lock_cycles_total, "lock cycle"),
+        record.lock_cycles_max,
+        counted(record.fallbacks, "fallback"),
+    )
 }
 
 fn counted(count: u64, noun: &str) -> String {
@@ -256,6 +248,21 @@ mod tests {
             io_errors: 1,
             ..record(Policy::Nofault)
         }));
+    }
+
+    #[test]
+    fn every_policy_that_ends_is_summarized_by_cycles_fallbacks_and_shares() {
+        for policy in [Policy::Nofault, Policy::TryCycle, Policy::Ordered] {
+            let said = sentence(&Record {
+                lock_cycles_total: 5,
+                lock_cycles_max: 2,
+                fallbacks: 1,
+                node_share_min_max: [0.25, 0.5],
+                ..record(policy)
+            });
+            let rest = "5 lock cycles (at most 2 in one), 1 fallback; each node did 25 to 50 %.";
+            assert_eq!(said, format!("{policy}: 10 operations, {rest}"));
+        }
     }
 
     #[test]

@@ -23,7 +23,18 @@ const HEADINGS: [[&str; 2]; 15] = [
     ["data", "errors"],
 ];
 
-/// The table of `records`, in lines of at most 120 columns for counts of up to six digits.
+pub(crate) const LEGEND: &str = "\
+p50, p99, max  how long an operation took, in microseconds
+retries        how often an operation began again from where it was
+try failed     trylocks that failed, on locks that were out of order
+lock cycles    how often a task dropped its locks and took them again in order; most in op: in one operation
+bounced        operations that copied through private memory, with no lock held
+fallbacks      operations that reached their policy's limit of retries, and gave up direct I/O
+msgs per op    lock requests and callbacks, for each operation
+node %         the smallest and the largest share of the operations that one node did
+";
+
+/// Renders the table of `records`, in lines of at most 120 columns for counts of up to six digits.
 pub(crate) fn render(title: &str, records: &[Record]) -> String {
     let mut rows: Vec<[String; 15]> = Vec::new();
     for line in 0..2 {
