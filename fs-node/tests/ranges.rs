@@ -300,9 +300,6 @@ fn all_that_wait_in_order_are_served_and_none_with_another() {
 /// It takes as long as a session lives.
 #[test]
 fn a_node_that_dies_leaves_its_locks_to_others() {
-    if std::env::var_os("GLOCKWORK_LONG").is_none() {
-        return;
-    }
     let Some(stage) = Stage::new(2) else { return };
     let mut nodes = stage.nodes(2);
     let file = a_file(&nodes[0], "file");
