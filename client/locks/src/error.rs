@@ -34,7 +34,7 @@ pub enum ConnectError {
         count: usize,
     },
     /// The client's name is invalid.
-    #[error("the client's name does not do: {0}")]
+    #[error("the client's name is invalid: {0}")]
     Name(#[source] TextRefusal),
     /// The certificates are unusable, or the servers' rules deny them a right.
     #[error(
@@ -161,7 +161,7 @@ pub enum LockError {
     #[error("the lock server refused it: {0}")]
     Refused(Refusal),
     /// The lockspace's name is invalid.
-    #[error("the lockspace's name does not do: {0}")]
+    #[error("the lockspace's name is invalid: {0}")]
     LockspaceName(TextRefusal),
     /// The cluster refused to open or leave the lockspace. [`CommandRefusal::NotYours`] means that the certificate
     /// lacks the right; [`Client::denial`](crate::Client::denial) has the server's message.
