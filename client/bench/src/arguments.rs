@@ -8,9 +8,9 @@ use crate::scenario::Scenario;
 /// The end of `dlm bench --help`.
 pub const HELP: &str = "\
 Examples:
-  dlm bench --start 3                          # three servers of its own, everything
-  dlm bench conc handoff --clients 8           # the cluster at --endpoints, and only these
-  dlm bench --start 3 --peers                  # other lock services that are installed beside them
+  dlm bench --start 3                          # start three servers, run all scenarios
+  dlm bench conc handoff --clients 8           # two scenarios on the cluster at --endpoints
+  dlm bench --start 3 --peers                  # also measure other installed lock services
   dlm bench --start 1 seq --seconds 10 --json
 
 A pair is a lock and its unlock. In seq and waited the client waits for both, which takes two round trips. The other \
@@ -35,7 +35,7 @@ pub struct BenchArguments {
     /// Start this many servers on this machine, and stop them afterwards [default: use those at --endpoints]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     pub start: Option<u64>,
-    /// Clients, each with connections of its own
+    /// The number of clients, each with its own connections
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=CLIENTS_MAX))]
     pub(crate) clients: u64,
     /// How long each turn of a scenario takes
@@ -48,7 +48,7 @@ pub struct BenchArguments {
     /// the scenarios that it supports
     #[arg(long, value_enum, value_name = "SERVICE,...", value_delimiter = ',', num_args = 0..=1, require_equals = true)]
     pub(crate) peers: Option<Vec<peers::Kind>>,
-    /// As one JSON document
+    /// Print one JSON document
     #[arg(long)]
     pub json: bool,
     /// Run as the echo server until standard input closes

@@ -12,27 +12,27 @@ pub(crate) const IN_FLIGHT: u32 = 500;
 pub enum Scenario {
     /// One client locks and unlocks, and waits for both; with --start, all on one processor
     Seq,
-    /// All clients, each with a lock of its own, as programs do it: the unlock is sent and not waited for
+    /// Each client locks its own resource and, as programs do, does not wait for the unlock
     Conc,
-    /// The same, and each unlock is waited for
+    /// Like conc, but each client waits for the unlock
     Waited,
-    /// One client moves from lock to lock, and so from server to server; the unlock is not waited for
+    /// One client moves from lock to lock, and so from server to server, without waiting for the unlock
     Spread,
     /// One client with 500 requests in flight; with --start, on a processor of its own
     Pipelined,
     /// One thread takes a cached lock repeatedly, which needs no message
     Cached,
-    /// The same on as many threads as there are processors, 4 at most, each with a lock of its own
+    /// Like cached, with one thread per processor (at most 4), each with its own lock
     Threads,
     /// Eight clients compete for one lock; counts how often it changes hands
     Handoff,
     /// All clients compete for one lock; nine in ten requests are for reading
     Shared,
-    /// All clients, each converting its lock from PR to EX and back
+    /// Each client converts its own lock from PR to EX and back
     Convert,
-    /// Bytes of all servers for 100,000 held locks; with --start
+    /// The memory that all servers use for 100,000 held locks; requires --start
     Memory,
-    /// The longest wait for a lock after the leader is killed; with --start 3 or more
+    /// The longest wait for a lock after the leader is killed; requires --start 3 or more
     Failover,
 }
 

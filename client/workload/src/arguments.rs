@@ -19,7 +19,7 @@ pub struct WorkloadArguments {
     #[arg(long, value_name = "POLICY", conflicts_with = "compare")]
     policy: Option<Policy>,
 
-    /// Run all policies, or those that are named, one after the other, and put them side by side
+    /// Run all policies, or the named ones, one after another, and compare the results
     #[arg(long, value_name = "POLICY,...", value_delimiter = ',', num_args = 0..=4, require_equals = true)]
     compare: Option<Vec<Policy>>,
 
@@ -37,11 +37,11 @@ pub struct WorkloadArguments {
     #[arg(long, value_name = "N")]
     tasks: Option<usize>,
 
-    /// Files that they work on [default: twice the nodes, at least 6]
+    /// Files that the tasks work on [default: twice the number of nodes, at least 6]
     #[arg(long, value_name = "N")]
     files: Option<usize>,
 
-    /// Bytes of each file that they work on, such as 1m; each task has its part [default: two I/Os for each task]
+    /// Bytes to use in each file, such as 1m; each task has its own part [default: two I/Os for each task]
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     file_size: Option<u64>,
 
@@ -57,11 +57,11 @@ pub struct WorkloadArguments {
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
 
-    /// The nodes that take part, by their names [default: all]
+    /// The names of the nodes that take part [default: all]
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub(crate) nodes: Vec<String>,
 
-    /// The lockspace of the nodes' volume [default: the one that there is]
+    /// The lockspace of the nodes' volume [default: that of the only volume]
     #[arg(long, value_name = "NAME")]
     pub(crate) lockspace: Option<String>,
 
@@ -69,13 +69,14 @@ pub struct WorkloadArguments {
     #[arg(long, value_name = "FILE")]
     pub(crate) scenario: Option<PathBuf>,
 
-    /// What breaks members for real, such as deploy/cluster: it is run as COMMAND partition|heal|kill|restart|pause|
-    /// resume MEMBER. Without it links are cut by the servers themselves, and processes are left alone
+    /// The program that injects real faults, such as deploy/cluster. The workload runs it as COMMAND ACTION MEMBER,
+    /// with the action partition, heal, kill, restart, pause or resume. Without it, the servers cut links themselves
+    /// and no process is touched
     #[arg(long, value_name = "COMMAND")]
     pub(crate) control: Option<String>,
 
-    /// Run this shell command in each node's mount instead of the built-in operations, through the verb exec of
-    /// --control. It should exit with 0 after $GLOCKWORK_SECONDS, and starts again on a node that was fenced
+    /// Run this shell command in each node's mount instead of the built-in operations, through the action exec of
+    /// --control. It should exit with 0 after $GLOCKWORK_SECONDS. The workload restarts it on a node that was fenced
     #[arg(long, value_name = "COMMAND", requires = "control", value_parser = NonEmptyStringValueParser::new())]
     #[arg(conflicts_with_all = ["policy", "compare", "group", "tasks", "files", "file_size", "io_size", "reads", "seed"])]
     pub(crate) exec: Option<String>,
@@ -97,11 +98,12 @@ pub struct WorkloadArguments {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Action {
     /// Print the report of a saved run, or compare several
+    #[command(after_long_help = "Example:\n  dlm workload report runs/*")]
     Report {
         /// The runs' directories
         #[arg(required = true, value_name = "DIR")]
         runs: Vec<PathBuf>,
-        /// Print the documents instead
+        /// Print the JSON documents instead of the report
         #[arg(long)]
         json: bool,
     },

@@ -36,9 +36,9 @@ pub(crate) enum Kind {
     Redis,
     /// Advisory locks: one server, nothing replicated
     Postgresql,
-    /// Its own lock service, on the disks of a majority: one server, and three
+    /// etcd's lock service, stored on the disks of a majority: one server, and three
     Etcd,
-    /// The lock of its recipes, on the disks of a majority: one server, and three
+    /// ZooKeeper's lock recipe, stored on the disks of a majority: one server, and three
     Zookeeper,
 }
 
