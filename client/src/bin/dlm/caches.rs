@@ -13,7 +13,7 @@ use crate::table::Table;
 
 #[derive(Debug, Args)]
 pub(crate) struct CachesArguments {
-    /// As one JSON document.
+    /// Print one JSON document.
     #[arg(long)]
     json: bool,
 }
@@ -21,13 +21,16 @@ pub(crate) struct CachesArguments {
 pub(crate) const HELP: &str = "\
 Columns:
   GLOCKS     glocks that the node has cached now
-  REQUESTS   how often its tasks asked for one since it began
-  HITS       how many of those it granted at once, without a message
-  DEMOTIONS  messages with which it gave something up
-  CALLBACKS  how often it was told that another one wants what it has
+  REQUESTS   glock requests by its tasks since it started
+  HITS       requests that it granted at once, without a message
+  DEMOTIONS  messages that it sent to demote or release a glock
+  CALLBACKS  blocking callbacks that it received
 
-Only sessions that have asked for a glock are listed; raw locks, as those of
-dlm lock, are not cached.";
+dlm lists only sessions that have requested a glock. Raw locks, such as those
+of dlm lock, are not cached.
+
+Example:
+  dlm caches --json";
 
 /// One cache in the output of `--json`.
 #[derive(Serialize)]

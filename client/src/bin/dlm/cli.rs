@@ -29,11 +29,11 @@ use crate::status::StatusArguments;
 use crate::top::{self, TopArguments};
 use crate::watch::{self, WatchArguments};
 
-/// Runs commands under locks of a Glockwork lock server, and looks at its locks.
+/// Run commands under Glockwork locks, and inspect and manage the cluster.
 #[derive(Debug, Parser)]
 #[command(name = "dlm", version, max_term_width = 100, after_long_help = manual::after_help())]
 pub(crate) struct Cli {
-    /// The lock servers, with commas between them; those that are named need not be all, nor all be up.
+    /// The lock servers, separated by commas. The list may be incomplete, and may include servers that are down.
     #[arg(
         long,
         alias = "endpoint",
@@ -44,15 +44,15 @@ pub(crate) struct Cli {
     )]
     endpoints: Servers,
 
-    /// Speak TLS to servers that show a certificate of this authority; a file in PEM.
+    /// Use TLS, and verify the servers with this CA certificate (PEM).
     #[arg(long, global = true, value_name = "FILE", env = "GLOCKWORK_TLS_CA")]
     tls_ca: Option<PathBuf>,
 
-    /// The certificate to show to the servers; a file in PEM. It takes --tls-ca and --tls-key.
+    /// The client certificate (PEM). Requires --tls-ca and --tls-key.
     #[arg(long, global = true, value_name = "FILE", env = "GLOCKWORK_TLS_CERT")]
     tls_cert: Option<PathBuf>,
 
-    /// The key of that certificate; a file in PEM.
+    /// The private key of the client certificate (PEM).
     #[arg(long, global = true, value_name = "FILE", env = "GLOCKWORK_TLS_KEY")]
     tls_key: Option<PathBuf>,
 
@@ -63,72 +63,85 @@ pub(crate) struct Cli {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a command while a lock is held.
+    /// Run a command while holding a lock.
     ///
-    /// The lock is waited for, then the command runs, and its exit status is passed on. If the lock is
-    /// about to be lost, the command and whatever else is in its process group is ended: SIGTERM, and
-    /// SIGKILL two seconds later, but in any case before the cluster may give the lock to others.
+    /// dlm waits for the lock, runs the command, and exits with its status. If the lock is about to be lost, dlm
+    /// stops the command's process group: it sends SIGTERM, then SIGKILL within two seconds, and always before the
+    /// cluster may grant the lock to others.
     #[command(after_long_help = lock::HELP)]
     Lock(LockArguments),
-    /// Keep one session for this machine, through which its programs take locks.
+    /// Run the agent, which keeps one session for all programs on this machine.
     ///
-    /// Programs use libdlm, as lvmlockd does, or the gRPC stream Hold. Their locks outlast a restart of the
-    /// agent if the next one starts within the lease.
+    /// Programs take locks through libdlm, as lvmlockd does, or through the gRPC stream Hold. Their locks survive a
+    /// restart of the agent if it is back within the lease.
     #[command(after_long_help = agent::HELP)]
     Agent(AgentArguments),
-    /// Show who holds, who waits, and who waits for each other, down to the task.
+    /// Show the wait-for graph: which tasks hold locks, which wait, and which are deadlocked.
     ///
-    /// A deadlock is shown only if it is still there, edge for edge, when looked at again.
+    /// dlm shows a deadlock only if a second check finds the same edges.
     #[command(after_long_help = graph::HELP)]
     Graph(GraphArguments),
-    /// Show what happens most, who waits longest and what nodes cache, on the whole screen.
+    /// Show the busiest resources, longest waits and node caches in a full-screen view.
     #[command(after_long_help = top::HELP)]
     Top(TopArguments),
-    /// Show what happens to locks, as it happens, until it is ended.
+    /// Print lock events as they happen, until interrupted.
     #[command(after_long_help = watch::HELP)]
     Watch(WatchArguments),
-    /// Show what happened to a resource last.
+    /// Show the recent events of a resource.
     #[command(after_long_help = history::HELP)]
     History(HistoryArguments),
-    /// Show how the cluster is: servers, sessions, slots, locks, and what waits for what.
+    /// Show the state of the cluster: servers, sessions, slots, locks and waits.
+    #[command(after_long_help = "Example:\n  dlm status --endpoints dlm1:7170,dlm2:7170")]
     Status(StatusArguments),
-    /// List the sessions, with what is left of their leases and what they hold.
+    /// List the sessions with their remaining lease time and lock counts.
+    #[command(after_long_help = "Example:\n  dlm sessions --json")]
     Sessions(SessionsArguments),
-    /// List every lock, held or waited for.
+    /// List all granted and waiting locks.
     #[command(after_long_help = locks::HELP)]
     Locks(LocksArguments),
-    /// List the lockspaces: what they are like, who has them open, how many locks they have.
+    /// List the lockspaces with their settings, sessions and lock counts.
+    #[command(after_long_help = "Example:\n  dlm lockspaces --json")]
     Lockspaces(LockspacesArguments),
-    /// List what the nodes cache, and how often that saved them a message.
+    /// List the glock cache of each node, with its hit rate.
     #[command(after_long_help = caches::HELP)]
     Caches(CachesArguments),
-    /// Write all there is in the formats of fs/dlm and gfs2, for their tools, or as JSON.
+    /// Dump the lock state in the debugfs formats of fs/dlm and gfs2, or as JSON.
     #[command(after_long_help = dump::HELP)]
     Dump(DumpArguments),
-    /// Take away the locks that ended tasks of a session left behind.
+    /// Release a session's orphan locks, which its tasks left behind when they ended.
+    #[command(after_long_help = "Example:\n  dlm purge --lockspace jobs --session node1")]
     Purge(PurgeArguments),
-    /// Declare a session dead: it gets nothing more, and its locks go when it is fenced.
+    /// Declare a session dead. The servers ignore it, and release its locks once it is fenced.
+    #[command(after_long_help = "Example:\n  dlm evict node7")]
     Evict(EvictArguments),
-    /// Look after the fences of dead nodes.
+    /// Fence dead nodes, or confirm that they are down.
+    #[command(
+        after_long_help = "Example:\n  dlm fence confirm node7    # only after you have powered node7 off"
+    )]
     Fence(FenceArguments),
-    /// Ask a server, a node or a fence agent whether it serves: for health checks.
+    /// Check the health of a lock server, a node or a fence agent.
+    #[command(after_long_help = "Example:\n  dlm health dlm1:7170 --timeout 500ms")]
     Health(HealthArguments),
     /// Add, remove and list the servers of the cluster.
+    #[command(after_long_help = "Example:\n  dlm server list")]
     Server(ServerArguments),
-    /// Cut the network between members of a cluster, or make it slow or lossy; for tests.
+    /// Inject network faults between members of a cluster, for tests.
     #[command(after_long_help = fault_injection::HELP)]
     Fault(FaultArguments),
-    /// List the filesystem nodes, and give them orders.
+    /// List and manage the filesystem nodes.
+    #[command(after_long_help = "Example:\n  dlm node list")]
     Node(NodeArguments),
-    /// Run a workload on the filesystem nodes of the cluster, all at once; print, plot and keep what comes of it.
+    /// Run a workload on all filesystem nodes at once, then print, plot and save the results.
     #[command(after_long_help = WORKLOAD_HELP)]
     Workload(Box<WorkloadArguments>),
-    /// Measure what locks cost, beside what their transport costs without them.
+    /// Measure lock performance, and compare it with the bare transport.
     #[command(after_long_help = glockwork_bench::HELP)]
     Bench(BenchArguments),
-    /// Write the completions of a shell to standard output.
+    /// Print the completion script for a shell.
+    #[command(after_long_help = "Example:\n  source <(dlm completions bash)")]
     Completions(CompletionsArguments),
-    /// Write the manual page to standard output: `dlm manual | man -l -`.
+    /// Print a manual page in roff format.
+    #[command(after_long_help = "Example:\n  dlm manual lock | man -l -")]
     Manual(ManualArguments),
 }
 
@@ -137,13 +150,13 @@ Examples:
   dlm workload --policy ordered --seconds 30
   dlm workload --compare --seconds 10                    # all policies, side by side
   dlm workload --scenario deploy/scenarios/node-cut.toml --control deploy/cluster
-  dlm workload report runs/*                             # of runs that were kept
+  dlm workload report runs/*                             # compare saved runs
 
 Exit status:
-  0     the verdict is clean: no data errors, no lock held by two, no session lost without a reason
-  1     it is not, or there is no result
-  2     usage
-  130   interrupted; faults are undone and the nodes told to end";
+  0     the verdict is clean: no data errors, no conflicting locks, no unexplained session loss
+  1     the verdict is not clean, or there is no result
+  2     usage error
+  130   interrupted; dlm undoes the faults and tells the nodes to end the run";
 
 impl Cli {
     /// Returns the endpoints with their TLS settings. Exits with a usage error if the TLS options conflict: clap cannot

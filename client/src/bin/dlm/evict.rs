@@ -10,7 +10,7 @@ use crate::{output, purge};
 
 #[derive(Debug, Args)]
 pub(crate) struct EvictArguments {
-    /// A session's number or its name, as `dlm sessions` shows them.
+    /// The session's number or name, as `dlm sessions` shows it.
     #[arg(value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     node: String,
 }

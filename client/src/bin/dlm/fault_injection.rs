@@ -22,38 +22,51 @@ pub(crate) struct FaultArguments {
 
 pub(crate) const HELP: &str = "\
 Members:
-  2          a server of the cluster
+  2          a server, by its number
   node1      a session, by its name
   client     every session
-  session:2  the session that is called so
+  session:2  the session named 2
 
-A fault is put in at the server that is asked, which passes it on to all others; each enforces its own side of
-a link, and forgets its faults when it ends. One of the same kind on the same link takes the place of the one
-before. Of several kinds the worst counts: drop, partition, stall, delay. With --one-way the other direction
-flows, and so do TCP's acknowledgements of what is held back; nobody can connect over a link that is cut or
-drops in either direction.
+The server that you ask passes the fault on to all others. Each server enforces
+its own side of a link, and forgets its faults when it exits. A new fault
+replaces one of the same kind on the same link. If a link has several kinds,
+the first of these applies: drop, partition, stall, delay.
 
-Servers do this only where they were started with --allow-faults.";
+With --one-way, traffic in the other direction passes, and so do TCP's
+acknowledgements of the data that is held back. New connections fail if a link
+has a partition or a drop in either direction.
+
+Servers accept faults only if they were started with --allow-faults.
+
+Examples:
+  dlm fault partition 2,3 --for 10s
+  dlm fault heal";
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Cut a link: silence, and nobody can connect. What waited goes on when it is healed.
+    /// Cut a link: hold back its traffic until it is healed, and let nobody connect.
+    #[command(after_long_help = "Example:\n  dlm fault partition 2,3 --for 10s")]
     Partition(LinkArguments),
-    /// Lose what is sent over a link. A connection that lost bytes is closed when it is healed.
+    /// Discard the traffic on a link. Healing the link closes connections that lost bytes.
+    #[command(after_long_help = "Example:\n  dlm fault drop node1,2 --one-way --for 5s")]
     Drop(LinkArguments),
-    /// Let what is sent over a link arrive later, in its order.
+    /// Delay the traffic on a link, without reordering it.
+    #[command(after_long_help = "Example:\n  dlm fault delay client,1 50ms")]
     Delay(DelayArguments),
-    /// Let nothing through as if the process at the other end were stopped: one can connect to it.
+    /// Hold back traffic but accept connections, as if the process at the other end were stopped.
+    #[command(after_long_help = "Example:\n  dlm fault stall 1,2 --for 3s")]
     Stall(LinkArguments),
-    /// List the faults that the server has.
+    /// List the active faults of the server that answers.
+    #[command(after_long_help = "Example:\n  dlm fault list --json")]
     List(ListArguments),
-    /// Take all faults away, or those between two members.
+    /// Remove all faults, or those between two members.
+    #[command(after_long_help = "Example:\n  dlm fault heal 2,3")]
     Heal(HealArguments),
 }
 
 #[derive(Debug, Args)]
 struct LinkArguments {
-    /// Between whom: two members, one of them a server.
+    /// The two ends of the link. At least one must be a server.
     #[arg(value_name = "A,B", value_parser = link)]
     link: Link,
 
@@ -63,11 +76,11 @@ struct LinkArguments {
 
 #[derive(Debug, Args)]
 struct DelayArguments {
-    /// Between whom: two members, one of them a server.
+    /// The two ends of the link. At least one must be a server.
     #[arg(value_name = "A,B", value_parser = link)]
     link: Link,
 
-    /// How much later (50ms, 2s), at most 1m.
+    /// The delay (50ms, 2s), at most 1m.
     #[arg(value_name = "TIME", value_parser = delay)]
     delay: Duration,
 
@@ -77,33 +90,33 @@ struct DelayArguments {
 
 #[derive(Debug, Args)]
 struct OptionArguments {
-    /// Only what goes from A to B.
+    /// Affect only the traffic from A to B.
     #[arg(long)]
     one_way: bool,
 
-    /// Heal it after so long (500ms, 10s, 2m), by the clock of each server.
+    /// Heal the fault after this time (500ms, 10s, 2m), measured by each server's clock.
     #[arg(long = "for", value_name = "TIME", value_parser = duration::parse)]
     lasts: Option<Duration>,
 
-    /// As one JSON document.
+    /// Print one JSON document.
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 struct ListArguments {
-    /// As one JSON document.
+    /// Print one JSON document.
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 struct HealArguments {
-    /// Only what is between these two, both ways.
+    /// Heal only the link between these two members, in both directions.
     #[arg(value_name = "A,B", value_parser = link)]
     link: Option<Link>,
 
-    /// As one JSON document.
+    /// Print one JSON document.
     #[arg(long)]
     json: bool,
 }

@@ -20,7 +20,7 @@ use crate::{duration, output, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct GraphArguments {
-    /// How to show it.
+    /// The output format.
     #[arg(long, value_enum, default_value_t = Format::Text, conflicts_with = "json")]
     format: Format,
 
@@ -32,24 +32,24 @@ pub(crate) struct GraphArguments {
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
 
-    /// Only this lockspace; a deadlock that goes through several is not seen then.
+    /// Show only this lockspace. This hides deadlocks that span several lockspaces.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     lockspace: Option<String>,
 
-    /// Only resources with a name like this: * is any text, ? one character. Glocks are called "inode 0x102ab"
-    /// and "2/102ab".
+    /// Show only resources whose names match: * matches any text, ? one character. A glock matches as "inode 0x102ab"
+    /// or "2/102ab".
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     resource: Option<String>,
 
-    /// Only what this node holds, waits for, or is in the way of: a session's name or its number.
+    /// Show only what this node (a session's number or name) holds, waits for or blocks.
     #[arg(long, value_name = "NUMBER|NAME", value_parser = NonEmptyStringValueParser::new())]
     node: Option<String>,
 
-    /// Only deadlocks.
+    /// Show only deadlocks.
     #[arg(long)]
     cycles_only: bool,
 
-    /// Only waits longer than this (500ms, 5s, 2m).
+    /// Show only waits longer than this (500ms, 5s, 2m).
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     waits_longer_than: Option<Duration>,
 
@@ -59,27 +59,27 @@ pub(crate) struct GraphArguments {
 }
 
 pub(crate) const HELP: &str = "\
-What is wanted is shown with what it takes to understand it: of a resource all
-locks, of a deadlock all of its waits.
+The graph shows each match in context: a resource with all its locks, and a
+deadlock with all its waits.
 
-A server with very many locks leaves out those that are in nobody's way, unless
---lockspace or --resource select few enough. If too many wait, the graph is
-refused; these two and --cycles-only ask for less. A deadlock that also goes
-through other resources than those of --resource is not seen then.
+A server with very many locks omits those that block nobody, unless --lockspace
+or --resource selects few enough. If too many locks wait, it refuses the
+request; narrow it with those options or --cycles-only. A narrowed graph then
+misses deadlocks that also involve resources outside --resource.
 
-Example: a picture of what is stuck, kept up to date
+Example: keep an image of the long waits up to date
   dlm graph --waits-longer-than 1s --format svg --output stuck.svg --watch";
 
 /// How a graph is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// For programs.
+    /// One JSON document.
     Json,
-    /// For graphviz.
+    /// Input for Graphviz.
     Dot,
-    /// A picture.
+    /// An SVG image.
     Svg,
 }
 

@@ -11,11 +11,11 @@ use crate::{duration, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct HealthArguments {
-    /// Who is asked: a lock server, a node or a fence agent.
+    /// The lock server, node or fence agent to check.
     #[arg(value_name = "HOST:PORT", default_value = DEFAULT_ENDPOINT)]
     at: Servers,
 
-    /// Ask about one of its services, such as glockwork.v1.Link; without it, about the whole of it.
+    /// Check only this gRPC service, such as glockwork.v1.Link, instead of the whole process.
     #[arg(
         long,
         value_name = "NAME",
@@ -24,7 +24,7 @@ pub(crate) struct HealthArguments {
     )]
     service: String,
 
-    /// Give up after so long (500ms, 2s).
+    /// Give up after this time (500ms, 2s).
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration::parse)]
     timeout: Duration,
 }

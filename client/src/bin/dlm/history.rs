@@ -17,7 +17,7 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArguments {
-    /// The lockspace; one that is closed may be looked at, too.
+    /// The lockspace, which may be closed.
     #[arg(value_name = "LOCKSPACE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     lockspace: String,
 
@@ -25,17 +25,16 @@ pub(crate) struct HistoryArguments {
     #[arg(value_name = "RESOURCE", value_parser = Named)]
     resource: Candidates,
 
-    /// As one JSON document.
+    /// Print one JSON document.
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) const HELP: &str = "\
-A server remembers the last 16 events of each of the 2048 resources on which
-something happened last, since it serves their slots: what was before a slot
-came to it is not known.
+A server keeps the last 16 events of each of its 2048 most recently active
+resources. It has no events from before it took over a resource's slot.
 
-Example: what happened to a file's lock
+Example: show the events of a file's lock
   dlm history volume 'inode 0x102ab'";
 
 /// The resources that the argument may name, most likely first. Never empty.

@@ -15,38 +15,38 @@ use crate::{status, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct LocksArguments {
-    /// Only this lockspace.
+    /// Show only this lockspace.
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     lockspace: Option<String>,
 
-    /// Only resources with a name like this: * is any text, ? one character. Names are compared as they are
-    /// shown, glocks as "inode 0x102ab" or as "2/102ab".
+    /// Show only resources whose displayed names match: * matches any text, ? one character. A glock matches as
+    /// "inode 0x102ab" or "2/102ab".
     #[arg(long, value_name = "PATTERN")]
     name: Option<String>,
 
-    /// Only locks that wait or convert.
+    /// Show only waiting and converting locks.
     #[arg(long)]
     waiting: bool,
 
-    /// As one JSON document, {"locks": [...]}, with a lock on each line. It is written as it comes: if the
-    /// server fails meanwhile it has no end.
+    /// Print one JSON document, {"locks": [...]}, with one lock per line. dlm streams it, so it is incomplete if the
+    /// server fails midway.
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) const HELP: &str = "\
 Columns:
-  MODE      EX is held, PR>EX is held and converts, >EX waits
-  TIME      since when that is so
+  MODE      EX is granted, PR>EX is granted and converting, >EX is waiting
+  TIME      how long the lock has been in that state
   TOKEN     the fencing token of the last grant
-  TASK      the number of the task in its session; 0 is nobody in particular.
+  TASK      the task's number in its session, or 0 for no particular task.
             On a machine with dlm agent, it ends in the program's process id
-  SESSION   its name and number
-  RESOURCE  lockspace and name; bytes that are not visible UTF-8 text as \\xNN.
-            Behind it: whether the lock is an orphan, and whether the resource
-            has a value block, and a valid one; and the program, if it is known
+  SESSION   the session's name and number
+  RESOURCE  the lockspace and name, with unprintable or non-UTF-8 bytes as \\xNN.
+            Notes follow: whether the lock is an orphan, whether the resource
+            has a value block and whether it is valid, and the program if known
 
-Example: the locks that wait for jobs
+Example: list the waiting locks whose names start with job
   dlm locks --waiting --lockspace default --name 'job*'";
 
 const HEADER: &str = "MODE     TIME           TOKEN    TASK  SESSION             RESOURCE\n";

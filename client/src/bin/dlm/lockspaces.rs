@@ -12,7 +12,7 @@ use crate::{output, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct LockspacesArguments {
-    /// As one JSON document.
+    /// Print one JSON document.
     #[arg(long)]
     json: bool,
 }

@@ -12,14 +12,14 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct CompletionsArguments {
-    /// The shell.
+    /// The shell to print the script for.
     #[arg(value_enum)]
     shell: Shell,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ManualArguments {
-    /// The command whose page it is: lock, fault-partition; without, the page about all of them.
+    /// The command whose page to print, such as lock or fault-partition. The default is the main page.
     #[arg(value_name = "COMMAND")]
     command: Option<String>,
 }
@@ -27,26 +27,36 @@ pub(crate) struct ManualArguments {
 type Section = (&'static str, &'static [(&'static str, &'static str)]);
 
 /// The manual's sections that do not come from options. `--help` shows them too.
-const SECTIONS: [Section; 3] = [
+const SECTIONS: [Section; 4] = [
+    (
+        "Examples",
+        &[
+            (
+                "dlm lock nightly -- ./backup",
+                "run ./backup while holding the lock nightly",
+            ),
+            (
+                "dlm status --endpoints dlm1:7170",
+                "show the state of the cluster that dlm1 belongs to",
+            ),
+        ],
+    ),
     (
         "Exit status",
         &[
-            (
-                "0",
-                "it did what it was asked for, or whoever read its output had seen enough",
-            ),
+            ("0", "success, or the reader of the output closed the pipe"),
             (
                 "1",
-                "it could not: there is no lock server, or no such lockspace, a file could not be written, a lock was lost; standard error says in one line what it was and what can be done",
+                "failure, such as no lock server, an unknown lockspace, an unwritable file or a lost lock; one line on standard error says what failed and what to do",
             ),
-            ("2", "the command line is wrong"),
+            ("2", "usage error"),
             (
                 "75",
-                "dlm lock: the lock could not be had, with --try or --timeout; the same command may succeed later",
+                "dlm lock: the lock was not granted in time, with --try or --timeout; a retry may succeed",
             ),
             (
                 "other",
-                "dlm lock: the command's own status; 128 and the signal's number where a signal ended it",
+                "dlm lock: the command's exit status, or 128 plus the signal number if a signal killed it",
             ),
         ],
     ),
@@ -55,11 +65,11 @@ const SECTIONS: [Section; 3] = [
         &[
             (
                 "GLOCKWORK_ENDPOINTS",
-                "the lock servers, where --endpoints does not name them",
+                "the lock servers, if --endpoints is not given",
             ),
             (
                 "GLOCKWORK_LINK",
-                "grpc makes sessions use gRPC for their streams, instead of the plain link",
+                "if set to grpc, sessions use gRPC for their streams instead of the plain link",
             ),
             (
                 "GLOCKWORK_LOCKSPACE, GLOCKWORK_LOCK, GLOCKWORK_MODE, GLOCKWORK_TOKEN, GLOCKWORK_VALUE, GLOCKWORK_VALUE_VALID",

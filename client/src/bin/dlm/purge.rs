@@ -11,19 +11,19 @@ use crate::{output, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct PurgeArguments {
-    /// The lockspace.
+    /// The lockspace that has the orphans.
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     lockspace: String,
 
-    /// Whose orphans: a session's number or its name, as `dlm status` shows them.
+    /// The number or name of the orphans' session, as `dlm status` shows it.
     #[arg(long, value_name = "NUMBER|NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     session: String,
 
-    /// Only those that this task of the session left.
+    /// Release only the orphans that this task of the session left.
     #[arg(long, value_name = "TASK")]
     owner: Option<u64>,
 
-    /// As one JSON document.
+    /// Print one JSON document.
     #[arg(long)]
     json: bool,
 }

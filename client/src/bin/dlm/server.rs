@@ -20,36 +20,40 @@ pub(crate) struct ServerArguments {
 enum ServerCommand {
     /// Add a server that was started with `dlm-server --join`.
     ///
-    /// It gets the log, then a vote, then its share of the slots; `dlm status` shows how far it is.
+    /// The server receives the log, then becomes a voter, then takes its share of the slots. `dlm status` shows the
+    /// progress.
+    #[command(after_long_help = "Example:\n  dlm server add 4 dlm4.example:7170")]
     Add(AddArguments),
-    /// Remove a server. Its slots go to the others first; no lock is lost.
+    /// Remove a server. Its slots move to the other servers first, so no lock is lost.
     ///
-    /// A server that is lost for good is removed in the same way: its slots are recovered from the clients.
+    /// Remove a permanently lost server in the same way. The other servers recover its slots from the clients.
+    #[command(after_long_help = "Example:\n  dlm server remove 3")]
     Remove(RemoveArguments),
     /// List the servers.
+    #[command(after_long_help = "Example:\n  dlm server list --json")]
     List(ListArguments),
 }
 
 #[derive(Debug, Args)]
 struct AddArguments {
-    /// The number that it has for the cluster's life, from 1.
+    /// The server's number, 1 or higher. It is fixed for the life of the cluster.
     #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     server: u64,
-    /// Where the other servers find it.
+    /// The address at which the other servers reach it.
     #[arg(value_name = "HOST:PORT", value_parser = peer)]
     peer_endpoint: String,
 }
 
 #[derive(Debug, Args)]
 struct RemoveArguments {
-    /// Its number, as `dlm server list` shows it.
+    /// The server's number, as `dlm server list` shows it.
     #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     server: u64,
 }
 
 #[derive(Debug, Args)]
 struct ListArguments {
-    /// As one JSON document.
+    /// Print one JSON document.
     #[arg(long)]
     json: bool,
 }

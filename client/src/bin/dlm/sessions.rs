@@ -14,7 +14,7 @@ use crate::{output, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct SessionsArguments {
-    /// As one JSON document.
+    /// Print one JSON document.
     #[arg(long)]
     json: bool,
 }

@@ -17,7 +17,7 @@ use crate::{output, warning};
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArguments {
-    /// As one JSON document.
+    /// Print one JSON document.
     #[arg(long)]
     json: bool,
 }

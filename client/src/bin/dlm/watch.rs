@@ -18,24 +18,24 @@ use crate::signals::until_interrupted;
 
 #[derive(Debug, Args)]
 pub(crate) struct WatchArguments {
-    /// Only this lockspace; it need not be open yet.
+    /// Show only this lockspace, which need not be open yet.
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     lockspace: Option<String>,
 
-    /// Only resources with a name like this: * is any text, ? one character. Glocks are called "inode 0x102ab"
-    /// and "2/102ab".
+    /// Show only resources whose names match: * matches any text, ? one character. A glock matches as "inode 0x102ab"
+    /// or "2/102ab".
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     resource: Option<String>,
 
-    /// Only the locks of this node: a session's name or its number.
+    /// Show only the locks of this node (a session's number or name).
     #[arg(long, value_name = "NUMBER|NAME", value_parser = NonEmptyStringValueParser::new())]
     node: Option<String>,
 
-    /// Only these, with commas between them.
+    /// Show only these kinds of event, separated by commas.
     #[arg(long, value_name = "KIND,...", value_delimiter = ',', value_parser = kinds())]
     kind: Vec<EventKind>,
 
-    /// A JSON document on each line.
+    /// Print one JSON document per line.
     #[arg(long)]
     json: bool,
 }
@@ -43,18 +43,19 @@ pub(crate) struct WatchArguments {
 pub(crate) const HELP: &str = "\
 Kinds:
   waits, granted, converted, demoted, callback, released, cancelled, denied
-                    of a lock
-  recovered, moved  a slot is served: by what its clients claimed, or as it was
+             events of a lock
+  recovered  a server took over a slot, with the locks that clients claimed
+  moved      a server took over a slot, with the previous master's table
 
-Deadlocks are told of when they appear and when they are gone, whatever else is
-asked for. What is missed, because it comes faster than it is read or because
-no server could be heard, is said, too. It goes on with another server when one
-is lost, and fails when none could be heard for 10 s.
+dlm reports when a deadlock appears and when it ends, whatever the filters. It
+also reports missed events, if they came faster than they were read or if no
+server was reachable. If it loses a server, it continues with another. It fails
+if it reaches none for 10 s.
 
 With --json each line is an object with a \"type\": event, missed, coverage,
 deadlock, deadlock-gone, lost, back.
 
-Example: who has to wait in a lockspace
+Example: show who has to wait in a lockspace
   dlm watch --lockspace volume --kind waits,denied";
 
 fn kinds() -> impl TypedValueParser<Value = EventKind> {

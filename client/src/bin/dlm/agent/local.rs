@@ -14,14 +14,16 @@ use crate::table::Table;
 #[derive(Debug, Subcommand)]
 pub(super) enum Action {
     /// Show this machine's session and lockspaces. Fails if the agent has no session, or has lost locks.
+    #[command(after_long_help = "Example:\n  dlm agent status --json")]
     Status {
-        /// As one JSON document.
+        /// Print one JSON document.
         #[arg(long)]
         json: bool,
     },
-    /// Make this machine leave a lockspace that a program has left behind, or whose locks are lost.
+    /// Leave a lockspace that a program has abandoned, or whose locks are lost.
+    #[command(after_long_help = "Example:\n  dlm agent leave lvm_vg0")]
     Leave {
-        /// The lockspace.
+        /// The lockspace to leave.
         #[arg(value_name = "NAME")]
         lockspace: String,
 

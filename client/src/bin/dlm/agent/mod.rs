@@ -25,31 +25,31 @@ pub(crate) struct AgentArguments {
     #[arg(long, value_name = "NAME", value_parser = session_name)]
     name: Option<String>,
 
-    /// Where the agent keeps its sockets and its state. Programs find it through the same variable.
+    /// The directory for the agent's sockets and state. Programs find it through the same environment variable.
     #[arg(long, global = true, value_name = "DIR", env = DIRECTORY_VARIABLE, default_value = DIRECTORY_DEFAULT)]
     directory: PathBuf,
 
-    /// Let a user (a name, a number, or * for all) create and use lockspaces with names like this. May be
-    /// repeated. Root and the agent's own user may use all.
+    /// Let a user (a name, a number, or * for all) create and use lockspaces whose names match the pattern. May be
+    /// repeated. Root and the agent's own user may use all lockspaces.
     #[arg(long, value_name = "USER=PATTERN", value_parser = allowance)]
     allow: Vec<(Option<u32>, String)>,
 
-    /// Run this watchdog while libdlm's programs have locks, and feed it only while the session lives. The
-    /// agent sets its timeout, and refuses a device that cannot reset this machine.
+    /// Arm this watchdog while libdlm programs hold locks, and feed it only while the session is alive. The agent
+    /// sets its timeout, and refuses a device that cannot reset this machine.
     #[arg(long, value_name = "DEVICE")]
     watchdog: Option<PathBuf>,
 
-    /// Run this shell command, until it succeeds, if libdlm's programs lose their locks. It finds the
-    /// lockspaces in GLOCKWORK_LOCKSPACES. For LVM, give glockwork-stop-volumes.
+    /// Run this shell command until it succeeds if libdlm programs lose their locks. GLOCKWORK_LOCKSPACES lists the
+    /// lockspaces. For LVM, use glockwork-stop-volumes.
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     stop_command: Option<String>,
 
-    /// No storage depends on libdlm's lockspaces with names like this, so the end of the lease is fence
-    /// enough. May be repeated.
+    /// Declare that no storage depends on the libdlm lockspaces whose names match, so they need no fencing beyond the
+    /// expiry of the lease. May be repeated.
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     unfenced: Vec<String>,
 
-    /// The name that LVM records in shared volume groups. It must be the same on all machines, for ever.
+    /// The name that LVM records in shared volume groups. It must be the same on all machines, and must never change.
     #[arg(long, value_name = "NAME", default_value = "glockwork", value_parser = cluster_name)]
     cluster_name: String,
 }

@@ -16,7 +16,7 @@ mod tree;
 
 #[derive(Debug, Args)]
 pub(crate) struct DumpArguments {
-    /// What to write.
+    /// The output format.
     #[arg(long, value_enum, default_value_t = Format::Dlm, conflicts_with = "json")]
     format: Format,
 
@@ -24,16 +24,17 @@ pub(crate) struct DumpArguments {
     #[arg(long)]
     json: bool,
 
-    /// Which of fs/dlm's files, with `--format dlm`.
+    /// The fs/dlm file to write, with `--format dlm`.
     #[arg(long, value_enum, default_value_t = WhichFile::Locks)]
     file: WhichFile,
 
-    /// The lockspace; it may be left out where only one is open, and where several can be written.
+    /// Dump only this lockspace. Required if several are open, except with `--tree`, with JSON, or with `--format
+    /// gfs2` for all nodes.
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     lockspace: Option<String>,
 
-    /// As this node sees it, a session's number or its name: its own glocks, and the resources that it has a
-    /// lock on as if it were their master.
+    /// Dump the view of this node (a session's number or name): its own glocks, and the resources on which it has a
+    /// lock, as if it were their master.
     #[arg(long, value_name = "NUMBER|NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     node: Option<String>,
 
@@ -41,17 +42,17 @@ pub(crate) struct DumpArguments {
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
 
-    /// Write all of gfs2's and fs/dlm's files under this directory, as they lie in debugfs: one node's with
-    /// `--node`, otherwise each node's in a directory under its name.
+    /// Write all gfs2 and fs/dlm files under this directory, laid out as in debugfs. Without `--node`, each node gets
+    /// a subdirectory with its name.
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["format", "json", "file", "output"])]
     tree: Option<PathBuf>,
 }
 
 pub(crate) const HELP: &str = "\
-Tasks have the numbers that their sessions give them, and these stand where a
-kernel has processes. glocktop looks processes up: give it an empty /proc, too.
+The dump has task numbers, which sessions assign, in place of process ids.
+glocktop looks up process ids, so also give it an empty /proc.
 
-Example: glocktop on what node1 sees
+Example: run glocktop on node1's view
   dlm dump --tree /tmp/debug --node node1
   unshare -m sh -c 'mount --bind /tmp/debug /sys/kernel/debug
     mount -t tmpfs none /proc
@@ -61,11 +62,11 @@ Example: glocktop on what node1 sees
 /// How a dump is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// As fs/dlm's files in debugfs.
+    /// The format of fs/dlm's debugfs files.
     Dlm,
-    /// As gfs2's `glocks` in debugfs, with a line `@ node` before each node's unless `--node` names one.
+    /// The format of gfs2's debugfs file `glocks`. Without `--node`, a line `@ node` starts each node's part.
     Gfs2,
-    /// All of it as one document.
+    /// One JSON document with everything.
     Json,
 }
 
@@ -78,7 +79,7 @@ pub(crate) enum WhichFile {
     All,
     /// A row for each lock that waits or converts.
     Waiters,
-    /// For people.
+    /// Human-readable text.
     Human,
 }
 

@@ -14,15 +14,22 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::error::CommandError;
 
 pub(crate) const HELP: &str = "\
-A node's containers are those with the label io.glockwork.node=NAME, NAME being what its session is called; with
---cluster they also have io.glockwork.cluster=CLUSTER. They are killed, paused ones too, and the agent answers when
-their processes are gone. Containers that were started after the session had joined run another session and are left
-alone, and so are those that do not run.
+A node's containers have the label io.glockwork.node=NAME, with the name of its
+session. With --cluster they must also have io.glockwork.cluster=CLUSTER. The
+agent kills them, even if they are paused, and replies when their processes are
+gone. It skips containers that are not running, and those that started after
+the session joined, because they run another session.
 
-With certificates (--tls-ca, --tls-cert, --tls-key) only lock servers may order a fence. The agent asks those at
---endpoints whether a caller is one of them, and refuses if none answers. In plain text whoever reaches it can have
-nodes stopped, so beyond loopback that takes --insecure, and a network of its own. Renewed certificates are
-used for new connections without a restart; SIGHUP reloads them, too.";
+With TLS (--tls-ca, --tls-cert, --tls-key), only lock servers may request a
+fence. The agent asks the servers at --endpoints whether the caller is one of
+them, and refuses if none answers. It uses renewed certificates for new
+connections without a restart; SIGHUP also reloads them.
+
+Without TLS, anyone who can reach the agent can stop nodes. To listen beyond
+loopback, give --insecure and use a dedicated network.
+
+Example:
+  dlm fence agent --action off --others refuse";
 
 #[derive(Debug, Args)]
 pub(super) struct AgentArguments {
@@ -30,40 +37,40 @@ pub(super) struct AgentArguments {
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7179", value_parser = address::parse)]
     listen: SocketAddr,
 
-    /// The container engine's socket, which speaks Docker's API.
+    /// The container engine's socket, which must serve the Docker API.
     #[arg(long, value_name = "SOCKET", default_value = "/var/run/docker.sock")]
     engine: PathBuf,
 
-    /// What becomes of a dead node's container.
+    /// What to do with a dead node's container.
     #[arg(long, value_enum, default_value = "reboot")]
     action: AgentAction,
 
-    /// What becomes of dead sessions that have no container.
+    /// What to do with a dead session that has no container.
     #[arg(long, value_enum, default_value = "lease")]
     others: AgentOthers,
 
-    /// The cluster whose containers these are, where the engine has those of several.
+    /// Fence only this cluster's containers. Use it if the engine runs several clusters.
     #[arg(long, value_name = "CLUSTER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     cluster: Option<String>,
 
-    /// Listen in plain text where others can reach it.
+    /// Allow listening beyond loopback without TLS.
     #[arg(long)]
     insecure: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum AgentAction {
-    /// It is killed, and started again.
+    /// Kill it and start it again.
     Reboot,
-    /// It is killed, and somebody has to start it again.
+    /// Kill it and leave it stopped.
     Off,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum AgentOthers {
-    /// What is left of their lease is waited for, and is believed.
+    /// Wait until its lease expires, and trust that it has stopped.
     Lease,
-    /// They are not fenced: somebody has to say `dlm fence confirm`.
+    /// Do not fence it: an operator must run `dlm fence confirm`.
     Refuse,
 }
 

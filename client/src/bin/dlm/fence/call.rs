@@ -11,19 +11,24 @@ use crate::error::CommandError;
 use crate::{duration, output};
 
 pub(crate) const HELP: &str = "\
-As the fence command of lock servers, which put the session's number and name behind it:
-  dlm-server --fence-command 'dlm fence call fence:7179' ...
+Lock servers run this as their fence command. They append the session's number
+and name, and set these variables:
+  GLOCKWORK_CLUSTER_ID     the session's cluster; if unset, the agent does not
+                           remember what it has fenced
+  GLOCKWORK_AGE_MS         the session's minimum age; if unset, the agent stops
+                           any container with that name
+  GLOCKWORK_LEASE_LEFT_MS  the most time left on its lease; if unset, an agent
+                           that relies on the lease waits for a full one
 
-Environment, which they set:
-  GLOCKWORK_CLUSTER_ID     whose session it is; without it nothing is remembered of what was fenced
-  GLOCKWORK_AGE_MS         it joined at least so long ago; without it any container of that name is stopped
-  GLOCKWORK_LEASE_LEFT_MS  its lease may last so much longer; without it it is a whole one, where it is all there is
+Examples:
+  dlm fence call fence:7179 7 node1
+  dlm-server --fence-command 'dlm fence call fence:7179'
 
-Exit status: 0 when the session surely writes nothing more, 1 when it may.";
+Exit status: 0 if the session can no longer write, 1 if it still might.";
 
 #[derive(Debug, Args)]
 pub(super) struct CallArguments {
-    /// The agent; of several, with commas between them, the first that can be reached.
+    /// The fence agent, or several separated by commas. dlm uses the first that it can reach.
     #[arg(value_name = "HOST:PORT")]
     agent: Servers,
 
@@ -31,19 +36,19 @@ pub(super) struct CallArguments {
     #[arg(value_name = "SESSION", value_parser = clap::value_parser!(u64).range(1..))]
     session: u64,
 
-    /// What it is called: the label of its node's containers.
+    /// The session's name, which is the label of its node's containers.
     #[arg(value_name = "NAME", value_parser = name)]
     name: Name,
 
-    /// Give up after so long (500ms, 10s, 2m).
+    /// Give up after this time (500ms, 10s, 2m).
     #[arg(long, value_name = "TIME", default_value = "55s", value_parser = duration::parse)]
     timeout: Duration,
 
-    /// Whose session it is.
+    /// The id of the session's cluster.
     #[arg(long, hide = true, value_name = "NUMBER", env = "GLOCKWORK_CLUSTER_ID", value_parser = cluster)]
     cluster: Option<u128>,
 
-    /// It joined at least so long ago.
+    /// The session's minimum age.
     #[arg(
         long,
         hide = true,
@@ -53,7 +58,7 @@ pub(super) struct CallArguments {
     )]
     age_ms: u64,
 
-    /// Its lease may last so much longer.
+    /// The most time left on the session's lease.
     #[arg(long, hide = true, value_name = "MS", env = "GLOCKWORK_LEASE_LEFT_MS")]
     lease_left_ms: Option<u64>,
 }

@@ -19,22 +19,26 @@ pub(crate) struct FenceArguments {
 
 #[derive(Debug, Subcommand)]
 enum FenceCommand {
-    /// Say that a dead node is surely down: switched off, or cut off from all that it could write to.
+    /// Confirm that a dead node is down: powered off, or cut off from everything it could write to.
     ///
-    /// This takes the place of its fence command, and its locks are given away. If the node still runs, two
-    /// nodes may write to the same place at once, and data is lost.
+    /// The cluster treats the node as fenced without its fence command, and grants its locks to others. If the node
+    /// is still running, two nodes may write to the same place at once and lose data.
+    #[command(
+        after_long_help = "Example:\n  dlm fence confirm node7    # only after you have powered node7 off"
+    )]
     Confirm(ConfirmArguments),
-    /// Stop the containers of dead nodes on request: the one program that needs the container engine's socket.
+    /// Run the fence agent, which stops the containers of dead nodes on request. No other program needs the container
+    /// engine's socket.
     #[command(after_long_help = agent::HELP)]
     Agent(agent::AgentArguments),
-    /// Ask a fence agent, and return when the session surely writes nothing more: the servers' fence command.
+    /// Ask a fence agent to fence a session, and wait until the session can no longer write.
     #[command(after_long_help = call::HELP)]
     Call(Box<call::CallArguments>),
 }
 
 #[derive(Debug, Args)]
 struct ConfirmArguments {
-    /// A dead session's number or its name, as `dlm sessions` shows them.
+    /// The dead session's number or name, as `dlm sessions` shows it.
     #[arg(value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     node: String,
 }

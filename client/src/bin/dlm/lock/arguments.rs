@@ -12,42 +12,46 @@ use crate::duration;
 const DEFAULT_LOCKSPACE: &str = "default";
 
 pub(crate) const HELP: &str = "\
+Examples:
+  dlm lock nightly -- ./backup
+  dlm lock --mode PR --timeout 30s nightly -- ./report
+
 Environment of the command:
   GLOCKWORK_LOCKSPACE, GLOCKWORK_LOCK, GLOCKWORK_MODE
-                    what is locked, and how
-  GLOCKWORK_TOKEN   fencing token: larger than that of every earlier grant that excludes this one
-  GLOCKWORK_VALUE   the lock's value block in hexadecimal, where one was stored
+                    the lock's lockspace, name and mode
+  GLOCKWORK_TOKEN   the fencing token, larger than that of every earlier conflicting grant
+  GLOCKWORK_VALUE   the lock's value block in hexadecimal, if one was stored
   GLOCKWORK_VALUE_VALID
-                    beside it: 1, or 0 if whoever could write it last was lost
+                    set with the value: 1, or 0 if the last holder that could write it was lost
 
-When no server answers any more:
-  The session ends 4.5 s after it was last renewed, half a second before its lease in the cluster
-  (of 5 s, unless the servers were told otherwise). SIGTERM comes a quarter of that before the end,
-  SIGKILL at the end. An outage of two seconds goes unnoticed. A command that ends by itself
-  before that keeps its exit status, and dlm warns that the unlock was not confirmed.
+If the servers stop answering:
+  With the default lease of 5 s, an outage of two seconds goes unnoticed. The session ends 4.5 s
+  after its last renewal, half a second before its lease expires in the cluster. dlm sends SIGTERM
+  when a quarter of that time is left, and SIGKILL at the end. If the command exits before that,
+  dlm exits with its status and warns that the unlock was not confirmed.
 
 On a terminal:
-  Ctrl-Z, fg, bg, kill %1 and hang-ups act as on the bare command. A stopped command keeps its lock.
-  A job that is stopped while it waits leaves the queue, and asks again when it is continued.
+  Ctrl-Z, fg, bg, kill %1 and hang-ups work as they do without dlm. A stopped command keeps its
+  lock. A job that is stopped while waiting leaves the queue, and asks again when it is continued.
 
 Exit status:
-  the command's     when it ran to its end; 128 and the signal's number when a signal ended it
+  the command's     if it ran to its end; 128 plus the signal number if a signal killed it
   1                 no server, the command could not be started, or the lock was lost
-  2                 usage
-  75                the lock could not be had, with --try or --timeout: others hold it, or the
-                    servers do not answer or have no majority";
+  2                 usage error
+  75                the lock was not granted in time, with --try or --timeout: others hold it, or
+                    the servers do not answer or have no majority";
 
 #[derive(Debug, Args)]
 pub(crate) struct LockArguments {
-    /// The lock's name: 1 to 64 bytes of anything.
+    /// The lock's name: any 1 to 64 bytes.
     #[arg(value_name = "NAME")]
     pub(crate) name: OsString,
 
-    /// NL, CR, CW, PR, PW or EX.
+    /// The lock mode: NL, CR, CW, PR, PW or EX.
     #[arg(long, short, default_value = "EX", value_parser = mode)]
     pub(crate) mode: Mode,
 
-    /// The lockspace; one that does not exist is made.
+    /// The lockspace. dlm creates it if it does not exist.
     #[arg(
         long,
         value_name = "NAME",
@@ -56,16 +60,17 @@ pub(crate) struct LockArguments {
     )]
     pub(crate) lockspace: String,
 
-    /// Do not wait for others: exit with 75 if the lock cannot be had at once, or if the servers do not
-    /// answer within two seconds.
+    /// Do not wait: exit with 75 if the lock cannot be granted at once, or if the servers do not answer within two
+    /// seconds.
     #[arg(long, conflicts_with = "timeout")]
     pub(crate) r#try: bool,
 
-    /// Wait no longer than this (500ms, 5s, 2m, 1h), connecting included, then exit with 75. 0s is --try.
+    /// Wait at most this long (500ms, 5s, 2m, 1h), including the time to connect, then exit with 75. 0s is the same
+    /// as --try.
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) timeout: Option<Duration>,
 
-    /// What to run, with its arguments.
+    /// The command to run, with its arguments.
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }

@@ -20,7 +20,7 @@ use crate::{duration, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeArguments {
-    /// The lockspace of their volume [default: the one that there is].
+    /// The lockspace of the nodes' volume [default: that of the only volume].
     #[arg(long, global = true, value_name = "NAME")]
     lockspace: Option<String>,
     #[command(subcommand)]
@@ -29,57 +29,65 @@ pub(crate) struct NodeArguments {
 
 #[derive(Debug, Subcommand)]
 enum NodeCommand {
-    /// List the nodes: where they take orders, what they do, how well their caches serve them, and their mounts.
+    /// List the nodes with their addresses, activity, cache hit rates and mounts.
+    #[command(after_long_help = "Example:\n  dlm node list --lockspace volume")]
     List {
-        /// As one JSON document.
+        /// Print one JSON document.
         #[arg(long)]
         json: bool,
     },
-    /// Write a node's glocks, in the format of gfs2's debugfs file.
+    /// Print a node's glocks in the format of gfs2's debugfs file.
+    #[command(after_long_help = "Example:\n  dlm node glocks node1")]
     Glocks {
         /// The node's name.
         node: String,
     },
-    /// List what users and groups may have on the volume, and have, as far as a node knows.
+    /// List the quota limits and usage of users and groups, as one node knows them.
+    #[command(after_long_help = "Example:\n  dlm node quotas node1")]
     Quotas {
         /// The node's name.
         node: String,
-        /// As one JSON document.
+        /// Print one JSON document.
         #[arg(long)]
         json: bool,
     },
-    /// Say what a user or a group may have on the volume. What is not said has no limit.
+    /// Set the quota of a user or a group. An omitted limit means no limit.
+    #[command(
+        after_long_help = "Example:\n  dlm node set-quota node1 --user 1000 --limit 10g --warn 9g"
+    )]
     SetQuota {
-        /// The name of any node that counts quotas.
+        /// The name of any node that has quotas enabled.
         node: String,
         #[command(flatten)]
         owner: quotas::Owner,
-        /// Bytes at most, such as 10g.
+        /// The hard limit in bytes, such as 10g.
         #[arg(long, value_name = "BYTES", value_parser = bytes)]
         limit: Option<u64>,
-        /// From how many bytes on its owner is to be warned, by programs that do that.
+        /// The usage in bytes at which quota tools should warn the owner.
         #[arg(long, value_name = "BYTES", value_parser = bytes)]
         warn: Option<u64>,
     },
-    /// Have a node stop its volume and end without a goodbye: the cluster fences it.
+    /// Make a node stop its volume and exit without closing its session, so the cluster fences it.
+    #[command(after_long_help = "Example:\n  dlm node withdraw node3 --why 'disk errors'")]
     Withdraw {
         /// The node's name.
         node: String,
-        /// For its log.
+        /// The reason, for the node's log.
         #[arg(long, default_value = "by hand")]
         why: String,
     },
-    /// Make the storage under a node fail, or work again; it was started with --allow-faults.
+    /// Inject or clear a fault in a node's storage. The node must run with --allow-faults.
+    #[command(after_long_help = "Example:\n  dlm node store node3 slow --delay 50ms --for 10s")]
     Store {
         /// The node's name.
         node: String,
-        /// What every read and write does.
+        /// What happens to every read and write.
         #[arg(value_enum)]
         what: Store,
-        /// With slow: how much longer each takes.
+        /// The delay that slow adds to each read and write.
         #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = delay)]
         delay: Duration,
-        /// How long [default: until it is to work again].
+        /// How long the fault lasts [default: until it is cleared with works].
         #[arg(long = "for", value_name = "TIME", value_parser = duration::parse)]
         lasts: Option<Duration>,
     },
@@ -87,13 +95,13 @@ enum NodeCommand {
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Store {
-    /// It waits.
+    /// Block until the fault ends.
     Stall,
-    /// It takes longer.
+    /// Complete after --delay.
     Slow,
-    /// It ends with EIO.
+    /// Fail with EIO.
     Fail,
-    /// It works.
+    /// Complete normally, which clears the fault.
     Works,
 }
 

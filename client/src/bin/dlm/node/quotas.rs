@@ -13,10 +13,10 @@ use crate::table::Table;
 #[derive(Clone, Copy, Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(super) struct Owner {
-    /// The user with this number.
+    /// Set the quota of the user with this id.
     #[arg(long, value_name = "UID")]
     user: Option<u32>,
-    /// The group with this number.
+    /// Set the quota of the group with this id.
     #[arg(long, value_name = "GID")]
     group: Option<u32>,
 }

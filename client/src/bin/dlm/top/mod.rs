@@ -47,42 +47,46 @@ use model::Model;
 
 #[derive(Debug, Args)]
 pub(crate) struct TopArguments {
-    /// Write one frame to standard output, after two seconds of looking, and end: for scripts.
+    /// Collect data for two seconds, print one frame, and exit. For scripts.
     #[arg(long)]
     once: bool,
 
-    /// How wide and how high that frame is.
+    /// The width and height of the frame, with --once.
     #[arg(long, value_name = "COLUMNSxROWS", default_value = "120x40", value_parser = size, requires = "once")]
     size: Size,
 
-    /// How it is written.
+    /// The format of the frame, with --once.
     #[arg(long, value_enum, default_value_t = Format::Text, requires = "once")]
     format: Format,
 
-    /// Write it to this file instead of standard output.
+    /// Write the frame to this file instead of standard output.
     #[arg(long, short, value_name = "FILE", requires = "once")]
     output: Option<PathBuf>,
 }
 
 pub(crate) const HELP: &str = "\
-Deadlocks stand on top, in red, for as long as there are any. Rates are those
-of the last five seconds. A second list has whoever waits, the longest first.
+Current deadlocks appear at the top, in red. Rates cover the last five seconds.
+A second list shows the waiters, longest wait first.
 
 Keys:
   g w c d n   sort by grants, waits, callbacks, demotions, or name
-  /           only names like this: a part of one, or a pattern with * and ?
-  Tab         go to the other list
+  /           filter by name: a substring, or a pattern with * and ?
+  Tab         switch to the other list
   Up, Down    select; k and j do the same
-  Enter       show one resource: its queues, and where its time went
-  Esc         go back, drop the filter, end
-  q, Ctrl-C   end";
+  Enter       show one resource: its queues, and a breakdown of its time
+  Esc         go back, or else clear the filter, or else quit
+  q, Ctrl-C   quit
+
+Examples:
+  dlm top
+  dlm top --once --format svg --output top.svg";
 
 /// How a frame is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Format {
     /// Plain text.
     Text,
-    /// A picture.
+    /// An SVG image.
     Svg,
 }
 
