@@ -5,21 +5,33 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use dlm_server::settings::Flags;
 
-/// Glockwork's lock server: a distributed lock manager with the VMS lock modes, spoken over gRPC.
+const SERVER_EXAMPLES: &str = "\
+Examples:
+  dlm-server                                    # one local server, in memory
+  dlm-server --data dlm1                        # keep the state across restarts
+  dlm-server --config dlm-server.toml --check   # validate a settings file";
+
+const FORCE_SINGLE_EXAMPLES: &str = "\
+Examples:
+  dlm-server force-single --data /var/lib/glockwork   # list the preconditions
+  dlm-server force-single --data /var/lib/glockwork --yes";
+
+/// Run Glockwork's lock server: a distributed lock manager with the VMS lock modes and a gRPC API.
 ///
-/// Without arguments it serves this machine only, where `dlm` and `fs-node` look for it. It stops on
-/// SIGINT and SIGTERM. docs/servers.md says how to run several of them as one cluster.
+/// Without arguments, the server accepts only local clients, at the address that `dlm` and `fs-node` use by default. It
+/// stops on SIGINT or SIGTERM. See docs/servers.md to run several servers as a cluster.
 #[derive(Debug, Parser)]
 #[command(version, max_term_width = 100, args_conflicts_with_subcommands = true)]
+#[command(after_long_help = SERVER_EXAMPLES)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) settings: Flags,
 
-    /// Look at the settings, print those in effect with where each comes from, and do not serve.
+    /// Validate the settings, print the effective values and their sources, and exit.
     #[arg(long)]
     pub(crate) check: bool,
 
-    /// Print them as JSON.
+    /// With --check, print the settings as JSON.
     #[arg(long, requires = "check")]
     pub(crate) json: bool,
 
@@ -30,12 +42,12 @@ pub(crate) struct Cli {
 /// What there is to do besides serving.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Let a stopped server go on alone, when most servers of its cluster are lost for good.
+    /// Turn a stopped server into a one-server cluster, if most servers are permanently lost.
     ///
-    /// The last resort: what the lost servers had agreed on and this one had not heard of is gone, and it
-    /// cannot be undone. Choose the server whose log is longest. See that no other server of the cluster
-    /// runs, or ever will with its old storage, and wait for a session's lease. docs/recovery.md has all
-    /// steps.
+    /// This is a last resort and cannot be undone. It loses committed log entries that this server had not received, so
+    /// choose the server with the longest log. Make sure that no other server of the cluster is running or will ever
+    /// restart with its old storage, then wait one session lease. See docs/recovery.md for all steps.
+    #[command(after_long_help = FORCE_SINGLE_EXAMPLES)]
     ForceSingle(ForceSingle),
 }
 
@@ -45,7 +57,7 @@ pub(crate) struct ForceSingle {
     #[arg(long, value_name = "DIR")]
     pub(crate) data: PathBuf,
 
-    /// Do it; without, it only says what has to be so before.
+    /// Confirm the change. Without this flag, the command only lists the preconditions.
     #[arg(long)]
     pub(crate) yes: bool,
 }

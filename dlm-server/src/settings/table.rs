@@ -11,10 +11,10 @@ macro_rules! settings {
         /// What can be set on the command line.
         #[derive(Clone, Debug, Default, Args)]
         pub struct Flags {
-            /// Read settings from this file (TOML); docs/dlm-server.toml explains each.
+            /// Read settings from this TOML file; docs/dlm-server.toml explains each setting.
             ///
-            /// A flag counts more than the environment, that more than the file, and that more than the default. A
-            /// setting has the same name in all three: --tls-cert is DLM_SERVER_TLS_CERT and tls-cert.
+            /// Flags override the environment, which overrides the file, which overrides the defaults. The names match:
+            /// --tls-cert is DLM_SERVER_TLS_CERT in the environment and tls-cert in the file.
             #[arg(long, value_name = "FILE")]
             pub config: Option<PathBuf>,
             $($(#[$($clap)*])* #[arg(long = $name)] pub $field: $many<String>,)*
@@ -56,9 +56,9 @@ macro_rules! settings {
 
 // In the order of `--help`.
 settings! {
-    /// The address to listen on; port 0 takes a free one [default: 127.0.0.1:7170].
+    /// Listen on this address; port 0 picks a free port [default: 127.0.0.1:7170].
     ///
-    /// One that others can reach wants TLS, or --insecure.
+    /// An address other than loopback requires TLS or --insecure.
     #[arg(value_name = "ADDR")]
     listen: Option<String> => Listen = 1, "listen", Text;
 
@@ -67,29 +67,32 @@ settings! {
     #[arg(value_name = "FILTER")]
     log: Option<String> => Log = 17, "log", Text;
 
-    /// How to log: text, or json with one document a line [default: text].
+    /// Log in this format: text, or json with one document per line [default: text].
     #[arg(value_name = "FORMAT")]
     log_format: Option<String> => LogFormat = 18, "log-format", Text;
 
-    /// Which server of the cluster this is, from 1 on [default: 1].
+    /// Set this server's number in the cluster, starting at 1 [default: 1].
     #[arg(value_name = "N", help_heading = "Cluster")]
     id: Option<String> => Id = 0, "id", Number;
 
-    /// Where clients and servers find this one [default: what --peer says of it, or what it listens on].
+    /// Advertise this address to clients and other servers [default: this server's --peer entry, or the --listen
+    /// address].
     #[arg(value_name = "HOST:PORT", help_heading = "Cluster")]
     advertise: Option<String> => Advertise = 2, "advertise", Text;
 
-    /// A server of the cluster; once for each, the same on all. Without it the server is alone.
+    /// Name a server of the cluster. Repeat the flag for each server, and use the same list on all. Without it, the
+    /// server runs alone.
     #[arg(value_name = "N=HOST:PORT", help_heading = "Cluster")]
     peer: Vec<String> => Peer = 3, "peer", List;
 
-    /// Come to a cluster that runs already, instead of founding it together with the others: a --peer says
-    /// where it is, and `dlm server add` lets this server in.
+    /// Join a running cluster instead of creating a new one. Name one of its servers with --peer, and admit this server
+    /// with `dlm server add`.
     #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true,
         default_missing_value = "true", help_heading = "Cluster")]
     join: Option<String> => Join = 4, "join", Switch;
 
-    /// The directory for the cluster's state; a server alone can do without, in memory.
+    /// Store the cluster's state in this directory. Required in a cluster; without it, a single server keeps its state
+    /// in memory.
     #[arg(value_name = "DIR", help_heading = "Cluster")]
     data: Option<String> => Data = 5, "data", Text;
 
@@ -97,53 +100,53 @@ settings! {
     #[arg(value_name = "MS", help_heading = "Cluster")]
     session_lease_ms: Option<String> => SessionLeaseMs = 8, "session-lease-ms", Number;
 
-    /// How long a server serves without a renewal [default: 350].
+    /// How long a server keeps serving without renewing its lease [default: 350].
     #[arg(value_name = "MS", help_heading = "Cluster")]
     server_lease_ms: Option<String> => ServerLeaseMs = 9, "server-lease-ms", Number;
 
-    /// What to run when a session is dead, before its locks are given to others: it makes sure that the
-    /// session's node writes nothing more.
+    /// Run this command before a dead session's locks are granted to others. It must ensure that the session's node can
+    /// no longer write.
     #[arg(value_name = "\"PROGRAM ARG...\"", help_heading = "Dead sessions")]
     fence_command: Option<String> => FenceCommand = 6, "fence-command", Text;
 
-    /// How long that may take [default: 60].
+    /// Time out the fence command after this many seconds [default: 60].
     #[arg(value_name = "SECONDS", help_heading = "Dead sessions")]
     fence_seconds: Option<String> => FenceSeconds = 7, "fence-seconds", Number;
 
-    /// This server's certificate, and those between it and the authority (PEM).
+    /// Present this certificate, followed by any intermediate certificates (PEM).
     #[arg(value_name = "FILE", help_heading = "Security")]
     tls_cert: Option<String> => TlsCert = 12, "tls-cert", Text;
 
-    /// The private key of that certificate (PEM).
+    /// Use this private key for --tls-cert (PEM).
     #[arg(value_name = "FILE", help_heading = "Security")]
     tls_key: Option<String> => TlsKey = 13, "tls-key", Text;
 
-    /// The authorities whose certificates clients and other servers must show (PEM).
+    /// Require clients and other servers to present a certificate from one of these CAs (PEM).
     #[arg(value_name = "FILE", help_heading = "Security")]
     tls_ca: Option<String> => TlsCa = 14, "tls-ca", Text;
 
-    /// Allow plain text on an address that others can reach: whoever reaches it may do everything.
+    /// Allow plain text on an address other than loopback. Anyone who can connect has full access.
     #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true,
         default_missing_value = "true", help_heading = "Security")]
     insecure: Option<String> => Insecure = 15, "insecure", Switch;
 
     /// Allow `dlm fault` to make this server fail; for tests.
     #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true,
-        default_missing_value = "true", help_heading = "Watching")]
+        default_missing_value = "true", help_heading = "Monitoring and testing")]
     allow_faults: Option<String> => AllowFaults = 16, "allow-faults", Switch;
 
-    /// Serve a page with the cluster's status and its lock graph here, over plain HTTP, and the metrics for
-    /// Prometheus at /metrics.
-    #[arg(value_name = "ADDR", help_heading = "Watching")]
+    /// Serve plain HTTP on this address: a web page with the cluster's status and lock graph, and Prometheus metrics at
+    /// /metrics.
+    #[arg(value_name = "ADDR", help_heading = "Monitoring and testing")]
     http_listen: Option<String> => HttpListen = 10, "http-listen", Text;
 
-    /// Export spans of operations whose clients record a trace to this collector, by OTLP over gRPC, such as
-    /// http://127.0.0.1:4317 [default: none].
-    #[arg(value_name = "URL", help_heading = "Watching")]
+    /// Export spans to this OTLP/gRPC collector, such as http://127.0.0.1:4317. The server exports only operations that
+    /// their client traces [default: none].
+    #[arg(value_name = "URL", help_heading = "Monitoring and testing")]
     otlp_endpoint: Option<String> => OtlpEndpoint = 19, "otlp-endpoint", Text;
 
-    /// Serve the metrics here and nothing else; the older name of --http-listen, from before there was a page.
-    #[arg(value_name = "ADDR", help_heading = "Watching")]
+    /// Serve only the metrics on this address; the older form of --http-listen.
+    #[arg(value_name = "ADDR", help_heading = "Monitoring and testing")]
     metrics_listen: Option<String> => MetricsListen = 11, "metrics-listen", Text;
 }
 
