@@ -15,9 +15,68 @@ use glockwork_volume::replay::Replay;
 use crate::bench::BenchArgs;
 use crate::workload::layout::{FILES_MAX, HALF_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX};
 
+const NODE_EXAMPLES: &str = "\
+Examples:
+  fs-node demo                            # show the deadlock, and how to avoid it
+  fs-node mkfs volume.img 1g              # create a volume
+  fs-node mount --alone volume.img /mnt   # mount it without a lock server";
+
+const DEMO_EXAMPLES: &str = "\
+Examples:
+  fs-node demo
+  fs-node demo --nodes 4 --policy block,ordered --seconds 10";
+
+const MKFS_EXAMPLES: &str = "\
+Examples:
+  fs-node mkfs -j 4 volume.img 1g            # a 1 GiB image for four nodes
+  fs-node mkfs -p lock_nolock local.img 1g   # an image for one machine";
+
+const INSPECT_EXAMPLES: &str = "\
+Examples:
+  fs-node inspect volume.img   # format, usage and dirty journals
+  fs-node inspect volume.img inode /a/b";
+
+const REPLAY_EXAMPLES: &str = "\
+Examples:
+  fs-node replay --dry-run volume.img
+  fs-node replay volume.img";
+
+const QUOTACHECK_EXAMPLES: &str = "\
+Examples:
+  fs-node quotacheck --dry-run volume.img
+  fs-node quotacheck volume.img";
+
+const MOUNT_EXAMPLES: &str = "\
+Examples:
+  fs-node mount volume.img /mnt               # use the local lock server
+  fs-node mount --alone volume.img /mnt       # one machine, no lock server
+  fs-node mount --read-only volume.img /mnt   # rescue files
+  fs-node mount --endpoints dlm1:7170,dlm2:7170 -o noatime,quota=on /dev/sdb /mnt";
+
+const UMOUNT_EXAMPLES: &str = "\
+Examples:
+  fs-node umount /mnt
+  fs-node umount --lazy /mnt   # even if files are open";
+
+const RUN_EXAMPLES: &str = "\
+Examples:
+  fs-node run --volume volume.img --name node1
+  fs-node run --volume volume.img --name node2 --mount /mnt";
+
+#[cfg(feature = "laboratory")]
+const WORKLOAD_EXAMPLES: &str = "\
+Examples:
+  fs-node workload --policy ordered --seconds 30
+  fs-node workload --compare --seconds 10   # all policies, side by side";
+
+#[cfg(feature = "laboratory")]
+const REPORT_EXAMPLES: &str = "\
+Examples:
+  fs-node workload report runs/*   # compare all saved runs";
+
 /// A cluster-filesystem node.
 #[derive(Debug, Parser)]
-#[command(name = "fs-node", version, about)]
+#[command(name = "fs-node", version, about, after_long_help = NODE_EXAMPLES)]
 pub(crate) struct Cli {
     /// What to do.
     #[command(subcommand)]
@@ -26,25 +85,33 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a cluster on this machine: one that deadlocks, and the same one that does not
+    /// Run a cluster on this machine to show a direct I/O deadlock and the policies that avoid it
+    #[command(after_long_help = DEMO_EXAMPLES)]
     Demo(Box<DemoArgs>),
-    /// Measure what a node costs, with a lock server, a volume and nodes of its own
+    /// Measure a node's overhead, using a temporary lock server, volume and nodes
     #[command(after_long_help = crate::bench::HELP)]
     Bench(BenchArgs),
+    #[command(after_long_help = MKFS_EXAMPLES)]
     Mkfs(Box<Offline<Mkfs>>),
-    /// Look at a volume that nobody has mounted
+    #[command(after_long_help = INSPECT_EXAMPLES)]
     Inspect(Offline<Inspect>),
-    /// Replay the journals of a volume that nobody has mounted
+    #[command(after_long_help = REPLAY_EXAMPLES)]
     Replay(Offline<Replay>),
+    #[command(after_long_help = QUOTACHECK_EXAMPLES)]
     Quotacheck(Offline<Quotacheck>),
-    /// Mount a volume for any program: as a node of a cluster, alone, or to rescue its files
+    /// Mount a volume as a cluster node, on one machine alone, or to rescue its files
+    #[command(after_long_help = MOUNT_EXAMPLES)]
     Mount(Box<MountArgs>),
     /// Unmount a volume, and wait until its daemon has written everything and closed its journal
+    #[command(after_long_help = UMOUNT_EXAMPLES)]
     Umount(UmountArgs),
-    /// Run a node of a cluster: it shares a volume with others, and takes orders over gRPC
+    /// Run a cluster node that shares a volume with other nodes and accepts commands over gRPC
+    #[command(after_long_help = RUN_EXAMPLES)]
     Run(Box<RunArgs>),
-    /// Run a workload on the nodes of the cluster, all at once: the same as dlm workload
+    /// Run a workload on the cluster's nodes in parallel; the same as dlm workload
     #[cfg(feature = "laboratory")]
+    #[command(after_long_help = WORKLOAD_EXAMPLES)]
+    #[command(mut_subcommand("report", |report| report.after_long_help(REPORT_EXAMPLES)))]
     Workload(Box<LoadArgs>),
     /// The lock server that the demo starts
     #[command(hide = true)]
@@ -65,9 +132,9 @@ pub(crate) struct Offline<T: Args> {
 
 /// Flags that say whom to ask whether a volume is mounted on another machine.
 #[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Whether other machines have the volume mounted")]
+#[command(next_help_heading = "Check for mounts on other machines")]
 pub(crate) struct ClusterArgs {
-    /// The lock servers to ask, with commas between them [default: 127.0.0.1:7170, if a journal names a node]
+    /// Ask these lock servers, separated by commas [default: 127.0.0.1:7170, if a journal names a node]
     #[arg(
         long,
         alias = "endpoint",
@@ -75,10 +142,10 @@ pub(crate) struct ClusterArgs {
         value_name = "HOST:PORT,..."
     )]
     pub(crate) endpoints: Option<Servers>,
-    /// The lockspace of the volume's nodes, if it is not the filesystem's name
+    /// Look for the volume's nodes in this lockspace [default: the filesystem's name]
     #[arg(long, env = "GLOCKWORK_LOCKSPACE")]
     pub(crate) lockspace: Option<String>,
-    /// Ask no lock server: for a copy of a mounted volume, or if you know that all its nodes are down
+    /// Do not ask any lock server. Use this for a copy of a mounted volume, or if you know that all its nodes are down
     #[arg(long)]
     pub(crate) no_cluster_check: bool,
     #[command(flatten)]
@@ -88,13 +155,13 @@ pub(crate) struct ClusterArgs {
 /// Flags of `demo`.
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
-    /// Nodes, each a process
+    /// Run this many nodes, each in its own process
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = count::<2, NODES_MAX>)]
     pub(crate) nodes: usize,
-    /// Length of each policy's main run
+    /// Duration of each policy's main run, in seconds
     #[arg(long, default_value_t = 3, value_name = "S", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) seconds: u64,
-    /// Policies to run: block, nofault, try-cycle, ordered; all where none is named
+    /// Run these policies: block, nofault, try-cycle, ordered [default: all]
     #[arg(long, value_name = "POLICY", value_delimiter = ',')]
     pub(crate) policy: Vec<Policy>,
     /// Seed of all random choices
@@ -109,17 +176,17 @@ pub(crate) struct DemoArgs {
     /// Tasks on each node
     #[arg(long, default_value_t = 2, value_name = "N", value_parser = count::<1, TASKS_MAX>)]
     pub(crate) tasks: usize,
-    /// File or block device with a gfs2 volume that nobody has mounted, and with a journal for each node; the workload's
-    /// own files are made on it, and nothing else is touched [default: a file in a temporary directory]
+    /// Use the unmounted gfs2 volume in this file or block device; it needs a journal for each node. The workload
+    /// creates its own files and touches no others [default: a file in a temporary directory]
     #[arg(long, value_name = "PATH")]
     pub(crate) volume: Option<PathBuf>,
-    /// Where to draw the lock graph of the deadlock
+    /// Write the deadlock's lock graph to this file
     #[arg(long, default_value = "glockwork-deadlock.svg", value_name = "FILE")]
     pub(crate) svg: PathBuf,
     /// Print one JSON document instead of the table
     #[arg(long)]
     pub(crate) json: bool,
-    /// Minimum hold time of glocks, fixed [default: 2 ms, which adapts]
+    /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=10_000))]
     pub(crate) hold_ms: Option<u64>,
     #[command(flatten)]
@@ -132,21 +199,21 @@ pub(crate) struct RunArgs {
     /// File or block device that all nodes share
     #[arg(long, env = "GLOCKWORK_VOLUME", value_name = "PATH")]
     pub(crate) volume: PathBuf,
-    /// What the cluster calls this node; another node of the same name has to be gone
+    /// Use this node name, which must be unique among the running nodes
     #[arg(long, env = "GLOCKWORK_NODE_NAME", default_value = "node")]
     pub(crate) name: String,
-    /// Where the lock servers are, with commas between them; those that are named need not be all
+    /// Connect to these lock servers, separated by commas; the others are discovered
     #[arg(long, alias = "endpoint", env = "GLOCKWORK_ENDPOINTS", default_value = dlm_locks::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
     pub(crate) endpoints: Servers,
     /// Also mount the volume on this directory, for as long as the node runs
     #[arg(long, env = "GLOCKWORK_MOUNT", value_name = "DIR")]
     pub(crate) mount: Option<PathBuf>,
-    /// The rules that direct I/O follows: block, nofault, try-cycle, ordered
+    /// Use this direct I/O policy: block, nofault, try-cycle, ordered
     #[arg(long, default_value_t = Policy::Ordered)]
     pub(crate) policy: Policy,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Take the demo's orders from standard input
+    /// Read the demo's commands from standard input
     #[arg(long, hide = true)]
     pub(crate) orders: bool,
 }
@@ -157,41 +224,44 @@ pub(crate) struct RunArgs {
 pub(crate) struct MountArgs {
     /// File or block device with a gfs2 volume
     pub(crate) volume: PathBuf,
-    /// Where to mount it
+    /// Mount point
     #[arg(value_name = "DIR")]
     pub(crate) directory: PathBuf,
-    /// Use no lock server, as gfs2's lock_nolock does. If another machine mounts the volume too, they destroy it
+    /// Use no lock server, like gfs2's lock_nolock. If another machine also mounts the volume, the two mounts destroy
+    /// it
     #[arg(long, conflicts_with = "read_only")]
     pub(crate) alone: bool,
-    /// Rescue files: use no lock server, write nothing, and replay dirty journals in memory. For a node of the cluster
-    /// that only reads, give -o ro
+    /// Rescue files: use no lock server, write nothing, and replay dirty journals in memory. For a read-only cluster
+    /// node, use -o ro instead
     #[arg(long)]
     pub(crate) read_only: bool,
-    /// Change ro, sync, nosuid, nodev and noexec of the mount on DIR to what -o says, and nothing else
+    /// Apply -o to the existing mount on DIR. Only ro, sync, nosuid, nodev and noexec change
     #[arg(long)]
     pub(crate) remount: bool,
-    /// Stay until the volume is unmounted, and log to standard error instead of syslog
+    /// Stay in the foreground until the volume is unmounted, and log to standard error instead of syslog
     #[arg(long)]
     pub(crate) foreground: bool,
-    /// Let all users in, as root's mounts always do; needs user_allow_other in /etc/fuse.conf
+    /// Allow access by all users, as root's mounts always do; needs user_allow_other in /etc/fuse.conf
     #[arg(long)]
     pub(crate) allow_other: bool,
-    /// Let the kernel cache no names: paths are slower, but another node never waits for them to be dropped
+    /// Disable the kernel's name cache. Path lookups are slower, but other nodes never wait for cached names to be
+    /// invalidated
     #[arg(long)]
     pub(crate) no_name_cache: bool,
-    /// Options as in /etc/fstab, with commas between them. Each long flag is an option too, such as quota=on
+    /// Set mount options as in /etc/fstab, separated by commas. Every long flag also works as an option, such as
+    /// quota=on
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     pub(crate) switches: Vec<Switch>,
-    /// Keep trying for so many seconds if no lock server answers
+    /// Keep trying for this many seconds if no lock server answers
     #[arg(long, value_name = "S", default_value_t = 0)]
     pub(crate) wait: u32,
     /// With --alone or --read-only: do not ask lock servers whether other machines have the volume mounted
     #[arg(long)]
     pub(crate) no_cluster_check: bool,
-    /// What the cluster and its fence command call this node [default: HOST:PID]
+    /// Use this node name in the cluster and for its fence command [default: HOST:PID]
     #[arg(long, env = "GLOCKWORK_NODE_NAME")]
     pub(crate) name: Option<String>,
-    /// Where the lock servers are, with commas between them [default: 127.0.0.1:7170]
+    /// Connect to these lock servers, separated by commas [default: 127.0.0.1:7170]
     #[arg(
         long,
         alias = "endpoint",
@@ -240,13 +310,13 @@ pub(crate) enum Switch {
 /// Flags of `umount`.
 #[derive(Debug, Args)]
 pub(crate) struct UmountArgs {
-    /// Where the volume is mounted
+    /// Mount point
     #[arg(value_name = "DIR")]
     pub(crate) directory: PathBuf,
-    /// Detach the mount even if it is busy, and do not wait: the daemon ends with the last open file
+    /// Detach the mount even if it is busy, and do not wait. The daemon exits when the last file is closed
     #[arg(short, long)]
     pub(crate) lazy: bool,
-    /// Fail all requests first, if the daemon hangs; root only. Changes to mapped files may be lost
+    /// Abort all requests first; use this if the daemon hangs. Requires root. Changes to mapped files may be lost
     #[arg(short, long)]
     pub(crate) force: bool,
     /// Succeed if the mount is gone, however its daemon ended, as callers of umount(8) expect
@@ -268,7 +338,7 @@ struct IgnoredArgs {
 /// Flags that `run` and `mount` share.
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
-    /// Where to take orders (gRPC); port 0 is any
+    /// Accept gRPC commands on this address; port 0 picks a free port
     #[arg(
         long,
         env = "GLOCKWORK_NODE_LISTEN",
@@ -277,36 +347,36 @@ pub(crate) struct NodeArgs {
         value_parser = glockwork_net::address::parse
     )]
     pub(crate) listen: SocketAddr,
-    /// Where others find this node, when it is not the address that it listens at
+    /// Advertise this address for the node instead of the --listen address
     #[arg(long, env = "GLOCKWORK_NODE_ADVERTISE", value_name = "HOST:PORT", value_parser = endpoint)]
     pub(crate) advertise: Option<String>,
-    /// Where to serve metrics and /health over plain HTTP
+    /// Serve metrics and /health over plain HTTP on this address
     #[arg(long, env = "GLOCKWORK_NODE_HTTP_LISTEN", value_name = "ADDRESS", value_parser = glockwork_net::address::parse)]
     pub(crate) http_listen: Option<SocketAddr>,
-    /// Take orders in plain text where others can reach it
+    /// Accept commands in plain text on an address other than loopback
     #[arg(long, env = "GLOCKWORK_INSECURE")]
     pub(crate) insecure: bool,
-    /// Let the storage fail on request, for tests and scenarios
+    /// Allow injecting storage faults, for tests and scenarios
     #[arg(long, env = "GLOCKWORK_ALLOW_FAULTS")]
     pub(crate) allow_faults: bool,
     /// How the servers, and whoever gives orders, are spoken to.
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
-    /// The volume's lockspace [default: the filesystem's name, as its superblock has it]
+    /// Use this lockspace for the volume [default: the filesystem's name in the superblock]
     #[arg(long, env = "GLOCKWORK_LOCKSPACE")]
     pub(crate) lockspace: Option<String>,
-    /// Give the locks of a node that died away only after the cluster's fence command succeeded, or somebody confirmed
-    /// that it does nothing any more: no lease stops a write that the storage already has
+    /// Release a dead node's locks only after the cluster's fence command succeeds or an operator confirms that the
+    /// node has stopped. A lease cannot stop a write that the storage has already received
     #[arg(long, env = "GLOCKWORK_FENCED")]
     pub(crate) fenced: bool,
-    /// What to do with the quotas of users and groups: off, account (count blocks), on (and keep limits)
+    /// Set the mode of user and group quotas: off, account (count blocks), on (also enforce limits)
     #[arg(long, env = "GLOCKWORK_QUOTA", value_name = "MODE", default_value_t = QuotaMode::Off)]
     pub(crate) quota: QuotaMode,
-    /// Minimum hold time of glocks, fixed [default: 2 ms, which adapts; 10 ms for the pages of a mount]
+    /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms; 10 ms for the pages of a mount]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=10_000))]
     pub(crate) hold_ms: Option<u64>,
-    /// Export spans to this collector, by OTLP over gRPC, such as http://127.0.0.1:4317: of each page fault, its
-    /// glock, and the lock server's grant, where that exports too
+    /// Export spans to this OTLP/gRPC collector, such as http://127.0.0.1:4317. A trace covers a page fault and its
+    /// glock, and also the grant if the lock server exports spans too
     #[arg(long, env = "GLOCKWORK_OTLP_ENDPOINT", value_name = "URL")]
     pub(crate) otlp_endpoint: Option<String>,
 }
@@ -315,7 +385,7 @@ pub(crate) struct NodeArgs {
 #[cfg(feature = "laboratory")]
 #[derive(Debug, Args)]
 pub(crate) struct LoadArgs {
-    /// Where the lock servers are, with commas between them; those that are named need not be all
+    /// Connect to these lock servers, separated by commas; the others are discovered
     #[arg(long, env = "GLOCKWORK_ENDPOINTS", default_value = dlm_locks::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
     pub(crate) endpoints: Servers,
     /// How they and the nodes are spoken to.
@@ -329,13 +399,13 @@ pub(crate) struct LoadArgs {
 /// Flags of whoever speaks TLS.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TlsArgs {
-    /// Speak TLS to servers that show a certificate of this authority, and to whoever gives orders; a file in PEM
+    /// Use TLS with the lock servers and for commands to nodes, and trust certificates from this CA (PEM)
     #[arg(long, value_name = "FILE", env = "GLOCKWORK_TLS_CA")]
     pub(crate) tls_ca: Option<PathBuf>,
-    /// The certificate to show; a file in PEM. It takes --tls-ca and --tls-key
+    /// Present this certificate (PEM); requires --tls-ca and --tls-key
     #[arg(long, value_name = "FILE", env = "GLOCKWORK_TLS_CERT", requires_all = ["tls_ca", "tls_key"])]
     pub(crate) tls_cert: Option<PathBuf>,
-    /// The key of that certificate; a file in PEM
+    /// Use this private key for --tls-cert (PEM)
     #[arg(
         long,
         value_name = "FILE",

@@ -37,9 +37,8 @@ Examples:
   fs-node bench fault --rounds 20        # only page faults, for longer
   fs-node bench cross scaling --json
 
-It starts a lock server and nodes of its own, on a volume in a temporary directory, and leaves nothing behind. Each \
-scenario has its turn in every round; \"times the floor\" is how much longer it takes than the same without a node, \
-measured in the same turns.";
+The benchmark starts its own lock server and nodes on a volume in a temporary directory, and removes them afterwards. \
+\"times the floor\" is a scenario's time divided by that of the same work without a node, measured in the same turns.";
 
 /// Room on the volume for the files of all scenarios.
 const FILES_BYTES: u64 = 64 << 20;
@@ -50,13 +49,13 @@ pub(crate) struct BenchArgs {
     /// What to measure [default: everything]
     #[arg(value_enum, value_name = "SCENARIO")]
     scenarios: Vec<Scenario>,
-    /// How many turns each has
+    /// Run this many rounds; each scenario has one turn per round
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
     rounds: u64,
-    /// How long each turn takes
+    /// Duration of each turn, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 250, value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     turn_ms: u64,
-    /// As one JSON document
+    /// Print one JSON document
     #[arg(long)]
     json: bool,
 }
@@ -64,16 +63,16 @@ pub(crate) struct BenchArgs {
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Scenario {
-    /// Loads and stores that fault on pages that the node has, beside faults that are answered at once; all on one
-    /// processor
+    /// Page faults from loads and stores on cached pages, compared with faults that are answered immediately; all on
+    /// one processor
     Fault,
-    /// Reads through the node's page cache, beside the kernel's
+    /// Reads through the node's page cache, compared with the kernel's
     Read,
-    /// Writes into the node's page cache, beside the kernel's
+    /// Writes into the node's page cache, compared with the kernel's
     Write,
-    /// Direct I/O, beside the same on a file next to the volume
+    /// Direct I/O, compared with direct I/O on a file next to the volume
     Direct,
-    /// Two nodes that write directly out of mappings of each other's file, beside one of them alone
+    /// Direct writes by two nodes from mappings of each other's file, compared with one node alone
     Cross,
     /// One to eight nodes at once
     Scaling,

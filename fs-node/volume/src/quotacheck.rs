@@ -17,19 +17,18 @@ use crate::quotas::{self, Document, HEADS, Quota};
 use crate::replay::{Overlay, now, replay};
 use crate::{Access, Device, ReportError, VolumeError};
 
-/// Count what users and groups have on a volume that nobody has mounted, and have their quotas say that
+/// Recount user and group usage on an unmounted volume, and correct the quota records
 ///
-/// It is needed once, when a volume that has files already begins to have quotas, and whenever a node had it mounted
-/// with --quota off. Journals that are dirty are replayed before. It can be interrupted at any moment, and started
-/// again.
+/// Run this when you enable quotas on a volume that already has files, and whenever a node has mounted it with --quota
+/// off. The command replays dirty journals first. You can interrupt it at any time and run it again.
 #[derive(Clone, Debug, Args)]
 pub struct Quotacheck {
     /// The volume: an image or a block device
     pub image: PathBuf,
-    /// Only say which quotas are wrong
+    /// List the wrong quota records without correcting them
     #[arg(long)]
     pub dry_run: bool,
-    /// Say it as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }

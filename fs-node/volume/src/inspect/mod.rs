@@ -30,17 +30,18 @@ pub use which::Which;
 use crate::replay::Overlay;
 use crate::{Access, Device, VolumeError};
 
-/// Look at a volume that nobody has mounted: all of it, or one of its parts
+/// Show a summary of an unmounted volume, or one of its parts
 ///
-/// Nothing is written. What journals have that is not in its place yet is shown as if it were.
+/// The command writes nothing. It shows the volume as if dirty journals had been replayed, except that superblock and
+/// journals show what is on disk.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Inspect {
     /// The volume: an image or a block device
     pub image: PathBuf,
-    /// Say it as JSON
+    /// Print the result as JSON
     #[arg(long, global = true)]
     pub json: bool,
-    /// What to look at; the volume as a whole where nothing is named
+    /// The part to show; a summary of the volume if none is named
     #[command(subcommand)]
     pub part: Option<Part>,
 }
@@ -48,32 +49,39 @@ pub struct Inspect {
 /// A part of a volume.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Part {
-    /// The superblock, field by field
+    /// Show the superblock's fields
+    #[command(after_long_help = "Examples:\n  fs-node inspect volume.img superblock")]
     Superblock,
-    /// Everything that an inode says of itself, and its extended attributes
+    /// Show an inode's fields and extended attributes
+    #[command(after_long_help = "Examples:\n  fs-node inspect volume.img inode /a/b")]
     Inode {
-        /// Its number, or its path from the volume's root, such as /a/b; links are not followed
+        /// Inode number, or path from the volume's root, such as /a/b; symbolic links are not followed
         #[arg(value_name = "NUMBER|PATH")]
         inode: Which,
     },
-    /// Where a file's data lie, and where it has holes
+    /// Show a file's extents and holes
+    #[command(after_long_help = "Examples:\n  fs-node inspect volume.img extents /a/b")]
     Extents {
-        /// Its number, or its path from the volume's root, such as /a/b; links are not followed
+        /// Inode number, or path from the volume's root, such as /a/b; symbolic links are not followed
         #[arg(value_name = "NUMBER|PATH")]
         inode: Which,
     },
-    /// The resource groups: what is used in them, counted, and what they say of it themselves
+    /// Show each resource group's usage, as counted in its bitmaps and as recorded in its header
+    #[command(after_long_help = "Examples:\n  fs-node inspect volume.img rgrps")]
     Rgrps,
-    /// The journals: which are dirty, and what a replay would do
+    /// Show which journals are dirty, and what a replay would do
+    #[command(after_long_help = "Examples:\n  fs-node inspect volume.img journals")]
     Journals,
-    /// What users and groups may have and have, and what their quotas say of that
+    /// Show the limits, actual usage and recorded usage of users and groups
+    #[command(after_long_help = "Examples:\n  fs-node inspect volume.img quotas")]
     Quotas,
-    /// All files
+    /// List all files
     ///
-    /// As JSON with everything that a program sees of them on the mounted volume, checksums of their content
-    /// included.
+    /// With --json, include everything that a program would see of each file on the mounted volume, and a checksum of
+    /// its content.
+    #[command(after_long_help = "Examples:\n  fs-node inspect volume.img tree --json")]
     Tree {
-        /// Leave out the checksums, for which all data have to be read
+        /// Omit the checksums, which require reading all data
         #[arg(long)]
         no_content: bool,
     },

@@ -24,56 +24,56 @@ pub use uuid::Uuid;
 use crate::replay::now;
 use target::Target;
 
-/// Make a gfs2 volume
+/// Create a gfs2 volume
 ///
-/// What is made, and how it is asked for, is as with mkfs.gfs2.
+/// The volume's layout and the options follow mkfs.gfs2.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Mkfs {
-    /// A block device or a file; a file that does not exist is made if it is told how large
+    /// Block device or file; a missing file is created if you give SIZE
     pub device: PathBuf,
-    /// How large the volume is: blocks, or bytes with a unit such as 64m or 2t [default: all of the device]
+    /// Volume size in blocks, or in bytes with a unit such as 64m or 2t [default: the whole device]
     pub size: Option<Size>,
-    /// Bytes in a block: 512, 1024, 2048 or 4096
+    /// Block size in bytes: 512, 1024, 2048 or 4096
     #[arg(short, value_name = "BYTES", default_value = "4096", value_parser = geometry)]
     pub block_size: Geometry,
-    /// Journals: as many nodes can mount it at once
+    /// Number of journals; each node that mounts the volume needs one
     #[arg(short, value_name = "N", default_value_t = 1)]
     pub journals: u32,
-    /// MiB in each journal, 8 to 1024 [default: what suits the size]
+    /// Size of each journal in MiB, 8 to 1024 [default: depends on the volume's size]
     #[arg(short = 'J', value_name = "MIB")]
     pub journal_size: Option<u32>,
-    /// MiB in each node's file of quota changes, 1 to 64
+    /// Size of each node's quota change file in MiB, 1 to 64
     #[arg(short = 'c', value_name = "MIB", default_value_t = 1)]
     pub quota_change_size: u32,
-    /// MiB in a resource group, about, 32 to 2048
+    /// Approximate size of a resource group in MiB, 32 to 2048
     #[arg(short = 'r', value_name = "MIB", default_value_t = 256)]
     pub group_size: u32,
-    /// How nodes lock it if they are not told otherwise: lock_dlm, or lock_nolock for a single one
+    /// Default locking protocol: lock_dlm, or lock_nolock for a single node
     #[arg(short = 'p', value_name = "PROTOCOL", default_value = "lock_dlm")]
     pub lock_protocol: String,
-    /// The cluster's name and the volume's in it [default with lock_dlm: glockwork, and a name that no other has]
+    /// Lock table: the names of the cluster and the volume [default with lock_dlm: glockwork and a unique name]
     #[arg(short = 't', value_name = "CLUSTER:VOLUME")]
     pub lock_table: Option<String>,
-    /// The volume's identity [default: a random one]
+    /// UUID of the volume [default: random]
     #[arg(short = 'U', value_name = "UUID")]
     pub uuid: Option<Uuid>,
     /// More options: format=1801|1802, sunit=BYTES and swidth=BYTES of a striped device, align=0|1,
     /// root_inherit_jdata=0|1
     #[arg(short = 'o', value_name = "KEY=VALUE,...", value_delimiter = ',')]
     pub extended: Vec<Extended>,
-    /// Overwrite whatever is there
+    /// Overwrite existing data on the device
     #[arg(short = 'O', long = "override")]
     pub overwrite: bool,
-    /// Leave a gfs2 volume that is there as it is, whatever else is asked for
+    /// Keep an existing gfs2 volume unchanged, even if it does not match the other options
     #[arg(long, conflicts_with = "overwrite")]
     pub if_missing: bool,
-    /// Do not tell the device first that all it has can go (discard)
+    /// Do not discard the device's blocks first
     #[arg(short = 'K')]
     pub keep_blocks: bool,
-    /// Say nothing
+    /// Print no report
     #[arg(short, conflicts_with = "json")]
     pub quiet: bool,
-    /// Say what was made as JSON
+    /// Print the report as JSON
     #[arg(long)]
     pub json: bool,
 }

@@ -17,18 +17,18 @@ use crate::{Access, Device, ReportError, VolumeError};
 pub use overlay::Overlay;
 pub use report::{JournalReport, JournalState, Report};
 
-/// Replay the journals of a volume that nobody has mounted
+/// Replay the journals of an unmounted volume
 ///
-/// Each journal that is dirty is replayed, as a kernel does when it mounts the volume, and is clean afterwards. It
-/// can be interrupted at any moment, and started again.
+/// The command replays each dirty journal and marks it clean, as the kernel does when it mounts the volume. You can
+/// interrupt it at any time and run it again.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Replay {
     /// The volume: an image or a block device
     pub image: PathBuf,
-    /// Only say what would be done
+    /// Show what would be replayed, and write nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Say it as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
