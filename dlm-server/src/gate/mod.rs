@@ -148,7 +148,7 @@ impl Inner {
             match output {
                 FaultOutput::Began(ActiveFault {
                     from, to, fault, ..
-                }) => warn!(%from, %to, ?fault, "fault put in"),
+                }) => warn!(%from, %to, ?fault, "fault injected"),
                 FaultOutput::Ended(ActiveFault {
                     from, to, fault, ..
                 }) => warn!(%from, %to, ?fault, "fault ended"),

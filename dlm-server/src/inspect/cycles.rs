@@ -55,7 +55,7 @@ impl Cycles {
                     };
                     self.seen.send_if_modified(changed);
                 }
-                Err(why) => debug!(%why, "no look at the locks"),
+                Err(why) => debug!(%why, "cannot take a snapshot of the locks"),
             }
             let waited = SECOND_LOOK_AFTER + 2 * REPORT_WAIT_MAX;
             let cost = started.elapsed().saturating_sub(waited);

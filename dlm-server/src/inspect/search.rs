@@ -34,7 +34,7 @@ pub async fn break_deadlocks<L: Look>(look: L) {
         let started = Instant::now();
         match break_once(&look).await {
             Err(LookError::Stopping) => return,
-            Err(why) => debug!(%why, "no look at the locks"),
+            Err(why) => debug!(%why, "cannot search for deadlocks"),
             Ok(None) => {}
             Ok(Some(ended)) => debug!(ended, "looked for deadlocks"),
         }
@@ -169,7 +169,12 @@ async fn end<L: Look>(
     };
     if ended {
         let (session, lock) = (victim.session.0, victim.lock.0);
-        info!(session, lock, server = server.0, "a deadlock's victim");
+        info!(
+            session,
+            lock,
+            server = server.0,
+            "ended a wait to break a deadlock"
+        );
     }
     Ok(ended)
 }
@@ -196,7 +201,7 @@ async fn end_elsewhere<L: Look>(
         Ok(reply) => Ok(reply.into_inner().ended),
         // The deadlock remains, and the next search finds it again.
         Err(why) => {
-            debug!(server = server.0, why, "a wait was not ended");
+            debug!(server = server.0, why, "cannot end the victim's wait");
             Ok(false)
         }
     }

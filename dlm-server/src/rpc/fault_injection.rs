@@ -108,7 +108,7 @@ impl FaultService {
         let mut missed: Vec<Missed> = asking.join_all().await.into_iter().flatten().collect();
         missed.sort_unstable_by_key(|missed| missed.server);
         for Missed { server, why } in &missed {
-            warn!(target: "dlm_server::rpc::fault", server = server.0, why, "a server did not take a fault");
+            warn!(target: "dlm_server::rpc::fault", server = server.0, why, "cannot forward a fault to a server");
         }
         missed
     }

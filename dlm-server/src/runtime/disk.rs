@@ -173,7 +173,7 @@ impl Disk {
             ));
         }
         if seconds >= SILENT_SECONDS_LOGGED && seconds.is_power_of_two() {
-            warn!("the disk of {name} has not answered for {seconds} s; look after it");
+            warn!("the disk of {name} has not answered for {seconds} s; check the disk");
         }
         Ok(())
     }

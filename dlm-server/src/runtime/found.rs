@@ -73,7 +73,7 @@ async fn found(
     let (mut said, mut unheard) = (None, BTreeMap::new());
     loop {
         if ask_all(settings, context, &mut unheard).await? {
-            debug!("all others were heard");
+            debug!("all peers answered");
         }
         let decision = context.decide(|decision| create(dir, decision))?;
         match decision {

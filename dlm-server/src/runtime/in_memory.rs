@@ -79,8 +79,8 @@ fn take_over(
     );
     let Some(dir) = dir else {
         warn!(
-            "this server can write nowhere, so it repeats the fencing tokens of former runs; give it --data, \
-             or a directory in XDG_STATE_HOME"
+            "this server has no writable directory, so it repeats the fencing tokens of earlier runs; give it \
+             --data, or a directory in XDG_STATE_HOME"
         );
         let wait_us = if any_port { 0 } else { lease_us };
         return Ok((

@@ -28,8 +28,8 @@ impl Standing {
         let lags = machine.replica().disk_lags();
         match (std::mem::replace(&mut self.disk_lags, lags), lags) {
             (false, true) => warn!(
-                "the disk of {disk} does not keep up with the cluster: this server leaves the lead and its \
-                 slots to the others until it does; look after the disk"
+                "the disk of {disk} does not keep up with the cluster: this server leaves leadership and its \
+                 slots to other servers until the disk catches up; check the disk"
             ),
             (true, false) => info!("the disk of {disk} has caught up"),
             _ => {}

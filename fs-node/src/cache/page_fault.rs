@@ -241,7 +241,7 @@ impl Shared {
             // An access beyond the end of the file is the program's mistake, and not worth a log line.
             if !matches!(error, IoError::NoPage { .. }) {
                 let (inode, addr) = (vma.inode(), fault.addr);
-                tracing::error!(target: LOG_TARGET, inode, addr, %error, "a page cannot be had");
+                tracing::error!(target: LOG_TARGET, inode, addr, %error, "cannot resolve a page fault");
             }
             if !vma.cached().refuse_page(&vma, fault.addr) {
                 // The thread gets SIGSEGV instead of SIGBUS; never a page of zeros.

@@ -38,7 +38,7 @@ fn run(filesystem: &Filesystem, stopped: &Receiver<()>) {
         };
         if let Err(error) = done {
             // Each of these withdraws the node if it fails.
-            tracing::debug!(%error, "nothing is committed any more");
+            tracing::debug!(%error, "periodic journal commits have stopped");
             return;
         }
     }

@@ -62,7 +62,7 @@ fn if_due(last: &mut Instant, every: Duration, publish: impl FnOnce() -> Result<
         Ok(true) => {}
         Ok(false) | Err(IoError::Interrupted) => return,
         Err(error) => {
-            tracing::warn!(%error, "the other nodes do not know all that this one has changed")
+            tracing::warn!(%error, "cannot publish this node's changes to the other nodes")
         }
     }
     *last = now;

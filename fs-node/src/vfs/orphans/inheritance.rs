@@ -61,7 +61,7 @@ impl Inheritance {
                 Ok(is_published) => !is_published,
                 Err(IoError::Interrupted) => true,
                 Err(error) => {
-                    tracing::warn!(journal, %error, "a dead node's counts could not be published");
+                    tracing::warn!(journal, %error, "cannot publish a dead node's statfs and quota changes");
                     false
                 }
             });

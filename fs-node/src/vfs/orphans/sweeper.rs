@@ -172,7 +172,7 @@ impl Sweeper {
             Ok(_) => filesystem.orphans.doubt(),
             Err(error) => {
                 filesystem.orphans.doubt();
-                tracing::warn!(inode = number, %error, "an inode without a name is left where it is");
+                tracing::warn!(inode = number, %error, "cannot free an unlinked inode");
             }
         }
         if !self.orphans.contains_key(&number) {
@@ -213,7 +213,7 @@ impl Sweeper {
                     self.plan(number, Orphan::default(), Duration::ZERO);
                 }
             }
-            Err(error) => tracing::warn!(%error, "inodes without a name were not looked for"),
+            Err(error) => tracing::warn!(%error, "cannot search for unlinked inodes"),
         }
     }
 
