@@ -1,19 +1,18 @@
-//! One operation on a volume that nobody has mounted.
+//! Commits a single operation on an unmounted volume.
 
 use super::log::Which;
 use super::{Head, Journal, Log, Store};
 use crate::gfs2::Changes;
 use crate::gfs2::disk::{LogFlags, StatfsChange, Time};
 
-/// Brings a whole operation to the volume through a clean journal, which is clean afterwards: all of it is there
-/// after a crash, or nothing. What it changes of the volume's numbers it says itself ([`super::publish_at_once`]).
+/// Commits an operation through a clean journal, writes it in place, and marks the journal clean again. A crash leaves
+/// all of the operation or none. The operation must publish its own statfs changes ([`super::publish_at_once`]).
 ///
 /// # Errors
-/// The store's.
+/// If the store fails.
 ///
 /// # Panics
-/// If the journal is not clean, the operation has changed the volume's numbers and not said so, or it does not fit
-/// into the journal.
+/// If the journal is not clean, or if the operation has unpublished statfs changes or does not fit into the journal.
 pub fn commit<S: Store>(
     store: &S,
     journal: &Journal,

@@ -1,4 +1,4 @@
-//! A disk that loses its power, for tests of everything that has to survive that.
+//! A simulated disk that loses power, for crash tests.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -10,11 +10,11 @@ use super::Store;
 use crate::gfs2::disk::Geometry;
 use crate::gfs2::{Block, Blocks, Error, Image};
 
-/// What a disk writes at once, or not at all.
+/// The number of bytes that a disk writes atomically.
 const SECTOR: usize = 512;
 
-/// A disk in memory with a cache. What was written since the last flush is lost with its power, or arrived, in any
-/// order, or in part, as a seed says.
+/// An in-memory disk with a volatile write cache. At a power cut, a seed decides the fate of each write since the last
+/// flush: it may be lost, reordered or torn.
 #[derive(Clone, Debug)]
 pub struct FragileDisk {
     state: RefCell<State>,
@@ -22,18 +22,18 @@ pub struct FragileDisk {
 
 #[derive(Clone, Debug)]
 struct State {
-    /// What is read.
+    /// The contents that reads see.
     seen: Image,
-    /// What was there at the last flush.
+    /// The contents that survive a power cut for certain.
     durable: Image,
-    /// What was written since then.
+    /// The writes since the last flush.
     written: Vec<(u64, Block)>,
-    /// How many more writes and flushes there are power for.
+    /// The number of writes and flushes until the power cut, if one is scheduled.
     left: Option<u64>,
 }
 
 impl FragileDisk {
-    /// One with this volume on it.
+    /// Creates a disk that holds `image`.
     #[must_use]
     pub fn new(image: Image) -> Self {
         let state = State {
@@ -47,35 +47,35 @@ impl FragileDisk {
         }
     }
 
-    /// Its power goes after so many more writes and flushes; whatever comes then is [`Error::Io`].
+    /// Cuts the power after `steps` more writes and flushes. Later ones fail with [`Error::Io`].
     pub fn cut_after(&self, steps: u64) {
         self.state.borrow_mut().left = Some(steps);
     }
 
-    /// What is on it, as it is read.
+    /// Returns the contents that reads see, including unflushed writes.
     #[must_use]
     pub fn image(&self) -> Image {
         self.state.borrow().seen.clone()
     }
 
-    /// Another node writes a block, which arrives at once.
+    /// Simulates another node's write, which is durable at once.
     pub fn write_elsewhere(&self, number: u64, block: Block) {
         let mut state = self.state.borrow_mut();
         state.seen.write(number, Arc::clone(&block));
         state.durable.write(number, block);
     }
 
-    /// What is on it when its power went, and is back.
+    /// Returns the contents after a power cut. `seed` decides which unflushed writes survive.
     #[must_use]
     pub fn after_cut(&self, seed: u64) -> Image {
         let state = self.state.borrow();
         let mut image = state.durable.clone();
         let mut random = Random(seed);
-        // Of 8 writes so many arrive, so that there are crashes that lose everything, and ones that lose nothing.
+        // Each write survives with a chance of `arriving` in 8, so some crashes lose all writes and some lose none.
         let arriving = random.below(9);
         let mut written = state.written.clone();
         while !written.is_empty() {
-            // An early one may arrive last, over what was written after it: the disk's cache has its own order.
+            // The disk's cache reorders writes, so an earlier one may overwrite a later one.
             let any = random.below(written.len() as u64) as usize;
             let next = if random.below(4) == 0 { any } else { 0 };
             let (number, block) = written.remove(next);
@@ -140,7 +140,7 @@ impl Store for FragileDisk {
     }
 }
 
-/// Numbers from a seed, always the same ones: `splitmix64`.
+/// A deterministic random number generator: `splitmix64`.
 struct Random(u64);
 
 impl Random {

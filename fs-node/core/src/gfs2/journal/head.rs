@@ -1,4 +1,4 @@
-//! The header that a journal ends with.
+//! A journal's head: its newest log header.
 
 use super::Journal;
 use crate::gfs2::Block;

@@ -1,7 +1,7 @@
-//! How a flush lies in the journal: lists, copies and revokes. Its header comes after them.
+//! The layout of a flush in the journal: descriptors, copies and revokes. The log header follows them.
 //!
-//! As in the kernel's journals data comes first, then metadata, then revokes, and each list of copies fills one
-//! block at most, while a list of revokes goes on in further blocks.
+//! As in the kernel's journals, data comes first, then metadata, then revokes. A descriptor's list of copies fills at
+//! most one block, while a list of revokes may extend into continuation blocks.
 
 use alloc::vec::Vec;
 
@@ -9,10 +9,11 @@ use crate::gfs2::Block;
 use crate::gfs2::disk::fields::put_u64;
 use crate::gfs2::disk::{BlockHeader, BlockKind, Descriptor, DescriptorKind, Geometry, MAGIC};
 
-/// Bytes of a number in a list; one of data has a second number.
+/// The size of a block number in a descriptor, in bytes. An entry for data has a second field this size: the escape
+/// flag.
 const NUMBER: usize = 8;
 
-/// How many blocks a flush takes beside its header, with so many copies of metadata, of data, and revokes.
+/// Returns the number of journal blocks that a flush needs for these copies and revokes, without its log header.
 pub(super) const fn length(
     geometry: Geometry,
     metadata: usize,
@@ -33,7 +34,7 @@ pub(super) const fn length(
         + revokes
 }
 
-/// The blocks of a flush, one after the other: copies of data, of metadata, and revokes.
+/// Builds the journal blocks of a flush, in order: copies of data, copies of metadata, and revokes.
 pub(super) fn lay_out(
     geometry: Geometry,
     data: &[(u64, &Block)],
@@ -53,8 +54,8 @@ pub(super) fn lay_out(
     blocks
 }
 
-/// A list and the copies that it names. What begins as metadata does and is data loses its first four bytes, so
-/// that nobody who looks for headers takes it for one.
+/// Appends a descriptor and the copies that it lists. A data block that starts with gfs2's magic number is *escaped*:
+/// the copy has those four bytes zeroed, so that a scan for log headers cannot mistake it for one.
 fn put_copies(
     geometry: Geometry,
     kind: DescriptorKind,

@@ -1,20 +1,21 @@
-//! The newest header of a journal.
+//! Finds a journal's newest log header.
 
 use super::{Head, Journal};
 use crate::gfs2::disk::LogHeader;
 use crate::gfs2::{Blocks, Corrupt, Error, Flaw};
 
-/// More headers than anybody writes: what comes after it is a number still.
+/// The highest valid sequence number. No node writes this many headers, and counting on from here cannot overflow.
 const SEQUENCE_MAX: u64 = u64::MAX >> 1;
 
-/// Finds the newest header: the one with the highest number among those that are whole.
+/// Finds the intact log header with the highest sequence number.
 ///
-/// Every block is read, one after the other. Wherever the last flush was cut off, it ended before its header: what
-/// it left is older headers, and blocks that are none. No block of a file can be taken for a header, since the
-/// journal never has one that begins as metadata does ([`super::replay`]).
+/// This reads every block of the journal, in order. A flush writes its header last, so an interrupted flush leaves only
+/// older headers and blocks that are not headers. File data cannot be mistaken for a header, because the journal
+/// escapes data that starts with gfs2's magic number ([`super::replay`]).
 ///
 /// # Errors
-/// [`Error::Corrupt`], where there is none, or one that points outside the journal; [`Error::Io`].
+/// [`Error::Corrupt`] if there is no intact header, or if the newest has a tail outside the journal or too high a
+/// sequence number; [`Error::Io`].
 pub fn look(blocks: &dyn Blocks, journal: &Journal) -> Result<Head, Error> {
     let mut newest: Option<LogHeader> = None;
     for position in 0..journal.length() {

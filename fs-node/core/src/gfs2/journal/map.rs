@@ -1,4 +1,4 @@
-//! Where a journal's blocks lie on the volume.
+//! Maps positions in a journal to blocks of the volume.
 
 use alloc::vec::Vec;
 
@@ -7,23 +7,23 @@ use glock_core::GlockName;
 use crate::gfs2::disk::Geometry;
 use crate::gfs2::{Block, Blocks, Corrupt, Error, JournalFiles, file, inode};
 
-/// What the kernel takes for a journal: `gfs2_jdesc_check`.
+/// The smallest and largest journal that the kernel accepts (`gfs2_jdesc_check`).
 const BYTES_MIN: u64 = 8 << 20;
 const BYTES_MAX: u64 = 1 << 30;
 
-/// Where a journal's blocks lie. They are counted from 0, and after the last one comes the first: *positions*.
+/// A journal's block map. A *position* is a block number within the journal. Positions start at 0 and wrap around.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Journal {
-    /// Its inode, and the files of the node that has it.
+    /// The journal's inode, and the per-node files that belong to it.
     pub files: JournalFiles,
     geometry: Geometry,
     length: u32,
     runs: Vec<Run>,
-    /// Where the runs lie, by address: the first block, and how many there are.
+    /// Each run's first volume address and its length in blocks, sorted by address.
     taken: Vec<(u64, u32)>,
 }
 
-/// Blocks that lie one after the other: from this position to the next run's.
+/// Consecutive blocks of the volume, which hold the journal from `position` up to the next run's position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Run {
     position: u32,
@@ -31,10 +31,10 @@ struct Run {
 }
 
 impl Journal {
-    /// Finds the blocks of a volume's journal. The caller holds the journal.
+    /// Reads a journal's block map from its inode. The caller holds the journal.
     ///
     /// # Errors
-    /// [`Error::Corrupt`], where it has holes or a size that no journal has; [`Error::Io`].
+    /// [`Error::Corrupt`] if the file has holes, is stuffed or has an invalid size; [`Error::Io`].
     pub fn find(blocks: &dyn Blocks, files: JournalFiles) -> Result<Self, Error> {
         let file = inode(blocks, files.journal)?;
         let geometry = blocks.geometry();
@@ -56,10 +56,10 @@ impl Journal {
         Ok(Self::of_runs(files, geometry, length as u32, runs))
     }
 
-    /// One that lies in `length` blocks from `address` on, as whoever makes a volume lays it.
+    /// Creates the map of a contiguous journal of `length` blocks that starts at `address`, as on a new volume.
     ///
     /// # Panics
-    /// If there are none.
+    /// If `length` is 0.
     #[must_use]
     pub fn new(files: JournalFiles, geometry: Geometry, address: u64, length: u32) -> Self {
         assert!(length > 0, "a journal has blocks");
@@ -86,19 +86,18 @@ impl Journal {
         }
     }
 
-    /// The volume's sizes.
     #[must_use]
     pub const fn geometry(&self) -> Geometry {
         self.geometry
     }
 
-    /// How many blocks it has.
+    /// Returns the journal's length in blocks.
     #[must_use]
     pub const fn length(&self) -> u32 {
         self.length
     }
 
-    /// The volume's block at a position.
+    /// Returns the volume address of a position.
     ///
     /// # Panics
     /// If the journal has no such position.
@@ -110,7 +109,7 @@ impl Journal {
         run.address + u64::from(position - run.position)
     }
 
-    /// Whether block `number` of the volume is one of its.
+    /// Checks whether the volume's block `number` belongs to the journal.
     #[must_use]
     pub fn has(&self, number: u64) -> bool {
         let after = self.taken.partition_point(|&(first, _)| first <= number);
@@ -118,7 +117,7 @@ impl Journal {
         run.is_some_and(|(first, count)| number - first < u64::from(count))
     }
 
-    /// The position `count` blocks after another one; less than the whole journal.
+    /// Returns the position `count` blocks after `position`, wrapping around. `count` must be less than the length.
     #[must_use]
     pub const fn after(&self, position: u32, count: u32) -> u32 {
         let rest = self.length - position;
@@ -129,7 +128,7 @@ impl Journal {
         }
     }
 
-    /// How many blocks lie from one position to another, going forward.
+    /// Counts the blocks from `from` forward to `to`, wrapping around.
     #[must_use]
     pub const fn distance(&self, from: u32, to: u32) -> u32 {
         if from <= to {
@@ -139,7 +138,7 @@ impl Journal {
         }
     }
 
-    /// The block at a position.
+    /// Reads the block at a position.
     ///
     /// # Errors
     /// As [`Blocks::read`].

@@ -1,13 +1,13 @@
-//! The journal: what a node changed is written here first, whole, and then to its place.
+//! The journal: a node writes each operation here first, atomically, and later writes its blocks in place.
 //!
-//! A journal is a file of the system's that each node has for itself. It is written round and round in *flushes*:
-//! descriptors with lists of blocks, copies of these blocks, numbers of blocks whose copies do not count any more
-//! (*revokes*), and at the end a *header*, which makes all of that count at once. The newest header says where the
-//! part begins that is not in its place yet (the *tail*).
+//! Each node has a journal of its own, which is a system file used as a circular log. The node writes it in *flushes*.
+//! A flush consists of descriptors that list block numbers, copies of those blocks, *revokes* (numbers of blocks whose
+//! earlier copies must not be replayed), and last a log *header*, which commits all of it at once. The newest header
+//! records the *tail*: the start of the part whose blocks may not be written in place yet.
 //!
-//! [`look`] finds the newest header, [`replay`] what has to go where, and [`recover`] brings it there;
-//! [`Log`] writes. All of it is the kernel's format, and what is replayed is what the kernel's own replay gives, as
-//! recorded volumes show.
+//! [`look`] finds the newest header, [`replay`] works out which copies to restore, and [`recover`] writes them in
+//! place. [`Log`] writes a journal. The format is the kernel's, and recorded volumes show that a replay gives the same
+//! result as the kernel's.
 
 mod commit;
 mod fragile;

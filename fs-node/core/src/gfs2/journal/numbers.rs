@@ -1,15 +1,15 @@
-//! The volume's numbers, and what each node changed of them and did not say yet.
+//! The volume's statfs counts, and each node's unpublished changes to them.
 //!
-//! Nodes count for themselves, so that allocating needs no lock that all of them want. What a node counted stands
-//! in each header that it writes, and once in a while it adds it to the numbers of all ([`publish_own`]). After a
-//! replay the last header's stand in the node's own file.
+//! Each node counts its own changes, so that allocation needs no cluster-wide lock. The node records them in every log
+//! header, and periodically adds them to the shared statfs file ([`publish_own`]). A replay copies the newest header's
+//! counts into the node's own statfs file.
 
 use glock_core::GlockName;
 
 use crate::gfs2::disk::{Dinode, StatfsChange};
 use crate::gfs2::{Blocks, Corrupt, Error, Transaction, inode};
 
-/// What the file `number` says: the volume's numbers, or one node's changes.
+/// Reads the statfs file whose inode is `number`: either the volume's counts, or one node's unpublished changes.
 ///
 /// # Errors
 /// [`Error::Corrupt`], [`Error::Io`].
@@ -22,8 +22,8 @@ pub fn numbers(blocks: &dyn Blocks, number: u64) -> Result<StatfsChange, Error> 
     Ok(StatfsChange::decode(&block, Dinode::BYTES))
 }
 
-/// Adds `change` to the volume's numbers in the file `all`, and clears what the file `own` has. The caller holds the
-/// glocks of both files' inodes, and the journal that `own` belongs to.
+/// Adds `change` to the shared statfs file `all`, and zeroes the node's statfs file `own`. The caller holds the glocks
+/// of both inodes, and the journal that `own` belongs to.
 ///
 /// # Errors
 /// [`Error::Corrupt`], [`Error::Io`].
@@ -34,7 +34,7 @@ pub fn publish(
     change: StatfsChange,
 ) -> Result<(), Error> {
     let sum = numbers(transaction, all)? + change;
-    // It is looked at so that nothing is written into what is no such file.
+    // Read `own` only to validate it: the loop must not write into an inode that cannot be a statfs file.
     numbers(transaction, own)?;
     for (number, value) in [(all, sum), (own, StatfsChange::default())] {
         let block = transaction.edit(number, GlockName::inode(number))?;
@@ -43,8 +43,8 @@ pub fn publish(
     Ok(())
 }
 
-/// Adds what this node changed up to now to the volume's numbers: `local` is what its journal says. From the next
-/// flush on its headers say nothing of it any more.
+/// Publishes this node's statfs changes so far. `local` is the count that its log keeps. The transaction subtracts
+/// `local` from that count, so the log headers omit it from the next flush on.
 ///
 /// # Errors
 /// As [`publish`].
@@ -59,7 +59,7 @@ pub fn publish_own(
     Ok(())
 }
 
-/// Adds what this very operation changed to the volume's numbers, for whoever has no journal of his own to count in.
+/// Publishes this transaction's own statfs changes, for a caller that has no running log to count them in.
 ///
 /// # Errors
 /// As [`publish`].

@@ -1,19 +1,20 @@
-//! Replaying a journal for real.
+//! Recovery: writes a replay's blocks in place and marks the journal clean.
 
 use super::{Head, Replay, Store};
 use crate::gfs2::disk::{LogFlags, Time};
 
-/// Brings what a journal has into its place, and marks it clean. `flags` say who did it.
+/// Writes a replay's blocks in place, and marks the journal clean. `flags` record who recovered it.
 ///
-/// It can end at any moment, by a crash too, and be done again: the header that says that the journal is clean is
-/// written when everything else has surely arrived.
+/// Recovery can be repeated after any interruption, including a crash, because it writes the clean log header only
+/// after all other blocks are durable.
 ///
-/// What the node had changed of the volume's numbers lies in its own file then. Whoever has the journal next goes on
-/// from there, or [`super::publish`] adds it to them. That is an operation of its own, since it needs the lock of a file
-/// that all nodes write: if the dead node had it, nobody gets it before the replay is done.
+/// Afterwards the dead node's unpublished statfs changes are in its own statfs file. The journal's next owner continues
+/// from them, or [`super::publish`] adds them to the volume's counts. Publishing is a separate operation because it
+/// needs the glock of the shared statfs file. If the dead node held that glock, no node gets it until recovery is done.
 ///
 /// # Errors
-/// The store's. The journal is as dirty as before.
+/// If the store fails, or a block cannot be read or is damaged. The journal then stays dirty, unless only the write or
+/// flush of the final header failed: that header may have reached the disk.
 pub fn recover<S: Store>(
     store: &S,
     replay: &Replay,
@@ -35,7 +36,7 @@ pub fn recover<S: Store>(
 }
 
 impl Replay {
-    /// The header that ends a replay. Everything else is in its place and durable before it is written.
+    /// Builds the clean log header that ends a replay. Write it only after all replayed blocks are durable in place.
     #[must_use]
     pub fn end(&self, now: Time, flags: LogFlags) -> Head {
         Head {

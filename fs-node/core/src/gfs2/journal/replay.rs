@@ -1,4 +1,4 @@
-//! What has to go where when a journal is replayed.
+//! Works out which blocks a journal replay must restore, without writing any.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -13,20 +13,20 @@ use crate::gfs2::disk::{
 };
 use crate::gfs2::{Block, Blocks, Corrupt, Error, Flaw};
 
-/// What a journal has that is to be in its place: for each block the position of the copy that counts. The copies
-/// themselves stay where they are until they are asked for.
+/// The plan for a replay: the journal position of each block's newest unrevoked copy. The copies themselves are read
+/// only on demand.
 #[derive(Clone, Debug)]
 pub struct Replay {
     journal: Journal,
     copies: BTreeMap<u64, Copied>,
     local: Option<StatfsChange>,
-    /// Its newest header.
+    /// The journal's newest log header.
     pub head: Head,
-    /// Flushes that it has of the volume's changes.
+    /// The number of flushes from the tail to the head.
     pub flushes: u32,
-    /// Copies of blocks in them.
+    /// The number of block copies in those flushes.
     pub found: u32,
-    /// Of these, copies that were revoked later on.
+    /// How many of those copies a later revoke cancels.
     pub revoked: u32,
 }
 
@@ -35,19 +35,21 @@ pub struct Replay {
 struct Copied {
     position: u32,
     kind: DescriptorKind,
-    /// Its first four bytes were those of metadata, and were taken out.
+    /// The block starts with gfs2's magic number, which is zeroed in the copy.
     is_escaped: bool,
-    /// How many there are since the block was last revoked.
+    /// The number of copies of the block since it was last revoked.
     count: u32,
 }
 
-/// Reads what a journal has to say, of a volume with `length` blocks. Nothing is written, and of the copies nothing
-/// is read.
+/// Scans a journal from its tail to `head`, and plans the replay. `length` is the volume's size in blocks. This writes
+/// nothing, and reads only log headers, descriptors and revokes, not the copies.
 ///
-/// The last copy of a block counts, if no revoke comes after it. A clean journal has nothing to say.
+/// A replay restores the last copy of each block, unless a revoke follows that copy. A clean journal gives an empty
+/// plan.
 ///
 /// # Errors
-/// [`Error::Corrupt`], where the journal is not as journals are, or would write where it cannot; [`Error::Io`].
+/// [`Error::Corrupt`] if the journal is malformed, or if a copy's target is at or before the superblock, beyond the
+/// volume, or in this journal; [`Error::Io`].
 pub fn replay(
     blocks: &dyn Blocks,
     journal: &Journal,
@@ -88,7 +90,7 @@ pub fn replay(
                 BlockHeader::expect(&block, number, BlockKind::LogDescriptor)?;
                 let descriptor = Descriptor::decode(&block)
                     .ok_or_else(|| Corrupt::field(number, "ld_type", u64_at(&block, 24) >> 32))?;
-                // It is at least one block, so that there is an end.
+                // The scan must advance by at least one block and must not pass the head, or it might never end.
                 if !(1..=journal.distance(position, head.position)).contains(&descriptor.length) {
                     let length = descriptor.length.into();
                     return Err(Corrupt::field(number, "ld_length", length).into());
@@ -102,13 +104,13 @@ pub fn replay(
         };
         position = journal.after(position, step);
     }
-    // The newest header is none of those that were passed.
+    // The loop stopped before the newest header, so count its flush here.
     replay.flushes += u32::from(head.tail != head.position);
     Ok(replay)
 }
 
 impl Replay {
-    /// Takes the copies that follow a descriptor.
+    /// Records the copies that follow a descriptor.
     fn take(
         &mut self,
         block: &[u8],
@@ -143,7 +145,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Forgets what a list of revokes names. It goes on in further blocks, which have a header of their own.
+    /// Drops the copies of the blocks that a revoke descriptor lists. The list may extend into continuation blocks,
+    /// each of which starts with a metadata header.
     fn revoke(
         &mut self,
         blocks: &dyn Blocks,
@@ -175,23 +178,24 @@ impl Replay {
         Err(Corrupt::field(number, "ld_data1", descriptor.count.into()).into())
     }
 
-    /// The journal.
     #[must_use]
     pub const fn journal(&self) -> &Journal {
         &self.journal
     }
 
-    /// The blocks that the volume has not as they should be, by number.
+    /// Lists the blocks to restore: those with a copy, in ascending order. The node's statfs file comes last if it has
+    /// no copy but takes the counts of the newest log header.
     pub fn blocks(&self) -> impl Iterator<Item = u64> + '_ {
         let own = self.local.map(|_| self.journal.files.statfs);
         let own = own.filter(|own| !self.copies.contains_key(own));
         self.copies.keys().copied().chain(own)
     }
 
-    /// What block `number` should be, if the journal has something to say of it.
+    /// Returns the contents that block `number` must have after the replay, or `None` if the replay leaves it alone.
     ///
     /// # Errors
-    /// [`Error::Corrupt`], where a copy of metadata is none; [`Error::Io`].
+    /// [`Error::Corrupt`] if a copy of metadata has no metadata header, or the node's statfs file is invalid;
+    /// [`Error::Io`].
     pub fn read(&self, blocks: &dyn Blocks, number: u64) -> Result<Option<Block>, Error> {
         let copied = match self.copies.get(&number) {
             Some(copied) => Some(self.copy(blocks, *copied)?),
@@ -200,7 +204,7 @@ impl Replay {
         let Some(local) = self.local.filter(|_| number == self.journal.files.statfs) else {
             return Ok(copied);
         };
-        // The node's own file says what it had not said when it last wrote that; the header is newer.
+        // The node's statfs file has its unpublished changes as of the file's last write. The log header's are newer.
         let mut block = match copied {
             Some(block) => block,
             None => blocks.read(number, GlockName::inode(number))?,

@@ -1,26 +1,25 @@
-//! Whoever writes blocks to a volume.
+//! The interface for writing blocks to a volume.
 
 use crate::gfs2::{Block, Blocks, Error};
 
-/// Blocks that can be written where they lie, past every cache.
+/// A volume whose blocks can be written in place, bypassing any block cache.
 ///
-/// What was written may arrive in any order, whole or in part, until [`Store::flush`] has returned.
+/// Until [`Store::flush`] returns, writes may reach the disk in any order, and may be torn.
 pub trait Store: Blocks {
-    /// What can go wrong.
     type Error;
 
-    /// `source`, as an error of this store.
+    /// Converts `source` to this store's error type.
     fn error(&self, source: Error) -> Self::Error;
 
-    /// Writes a block; it is read so from now on.
+    /// Writes a block. Later reads return the new contents.
     ///
     /// # Errors
-    /// The device's.
+    /// If the device fails.
     fn write(&self, number: u64, block: Block) -> Result<(), Self::Error>;
 
-    /// Waits until all that was written survives a loss of power.
+    /// Waits until all earlier writes are durable, so that they survive a power cut.
     ///
     /// # Errors
-    /// The device's: then nobody knows what arrived.
+    /// If the device fails. It is then unknown which writes are durable.
     fn flush(&self) -> Result<(), Self::Error>;
 }

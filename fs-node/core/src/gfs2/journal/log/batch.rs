@@ -17,7 +17,7 @@ pub(super) fn goes_as_data(changed: &Changed) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Batch {
     pub(super) blocks: Owned<Changed>,
-    /// How many of these are data.
+    /// How many of `blocks` are journaled as data.
     data: usize,
     /// Data that is written in place before the commit.
     pub(super) ordered: BTreeMap<u64, Block>,

@@ -1,4 +1,4 @@
-//! From the batch to a durable flush.
+//! Flushing: turns the batch into journal writes, and records when they are durable.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -14,12 +14,12 @@ use crate::gfs2::journal::{Head, Store, layout};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Flush {
-    /// Data, each with the number of its block.
+    /// Ordered data to write in place, each block with its volume address.
     pub ordered: Vec<(u64, Block)>,
     /// Journal blocks with their volume addresses. These are consecutive, unless the journal's file is fragmented or
     /// the journal wraps around.
     pub blocks: Vec<(u64, Block)>,
-    /// The header, with its number on the volume.
+    /// The log header, with its volume address.
     pub header: (u64, Block),
     sequence: u64,
 }
@@ -100,7 +100,7 @@ impl Log {
         }
         let first = self.head;
         let (oldest, mut tail) = self.oldest().unwrap_or((self.sequence, first));
-        // A block whose copies the tail leaves behind needs no revoke.
+        // A block needs no revoke if this flush moves the tail past all its copies.
         let revokes = batch.revoked.iter().copied();
         let revokes = revokes.filter(|&number| match self.copies.get(number) {
             Some(&sequence) => sequence >= oldest,

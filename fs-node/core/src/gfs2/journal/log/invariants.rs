@@ -1,25 +1,25 @@
-//! What is true of a log after every step.
+//! The invariants of a log, which hold after every step.
 //!
 //! | name | statement | who relies on it |
 //! |---|---|---|
-//! | room-for-the-batch | what the batch takes fits between the head and the tail, with blocks to spare | a flush, which cannot wait |
-//! | flushes-in-order | flushes with copies lie one after the other between the tail and the head | replay, for which the last copy counts |
-//! | left-is-counted | each flush knows how many of its blocks are not in their places | the tail, which may not pass one of them |
-//! | committed-is-copied | what is not in its place has its newest copy in the journal, and the tail has not passed it | replay, which has it from nowhere else |
-//! | revoked-is-in-place | what is revoked was given back, or is in its place | replay, which brings back nothing of it |
-//! | freed-is-nobodys | a block that was given back and is not durable so has no newer version | replay, after which it would belong to two |
+//! | room-for-the-batch | the batch fits in the free part of the journal, with a reserve | a flush, which cannot wait |
+//! | flushes-in-order | flushes with copies lie in order from tail to head | replay, which restores the last copy |
+//! | left-is-counted | each flush counts its blocks that await write-back | the tail, which must not pass any of them |
+//! | committed-is-copied | a committed block's newest copy is at or after the tail | replay, as its only source |
+//! | revoked-is-in-place | a block that the batch revokes is freed or written in place | replay, which skips it |
+//! | freed-is-nobodys | a block is not reused until its free is durable | replay, which would give it two owners |
 
 use super::{Log, RESERVE};
 use crate::gfs2::Changes;
 
-/// A statement of the table that does not hold.
+/// The name of an invariant that does not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Violation(pub &'static str);
 
-/// Checks every statement. It looks at everything that the log has.
+/// Checks every invariant. This walks the log's whole state.
 ///
 /// # Errors
-/// The first one that does not hold.
+/// The first invariant that does not hold.
 pub fn check(log: &Log) -> Result<(), Violation> {
     let statements = [
         ("room-for-the-batch", room_for_the_batch(log)),
@@ -35,7 +35,7 @@ pub fn check(log: &Log) -> Result<(), Violation> {
 
 fn room_for_the_batch(log: &Log) -> bool {
     let usage = log.usage();
-    // A header alone may have taken one of the blocks to spare, and gives it back when it is durable.
+    // A flush that is only a log header may use one reserved block. Once durable, it moves the tail and so returns it.
     usage.used + usage.batch + RESERVE - 1 <= usage.length
 }
 

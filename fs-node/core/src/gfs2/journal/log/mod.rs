@@ -1,7 +1,7 @@
 //! The state machine that writes a journal. It tracks a node's changes until they are written in place.
 //!
 //! ```text
-//! add ──► batch ──begin_flush──► flush ──flushed──► committed ──to_write_back──► being written ──written_back──► in place
+//! add ──► batch ──begin_flush──► flush ──flushed──► committed ──to_write_back──► writing ──written_back──► in place
 //! ```
 //!
 //! A whole operation goes into the *batch*. The batch becomes a *flush*, which is atomic. Meanwhile the next batch
@@ -37,7 +37,7 @@ pub use flush::Flush;
 pub use place::{Which, WriteBack};
 pub use release::Release;
 
-/// Journal blocks reserved for three headers: one that moves the tail, one that ends the journal, and that of a replay.
+/// Journal blocks reserved for three log headers: one moves the tail, one marks the journal clean, one ends a replay.
 const RESERVE: u32 = 3;
 
 /// Limits the ordered data that waits in memory for a flush, since the journal's size does not. A single operation may
@@ -48,11 +48,11 @@ const ORDERED_BYTES_MAX: usize = 32 << 20;
 #[derive(Clone, Debug)]
 pub struct Log {
     journal: Journal,
-    /// The next header's number.
+    /// The sequence number of the next log header.
     sequence: u64,
     /// The node's cluster session, recorded in its headers; 0 if it has none.
     session: u64,
-    /// Where the next flush begins.
+    /// The journal position where the next flush begins.
     head: u32,
     /// Where a replay would start. Blocks from here on are not overwritten until a newer header is durable.
     tail: u32,
@@ -67,7 +67,7 @@ pub struct Log {
     stale: BTreeSet<u64>,
     /// Blocks that a replay would restore, each with the number of the last flush that has a copy.
     copies: Owned<u64>,
-    /// Flushes with copies, by their number, from the tail on.
+    /// The flushes from the tail on that hold copies, by sequence number.
     flushes: BTreeMap<u64, Flushed>,
 }
 
@@ -297,7 +297,8 @@ impl Log {
         self.sequence - 1 - u64::from(self.flushing.is_some())
     }
 
-    /// Checks whether the journal can end: all blocks are written in place, and the statfs changes are published.
+    /// Checks whether the journal can be marked clean: all blocks are written in place, and the statfs changes are
+    /// published.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.batch.is_empty()

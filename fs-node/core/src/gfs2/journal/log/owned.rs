@@ -1,10 +1,10 @@
-//! Blocks, and which of them belong to a glock.
+//! A map of blocks that is also indexed by glock.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use glock_core::GlockName;
 
-/// Something for each of some blocks, found by the block's number and by its glock.
+/// Maps block numbers to values, and records the glock that covers each block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Owned<T> {
     blocks: BTreeMap<u64, (GlockName, T)>,
@@ -33,7 +33,7 @@ impl<T> Owned<T> {
         self.find(number).map(|(_, value)| value)
     }
 
-    /// A block's glock, and what there is for it.
+    /// Returns a block's glock and value.
     pub(super) fn find(&self, number: u64) -> Option<(GlockName, &T)> {
         let (under, value) = self.blocks.get(&number)?;
         Some((*under, value))
@@ -44,7 +44,7 @@ impl<T> Owned<T> {
         blocks.map(|(&number, (under, value))| (number, *under, value))
     }
 
-    /// The blocks of one glock.
+    /// Lists the numbers of the blocks that a glock covers.
     pub(super) fn of(&self, under: GlockName) -> impl Iterator<Item = u64> + '_ {
         let of = self.owners.range((under, 0)..=(under, u64::MAX));
         of.map(|&(_, number)| number)

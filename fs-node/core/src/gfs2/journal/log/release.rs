@@ -1,4 +1,4 @@
-//! When a glock may go to another node.
+//! Decides what the log must do before a glock may go to another node.
 
 use alloc::vec::Vec;
 
@@ -7,23 +7,23 @@ use glock_core::{GlockName, GlockType};
 use super::{Full, Log};
 use crate::gfs2::Changes;
 
-/// What has to happen before a glock may go to another node: this, and then ask again.
+/// The next step before a glock may go to another node. The caller performs it and asks again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
-    /// A flush: something of it is not durable.
+    /// Flush the journal: a change, free or revoke of one of the glock's blocks is not durable yet.
     Flush,
-    /// Its blocks have to go to their places ([`super::Which::One`]); where there are none to be had, others write
-    /// them.
+    /// Write the glock's committed blocks in place ([`super::Which::One`]). If none is left to start, wait for the
+    /// write-back that another thread has in flight.
     WriteBack,
-    /// The journal has copies of its blocks, and a replay would put them over what the other node writes:
-    /// [`Log::revoke_all_of`].
+    /// Call [`Log::revoke_all_of`]. The journal still has copies of the glock's blocks, and a replay would restore them
+    /// over the other node's writes.
     Revoke,
-    /// Nothing.
+    /// The glock may go.
     Ready,
 }
 
 impl Log {
-    /// Whether something that belongs to a glock is not durable yet.
+    /// Checks whether the batch or the flush under way has a block that the glock covers.
     #[must_use]
     pub fn has_uncommitted(&self, under: GlockName) -> bool {
         let flushing = self.flushing.as_ref();
@@ -31,18 +31,19 @@ impl Log {
             || flushing.is_some_and(|one| one.batch.blocks.of(under).next().is_some())
     }
 
-    /// What has to happen before a glock may go to another node. Whoever asks lets nobody change anything under that
-    /// glock meanwhile.
+    /// Returns the next step before a glock may go to another node. The caller must prevent changes under that glock
+    /// meanwhile.
     #[must_use]
     pub fn before_release(&self, under: GlockName) -> Release {
         if self.has_uncommitted(under) {
             return Release::Flush;
         }
-        // What was given back never goes to its place: it is gone when that is committed.
+        // A freed block is never written in place. The flush that commits the free removes it from `committed`.
         if self.committed.of(under).any(|number| self.is_freed(number)) {
             return Release::Flush;
         }
-        // Whoever gets a resource group gets its free blocks, and what is written there then must stay.
+        // The next holder of a resource group may allocate its free blocks. A write-back that is still in flight to a
+        // freed block would overwrite that node's data.
         let is_stale = under.kind == GlockType::Rgrp && !self.stale.is_empty();
         let mut waiting = self.committed.of(under).chain(self.writing.of(under));
         if waiting.next().is_some() || is_stale {
@@ -58,28 +59,28 @@ impl Log {
         }
     }
 
-    /// Whether the batch or the flush under way gives a block back.
+    /// Checks whether the batch or the flush under way frees the block.
     pub(super) fn is_freed(&self, number: u64) -> bool {
         let flushing = self.flushing.as_ref();
         self.batch.freed.contains(&number)
             || flushing.is_some_and(|flushing| flushing.batch.freed.contains(&number))
     }
 
-    /// Whether the batch or the flush under way revokes a block.
+    /// Checks whether the batch or the flush under way revokes the block.
     fn is_revoked(&self, number: u64) -> bool {
         let flushing = self.flushing.as_ref();
         self.batch.revoked.contains(&number)
             || flushing.is_some_and(|flushing| flushing.batch.revoked.contains(&number))
     }
 
-    /// Lets the batch revoke what the journal has of a glock's blocks: when it is durable, a replay does not touch
-    /// them. The blocks are in their places ([`Release::Revoke`]).
+    /// Adds a revoke to the batch for each of the glock's blocks that has a copy in the journal. Once the batch is
+    /// durable, a replay skips those blocks. They must already be written in place ([`Release::Revoke`]).
     ///
     /// # Errors
-    /// [`Full`]: write back everything and trim the journal; then it has no copies of them.
+    /// [`Full`]: write back all blocks and trim the journal, which leaves no copies to revoke.
     ///
     /// # Panics
-    /// If they are not in their places.
+    /// If one of the glock's blocks is not yet written in place.
     pub fn revoke_all_of(&mut self, under: GlockName) -> Result<(), Full> {
         let waits = self.has_uncommitted(under) || self.committed.of(under).next().is_some();
         assert!(!waits, "{under:?} has blocks that are not in their places");
