@@ -7,7 +7,7 @@ use crate::gfs2::{Blocks, Corrupt, Error, Need, Transaction};
 
 use super::Space;
 
-/// The inode's block, and its generation, which is its formal number as well.
+/// A newly allocated inode's block and generation. The generation is also its formal inode number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NewDinode {
     pub address: u64,

@@ -1,4 +1,4 @@
-//! The bitmap of a resource group: two bits a block, in several blocks.
+//! The bitmap of a resource group. It has two bits per block, and may span several blocks.
 
 use core::ops::Range;
 
@@ -170,7 +170,7 @@ mod tests {
 
     use super::*;
 
-    /// A group whose bitmap needs three blocks of 512 bytes, the last of them in part.
+    /// A group whose bitmap needs three 512-byte blocks, and fills the last only in part.
     const GROUP: IndexEntry = IndexEntry {
         address: 100,
         length: 3,

@@ -36,10 +36,10 @@ impl Index {
     }
 }
 
-/// Counts a part's blocks that are not free, and those of them that are inodes, with or without a name.
+/// Counts a part's allocated blocks, and how many of those are inodes, linked or unlinked.
 fn count(part: &Part, block: &[u8]) -> (u32, u32) {
     const PER_WORD: u32 = 32;
-    /// The low bit of each block's two. The high one is set for inodes.
+    /// The low bit of each block's two-bit state. The high bit is set for inodes.
     const LOW: u64 = 0x5555_5555_5555_5555;
     let words = part.blocks.len() as u32 / PER_WORD;
     let (mut taken, mut dinodes) = (0, 0);

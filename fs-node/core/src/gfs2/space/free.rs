@@ -1,4 +1,4 @@
-//! Giving blocks back, and saying what inodes' blocks are.
+//! Frees blocks, and marks inodes as linked or unlinked in the bitmap.
 
 use core::ops::Range;
 
@@ -8,11 +8,11 @@ use crate::gfs2::{Blocks, Corrupt, Error, Flaw, Need, Transaction};
 use super::Bitmap;
 
 impl Transaction<'_> {
-    /// Gives back blocks of data that never went through the journal.
+    /// Frees data blocks that were never journaled, and drops this transaction's ordered writes to them.
     ///
     /// # Errors
-    /// [`Need::Group`]; [`Error::Corrupt`], where they are not in use, or do not lie in one group: blocks that follow
-    /// each other always do, since there is a header between two groups.
+    /// [`Need::Group`] if the caller does not hold their resource group. [`Error::Corrupt`] if they are not in use, or
+    /// are not all in one group. A valid extent never spans two groups, because a group's header lies between them.
     pub fn free(&mut self, blocks: Range<u64>) -> Result<(), Error> {
         if blocks.is_empty() {
             return Ok(());
@@ -24,7 +24,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Gives back a block of metadata, or of data that went through the journal.
+    /// Frees and revokes a block of metadata or of journaled data.
     ///
     /// # Errors
     /// As [`Self::free`].
@@ -32,7 +32,7 @@ impl Transaction<'_> {
         self.free_all_journaled(number..number.saturating_add(1))
     }
 
-    /// [`Self::free_journaled`] of blocks that lie one after the other.
+    /// Frees and revokes consecutive blocks, as [`Self::free_journaled`] does for one.
     ///
     /// # Errors
     /// As [`Self::free`].
@@ -45,7 +45,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Gives back the block of an inode that has no name any more ([`Self::mark_unlinked`]).
+    /// Frees and revokes the block of an unlinked inode ([`Self::mark_unlinked`]).
     ///
     /// # Errors
     /// As [`Self::free`].
@@ -61,8 +61,8 @@ impl Transaction<'_> {
         self.put_group(at, &header)
     }
 
-    /// Gives back blocks that this transaction took and has no use for. Others may have them at once: nothing of it
-    /// was ever committed.
+    /// Frees blocks that this transaction allocated but did not use. They can be reused at once, because their
+    /// allocation was never committed.
     ///
     /// # Errors
     /// As [`Self::free`].
@@ -79,7 +79,7 @@ impl Transaction<'_> {
         self.put_group(at, &header)
     }
 
-    /// An inode has lost its last name. It is freed when nobody has it open.
+    /// Marks an inode as unlinked after it lost its last name. It is freed later, once no node has it open.
     ///
     /// # Errors
     /// As [`Self::free`].
@@ -89,7 +89,7 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// An inode that had no name has one again.
+    /// Marks an unlinked inode as linked again, after it got a name.
     ///
     /// # Errors
     /// As [`Self::free`].
@@ -104,13 +104,13 @@ impl Transaction<'_> {
         self.changes.revoked.insert(number);
     }
 
-    /// Makes blocks free, which are one group's; returns which.
+    /// Frees blocks of one resource group that are in state `was`, and returns the group's index.
     fn give_back(&mut self, blocks: Range<u64>, was: BlockState) -> Result<usize, Error> {
         let at = self.restate(blocks.clone(), was, BlockState::Free)?;
         let count = (blocks.end - blocks.start) as u32;
         let mut header = self.group(at)?;
         header.free = header.free.saturating_add(count);
-        // What was discarded is in use again, and then free without having been discarded.
+        // The flag says that all the group's free blocks were discarded, and these were not.
         header.flags.remove(GroupFlags::TRIMMED);
         self.put_group(at, &header)?;
         self.changes.statfs.free += i64::from(count);
@@ -118,8 +118,8 @@ impl Transaction<'_> {
         Ok(at)
     }
 
-    /// Says what blocks of one group are used for, all of which were used for the same; returns which group's.
-    /// Nothing has changed where a glock is needed.
+    /// Changes blocks of one resource group from state `was` to `is` in the bitmap, and returns the group's index. If
+    /// the caller does not hold the group's glock, this fails before it changes anything.
     pub(super) fn restate(
         &mut self,
         blocks: Range<u64>,
@@ -148,7 +148,7 @@ impl Transaction<'_> {
         Ok(at)
     }
 
-    /// The group of these blocks, whose glock has to be held.
+    /// Returns the index of the resource group that contains these blocks, or fails if the caller does not hold it.
     fn group_held(&self, blocks: &Range<u64>) -> Result<usize, Error> {
         let index = self.space.index;
         let at = index.group_of(blocks.start);

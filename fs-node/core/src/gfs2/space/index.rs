@@ -70,7 +70,7 @@ impl Index {
             }
             groups.push(entry);
         }
-        // A volume that grew has its new groups at the end of the file, wherever they lie.
+        // Growing a volume appends the new groups to the file, whatever their addresses.
         groups.sort_unstable();
         let end = |group: &IndexEntry| group.data_start + u64::from(group.data_blocks);
         match groups
@@ -144,6 +144,7 @@ pub struct Space<'a> {
     pub index: &'a Index,
     /// The indexes of the groups held in EX. Allocation tries the goal's group first, then the others in order.
     pub held: &'a [usize],
-    /// Whether an uncommitted transaction freed this block, so that it must stay unused.
+    /// Whether a free block must not be allocated yet, for example because the transaction that freed it is not
+    /// durable.
     pub is_pending: &'a dyn Fn(u64) -> bool,
 }

@@ -1,8 +1,8 @@
-//! Looking for free blocks in a resource group.
+//! Searches a resource group for free blocks.
 //!
-//! Whoever takes blocks says near which one. What follows that one at once is taken first, however little it is: it
-//! makes the piece longer that ends there. Where nothing does, the first long run of free blocks after it is taken,
-//! and where a group has no long run, the longest one that it has.
+//! The caller names a *goal* block. The search prefers free blocks at or directly after the goal, however few, because
+//! they lengthen the extent that ends there. Otherwise it takes the first long enough run after the goal, wrapping
+//! around to the group's start. If the group has no such run, it takes the longest one.
 
 use core::ops::Range;
 
@@ -11,11 +11,11 @@ use crate::gfs2::{Block, Blocks, Error, Transaction};
 
 use super::{Bitmap, Part};
 
-/// Free blocks in a row that are as good as more of them: 1 MiB of the largest blocks. A disk has been read for longer
-/// by then than it takes to get somewhere else.
+/// A run of this many free blocks ends the search, even if the caller wants more. It is 1 MiB of the largest blocks,
+/// and a disk takes longer to read that much than to seek.
 const RUN_ENOUGH: u32 = 256;
 
-/// A group's bitmap, of which one block is at hand.
+/// A cursor over a resource group's bitmap, which keeps one bitmap block loaded.
 struct Search<'t, 'a> {
     tx: &'t Transaction<'a>,
     at: usize,
@@ -25,8 +25,8 @@ struct Search<'t, 'a> {
 }
 
 impl Transaction<'_> {
-    /// Free blocks of the group at place `at`, `count` at most, near block `goal` of the volume; counted from the
-    /// group's first one.
+    /// Finds up to `count` consecutive free blocks in the group with index `at`, near the volume's block `goal`.
+    /// Returns offsets from the group's first data block.
     pub(super) fn find_run(
         &mut self,
         at: usize,
@@ -43,7 +43,7 @@ impl Transaction<'_> {
             return Ok(None);
         }
         let mut search = Search::new(self, at)?;
-        // Most goals are the last block that was taken.
+        // The goal is usually the last block allocated, so also try the one after it.
         for next in goal.into_iter().flat_map(|goal| [goal, goal + 1]) {
             let run = search.run_from(next, count)?;
             if !run.is_empty() {
@@ -59,13 +59,13 @@ impl Transaction<'_> {
             }
         }
         if best.len() < enough as usize {
-            // So that nobody looks for a longer one here again and again.
+            // Remember the longest run, so that this transaction does not scan the whole group again for a longer one.
             self.longest.insert(at, best.len() as u32);
         }
         Ok((!best.is_empty()).then_some(best))
     }
 
-    /// Whether a block is free, but nobody's to have yet.
+    /// Checks whether a block must not be allocated yet, even if the bitmap shows it as free.
     fn is_pending(&self, number: u64) -> bool {
         self.changes.freed.contains(&number) || (self.space.is_pending)(number)
     }
@@ -86,7 +86,7 @@ impl<'t, 'a> Search<'t, 'a> {
         })
     }
 
-    /// Has the block of the bitmap at hand that speaks of the group's block `offset`.
+    /// Loads the bitmap block that covers the group's data block `offset`.
     fn turn_to(&mut self, offset: u32) -> Result<(), Error> {
         if !self.part.blocks.contains(&offset) {
             let part = Bitmap::new(self.group, self.tx.geometry()).part_of(offset);
@@ -103,7 +103,7 @@ impl<'t, 'a> Search<'t, 'a> {
         self.tx.is_pending(number)
     }
 
-    /// The free blocks that begin with `first`, `count` at most.
+    /// Returns the run of up to `count` allocatable blocks that starts at `first`. It may be empty.
     fn run_from(&mut self, first: u32, count: u32) -> Result<Range<u32>, Error> {
         let last = first.saturating_add(count).min(self.group.data_blocks);
         let mut end = first;
@@ -124,8 +124,8 @@ impl<'t, 'a> Search<'t, 'a> {
         Ok(first..end)
     }
 
-    /// The first run of free blocks within a range that has `enough` of them, or else the longest, or nothing; `count`
-    /// at most.
+    /// Returns the first run of at least `enough` free blocks that starts in `within`, or else the longest, which may
+    /// be empty. A run is cut off at `count` blocks.
     fn longest_run(
         &mut self,
         within: Range<u32>,

@@ -1,4 +1,4 @@
-//! Blocks taken and given back, against a list of what each block is.
+//! Tests allocating and freeing against a model that lists the allocated blocks.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -13,12 +13,12 @@ use crate::gfs2::disk::{
 };
 use crate::gfs2::{Error, Image, Need, Transaction};
 
-/// Blocks of each group's data: their bits lie in two blocks of 512 bytes.
+/// Data blocks per resource group. Their bitmap spans two 512-byte blocks.
 const DATA: u32 = 2500;
 
 const GROUPS: u32 = 3;
 
-/// A volume of nothing but empty resource groups.
+/// Builds a volume that has only empty resource groups.
 fn volume() -> Image {
     let geometry = Geometry::new(512).expect("a block size");
     let groups = (0..GROUPS).map(|nth| {
@@ -76,7 +76,7 @@ enum Step {
     FreeDinode {
         taken: Pick,
     },
-    /// What was given back is anybody's now.
+    /// Makes the freed blocks reusable.
     Commit,
 }
 
@@ -97,10 +97,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 struct Both {
     image: Image,
-    /// Runs in use, and inodes.
+    /// The allocated runs, other than inodes.
     taken: Vec<core::ops::Range<u64>>,
     dinodes: Vec<u64>,
-    /// Free, but not anybody's yet.
+    /// Blocks that are freed but not yet reusable.
     pending: BTreeSet<u64>,
     statfs: StatfsChange,
 }
@@ -146,7 +146,7 @@ impl Both {
                 assert!(!taken.is_empty() && taken.end - taken.start <= count.into());
                 assert!(data.contains(&taken.start) && taken.end <= data.end);
                 assert!(taken.clone().all(|number| self.is_free(number)));
-                // What follows the goal is taken, and all of it.
+                // If free blocks start at or right after the goal, the allocator takes them all, up to `count`.
                 let next = [goal, goal + 1]
                     .into_iter()
                     .find(|&next| self.is_free(next));
@@ -197,7 +197,7 @@ impl Both {
         }
     }
 
-    /// Compares bitmaps and numbers with what was taken.
+    /// Compares the bitmaps, the groups' headers and the statfs counts with the model.
     fn check(&mut self) {
         let mut total = StatfsChange::default();
         for group in self.image.index.groups().to_vec() {
@@ -249,7 +249,7 @@ proptest! {
     }
 }
 
-/// Runs go on where another block of the bitmap begins.
+/// A run continues across the boundary between two bitmap blocks.
 #[test]
 fn an_empty_group_is_one_run() {
     let image = volume();
@@ -269,7 +269,7 @@ fn an_empty_group_is_one_run() {
     tx.untake(all.end - 1..all.end).expect("it was taken");
     assert_eq!(tx.allocate(0, 5), Ok(all.end - 1..all.end));
     tx.free(start..start + 1).expect("it was taken");
-    // It is free only when this is committed.
+    // A freed block cannot be reused until the transaction commits.
     assert_eq!(
         tx.allocate(0, 1),
         Err(Error::Needs(Need::Space { blocks: 1 }))
