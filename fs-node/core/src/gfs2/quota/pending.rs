@@ -27,7 +27,7 @@ pub struct Pending {
     duplicates: Vec<Duplicate>,
 }
 
-/// A further entry for a user or a group that has one earlier in the file. As in the kernel (`gfs2_quota_init`), only
+/// An entry for a user or group that already has one earlier in the file. As in the kernel (`gfs2_quota_init`), only
 /// the first entry counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Duplicate {
@@ -109,8 +109,8 @@ impl Pending {
         Ok(pending)
     }
 
-    /// Lists the entries that [`Self::read`] skipped. Erase them before the first [`Self::add`]: a duplicate would count
-    /// once the entry before it is gone.
+    /// Lists the entries that [`Self::read`] skipped. Erase them before the first [`Self::add`]: a duplicate would
+    /// count once the entry before it is gone.
     #[must_use]
     pub fn duplicates(&self) -> &[Duplicate] {
         &self.duplicates

@@ -1,4 +1,4 @@
-//! Everybody's quotas, in the order of their numbers in one of the system's files.
+//! The shared quota file: a system file with one record per user and group, ordered by id.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -7,25 +7,25 @@ use super::QuotaId;
 use crate::gfs2::disk::{Dinode, QuotaRecord};
 use crate::gfs2::{Blocks, Error, Transaction, file, inode};
 
-/// Bytes of the file that are looked at in one piece: whole records.
+/// How much of the file one read covers, in bytes. It is a whole number of records.
 const PIECE_BYTES: u64 = (QuotaRecord::BYTES as u64) << 14;
 
-/// What the file `all` says of one user or group; those of whom it says nothing have nothing, and no limit.
+/// Reads the record of `id` from the quota file `all`. An id without a record has no usage and no limit.
 ///
 /// # Errors
 /// [`Error::Corrupt`], [`Error::Io`].
 pub fn record(blocks: &dyn Blocks, all: u64, id: QuotaId) -> Result<QuotaRecord, Error> {
     let mut bytes = [0; QuotaRecord::BYTES];
-    // What is behind the end is not read, and stays zero.
+    // Bytes past the end of the file are not read, and stay zero.
     file::read(blocks, &inode(blocks, all)?, place(id), &mut bytes)?;
     Ok(QuotaRecord::decode(&bytes))
 }
 
-/// The users and groups of whom the file `all` says something, in the order of their records ([`QuotaId::index`]), from
-/// the record `from` on.
+/// Iterates over the nonzero records of the quota file `all`, in index order ([`QuotaId::index`]), starting at index
+/// `from`.
 ///
 /// # Errors
-/// [`Error::Corrupt`], [`Error::Io`]; so for each.
+/// [`Error::Corrupt`], [`Error::Io`]. The iterator can yield these too.
 pub fn records(blocks: &dyn Blocks, all: u64, from: u64) -> Result<Records<'_>, Error> {
     Ok(Records {
         blocks,
@@ -40,17 +40,17 @@ pub fn records(blocks: &dyn Blocks, all: u64, from: u64) -> Result<Records<'_>, 
 pub struct Records<'a> {
     blocks: &'a dyn Blocks,
     file: Dinode,
-    /// A piece of the file, its first record, and the next one to look at.
+    /// The buffered part of the file. `first` is the index of its first record, and `next` that of the next to read.
     piece: Vec<u8>,
     first: u64,
     next: u64,
 }
 
 impl Records<'_> {
-    /// Reads the next piece with something in it; `None`: there is none.
+    /// Buffers the next part of the file that has data, or returns `None` if there is no more.
     fn advance(&mut self) -> Result<Option<()>, Error> {
         const RECORD: u64 = QuotaRecord::BYTES as u64;
-        // Numbers are far apart, and there is nothing between them.
+        // Ids can be far apart, so the file is sparse. Skip its holes.
         let from = self.next.saturating_mul(RECORD);
         let Some(data) = file::seek_data(self.blocks, &self.file, from)? else {
             return Ok(None);
@@ -82,7 +82,7 @@ impl Iterator for Records<'_> {
                     Ok(Some(())) => continue,
                     Ok(None) => return None,
                     Err(error) => {
-                        // Nothing comes after it.
+                        // End the iteration after this error.
                         self.file.size = 0;
                         self.first = self.next;
                         self.piece.clear();
@@ -100,7 +100,7 @@ impl Iterator for Records<'_> {
     }
 }
 
-/// Writes one.
+/// Writes the record of `id` to the quota file `all`.
 ///
 /// # Errors
 /// As [`file::write`].
@@ -122,8 +122,9 @@ pub fn set_record(
     Ok(())
 }
 
-/// Adds what a node changed to these users' and groups' quotas, and returns what they are then. The caller holds their
-/// glocks and that of the file's inode, and takes the same from the node's own file ([`super::Pending::add`]).
+/// Adds a node's usage changes to the quota file `all`, and returns the updated records. The caller holds the glocks of
+/// these quotas and of the file's inode. It must subtract the same changes from the node's quota change file
+/// ([`super::Pending::add`]).
 ///
 /// # Errors
 /// As [`file::write`].
