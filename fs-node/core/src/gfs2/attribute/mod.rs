@@ -1,7 +1,7 @@
-//! Extended attributes: records in a block, or in several that another block points to. A value that does not fit
-//! beside its name lies in blocks of its own.
+//! Extended attributes. An inode's attribute records lie in one block, or in several under an indirect block. A value
+//! that does not fit beside its name has blocks of its own.
 //!
-//! Values are carried as they are; those of POSIX ACLs are on the volume what `getxattr` shows of them.
+//! This module does not interpret values. A POSIX ACL is stored in the form that `getxattr` returns.
 
 mod change;
 mod name;

@@ -1,19 +1,19 @@
-//! Names of attributes as users write them.
+//! Parses full attribute names, as programs pass them.
 
 use crate::gfs2::Error;
 use crate::gfs2::disk::AttributeClass;
 
-/// The first format whose volumes have attributes of the class `trusted.`.
+/// The first on-disk format that supports `trusted.` attributes.
 const FORMAT_TRUSTED: u32 = 1802;
 
-/// What gfs2 has in the class `system.`, for users.
+/// The only `system.` names that gfs2 offers to programs.
 const SYSTEM_NAMES: [&[u8]; 2] = [b"posix_acl_access", b"posix_acl_default"];
 
-/// Splits a whole name, such as `user.colour`, into the class and the rest, for a volume of this format.
+/// Splits a full name, such as `user.colour`, into its class and the rest. `format` is the volume's on-disk format.
 ///
 /// # Errors
-/// [`Error::NotSupported`] for a class that the volume cannot have; [`Error::Invalid`] where there is nothing after
-/// the class.
+/// [`Error::NotSupported`] if the volume does not support the class, or the `system.` name; [`Error::Invalid`] if
+/// nothing follows the prefix of another class.
 pub fn parse_name(name: &[u8], format: u32) -> Result<(AttributeClass, &[u8]), Error> {
     let mut classes = AttributeClass::ALL.into_iter();
     let found = classes.find_map(|class| {

@@ -13,7 +13,7 @@ use crate::gfs2::disk::{
 use crate::gfs2::limits::NAME_BYTES_MAX;
 use crate::gfs2::{Blocks, Corrupt, Error, Transaction};
 
-/// An attribute that is to be written.
+/// An attribute to write, with its layout.
 pub(super) struct Wanted<'a> {
     pub(super) class: AttributeClass,
     pub(super) name: &'a [u8],
@@ -157,7 +157,7 @@ pub(super) fn add_list(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<u
     Ok(number)
 }
 
-/// Writes an attribute into the place that begins at byte `at`.
+/// Writes an attribute into the record at byte `at` of block `number`, and allocates any blocks for its value.
 pub(super) fn write(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,

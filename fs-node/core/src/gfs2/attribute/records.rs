@@ -1,4 +1,4 @@
-//! The records in one block of attributes: without a gap, each of which reaches to the next.
+//! The records in an attribute block. They fill it without gaps: each record extends to the start of the next.
 
 use alloc::vec::Vec;
 
@@ -6,10 +6,10 @@ use crate::gfs2::Corrupt;
 use crate::gfs2::disk::fields::u64_at;
 use crate::gfs2::disk::{AttributeClass, AttributeHeader, BlockHeader};
 
-/// A value has no more bytes: `GFS2_EA_MAX_DATA_LEN`.
+/// The size limit of a value: `GFS2_EA_MAX_DATA_LEN`.
 pub(super) const VALUE_BYTES_MAX: usize = 65536;
 
-/// A record and the byte of its block where it begins.
+/// A record's header, and its byte offset in the block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) at: usize,
@@ -17,7 +17,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Whether it is nobody's. One may still have blocks: those of a value that was replaced when its node ended.
+    /// Checks whether the record is unused. It may still own blocks if a node crashed while replacing its value.
     pub(super) const fn is_free(&self) -> bool {
         self.header.class == 0
     }
@@ -27,7 +27,7 @@ impl Record {
         &block[start..start + usize::from(self.header.name_length)]
     }
 
-    /// Bytes that it needs of those that it has.
+    /// Returns how many of the record's bytes its contents need.
     pub(super) fn used(&self) -> usize {
         let AttributeHeader {
             name_length: name,
@@ -41,12 +41,12 @@ impl Record {
         length(name.into(), value as usize, pointers.into())
     }
 
-    /// Bytes behind it that another one can have.
+    /// Returns the number of spare bytes at the record's end, which a new record can take.
     pub(super) fn room(&self) -> usize {
         self.header.length as usize - self.used()
     }
 
-    /// Where its value begins, or its pointers to blocks of it.
+    /// Returns the byte offset in the block of the inline value, or of the pointers to the value's blocks.
     pub(super) fn value_at(&self) -> usize {
         let name = usize::from(self.header.name_length);
         let name = match self.header.pointers {
@@ -56,7 +56,7 @@ impl Record {
         self.at + AttributeHeader::BYTES + name
     }
 
-    /// The blocks of its value, each with the byte where it stands.
+    /// Lists the pointers to the value's blocks, each as its byte offset in `block` and its target.
     pub(super) fn pointers(&self, block: &[u8]) -> Vec<(usize, u64)> {
         let first = self.value_at();
         let places = (0..usize::from(self.header.pointers)).map(|nth| first + nth * 8);
@@ -64,16 +64,17 @@ impl Record {
     }
 }
 
-/// Bytes of a record whose value lies in so many blocks, or after the name if these are none.
+/// Returns the bytes that a record needs. `pointers` is the number of the value's blocks, or 0 for an inline value.
 pub(super) const fn length(name: usize, value: usize, pointers: usize) -> usize {
     let value = if pointers == 0 { value } else { pointers * 8 };
     (AttributeHeader::BYTES + name + value).next_multiple_of(8)
 }
 
-/// All records of block `number`, free ones too.
+/// Decodes all records of block `number`, including free ones.
 ///
 /// # Errors
-/// One that reaches beyond the end, or is shorter than what it has; a last one that ends before the block.
+/// If a record extends past the block, is too short for its contents, or has an unknown class or an invalid value
+/// length, or if the last record ends before the block does.
 pub(super) fn records(block: &[u8], number: u64) -> Result<Vec<Record>, Corrupt> {
     let mut found = Vec::new();
     let mut at = BlockHeader::BYTES;

@@ -1,4 +1,4 @@
-//! What an inode's attributes leave behind when it is gone.
+//! Frees the attribute blocks of a deleted inode.
 
 use glock_core::GlockName;
 
@@ -9,12 +9,13 @@ use crate::gfs2::disk::{AttributeHeader, BlockHeader, BlockKind, Dinode, DinodeF
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use crate::gfs2::{Error, Progress, Transaction};
 
-/// Frees a part of the attributes of an inode that has no name any more and that nobody has open; most often all of
-/// them. An inode can have a gigabyte of them, hence the steps. The last attribute goes first, and a value's last
-/// block: what is left in between is an inode with fewer and shorter attributes.
+/// Frees the attribute blocks of an inode that is unlinked and no longer open. One call usually frees them all, but an
+/// inode can have a gigabyte of them, so it may take several transactions. Each frees from the end: the last attribute
+/// first, and a value's last block first. Between steps the inode is thus valid, with fewer and shorter attributes.
 ///
 /// # Errors
-/// [`super::super::Need::Group`], of one group at a time; [`Error::Corrupt`], [`Error::Io`]. `inode` is as it was then.
+/// [`super::super::Need::Group`], for one resource group at a time; [`Error::Corrupt`], [`Error::Io`]. `inode` is then
+/// unchanged.
 pub fn release(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Progress, Error> {
     if inode.attributes == 0 {
         return Ok(Progress::Done);
@@ -29,8 +30,8 @@ pub fn release(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<Progress,
     })
 }
 
-/// Frees a block of attributes; false: this step is over, and the next one does it. That is so where it would need
-/// another resource group's glock as well.
+/// Frees one block, or returns false to leave it to the next transaction. That happens if this one has already freed a
+/// block, and is full or would need another resource group's glock.
 fn free(tx: &mut Transaction<'_>, inode: &mut Dinode, number: u64) -> Result<bool, Error> {
     let is_begun = !tx.changes.freed.is_empty();
     if is_begun && tx.size() >= TRANSACTION_BLOCKS_MAX {
@@ -44,7 +45,7 @@ fn free(tx: &mut Transaction<'_>, inode: &mut Dinode, number: u64) -> Result<boo
     Ok(true)
 }
 
-/// Frees everything but the block that the inode points to. Whether all of it is gone.
+/// Frees all attribute blocks except the one that the inode points to. Returns false if some remain.
 fn free_lists(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<bool, Error> {
     let is_indirect = inode.flags.contains(DinodeFlags::EA_INDIRECT);
     for (nth, number) in lists(tx, inode)?.into_iter().enumerate().rev() {
@@ -66,7 +67,7 @@ fn free_lists(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<bool, Erro
     Ok(true)
 }
 
-/// Frees the block that the inode points to.
+/// Frees the block that the inode points to. Returns false if the next transaction must do it.
 fn free_first(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<bool, Error> {
     if !free(tx, inode, inode.attributes)? {
         return Ok(false);
@@ -76,7 +77,7 @@ fn free_first(tx: &mut Transaction<'_>, inode: &mut Dinode) -> Result<bool, Erro
     Ok(true)
 }
 
-/// Frees the blocks of a record's value from the last one on. Whether all are gone.
+/// Frees the blocks of a record's value, last first. Returns false if some remain.
 fn free_value(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
