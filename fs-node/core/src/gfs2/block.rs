@@ -1,4 +1,4 @@
-//! Blocks of a volume, and who has them.
+//! A volume's blocks, and the interface for reading them.
 
 use alloc::sync::Arc;
 
@@ -7,29 +7,30 @@ use glock_core::GlockName;
 use super::Error;
 use super::disk::{BlockHeader, BlockKind, Geometry};
 
-/// The bytes of one block, as they were at one moment: whoever changes a block makes new ones.
+/// An immutable snapshot of one block. A writer changes a copy, so readers keep the version that they read.
 pub type Block = Arc<[u8]>;
 
-/// Who has the blocks of a volume: a cache over a device, an image in memory, a [`super::Transaction`].
+/// A source of a volume's blocks: a cache over a device, an image in memory, or a [`super::Transaction`].
 pub trait Blocks {
-    /// The volume's sizes.
+    /// Returns the volume's block size and the sizes derived from it.
     fn geometry(&self) -> Geometry;
 
-    /// Whether something may point to block `number`: a resource group has it in its bitmap.
+    /// Checks whether block `number` is a valid target for a pointer, which means that a resource group's bitmap covers
+    /// it.
     fn contains(&self, number: u64) -> bool;
 
-    /// The block `number`, which belongs to the object of glock `under`; the caller holds that one.
+    /// Reads block `number`. The caller holds the glock `under`, which covers the block.
     ///
-    /// A block has as many bytes as the volume's blocks have, always.
+    /// The result always has the volume's block size.
     ///
     /// # Errors
-    /// [`Error::Io`]; [`Error::Corrupt`] where the volume has no such block.
+    /// [`Error::Io`]; [`Error::Corrupt`] if the volume has no such block.
     fn read(&self, number: u64, under: GlockName) -> Result<Block, Error>;
 
-    /// The block `number`, if it is metadata of this kind.
+    /// Reads block `number`, and checks that it is metadata of this kind.
     ///
     /// # Errors
-    /// As [`Self::read`], and [`Error::Corrupt`] where it is something else.
+    /// As [`Self::read`], and [`Error::Corrupt`] if the block is not of this kind.
     fn read_kind(&self, number: u64, under: GlockName, kind: BlockKind) -> Result<Block, Error> {
         let block = self.read(number, under)?;
         BlockHeader::expect(&block, number, kind)?;

@@ -1,4 +1,4 @@
-//! A volume in memory: for tests, and for making one before it is written anywhere.
+//! A volume in memory, for tests and for building a new volume before writing it to a device.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -10,19 +10,19 @@ use super::disk::{Geometry, Time};
 use super::space::{Index, Space};
 use super::{Block, Blocks, Changes, Corrupt, Error, Transaction};
 
-/// A volume in memory. What was never written is zeros.
+/// A volume in memory. Blocks that were never written read as zeros.
 #[derive(Clone, Debug)]
 pub struct Image {
     geometry: Geometry,
     length: u64,
     written: BTreeMap<u64, Block>,
     zeros: Block,
-    /// Its resource groups. An empty index: any block may be pointed to.
+    /// The resource groups. If the index is empty, every block of the volume is a valid target for a pointer.
     pub index: Index,
 }
 
 impl Image {
-    /// One of `length` blocks, all zeros.
+    /// Creates a volume of `length` zeroed blocks.
     #[must_use]
     pub fn new(geometry: Geometry, length: u64) -> Self {
         Self {
@@ -34,13 +34,13 @@ impl Image {
         }
     }
 
-    /// How many blocks it has.
+    /// Returns the volume's size in blocks.
     #[must_use]
     pub const fn length(&self) -> u64 {
         self.length
     }
 
-    /// The blocks that were ever written, by number.
+    /// Lists the blocks that were ever written, in ascending order.
     pub fn written(&self) -> impl Iterator<Item = (u64, &Block)> {
         self.written.iter().map(|(&number, block)| (number, block))
     }
@@ -48,24 +48,24 @@ impl Image {
     /// Writes a block.
     ///
     /// # Panics
-    /// If it is none of the volume's, or not of its size.
+    /// If `number` is outside the volume, or `block` does not have the volume's block size.
     pub fn write(&mut self, number: u64, block: Block) {
         assert!(number < self.length, "block {number} of {}", self.length);
         assert_eq!(block.len(), self.geometry.block_bytes());
         self.written.insert(number, block);
     }
 
-    /// The bytes of block `number`, to be changed in place.
+    /// Returns the bytes of block `number`, for changing in place.
     ///
     /// # Panics
-    /// If it is none of the volume's.
+    /// If `number` is outside the volume.
     pub fn edit(&mut self, number: u64) -> &mut [u8] {
         assert!(number < self.length, "block {number} of {}", self.length);
         let block = self.written.entry(number);
         Arc::make_mut(block.or_insert_with(|| Block::clone(&self.zeros)))
     }
 
-    /// Puts what an operation changed into its place at once.
+    /// Writes an operation's changes in place at once, without a journal.
     pub fn apply(&mut self, changes: &Changes) {
         for (&number, data) in &changes.ordered {
             self.write(number, Block::clone(data));
@@ -75,10 +75,10 @@ impl Image {
         }
     }
 
-    /// Runs an operation with all resource groups at hand, and applies it if it is whole.
+    /// Runs an operation as if it held all resource groups, and applies its changes if it succeeds.
     ///
     /// # Errors
-    /// The operation's; then nothing has changed.
+    /// The operation's error. The image is then unchanged.
     pub fn run<T>(
         &mut self,
         now: Time,

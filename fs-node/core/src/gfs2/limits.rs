@@ -1,16 +1,16 @@
-//! Limits of the format's half, each with its reason.
+//! Limits of the gfs2 format code, each with its reason.
 
-/// Bytes of a name in a directory: `GFS2_FNAMESIZE`.
+/// The longest name in a directory: `GFS2_FNAMESIZE`.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// Bits of a name's hash that a directory's table goes by at most: `GFS2_DIR_MAX_DEPTH`. The table has 2¹⁷ pointers
-/// then, 1 MiB; what shares all these bits lies in a chain of leaves.
+/// The most bits of a name's hash that index a directory's hash table: `GFS2_DIR_MAX_DEPTH`. At this depth the table
+/// has 2¹⁷ pointers and takes 1 MiB. Names that share all these bits overflow into a chain of leaves.
 pub const HASH_DEPTH_MAX: u16 = 17;
 
-/// Blocks that one transaction changes, more or less: an operation on something large stops there and goes on in
-/// the next one. The smallest journal that `mkfs.gfs2` makes has 8 MiB, which is 2048 of the largest blocks; a
-/// quarter of it leaves room for what is committed and not in its place yet.
+/// A soft limit on the blocks that one transaction changes: a large operation stops at about this many and continues in
+/// the next transaction. The smallest journal that `mkfs.gfs2` makes has 8 MiB, or 2048 of the largest blocks. This is
+/// an eighth of that, which leaves room for committed blocks that are not yet written in place.
 pub const TRANSACTION_BLOCKS_MAX: usize = 256;
 
-/// Journals that a volume has at most, for us: a number that no cluster reaches.
+/// The most journals that this code looks for on a volume. No cluster has this many nodes.
 pub const JOURNALS_MAX: u32 = 1024;

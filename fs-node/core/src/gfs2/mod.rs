@@ -1,15 +1,14 @@
-//! gfs2's on-disk format, and what a filesystem does with it.
+//! gfs2's on-disk format, and the filesystem operations on it.
 //!
-//! The structures are those of the kernel's public header `linux/gfs2_ondisk.h`; how they hang together is
-//! what `gfs2_edit` prints, what volumes of the kernel's own show, and what `fsck.gfs2` accepts.
+//! The structures come from the kernel's public header `linux/gfs2_ondisk.h`. How they relate comes from the output of
+//! `gfs2_edit`, from volumes that the kernel wrote, and from what `fsck.gfs2` accepts.
 //!
-//! Nothing here reads a disk. An operation reads blocks from whoever has them ([`Blocks`]), under glocks that
-//! its caller holds, and puts what it changes into a [`Transaction`], beside what it read: an operation that
-//! fails in the middle, or finds that it needs one more glock, has changed nothing. What is whole goes to the
-//! journal at once.
+//! This module does no disk I/O. An operation reads from a source of [`Blocks`], under glocks that its caller holds,
+//! and collects its changes in a [`Transaction`] without touching that source. So an operation that fails midway, or
+//! finds that it needs another glock, has changed nothing. A completed operation goes to the journal atomically.
 //!
-//! Nothing on a disk is trusted. What is read is checked before it is used, and a flaw is an [`Error`] that
-//! names the block.
+//! The disk's contents are not trusted. The code validates what it reads before using it, and reports damage as an
+//! [`Error`] that names the block.
 
 pub mod attribute;
 mod block;

@@ -28,7 +28,7 @@ pub struct System {
     pub journals: Vec<JournalFiles>,
 }
 
-/// A journal, and the files of the node that has it.
+/// The inode addresses of a journal and of the per-node files that belong to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalFiles {
     pub journal: u64,
@@ -83,7 +83,7 @@ impl System {
 
     /// Reads the file `rindex`, for [`super::space::Index::decode`].
     pub fn group_index(blocks: &dyn Blocks, superblock: &Superblock) -> Result<Vec<u8>, Error> {
-        /// A million groups: a volume of two pebibytes.
+        /// Enough for a million resource groups, or a volume of two pebibytes.
         const BYTES_MAX: usize = 96 << 20;
         let master = inode(blocks, superblock.master.address)?;
         let found = directory::look_up(blocks, &master, b"rindex")?;

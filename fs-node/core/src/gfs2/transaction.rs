@@ -1,8 +1,8 @@
-//! What one operation changes, kept apart until it is whole.
+//! A transaction collects one operation's changes, and keeps them private until the operation completes.
 //!
-//! An operation reads through its transaction and sees its own changes; nobody else does. One that ends with an
-//! error is dropped, and nothing happened. One that is whole becomes [`Changes`], which the journal takes in one
-//! piece: after a crash all of them are there, or none.
+//! An operation reads through its transaction, so only it sees its changes. If it fails, the caller drops the
+//! transaction, and nothing has changed. If it succeeds, the transaction becomes [`Changes`], which the journal commits
+//! atomically: a crash leaves all of them or none.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -14,53 +14,52 @@ use super::disk::{BlockHeader, BlockKind, Dinode, Geometry, StatfsChange, Time};
 use super::space::Space;
 use super::{Block, Blocks, Error};
 
-/// An operation under way. The caller holds the glocks of everything that it touches: those of inodes are taken
-/// before it begins, those of resource groups it asks for ([`Error::Needs`]).
+/// An operation in progress. The caller holds the glocks of everything that it touches. The caller locks inodes
+/// beforehand, and resource groups when the operation asks for them ([`Error::Needs`]).
 pub struct Transaction<'a> {
     source: &'a dyn Blocks,
     geometry: Geometry,
     now: Time,
     pub(super) space: Space<'a>,
     pub(super) changes: Changes,
-    /// How many free blocks there are in a row in a resource group, at most, where a look at all of it has shown that.
+    /// An upper bound on the longest free run, in blocks, for each resource group that a search has scanned entirely.
     pub(super) longest: BTreeMap<usize, u32>,
-    /// Inodes whose blocks were taken.
+    /// The inodes that this transaction allocated.
     pub(super) new_inodes: BTreeSet<u64>,
-    /// Inodes that were there before, and whose blocks were given back.
+    /// The inodes that existed before this transaction, and that it freed.
     pub(super) freed_inodes: Vec<u64>,
 }
 
-/// A block as a transaction leaves it.
+/// A block's new version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changed {
-    /// Its bytes.
     pub block: Block,
-    /// The glock of the object that it belongs to.
+    /// The glock that covers the block.
     pub under: GlockName,
-    /// Whether it is data of a file whose data go through the journal, and not metadata.
+    /// Whether the block is journaled file data rather than metadata.
     pub is_data: bool,
 }
 
-/// What a whole operation changed.
+/// The changes of a completed operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// What goes through the journal.
+    /// The blocks to journal.
     pub blocks: BTreeMap<u64, Changed>,
-    /// Data that is to be in its place on the volume before the journal takes the rest. Nothing that is committed
-    /// points there yet.
+    /// Ordered data: file data that is not journaled, and must be durable in place before the journal commits the rest.
+    /// In a newly allocated block, no committed metadata points to it until then.
     pub ordered: BTreeMap<u64, Block>,
-    /// Blocks that went through the journal once and do not belong to anything now: what the journal still has of
-    /// them is never to be replayed.
+    /// Blocks of metadata or journaled data that the operation freed. A replay must not restore any copies that the
+    /// journal still has of them.
     pub revoked: BTreeSet<u64>,
-    /// Blocks that were given back. Until this is committed nobody may have them: after a crash they would
-    /// belong to two.
+    /// All blocks that the operation freed. They must not be reused until it commits, or a crash would leave them with
+    /// two owners.
     pub freed: BTreeSet<u64>,
-    /// By how much the volume's numbers change.
+    /// The change in the volume's statfs counts.
     pub statfs: StatfsChange,
 }
 
 impl Changes {
-    /// Whether nothing changed.
+    /// Checks whether there are no blocks to journal and no revokes. This ignores ordered data.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.blocks.is_empty() && self.revoked.is_empty()
@@ -68,7 +67,7 @@ impl Changes {
 }
 
 impl<'a> Transaction<'a> {
-    /// Begins one at the moment `now`, over the blocks of `source`, with what `space` has to give.
+    /// Begins a transaction at time `now` that reads from `source` and allocates from `space`.
     #[must_use]
     pub fn new(source: &'a dyn Blocks, space: Space<'a>, now: Time) -> Self {
         Self {
@@ -83,25 +82,25 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Where what it reads comes from: the blocks as they were before it.
+    /// Returns the underlying blocks, without this transaction's changes.
     pub(super) const fn source(&self) -> &'a dyn Blocks {
         self.source
     }
 
-    /// When it happens.
+    /// Returns the operation's time, for timestamps.
     #[must_use]
     pub const fn now(&self) -> Time {
         self.now
     }
 
-    /// How many blocks it has for the journal so far. An operation on something large does it in several
-    /// transactions ([`super::limits`]).
+    /// Estimates the journal blocks that the changes so far need, at 64 revokes per block. A large operation uses this
+    /// to split itself into several transactions ([`super::limits`]).
     #[must_use]
     pub fn size(&self) -> usize {
         self.changes.blocks.len() + self.changes.revoked.len() / 64
     }
 
-    /// The block `number`, to be changed. It was metadata before, and is.
+    /// Returns the existing metadata block `number`, for changing.
     ///
     /// # Errors
     /// As [`Blocks::read`].
@@ -109,7 +108,7 @@ impl<'a> Transaction<'a> {
         self.change(number, under, false)
     }
 
-    /// A block of data that goes through the journal, to be changed.
+    /// Returns the journaled data block `number`, for changing.
     ///
     /// # Errors
     /// As [`Blocks::read`].
@@ -117,7 +116,7 @@ impl<'a> Transaction<'a> {
         self.change(number, under, true)
     }
 
-    /// Writes an inode back into its block; what lies after it there stays.
+    /// Writes an inode into its block. The rest of the block, with its pointers or stuffed data, stays unchanged.
     ///
     /// # Errors
     /// As [`Blocks::read`].
@@ -140,14 +139,14 @@ impl<'a> Transaction<'a> {
         Ok(Arc::make_mut(&mut changed.block))
     }
 
-    /// The block `number`, which was just allocated, as metadata of this kind: zeros after its header.
+    /// Initializes the newly allocated block `number` as metadata of this kind: a header, then zeros.
     pub fn create(&mut self, number: u64, under: GlockName, kind: BlockKind) -> &mut [u8] {
         let block = self.fresh(number, under, false);
         BlockHeader::encode(block, kind);
         block
     }
 
-    /// The block `number`, which was just allocated, as data that goes through the journal: all zeros.
+    /// Initializes the newly allocated block `number` as journaled data, all zeros.
     pub fn create_data(&mut self, number: u64, under: GlockName) -> &mut [u8] {
         self.fresh(number, under, true)
     }
@@ -165,22 +164,22 @@ impl<'a> Transaction<'a> {
         Arc::make_mut(&mut changed.expect("it was just put in").block)
     }
 
-    /// Puts data that do not go through the journal into a block that was just allocated; or into any, where nobody
-    /// has the volume mounted.
+    /// Queues ordered data, which bypasses the journal. Use it for a newly allocated block, or for any data block if no
+    /// node has the volume mounted.
     ///
     /// # Panics
-    /// If it is not a whole block.
+    /// If `data` is not exactly one block long.
     pub fn write_ordered(&mut self, number: u64, data: Vec<u8>) {
         assert_eq!(data.len(), self.geometry.block_bytes(), "a whole block");
         self.changes.ordered.insert(number, data.into());
     }
 
-    /// The inodes that it made, whose glocks nobody holds yet.
+    /// Lists the inodes that this transaction created. The caller does not hold their glocks yet.
     pub fn new_inodes(&self) -> impl Iterator<Item = u64> + '_ {
         self.new_inodes.iter().copied()
     }
 
-    /// The operation is whole.
+    /// Completes the operation, and returns its changes for the journal.
     #[must_use]
     pub fn finish(self) -> Changes {
         self.changes
