@@ -17,10 +17,9 @@ pub enum AttributeClass {
 }
 
 impl AttributeClass {
-    /// All of them.
     pub const ALL: [Self; 4] = [Self::User, Self::System, Self::Security, Self::Trusted];
 
-    /// What names of this class begin with.
+    /// Returns the prefix of attribute names in this namespace. The prefix is not stored on disk.
     #[must_use]
     pub const fn prefix(self) -> &'static str {
         match self {
@@ -31,38 +30,39 @@ impl AttributeClass {
         }
     }
 
-    /// The class of this number.
+    /// Decodes `ea_type`. Returns `None` for 0, which marks a free record, and for unknown numbers.
     #[must_use]
     pub fn of_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|&class| class as u8 == number)
     }
 }
 
-/// `gfs2_ea_header`. The name follows it, and then the value, or pointers to blocks of it, at a multiple of 8.
+/// `gfs2_ea_header`: the header of a record. The name follows it. After the name comes either the value itself or,
+/// aligned to 8 bytes, pointers to the blocks that hold the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AttributeHeader {
     /// Bytes to the next record.
     pub length: u32,
-    /// Bytes of the value.
+    /// The value's length in bytes.
     pub data_length: u32,
-    /// Bytes of the name, which has no prefix.
+    /// The name's length in bytes, without the namespace prefix.
     pub name_length: u8,
-    /// An [`AttributeClass`]'s number; 0: the record is free.
+    /// An [`AttributeClass`]'s number, or 0 if the record is free.
     pub class: u8,
-    /// Whether it is the last one in its block.
+    /// Whether this is the last record in its block.
     pub last: bool,
-    /// Blocks of the value; 0: it lies after the name.
+    /// The number of blocks that hold the value, or 0 if the value is stuffed into the record, after the name.
     pub pointers: u8,
 }
 
 impl AttributeHeader {
-    /// Its bytes.
+    /// The size of the header.
     pub const BYTES: usize = 16;
 
-    /// Reads the one at byte `at`.
+    /// Reads the header at byte `at`.
     ///
     /// # Panics
-    /// If it does not fit there.
+    /// If `block` is too short.
     #[must_use]
     pub fn decode(block: &[u8], at: usize) -> Self {
         Self {
@@ -75,10 +75,10 @@ impl AttributeHeader {
         }
     }
 
-    /// Writes it at byte `at`.
+    /// Writes the header at byte `at`.
     ///
     /// # Panics
-    /// If it does not fit there.
+    /// If `block` is too short.
     pub fn encode(&self, block: &mut [u8], at: usize) {
         put_u32(block, at, self.length);
         put_u32(block, at + 4, self.data_length);

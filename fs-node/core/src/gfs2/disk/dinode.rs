@@ -120,7 +120,8 @@ pub struct Dinode {
     pub gid: u32,
     /// The link count. For a directory it includes `.` and its children's `..`.
     pub links: u32,
-    /// The size in bytes. For a directory, that of its hash table or of the space for entries in its block.
+    /// The size in bytes. For a directory, the size of its hash table or, if it has none, of the space for entries in
+    /// the dinode's block.
     pub size: u64,
     /// The number of blocks used, including the inode's own.
     pub blocks: u64,
@@ -200,7 +201,8 @@ impl Dinode {
         let Some(kind) = self.file_type() else {
             return bad("di_mode", self.mode.into());
         };
-        // No tree is higher than 2⁶⁴ bytes need, and most have two levels at most.
+        // The tree is too high if one level less would already address 2⁶⁴ bytes. Most trees have at most two levels,
+        // and skip the computation.
         let height = u32::from(self.height);
         if height > 2 && geometry.reach(height - 1) > u64::MAX >> geometry.block_shift() {
             return bad("di_height", self.height.into());

@@ -79,14 +79,14 @@ impl Entry {
 /// `gfs2_leaf`: the header of a block of entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leaf {
-    /// How many bits of the hash all its names share.
+    /// How many leading bits of the hash all names in this leaf share.
     pub depth: u16,
     pub entries: u16,
-    /// The next leaf for the same hashes, or 0.
+    /// The next leaf in the chain for the same hash prefix, or 0 at the end.
     pub next: u64,
-    /// `lf_inode`: the directory.
+    /// `lf_inode`: the block of the directory's dinode.
     pub directory: u64,
-    /// `lf_dist`: leaves between it and the hash table.
+    /// `lf_dist`: the leaf's position in its chain. The leaf that the hash table points to has 1.
     pub distance: u32,
     /// When an entry was last added or removed.
     pub modified: Time,
@@ -115,7 +115,7 @@ impl Leaf {
         Ok(leaf)
     }
 
-    /// Writes it to the beginning of a block, header included.
+    /// Writes the leaf's header, including the metadata header, to the start of a block.
     pub fn encode(&self, block: &mut [u8]) {
         BlockHeader::encode(block, BlockKind::Leaf);
         put_u16(block, 24, self.depth);

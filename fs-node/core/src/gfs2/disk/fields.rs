@@ -1,7 +1,7 @@
-//! Numbers in a block: big-endian, at fixed places.
+//! Reads and writes big-endian numbers at byte offsets in a block.
 //!
-//! A block is as long as the volume's blocks, and no structure of a fixed size is longer than the shortest of
-//! them, so that these never reach outside.
+//! These functions panic if the field is out of bounds. That cannot happen for a fixed-size structure at the start of a
+//! block, because each of them fits into the smallest block size.
 
 pub(crate) fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_be_bytes(array_at(bytes, at))

@@ -38,9 +38,9 @@ impl BlockState {
 /// `gfs2_rindex`: the location of a resource group. The system file `rindex` is a list of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IndexEntry {
-    /// Its first block: its header, with the beginning of its bitmap.
+    /// The group's first block, which holds its header and the start of its bitmap.
     pub address: u64,
-    /// Blocks of header and bitmap.
+    /// The number of blocks that hold the header and the bitmap.
     pub length: u32,
     /// The first block that the bitmap covers.
     pub data_start: u64,
@@ -154,7 +154,7 @@ impl Group {
         })
     }
 
-    /// Writes it to the beginning of a block, with its checksum.
+    /// Writes the header and its checksum to the start of a block.
     pub fn encode(&self, block: &mut [u8]) {
         BlockHeader::encode(block, BlockKind::Group);
         put_u32(block, 24, self.flags.bits());

@@ -17,7 +17,7 @@ pub enum BlockKind {
     Indirect = 5,
     /// Entries of a directory.
     Leaf = 6,
-    /// A directory's hash table, after a header.
+    /// A block of a directory's hash table. Its pointers follow the metadata header.
     Journaled = 7,
     /// The journal header that ends a flush.
     LogHeader = 8,

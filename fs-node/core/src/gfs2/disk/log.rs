@@ -94,7 +94,7 @@ impl LogHeader {
         })
     }
 
-    /// Writes it to the beginning of a block of zeros, with its checksums.
+    /// Writes the header and its checksums to the start of a block, which must be zeroed.
     pub fn encode(&self, block: &mut [u8]) {
         BlockHeader::encode(block, BlockKind::LogHeader);
         put_u64(block, 8, self.session);
@@ -174,7 +174,7 @@ impl Descriptor {
         })
     }
 
-    /// Writes it to the beginning of a block.
+    /// Writes the descriptor to the start of a block.
     pub fn encode(&self, block: &mut [u8]) {
         BlockHeader::encode(block, BlockKind::LogDescriptor);
         put_u32(block, 24, self.kind as u32);

@@ -120,8 +120,8 @@ impl QuotaRecord {
     }
 }
 
-/// `gfs2_inode_lvb`: the value block of an inode's lock. It shows without a disk read that the inodes in this block, up
-/// to and including a formal number, are deleted.
+/// `gfs2_inode_lvb`: the value block of an inode's lock. It tells a node, without a disk read, that every inode in this
+/// block with a formal number up to and including `deleted` has been deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InodeValue {
     /// [`super::Inum::formal`] of the last inode freed in this block.
