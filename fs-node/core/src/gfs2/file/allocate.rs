@@ -1,7 +1,7 @@
 //! Allocation of a file's data blocks.
 //!
 //! Data blocks are allocated before their indirect blocks, so that the data stays contiguous even if it needs several
-//! of those.
+//! indirect blocks.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -22,14 +22,14 @@ use crate::gfs2::{Blocks, Corrupt, Error, Transaction};
 pub struct Allocated {
     /// The new blocks, in file order.
     pub new: Vec<Extent>,
-    /// The requested range has no holes before this block. If that is short of the range's end, the caller commits and
-    /// requests the rest.
+    /// The requested range has no holes before this block of the file. If the range goes further, the caller commits
+    /// and requests the rest.
     pub end: u64,
 }
 
 /// Fills the holes in a range of a file's data blocks. Stops early if the transaction is full
-/// ([`TRANSACTION_BLOCKS_MAX`]) or the held resource groups are. Unstuffs a stuffed file first, and does not change the
-/// file's size.
+/// ([`TRANSACTION_BLOCKS_MAX`]) or the held resource groups run out of free blocks. Unstuffs a stuffed file first, and
+/// does not change the file's size.
 ///
 /// The new blocks contain stale data. Before the commit, the caller must overwrite each completely in place, with zeros
 /// past the end of the file. If the file's data is journaled, they are zeroed instead, and the caller uses
@@ -167,7 +167,7 @@ impl Filling<'_, '_> {
         Ok(at)
     }
 
-    /// Accounts for new data blocks, from `at` on.
+    /// Records that the blocks `taken` on the volume now hold the file's data, starting at its data block `at`.
     fn add(&mut self, at: u64, taken: Range<u64>) {
         let count = taken.end - taken.start;
         self.inode.blocks = self.inode.blocks.saturating_add(count);
@@ -219,7 +219,7 @@ impl Filling<'_, '_> {
         Err(Corrupt::field(own, "di_height", 0).into())
     }
 
-    /// Gives the tree one more level.
+    /// Increases the tree's height by one, and moves the dinode's pointers, if it has any, into a new indirect block.
     fn raise(&mut self, goal: u64) -> Result<(), Error> {
         let own = self.inode.inum.address;
         let glock = GlockName::inode(own);

@@ -1,6 +1,7 @@
-//! Taking data blocks out of an inode's tree, and with them the blocks of pointers that lead nowhere after that.
+//! Frees a range of an inode's data blocks, and the indirect blocks that become empty as a result.
 //!
-//! The kernel keeps a block of pointers that it empties from both sides; here it goes as well. Both find either.
+//! The kernel keeps an indirect block that it empties from both sides; this code frees that one too. Each
+//! implementation accepts the trees that the other leaves.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -12,14 +13,14 @@ use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, DinodeFlags};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use crate::gfs2::{Blocks, Corrupt, Error, Progress, Transaction};
 
-/// Blocks that one step frees, more or less: each of them is remembered until the step is committed. They are 256 MiB
-/// of the largest.
+/// The approximate limit on the blocks that one step frees, because each stays in memory until the step commits. With
+/// 4096-byte blocks, this frees 256 MiB.
 const FREED_MAX: u64 = 1 << 16;
 
-/// Frees these data blocks of an inode, or a part of them that one transaction takes: no more than
-/// [`TRANSACTION_BLOCKS_MAX`] blocks that change, more or less, and [`FREED_MAX`] that are free then. It also ends where
-/// another resource group's glock would be needed, so that no step needs more than one. The caller writes the inode
-/// back.
+/// Frees a range of an inode's data blocks, or as much of it as fits into one transaction. A step ends after it has
+/// changed about [`TRANSACTION_BLOCKS_MAX`] blocks or freed about [`FREED_MAX`]. Once it has freed something, it also
+/// ends at a resource group whose glock is not held, so that no step needs more than one such glock. The caller writes
+/// the dinode back.
 pub(super) fn cut(
     tx: &mut Transaction<'_>,
     inode: &mut Dinode,
@@ -45,27 +46,27 @@ pub(super) fn cut(
     })
 }
 
-/// A block of pointers.
+/// A block of pointers: the dinode or an indirect block.
 struct Node {
     number: u64,
-    /// The first data block that it leads to.
+    /// The index in the file of the first data block that it covers.
     first: u64,
-    /// Levels of pointers between it and the data.
+    /// The number of levels of indirect blocks below it: 0 if it points to data blocks.
     level: u32,
 }
 
-/// What became of a block of pointers.
+/// The result of stripping a block of pointers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stripped {
-    /// It led nowhere any more, and was freed.
+    /// The indirect block became empty and was freed.
     Gone,
-    /// What was to go is gone, and it has something else.
+    /// Its part of the range is freed. The block itself stays, because it has other pointers or is the dinode.
     Whole,
-    /// The step is over, and there is more to do.
+    /// The step ended early, and the next one must visit the block again.
     Partly,
 }
 
-/// A cut under way.
+/// The state of one step.
 struct Cutting<'t, 'a> {
     tx: &'t mut Transaction<'a>,
     inode: &'t mut Dinode,
@@ -74,8 +75,8 @@ struct Cutting<'t, 'a> {
 }
 
 impl Cutting<'_, '_> {
-    /// Frees what a block of pointers leads to, and the block itself if it leads nowhere then. It goes no deeper than
-    /// the tree has levels.
+    /// Frees the part of the range that `node` covers, and then `node` itself if it is an empty indirect block. The
+    /// tree's height bounds the recursion.
     fn strip(&mut self, node: &Node) -> Result<Stripped, Error> {
         let own = self.inode.inum.address;
         let glock = GlockName::inode(own);
@@ -111,7 +112,7 @@ impl Cutting<'_, '_> {
         })
     }
 
-    /// Which of a block's pointers lead to something that is to go, be it a part of it.
+    /// Returns the indices of the pointers in `node` that cover any part of the range to free.
     fn within(&self, node: &Node, pointers: &[u64]) -> Range<usize> {
         let per_block = self.tx.geometry().indirect_pointers() as u64;
         let span = per_block.saturating_pow(node.level);
@@ -121,7 +122,7 @@ impl Cutting<'_, '_> {
         start.min(count) as usize..end.min(count) as usize
     }
 
-    /// Frees data blocks. Whether all are gone that were to go.
+    /// Frees the data blocks in the range, and zeroes their `pointers`. Returns false if the step ended early.
     fn strip_data(&mut self, node: &Node, pointers: &mut [u64]) -> Result<bool, Error> {
         let is_journaled = self.inode.flags.contains(DinodeFlags::JDATA);
         let within = self.within(node, pointers);
@@ -142,7 +143,8 @@ impl Cutting<'_, '_> {
         Ok(true)
     }
 
-    /// Strips blocks of pointers. Whether all is gone that was to go.
+    /// Strips the indirect blocks that overlap the range, and zeroes the `pointers` to those that it frees. Returns
+    /// false if the step ended early.
     fn strip_nodes(&mut self, node: &Node, pointers: &mut [u64]) -> Result<bool, Error> {
         let per_block = self.tx.geometry().indirect_pointers() as u64;
         let span = per_block.saturating_pow(node.level);
@@ -173,7 +175,8 @@ impl Cutting<'_, '_> {
         }
     }
 
-    /// Frees blocks that lie one after the other; false: the step is over, and another one does it.
+    /// Frees contiguous blocks. Returns false, and leaves them to the next step, if this step has already freed
+    /// something and is now full or lacks their resource group's glock.
     fn free(&mut self, blocks: Range<u64>, is_journaled: bool) -> Result<bool, Error> {
         let is_begun = self.freed > 0;
         let is_full = self.tx.size() >= TRANSACTION_BLOCKS_MAX || self.freed >= FREED_MAX;

@@ -1,4 +1,4 @@
-//! Where an inode's data lie.
+//! Maps an inode's data blocks to addresses on the volume.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -9,23 +9,24 @@ use crate::gfs2::disk::fields::u64_at;
 use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode};
 use crate::gfs2::{Block, Blocks, Corrupt, Error, Flaw};
 
-/// Data blocks of an inode that follow each other on the volume as well, or a hole.
+/// A range of an inode's data blocks that is contiguous on the volume, or a hole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Extent {
-    /// Which of the inode's data blocks, counted from 0.
+    /// The blocks' indices in the file, counted from 0.
     pub blocks: Range<u64>,
-    /// The first one's place on the volume; `None`: a hole.
+    /// The first block's address on the volume, or `None` for a hole.
     pub address: Option<u64>,
 }
 
 impl Extent {
-    /// How many blocks it has.
+    /// Returns the length in blocks.
     #[must_use]
     pub const fn length(&self) -> u64 {
         self.blocks.end - self.blocks.start
     }
 
-    /// Makes `next` a part of it, if it goes on where this one ends, there and on the volume.
+    /// Appends `next` if it starts where this extent ends, both in the file and on the volume. Adjacent holes merge
+    /// too. Returns whether it did.
     pub(super) fn join(&mut self, next: &Self) -> bool {
         let follows = match (self.address, next.address) {
             (Some(address), Some(next)) => address.checked_add(self.length()) == Some(next),
@@ -40,8 +41,8 @@ impl Extent {
     }
 }
 
-/// The longest extent that can be told at once from data block `at` on, of at most `count` blocks. The inode is not
-/// stuffed. What is beyond its tree is a hole.
+/// Returns an extent of at most `count` blocks that starts at data block `at`. It looks only at one block of pointers,
+/// so the data or the hole may continue past the result. Blocks beyond the tree's reach are a hole.
 ///
 /// # Errors
 /// [`Error::Corrupt`], [`Error::Io`].
@@ -56,10 +57,10 @@ pub fn extent(blocks: &dyn Blocks, inode: &Dinode, at: u64, count: u64) -> Resul
     extents(blocks, inode, at..at.saturating_add(count)).piece()
 }
 
-/// The extents of these data blocks, each as long as it is, one after the other without gaps. A stuffed inode has
-/// none. After an error there are no more.
+/// Iterates over the extents and holes in a range of data blocks, in order and without gaps. Each is as long as the
+/// range allows. A stuffed inode has none. The iteration ends after an error.
 ///
-/// It has no more in memory than one block of each level of the tree.
+/// The iterator keeps at most one block per level of the tree in memory.
 #[must_use]
 pub fn extents<'a>(blocks: &'a dyn Blocks, inode: &'a Dinode, within: Range<u64>) -> Extents<'a> {
     let rest = match inode.is_stuffed() {
@@ -81,26 +82,26 @@ pub fn extents<'a>(blocks: &'a dyn Blocks, inode: &'a Dinode, within: Range<u64>
 pub struct Extents<'a> {
     blocks: &'a dyn Blocks,
     inode: &'a Dinode,
-    /// What was not looked at yet.
+    /// The data blocks that are not mapped yet.
     rest: Range<u64>,
-    /// The way down to where it was looked last, the inode's own block first.
+    /// The blocks of pointers that led to the last position, from the dinode down.
     path: Vec<Step>,
-    /// What was found last, and may go on.
+    /// The last extent found. It is held back because the next piece may extend it.
     last: Option<Extent>,
-    /// How many blocks of pointers were read, and the highest of their numbers.
+    /// The number of blocks of pointers read so far, and the highest of their addresses. Together they detect loops.
     read: u64,
     highest: u64,
 }
 
-/// A block of pointers on the way to a data block.
+/// The dinode or an indirect block, on the path to a data block.
 struct Step {
     number: u64,
     block: Block,
-    /// Where in it the pointers begin.
+    /// The byte offset of its first pointer.
     start: usize,
-    /// The first data block that it leads to.
+    /// The index in the file of the first data block that it covers.
     first: u64,
-    /// Data blocks behind each pointer.
+    /// The number of data blocks that each pointer covers.
     span: u64,
 }
 
@@ -117,7 +118,7 @@ impl Step {
 }
 
 impl Extents<'_> {
-    /// What can be told at once of the beginning of what is left, which is something.
+    /// Maps the start of `rest`, as far as one block of pointers describes it. `rest` must not be empty.
     fn piece(&mut self) -> Result<Extent, Error> {
         let Range { start: at, end } = self.rest;
         let geometry = self.blocks.geometry();
@@ -129,7 +130,7 @@ impl Extents<'_> {
         if at >= geometry.reach(height) {
             return Ok(hole(u64::MAX));
         }
-        // It only goes forward, so that a step leads there or never will.
+        // The position only moves forward, so a block that does not cover it will not be needed again.
         while self.path.last().is_some_and(|step| !step.leads_to(at)) {
             self.path.pop();
         }
@@ -159,9 +160,10 @@ impl Extents<'_> {
         }
     }
 
-    /// Reads the next block on the way, which leads to data block `first` and those after it.
+    /// Reads block `number`, which covers the data blocks from `first` on, and appends it to the path.
     fn descend(&mut self, number: u64, first: u64) -> Result<(), Error> {
-        // No block of a sound tree is met twice. So no more are met than the highest of their numbers.
+        // A valid tree contains no block twice. So if there were more reads than the highest address read, some block
+        // was read again.
         self.read += 1;
         self.highest = self.highest.max(number);
         if self.read > self.highest {
@@ -189,8 +191,8 @@ impl Extents<'_> {
         Ok(())
     }
 
-    /// Pointers that lead to one block after the other. One that leads outside ends them, and is found by whoever goes
-    /// on.
+    /// Returns the extent of contiguous blocks that starts with `pointer`, at `index` in `step`. An invalid pointer
+    /// ends the extent, and is reported when the next piece starts with it.
     fn run(&self, step: &Step, index: usize, pointer: u64) -> Extent {
         let at = self.rest.start;
         let count = self.rest.end - at;

@@ -1,5 +1,5 @@
-//! Reading an inode's data from its blocks. Files that users have are read through the page cache; this is for the
-//! system's own, and for volumes that nobody has mounted.
+//! Reads an inode's data block by block. This serves system files, hash tables, symbolic links, stuffed or journaled
+//! files, and unmounted volumes. A mount reads other file data from the device itself.
 
 use alloc::vec::Vec;
 
@@ -9,7 +9,8 @@ use super::extents;
 use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode};
 use crate::gfs2::{Blocks, Error};
 
-/// Reads from byte `offset` on into `to`; returns how many bytes there were. A directory's data are its hash table.
+/// Reads from byte `offset` into `to`, and returns the count read, which is short at the end of the file. Holes read as
+/// zeros. A directory's data is its hash table.
 ///
 /// # Errors
 /// [`Error::Corrupt`], [`Error::Io`].
@@ -61,10 +62,10 @@ pub fn read(
     Ok(length)
 }
 
-/// All of a small inode's data: of one of the system's files, of a symbolic link.
+/// Reads all data of a small inode, such as a system file or a symbolic link.
 ///
 /// # Errors
-/// [`Error::TooLarge`] where there are more than `bytes_max`; as [`read`].
+/// [`Error::TooLarge`] if the size exceeds `bytes_max`, and as [`read`].
 pub fn read_all(blocks: &dyn Blocks, inode: &Dinode, bytes_max: usize) -> Result<Vec<u8>, Error> {
     if inode.size > bytes_max as u64 {
         return Err(Error::TooLarge);

@@ -3,7 +3,7 @@
 use crate::gfs2::disk::{Dinode, DinodeFlags, Geometry, Time};
 use crate::gfs2::{Error, Need};
 
-/// The most bytes of a file: offsets are signed.
+/// The maximum file size. File offsets are signed 64-bit numbers.
 pub(super) const BYTES_MAX: u64 = i64::MAX as u64;
 
 /// Counts the data blocks that a file's first `bytes` occupy.

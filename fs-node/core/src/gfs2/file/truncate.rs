@@ -74,7 +74,8 @@ pub fn truncate(
     Ok(truncated)
 }
 
-/// Reduces the file's size, and either zeroes or returns the rest of its last block.
+/// Reduces the file's size, and marks a file that is not stuffed as truncating. Zeroes the rest of the last block, or
+/// returns those bytes for the caller to zero.
 fn end_at(tx: &mut Transaction<'_>, inode: &mut Dinode, size: u64) -> Result<Option<Stale>, Error> {
     let own = inode.inum.address;
     inode.size = size;
