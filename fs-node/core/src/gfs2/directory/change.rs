@@ -1,4 +1,4 @@
-//! Names that come, go, and stand for something else.
+//! Adds, removes and replaces directory entries.
 
 use glock_core::GlockName;
 
@@ -9,16 +9,18 @@ use super::{Found, check_name, look_up};
 use crate::gfs2::disk::{Dinode, DinodeFlags, Entry, FileType, Inum, Leaf, name_hash};
 use crate::gfs2::{Corrupt, Error, Transaction};
 
-/// Adds `name` to `directory`, as one of `inode`. Both glocks are held in EX. The directory's entries, blocks and
-/// times are seen to here and written; link counts are the caller's matter, who knows what the name is for.
+/// Adds an entry `name` for `inode` to `directory`. The caller holds both glocks in EX. Updates the directory's entry
+/// count, block count and timestamps, and writes its dinode. The caller adjusts link counts, because only it knows what
+/// the entry is for.
 ///
-/// Most names change the directory's inode and one leaf. One that finds its leaf full splits it; where the hash
-/// table is too small for that, it is written anew, which is [`super::blocks_per_insert_max`] blocks at worst.
+/// Most inserts change only the directory's dinode and one leaf. If the leaf is full, the insert splits it. If the hash
+/// table is too small for the split, the insert doubles and rewrites it, and changes up to
+/// [`super::blocks_per_insert_max`] blocks.
 ///
 /// # Errors
-/// [`Error::Exists`], [`Error::NameTooLong`], [`Error::Invalid`] for what is no name, [`Error::TooLarge`] where
-/// the directory has as many entries as it can count, [`Error::NotDirectory`], and what taking blocks says.
-/// `directory` is as it was then.
+/// [`Error::Exists`], [`Error::NameTooLong`], [`Error::Invalid`] if the name is empty or contains `/` or NUL,
+/// [`Error::TooLarge`] if the entry count would overflow, [`Error::NotDirectory`], and allocation errors. On failure,
+/// `directory` is unchanged.
 pub fn insert(
     tx: &mut Transaction<'_>,
     directory: &mut Dinode,
@@ -31,7 +33,7 @@ pub fn insert(
     }
 }
 
-/// As [`insert`], for a name that is known not to be there.
+/// Works like [`insert`], but the caller has already checked that `name` does not exist.
 pub(in crate::gfs2) fn add(
     tx: &mut Transaction<'_>,
     directory: &mut Dinode,
@@ -42,8 +44,8 @@ pub(in crate::gfs2) fn add(
     let mut changed = directory.clone();
     changed.entries = changed.entries.checked_add(1).ok_or(Error::TooLarge)?;
     let entry = entry_of(inode, name)?;
-    // Each round that finds no room makes the name's leaf one bit deeper, or the table, or puts an empty leaf
-    // into the chain, in which any name fits: there are less than forty.
+    // This takes fewer than forty rounds. Each one that finds no room creates the hash table, adds a bit to the depth
+    // of the leaf or the table, or chains an empty leaf, in which any name fits.
     let page = loop {
         match page_with_room(tx, &changed, entry.hash, name.len())? {
             Some(page) => break page,
@@ -58,11 +60,12 @@ pub(in crate::gfs2) fn add(
     Ok(())
 }
 
-/// Takes `name` out of `directory` and returns what it stood for. Its leaf stays, also when it was the last name
-/// there: gfs2 frees leaves with the directory only.
+/// Removes the entry `name` from `directory`, and returns the inode that it referred to. The leaf stays even if it is
+/// now empty: gfs2 frees leaves only together with their directory.
 ///
 /// # Errors
-/// [`Error::NotFound`], [`Error::NotDirectory`], [`Error::Corrupt`], [`Error::Io`]. `directory` is as it was then.
+/// [`Error::NotFound`], [`Error::NotDirectory`], [`Error::Corrupt`], [`Error::Io`]. On failure, `directory` is
+/// unchanged.
 pub fn remove(
     tx: &mut Transaction<'_>,
     directory: &mut Dinode,
@@ -81,7 +84,7 @@ pub fn remove(
     Ok(found)
 }
 
-/// Has `name`, which is in `directory`, stand for `inode`, and returns what it stood for.
+/// Points the existing entry `name` in `directory` at `inode`, and returns the inode that it referred to before.
 ///
 /// # Errors
 /// As [`remove`].
@@ -106,7 +109,7 @@ pub fn replace(
     Ok(found)
 }
 
-/// The head of an entry for `inode`; how long it is, its place says.
+/// Builds the header of an entry for `inode`. Its record length is 0 until the entry is placed in a block.
 fn entry_of(inode: &Dinode, name: &[u8]) -> Result<Entry, Error> {
     let Inum { address, .. } = inode.inum;
     let kind = inode.file_type();
@@ -117,12 +120,12 @@ fn entry_of(inode: &Dinode, name: &[u8]) -> Result<Entry, Error> {
         length: 0,
         name_length: name.len() as u16,
         kind: kind as u16,
-        // Whoever reads the inode wants its attributes too, if they lie right behind it.
+        // If the extended attributes are in the block after the dinode, a reader should fetch both at once.
         read_ahead: (inode.attributes == address + 1).into(),
     })
 }
 
-/// The first block for names of this hash that has room for one of so many bytes.
+/// Finds the first block for this hash that has room for a name of `name` bytes.
 fn page_with_room(
     tx: &Transaction<'_>,
     directory: &Dinode,
@@ -140,7 +143,7 @@ fn page_with_room(
     Ok(found)
 }
 
-/// A leaf counts its entries, and says when that changed.
+/// Adds `more` to a leaf's entry count, and updates its timestamp. Does nothing if the directory has no leaves.
 fn count(
     tx: &mut Transaction<'_>,
     directory: &Dinode,
@@ -167,7 +170,7 @@ fn touch(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<(), Error> 
     tx.put_inode(directory)
 }
 
-/// Fills the block of a new directory, behind its inode, with its first two names: `.`, which is itself, and `..`.
+/// Writes the entries `.` and `..` into a new directory's block, after the dinode.
 pub fn put_first_entries(block: &mut [u8], own: Inum, parent: Inum) {
     let entry = |inum, name: &[u8]| Entry {
         inum,

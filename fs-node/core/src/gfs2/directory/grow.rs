@@ -1,9 +1,9 @@
-//! What happens to a directory that has no room for a name.
+//! Grows a directory that has no room for a new entry.
 //!
-//! First the entries move from the inode's own block into a leaf behind a hash table. Then leaves are split, by one
-//! more bit of the hash each time, and the table is doubled when it has no pointers to tell the halves apart. A
-//! leaf that has all bits of the largest table gets others chained to it, and never before: the kernel splits the
-//! first leaf of a chain as if there was no other.
+//! First the entries move from the dinode's block into a leaf, and a hash table takes their place. After that, a full
+//! leaf is split by the next bit of the hash. If only one pointer leads to the leaf, the table is doubled first. A leaf
+//! gets a chain of further leaves only at the maximum depth. An earlier chain would be unsafe, because the kernel
+//! splits the first leaf of a chain without regard to the others.
 
 use alloc::vec::Vec;
 
@@ -16,7 +16,7 @@ use crate::gfs2::disk::{BlockKind, Dinode, DinodeFlags, Entry, Leaf};
 use crate::gfs2::limits::HASH_DEPTH_MAX;
 use crate::gfs2::{Blocks, Corrupt, Error, Flaw, Transaction};
 
-/// Makes room, or a step towards it, for a name of this hash.
+/// Takes one step towards making room for a name with this hash. The caller repeats it until the name fits.
 pub(super) fn make_room(
     tx: &mut Transaction<'_>,
     directory: &mut Dinode,
@@ -37,7 +37,7 @@ pub(super) fn make_room(
     }
 }
 
-/// Moves the entries from the inode's own block into a leaf, and puts the smallest hash table into their place.
+/// Moves the entries from the dinode's block into a new leaf, and replaces them with the smallest hash table.
 fn hashed(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<(), Error> {
     let own = directory.inum.address;
     let glock = GlockName::inode(own);
@@ -58,8 +58,8 @@ fn hashed(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<(), Error>
     Ok(())
 }
 
-/// Splits the leaf for this hash by its next bit. Those with a 0 there move to a new one, which gets the first half
-/// of the pointers.
+/// Splits leaf `number`, which covers `hash`, by the next bit of the hash. Entries with a 0 in that bit move to a new
+/// leaf, which takes over the first half of the old leaf's pointers in the hash table.
 fn split(
     tx: &mut Transaction<'_>,
     directory: &mut Dinode,
@@ -89,11 +89,11 @@ fn split(
     Ok(())
 }
 
-/// Puts an empty leaf at the end of the chain that begins with leaf `first`.
+/// Appends an empty leaf to the chain that starts with leaf `first`.
 fn chain(tx: &mut Transaction<'_>, directory: &mut Dinode, first: u64) -> Result<(), Error> {
     let glock = GlockName::inode(directory.inum.address);
     let mut number = first;
-    // No chain is longer than the directory has blocks.
+    // A chain with more leaves than the directory has blocks must be a cycle.
     for distance in 1..=directory.blocks {
         let block = tx.read_kind(number, glock, BlockKind::Leaf)?;
         let leaf = Leaf::decode(&block, number)?;
@@ -116,7 +116,8 @@ fn chain(tx: &mut Transaction<'_>, directory: &mut Dinode, first: u64) -> Result
     .into())
 }
 
-/// A new leaf with these entries, the `distance`th behind the table.
+/// Allocates a leaf, fills it with `entries` and returns its address. `distance` is its position in its chain, counted
+/// from 1.
 fn new_leaf(
     tx: &mut Transaction<'_>,
     directory: &mut Dinode,
@@ -140,7 +141,7 @@ fn new_leaf(
     Ok(number)
 }
 
-/// Those records that are entries, with their names.
+/// Returns the entries and names of the records that are in use.
 fn entries<'a>(block: &'a [u8], all: &[Record]) -> Vec<(Entry, &'a [u8])> {
     let used = all.iter().filter(|record| !record.is_free());
     used.map(|record| (record.entry, record.name(block)))

@@ -1,12 +1,12 @@
-//! Listing a directory, in pieces.
+//! Lists a directory in batches.
 //!
-//! Names come in the order of the first 31 bits of their hashes, those that share them shorter ones first and then
-//! by their bytes, as the kernel gives them. A cookie says where a listing goes on: at such 31 bits, whatever came
-//! or went meanwhile. So cookies are the kernel's numbers too.
+//! Names come in the kernel's order: by position, which is the upper 31 bits of the hash, then by length, then by their
+//! bytes. A cookie holds the position at which a listing resumes, so it stays valid if entries are added or removed.
+//! The kernel's cookies are these positions too.
 //!
-//! Where several names share these bits, the kernel's cookie goes back to the first of them. A program that removes
-//! what it lists would be content with that, one whose buffer holds fewer names than these would never see the
-//! others. Ours have a second hash, of the name that was last, in their upper half.
+//! If several names share a position, the kernel's cookie resumes at the first of them. That suits a program that
+//! removes what it lists, but one whose buffer cannot hold all those names would never see the rest. So in this case
+//! the upper half of our cookie holds a second hash, of the last name returned.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -20,45 +20,45 @@ use super::table::{index_of, leaf_at};
 use crate::gfs2::disk::{Dinode, DinodeFlags, Leaf};
 use crate::gfs2::{Blocks, Corrupt, Error};
 
-/// Leaves that one call looks at: one that was emptied stays, so that a directory can have a hundred thousand of
-/// them and no name.
+/// The maximum number of leaves that one call visits, counting a chain as one. Empty leaves are not freed, so a
+/// directory can have a hundred thousand leaves and no names.
 const LEAVES_MAX: usize = 64;
 
-/// Of the second hash in a cookie, which is another than the first.
+/// The CRC for a cookie's second hash. It differs from the directory's hash, so that it tells colliding names apart.
 const SECOND: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
 
-/// A name of a directory.
+/// A directory entry in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its bytes: anything but `/` and zeros.
+    /// Any bytes except `/` and NUL.
     pub name: Vec<u8>,
-    /// What it stands for.
+    /// The inode that the entry refers to.
     pub found: Found,
-    /// [`super::super::disk::name_hash`] of it.
+    /// The name's [`super::super::disk::name_hash`].
     pub hash: u32,
-    /// The cookie with which a listing goes on after it: `d_off`. Less than 2⁶³.
+    /// The cookie that resumes the listing after this entry: `d_off`. Less than 2⁶³.
     pub next: u64,
 }
 
-/// A piece of a listing.
+/// One part of a listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// The names. There can be none of them and more to come.
+    /// May be empty even if the listing is not finished.
     pub names: Vec<Listed>,
-    /// The cookie with which to go on; `None`: that was all.
+    /// The cookie for the next batch, or `None` at the end of the directory.
     pub next: Option<u64>,
 }
 
-/// Where a listing stands.
+/// The point at which a listing resumes.
 #[derive(Clone, Copy)]
 struct Cookie {
-    /// The first 31 bits of the next name's hash, or more than these can be.
+    /// The lowest position that is still to be listed. `END` or more means that the listing is finished.
     position: u32,
-    /// The second hash of the last name that was given, if it shares these bits; otherwise 0.
+    /// The second hash of the last name returned if that name has this position, and otherwise 0.
     after: u32,
 }
 
-/// What names are sorted by: their hash's first 31 bits, their length, their bytes.
+/// A name's sort key: the upper 31 bits of its hash, its length and its bytes.
 type Key = (u32, usize, Vec<u8>);
 
 impl Cookie {
@@ -80,14 +80,18 @@ impl Cookie {
     }
 }
 
-/// Never 0, and of 31 bits, so that a cookie is no negative number to those who know signed ones only.
+/// Hashes a name for a cookie. The result is never 0, and has 31 bits, so that the cookie is not negative as a signed
+/// number.
 fn second_hash(name: &[u8]) -> u32 {
     (SECOND.checksum(name) >> 1).max(1)
 }
 
-/// Names of `directory` from `cookie` on, at most `names_max` of them; 0 is the cookie of the beginning. `.` and `..`
-/// are among them. A name that is there all the time is listed, whatever happens to others; it comes twice only if
-/// it shares its position with the last one that was given, and that one was removed since.
+/// Lists at most `names_max` names of `directory`, starting at `cookie`. Cookie 0 is the start, and a `names_max` of 0
+/// counts as 1. The listing includes `.` and `..`.
+///
+/// A name that exists throughout the listing is returned, whatever happens to other names, unless two names at its
+/// position also share the second hash. It is returned twice only if it shares its position with the last name
+/// returned, and that name has since been removed.
 ///
 /// # Errors
 /// [`Error::NotDirectory`], [`Error::Corrupt`], [`Error::Io`].
@@ -102,7 +106,7 @@ pub fn list_from(
     }
     let mut batch = Batch::default();
     let mut cookie = Cookie::of_number(cookie);
-    // One that was removed has its block still, but no entries.
+    // A removed directory still has its dinode, but counts no entries.
     if directory.entries == 0 {
         return match directory.links {
             0 => Ok(batch),
@@ -146,14 +150,16 @@ pub fn list_from(
     Ok(batch)
 }
 
-/// The first names from `cookie` on that lie where names of its position do, and one more than `room` of them.
+/// Collects the first names at or after `cookie` from the block or chain of leaves that covers its position. Returns up
+/// to `room + 1` names: the extra one determines the cookie of the name before it.
 fn gather(
     blocks: &dyn Blocks,
     directory: &Dinode,
     cookie: Cookie,
     room: usize,
 ) -> Result<BTreeMap<Key, (Found, u32)>, Error> {
-    // After the last name that was given; from the first one of its position on where it is gone.
+    // Resume after the last name returned. If that name was removed, resume at the first name with its position. If
+    // several names at the position have the same second hash, the last of them counts.
     let mut last: Option<Key> = None;
     if cookie.after != 0 {
         each_name(blocks, directory, cookie.position, |key, _, _| {
@@ -193,7 +199,7 @@ fn each_name(
     })
 }
 
-/// The first position behind the leaf that has this one.
+/// Returns the first position after the leaf that covers `position`.
 fn end_of_leaf(blocks: &dyn Blocks, directory: &Dinode, position: u32) -> Result<u32, Error> {
     if !directory.flags.contains(DinodeFlags::EXHASH) {
         return Ok(Cookie::END);
@@ -204,12 +210,12 @@ fn end_of_leaf(blocks: &dyn Blocks, directory: &Dinode, position: u32) -> Result
     if leaf.depth > directory.depth {
         return Err(Corrupt::field(number, "lf_depth", leaf.depth.into()).into());
     }
-    // A leaf of depth 0 has all positions.
+    // A leaf of depth 0 covers all positions.
     let positions = Cookie::END >> leaf.depth;
     Ok((position & !(positions - 1)) + positions)
 }
 
-/// All names of `directory`, in the order of a listing; `.` and `..` are among them.
+/// Lists all names of `directory` in listing order, including `.` and `..`.
 ///
 /// # Errors
 /// As [`list_from`].

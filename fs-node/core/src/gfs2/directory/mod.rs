@@ -1,4 +1,4 @@
-//! Directories: entries in the inode's own block, or in leaves behind a hash table.
+//! Directories. Their entries are stuffed into the dinode's block, or stored in leaves that a hash table points to.
 
 mod change;
 mod grow;
@@ -19,16 +19,16 @@ use super::Error;
 use super::disk::Geometry;
 use super::limits::{HASH_DEPTH_MAX, NAME_BYTES_MAX};
 
-/// The most blocks that one [`insert`] changes, beside those of resource groups: a hash table of the greatest size,
-/// with a leaf for each bit that a crowded one was split by. Of a volume with blocks of 4096 bytes these are
-/// 280, of one with 512 about 2200. Hardly any insert changes more than three.
+/// Returns the maximum number of blocks that one [`insert`] changes, not counting resource group headers and bitmaps.
+/// The worst case writes the largest hash table and splits a leaf once per bit of the hash. That makes 280 blocks of
+/// 4096 bytes, or about 2200 of 512 bytes. Few inserts change more than three.
 #[must_use]
 pub const fn blocks_per_insert_max(geometry: Geometry) -> usize {
-    // The inode, the full leaf, the one that is chained to it.
+    // The last three are the dinode, the full leaf, and the new leaf chained to it.
     table::blocks_max(geometry) + HASH_DEPTH_MAX as usize + 3
 }
 
-/// Whether a name can be one of a directory's.
+/// Checks that `name` is valid for a directory entry.
 fn check_name(name: &[u8]) -> Result<(), Error> {
     if name.is_empty() || name.contains(&b'/') || name.contains(&0) {
         return Err(Error::Invalid);

@@ -1,4 +1,4 @@
-//! Finding names.
+//! Looks names up in a directory.
 
 use alloc::vec::Vec;
 
@@ -10,12 +10,11 @@ use crate::gfs2::disk::fields::{u16_at, u32_at};
 use crate::gfs2::disk::{BlockKind, Dinode, DinodeFlags, Entry, FileType, Inum, Leaf, name_hash};
 use crate::gfs2::{Block, Blocks, Corrupt, Error, Flaw};
 
-/// What a name stands for.
+/// The inode that a directory entry refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The inode.
     pub inum: Inum,
-    /// What the directory says that it is.
+    /// The inode's type according to the entry.
     pub kind: FileType,
 }
 
@@ -37,18 +36,18 @@ impl Found {
     }
 }
 
-/// A block with entries: the directory's own, or a leaf.
+/// A block that holds entries: the directory's dinode or a leaf.
 #[derive(Clone)]
 pub(super) struct Page {
     pub(super) number: u64,
     pub(super) block: Block,
-    /// Where its entries begin.
+    /// The byte offset of its first entry.
     pub(super) start: usize,
 }
 
 impl Page {
-    /// Returns the records, if they are as many as the block's header says. A name of this `hash` led here, so a leaf's
-    /// names must begin with the same bits.
+    /// Returns the block's records, and checks their count against the dinode or the leaf's header. In a leaf, also
+    /// checks that the first entry's hash has the same leading bits as `hash`, by which the caller found the leaf.
     pub(super) fn records(&self, hash: u32) -> Result<Vec<Record>, Corrupt> {
         let all = records(&self.block, self.number, self.start..self.block.len())?;
         let used = &all[usize::from(all[0].is_free())..];
@@ -103,7 +102,7 @@ pub fn look_up(
     Ok(Some(of_entry(&all[place].entry, page.number)?))
 }
 
-/// Finds the block with the entry of `name`, its records, and which of them that is.
+/// Finds the entry `name`. Returns its block, all records of that block, and the entry's index among them.
 pub(super) fn find(
     blocks: &dyn Blocks,
     directory: &Dinode,
@@ -122,7 +121,8 @@ pub(super) fn find(
     Ok(found)
 }
 
-/// Shows `look` the blocks in which a name of this hash can be, until it returns false.
+/// Calls `look` for each block that can hold a name with this hash, until it returns false. That is either the dinode's
+/// block or a chain of leaves.
 pub(super) fn each_page(
     blocks: &dyn Blocks,
     directory: &Dinode,
@@ -144,8 +144,8 @@ pub(super) fn each_page(
     }
     let mut next = leaf_at(blocks, directory, index_of(directory, hash))?;
     let mut from = own;
-    // A chain that comes back to a leaf meets the one that is remembered, once that lies in the circle and was
-    // remembered no shorter ago than the circle is long.
+    // Detect a cyclic chain with Brent's algorithm: remember the leaf at steps 1, 2, 4 and so on. The walk meets that
+    // leaf again once it is inside the cycle and the interval is at least as long as the cycle.
     let mut remembered = 0;
     for step in 1u64.. {
         if next == remembered {

@@ -1,7 +1,7 @@
-//! The entries in one block: records without a gap, each of which reaches to the next.
+//! The directory entries within one block. Their records fill it without gaps: each reaches to the start of the next.
 //!
-//! A record is as long as its name needs, and some more where an entry after it went. Only a block's first record
-//! can be free as a whole.
+//! A record is as long as its name needs, plus any unused space after it, such as that of a removed entry. Only a
+//! block's first record can be entirely free.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -9,7 +9,7 @@ use core::ops::Range;
 use crate::gfs2::Corrupt;
 use crate::gfs2::disk::{Entry, Inum};
 
-/// An entry and the byte of its block where it begins.
+/// An entry and its byte offset in its block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) at: usize,
@@ -17,7 +17,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Whether it is nobody's: the kernel takes one without either number for free.
+    /// Returns whether the record is unused. As in the kernel, it is if either the address or the formal number is 0.
     pub(super) fn is_free(&self) -> bool {
         self.entry.inum.address == 0 || self.entry.inum.formal == 0
     }
@@ -27,7 +27,7 @@ impl Record {
         &block[start..start + usize::from(self.entry.name_length)]
     }
 
-    /// Bytes of it that its own name needs.
+    /// Returns the bytes that the header and the name occupy, with padding, or 0 for a free record.
     fn used(&self) -> usize {
         match self.is_free() {
             true => 0,
@@ -40,10 +40,11 @@ impl Record {
     }
 }
 
-/// All records between `within.start` and `within.end` of block `number`, free ones too.
+/// Decodes all records, including a free one, in the byte range `within` of block `number`.
 ///
 /// # Errors
-/// A record that reaches beyond the end, or is shorter than its name; a free one that is not the first.
+/// If a record's length is invalid or reaches past the end, if its name is empty or does not fit, or if a record other
+/// than the first is free.
 pub(super) fn records(
     block: &[u8],
     number: u64,
@@ -76,18 +77,18 @@ pub(super) fn records(
     Ok(found)
 }
 
-/// Whether a name of so many bytes fits beside these: in one piece, or when they are put together.
+/// Returns whether an entry with a name of `name` bytes fits among `records`, after compacting them if necessary.
 pub(super) fn has_room(records: &[Record], name: usize) -> bool {
     records.iter().map(Record::room).sum::<usize>() >= Entry::length(name)
 }
 
-/// Puts an entry into block `number`, whose records begin at byte `start`. Its length is seen to here.
+/// Inserts an entry into block `number`, whose records start at byte `start`. Sets the entry's lengths itself.
 ///
 /// # Errors
 /// As [`records`].
 ///
 /// # Panics
-/// If it has no room ([`has_room`]).
+/// If the block has no room ([`has_room`]).
 pub(super) fn put(
     block: &mut [u8],
     number: u64,
@@ -99,7 +100,7 @@ pub(super) fn put(
     assert!(has_room(&all, name.len()), "no room for the entry");
     let fits = |record: &&Record| record.room() >= Entry::length(name.len());
     let Some(record) = all.iter().find(fits) else {
-        // What is free lies in pieces between the others.
+        // The free space is fragmented, so compact the block.
         let used = all.iter().filter(|record| !record.is_free());
         let own = |record: &Record| (record.entry, record.name(block).to_vec());
         let mut entries: Vec<(Entry, Vec<u8>)> = used.map(own).collect();
@@ -115,7 +116,8 @@ pub(super) fn put(
     Ok(())
 }
 
-/// Takes out the record of this place among `all` of the block's: the one before it reaches over it then.
+/// Removes the record at index `place` of `all`, the block's records, by extending the previous record over it. The
+/// first record has no predecessor, and is marked as free instead.
 pub(super) fn take_out(block: &mut [u8], all: &[Record], place: usize) {
     let record = &all[place];
     match place.checked_sub(1) {
@@ -128,10 +130,11 @@ pub(super) fn take_out(block: &mut [u8], all: &[Record], place: usize) {
     }
 }
 
-/// Fills a block from byte `start` on with just these entries, one after the other; the last has what is left.
+/// Overwrites a block from byte `start` on with `entries`, tightly packed. The last record takes the remaining space.
+/// If there are no entries, one free record takes all of it.
 ///
 /// # Panics
-/// If they do not fit.
+/// If the entries do not fit.
 pub(in crate::gfs2) fn fill<N: AsRef<[u8]>>(
     block: &mut [u8],
     start: usize,
@@ -200,7 +203,7 @@ mod tests {
 
     fn full() -> [u8; 512] {
         let mut block = [0; 512];
-        // 408 bytes: eight entries of 48, and 24 bytes that nothing fits into.
+        // The 408 bytes hold eight entries of 48 bytes. No entry fits into the remaining 24.
         let entries: Vec<_> = (1..=8).map(|number| (entry(number), b"12345678")).collect();
         fill(&mut block, START, &entries);
         block

@@ -1,7 +1,8 @@
-//! What a directory leaves behind when it is gone: its leaves and its hash table.
+//! Frees the leaves and the hash table of a removed directory.
 //!
-//! First go the leaves, and the pointers to each with it. Then the inode becomes a regular file, whose data the table
-//! is, as it does in the kernel: whoever finds it half done after a crash frees a directory or a file, as it says.
+//! The leaves are freed first, each in the same transaction that removes the pointers to it. Then, as in the kernel,
+//! the inode becomes a regular file whose data is the hash table. After a crash, any node can finish the work by
+//! freeing a directory or a file, according to the dinode's type.
 
 use glock_core::GlockName;
 
@@ -12,15 +13,15 @@ use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, DinodeFlags, FileType};
 use crate::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use crate::gfs2::{Blocks, Error, Progress, Transaction};
 
-/// Blocks that a step still frees. Most change the few that speak of them; a leaf that has much of a large table
-/// changes that as well.
+/// The number of blocks that one step may still free. Freeing a block usually changes only the few that refer to it,
+/// such as its bitmap. Freeing a leaf that covers much of a large hash table also changes those blocks of the table.
 struct Step {
     left: usize,
 }
 
 impl Step {
-    /// Frees a block of metadata; false: the step is over, and the next one does it. That is so where it would need
-    /// another resource group's glock as well.
+    /// Frees a metadata block. Returns false, and leaves it to the next step, if this step has already freed something
+    /// and is now full or lacks the glock of the block's resource group.
     fn free(
         &mut self,
         tx: &mut Transaction<'_>,
@@ -41,16 +42,16 @@ impl Step {
     }
 }
 
-/// Frees a part of the leaves and of the hash table of a directory that has no name any more and that nobody has
-/// open. When all of it is done the inode has only its own block and its attributes. A step changes no more than
-/// [`TRANSACTION_BLOCKS_MAX`] blocks and what an insert does ([`super::blocks_per_insert_max`]).
+/// Frees the leaves and the hash table of a directory that is unlinked and no longer open, in one or more steps. At the
+/// end the inode has only its own block and its extended attributes. A step changes at most [`TRANSACTION_BLOCKS_MAX`]
+/// blocks plus those of one insert ([`super::blocks_per_insert_max`]).
 ///
-/// In between it is a directory with fewer leaves, and then a regular file ([`super::super::file`] can free the rest
-/// of it just as well): [`DinodeFlags::EXHASH`] says that there is something for this.
+/// Between steps, the inode is first a directory with fewer leaves, and later a regular file, whose remaining blocks
+/// [`super::super::file`] can free as well. This function has work to do as long as [`DinodeFlags::EXHASH`] is set.
 ///
 /// # Errors
-/// [`super::super::Need::Group`], of one group at a time; [`Error::Corrupt`], [`Error::Io`]. `directory` is as it was
-/// then.
+/// [`super::super::Need::Group`] for one group at a time; [`Error::Corrupt`], [`Error::Io`]. On failure, `directory` is
+/// unchanged.
 pub fn release(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<Progress, Error> {
     if !directory.flags.contains(DinodeFlags::EXHASH) {
         return Ok(Progress::Done);
@@ -89,7 +90,8 @@ fn keep(
     Ok(progress)
 }
 
-/// Frees leaves, the first of each chain first: the table leads to the next one then. Whether all are gone.
+/// Frees each chain of leaves from its head, and points the hash table at the next leaf each time. Returns false if the
+/// step ended before all leaves were freed.
 fn free_leaves(
     tx: &mut Transaction<'_>,
     directory: &mut Dinode,
@@ -105,7 +107,7 @@ fn free_leaves(
         let mut number = first;
         while number != 0 {
             let next = read_leaf(tx, directory, number)?.0.next;
-            // A chain that comes back to itself ends here: what is free cannot be freed.
+            // A cyclic chain ends in an error, because no block can be freed twice.
             if !step.free(tx, directory, number)? {
                 return Ok(false);
             }
@@ -116,7 +118,8 @@ fn free_leaves(
     Ok(true)
 }
 
-/// Frees what the pointers in a block lead to, over so many levels. Whether all of it is gone.
+/// Frees the `levels` levels of blocks below block `number`, and zeroes the pointers to them. Does not free `number`
+/// itself. Returns false if the step ended early.
 fn free_tree(
     tx: &mut Transaction<'_>,
     directory: &mut Dinode,

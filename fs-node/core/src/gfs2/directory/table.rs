@@ -1,7 +1,7 @@
-//! The hash table: pointers to leaves, by the first bits of a name's hash.
+//! A directory's hash table: pointers to leaves, indexed by the leading bits of a name's hash.
 //!
-//! It is the directory's data. The smallest one fills half a block and lies in the inode's own; a larger one lies
-//! in blocks with a header of their own, behind a tree of pointers as a file's data do.
+//! The table is the directory's data. The smallest one is half a block long, and is stuffed into the dinode's block. A
+//! larger one is reached through a tree of pointers like a file's data, but each of its blocks has a metadata header.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -13,32 +13,33 @@ use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, Geometry};
 use crate::gfs2::limits::HASH_DEPTH_MAX;
 use crate::gfs2::{Blocks, Corrupt, Error, Transaction, file};
 
-/// Bytes of the largest table.
+/// The size of the largest table.
 const BYTES_MAX: usize = 8 << HASH_DEPTH_MAX;
 
-/// Where the pointer for names of this hash stands in the table.
+/// Returns the index in the table for this hash: its leading `directory.depth` bits.
 pub(super) fn index_of(directory: &Dinode, hash: u32) -> u32 {
     let bits = u32::from(directory.depth);
     hash.checked_shr(u32::BITS - bits).unwrap_or(0)
 }
 
-/// The leaf that the pointer at `index` leads to.
+/// Returns the address of the leaf at `index` in the table.
 pub(super) fn leaf_at(blocks: &dyn Blocks, directory: &Dinode, index: u32) -> Result<u64, Error> {
     let mut pointer = [0; 8];
     file::read(blocks, directory, u64::from(index) * 8, &mut pointer)?;
     Ok(u64_at(&pointer, 0))
 }
 
-/// All pointers.
+/// Reads the whole table.
 pub(super) fn pointers(blocks: &dyn Blocks, directory: &Dinode) -> Result<Vec<u64>, Error> {
     let bytes = file::read_all(blocks, directory, BYTES_MAX)?;
     Ok(bytes.chunks_exact(8).map(|at| u64_at(at, 0)).collect())
 }
 
-/// Has the pointers in `range`, which all lead to `from`, lead to `to`.
+/// Changes the table's pointers in `range` from leaf `from` to leaf `to`.
 ///
 /// # Errors
-/// [`Error::Corrupt`] where one of them leads elsewhere: the leaf says that it has more of the table than it has.
+/// [`Error::Corrupt`] if one of them does not point to `from`: the leaf's depth claims more of the table than the leaf
+/// has.
 pub(super) fn redirect(
     tx: &mut Transaction<'_>,
     directory: &Dinode,
@@ -64,7 +65,8 @@ pub(super) fn redirect(
     Ok(())
 }
 
-/// The block that has the pointer at `index`, and the byte there. Pointers fill it up to its end.
+/// Returns the block and byte offset of the pointer at `index`. The following pointers come directly after it, up to
+/// the end of the block or of the table.
 fn place(blocks: &dyn Blocks, directory: &Dinode, index: u32) -> Result<(u64, usize), Error> {
     let own = directory.inum.address;
     if directory.is_stuffed() {
@@ -77,7 +79,7 @@ fn place(blocks: &dyn Blocks, directory: &Dinode, index: u32) -> Result<(u64, us
     Ok((number, BlockHeader::BYTES + rest * 8))
 }
 
-/// Makes the table twice as large: every pointer stands there twice.
+/// Doubles the table by repeating each pointer, which unstuffs a stuffed table.
 pub(super) fn double(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<(), Error> {
     let glock = GlockName::inode(directory.inum.address);
     let pointers = pointers(tx, directory)?;
@@ -95,7 +97,8 @@ pub(super) fn double(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result
     Ok(())
 }
 
-/// The directory's data block `index`, which is made where there was none, and so is what leads to it.
+/// Returns the address of the table's data block `index`. Allocates that block and its indirect blocks if they are
+/// missing.
 fn data_block(tx: &mut Transaction<'_>, directory: &mut Dinode, index: u64) -> Result<u64, Error> {
     let geometry = tx.geometry();
     while index >= geometry.reach(directory.height.into()) {
@@ -126,7 +129,7 @@ fn data_block(tx: &mut Transaction<'_>, directory: &mut Dinode, index: u64) -> R
     Ok(number)
 }
 
-/// Gives the tree one more level. A table that lay in the inode's own block is gone after that.
+/// Increases the tree's height by one. This erases a stuffed table, so the caller must read it first and rewrite it.
 fn raise(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<(), Error> {
     let own = directory.inum.address;
     let glock = GlockName::inode(own);
@@ -134,7 +137,7 @@ fn raise(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<(), Error> 
     if !directory.is_stuffed() {
         let pointers = tx.read(own, glock)?;
         top = allocate(tx, directory)?;
-        // An indirect block has room for more pointers than an inode's own.
+        // The pointers fit, since an indirect block holds more than the dinode's block.
         let pointers = &pointers[Dinode::BYTES..];
         let block = tx.create(top, glock, BlockKind::Indirect);
         block[BlockHeader::BYTES..][..pointers.len()].copy_from_slice(pointers);
@@ -146,7 +149,7 @@ fn raise(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<(), Error> 
     Ok(())
 }
 
-/// Takes a block for the directory, near the one before.
+/// Allocates a block for the directory near its previous one, and adds it to the directory's block count.
 pub(super) fn allocate(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Result<u64, Error> {
     let number = tx.allocate(directory.goal_metadata, 1)?.start;
     directory.goal_metadata = number;
@@ -155,10 +158,11 @@ pub(super) fn allocate(tx: &mut Transaction<'_>, directory: &mut Dinode) -> Resu
     Ok(number)
 }
 
-/// The most blocks that lie in a table's tree, the inode's own excepted.
+/// Returns the maximum number of data and indirect blocks in a hash table, not counting the dinode.
 pub(super) const fn blocks_max(geometry: Geometry) -> usize {
     let data = BYTES_MAX.div_ceil(geometry.journaled_bytes());
-    // Two levels above the data at most, each of them full but for its last block.
+    // There are at most two levels of indirect blocks. The lower is full except for its last block, and the upper has
+    // only one block.
     let pointers = geometry.indirect_pointers();
     data + data.div_ceil(pointers) + 1
 }
