@@ -1,4 +1,4 @@
-//! New inodes.
+//! Creates inodes.
 
 use glock_core::GlockName;
 
@@ -48,7 +48,7 @@ impl Content<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct New<'a> {
     pub content: Content<'a>,
-    /// The lower twelve bits of its mode, after the umask. Symbolic links have 0777, whatever is asked.
+    /// The lower twelve bits of its mode, after the umask. Symbolic links ignore this and get 0777.
     pub permissions: u32,
     /// The creator, who becomes the owner.
     pub uid: u32,
@@ -56,9 +56,9 @@ pub struct New<'a> {
     pub gid: u32,
 }
 
-/// Returns the block near which the new inode is allocated, if that resource group is held. A caller that holds no
-/// group locks that one first. The goal is near the parent, but subdirectories of a [`DinodeFlags::TOP_DIRECTORY`] are
-/// spread over the volume.
+/// Returns the allocation goal for a new dinode. The allocator follows it only if the caller holds that resource
+/// group's glock, so a caller that holds none yet should take that one first. The goal is near the parent, but
+/// subdirectories of a [`DinodeFlags::TOP_DIRECTORY`] are spread over the volume.
 #[must_use]
 pub fn goal(index: &Index, parent: &Dinode, name: &[u8], content: &Content<'_>) -> u64 {
     let is_top = parent.flags.contains(DinodeFlags::TOP_DIRECTORY);

@@ -7,13 +7,13 @@ use crate::gfs2::{Corrupt, Error, Transaction, directory, system};
 /// Gives the inode in block `number` one more name.
 ///
 /// # Errors
-/// [`Error::Exists`], [`Error::NotFound`] for an inode or a directory that has no name any more,
-/// [`Error::NotPermitted`] for a directory too, [`Error::TooManyLinks`], and as [`super::create`].
+/// [`Error::Exists`], [`Error::NotFound`] if the inode or the parent is already unlinked, [`Error::NotPermitted`] if
+/// the inode is a directory, immutable or append-only, [`Error::TooManyLinks`], and as [`super::create`].
 pub fn link(tx: &mut Transaction<'_>, number: u64, parent: u64, name: &[u8]) -> Result<(), Error> {
     add_link(tx, number, parent, name, false)
 }
 
-/// Works like [`link`], but also accepts a file from [`super::create_unnamed`]. The caller has it open.
+/// Works like [`link`], but also accepts a file from [`super::create_unnamed`]. The caller must have that file open.
 pub fn link_unnamed(
     tx: &mut Transaction<'_>,
     number: u64,

@@ -89,8 +89,8 @@ pub fn rename(
     }
 }
 
-/// Works like [`rename`], and leaves a whiteout under the old name: `RENAME_WHITEOUT`. That is a character device 0:0
-/// without permissions, which `uid` and `gid` create. overlayfs hides a lower layer's file with it.
+/// Works like [`rename`], and leaves a whiteout under the old name: `RENAME_WHITEOUT`. A whiteout is a character device
+/// 0:0 without permissions, by which overlayfs hides a lower layer's file. `uid` and `gid` identify its creator.
 ///
 /// # Errors
 /// [`Error::Invalid`] for [`RenameMode::Exchange`], and as [`rename`] and [`create`].
