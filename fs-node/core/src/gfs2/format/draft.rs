@@ -1,4 +1,4 @@
-//! A volume that is being laid out: blocks are taken from the lowest free one on, and files are written into them.
+//! Allocates blocks, lowest first, and writes files into them while a new volume is laid out.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -10,16 +10,16 @@ use crate::gfs2::disk::{
     BlockHeader, BlockKind, Dinode, DinodeFlags, FileType, Geometry, Inum, StatfsChange, Time,
 };
 
-/// The volume as it is so far.
+/// A partly laid out volume, in memory.
 pub(super) struct Draft {
     pub(super) geometry: Geometry,
     pub(super) now: Time,
     pub(super) sections: Vec<Section>,
     /// No section before this one has a free block.
     first: usize,
-    /// Blocks that were written.
+    /// The blocks written so far, by address.
     pub(super) kept: BTreeMap<u64, Vec<u8>>,
-    /// Inodes so far.
+    /// The number of inodes created so far.
     inodes: u64,
 }
 
@@ -35,12 +35,12 @@ impl Draft {
         }
     }
 
-    /// The formal number of the next inode.
+    /// Returns the formal number that the next inode gets.
     pub(super) const fn next_formal(&self) -> u64 {
         self.inodes + 1
     }
 
-    /// What `statfs` says of the volume now.
+    /// Returns the volume's current `statfs` counts.
     pub(super) fn numbers(&self) -> StatfsChange {
         let sum = |number: fn(&Section) -> u32| -> i64 {
             self.sections
@@ -55,7 +55,7 @@ impl Draft {
         }
     }
 
-    /// Takes the lowest free block.
+    /// Allocates the lowest free block.
     fn take(&mut self) -> Result<u64, FormatError> {
         while self
             .sections
@@ -72,7 +72,7 @@ impl Draft {
         Ok(number)
     }
 
-    /// A new inode in block `address`.
+    /// Builds a system dinode for block `address`, with the next formal number. Does not allocate or write the block.
     pub(super) fn inode(&mut self, address: u64, kind: FileType, permissions: u32) -> Dinode {
         let inum = Inum {
             formal: self.next_formal(),
@@ -103,7 +103,7 @@ impl Draft {
         }
     }
 
-    /// A new inode in a block of its own.
+    /// Allocates a zeroed block and builds a dinode for it. The caller writes the dinode with `put`.
     pub(super) fn create(
         &mut self,
         kind: FileType,
@@ -120,19 +120,19 @@ impl Draft {
         alloc::vec![0; self.geometry.block_bytes()]
     }
 
-    /// The block `number`, which was written before.
+    /// Returns block `number` for modification. Panics if it was never written.
     pub(super) fn edit(&mut self, number: u64) -> &mut [u8] {
         self.kept
             .get_mut(&number)
             .expect("a block that was written")
     }
 
-    /// Writes an inode into its block, before what lies behind it there.
+    /// Writes a dinode to the start of its block, and leaves the pointers or stuffed data after it unchanged.
     pub(super) fn put(&mut self, inode: &Dinode) {
         inode.encode(self.edit(inode.inum.address));
     }
 
-    /// Takes a block for an inode.
+    /// Allocates a block and adds it to the block count of `inode`.
     pub(super) fn allocate(&mut self, inode: &mut Dinode) -> Result<u64, FormatError> {
         let number = self.take()?;
         inode.goal_metadata = number;
@@ -140,7 +140,7 @@ impl Draft {
         Ok(number)
     }
 
-    /// Takes a block for an inode, and makes it metadata.
+    /// Allocates a block for `inode`, and writes a metadata header of this `kind` to it.
     pub(super) fn metadata(
         &mut self,
         inode: &mut Dinode,
@@ -153,7 +153,8 @@ impl Draft {
         Ok(number)
     }
 
-    /// Takes the next data block of an inode, its `nth`, and blocks for pointers to it where there are none.
+    /// Allocates the inode's next data block, whose index is `nth`, and any missing indirect blocks. Returns the data
+    /// block's address, and does not write it.
     pub(super) fn append(&mut self, inode: &mut Dinode, nth: u64) -> Result<u64, FormatError> {
         while nth >= self.geometry.reach(inode.height.into()) {
             self.grow(inode, nth > 0)?;
@@ -176,7 +177,7 @@ impl Draft {
         Ok(data)
     }
 
-    /// One more level of pointers. Those that there are move into a block of their own.
+    /// Increases the tree's height by one. Moves the dinode's pointers, if it has any, into a new indirect block.
     fn grow(&mut self, inode: &mut Dinode, has_pointers: bool) -> Result<(), FormatError> {
         if has_pointers {
             let new = self.metadata(inode, BlockKind::Indirect)?;
@@ -190,7 +191,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Writes all data of an inode. Those of a directory are its hash table.
+    /// Writes all data of an inode, stuffed if it fits, and sets its size. A directory's data is its hash table.
     pub(super) fn write(&mut self, inode: &mut Dinode, data: &[u8]) -> Result<(), FormatError> {
         inode.size = data.len() as u64;
         if data.len() <= self.geometry.stuffed_bytes() {

@@ -1,4 +1,4 @@
-//! Where resource groups lie, and how long they are.
+//! Chooses the addresses and lengths of resource groups.
 
 use alloc::vec::Vec;
 
@@ -6,27 +6,27 @@ use super::options::{FormatError, GROUP_MIB, Options, Stripe};
 use super::section::Section;
 use crate::gfs2::disk::{BlockHeader, Geometry, Group, IndexEntry, SUPERBLOCK_OFFSET};
 
-/// Groups that a volume has at most, beside those of its journals: an index of them is 96 MiB long.
+/// The maximum number of resource groups, not counting those of the journals. Their index would take 96 MiB.
 const GROUPS_MAX: u64 = 1 << 20;
 
-/// Blocks that `length` blocks of header and bitmap can speak of.
+/// Returns how many data blocks a header and bitmap of `length` blocks can cover.
 const fn capacity(geometry: Geometry, length: u32) -> u32 {
     let head = geometry.block_bytes() - Group::BYTES;
     let rest = geometry.block_bytes() - BlockHeader::BYTES;
     4 * (head as u32 + (length - 1) * rest as u32)
 }
 
-/// Blocks of header and bitmap that so many others need.
+/// Returns how many blocks of header and bitmap it takes to cover `data` data blocks.
 fn bitmap_length(geometry: Geometry, data: u32) -> u32 {
     let more = data.saturating_sub(capacity(geometry, 1));
     1 + more.div_ceil(capacity(geometry, 2) - capacity(geometry, 1))
 }
 
-/// The resource group that has `length` blocks from `address` on. A byte of a bitmap speaks of four blocks, and only
-/// whole bytes are used.
+/// Builds the index entry for a resource group of `length` blocks at `address`. The number of data blocks is rounded
+/// down to a multiple of four, because a bitmap byte covers four blocks and only whole bytes are used.
 fn entry(geometry: Geometry, address: u64, length: u32) -> IndexEntry {
     let whole = |blocks: u32| blocks & !3;
-    // One block is left for the header, and then some for more bitmap, as many as the rest needs.
+    // Set aside one block for the header, and as many further bitmap blocks as the remaining blocks need.
     let more = (0..).find(|&more| capacity(geometry, 1 + more) >= whole(length - more));
     let data = whole(length - 1 - more.expect("a bitmap grows faster than what it speaks of"));
     let bitmap = bitmap_length(geometry, data);
@@ -39,8 +39,8 @@ fn entry(geometry: Geometry, address: u64, length: u32) -> IndexEntry {
     }
 }
 
-/// What resource groups are aligned to, in blocks. Each begins at a multiple of the stripe's unit, and the next one a
-/// unit further into the stripe, so that their headers do not all lie on the same device.
+/// The alignment of resource groups, in blocks. Each group starts at a multiple of the stripe unit, and one unit
+/// further into the stripe than the previous group, so that their headers are not all on the same device.
 struct Alignment {
     unit: u32,
     width: u32,
@@ -52,7 +52,7 @@ impl Alignment {
     }
 }
 
-/// Groups that lie one after the other from the first possible block on.
+/// Resource groups placed back to back, from the first aligned block after the superblock.
 struct Row<'a> {
     options: &'a Options,
     next: u64,
@@ -63,7 +63,7 @@ impl Row<'_> {
     fn append(&mut self, count: u32, length: u32) -> Result<(), FormatError> {
         for _ in 0..count {
             let end = self.next + u64::from(length);
-            // A header, and what one byte speaks of.
+            // The smallest group has a header and the four blocks that one bitmap byte covers.
             if length < 5 || end > self.options.blocks {
                 return Err(FormatError::Full);
             }
@@ -75,8 +75,8 @@ impl Row<'_> {
     }
 }
 
-/// Lays out the resource groups of a volume: one for each journal, which takes so many blocks, and then those for
-/// everybody.
+/// Lays out a volume's resource groups: first one for each journal, which needs `journal` blocks, and then the ordinary
+/// ones.
 pub(super) fn place(options: &Options, journal: u32) -> Result<Vec<Section>, FormatError> {
     let geometry = options.geometry;
     let Stripe { unit, width } = options.stripe.unwrap_or(Stripe { unit: 0, width: 0 });
@@ -98,9 +98,12 @@ pub(super) fn place(options: &Options, journal: u32) -> Result<Vec<Section>, For
     Ok(row.sections)
 }
 
-/// How many groups of which length share so many blocks: as many as fit if that leaves next to nothing, and otherwise
-/// one more. Then all are shorter, by the same number of steps, and the last ones by one more, until not the whole of
-/// the space is taken (`lgfs2_rgrps_plan`).
+/// Divides `space` blocks into resource groups (`lgfs2_rgrps_plan`), and returns two pairs of a count and a length in
+/// blocks.
+///
+/// Uses as many groups of the target length as fit, if that leaves at most a stripe's width unused. Otherwise adds one
+/// group, and shortens the groups until together they take less than `space`: all by the same number of steps, and the
+/// last ones by one step more. A step is a stripe's width, or one block if there are no stripes.
 fn share(
     options: &Options,
     alignment: &Alignment,
@@ -124,7 +127,7 @@ fn share(
     }
     let count = count + 1;
     let excess = count * u64::from(length) - space;
-    // Steps by which all are shorter, and groups that are so by one more.
+    // Every group loses `all` steps, and the last `some` groups lose one more.
     let all = excess / (count * u64::from(step));
     let some = excess % (count * u64::from(step)) / u64::from(step) + 1;
     let length = length - all as u32 * step;

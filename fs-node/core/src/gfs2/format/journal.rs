@@ -1,7 +1,7 @@
-//! The blocks of a new journal, each made of its place alone.
+//! Generates the blocks of a new journal, each from its offset alone.
 //!
-//! First the inode, then the blocks that its pointers lead to, level by level, and at the end the journal itself in one
-//! piece. Each of its blocks is the header of an empty flush, so that a node finds a clean journal.
+//! The dinode comes first, then the indirect blocks level by level, and then the log in one extent. Each block of the
+//! log is the header of an empty flush, so that a node finds the journal clean.
 
 use alloc::vec::Vec;
 
@@ -11,15 +11,14 @@ use crate::gfs2::disk::{
     BlockHeader, BlockKind, Dinode, Geometry, LogFlags, LogHeader, StatfsChange, Time,
 };
 
-/// How large a journal is, and where its blocks lie behind its inode.
+/// The size of a journal, and the offsets of its blocks from its dinode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     geometry: Geometry,
-    /// Where each level begins, the inode's first, and at last where all end.
+    /// The offset in blocks at which each level of the tree starts, from the dinode to the log, followed by the end.
     levels: Vec<u32>,
 }
 
-/// A journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Journal {
     pub(super) shape: Shape,
@@ -27,7 +26,7 @@ pub(super) struct Journal {
 }
 
 impl Shape {
-    /// That of a journal of so many MiB.
+    /// Computes the shape of a journal with `mib` MiB of log.
     pub(super) fn new(geometry: Geometry, mib: u32) -> Self {
         let mut counts = alloc::vec![mib << (20 - geometry.block_shift())];
         while counts[0] > geometry.dinode_pointers() as u32 {
@@ -40,24 +39,24 @@ impl Shape {
         Self { geometry, levels }
     }
 
-    /// Blocks that it takes, its inode's included.
+    /// Returns the total number of blocks, including the dinode and the indirect blocks.
     pub(super) fn blocks(&self) -> u32 {
         self.levels[self.levels.len() - 1]
     }
 
-    /// Which of them is the journal's first one.
+    /// Returns the offset of the log's first block from the dinode.
     pub(super) fn start(&self) -> u32 {
         self.levels[self.levels.len() - 2]
     }
 
-    /// Levels of pointers.
+    /// Returns the number of pointer levels, including the dinode's.
     pub(super) fn height(&self) -> u16 {
         self.levels.len() as u16 - 2
     }
 }
 
 impl Journal {
-    /// Its block `offset`, counted from its inode's.
+    /// Builds the block at `offset` from the journal's dinode.
     pub(super) fn block(&self, offset: u32) -> Block {
         let mut block = alloc::vec![0; self.shape.geometry.block_bytes()];
         if offset >= self.shape.start() {

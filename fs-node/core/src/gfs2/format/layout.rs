@@ -1,4 +1,4 @@
-//! A new volume as a whole.
+//! The layout of a whole new volume.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -14,20 +14,20 @@ use crate::gfs2::disk::{
 use crate::gfs2::space::Index;
 use crate::gfs2::{Block, Image};
 
-/// A volume that can be written.
+/// A new volume, ready to be written to a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
     superblock: Superblock,
-    /// Blocks of the device.
+    /// The device's size in blocks.
     length: u64,
-    /// Each journal's first, and then those for everybody.
+    /// The resource groups: first one per journal, then the ordinary ones.
     sections: Vec<Section>,
     journals: Vec<Journal>,
-    /// Blocks that cannot be told from their place.
+    /// The blocks that cannot be computed from their address.
     kept: BTreeMap<u64, Block>,
 }
 
-/// Decides where everything of a new volume is.
+/// Decides where each structure of a new volume goes.
 ///
 /// # Errors
 /// [`FormatError`].
@@ -75,37 +75,36 @@ pub fn lay_out(options: &Options) -> Result<Layout, FormatError> {
 }
 
 impl Layout {
-    /// Its superblock.
     #[must_use]
     pub const fn superblock(&self) -> &Superblock {
         &self.superblock
     }
 
-    /// Its resource groups.
+    /// Returns the resource group index.
     #[must_use]
     pub fn groups(&self) -> Vec<IndexEntry> {
         self.sections.iter().map(|section| section.entry).collect()
     }
 
-    /// Blocks of the device, some of which may belong to no resource group.
+    /// Returns the device's size in blocks, including any that belong to no resource group.
     #[must_use]
     pub const fn length(&self) -> u64 {
         self.length
     }
 
-    /// How many journals it has.
+    /// Returns the number of journals.
     #[must_use]
     pub fn journals(&self) -> u32 {
         self.journals.len() as u32
     }
 
-    /// The size of each journal in MiB.
+    /// Returns the size of each journal in MiB.
     #[must_use]
     pub fn journal_mib(&self) -> u32 {
         (self.journals[0].inode.size >> 20) as u32
     }
 
-    /// How many blocks [`Self::blocks`] makes.
+    /// Returns how many blocks [`Self::blocks`] generates.
     #[must_use]
     pub fn blocks_to_write(&self) -> u64 {
         let taken = |section: &Section| u64::from(section.entry.length + section.taken);
@@ -116,8 +115,8 @@ impl Layout {
         SUPERBLOCK_OFFSET >> self.superblock.geometry.block_shift()
     }
 
-    /// All blocks that have to be written, each with its number: zeros before the superblock, then what is in use, in
-    /// the order of the device. The superblock comes last: whoever finds it finds the rest.
+    /// Generates every block that must be written, with its address: zeros before the superblock, then the blocks in
+    /// use, in ascending order. The superblock comes last, so that everything that it refers to is written before it.
     pub fn blocks(&self) -> impl Iterator<Item = (u64, Block)> {
         let geometry = self.superblock.geometry;
         let zeros = Block::from(alloc::vec![0; geometry.block_bytes()]);
@@ -140,7 +139,7 @@ impl Layout {
             .chain([(self.superblock_at(), superblock.into())])
     }
 
-    /// The block `offset` of a resource group, counted from its header's.
+    /// Builds the block at `offset` from the header of resource group `section`.
     fn block(&self, section: usize, offset: u32) -> Block {
         let geometry = self.superblock.geometry;
         let Section { entry, .. } = self.sections[section];
@@ -158,14 +157,15 @@ impl Layout {
             .map_or_else(|| self.quota_change(), Block::clone)
     }
 
-    /// A block without changes of quotas: all that are taken and not kept.
+    /// Builds an empty block of a quota change file. Outside the journals, these are the only allocated blocks that are
+    /// not in `kept`.
     fn quota_change(&self) -> Block {
         let mut block = alloc::vec![0; self.superblock.geometry.block_bytes()];
         BlockHeader::encode(&mut block, BlockKind::QuotaChange);
         block.into()
     }
 
-    /// The volume in memory.
+    /// Writes the volume to an image in memory.
     #[must_use]
     pub fn image(&self) -> Image {
         let mut image = Image::new(self.superblock.geometry, self.length);

@@ -1,9 +1,9 @@
-//! New volumes: what `mkfs.gfs2` makes, block for block.
+//! Formats a new volume as `mkfs.gfs2` does, block for block.
 //!
-//! Superblock, then a resource group for each journal and as long as that, then resource groups of one size over the
-//! rest. The system's files take the first free blocks there are. [`lay_out`] decides all of it, and keeps only what
-//! cannot be told from its place; [`Layout::blocks`] makes the blocks one after the other, so that a volume of many
-//! tebibytes needs no memory but for its index.
+//! The superblock is followed by one resource group per journal, sized to fit it. Resource groups of about equal size
+//! cover the rest. The system files take the lowest free blocks. [`lay_out`] decides the whole layout, but stores only
+//! the blocks that cannot be computed from their address. [`Layout::blocks`] generates the blocks one at a time, so
+//! even a volume of many tebibytes needs little memory beyond its resource group index.
 //!
 //! ```
 //! use fs_core::gfs2::disk::{Geometry, Time};

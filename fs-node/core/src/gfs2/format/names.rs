@@ -1,4 +1,4 @@
-//! The directories of a new volume, each written at once.
+//! Writes the directories of a new volume, each in one go.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use crate::gfs2::disk::{
 };
 use crate::gfs2::limits::HASH_DEPTH_MAX;
 
-/// A name and what it stands for.
+/// A name and the inode that it refers to.
 pub(super) struct Name {
     pub(super) name: String,
     pub(super) inum: Inum,
@@ -40,14 +40,14 @@ impl Name {
     }
 }
 
-/// Names that share so many bits of their hashes.
+/// Entries whose hashes share the leading `depth` bits.
 struct Group<'a> {
     depth: u16,
     entries: Vec<(Entry, &'a str)>,
 }
 
 impl Draft {
-    /// Writes a directory below `parent` with these names.
+    /// Writes `directory` and its dinode, with the entries `.`, `..` for `parent`, and `names`.
     pub(super) fn directory(
         &mut self,
         directory: &mut Dinode,
@@ -78,8 +78,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Puts the entries into leaves, each of which has those that share as many bits as it takes to fit, and writes the
-    /// hash table that leads there.
+    /// Distributes the entries over leaves, each only as deep as its entries need to fit, and writes the hash table
+    /// that points to them.
     fn hashed(
         &mut self,
         directory: &mut Dinode,
@@ -125,13 +125,14 @@ fn bytes(entries: &[(Entry, &str)]) -> usize {
         .sum()
 }
 
-/// Halves a group by one more bit until each part fits into so many bytes; the parts are in the order of the hash table.
+/// Splits a group by successive bits of the hash until each part fits into `room` bytes. Appends the parts in the order
+/// of the hash table.
 fn split<'a>(group: Group<'a>, room: usize, parts: &mut Vec<Group<'a>>) {
     if bytes(&group.entries) <= room {
         parts.push(group);
         return;
     }
-    // The names are ours, and no more of them than journals have: none share so much.
+    // The formatter chooses these names, at most three per journal, and their hashes never collide that much.
     assert!(group.depth < HASH_DEPTH_MAX, "names that share too much");
     let bit = 1 << (u32::BITS - 1 - u32::from(group.depth));
     let (ones, zeros) = group
@@ -153,7 +154,7 @@ mod tests {
     use crate::gfs2::format::section::Section;
     use crate::gfs2::limits::JOURNALS_MAX;
 
-    /// A volume has no room for the files of so many nodes here, but their names are what they are.
+    /// The test's volume has no room for the files of that many nodes. Only the names matter, so they share one file.
     #[test]
     fn the_files_of_any_number_of_nodes_can_be_named() {
         let group = IndexEntry {

@@ -8,15 +8,15 @@ use crate::gfs2::disk::{
 };
 use crate::gfs2::space::Bitmap;
 
-/// A resource group, and what is taken of it: some blocks from the first one on.
+/// A resource group and its allocated blocks, which are contiguous from its first data block on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Section {
     pub(super) entry: IndexEntry,
-    /// Blocks to the next one; 0: it is the last.
+    /// The distance in blocks to the next group's header, or 0 in the last group.
     pub(super) skip: u32,
-    /// Blocks that are taken.
+    /// The number of allocated data blocks.
     pub(super) taken: u32,
-    /// Which of these are inodes.
+    /// The allocated blocks that are dinodes, as offsets from the first data block.
     pub(super) dinodes: Vec<u32>,
 }
 
@@ -34,9 +34,9 @@ impl Section {
         self.entry.data_blocks - self.taken
     }
 
-    /// Its block `nth`, one of those with its header and its bitmap.
+    /// Builds block `nth` of the group's header and bitmap. Block 0 has the header.
     pub(super) fn block(&self, geometry: Geometry, nth: u32) -> Block {
-        /// Four blocks in use.
+        /// A bitmap byte that marks four blocks as used.
         const USED: u8 = 0x55;
         let part = Bitmap::new(self.entry, geometry).part(nth);
         let mut block = alloc::vec![0; geometry.block_bytes()];

@@ -1,4 +1,4 @@
-//! The system's files of a new volume, and its root, in the order in which `mkfs.gfs2` makes them.
+//! Creates a new volume's system files and root directory, in the same order as `mkfs.gfs2`.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -11,22 +11,21 @@ use crate::gfs2::disk::{
     Dinode, DinodeFlags, FileType, IndexEntry, Inum, QuotaRecord, StatfsChange,
 };
 
-/// `GFS2_FORMAT_RI` and `GFS2_FORMAT_QU`: what the index of resource groups and the file of quotas have for their
-/// payload.
+/// `GFS2_FORMAT_RI` and `GFS2_FORMAT_QU`: the payload formats of the resource group index and the quota file.
 const PAYLOAD_INDEX: u32 = 1100;
 const PAYLOAD_QUOTA: u32 = 1500;
 
-/// `gfs2_inum_range`, which nobody uses any more.
+/// The size of `gfs2_inum_range`, which is obsolete.
 const INUM_RANGE_BYTES: usize = 16;
 
-/// The directories at the top: the system's, and what users see as `/`.
+/// The two top directories: the master directory of the system files, and the root that users see as `/`.
 pub(super) struct Tops {
     pub(super) master: Inum,
     pub(super) root: Inum,
 }
 
 impl Draft {
-    /// Makes all of them.
+    /// Creates the system files and the root directory. The `journals` already exist, and only get their names here.
     pub(super) fn system(
         &mut self,
         options: &Options,
@@ -39,7 +38,7 @@ impl Draft {
         let names = names.map(|(nth, journal)| Name::new(format!("journal{nth}"), &journal.inode));
         self.directory(&mut journal_index, top, names.collect())?;
         let per_node = self.per_node(options, top)?;
-        // Their numbers are not known before the last block is taken.
+        // The contents of these two are written last: they depend on how many inodes and blocks are allocated.
         let (inum, statfs) = (self.small_file()?, self.small_file()?);
         let group_index = self.group_index()?;
         let quota = self.quota()?;
@@ -65,7 +64,7 @@ impl Draft {
         })
     }
 
-    /// What each node has for itself.
+    /// Creates the directory `per_node`, with three files for each journal.
     fn per_node(&mut self, options: &Options, parent: Inum) -> Result<Dinode, FormatError> {
         let mut directory = self.create(FileType::Directory, 0o700)?;
         let mut names = Vec::new();
@@ -83,11 +82,11 @@ impl Draft {
         Ok(directory)
     }
 
-    /// A node's changes of quotas: none yet. Its blocks are all the same, and are not kept.
+    /// Creates a node's quota change file, with no changes in it. Its data blocks are identical, and so are not stored.
     fn quota_change(&mut self, mib: u32) -> Result<Dinode, FormatError> {
         let mut inode = self.create(FileType::Regular, 0o600)?;
         let blocks = u64::from(mib) << (20 - self.geometry.block_shift());
-        // High enough for one more from the beginning on, so that no pointers have to move.
+        // Start with a height that can address one block more than the file has, so that no pointers have to move.
         let height = self.geometry.height_for(blocks);
         inode.height = height.expect("64 MiB are within reach") as u16;
         for nth in 0..blocks {
@@ -98,7 +97,7 @@ impl Draft {
         Ok(inode)
     }
 
-    /// The index of resource groups, with room for one more: a volume that is full can grow then.
+    /// Creates the resource group index, with space allocated for one more entry, so that even a full volume can grow.
     fn group_index(&mut self) -> Result<Dinode, FormatError> {
         let mut inode = self.small_file()?;
         inode.payload = PAYLOAD_INDEX;
@@ -114,7 +113,7 @@ impl Draft {
         Ok(inode)
     }
 
-    /// Everybody's quotas: those of the user and the group 0, who have the root directory.
+    /// Creates the quota file, with records for user 0 and group 0. Each is charged for the root directory's block.
     fn quota(&mut self) -> Result<Dinode, FormatError> {
         let mut inode = self.small_file()?;
         inode.payload = PAYLOAD_QUOTA;
@@ -139,14 +138,14 @@ impl Draft {
         Ok(root)
     }
 
-    /// A file whose data go through the journal, without any yet.
+    /// Creates an empty system file with journaled data.
     fn small_file(&mut self) -> Result<Dinode, FormatError> {
         let mut inode = self.create(FileType::Regular, 0o600)?;
         inode.flags |= DinodeFlags::JDATA;
         Ok(inode)
     }
 
-    /// Writes its data, and the inode.
+    /// Writes the file's data and then its dinode.
     fn finish(&mut self, mut inode: Dinode, data: &[u8]) -> Result<Dinode, FormatError> {
         self.write(&mut inode, data)?;
         self.put(&inode);
