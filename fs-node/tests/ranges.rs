@@ -125,7 +125,7 @@ fn ranges_are_locked_split_and_shown() {
 }
 
 #[test]
-fn of_two_that_wait_for_each_other_one_is_told() {
+fn a_range_lock_deadlock_fails_one_of_the_two_waiters() {
     let Some(stage) = Stage::new(2) else { return };
     let nodes = stage.nodes(2);
     let files = [a_file(&nodes[0], "one"), a_file(&nodes[0], "other")];
@@ -199,7 +199,7 @@ fn step(model: &mut Model, at: usize, places: Range<usize>, kind: Option<LockKin
 }
 
 #[test]
-fn four_tasks_get_what_a_table_of_bytes_gives_them() {
+fn random_range_locks_of_four_tasks_match_the_model() {
     let Some(stage) = Stage::new(2) else { return };
     let nodes = stage.nodes(2);
     let file = a_file(&nodes[0], "file");

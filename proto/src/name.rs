@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_1_to_64_bytes_and_nothing_that_moves_a_cursor() {
+    fn a_name_has_1_to_64_bytes_and_no_control_characters() {
         assert_eq!(Name::new("nœud 1").unwrap().as_str(), "nœud 1");
         assert!(Name::new("x".repeat(64)).is_ok());
         assert_eq!(Name::new(""), Err(WireError::NameLength { bytes: 0 }));

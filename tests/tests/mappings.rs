@@ -18,7 +18,7 @@ fn map(node: &Node, inode: u64, share: Share) -> fs_node::Mapping {
 }
 
 #[test]
-fn what_one_node_stores_the_other_loads() {
+fn a_store_to_a_mapping_is_visible_on_the_other_node() {
     if !has_userfaultfd() {
         return;
     }

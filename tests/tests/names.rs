@@ -73,7 +73,7 @@ async fn what_nodes_write_under_names_is_there_once_and_whole_and_nothing_is_lef
 }
 
 #[tokio::test]
-async fn a_node_that_is_killed_takes_nothing_along_that_others_have_seen() {
+async fn killing_a_node_loses_no_change_that_others_have_seen() {
     if !machine::has_userfaultfd() || !machine::has_gfs2_utils() {
         return;
     }

@@ -262,7 +262,7 @@ fn kept(events: &[Event]) -> Vec<Event> {
 }
 
 #[test]
-fn a_survivor_sees_what_it_saw_of_the_kernel() {
+fn a_node_death_matches_the_kernels_recording() {
     let cluster = Rc::new(RefCell::new(Cluster::new()));
     let [mut survivor, mut dead] = [SURVIVOR, DEAD].map(|session| {
         let cluster = Rc::clone(&cluster);

@@ -71,7 +71,7 @@ fn so_does_the_model() {
 }
 
 #[test]
-fn so_does_a_server() {
+fn a_server_answers_as_the_kernel_did() {
     let server = Server::start().expect("a server");
     assert_all_pass(|| server.desk());
 }

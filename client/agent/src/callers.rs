@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_leaves_room_for_others_and_all_users_for_root() {
+    fn quotas_reserve_room_for_other_users_and_for_root() {
         let quota = Quota::new("things", || 80);
         let fill = |account| Vec::from_iter(std::iter::from_fn(|| quota.take(account)));
         for _ in 0..2 {

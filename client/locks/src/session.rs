@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn what_queues_and_what_is_in_flight_has_a_limit() {
+    fn queued_and_in_flight_operations_are_limited() {
         let (session, _commands) = Session::new("nowhere".into());
         for _ in 0..OPERATIONS_QUEUED_MAX {
             assert!(session.room().is_ok());

@@ -150,7 +150,7 @@ async fn nobody_in_reach_is_one_line_with_all_that_were_tried() {
 }
 
 #[tokio::test]
-async fn a_lockspace_that_the_cluster_refuses_is_told() {
+async fn a_refused_lockspace_is_reported_to_the_caller() {
     let script = Script::start().await;
     *script.refuses.lock().unwrap() = Some(CommandRefusal::Lockspaces);
     let client = connect(script.servers()).await.unwrap();

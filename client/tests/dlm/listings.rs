@@ -93,7 +93,7 @@ async fn every_lock_is_listed_whatever_it_is_called() {
 }
 
 #[tokio::test]
-async fn lockspaces_are_listed_with_what_they_are_like() {
+async fn lockspaces_are_listed_with_their_options_and_sessions() {
     let (_server, endpoint) = serve().await;
     assert_eq!(
         succeeds(&endpoint, &["lockspaces"]).await,
@@ -116,7 +116,7 @@ async fn lockspaces_are_listed_with_what_they_are_like() {
 }
 
 #[tokio::test]
-async fn orphans_are_purged_and_nobody_elses() {
+async fn purge_releases_only_the_named_sessions_orphans() {
     let (_server, endpoint) = serve().await;
     let mut a = Session::join(&endpoint, "twin", "jobs").await;
     let b = Session::join(&endpoint, "twin", "jobs").await;

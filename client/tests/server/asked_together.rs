@@ -22,7 +22,7 @@ async fn together(node: &Node, numbers: [u64; 3], ms: u64) -> Result<Vec<Holder>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_are_had_or_none() {
+async fn lock_together_acquires_all_glocks_or_none() {
     let server = server().await;
     let (a, b) = (
         Node::start(&server, "a").await,
@@ -55,7 +55,7 @@ async fn all_are_had_or_none() {
 
 /// Each has what the other wants, whoever comes first: both give up, and whoever tries alone has both.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_for_each_other_gives_way() {
+async fn a_timeout_breaks_a_deadlock_between_two_nodes() {
     let server = server().await;
     let (a, b) = (
         Node::start(&server, "a").await,

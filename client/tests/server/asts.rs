@@ -71,7 +71,7 @@ async fn refusals_come_whatever_is_named() {
 }
 
 #[tokio::test]
-async fn orphans_have_their_numbers_and_a_barrier_is_behind_everything() {
+async fn orphans_keep_their_lock_ids_and_a_barrier_follows_earlier_events() {
     let server = server().await;
     let space = lockspace(&server, "a").await;
     let (asts, mut events) = space.client().asts();

@@ -28,7 +28,7 @@ async fn free(other: &Lockspace, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_cached_costs_no_message_and_goes_when_it_is_wanted() {
+async fn a_cached_lock_needs_no_messages_and_is_demoted_on_demand() {
     let server = server().await;
     let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
     let (hooks, calls) = hooks();
@@ -151,7 +151,7 @@ async fn leaving_the_lockspace_writes_back_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_cached_is_forgotten_with_the_session_and_not_written() {
+async fn session_loss_drops_cached_data_without_write_back() {
     let server = server().await;
     let a = lockspace(&server, "a").await;
     let (hooks, calls) = hooks();

@@ -157,7 +157,7 @@ async fn an_object_that_cannot_be_read_in_is_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn limits_and_mistakes_have_names() {
+async fn glock_limits_and_misuse_return_named_errors() {
     let server = server().await;
     let config = GlockConfig {
         glocks_max: 1,

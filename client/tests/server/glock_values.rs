@@ -27,7 +27,7 @@ async fn read(node: &Node) -> GlockValue {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_one_node_sets_the_others_read() {
+async fn a_glock_value_set_on_one_node_is_read_on_another() {
     let server = server().await;
     let (a, b) = (
         Node::start(&server, "a").await,
@@ -46,7 +46,7 @@ async fn what_one_node_sets_the_others_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn to_release_all_loses_none() {
+async fn release_all_preserves_glock_values() {
     let server = server().await;
     let (a, b) = (
         Node::start(&server, "a").await,
@@ -63,7 +63,7 @@ async fn to_release_all_loses_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_loss_of_a_node_that_could_set_one_is_told() {
+async fn losing_an_exclusive_holder_invalidates_the_glock_value() {
     let server = server().await;
     let dies = Runtime::new().unwrap();
     let options = ClusterOptions::default();
@@ -93,7 +93,7 @@ async fn the_loss_of_a_node_that_could_set_one_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_there_is_none_it_says_so() {
+async fn set_value_fails_without_a_writable_value_block() {
     let server = server().await;
     let a = Node::start(&server, "a").await;
     let shared = a.lock(State::Sh).await.unwrap();

@@ -38,7 +38,7 @@ async fn cache(glocks: &Glocks, number: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_glock_of_every_node_once_whatever_a_page_holds() {
+async fn paging_lists_every_glock_of_every_node_once() {
     let server = server().await;
     let a = Node::start(&server, "a").await;
     let b = Node::start(&server, "b").await;

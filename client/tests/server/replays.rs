@@ -53,7 +53,7 @@ async fn a_dead_nodes_locks_are_given_away_when_a_survivor_has_replayed_its_jour
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_opens_a_lockspace_where_nobody_was_left_replays_first() {
+async fn the_next_client_replays_first_if_no_node_survived() {
     let server = server().await;
     let dies = Runtime::new().unwrap();
     let a = lockspace_of(&dies, &server, "a", journaled()).await;

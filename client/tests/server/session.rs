@@ -76,7 +76,7 @@ async fn the_end_of_a_session_releases_its_locks() {
 }
 
 #[tokio::test]
-async fn a_server_that_goes_is_told_to_everyone() {
+async fn losing_the_server_is_reported_to_holders_and_waiters() {
     let server = server().await;
     let endpoint = server.addr().to_string();
     let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);

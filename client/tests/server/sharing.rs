@@ -205,7 +205,7 @@ async fn the_lock_graph_sees_the_tasks_behind_a_glock() {
 /// Others who have had the lock ask for it again by a conversion, and a lock manager grants all conversions before the
 /// first new lock: who comes for the first time must not stand behind them for ever.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_newcomer_gets_what_others_keep_asking_for() {
+async fn conversions_do_not_starve_a_new_request() {
     let server = server().await;
     let nodes = [
         Node::start(&server, "a").await,

@@ -73,7 +73,7 @@ async fn a_writer_that_is_lost_leaves_a_value_that_is_not_valid() {
 }
 
 #[tokio::test]
-async fn a_lockspace_is_as_its_maker_chose() {
+async fn a_lockspace_keeps_its_creators_options() {
     let server = server().await;
     let (a, b) = (client(&server, "a").await, client(&server, "b").await);
     let options = LockspaceOptions {

@@ -42,7 +42,7 @@ fn waits(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_a_file_open_hears_that_it_is_to_be_deleted() {
+async fn an_iopen_holder_is_notified_of_a_pending_delete() {
     let (_server, a, b) = two().await;
     let open = a.glocks.lock_async(iopen(State::Sh, PLAIN)).await.unwrap();
     let tries = iopen(State::Ex, HolderFlags::TRY_1CB);
@@ -60,7 +60,7 @@ async fn who_has_a_file_open_hears_that_it_is_to_be_deleted() {
 
 /// Who goes on using the file pokes the inode's glock: the deleter waits no longer.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_in_vain_is_told_so_and_gives_up() {
+async fn a_deleter_is_interrupted_if_the_file_stays_open() {
     let (_server, a, b) = two().await;
     let open = a.glocks.lock_async(iopen(State::Sh, PLAIN)).await.unwrap();
     let inode = b.lock(State::Ex).await.unwrap();
@@ -84,7 +84,7 @@ async fn who_waits_in_vain_is_told_so_and_gives_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_state_will_do_where_it_is_cached_and_nothing_is_read_in() {
+async fn the_any_and_skip_flags_use_the_cached_state_without_instantiating() {
     let (_server, a, b) = two().await;
     drop(a.lock_with(State::Df, HolderFlags::SKIP).await.unwrap());
     assert!(a.hooks.take().is_empty());

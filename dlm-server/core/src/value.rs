@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn only_pw_and_ex_write_and_what_goes_up_reads() {
+    fn only_pw_and_ex_write_the_value_and_up_conversions_read_it() {
         for from in Mode::ALL {
             for to in Mode::ALL {
                 let expected = if from >= Mode::Pw && (from, to) != (Mode::Pw, Mode::Ex) {

@@ -288,7 +288,7 @@ async fn a_server_that_is_not_reached_is_named_and_its_slots_are_missing() {
 }
 
 #[tokio::test]
-async fn what_one_server_does_not_get_of_a_session_another_one_does() {
+async fn a_server_fetches_a_sessions_glocks_through_another_server() {
     let (world, ..) = deadlocked();
     let stage = Stage::new(world).await;
     let mut client = stage.client(0).await;

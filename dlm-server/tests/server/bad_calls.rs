@@ -94,7 +94,7 @@ async fn whoever_is_nobody_is_told_so() {
 
 /// Its locks, its lease and its lockspaces are the session's own.
 #[tokio::test]
-async fn whoever_knows_a_sessions_number_only_can_do_nothing_in_its_name() {
+async fn calls_with_a_session_id_but_the_wrong_nonce_are_refused() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     a.hold(1, "r", Mode::Ex).await;

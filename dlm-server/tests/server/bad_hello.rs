@@ -52,7 +52,7 @@ async fn a_first_frame_that_is_no_hello() {
 }
 
 #[tokio::test]
-async fn a_hello_of_somebody_else() {
+async fn a_hello_with_an_unknown_session_or_wrong_nonce_is_refused() {
     let unknown = begins_with(|_| first_frame(hello(SessionId(999), nonce())));
     assert_eq!(unknown.await.refusal(), StreamRefusal::SessionUnknown);
     // Whoever guesses a session's number learns as much.

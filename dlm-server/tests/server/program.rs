@@ -106,7 +106,7 @@ async fn a_taken_port_is_1_and_one_line() {
 }
 
 #[test]
-fn it_says_where_it_serves_and_stops_on_a_signal() {
+fn the_server_logs_its_address_and_stops_on_sigterm() {
     let mut server = Killed(program(&["--listen", "127.0.0.1:0"]).spawn().unwrap());
     let mut log = BufReader::new(server.0.stderr.take().unwrap());
     let mut line = String::new();

@@ -179,7 +179,7 @@ async fn a_certificate_is_for_the_lockspaces_that_its_rules_name() {
 
 /// A session's id and nonce are useless to a client that lacks the session's certificate.
 #[tokio::test]
-async fn a_session_is_the_certificates_that_joined_it() {
+async fn a_session_is_bound_to_the_certificate_that_joined() {
     let authority = Authority::new();
     let server = serve(&authority).await;
     let own = authority.issue("node7", &[]);

@@ -113,7 +113,7 @@ fn a_limit_holds_on_the_node_that_set_it_and_on_the_others() {
 }
 
 #[test]
-fn nodes_that_do_not_count_are_found_out() {
+fn quota_check_detects_a_node_that_ran_with_quotas_off() {
     let Some(stage) = Stage::new(1) else { return };
     let node = stage.node_counting("node1", QuotaMode::Off);
     let task = node.task("writer");

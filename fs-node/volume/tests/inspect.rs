@@ -220,7 +220,7 @@ fn failed(image: &Path, part: Option<Part>, json: bool) -> (String, String) {
 }
 
 #[test]
-fn what_is_no_volume_that_is_known_is_refused_by_name() {
+fn an_unknown_volume_format_is_refused_with_the_reason() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("image");
     let mut image = recorded::image("c512_1801");

@@ -141,7 +141,7 @@ async fn a_new_agent_keeps_the_old_ones_promise(stage: Stage, line: &[PathBuf]) 
 }
 
 #[tokio::test]
-async fn the_python_example_believes_in_no_lock_of_another() {
+async fn the_python_example_never_reports_a_lock_that_another_holds() {
     let Some(line) = python("client/examples/hold.py") else {
         return;
     };
@@ -152,7 +152,7 @@ async fn the_python_example_believes_in_no_lock_of_another() {
 }
 
 #[tokio::test]
-async fn the_go_example_believes_in_no_lock_of_another() {
+async fn the_go_example_never_reports_a_lock_that_another_holds() {
     let stage = Stage::new(3, LEASE_MS).await;
     let Some(line) = go(&stage).await else { return };
     none_believes_in_anothers_lock(stage, &line).await;

@@ -145,7 +145,7 @@ async fn shared(servers: usize) -> Option<(Stage, [Host; 2], Loop)> {
 }
 
 #[tokio::test]
-async fn a_volume_group_lives_its_life_while_lock_servers_are_killed() {
+async fn lvm_commands_work_while_lock_servers_are_killed() {
     let Some((mut stage, [mut one, two], _device)) = shared(3).await else {
         return;
     };

@@ -21,7 +21,7 @@ async fn refusal(stage: &Stage, name: &str, flags: &str) -> String {
 }
 
 #[tokio::test]
-async fn what_cannot_reset_the_machine_is_refused_as_a_watchdog() {
+async fn a_watchdog_that_cannot_reset_the_machine_is_refused() {
     let stage = Stage::new(1, LONG_LEASE_MS).await;
     let file = stage.path("file");
     fs::write(&file, "").unwrap();

@@ -180,7 +180,7 @@ async fn spread(servers: usize) -> Crowd {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_servers_have_no_failover() {
+async fn inspecting_many_locks_causes_no_failover() {
     alone(LIMIT, "three servers", spread(3)).await;
 }
 

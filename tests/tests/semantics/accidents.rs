@@ -30,7 +30,7 @@ fn a_forceunlock_given_with_the_request_forbids_it_to_the_unlock() {
 
 /// Not with a read that finds no value, either.
 #[test]
-fn not_valid_is_said_with_what_reads_nothing_and_not_with_a_read_that_does_not_ask() {
+fn valnotvalid_is_set_on_non_reading_conversions_but_not_without_valblk() {
     play(
         r#"
         lock 9 w R EX VALBLK > lkid w(0 "")
@@ -100,7 +100,7 @@ fn a_conversion_from_pw_to_ex_reads() {
 
 /// The value does not.
 #[test]
-fn the_mark_outlives_the_resource_for_ten_seconds() {
+fn the_invalid_mark_outlives_the_resource_for_ten_seconds() {
     play(
         r#"
         lock 1 a R EX VALBLK        > lkid a(0 "")
@@ -119,7 +119,7 @@ fn the_mark_outlives_the_resource_for_ten_seconds() {
 
 /// Though nothing is in its way when it comes.
 #[test]
-fn what_headque_brings_to_the_head_waits_for_the_next_change() {
+fn a_grantable_headque_request_waits_for_the_next_change() {
     play(
         r#"
         lock 1 a R PR         > lkid a(0)
@@ -147,7 +147,7 @@ fn a_holder_is_told_of_the_strongest_mode_that_waits() {
 
 /// A holder of PR that was told of EX is not told of CW, though it gives way to neither.
 #[test]
-fn weaker_is_the_lower_number() {
+fn blocking_callbacks_compare_modes_by_number() {
     play(
         r#"
         lock 1 a R PR > lkid a(0)

@@ -32,7 +32,7 @@ fn a_holder_is_told_again_of_a_stronger_mode_only() {
 }
 
 #[test]
-fn a_grant_forgets_what_was_told() {
+fn a_grant_rearms_the_blocking_callback() {
     play(
         r#"
         lock 1 a R EX > lkid a(0)

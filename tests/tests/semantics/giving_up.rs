@@ -72,7 +72,7 @@ fn cancel_of_what_is_held_changes_nothing() {
 }
 
 #[test]
-fn what_is_given_up_lets_others_pass() {
+fn cancelling_a_waiter_grants_the_requests_behind_it() {
     play(
         r#"
         lock 1 a R PR > lkid a(0)

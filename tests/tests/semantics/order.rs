@@ -135,7 +135,7 @@ fn a_release_grants_all_that_it_can() {
 }
 
 #[test]
-fn what_is_granted_on_arrival_changes_nothing_for_the_queue() {
+fn an_immediate_grant_leaves_the_queue_unchanged() {
     play(
         r#"
         lock 1 a R CR         > lkid a(0)

@@ -78,7 +78,7 @@ fn a_queued_lock_takes_the_alternative_when_its_turn_comes() {
 
 /// But for a lock that wants PR.
 #[test]
-fn of_two_alternatives_pr_is_the_one() {
+fn altpr_takes_precedence_over_altcw() {
     play(
         r#"
         lock 1 a R CW                     > lkid a(0)

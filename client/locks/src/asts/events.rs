@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_queue_has_an_end_and_a_reader_that_is_gone_fills_nothing() {
+    fn the_ast_queue_is_bounded_and_discards_events_without_a_reader() {
         let event = || Ast::Blocking {
             lock: LockId(1),
             mode: Mode::Ex,

@@ -155,7 +155,7 @@ mod tests {
     use RequestFlags as F;
 
     #[test]
-    fn what_is_surely_held_is_what_all_outcomes_have_in_common() {
+    fn surely_held_is_the_mode_common_to_all_outcomes() {
         let none = F::empty();
         for (held, wanted, flags, expected) in [
             (Mode::Pr, Mode::Ex, none, Mode::Pr),

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_kept_where_somebody_kept_writers_out() {
+    fn a_value_stays_valid_if_a_surviving_lock_excluded_writers() {
         let reader = claim(Mode::Pr, 3, Some((3, b"c")));
         let late = claim(Mode::Nl, 2, Some((2, b"b")));
         let filled = |text: &str| std::format!("\"{text}{}\"", "\\x00".repeat(7));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_not_valid_where_a_writer_may_have_gone() {
+    fn a_value_is_invalid_if_a_writer_may_have_been_lost() {
         let claims = [
             claim(Mode::Nl, 2, Some((2, b"b"))),
             claim(Mode::Cr, 3, Some((3, b"c"))),
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_never_lost_in_silence() {
+    fn a_lost_value_is_always_marked_invalid() {
         let zeros = r#""\x00\x00\x00\x00\x00\x00\x00\x00""#;
         assert_eq!(left(&[claim(Mode::Nl, 0, None)]), (zeros.into(), true));
         let old = claim(Mode::Pr, 5, Some((2, b"b")));
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn two_who_know_it_otherwise_make_it_not_valid() {
+    fn conflicting_claims_invalidate_the_value() {
         let claims = [b"a", b"b"].map(|bytes| claim(Mode::Pr, 3, Some((3, bytes))));
         assert!(left(&claims).1);
         // One lock stored the value unpadded, and the other read it padded.

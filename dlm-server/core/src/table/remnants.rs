@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_never_too_many() {
+    fn the_oldest_remnant_is_dropped_at_the_limit() {
         let mut remnants = Remnants::default();
         let space = LockspaceId(1);
         for number in 0..=REMNANTS_MAX {

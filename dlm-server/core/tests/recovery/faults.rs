@@ -92,7 +92,7 @@ fn answers(out: &[SlotOutput]) -> Vec<(u64, Status)> {
 }
 
 #[test]
-fn of_two_that_exclude_each_other_the_older_token_goes() {
+fn conflicting_claims_evict_the_session_with_the_older_token() {
     let mut master = recovering();
     step(&mut master, claims(A, vec![granted(1, Mode::Ex, token(7))]));
     let out = step(&mut master, claims(B, vec![granted(1, Mode::Pr, token(9))]));
@@ -124,7 +124,7 @@ fn of_two_that_exclude_each_other_the_older_token_goes() {
 }
 
 #[test]
-fn claims_that_make_no_sense_evict_who_makes_them() {
+fn invalid_claims_evict_their_session() {
     let good = granted(1, Mode::Ex, token(1));
     let other_name =
         (0..1000_u32).map(|n| dlm_core::ResourceName::new(&n.to_be_bytes()).expect("a name"));
@@ -337,7 +337,7 @@ fn first_chunk(master: &mut SlotMaster, streams: Vec<StreamPart>) -> ImageChunk 
 }
 
 #[test]
-fn what_happens_during_a_move_happens_after_it() {
+fn a_purge_during_a_move_is_applied_after_the_move() {
     let (mut old, mut next) = moving();
     let streams = vec![StreamPart {
         session: A,

@@ -641,7 +641,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(if long() { 60_000 } else { 600 }))]
 
     #[test]
-    fn a_slot_is_what_its_clients_were_told(ops in vec(op(), 1..80)) {
+    fn recovery_and_moves_preserve_the_state_that_clients_saw(ops in vec(op(), 1..80)) {
         run(&ops)?;
     }
 }

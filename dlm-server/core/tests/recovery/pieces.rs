@@ -136,7 +136,7 @@ fn a_crowd_is_recovered_called_and_removed_in_pieces() {
 }
 
 #[test]
-fn only_who_needs_a_lock_of_an_ending_session_waits() {
+fn only_requests_for_an_ending_sessions_resources_wait() {
     for (skipped, admitted) in [(0, false), (1, true)] {
         let mut master = large(in_slot().skip(skipped), claims(B, vec![]), 300);
         let [purged, ..] = ends(A, OpId(0));

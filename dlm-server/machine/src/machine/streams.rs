@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_taken_once_and_none_is_left_out() {
+    fn sequence_numbers_are_accepted_once_and_without_gaps() {
         let mut streams = Streams::default();
         open(&mut streams, 1, 5, 0);
         // A message that does not fit may be resent with the same number.
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn who_acknowledges_nothing_is_read_no_further() {
+    fn a_stream_with_too_many_unacknowledged_events_is_refused() {
         let mut streams = Streams::default();
         open(&mut streams, 1, 5, 0);
         let mut out = Vec::new();

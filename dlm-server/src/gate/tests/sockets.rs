@@ -303,7 +303,7 @@ async fn a_fault_ends_by_itself() {
 }
 
 #[tokio::test]
-async fn a_sender_waits_when_enough_is_under_way() {
+async fn a_sender_blocks_while_a_cut_links_buffer_is_full() {
     let mut pair = Pair::new().await;
     let (mut one, mut two) = pair.connect().await;
     pair.inject(&one_way(Fault::Cut, "1", "2"));

@@ -283,7 +283,7 @@ impl Node {
 }
 
 #[test]
-fn a_crash_leaves_the_files_of_one_moment() {
+fn a_crash_leaves_files_in_a_consistent_state() {
     let run = |seed: u64| {
         let size = BLOCK_SIZES[seed as usize % BLOCK_SIZES.len()];
         if let Some(volume) = Volume::make(size) {

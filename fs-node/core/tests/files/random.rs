@@ -134,7 +134,7 @@ proptest! {
     #![proptest_config(cases(16))]
 
     #[test]
-    fn files_are_what_was_done_to_them(
+    fn random_file_operations_match_the_model(
         size in select(&BLOCK_SIZES[..]),
         steps in steps(),
     ) {

@@ -132,7 +132,7 @@ fn what_nobody_may_have_is_unreadable_under_its_numbers() {
 }
 
 #[test]
-fn what_means_nothing_ends_the_stream() {
+fn a_malformed_item_ends_the_stream() {
     let read = |kind| to_server_frame(items(vec![kind]));
     assert_eq!(read(None), Err(WireError::ItemKind { number: 1 }));
     let op = 5;

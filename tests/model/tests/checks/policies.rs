@@ -30,7 +30,7 @@ fn block_deadlocks() {
 }
 
 #[test]
-fn with_their_bounds_the_others_end() {
+fn try_cycle_and_nofault_terminate_with_their_bounds() {
     for nodes in [1, 2] {
         for name in [
             "cross",

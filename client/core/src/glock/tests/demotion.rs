@@ -218,7 +218,7 @@ fn the_node_can_take_its_cache_back_at_once() {
 /// For example, the page came from a slow device. Without the delay, two nodes that store to it would take it from each
 /// other for ever, each before the faulting thread on the other node has run again.
 #[test]
-fn a_fault_that_took_longer_than_the_hold_time_delays_what_is_due() {
+fn a_slow_page_fault_delays_a_due_demotion() {
     let mut play = Play::with_hold(HoldTime::fixed(100));
     play.enqueue(1, State::Ex, FAULT | HolderFlags::SKIP);
     assert_eq!(play.granted(Mode::Ex), vec![granted(1)]);
@@ -270,7 +270,7 @@ fn by_another_clock_it_goes_on_as_by_its_own() {
 /// Glocks that a node needs together are kept together: the first of two is kept until the second arrives, even if
 /// another node requests it meanwhile.
 #[test]
-fn what_is_needed_together_is_kept_from_when_all_of_it_is_there() {
+fn glocks_needed_together_are_kept_from_the_last_grant() {
     const HOLD: u64 = 100;
     let mut play = Play::cached_with_hold(State::Df, HoldTime::fixed(HOLD));
     play.enqueue(1, State::Df, PLAIN);
@@ -295,7 +295,7 @@ fn what_is_needed_together_is_kept_from_when_all_of_it_is_there() {
 }
 
 #[test]
-fn what_stays_in_use_is_kept_longer_but_not_for_ever() {
+fn a_busy_glocks_hold_time_is_extended_up_to_a_limit() {
     let mut play = Play::cached_with_hold(State::Sh, HoldTime::fixed(100));
     let operate = |play: &mut Play, id| {
         let is_granted = play.enqueue(id, State::Sh, PLAIN) == vec![granted(id)];
@@ -314,7 +314,7 @@ fn what_stays_in_use_is_kept_longer_but_not_for_ever() {
 }
 
 #[test]
-fn what_nobody_wants_is_kept_from_its_last_use() {
+fn an_uncontended_glocks_hold_time_counts_from_its_last_use() {
     let mut play = Play::cached_with_hold(State::Sh, HoldTime::fixed(100));
     for id in 1..5 {
         play.after(90).enqueue(id, State::Sh, PLAIN);

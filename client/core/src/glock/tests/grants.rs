@@ -175,7 +175,7 @@ fn a_conversion_that_is_refused_for_deadlock_lets_go_first() {
 /// Its master was lost while it converted between SH and DF, and the next one left it what both have in
 /// common.
 #[test]
-fn what_is_left_between_two_states_is_given_up_before_anything_else() {
+fn an_intermediate_mode_left_by_recovery_is_released_first() {
     for status in [Status::Deadlock, Status::TryFailed, Status::Cancelled] {
         let mut play = Play::cached(State::Sh);
         assert_eq!(

@@ -10,7 +10,7 @@ const JOIN: Output = Output::Dlm(Message::Request {
 });
 
 #[test]
-fn who_has_waited_for_long_stands_with_those_who_convert() {
+fn a_long_waiting_request_is_retried_as_a_conversion_from_nl() {
     let mut play = Play::new();
     play.enqueue(1, State::Ex, PLAIN);
     assert_eq!(play.after(NEWCOMER_WAITS_US_MAX - 1).step(Input::Timer), []);

@@ -113,7 +113,7 @@ fn a_change_between_the_shared_states_keeps_or_reads_it() {
 }
 
 #[test]
-fn other_types_have_none_and_ask_for_none() {
+fn other_glock_types_have_no_value_block() {
     let mut play = Play::cached(State::Ex);
     play.enqueue(1, State::Ex, PLAIN);
     assert!(!play.glock.set_value([7; VALUE_BYTES]));

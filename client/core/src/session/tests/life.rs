@@ -69,7 +69,7 @@ fn the_lease_counts_from_when_the_keepalive_was_sent() {
 }
 
 #[test]
-fn after_a_stop_the_end_comes_before_anything_else() {
+fn a_lease_that_expired_during_a_stop_overrides_a_late_grant() {
     let mut stage = Stage::ready();
     stage.operate(1, request(1, "a", Mode::Ex, RequestFlags::empty()));
     stage
@@ -81,7 +81,7 @@ fn after_a_stop_the_end_comes_before_anything_else() {
 
 /// A server replies this way to an operation that it cannot parse, because it does not know the slot.
 #[test]
-fn an_answer_without_a_slot_ends_what_is_under_way() {
+fn a_refusal_without_a_slot_completes_the_pending_operation() {
     let mut stage = Stage::ready();
     stage.operate(1, request(1, "a", Mode::Ex, RequestFlags::empty()));
     stage.event(1, ("a", 1), granted(1, 1, Mode::Ex, 9));
@@ -141,7 +141,7 @@ fn an_operation_waits_for_a_master_that_knows_of_it() {
 }
 
 #[test]
-fn a_new_stream_says_again_what_the_server_does_not_have() {
+fn a_new_stream_resends_the_operations_that_the_server_missed() {
     let mut stage = Stage::ready();
     let none = RequestFlags::empty();
     for lock in 1..=3 {

@@ -105,7 +105,7 @@ const fn holds(mode: Mode, unanswered: Option<OpId>) -> Option<Stands> {
 }
 
 #[test]
-fn what_was_not_answered_is_claimed_by_the_table() {
+fn unanswered_operations_are_claimed_according_to_their_kind() {
     let op = Some(OpId(2));
     let up = stands(Mode::Pr, convert(1, Mode::Ex, NONE));
     assert_eq!(up, (converting(Mode::Pr, Mode::Ex), vec![]));
@@ -134,7 +134,7 @@ fn a_lock_that_may_have_been_demoted_says_so() {
 }
 
 #[test]
-fn every_slot_is_answered_for_and_nothing_of_the_old_master_counts() {
+fn claims_cover_every_slot_and_the_old_master_is_ignored() {
     let mut stage = Stage::ready();
     stage.operate(1, request(1, "a", Mode::Ex, NONE));
     let (op, lock, serial) = (OpId(1), LockId(1), 77);
@@ -171,7 +171,7 @@ fn every_slot_is_answered_for_and_nothing_of_the_old_master_counts() {
 }
 
 #[test]
-fn what_a_conversion_down_stored_is_claimed_again_and_again() {
+fn a_value_stored_by_a_down_conversion_is_claimed_in_every_recovery() {
     let value = dlm_core::ValueBlock::new(b"x").expect("a value");
     let kind = OperationKind::Convert {
         lock: LockId(1),
@@ -285,7 +285,7 @@ fn an_unlock_behind_a_conversion_down_stores_nothing_more() {
 }
 
 #[test]
-fn a_table_that_moves_is_asked_again_under_the_same_number() {
+fn a_planned_move_resends_operations_with_the_same_id() {
     let mut stage = Stage::ready();
     stage.operate(1, request(1, "a", Mode::Ex, NONE));
     moves(&mut stage, PlaceOrigin::Planned);

@@ -96,7 +96,7 @@ fn a_keepalive_that_was_under_way_is_sent_again() {
 
 /// What was replayed is not replayed again: its locks are others' by then.
 #[test]
-fn an_answer_from_before_the_report_brings_no_order_back() {
+fn a_stale_keepalive_reply_does_not_revive_a_finished_replay() {
     let mut stage = Stage::ready();
     stage.at(1000).input(Input::Clock);
     let call = stage.keepalive();

@@ -228,7 +228,7 @@ mod tests {
 
     /// The servers count a lease from the keepalive's arrival, which is after it was sent, and their clocks may drift.
     #[test]
-    fn it_is_killed_before_the_cluster_gives_the_lock_to_others() {
+    fn the_command_is_killed_before_the_cluster_releases_its_lock() {
         let timing = Timing::DEFAULT;
         let Limits { term_at, kill_at } = renewed(ms(0));
         let margin = us(timing.session_lease_us).saturating_sub(kill_at);
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_outlives_the_session_whatever_ends_it() {
+    fn the_kill_deadline_holds_however_the_watch_ends() {
         let kill_at = renewed(ms(0)).kill_at;
         for input in [
             Input::Order(Order::Lost),

@@ -125,7 +125,7 @@ fn a_replayer_that_dies_is_fenced_before_another_is_named() {
 }
 
 #[test]
-fn with_nobody_there_the_next_to_open_replays() {
+fn without_survivors_the_next_session_to_open_replays() {
     let mut cluster = Cluster::new(1);
     let dead = cluster.join(1);
     let (lockspace, _) = cluster.open(dead, "fs", true);

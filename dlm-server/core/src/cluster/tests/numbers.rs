@@ -67,7 +67,7 @@ fn what_a_lockspace_was_like_ends_with_it() {
 }
 
 #[test]
-fn the_one_that_ended_first_is_forgotten() {
+fn the_oldest_ended_lockspace_is_forgotten_first() {
     let (mut cluster, session) = cluster();
     let (kept, _) = cluster.open(session, "open all the time", false);
     cluster.visit(session, "first");

@@ -43,7 +43,7 @@ fn a_version_that_all_speak_is_found_and_never_left() {
 }
 
 #[test]
-fn who_says_goodbye_is_gone_at_once() {
+fn goodbye_purges_the_session_at_once() {
     let mut cluster = Cluster::new(1);
     let session = cluster.join(1);
     let (lockspace, _) = cluster.open(session, "a", true);

@@ -184,7 +184,7 @@ fn a_slot_in_nobodys_reach_is_recovered_elsewhere() {
 }
 
 #[test]
-fn the_last_epoch_is_the_last() {
+fn a_slots_epoch_never_exceeds_its_maximum() {
     let mut cluster = Cluster::new(1);
     let mut parts = cluster.state.parts();
     parts.slots[3].epoch = limits::EPOCH_MAX;
@@ -198,7 +198,7 @@ fn the_last_epoch_is_the_last() {
 }
 
 #[test]
-fn a_recovery_awaits_who_lived_then_and_closes_what_the_dead_had() {
+fn recovery_awaits_live_sessions_and_closes_lockspaces_of_dead_ones() {
     let mut cluster = Cluster::new(2);
     let (dead, lives, idle) = (cluster.join(1), cluster.join(2), cluster.join(3));
     let (lockspace, _) = cluster.open(dead, "a", false);

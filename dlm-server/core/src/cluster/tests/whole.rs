@@ -40,7 +40,7 @@ fn an_entry_is_applied_once() {
 }
 
 #[test]
-fn limits_are_named() {
+fn each_cluster_limit_has_a_named_refusal() {
     let mut cluster = Cluster::new(1);
     let session = cluster.join(0);
     for number in 0..limits::LOCKSPACES_OF_SESSION_MAX {

@@ -86,7 +86,7 @@ fn the_youngest_waiter_gives_way_and_the_others_go_on() {
 }
 
 #[test]
-fn a_wait_that_came_later_is_another_one() {
+fn a_stale_victim_does_not_end_a_later_wait() {
     let mut table = ring(&[RequestFlags::empty(); 2]);
     let [Some(old)] = victims(&table)[..] else {
         panic!("{:?}", victims(&table));
@@ -112,7 +112,7 @@ fn a_wait_that_came_later_is_another_one() {
 }
 
 #[test]
-fn who_chose_to_wait_is_exempt() {
+fn a_nodlckwt_waiter_is_never_the_victim() {
     let none = RequestFlags::empty();
     let table = ring(&[none, none, RequestFlags::NODLCKWT]);
     let victim = victims(&table)[0].expect("a victim");

@@ -127,7 +127,7 @@ fn a_session_that_was_declared_dead_is_not_renewed_before_the_log_says_so() {
 }
 
 #[test]
-fn a_leader_that_was_stopped_counts_on_from_there() {
+fn a_leaders_pause_does_not_count_against_leases() {
     let mut coordinator = Coordinator::new(TIMING, false);
     run(&mut coordinator, 0, 100_000);
     let woken = 100_000 + TIMING.session_lease_us;

@@ -14,7 +14,7 @@ const LOCKS: u64 = 40;
 /// With two servers, one client holds locks and another waits for them. The first client sends operations but misses
 /// the replies. A third server then starts and takes a third of the slots, and the client reconnects.
 #[test]
-fn what_was_answered_before_a_move_is_answered_again_after_it() {
+fn replies_missed_before_a_move_are_resent_after_it() {
     seeds(|seed| {
         // A new incarnation would lose its slots, and a deaf client would then fail to claim and be evicted.
         let mut world = World::keeping(seed, &[0, 1], Config::DEFAULT.entries_kept);

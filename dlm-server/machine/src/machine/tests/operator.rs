@@ -119,7 +119,7 @@ fn a_wait_ends_at_the_master_of_its_slot_and_only_once() {
 }
 
 #[test]
-fn nothing_is_ended_without_a_lease() {
+fn a_server_without_a_lease_refuses_to_end_waits_or_purge() {
     seeds(|seed| {
         let (mut world, victim, slot, op) = deadlock(seed);
         let (server, epoch) = (world.master_of(slot), world.epoch_of(slot));

@@ -14,7 +14,7 @@ use dlm_core::SlotId;
 
 /// A server that lags behind the log keeps serving while its lease holds.
 #[test]
-fn who_opened_a_lockspace_is_not_refused_by_a_server_that_has_yet_to_hear_of_it() {
+fn a_lagging_server_does_not_refuse_a_newly_opened_lockspace() {
     seeds(|seed| {
         let mut world = World::with_clients(seed, 1, ClusterOptions::default());
         let opens = world.client();
@@ -181,7 +181,7 @@ fn a_session_that_expires_is_fenced_and_purged_and_its_waiters_are_granted() {
 
 /// The lockspace demands more than the lease and no command is configured, so an operator must confirm.
 #[test]
-fn where_the_lease_is_not_enough_and_no_command_is_configured_somebody_vouches() {
+fn a_fenced_lockspace_without_a_fence_command_waits_for_an_operator() {
     seeds(|seed| {
         let options = ClusterOptions {
             fenced: true,
@@ -204,7 +204,7 @@ fn where_the_lease_is_not_enough_and_no_command_is_configured_somebody_vouches()
 
 /// The session gets the replay order well before its next keepalive is due, and again from a new leader.
 #[test]
-fn who_is_to_replay_a_journal_hears_of_it_soon_and_the_locks_wait_for_that() {
+fn the_replayer_is_notified_promptly_and_locks_wait_for_the_replay() {
     seeds(|seed| {
         let options = ClusterOptions {
             replayed: true,
