@@ -7,7 +7,8 @@
 //!   a lock, read, `stat`, `open` or page fault of that file on their mount.
 //! - A change may begin without another node's new size, if no such call came first. Until it returns, a read on its
 //!   mount may see zeros: past the end after a truncation, and after growth, if the change is a write past the old end,
-//!   in the old last page and the first one written.
+//!   in the old last page and the first one written. After a truncation, a page fault beside such a change does not count
+//!   as hearing the size.
 //! - The file position after an append may be wrong.
 //! - A rename may be refused for its target although its source is gone by then, because the kernel looks the two up one
 //!   after the other. It changes nothing.

@@ -227,8 +227,10 @@ impl Player<'_> {
             Err(error) => return Err(format!("{way:?} failed: {error}")),
         };
         // If the other node has changed the size, it has taken the pages too, so a load that works follows a fault.
-        if way.asks_for_size() || (way == Get::Load && got.is_some()) {
+        if way.asks_for_size() {
             self.versions.hear(self.program.side(), before);
+        } else if way == Get::Load && got.is_some() {
+            self.versions.hear_by_fault(before);
         }
         (self.versions).check_bytes(before, way, &range, got.as_deref())
     }

@@ -102,6 +102,18 @@ impl<'a> Versions<'a> {
         heard.fetch_max(before.done as u64, SeqCst);
     }
 
+    /// Notes that a load has worked. Its fault cannot lower the size during a change that began with a larger one: the
+    /// kernel takes no size then, and the change may be waiting for the page. Later loads find that page cached.
+    pub(super) fn hear_by_fault(&self, before: Before) {
+        let since_heard = Before {
+            done: before.heard,
+            ..before
+        };
+        if self.leeway(since_heard, self.board.get(BEGUN)).size == 0 {
+            self.hear(before.side, before);
+        }
+    }
+
     pub(super) fn has_heard(&self, side: usize) -> bool {
         self.board.get(HEARD + side) == self.board.get(DONE)
     }
