@@ -19,10 +19,6 @@ pub(super) async fn serve(
     context: &Arc<ServiceContext>,
     vital: &mut Vital,
 ) -> Result<Option<SocketAddr>, ServeError> {
-    if cfg!(demo) {
-        // The demo asks for none, and the compiler can skip the rest.
-        return Ok(None);
-    }
     let metrics = || context.metrics.clone();
     let whole = Site::whole(Arc::clone(context), metrics());
     let ports = [

@@ -40,10 +40,6 @@ impl Export {
     /// # Errors
     /// If the endpoint is invalid.
     pub(super) fn new(settings: &Settings) -> Result<Option<Self>, ExporterBuildError> {
-        if cfg!(demo) {
-            // The demo exports no spans, and this lets the compiler drop the rest.
-            return Ok(None);
-        }
         let Some(endpoint) = &settings.otlp_endpoint else {
             return Ok(None);
         };
