@@ -9,6 +9,7 @@
 //! | Nothing ends before the answers that gave the names are applied. | A starved thread would begin a name's lifetime afterwards. |
 //! | A name that outlives its lifetime has ended, even while its expiry waits. | Expiry needs the kernel's lock on the directory. Two nodes that remove names would hold theirs, and wait for each other. |
 //! | No name is expired or begun while a rename is under way, and its target counts as cached. | The kernel moves a name together with its lifetime. |
+//! | The driver raises the loan to EX if this node changes a cached name. | Another node could see the change while a starved thread has yet to apply it here. |
 //! | A recall begins no name. | A busy reader could keep the loan for ever. |
 //! | Absence is never cached. | Some kernels cannot expire it. |
 //!

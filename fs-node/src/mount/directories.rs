@@ -84,6 +84,28 @@ impl Daemon {
         }
     }
 
+    /// Keeps other nodes from seeing a change of these names while this kernel may still show the old state, which it
+    /// does until the caller's thread has applied the answer. The caller holds the directories in EX.
+    ///
+    /// A loan in EX makes even a reader on another node recall the names, and their expiry waits for that thread.
+    pub(super) fn hide_change(self: &Arc<Self>, names: &[(&Arc<Inode>, &[u8])]) {
+        let is_cached = |&(directory, name): &(&Arc<Inode>, &[u8])| {
+            directory.state().has_names(|names| names.may_have(name))
+        };
+        if !names.iter().any(is_cached) {
+            return;
+        }
+        for &(directory, name) in names {
+            if !directory.state().has_names(NameCache::is_lent) {
+                self.step_names(directory, Input::Cached(name.to_vec()));
+            }
+            let state = directory.state();
+            if state.has_names(NameCache::is_lent) {
+                (self.filesystem.glocks).lend(GlockName::inode(directory.number), State::Ex);
+            }
+        }
+    }
+
     /// Ends a directory's names, and waits until its loan is returned.
     pub(super) fn recall_names(self: &Arc<Self>, inode: &Arc<Inode>) {
         self.step_names(inode, Input::Recalled);

@@ -177,8 +177,9 @@ impl Call {
     }
 
     pub(super) fn remove(&self, name: &[u8], is_directory: bool) -> Result<(), Errno> {
-        let gone =
-            self.change(|fs, owner, parent| fs.remove_name(owner, parent, name, is_directory))?;
+        let hide = || self.daemon.hide_change(&[(&self.inode, name)]);
+        let gone = self
+            .change(|fs, owner, parent| fs.remove_name(owner, parent, name, is_directory, &hide))?;
         self.daemon.lost_last_name(gone);
         Ok(())
     }
@@ -192,9 +193,11 @@ impl Call {
     ) -> Result<(), Errno> {
         let target = self.with(to.0)?;
         let _pin = target.pin()?;
+        let names = [(&self.inode, from), (&target.inode, to.1)];
+        let hide = || self.daemon.hide_change(&names);
         self.moving_names(from, (&target, to.1), mode == RenameMode::Exchange, || {
             let moved = self.change(|fs, owner, old| {
-                fs.move_name_leaving(owner, (old, from), to, mode, whiteout)
+                fs.move_name_leaving(owner, (old, from), to, mode, whiteout, &hide)
             })?;
             let (old, new) = (self.place(from), target.place(to.1));
             for (number, from, to) in [(moved.forth, old, new), (moved.back, new, old)] {

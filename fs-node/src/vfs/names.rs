@@ -203,7 +203,7 @@ impl Filesystem {
     /// # Errors
     /// As [`namespace::unlink`].
     pub(crate) fn unlink(&self, owner: Owner, parent: u64, name: &[u8]) -> Result<(), IoError> {
-        self.remove_name(owner, parent, name, false)
+        self.remove_name(owner, parent, name, false, &|| ())
             .map(|gone| self.free_later(gone))
     }
 
@@ -217,7 +217,7 @@ impl Filesystem {
         parent: u64,
         name: &[u8],
     ) -> Result<(), IoError> {
-        self.remove_name(owner, parent, name, true)
+        self.remove_name(owner, parent, name, true, &|| ())
             .map(|gone| self.free_later(gone))
     }
 
@@ -228,12 +228,14 @@ impl Filesystem {
     }
 
     /// Removes a name. Returns its inode if that was the last one, and the caller must pass it to [`Self::orphaned`].
+    /// Calls `changed` before any other node can see the change.
     pub(crate) fn remove_name(
         &self,
         owner: Owner,
         parent: u64,
         name: &[u8],
         is_directory: bool,
+        changed: &dyn Fn(),
     ) -> Result<Option<Inum>, IoError> {
         let gone = again(|| {
             let inode = self
@@ -250,6 +252,7 @@ impl Filesystem {
                 true => namespace::remove_directory(transaction, &dentry).map(Some),
                 false => namespace::unlink(transaction, &dentry),
             })
+            .inspect(|_| changed())
         })?;
         Ok(gone.inspect(|inum| self.orphans.awaited.add(inum.address)))
     }
@@ -301,11 +304,13 @@ impl Filesystem {
         to: (u64, &[u8]),
         mode: RenameMode,
     ) -> Result<Option<Inum>, IoError> {
-        Ok(self.move_name_leaving(owner, from, to, mode, None)?.gone)
+        Ok(self
+            .move_name_leaving(owner, from, to, mode, None, &|| ())?
+            .gone)
     }
 
     /// Works like [`Self::move_name`]. If `whiteout` names a user and a group, leaves a whiteout of theirs under the old
-    /// name, as [`namespace::rename_with_whiteout`] does.
+    /// name, as [`namespace::rename_with_whiteout`] does. Calls `changed` before any other node can see the change.
     pub(crate) fn move_name_leaving(
         &self,
         owner: Owner,
@@ -313,6 +318,7 @@ impl Filesystem {
         (new, to): (u64, &[u8]),
         mode: RenameMode,
         whiteout: Option<(u32, u32)>,
+        changed: &dyn Fn(),
     ) -> Result<Moved, IoError> {
         // No directory moves without this glock, so ancestry stays stable.
         let moves = (old != new).then(|| self.hold_renames(owner)).transpose()?;
@@ -341,6 +347,7 @@ impl Filesystem {
                 None => namespace::rename(transaction, &from, &to, mode),
                 Some(ids) => namespace::rename_with_whiteout(transaction, &from, &to, mode, ids),
             })?;
+            changed();
             Ok(Moved {
                 forth: inode,
                 back: target.filter(|_| mode == RenameMode::Exchange),

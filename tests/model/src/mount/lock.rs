@@ -65,6 +65,14 @@ impl Lock {
         });
     }
 
+    /// Raises a loan to EX. The caller has a holder.
+    pub(super) fn raise_loan(&mut self, masters: &Masters, node: usize) {
+        self.step(masters, node, |site, answers| {
+            site.glock.lend(State::Ex);
+            site.step(Input::Timer, answers);
+        });
+    }
+
     pub(super) fn hear(&mut self, masters: &Masters, node: usize) {
         self.step(masters, node, Site::hear);
     }

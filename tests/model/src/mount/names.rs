@@ -63,6 +63,8 @@ pub enum Sabotage {
     HiddenRename,
     /// Caches a name from which this node has once renamed the same file.
     CachesReturned,
+    /// Lets the other node read a change that this node's kernel has not applied.
+    ShowsEarly,
 }
 
 /// The programs of two nodes, and their circumstances.
@@ -532,8 +534,32 @@ impl Pair {
                 .steps
                 .extend(is_followed.then_some(Step::EndRename(from, to)));
         }
+        let node = thread.node;
+        if is_done && self.sabotage != Some(Sabotage::ShowsEarly) {
+            self.hide_change(masters, node, [from, to.unwrap_or(from)]);
+        }
         for directory in directories(from, to.unwrap_or(from)) {
-            self.locks[directory].release(masters, thread.node, id);
+            self.locks[directory].release(masters, node, id);
+        }
+    }
+
+    fn hide_change(&mut self, masters: &Masters, node: usize, names: [Name; 2]) {
+        let cache = |pair: &Self, name| {
+            pair.nodes[node].directories[directory_of(name)]
+                .cache
+                .clone()
+        };
+        if !names
+            .iter()
+            .any(|&name| cache(self, name).may_have(&[name]))
+        {
+            return;
+        }
+        for name in names {
+            if !cache(self, name).is_lent() {
+                self.tell(masters, node, directory_of(name), Input::Cached(vec![name]));
+            }
+            self.locks[directory_of(name)].raise_loan(masters, node);
         }
     }
 }
@@ -668,9 +694,11 @@ impl World for Pair {
         let has_stale_name = |node: usize| {
             self.nodes[node].entries.iter().flatten().any(|entry| {
                 let is_used = entry.is_listed && !entry.is_distrusted && entry.life > 0;
-                is_used
-                    && self.stored[usize::from(entry.name)] != Some(entry.inode)
-                    && !self.threads_of(node).any(|it| it.is_changing(entry.name))
+                let lock = &self.locks[directory_of(entry.name)];
+                let is_read = |id: usize| self.threads[id].node != node && lock.is_held_by(id);
+                let is_hidden = self.threads_of(node).any(|it| it.is_changing(entry.name))
+                    && !(0..self.threads.len()).any(is_read);
+                is_used && self.stored[usize::from(entry.name)] != Some(entry.inode) && !is_hidden
             })
         };
         let stale = (0..2).any(has_stale_name).then_some(Fault::StaleName);

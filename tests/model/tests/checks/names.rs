@@ -94,6 +94,15 @@ fn a_lookup_that_a_rename_overtakes_gets_no_lifetime() {
 }
 
 #[test]
+fn no_node_sees_a_change_while_its_own_kernel_shows_the_old_name() {
+    for change in [Unlink(0), Rename(1, 0), Rename(0, 3)] {
+        let scene = scene(&[&[change]], &[Stat(0)]);
+        assert_clean(&scene);
+        assert_found(scene, Some(Sabotage::ShowsEarly), Fault::StaleName);
+    }
+}
+
+#[test]
 fn dropping_all_names_at_once_detaches_a_mount() {
     assert_found(mounted(), Some(Sabotage::AllAtOnce), Fault::DetachedMount);
 }
