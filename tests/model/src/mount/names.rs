@@ -535,7 +535,11 @@ impl Pair {
                 .extend(is_followed.then_some(Step::EndRename(from, to)));
         }
         let node = thread.node;
-        if is_done && self.sabotage != Some(Sabotage::ShowsEarly) {
+        let shows = matches!(
+            self.sabotage,
+            Some(Sabotage::ShowsEarly | Sabotage::HiddenRename)
+        );
+        if is_done && !shows {
             self.hide_change(masters, node, [from, to.unwrap_or(from)]);
         }
         for directory in directories(from, to.unwrap_or(from)) {
