@@ -85,9 +85,8 @@ impl Call {
         let held = daemon.hold(self.owner, number, State::Sh)?;
         let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
         let known = self.with(number).ok();
-        let follows_moves = daemon.is_shared && name != b".";
         if let Some(known) = &known
-            && follows_moves
+            && self.follows_moves(name)
             && self.has_moved(&known.inode, name, &dinode)
         {
             match (name_use, dinode.is_directory()) {
@@ -117,8 +116,13 @@ impl Call {
                 name_use,
             );
         }
-        let child = self.remember(&dinode);
-        if follows_moves {
+        Ok(self.give(name, dinode, pin))
+    }
+
+    /// Makes the answer that gives the kernel an inode. The caller holds its glock and the directory's.
+    fn give(&self, name: &[u8], dinode: Dinode, pin: Option<Arc<CachedInode>>) -> Entry {
+        let (daemon, child) = (&self.daemon, self.remember(&dinode));
+        if self.follows_moves(name) {
             self.found(&child.inode, name, &dinode);
         }
         // A new size makes the kernel lock pages before it begins the name's lifetime.
@@ -139,7 +143,11 @@ impl Call {
                 self.note_cached(&child.inode, name);
             }
         }
-        Ok(entry)
+        entry
+    }
+
+    fn follows_moves(&self, name: &[u8]) -> bool {
+        self.daemon.is_shared && name != b"."
     }
 
     /// Creates an inode in this directory, without a name for `O_TMPFILE`.
