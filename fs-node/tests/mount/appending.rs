@@ -1,7 +1,7 @@
-//! Reads through a handle with `O_RDWR | O_APPEND`, which bypasses the kernel's cache on a shared volume.
+//! Handles with `O_APPEND`, which bypass the kernel's cache on a shared volume.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{Seek, SeekFrom, Write};
 
 use crate::python::Python;
 use crate::site::Site;
@@ -95,5 +95,22 @@ fn a_read_into_a_shared_mapping_of_the_volume_is_refused() {
         }
         assert_eq!(python.ask("plain.read_to(buffer.at, 100)"), "100");
         assert_eq!(site.read("buffer"), letters(100).as_bytes());
+    });
+}
+
+/// The position shows where the kernel thinks that the record ended. It raises its size to there before the daemon can
+/// lower it, which is why the checker lets a read beside the append see zeros up to that place.
+#[test]
+fn an_append_after_a_truncation_elsewhere_lands_at_the_new_end() {
+    on_two_mounts(|site| {
+        fs::write(site.path(1, "log"), letters(BYTES)).unwrap();
+        let open = |side| File::options().append(true).open(site.path(side, "log"));
+        let mut log = open(1).unwrap();
+        open(0).unwrap().set_len(10).unwrap();
+        log.write_all(b"OURS").unwrap();
+        let position = log.stream_position().unwrap();
+        assert_eq!(position, BYTES as u64 + 4, "the manual's limit is gone");
+        assert_eq!(log.seek(SeekFrom::End(0)).unwrap(), 14);
+        assert_eq!(site.read("log"), (letters(10) + "OURS").as_bytes());
     });
 }

@@ -10,7 +10,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::calls;
 use super::program::{Board, Checked, Program, open_or_create, require};
-use super::versions::{COUNTERS, FILE_BYTES_MAX, Versions};
+use super::versions::{COUNTERS, FILE_BYTES_MAX, Versions, Written};
 use super::ways::{Flush, Get, Lock, Measure, Opened, PIECE_BYTES_MAX, Put};
 use crate::page::PAGE_BYTES;
 
@@ -303,7 +303,7 @@ impl Player<'_> {
     }
 
     fn publish(&self, bytes: &[u8], call: impl FnOnce() -> Checked) -> Checked {
-        self.versions.change(self.program.side(), bytes, None, call)
+        (self.versions).change(self.program.side(), bytes, &Written::default(), call)
     }
 
     fn put(&self, opened: &Opened, way: Put, range: Range<usize>) -> Checked {
@@ -311,7 +311,12 @@ impl Player<'_> {
         file.resize(file.len().max(range.end), 0);
         file[range.clone()].copy_from_slice(&bytes);
         let put = || opened.put(self.program, way, range.start, &bytes);
-        (self.versions).change(self.program.side(), &file, Some(range.start), put)
+        let is_append = matches!(way, Put::Append | Put::AppendReadable);
+        let written = Written {
+            at: range.start,
+            appended: if is_append { range.len() } else { 0 },
+        };
+        (self.versions).change(self.program.side(), &file, &written, put)
     }
 
     fn fetch_add(&self, opened: &Opened, at: usize) -> Checked {

@@ -22,11 +22,12 @@ const DONE: usize = 1;
 /// For each mount, the oldest version whose size its kernel may still believe in.
 const HEARD: usize = 2;
 const SIZES: usize = 4;
-/// For each version, the mount that made it, that mount's `HEARD` before, and the offset if it was a write.
+/// For each version, the mount that made it, that mount's `HEARD` before, and the fields of [`Written`].
 const SIDES: usize = SIZES + KEPT;
 const HEARD_BEFORE: usize = SIDES + KEPT;
 const WRITTEN_AT: usize = HEARD_BEFORE + KEPT;
-pub(super) const COUNTERS: usize = WRITTEN_AT + KEPT;
+const APPENDED: usize = WRITTEN_AT + KEPT;
+pub(super) const COUNTERS: usize = APPENDED + KEPT;
 
 pub(super) struct Versions<'a> {
     board: &'a Board,
@@ -39,6 +40,14 @@ pub(super) struct Before {
     done: usize,
     heard: usize,
     side: usize,
+}
+
+/// The write that makes a version. Any other change has zeros.
+#[derive(Default)]
+pub(super) struct Written {
+    pub(super) at: usize,
+    /// Its length, if the kernel picks its offset. The kernel then adds that to whatever size it believes in.
+    pub(super) appended: usize,
 }
 
 /// What a read may see while its mount runs a change that began without the other node's size.
@@ -69,7 +78,7 @@ impl<'a> Versions<'a> {
         &self,
         side: usize,
         to: &[u8],
-        written_at: Option<usize>,
+        written: &Written,
         call: impl FnOnce() -> Checked,
     ) -> Checked {
         let (old, keeps_size) = (self.board.get(DONE), self.size() == to.len());
@@ -78,7 +87,8 @@ impl<'a> Versions<'a> {
         self.board.set(SIZES + new % KEPT, to.len());
         self.board.set(SIDES + new % KEPT, side);
         (self.board).set(HEARD_BEFORE + new % KEPT, self.board.get(HEARD + side));
-        (self.board).set(WRITTEN_AT + new % KEPT, written_at.unwrap_or(0));
+        self.board.set(WRITTEN_AT + new % KEPT, written.at);
+        self.board.set(APPENDED + new % KEPT, written.appended);
         self.board.set(BEGUN, new);
         call()?;
         self.board.set(DONE, new);
@@ -188,7 +198,7 @@ impl<'a> Versions<'a> {
     fn leeway(&self, before: Before, begun: usize) -> Leeway {
         let mut leeway = Leeway::default();
         for version in (before.done + 1..=begun).take(KEPT) {
-            let [side, heard, written_at] = [SIDES, HEARD_BEFORE, WRITTEN_AT]
+            let [side, heard, written_at, appended] = [SIDES, HEARD_BEFORE, WRITTEN_AT, APPENDED]
                 .map(|first| self.board.get(first + version % KEPT));
             if side != before.side {
                 continue;
@@ -196,7 +206,7 @@ impl<'a> Versions<'a> {
             let size = self.size_of(version - 1);
             for believed in self.sizes(heard..=version - 1) {
                 if believed > size {
-                    leeway.size = leeway.size.max(believed);
+                    leeway.size = leeway.size.max(believed + appended);
                 } else if believed < size && written_at > believed {
                     (leeway.pages).extend([believed, written_at].map(|at| at / PAGE_BYTES));
                 }
