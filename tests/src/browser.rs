@@ -7,10 +7,9 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
+use glockwork_testing::needs::has_installed;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::machine;
 
 /// How long the browser may take for anything; the first page on a busy machine takes longest.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -56,7 +55,7 @@ impl Browser {
     /// If there is none and `GLOCKWORK_REQUIRE` names `chromium`, or if it does not start.
     #[must_use]
     pub fn start() -> Option<Self> {
-        if !machine::has_chromium() {
+        if !has_installed("chromium", "chromium") {
             return None;
         }
         let profile = tempfile::tempdir().expect("a temporary directory");

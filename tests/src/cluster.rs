@@ -6,11 +6,18 @@ use std::path::{Path, PathBuf};
 use dlm_client::{HoldTime, Servers};
 use dlm_server::embedded::Server;
 use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, NodeError, OnWithdraw, Policy, QuotaMode};
+use glockwork_testing::needs::has;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use crate::volume;
 pub use crate::volume::file;
+
+/// Checks for userfaultfd, which every node in a test needs.
+#[must_use]
+pub fn has_userfaultfd() -> bool {
+    has("uffd", fs_node::userfaultfd_available())
+}
 
 /// A lock server, a volume, and nodes. Everything goes when it is dropped.
 #[derive(Debug)]

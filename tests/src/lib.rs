@@ -1,12 +1,10 @@
-//! Shared code for the cross-crate tests, such as an in-process cluster, a watchdog, and the rule for machines that
-//! lack a feature.
+//! Clusters for tests, in one process and in many, and the tools that replay recordings and write pages of the manual.
 
 pub mod browser;
 pub mod cluster;
 pub mod collector;
 pub mod deadline;
 pub mod fuzz;
-pub mod machine;
 pub mod oracle;
 pub mod process;
 pub mod reference;

@@ -10,7 +10,7 @@ use dlm_client::{
     SessionId,
 };
 
-use crate::scripted::Script;
+use super::scripted::Script;
 
 /// What a test waits for happens within seconds or never.
 pub(crate) async fn within<T>(what: impl Future<Output = T>) -> T {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use dlm_client::{Client, ConnectError, ConnectOptions, Mode, Servers, Tls};
 use tonic::transport::{Certificate, Identity, ServerTlsConfig};
 
-use crate::scripted::Script;
-use crate::session::within;
+use super::scripted::Script;
+use super::session::within;
 
 const CA: &str = "\
 -----BEGIN CERTIFICATE-----

@@ -3,8 +3,8 @@
 use dlm_client::{Role, State};
 use serde_json::Value;
 
-use crate::node::Node;
-use crate::stage::{PATIENCE, join, serve, succeeds};
+use super::node::Node;
+use super::stage::{PATIENCE, join, serve, succeeds};
 
 async fn listed(endpoint: &str) -> Value {
     let text = succeeds(endpoint, &["caches", "--json"]).await;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use dlm_client::glocks::{GlockConfig, Glocks, Holder, HolderRequest, Objects};
 use dlm_client::{Client, GlockName, HolderFlags, Mode, Owner, Role, State};
+use glockwork_testing::needs::has_program;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::machine::has_gfs2_utils;
-use crate::stage::{PATIENCE, fails, join, serve, succeeds};
+use super::stage::{PATIENCE, fails, join, serve, succeeds};
 
 struct File;
 
@@ -210,7 +210,8 @@ async fn the_tree_is_that_of_debugfs_for_each_node() {
 /// The real thing, on a debugfs and a /proc of its own.
 #[tokio::test]
 async fn glocktop_reads_the_tree() {
-    if !has_gfs2_utils() {
+    let probe = "unshare -m sh -c 'command -v glocktop && mount -t tmpfs none /proc && test -d /sys/kernel/debug'";
+    if !has_program("gfs2-utils", probe) {
         return;
     }
     let cluster = Cluster::start().await;

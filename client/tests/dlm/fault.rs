@@ -5,7 +5,7 @@ use std::time::Duration;
 use dlm_client::Mode;
 use tokio::time::timeout;
 
-use crate::stage::{PATIENCE, fails, join, run, serve, serve_allowing_faults, succeeds};
+use super::stage::{PATIENCE, fails, join, run, serve, serve_allowing_faults, succeeds};
 
 #[tokio::test]
 async fn a_session_that_is_cut_off_waits_and_goes_on_when_it_is_healed() {

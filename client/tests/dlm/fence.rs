@@ -10,8 +10,8 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-use crate::engine::{Fake, FakeEngine, Run};
-use crate::stage::{PATIENCE, dlm, eventually, run, serve};
+use super::engine::{Fake, FakeEngine, Run};
+use super::stage::{PATIENCE, dlm, eventually, run, serve};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// As servers give it: the cluster, how old the session is, what is left of its lease.

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::timeout;
 
-use crate::stage::{PATIENCE, dlm, eventually, join, run, serve, succeeds};
+use super::stage::{PATIENCE, dlm, eventually, join, run, serve, succeeds};
 
 /// Somebody who holds, somebody who waits for it, and somebody with something else.
 struct Scene {

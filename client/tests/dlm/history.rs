@@ -3,8 +3,8 @@
 use dlm_client::{Mode, Role, State};
 use serde_json::Value;
 
-use crate::node::Node;
-use crate::stage::{fails, join, run, serve, succeeds};
+use super::node::Node;
+use super::stage::{fails, join, run, serve, succeeds};
 
 fn kinds(history: &str) -> Vec<Value> {
     let document: Value = serde_json::from_str(history).expect("a document");

@@ -7,8 +7,8 @@ use dlm_server::embedded::Server;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use crate::stage::{comes_to, eventually, is_alive, is_stopped, join, serve, servers};
-use crate::terminal::Terminal;
+use super::stage::{comes_to, eventually, is_alive, is_stopped, join, serve, servers};
+use super::terminal::Terminal;
 
 const CTRL_C: &str = "\u{3}";
 const CTRL_D: &str = "\u{4}";

@@ -6,8 +6,8 @@ use dlm_client::{Mode, RequestFlags};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::session::Session;
-use crate::stage::{PATIENCE, dlm, fails, join, run, serve, succeeds};
+use super::session::Session;
+use super::stage::{PATIENCE, dlm, fails, join, run, serve, succeeds};
 
 fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))

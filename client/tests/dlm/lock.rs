@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use crate::stage::{Held, dlm, fails, join, run, serve, servers, succeeds};
+use super::stage::{Held, dlm, fails, join, run, serve, servers, succeeds};
 
 #[tokio::test]
 async fn the_lock_is_held_while_the_command_runs() {

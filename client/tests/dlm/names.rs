@@ -2,7 +2,7 @@
 
 use dlm_client::{Mode, ResourceName, names};
 
-use crate::stage::{comes_to, dlm, join, run, serve, succeeds};
+use super::stage::{comes_to, dlm, join, run, serve, succeeds};
 
 #[tokio::test]
 async fn an_empty_name_is_refused_and_an_empty_variable_is_not_set() {

@@ -3,7 +3,7 @@
 use dlm_client::asts::{Ast, AstEvents, Asts};
 use dlm_client::{Client, Lockspace, Mode, Owner, RequestFlags};
 
-use crate::stage;
+use super::stage;
 
 pub(crate) struct Session {
     pub(crate) number: u64,

@@ -5,9 +5,9 @@ use std::fs;
 use dlm_client::{Role, State};
 use rustix::termios::{LocalModes, tcgetattr};
 
-use crate::node::Node;
-use crate::stage::{PATIENCE, run, serve, succeeds};
-use crate::terminal::Terminal;
+use super::node::Node;
+use super::stage::{PATIENCE, run, serve, succeeds};
+use super::terminal::Terminal;
 
 /// Two nodes that wait for each other, and what is done meanwhile.
 async fn during_a_deadlock<T>(endpoint: &str, look: impl Future<Output = T>) -> T {

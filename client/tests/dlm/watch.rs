@@ -8,8 +8,8 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 use tokio::time::timeout;
 
-use crate::node::Node;
-use crate::stage::{PATIENCE, dlm, join, serve};
+use super::node::Node;
+use super::stage::{PATIENCE, dlm, join, serve};
 
 /// A `dlm watch` that runs.
 struct Watching {

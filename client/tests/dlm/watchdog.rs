@@ -6,7 +6,7 @@ use dlm_client::{Mode, inspect};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use crate::stage::{
+use super::stage::{
     Held, eventually, is_alive, is_stopped, join, run, serve, serve_allowing_faults, servers,
     succeeds,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dlm_client::glocks::{GlockError, Holder, HolderRequest};
 use dlm_client::{GlockName, State};
 
-use crate::stage::{Node, PLAIN, request, server, within};
+use super::stage::{Node, PLAIN, request, server, within};
 
 const fn ex(number: u64) -> HolderRequest {
     HolderRequest {

@@ -4,7 +4,7 @@ use dlm_client::asts::{Ast, AstEvents, Ticket};
 use dlm_client::{LockError, LockId, Mode, Owner, Refusal, RequestFlags, Status, Value};
 use tokio_stream::StreamExt;
 
-use crate::stage::{client, lockspace, server, within};
+use super::stage::{client, lockspace, server, within};
 
 const PLAIN: RequestFlags = RequestFlags::empty();
 

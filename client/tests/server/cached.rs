@@ -5,7 +5,7 @@ use std::task::Poll;
 
 use dlm_client::{Access, CacheHooks, LockError, Lockspace, Mode};
 
-use crate::stage::{lockspace, server, within};
+use super::stage::{lockspace, server, within};
 
 type Calls = Arc<Mutex<Vec<&'static str>>>;
 
@@ -139,7 +139,7 @@ async fn leaving_the_lockspace_writes_back_first() {
     free(&b, "x").await;
 
     // A table of glocks is its owner's to release.
-    let node = crate::stage::Node::start(&server, "node").await;
+    let node = super::stage::Node::start(&server, "node").await;
     drop(node.lock(dlm_client::State::Ex).await.unwrap());
     let space = node.client.lockspace("volume").await.unwrap();
     assert_eq!(space.clone().leave().await, Err(LockError::GlocksInUse));

@@ -5,7 +5,7 @@ use dlm_client::{ClusterOptions, GlockName, GlockType, GlockValue, LockspaceOpti
 use dlm_client::{State, ValueLength};
 use tokio::runtime::Runtime;
 
-use crate::stage::{
+use super::stage::{
     FILE, Hooks, Node, PLAIN, client, fence, lockspace_of, request, server, within,
 };
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dlm_client::{LockError, Lockspace, Mode, Refusal, RequestFlags};
 use tokio_stream::StreamExt;
 
-use crate::stage::{lockspace, server, within};
+use super::stage::{lockspace, server, within};
 
 /// Returns when the server has read everything that this session sent before.
 async fn barrier(lockspace: &Lockspace) {

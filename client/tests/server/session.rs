@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use dlm_client::glocks::{GlockConfig, GlockError};
 use dlm_client::{Client, ConnectError, ConnectOptions, LockError, Mode, Servers, State};
 
-use crate::stage::{FILE, Hooks, Node, client, lockspace, request, server, within};
+use super::stage::{FILE, Hooks, Node, client, lockspace, request, server, within};
 
 #[tokio::test]
 async fn a_server_that_is_not_there_is_named_in_one_line() {

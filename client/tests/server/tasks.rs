@@ -6,7 +6,7 @@ use dlm_client::glocks::{GlockConfig, Glocks, Objects};
 use dlm_client::{ClusterOptions, GlockName, Mode, State, inspect};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::stage::{
+use super::stage::{
     Hooks, Node, PLAIN, client, lockspace, lockspace_of, request, server, servers, within,
 };
 

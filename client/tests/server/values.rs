@@ -3,7 +3,7 @@
 use dlm_client::{CommandRefusal, LockError, LockspaceOptions, Mode, Owner, Refusal};
 use dlm_client::{RequestFlags, StatusFlags, Value, ValueBlock, ValueLength};
 
-use crate::stage::{client, lockspace, server, within};
+use super::stage::{client, lockspace, server, within};
 
 const PLAIN: RequestFlags = RequestFlags::empty();
 

@@ -8,10 +8,12 @@ use std::process::Command;
 use std::thread;
 
 use fs_node::gfs2::System;
+use glockwork_testing::needs::has_installed;
+use glockwork_testing::programs::program;
 use glockwork_volume::{Access, Device};
 use rustix::process::Signal;
 
-use crate::stage::{Mounted, Plan, Stage, has_program, program, run, umount};
+use crate::stage::{Mounted, Plan, Stage, run, umount};
 
 /// Mounts on `two`, prints the file `kept`, and unmounts.
 const VISIT: &str = r#"mkdir -p two; "$0" mount --alone volume two; cat two/kept; "$0" umount two"#;
@@ -178,7 +180,7 @@ fn a_mount_needs_no_userfaultfd() {
     const DENIED: &str = r#"[ ! -e /dev/userfaultfd ] || mount --bind /dev/null /dev/userfaultfd
         strace -fo calls --seccomp-bpf -e trace=userfaultfd -e inject=userfaultfd:error=EPERM sh -ec "$1" "$0"
         grep -q INJECTED calls"#;
-    let Some(stage) = Stage::new().filter(|_| has_program("strace", "strace")) else {
+    let Some(stage) = Stage::new().filter(|_| has_installed("strace", "strace")) else {
         return;
     };
     let script = VISIT.replace("cat", "seq 9999 >two/kept; tail -1");

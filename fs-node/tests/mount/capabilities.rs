@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 
+use glockwork_testing::needs::has;
 use rustix::fs::{self as sys, FallocateFlags, IFlags, XattrFlags};
 use rustix::io::Errno;
 
-use crate::machine::has;
 use crate::site::Site;
 use crate::sizes::on_two_mounts;
 

@@ -24,8 +24,6 @@
 
 mod appends;
 mod calls;
-#[path = "../hosts/emulator.rs"]
-mod emulator;
 mod guest;
 mod names;
 mod order;
@@ -39,7 +37,9 @@ mod ways;
 mod words;
 
 use std::time::{Duration, Instant};
-use std::{env, fs};
+use std::{fs};
+
+use glockwork_testing::effort::is_long;
 
 use self::round::Game;
 use self::series::{Series, number, plan};
@@ -90,7 +90,11 @@ fn two_starved_mounts_pass() {
 }
 
 fn time(short_seconds: u64, long_seconds: u64) -> Duration {
-    let usual = env::var_os("GLOCKWORK_LONG").map_or(short_seconds, |_| long_seconds);
+    let usual = if is_long() {
+        long_seconds
+    } else {
+        short_seconds
+    };
     Duration::from_secs(number("GLOCKWORK_SECONDS").unwrap_or(usual))
 }
 

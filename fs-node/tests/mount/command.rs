@@ -7,10 +7,11 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
+use glockwork_testing::needs::has;
+use glockwork_testing::programs::program;
 use rustix::process::Signal;
 
-use crate::machine::{has, has_userfaultfd};
-use crate::stage::{Plan, Stage, free_addresses, is_mounted, program, run, until};
+use crate::stage::{Plan, Stage, free_addresses, is_mounted, run, until};
 
 /// Gives a script its own /dev and /sbin. The copies of other tests' mounts would keep their daemons from ending.
 const MACHINE: &str = r#"
@@ -310,7 +311,7 @@ fn a_failed_mount_stays_and_says_why() {
 
 #[test]
 fn a_node_with_a_mount_runs_workloads_and_exits_if_it_is_lost() {
-    let Some(stage) = Stage::new().filter(|_| has_userfaultfd()) else {
+    let Some(stage) = Stage::new().filter(|_| has("uffd", fs_node::userfaultfd_available())) else {
         return;
     };
     let [one, _other] = ["one", "other"].map(|name| {

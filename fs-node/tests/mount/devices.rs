@@ -9,11 +9,12 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::process::Command;
 
+use glockwork_testing::programs::program;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::net::{RecvAncillaryBuffer, RecvFlags, recvmsg};
 use rustix::process::Signal;
 
-use crate::stage::{Device, Mounted, Plan, Stage, program, run, until};
+use crate::stage::{Device, Mounted, Plan, Stage, run, until};
 
 fn with_device() -> Option<(Stage, Device)> {
     let stage = Stage::with(Plan {

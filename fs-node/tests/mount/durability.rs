@@ -8,13 +8,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
+use glockwork_testing::needs::{has, has_installed};
 use libc::{O_APPEND, O_DIRECT, O_DSYNC, O_RDWR, O_SYNC, O_WRONLY};
 use rustix::fs::{self as sys, FallocateFlags, IFlags, OFlags};
 use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 
-use crate::machine::has;
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::{Mounted, Stage, free_addresses, has_program, run};
+use crate::stage::{Mounted, Stage, free_addresses, run};
 
 /// Two of these do not fit into an inode, so a file goes through the journal first and past it afterwards.
 const RECORD: [u8; 3072] = [b'x'; 3072];
@@ -251,7 +251,7 @@ fn other_calls_on_a_synchronous_handle_survive() {
 
 #[test]
 fn synchronous_writes_survive_with_libaio_and_io_uring() {
-    let Some(mut trial) = Trial::new("rw").filter(|_| has_program("fio", "fio")) else {
+    let Some(mut trial) = Trial::new("rw").filter(|_| has_installed("fio", "fio")) else {
         return;
     };
     let probe = "--name=probe --ioengine=io_uring --filename=/dev/zero --size=4k";

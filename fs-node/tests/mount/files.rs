@@ -8,6 +8,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, chown};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use glockwork_testing::effort::is_long;
+use glockwork_testing::needs::has_installed;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use rustix::fs::{
@@ -17,7 +19,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use crate::stage::{Mounted, Plan, Stage, has_program, run, until};
+use crate::stage::{Mounted, Plan, Stage, run, until};
 
 const MIB: u64 = 1 << 20;
 const KEEP: FallocateFlags = FallocateFlags::KEEP_SIZE;
@@ -66,7 +68,7 @@ fn fill(mut file: File) -> Option<Errno> {
 
 #[test]
 fn access_lists_are_inherited_enforced_and_follow_the_mode() {
-    if !has_program("acl", "setfacl") {
+    if !has_installed("acl", "setfacl") {
         return;
     }
     on_pair(|stage, one, other| {
@@ -354,8 +356,7 @@ fn a_quota_refuses_blocks_until_a_file_is_removed() {
 
 #[test]
 fn a_large_directory_lists_every_name_once_while_thousands_are_open() {
-    let is_long = env::var_os("GLOCKWORK_LONG").is_some();
-    let (count, size, watchdog_seconds) = if is_long {
+    let (count, size, watchdog_seconds) = if is_long() {
         (100_000, "1g", 3000)
     } else {
         (2000, "64m", 240)
@@ -442,7 +443,7 @@ fn random_changes_give_the_same_bytes_as_on_the_hosts_filesystem() {
         .map_or_else(|_| std::process::id().into(), |seed| seed.parse().unwrap());
     println!("GLOCKWORK_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
-    let rounds = env::var_os("GLOCKWORK_LONG").map_or(30, |_| 500);
+    let rounds = if is_long() { 500 } else { 30 };
     let Some(stage) = sized("64m") else { return };
     let found = sys::statx(CWD, &stage.volume, AtFlags::empty(), StatxFlags::DIOALIGN).unwrap();
     let smallest = if found.stx_dio_offset_align == 512 {

@@ -5,7 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::thread;
 use std::time::Duration;
 
-use crate::machine::has;
+use glockwork_testing::needs::has;
+
 use crate::python::Python;
 use crate::stage::{Mounted, Stage, until};
 

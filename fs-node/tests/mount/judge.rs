@@ -12,6 +12,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
+use glockwork_testing::effort::is_long;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -28,7 +29,7 @@ fn no_acknowledged_byte_is_lost_whatever_strikes() {
     let seed = env::var("GLOCKWORK_SEED")
         .map_or_else(|_| std::process::id().into(), |seed| seed.parse().unwrap());
     println!("GLOCKWORK_SEED={seed}");
-    let count = env::var_os("GLOCKWORK_LONG").map_or(ROUND, |_| 200);
+    let count = if is_long() { 200 } else { ROUND };
     let faults = faults::draw(&mut StdRng::seed_from_u64(seed), count);
     let plan = Plan {
         servers: SERVERS,

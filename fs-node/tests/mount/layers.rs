@@ -3,10 +3,10 @@
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 
+use glockwork_testing::needs::has;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
-use crate::machine::has;
 use crate::sizes::on_two_mounts;
 use crate::stage::{Stage, run};
 

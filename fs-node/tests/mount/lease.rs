@@ -5,9 +5,11 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
+use glockwork_testing::needs::has_installed;
+use glockwork_testing::programs::program;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::stage::{Device, Mounted, Plan, Stage, has_program, program, run, until};
+use crate::stage::{Device, Mounted, Plan, Stage, run, until};
 
 /// Each has an inode block that is a write of its own when the node gives its glocks up.
 const FILES: usize = 60;
@@ -30,7 +32,7 @@ impl Scene {
             session_lease_ms: 5_000,
             ..Plan::default()
         })?;
-        has_program("strace", "strace").then_some(())?;
+        has_installed("strace", "strace").then_some(())?;
         let (device, other_device) = (stage.device()?, stage.device()?);
         let mut command = stage.command("unshare");
         command
@@ -244,7 +246,7 @@ fn an_offline_command_that_is_stopped_past_its_lease_is_ended() {
         session_lease_ms: 5_000,
         ..Plan::default()
     };
-    let Some(stage) = Stage::with(plan).filter(|_| has_program("strace", "strace")) else {
+    let Some(stage) = Stage::with(plan).filter(|_| has_installed("strace", "strace")) else {
         return;
     };
     let mut strace = stage.command("strace");

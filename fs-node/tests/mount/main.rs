@@ -17,9 +17,6 @@ mod layers;
 mod lease;
 mod locks;
 mod loss;
-#[path = "../machine/mod.rs"]
-#[allow(dead_code, reason = "a mount needs no userfaultfd")]
-mod machine;
 mod names;
 mod orders;
 mod page;

@@ -5,8 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use crate::machine::has;
-use crate::stage::{Stage, program, run, until};
+use glockwork_testing::needs::has;
+use glockwork_testing::programs::program;
+
+use crate::stage::{Stage, run, until};
 
 const NOBODY: u32 = 65534;
 

@@ -11,13 +11,14 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
 use std::time::Duration;
 
+use glockwork_testing::needs::has_installed;
 use rustix::fs::{self as sys, AtFlags, Dir, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::python::Python;
 use crate::site::{Site, together};
 use crate::sizes::on_two_mounts;
-use crate::stage::{Stage, free_addresses, has_program};
+use crate::stage::{Stage, free_addresses};
 
 /// Replaces a file in the directory `written` over and over, while three threads use it in `read`.
 fn replace_under_readers(written: &Path, read: &Path) {
@@ -62,7 +63,7 @@ fn a_file_that_a_lone_node_replaces_always_opens() {
 #[test]
 fn the_working_directory_keeps_its_path() {
     on_two_mounts(|site| {
-        if !has_program("git", "git") || Python::start(site.stage).is_none() {
+        if !has_installed("git", "git") || Python::start(site.stage).is_none() {
             return;
         }
         let git = |script: &str| {

@@ -6,7 +6,9 @@
 use std::collections::BTreeSet;
 use std::{env, fs};
 
-use crate::stage::{Stage, has_program, run};
+use glockwork_testing::needs::has_installed;
+
+use crate::stage::{Stage, run};
 
 /// Names users that every Debian has. The nap, in seconds, separates changes whose times must differ.
 const SETTINGS: &str = r#"
@@ -21,7 +23,7 @@ const MOUNT: &str =
 
 #[test]
 fn pjdfstest_passes() {
-    if !has_program("pjdfstest", "pjdfstest") {
+    if !has_installed("pjdfstest", "pjdfstest") {
         return;
     }
     let Some(stage) = Stage::new() else { return };

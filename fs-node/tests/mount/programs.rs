@@ -2,9 +2,10 @@
 
 use std::fs;
 
-use crate::machine::has;
+use glockwork_testing::needs::{has, has_installed};
+
 use crate::site::{Site, together};
-use crate::stage::{has_program, run};
+use crate::stage::run;
 
 pub(crate) fn fio_crosses_with_psync(site: &Site<'_>) {
     fio(site, "psync");
@@ -26,7 +27,7 @@ pub(crate) fn fio_crosses_with_io_uring(site: &Site<'_>) {
 
 /// Does direct I/O on one file from a buffer that is mapped from the other node's file.
 fn fio(site: &Site<'_>, engine: &str) {
-    if !has_program("fio", "fio") {
+    if !has_installed("fio", "fio") {
         return;
     }
     for side in [0, 1] {
@@ -56,7 +57,7 @@ pub(crate) fn sqlite_commits_with_a_write_ahead_log(site: &Site<'_>) {
 }
 
 fn sqlite(site: &Site<'_>, mode: &str) {
-    if !has_program("sqlite3", "sqlite3") {
+    if !has_installed("sqlite3", "sqlite3") {
         return;
     }
     let sql = |side, text: &str| {
@@ -77,7 +78,7 @@ fn sqlite(site: &Site<'_>, mode: &str) {
 
 /// Commits to one repository from two work trees, and checks each tree from the other node.
 pub(crate) fn git_shares_a_repository(site: &Site<'_>) {
-    if !has_program("git", "git") {
+    if !has_installed("git", "git") {
         return;
     }
     let git = |side, script: &str| {

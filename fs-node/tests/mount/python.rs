@@ -5,7 +5,8 @@
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use crate::machine::has;
+use glockwork_testing::needs::has;
+
 use crate::stage::Stage;
 
 /// Dropping it waits until the process has ended, and with it its files and mappings.

@@ -2,8 +2,10 @@
 
 use std::fs;
 
-use crate::machine::has;
-use crate::stage::{Stage, free_addresses, program};
+use glockwork_testing::needs::has;
+use glockwork_testing::programs::program;
+
+use crate::stage::{Stage, free_addresses};
 
 #[test]
 fn the_readmes_two_machines_share_a_volume_and_wait_for_a_fence() {

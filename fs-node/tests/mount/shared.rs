@@ -1,7 +1,9 @@
 //! Runs the workloads on two mounts: each alone, and all at once while lock servers die.
 
 use std::time::{Duration, Instant};
-use std::{env, fs, thread};
+use std::{fs, thread};
+
+use glockwork_testing::effort::is_long;
 
 use crate::site::{Site, together};
 use crate::stage::{Plan, Stage};
@@ -69,7 +71,7 @@ fn a_reused_inode_number_is_a_new_file() {
 
 #[test]
 fn workloads_outlive_lock_servers() {
-    if env::var_os("GLOCKWORK_LONG").is_some() {
+    if is_long() {
         outlive_servers::<{ WORKLOADS.len() + 1 }>(30, Duration::from_secs(20));
     } else {
         outlive_servers::<4>(1, Duration::from_secs(2));

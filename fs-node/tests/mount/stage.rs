@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::process::{self, Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{env, thread};
 
+use glockwork_testing::needs::{has, has_gfs2_utils};
+use glockwork_testing::programs::program;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-
-use crate::machine::has;
 
 pub(crate) const LOCKSPACE: &str = "glockwork";
 
@@ -64,7 +64,7 @@ impl Stage {
     }
 
     pub(crate) fn with(plan: Plan) -> Option<Self> {
-        if !has("fuse", may_mount()) || !has_program("gfs2-utils", "fsck.gfs2") {
+        if !has("fuse", may_mount()) || !has_gfs2_utils() {
             return None;
         }
         let dir = tempfile::tempdir().expect("a directory");
@@ -343,20 +343,6 @@ pub(crate) fn umount(dir: &Path) {
 pub(crate) fn is_mounted(dir: &Path) -> bool {
     let mounts = fs::read_to_string("/proc/mounts").expect("the mount table");
     mounts.contains(&format!(" {} ", dir.display()))
-}
-
-/// Finds one of our programs: in the directory `GLOCKWORK_PROGRAMS`, or where cargo built it.
-pub(crate) fn program(name: &str) -> PathBuf {
-    let path = match env::var_os("GLOCKWORK_PROGRAMS") {
-        Some(dir) => Path::new(&dir).join(name),
-        None => Path::new(env!("CARGO_BIN_EXE_fs-node")).with_file_name(name),
-    };
-    let found = path.canonicalize();
-    found.unwrap_or_else(|_| panic!("{path:?} is missing: run cargo build --workspace --bins"))
-}
-
-pub(crate) fn has_program(feature: &str, name: &str) -> bool {
-    has(feature, Command::new(name).arg("--version").output())
 }
 
 /// Runs a command that must succeed, and returns its standard output.

@@ -1,14 +1,13 @@
 //! Extended attributes lie where the kernel's gfs2 puts them: what it set on recorded volumes is set again, in the same
 //! order, on another inode.
 
-mod recorded;
-
 use std::path::Path;
 
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::{AttributeClass, Dinode, Time};
 use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Transaction, inode};
+use glockwork_testing::recorded;
 use glockwork_volume::{Access, Device};
 
 const CLEAN: [&str; 4] = ["c512_1801", "c1024_1802", "c2048_1801_j2", "c4096_1802"];

@@ -5,8 +5,6 @@
 //! changed in the metadata that this needs. `GLOCKWORK_SEED=7` or `GLOCKWORK_SEED=7..90` runs these only,
 //! `GLOCKWORK_LONG=1` many more.
 
-mod recorded;
-
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -21,6 +19,8 @@ use fs_core::gfs2::journal::{self, Journal, Replay};
 use fs_core::gfs2::space::Index;
 use fs_core::gfs2::{Block, Blocks, Corrupt, Error, System, directory, file, inode};
 use glock_core::GlockName;
+use glockwork_testing::effort::is_long;
+use glockwork_testing::recorded;
 use glockwork_volume::inspect::{Inspect, InspectError, Part, View, Which};
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
@@ -332,9 +332,8 @@ fn read(volume: &Damaged<'_>, number: u64, random: &mut SmallRng) {
 }
 
 fn seeds() -> Range<u64> {
-    let is_long = std::env::var_os("GLOCKWORK_LONG").is_some_and(|value| value == "1");
     let Ok(wanted) = std::env::var("GLOCKWORK_SEED") else {
-        return 0..if is_long { 20_000 } else { 300 };
+        return 0..if is_long() { 20_000 } else { 300 };
     };
     let number = |text: &str| {
         text.parse()
@@ -354,7 +353,7 @@ fn a_damaged_volume_is_looked_at_to_the_end() {
         let done = catch_unwind(AssertUnwindSafe(|| volume.run(seed)));
         assert!(
             done.is_ok(),
-            "again: GLOCKWORK_SEED={seed} cargo test -p glockwork-volume --test damage"
+            "again: GLOCKWORK_SEED={seed} cargo test -p glockwork-volume --test checks damage::"
         );
     }
 }

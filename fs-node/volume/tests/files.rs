@@ -1,10 +1,9 @@
 //! Files that a kernel wrote: they have data where it says so, and can be cut to pieces.
 
-mod recorded;
-
 use fs_core::gfs2::disk::{Dinode, SUPERBLOCK_OFFSET, StatfsChange, Superblock, Time};
 use fs_core::gfs2::space::{Index, Space};
 use fs_core::gfs2::{Error, Image, Progress, System, Transaction, file, inode};
+use glockwork_testing::recorded;
 use serde_json::Value;
 
 /// Volumes that were unmounted.

@@ -1,13 +1,12 @@
 //! What is shown of volumes that a kernel wrote, held against what the kernel shows of them.
 
-mod recorded;
-
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
+use glockwork_testing::recorded;
 use glockwork_volume::inspect::{Inspect, Part, Which};
 use serde_json::Value;
 use tempfile::TempDir;

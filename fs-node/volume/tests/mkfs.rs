@@ -1,11 +1,10 @@
 //! `fs-node mkfs` on files: what it makes, and what it leaves alone.
 
-mod recorded;
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Parser;
+use glockwork_testing::recorded;
 use glockwork_volume::mkfs::{Mkfs, MkfsError, Report};
 use glockwork_volume::replay::{self, JournalState};
 use glockwork_volume::{Access, Device};

@@ -1,9 +1,8 @@
 //! Quotas of volumes that a kernel wrote without counting anything: they are counted, and right afterwards.
 
-mod recorded;
-
 use std::path::Path;
 
+use glockwork_testing::recorded;
 use glockwork_volume::ReportError;
 use glockwork_volume::inspect::{Inspect, Part};
 use glockwork_volume::quotacheck::Quotacheck;

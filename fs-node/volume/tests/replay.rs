@@ -1,12 +1,11 @@
 //! Replays of journals that a kernel left, held against the kernel's own.
 
-mod recorded;
-
 use std::path::Path;
 
 use fs_core::gfs2::journal::Journal;
 use fs_core::gfs2::{Blocks, System};
 use glock_core::GlockName;
+use glockwork_testing::recorded;
 use glockwork_volume::replay::{JournalState, Overlay, Replay, Report, look};
 use glockwork_volume::{Access, Device};
 

@@ -6,7 +6,6 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use tests::process::Binaries;
 use tests::reference::{COMMAND, DIRECTORY, ReferenceError, difference, pages, write};
 
 /// Writes the reference pages in docs/reference/.
@@ -30,7 +29,7 @@ fn main() -> ExitCode {
 }
 
 fn check() -> Result<ExitCode, ReferenceError> {
-    Ok(match difference(&pages(Binaries::built())?)? {
+    Ok(match difference(&pages()?)? {
         None => ExitCode::SUCCESS,
         Some(what) => {
             eprintln!("reference: {what}; write it again with: {COMMAND}");
@@ -40,7 +39,7 @@ fn check() -> Result<ExitCode, ReferenceError> {
 }
 
 fn renew() -> Result<ExitCode, ReferenceError> {
-    let pages = pages(Binaries::built())?;
+    let pages = pages()?;
     write(&pages)?;
     println!("{} pages are in {DIRECTORY}.", pages.len());
     Ok(ExitCode::SUCCESS)

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use glockwork_testing::programs::program;
 use rustix::process::Pid;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::{Binaries, Process, Servers, Witness};
+use super::{Process, Servers, Witness};
 
 /// Options for starting contenders.
 #[derive(Clone, Debug, Default)]
@@ -80,7 +81,7 @@ impl Contender {
     #[must_use]
     pub fn start(servers: &Servers, witness: &Witness, name: &str, with: &Contending) -> Self {
         let pulse = servers.dir().join(format!("{name}.pulse"));
-        let mut command = Command::new(Binaries::built().path("failover"));
+        let mut command = Command::new(program("failover"));
         command
             .args(["contend", "--endpoints", &servers.endpoints()])
             .args(["--name", name])

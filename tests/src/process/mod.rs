@@ -8,7 +8,6 @@
 //! [`Contender`] is a client's process that takes locks and writes there, [`Stage`] all of these together.
 
 mod address;
-mod binaries;
 mod child;
 mod contend;
 mod contender;
@@ -19,7 +18,6 @@ mod servers;
 mod stage;
 mod witness;
 
-pub use binaries::Binaries;
 pub use child::Process;
 pub use contend::{ContendOptions, LOCKSPACE, contend, kept_name};
 pub use contender::{Contender, Contending, Said};

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use dlm_client::nodes::{self, FoundNode, NodeHandle};
+use glockwork_testing::programs::program;
 use tokio::process::Command;
 use tokio::time::{Duration, sleep};
 
-use super::{Binaries, Process, Servers};
+use super::{Process, Servers};
 
 /// The lockspace of a volume whose nodes are given none.
 const LOCKSPACE: &str = "glockwork";
@@ -28,7 +29,7 @@ impl Nodes {
     /// If one does not start.
     pub async fn start(servers: &Servers, count: usize, mib: usize, arguments: &[&str]) -> Self {
         let volume = servers.dir().join("volume");
-        let made = Command::new(Binaries::built().path("fs-node"))
+        let made = Command::new(program("fs-node"))
             .args(["mkfs", "-q", "-j", "6", "-J", "8", "-t", "test:glockwork"])
             .arg(&volume)
             .arg(format!("{mib}m"))
@@ -52,7 +53,7 @@ impl Nodes {
 
     fn spawn(&self, number: usize) -> Process {
         let name = format!("node{number}");
-        let mut run = Command::new(Binaries::built().path("fs-node"));
+        let mut run = Command::new(program("fs-node"));
         run.args(["run", "--name", &name])
             .args(["--endpoints", &self.endpoints])
             .args(&self.arguments)

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
+use glockwork_testing::programs::program;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,7 +16,7 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use super::address::free;
-use super::{Binaries, PATIENCE, Process};
+use super::{PATIENCE, Process};
 
 /// The timeout for one request to a server.
 const ANSWER_WAIT: Duration = Duration::from_secs(15);
@@ -227,7 +228,7 @@ impl Servers {
     /// Returns a `dlm` command for the test to start. The process is killed when its handle is dropped.
     #[must_use]
     pub fn dlm_command(&self, endpoint: &str) -> Command {
-        let mut command = Command::new(Binaries::built().path("dlm"));
+        let mut command = Command::new(program("dlm"));
         command
             .env("GLOCKWORK_ENDPOINT", endpoint)
             .env("GLOCKWORK_ENDPOINTS", endpoint)
@@ -254,7 +255,7 @@ impl Servers {
         let elsewhere = self.options.elsewhere.get(&number).cloned();
         let data = elsewhere.unwrap_or_else(own);
         fs::create_dir_all(&data).expect("a directory for a server");
-        let mut command = Command::new(Binaries::built().path("dlm-server"));
+        let mut command = Command::new(program("dlm-server"));
         command.arg("--listen").arg(self.endpoint(number));
         if self.addresses.len() > 1 {
             command

@@ -1,7 +1,7 @@
 //! Generates the pages in `docs/reference/` from the programs' `--help` and the `.proto` files.
 //!
 //! [`pages`] renders them, [`write()`] saves them, and [`difference`] finds a stale one. The program is `cargo run -p
-//! tests --bin reference`, and the test is `tests/tests/reference.rs`.
+//! tests --bin reference`, and the test is `tests/checks/reference.rs`.
 
 mod grpc;
 mod index;
@@ -16,13 +16,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use self::page::{COMMAND, DIRECTORY, Page, ReferenceError};
-use crate::process::Binaries;
 
 /// Renders all pages in memory.
-pub fn pages(binaries: &Binaries) -> Result<Vec<Page>, ReferenceError> {
+pub fn pages() -> Result<Vec<Page>, ReferenceError> {
     let mut pages = vec![index::page()];
     for program in programs::PROGRAMS {
-        pages.push(programs::page(&binaries.path(program.name), &program)?);
+        pages.push(programs::page(
+            &glockwork_testing::programs::program(program.name),
+            &program,
+        )?);
     }
     pages.push(grpc::page()?);
     Ok(pages)

@@ -4,8 +4,8 @@ use std::io;
 
 use thiserror::Error;
 
-/// The command that regenerates the pages. It builds the programs first, because their help comes from the binaries.
-pub const COMMAND: &str = "cargo build --bins && cargo run -p tests --bin reference";
+/// The command that regenerates the pages.
+pub const COMMAND: &str = "cargo run --bin reference";
 
 /// The pages' directory, relative to the repository's root.
 pub const DIRECTORY: &str = "docs/reference";

@@ -5,11 +5,11 @@ use dlm_core::cluster::{
     ClusterState, Command, Master, Origin, Reply, Role, ServerStarted, Versions, invariants,
 };
 use dlm_core::{LogIndex, ServerId};
+use glockwork_testing::effort::cases;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::cases;
-use crate::steps::{endpoint, moves, serving};
+use super::steps::{endpoint, moves, serving};
 
 /// Servers only: some come, some go, some leave.
 #[derive(Clone, Copy, Debug)]

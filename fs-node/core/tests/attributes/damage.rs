@@ -3,18 +3,19 @@
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::{AttributeClass, BlockHeader, BlockKind, DinodeFlags};
 use fs_core::gfs2::namespace::Content;
+use glockwork_testing::effort::is_long;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-use super::volume::Volume;
-use super::{BLOCK_SIZES, is_long};
+use super::BLOCK_SIZES;
+use crate::volume::Volume;
 
 const USER: AttributeClass = AttributeClass::User;
 
 /// A file with short and long values in several blocks, and the blocks that are its attributes.
 fn damaged_soon(size: u32) -> Option<(Volume, u64, Vec<u64>)> {
     let mut volume = Volume::make(size)?;
-    let file = volume.create(b"file", Content::Regular);
+    let file = volume.create_in_root(b"file", Content::Regular);
     let all = volume.groups();
     for nth in 0..20_u8 {
         let length = if nth % 5 == 0 { 5000 } else { 250 };

@@ -5,13 +5,13 @@ use fs_core::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use fs_core::gfs2::namespace::{self, Content, Dentry};
 use fs_core::gfs2::{Error, Need, Progress};
 
-use super::volume::Volume;
+use crate::volume::Volume;
 
 /// A file that had so many attributes of so many bytes, in turn in each resource group, and lost its name. The volume,
 /// and the file's number.
 fn removed(block_bytes: u32, count: usize, length: usize) -> Option<(Volume, u64)> {
     let mut volume = Volume::make(block_bytes)?;
-    let file = volume.create(b"file", Content::Regular);
+    let file = volume.create_in_root(b"file", Content::Regular);
     let groups = volume.groups();
     for nth in 0..count {
         let mut held = groups.clone();

@@ -6,7 +6,7 @@ use fs_core::gfs2::namespace::Content;
 use fs_core::gfs2::{Error, Need};
 
 use super::BLOCK_SIZES;
-use super::volume::Volume;
+use crate::volume::Volume;
 
 /// The kernel took a value of 28,160 bytes on blocks of 512 bytes, and refused 28,416 and 60,000.
 #[test]
@@ -15,7 +15,7 @@ fn the_largest_value_is_the_kernels() {
         let Some(mut volume) = Volume::make(size) else {
             return;
         };
-        let file = volume.create(b"file", Content::Regular);
+        let file = volume.create_in_root(b"file", Content::Regular);
         let all = volume.groups();
         let mut set = |length| volume.set(&all, file, b"max", &vec![7; length], SetMode::Any);
         let largest = if size == 512 { 58 * 488 } else { 65_536 };
@@ -39,7 +39,7 @@ fn an_inode_has_as_many_attributes_as_blocks_for_them() {
     let Some(mut volume) = Volume::make(512) else {
         return;
     };
-    let file = volume.create(b"file", Content::Regular);
+    let file = volume.create_in_root(b"file", Content::Regular);
     let all = volume.groups();
     for nth in 0..61_u8 {
         let set = volume.set(&all, file, &[nth + 1], &[nth; 400], SetMode::Create);
@@ -60,7 +60,7 @@ fn flags_forbid_changes() {
     let Some(mut volume) = Volume::make(4096) else {
         return;
     };
-    let file = volume.create(b"file", Content::Regular);
+    let file = volume.create_in_root(b"file", Content::Regular);
     let all = volume.groups();
     assert_eq!(volume.set(&all, file, b"a", b"1", SetMode::Any), Ok(()));
     for flag in [DinodeFlags::IMMUTABLE, DinodeFlags::APPEND_ONLY] {
@@ -82,7 +82,7 @@ fn a_set_that_needs_a_resource_group_asks_for_it() {
     let Some(mut volume) = Volume::make(4096) else {
         return;
     };
-    let file = volume.create(b"file", Content::Regular);
+    let file = volume.create_in_root(b"file", Content::Regular);
     // The journal fills the first group.
     let last = volume.groups().len() - 1;
     let value = vec![1; 10_000];

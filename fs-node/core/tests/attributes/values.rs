@@ -6,11 +6,12 @@ use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::AttributeClass;
 use fs_core::gfs2::namespace::Content;
 use fs_core::gfs2::{Error, inode};
+use glockwork_testing::effort::is_long;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-use super::volume::Volume;
-use super::{BLOCK_SIZES, is_long};
+use super::BLOCK_SIZES;
+use crate::volume::Volume;
 
 /// What is done to one of the inodes.
 #[derive(Clone, Debug)]
@@ -78,9 +79,9 @@ fn expected(
 
 fn run(mut volume: Volume, block_bytes: usize, steps: Vec<Step>) {
     let inodes = [
-        volume.create(b"file", Content::Regular),
-        volume.create(b"directory", Content::Directory),
-        volume.create(b"link", Content::Link(b"file")),
+        volume.create_in_root(b"file", Content::Regular),
+        volume.create_in_root(b"directory", Content::Directory),
+        volume.create_in_root(b"link", Content::Link(b"file")),
     ];
     let mut models = [Model::new(), Model::new(), Model::new()];
     for (nth, step) in steps.into_iter().enumerate() {

@@ -2,11 +2,12 @@
 
 use fs_core::gfs2::disk::{BlockHeader, BlockKind};
 use fs_core::gfs2::{Progress, directory, inode};
+use glockwork_testing::effort::cases;
 use proptest::prelude::*;
 
 use super::names::{KINDS, name};
-use super::volume::Volume;
-use super::{BLOCK_SIZES, DIRECTORY, FILE, cases};
+use super::{BLOCK_SIZES, DIRECTORY, FILE};
+use crate::volume::Volume;
 
 /// The volume, its directory and all blocks that this one has.
 fn crowded(size: u32, count: u32) -> Option<(Volume, u64, Vec<u64>)> {

@@ -4,8 +4,8 @@ use fs_core::gfs2::namespace::{self, Dentry};
 use fs_core::gfs2::{Error, Need, Progress, directory, inode, limits};
 
 use super::names::{Kind, name};
-use super::volume::Volume;
 use super::{BLOCK_SIZES, DIRECTORY, FILE};
+use crate::volume::Volume;
 
 /// A directory that was large, and then removed. The volume, and the directory's number.
 fn removed(size: u32) -> Option<(Volume, u64)> {

@@ -6,8 +6,8 @@ use fs_core::gfs2::directory::{self, Listed};
 use fs_core::gfs2::inode;
 
 use super::names::{KINDS, Kind, name};
-use super::volume::Volume;
 use super::{DIRECTORY, FILE};
+use crate::volume::Volume;
 
 /// A volume with a file and a directory that has these names of it.
 fn with_names<'a>(

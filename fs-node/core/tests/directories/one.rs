@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use fs_core::gfs2::namespace::{self, Dentry, RenameMode};
 use fs_core::gfs2::{directory, inode};
+use glockwork_testing::effort::{cases, is_long};
 use proptest::prelude::*;
 
 use super::names::{KINDS, Kind, name};
-use super::volume::Volume;
-use super::{BLOCK_SIZES, DIRECTORY, FILE, cases, is_long};
+use super::{BLOCK_SIZES, DIRECTORY, FILE};
+use crate::volume::Volume;
 
 /// A row of names, and what happens to them.
 #[derive(Clone, Debug)]

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use fs_core::gfs2::namespace::{self, Dentry, RenameMode, check_move, parent_of};
 use fs_core::gfs2::{Error, Progress, directory, inode};
+use glockwork_testing::effort::cases;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
 use super::names::{Kind, name};
-use super::volume::Volume;
-use super::{BLOCK_SIZES, DIRECTORY, FILE, cases};
+use super::{BLOCK_SIZES, DIRECTORY, FILE};
+use crate::volume::Volume;
 
 /// One of the directories that there are, and the number of a name ([`called`]).
 type Place = (Index, u32);

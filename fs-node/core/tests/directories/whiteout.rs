@@ -5,8 +5,8 @@ use fs_core::gfs2::namespace::{self, Dentry, RenameMode};
 use fs_core::gfs2::{Error, directory, inode};
 
 use super::names::{Kind, name};
-use super::volume::Volume;
 use super::{BLOCK_SIZES, DIRECTORY, FILE};
+use crate::volume::Volume;
 
 /// A user and a group that own nothing else, so that the check of the quotas tells them apart.
 const CALLER: (u32, u32) = (7, 8);

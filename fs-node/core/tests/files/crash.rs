@@ -11,12 +11,13 @@ use fs_core::gfs2::journal::{self, FragileDisk, Journal, Log, Store};
 use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Block, Blocks, Changes, Error, Progress, Transaction, file, inode};
 use glock_core::GlockName;
+use glockwork_testing::effort::is_long;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
+use super::BLOCK_SIZES;
 use super::model::Model;
-use super::volume::Volume;
-use super::{BLOCK_SIZES, is_long};
+use crate::volume::Volume;
 
 const SEEDS: u64 = 12;
 
@@ -128,15 +129,15 @@ impl Work {
 
 impl Node {
     fn new(mut volume: Volume, mut random: SmallRng) -> Self {
-        let count = volume.create("count", false);
+        let count = volume.create_file("count", false);
         let counted = volume.run(|tx| {
             let mut file = inode(tx, count)?;
             file::write(tx, &mut file, 0, &[0; 8])
         });
         assert_eq!(counted, Ok(8));
         let files = [
-            volume.create("plain", false),
-            volume.create("journaled", true),
+            volume.create_file("plain", false),
+            volume.create_file("journaled", true),
         ];
         let (journal, head) = Self::journal(&volume);
         let disk = FragileDisk::new(volume.image.clone());
@@ -299,7 +300,7 @@ fn a_crash_leaves_files_in_a_consistent_state() {
     for seed in 0..if is_long() { SEEDS * 100 } else { SEEDS } {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run(seed))) {
             eprintln!(
-                "seed {seed}; again: GLOCKWORK_SEED={seed} cargo test -p fs-core --test files"
+                "seed {seed}; again: GLOCKWORK_SEED={seed} cargo test -p fs-core --test checks files::"
             );
             resume_unwind(panic);
         }

@@ -6,12 +6,12 @@ use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use fs_core::gfs2::{Error, Need, Progress, file};
 
-use super::volume::Volume;
+use crate::volume::Volume;
 
 /// A file in blocks of 512 bytes that is too large for one transaction.
 fn large(is_journaled: bool) -> Option<(Volume, u64)> {
     let mut volume = Volume::make(512)?;
-    let number = volume.create("large", is_journaled);
+    let number = volume.create_file("large", is_journaled);
     // What goes through the journal has to be revoked there.
     let end = if is_journaled { 20_000 } else { 70_000 };
     let mut at = 0;
@@ -83,7 +83,7 @@ fn a_file_in_several_groups_is_cut_in_steps() {
         return;
     };
     let free = volume.free();
-    let number = volume.create("large", false);
+    let number = volume.create_file("large", false);
     let mut at = 0;
     while at < 25_000 {
         let blocks = at..25_000;
@@ -114,7 +114,7 @@ fn data_on_their_way_are_cut_there() {
     let Some(mut volume) = Volume::make(1024) else {
         return;
     };
-    let number = volume.create("short", false);
+    let number = volume.create_file("short", false);
     let truncated = volume.go(number, |tx, inode| {
         file::write(tx, inode, 0, &[7; 3000])?;
         file::truncate(tx, inode, 1500)

@@ -2,16 +2,17 @@
 
 use fs_core::gfs2::disk::{BlockHeader, BlockKind};
 use fs_core::gfs2::{Block, Progress, file, inode};
+use glockwork_testing::effort::cases;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
-use super::volume::Volume;
-use super::{BLOCK_SIZES, cases};
+use super::BLOCK_SIZES;
+use crate::volume::Volume;
 
 /// A volume with a file of several levels, all blocks that have pointers of it, and those of resource groups.
 fn sparse(size: u32, height: u32) -> Option<(Volume, u64, Vec<u64>)> {
     let mut volume = Volume::make(size)?;
-    let number = volume.create("sparse", false);
+    let number = volume.create_file("sparse", false);
     let per_block = u64::from(size);
     let last = volume.superblock.geometry.reach(height) - 1;
     for at in [0, 1, 40, last / 2, last].map(|block| block.min(i64::MAX as u64 / per_block - 1)) {

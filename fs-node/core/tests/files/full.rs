@@ -3,7 +3,7 @@
 use fs_core::gfs2::{Error, file};
 
 use super::BLOCK_SIZES;
-use super::volume::Volume;
+use crate::volume::Volume;
 
 #[test]
 fn a_full_volume_refuses_and_changes_nothing() {
@@ -13,8 +13,8 @@ fn a_full_volume_refuses_and_changes_nothing() {
         };
         let free = volume.free();
         let files = [
-            volume.create("plain", false),
-            volume.create("journaled", true),
+            volume.create_file("plain", false),
+            volume.create_file("journaled", true),
         ];
         let mut ends = [0_u64; 2];
         // Of different lengths, so that space ends in the middle of some.
@@ -64,7 +64,7 @@ fn an_allocation_ends_where_the_volume_does() {
         let Some(mut volume) = Volume::make_of(size, 16) else {
             return;
         };
-        let number = volume.create("large", false);
+        let number = volume.create_file("large", false);
         let mut at = 0;
         loop {
             let blocks = at..at + 1_000_000;

@@ -6,7 +6,7 @@ use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::namespace::{self, Content, New};
 use fs_core::gfs2::{Error, file, inode};
 
-use super::volume::Volume;
+use crate::volume::Volume;
 
 /// How many pieces the data of a file lie in.
 fn pieces(volume: &Volume, number: u64) -> usize {
@@ -29,7 +29,7 @@ fn a_large_file_lies_in_one_piece() {
     let Some(mut volume) = Volume::make(4096) else {
         return;
     };
-    let number = volume.create("large", false);
+    let number = volume.create_file("large", false);
     allocate(&mut volume, number, 0, 4000);
     assert_eq!(pieces(&volume, number), 1);
     volume.check();
@@ -40,7 +40,7 @@ fn a_file_that_grows_has_long_pieces() {
     let Some(mut volume) = Volume::make(1024) else {
         return;
     };
-    let number = volume.create("growing", false);
+    let number = volume.create_file("growing", false);
     for at in (0..8000).step_by(16) {
         allocate(&mut volume, number, at, at + 16);
     }
@@ -56,7 +56,7 @@ fn holes_in_the_volume_are_left_to_small_files() {
     let Some(mut volume) = Volume::make_of(4096, 16) else {
         return;
     };
-    let number = volume.create("sieve", false);
+    let number = volume.create_file("sieve", false);
     let mut end = 0;
     loop {
         let blocks = end..end + 64;
@@ -71,7 +71,7 @@ fn holes_in_the_volume_are_left_to_small_files() {
     for at in (0..end).step_by(2).chain(200..300).chain(500..700) {
         volume.punch(number, &(at..at + 1));
     }
-    let large = volume.create("large", false);
+    let large = volume.create_file("large", false);
     allocate(&mut volume, large, 0, 250);
     let count = pieces(&volume, large);
     assert!(count <= 4, "{count} pieces");

@@ -2,12 +2,13 @@
 
 use fs_core::gfs2::disk::Geometry;
 use fs_core::gfs2::file;
+use glockwork_testing::effort::cases;
 use proptest::prelude::*;
 use proptest::sample::select;
 
+use super::BLOCK_SIZES;
 use super::model::Model;
-use super::volume::Volume;
-use super::{BLOCK_SIZES, cases};
+use crate::volume::Volume;
 
 /// A byte of a file.
 #[derive(Clone, Copy, Debug)]
@@ -144,7 +145,7 @@ proptest! {
         let free = volume.free();
         let geometry = volume.superblock.geometry;
         let files = [("plain", false), ("journaled", true), ("other", false)];
-        let files = files.map(|(name, journaled)| (volume.create(name, journaled), Model::new(geometry)));
+        let files = files.map(|(name, journaled)| (volume.create_file(name, journaled), Model::new(geometry)));
         let mut both = Both { volume, files: files.into(), seed: 0 };
         for (which, step) in &steps {
             both.run(*which, step);

@@ -3,10 +3,10 @@
 use fs_core::gfs2::Block;
 use fs_core::gfs2::disk::{BlockHeader, Dinode, IndexEntry, LogHeader};
 use fs_core::gfs2::format::lay_out;
+use glockwork_testing::effort::is_long;
+use glockwork_testing::needs::has_gfs2_utils;
 
-use super::is_long;
 use super::theirs::Theirs;
-use super::volume::has_gfs2_utils;
 
 /// Of each: MiB, and what `mkfs.gfs2` is told. The directories of all of them lie in their inodes.
 const VOLUMES: [(u64, &str); 10] = [

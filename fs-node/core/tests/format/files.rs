@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use fs_core::gfs2::disk::{Dinode, Inum, Superblock};
 use fs_core::gfs2::format::lay_out;
 use fs_core::gfs2::{Blocks, directory, file, inode};
+use glockwork_testing::needs::has_gfs2_utils;
 
 use super::theirs::Theirs;
-use super::volume::{Volume, has_gfs2_utils};
+use crate::volume::Volume;
 
 /// What is the same of a file wherever its blocks lie: its inode without their numbers, and what it has.
 #[derive(Debug, PartialEq)]

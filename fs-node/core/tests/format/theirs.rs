@@ -8,7 +8,7 @@ use fs_core::gfs2::Block;
 use fs_core::gfs2::disk::{Dinode, Geometry, SUPERBLOCK_OFFSET, Superblock, Time};
 use fs_core::gfs2::format::{Options, Stripe};
 
-use super::volume::Scratch;
+use crate::volume::Scratch;
 
 /// A volume in a file, which is gone with this.
 pub(crate) struct Theirs {

@@ -15,7 +15,7 @@ use glock_core::GlockName;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use crate::node::{NOW, View, repair};
+use super::node::{NOW, View, repair};
 use crate::volume::Volume;
 
 /// Bytes that a file has at most: some need a tree of pointers.

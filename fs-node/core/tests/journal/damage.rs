@@ -7,9 +7,9 @@ use glock_core::GlockName;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use crate::node::NOW;
-use crate::operation::Operation;
-use crate::tokens::{self, Places, Way};
+use super::node::NOW;
+use super::operation::Operation;
+use super::tokens::{self, Places, Way};
 
 /// A volume whose journal has all kinds of things that are not in their places.
 fn dirty(random: &mut SmallRng) -> (Places, Journal, Image) {

@@ -13,8 +13,8 @@ use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::operation::Operation;
-use crate::tokens::{self, BLOCKS, INODES, Places, State, Used, Way};
+use super::operation::Operation;
+use super::tokens::{self, BLOCKS, INODES, Places, State, Used, Way};
 
 pub(crate) const NOW: Time = Time {
     seconds: 1,

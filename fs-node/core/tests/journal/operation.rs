@@ -4,7 +4,7 @@ use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::{Changed, Changes};
 use glock_core::GlockName;
 
-use crate::tokens::{Places, State, Used, Way};
+use super::tokens::{Places, State, Used, Way};
 
 pub(crate) struct Operation {
     places: Places,

@@ -8,9 +8,9 @@ use fs_core::gfs2::journal::{self, FragileDisk, Log};
 use fs_core::gfs2::{Blocks, Changes};
 use glock_core::GlockName;
 
-use crate::node::NOW;
-use crate::operation::Operation;
-use crate::tokens::{Places, State, Way, lay_out};
+use super::node::NOW;
+use super::operation::Operation;
+use super::tokens::{Places, State, Way, lay_out};
 
 fn flush(log: &mut Log) -> Flush {
     log.begin_flush(NOW, LogFlags::NORMAL)

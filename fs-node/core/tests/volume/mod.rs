@@ -1,8 +1,4 @@
 //! Volumes for tests: `mkfs.gfs2` makes them, operations change them in memory, `fsck.gfs2` judges them.
-//!
-//! Where those are missing the test says so loudly and is skipped, or fails if `GLOCKWORK_REQUIRE` names `gfs2-utils`.
-
-#![allow(dead_code, reason = "each test needs a part of it")]
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,6 +12,7 @@ use fs_core::gfs2::disk::{Dinode, SUPERBLOCK_OFFSET, StatfsChange, Superblock, T
 use fs_core::gfs2::quota::{self, QuotaId};
 use fs_core::gfs2::space::{Index, Space};
 use fs_core::gfs2::{Error, Image, System, Transaction};
+use glockwork_testing::needs::has_gfs2_utils;
 
 /// The moment at which a volume's first operation happens; each one after it is a second later.
 const START_SECONDS: i64 = 1_700_000_000;
@@ -122,6 +119,10 @@ impl Volume {
             last_size: 0,
             used,
         }
+    }
+
+    pub(crate) fn inode(&self, number: u64) -> Dinode {
+        fs_core::gfs2::inode(&self.image, number).expect("an inode")
     }
 
     /// Goes on with what became of the volume elsewhere.
@@ -241,26 +242,4 @@ fn is_progress(line: &str) -> bool {
         || line.contains(" completed in ")
         || line.ends_with(" percent complete.");
     fixed.contains(&line) || changing
-}
-
-/// Whether `mkfs.gfs2` and `fsck.gfs2` can be run.
-pub(crate) fn has_gfs2_utils() -> bool {
-    let missing = ["mkfs.gfs2", "fsck.gfs2"]
-        .into_iter()
-        .find(|tool| Command::new(tool).arg("-V").output().is_err());
-    let Some(missing) = missing else {
-        return true;
-    };
-    let required = std::env::var("GLOCKWORK_REQUIRE").unwrap_or_default();
-    let is_required = required.split(',').any(|name| name.trim() == "gfs2-utils");
-    assert!(
-        !is_required,
-        "GLOCKWORK_REQUIRE names gfs2-utils, and {missing} is missing"
-    );
-    // Written past the test harness, which keeps what a passing test prints to itself.
-    let _ = writeln!(
-        std::io::stderr(),
-        "\n*** SKIPPED, gfs2-utils are missing: there is no {missing}\n"
-    );
-    false
 }

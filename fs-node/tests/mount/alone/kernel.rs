@@ -7,14 +7,13 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use glockwork_testing::effort::is_long;
+use glockwork_testing::recorded;
 use ring::digest::{SHA256, digest};
 use rustix::fs::{lgetxattr, llistxattr, statfs};
 use serde_json::{Value, json};
 
 use crate::stage::Stage;
-
-#[path = "../../../volume/tests/recorded/mod.rs"]
-mod recorded;
 
 #[test]
 fn read_only() {
@@ -33,9 +32,8 @@ fn in_a_cluster() {
 
 /// Checks the volume `usual`, or all of them in a long run.
 fn mount_each(flags: &[&str], usual: &str) {
-    let is_long = std::env::var_os("GLOCKWORK_LONG").is_some();
     let all = recorded::CLEAN.into_iter().chain(recorded::DIRTY);
-    for name in all.filter(|&name| is_long || name == usual) {
+    for name in all.filter(|&name| is_long() || name == usual) {
         let Some(stage) = Stage::new() else { return };
         println!("{name} {flags:?}");
         let (image, expected) = (recorded::image(name), recorded::expected(name));

@@ -4,11 +4,13 @@ use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::emulator::{Emulator, installed};
+use glockwork_testing::emulator::Emulator;
+use glockwork_testing::needs::{has, has_gfs2_utils, installed};
+use glockwork_testing::programs::program;
+
 use super::round::Game;
 use super::series::{Series, first_seed, number, plan};
-use crate::machine::has;
-use crate::stage::{Plan, Stage, has_program, program};
+use crate::stage::{Plan, Stage};
 
 const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
 /// How long the programs play. Booting, mounting and starting them take about as long again.
@@ -26,7 +28,7 @@ fn two_mounts_pass_on_an_old_kernel() {
         return;
     };
     let modules = PathBuf::from(format!("{}.modules", emulator.kernel.display()));
-    if !has("old-modules", modules.read_dir()) || !has_program("gfs2-utils", "fsck.gfs2") {
+    if !has("old-modules", modules.read_dir()) || !has_gfs2_utils() {
         return;
     }
     let tests = env::current_exe().expect("this program");

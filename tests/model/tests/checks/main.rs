@@ -16,10 +16,6 @@ use glockwork_model::setup::Setup;
 use glockwork_model::trace;
 use glockwork_model::world::World;
 
-fn long() -> bool {
-    std::env::var_os("GLOCKWORK_LONG").is_some_and(|value| value == "1")
-}
-
 fn named(name: &str, policy: Policy, nodes: u8) -> Setup {
     let entry = catalogue::entry(name).expect("the catalogue has it");
     (entry.make)(policy, nodes)

@@ -4,8 +4,7 @@ use glockwork_model::mount::Op::{
     Add, Append, Close, Evict, Load, LoadAhead, Open, Stat, Store, Truncate, Write,
 };
 use glockwork_model::mount::{Broken, Linux, Op, Sabotage, Scene, check};
-
-use super::long;
+use glockwork_testing::effort::is_long;
 
 /// Makes a scene in which both nodes have the file open for writing, and node 0 has its first page.
 fn scene(size: usize, here: &[&[Op]], there: &[Op]) -> Scene {
@@ -75,7 +74,10 @@ fn assert_clean(scene: &Scene) {
 #[track_caller]
 fn assert_always_clean(scene: &Scene) {
     assert_clean(scene);
-    for linux in [Linux::V6_16, Linux::V6_1].into_iter().filter(|_| long()) {
+    for linux in [Linux::V6_16, Linux::V6_1]
+        .into_iter()
+        .filter(|_| is_long())
+    {
         let scene = on(linux, scene.clone());
         assert_clean(&with(scene, |it| (it.pauses, it.is_remote) = (true, true)));
     }
@@ -149,7 +151,7 @@ fn a_write_of_several_pages_survives() {
         &[&[Write(0, 3, 7), Load(0)], &[LoadAhead(0), Add(3)]],
         &[Load(2)],
     ));
-    if long() {
+    if is_long() {
         assert_always_clean(&scene(
             4,
             &[&[Write(1, 4, 7), Load(2)], &[Add(0), Load(3)]],
@@ -192,7 +194,7 @@ fn a_truncation_blocks_no_recall() {
 fn a_lost_node_drops_its_pages_and_answers_everything() {
     let whole = scene(2, &[&[Write(0, 2, 7)], &[Store(0, 8)]], &[Load(0)]);
     let partial = scene(2, &[&[Write(1, 2, 7)], &[Add(0)]], &[Load(1)]);
-    let count = if long() { 3 } else { 1 };
+    let count = if is_long() { 3 } else { 1 };
     for scene in [partial, whole, partial_write()].into_iter().take(count) {
         assert_clean(&with(scene, |it| it.loses = true));
     }

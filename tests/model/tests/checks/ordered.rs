@@ -4,11 +4,12 @@ use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::catalogue::CATALOGUE;
 use glockwork_model::setup::{Order, Plan, Setup, Work};
 use glockwork_model::world::World;
+use glockwork_testing::effort::is_long;
 
 use crate::families::{
     choices, choices_beside, double, everything_with_two, long_with_two, short_with_two, single,
 };
-use crate::{assert_clean, findings, long, named};
+use crate::{assert_clean, findings, named};
 
 const ORDERED: Policy = Policy::Ordered;
 
@@ -41,7 +42,11 @@ fn assert_ends(world: &World) {
 #[test]
 fn every_world_of_the_catalogue_is_clean() {
     for entry in &CATALOGUE {
-        for nodes in 1..=if entry.name == "fan" && !long() { 2 } else { 3 } {
+        for nodes in 1..=if entry.name == "fan" && !is_long() {
+            2
+        } else {
+            3
+        } {
             assert_ends(&World::new((entry.make)(ORDERED, nodes)));
         }
     }
@@ -67,13 +72,13 @@ fn any_two_tasks_on_three_files_end() {
 fn any_three_tasks_on_two_files_end() {
     let mut works = short_with_two();
     works.retain(|work| match work {
-        Work::Direct { direction, .. } => long() || *direction == Direction::Read,
-        Work::Touch { access, .. } => long() || *access == Access::Write,
-        Work::Rename { order, .. } => long() || *order == Order::Sorted,
-        Work::Write { .. } => long(),
+        Work::Direct { direction, .. } => is_long() || *direction == Direction::Read,
+        Work::Touch { access, .. } => is_long() || *access == Access::Write,
+        Work::Rename { order, .. } => is_long() || *order == Order::Sorted,
+        Work::Write { .. } => is_long(),
     });
     choices((ORDERED, 2, 2), &works, 3, assert_ends);
-    if long() {
+    if is_long() {
         choices((ORDERED, 1, 2), &works, 3, assert_ends);
         choices((ORDERED, 3, 2), &works, 3, assert_ends);
     }
@@ -96,9 +101,9 @@ fn reads_crosswise(work: &Work) -> bool {
 #[test]
 fn a_long_buffer_beside_any_two_short_ones_ends() {
     let mut works = single(2);
-    works.retain(|work| long() || reads_crosswise(work));
+    works.retain(|work| is_long() || reads_crosswise(work));
     let mut long_ones = long_with_two();
-    if !long() {
+    if !is_long() {
         long_ones.truncate(2);
     }
     for one in long_ones {
@@ -110,10 +115,10 @@ fn a_long_buffer_beside_any_two_short_ones_ends() {
 #[test]
 fn any_three_tasks_on_three_files_end() {
     let mut works = single(3);
-    works.retain(|work| long() || reads_crosswise(work));
+    works.retain(|work| is_long() || reads_crosswise(work));
     choices((ORDERED, 1, 3), &works, 3, assert_ends);
     choices((ORDERED, 3, 3), &works, 3, assert_ends);
-    if long() {
+    if is_long() {
         choices((ORDERED, 2, 3), &works, 3, assert_ends);
     }
 }
@@ -131,7 +136,7 @@ fn locks_outlive_the_pins_of_a_part() {
 /// Adds cached pages, holes, slow reads and signals.
 #[test]
 fn any_two_tasks_end_whatever_was_there_before() {
-    let works = if long() {
+    let works = if is_long() {
         everything_with_two()
     } else {
         single(2)
@@ -149,7 +154,7 @@ fn any_two_tasks_end_whatever_was_there_before() {
         clean(&|setup| *setup = setup.clone().holes_in(&[0, 1]));
         clean(&|setup| {
             *setup = setup.clone().holes_in(&[0]).holes_in(&[1]);
-            setup.interrupts = long();
+            setup.interrupts = is_long();
         });
     });
 }

@@ -10,8 +10,7 @@ use glockwork_model::mount::{CELLS, Call, File, Linux, Mount, Op, Sabotage};
 use glockwork_sim::Random;
 use glockwork_sim::cluster::{Borrower, Borrowers, run_borrowers};
 use glockwork_sim::report::{Report, SEED, attempt, seeds};
-
-use super::long;
+use glockwork_testing::effort::is_long;
 
 const PROGRAMS_MAX: usize = 3;
 
@@ -225,7 +224,7 @@ fn mounts_stay_coherent_under_faults() {
     // Few seeds lose a session that has a loan. If timing changes, the printed count finds others.
     let losing = [23, 58].into_iter();
     let losing = losing.filter(|_| std::env::var_os(SEED).is_none());
-    for seed in seeds(if long() { 300 } else { 3 }).chain(losing) {
+    for seed in seeds(if is_long() { 300 } else { 3 }).chain(losing) {
         let mounts = Mounts::new(None);
         if let Err((violation, world)) = attempt(seed, TEST, || run_borrowers(seed, mounts.clone()))
         {
@@ -240,7 +239,7 @@ fn mounts_stay_coherent_under_faults() {
 
 #[test]
 fn sabotaged_mounts_are_found() {
-    let rare = long().then_some((Sabotage::NoRepair, "StaleValue"));
+    let rare = is_long().then_some((Sabotage::NoRepair, "StaleValue"));
     for (sabotage, text) in rare
         .into_iter()
         .chain([(Sabotage::NoPass, "PageWithoutLoan")])

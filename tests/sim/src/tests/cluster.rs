@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use glockwork_testing::effort::is_long;
+
 use crate::cluster::{Course, CoveragePoint, Covered, Outcome, Scenario, Taste, run};
 use crate::faults::Coverage;
 use crate::report::{Report, SEED, attempt, seeds};
@@ -50,7 +52,7 @@ fn all(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> V
                 }
                 Err(_) => failed.lock().expect("nobody panics here").push(seed),
             }
-            if long() && (seed + 1).is_multiple_of(SAID_EVERY) {
+            if is_long() && (seed + 1).is_multiple_of(SAID_EVERY) {
                 let failed = failed.lock().expect("nobody panics here");
                 eprintln!("{test}: {} of {}; failed {failed:?}", seed + 1, seeds.end);
             }
@@ -68,13 +70,9 @@ fn all(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> V
     outcomes
 }
 
-fn long() -> bool {
-    std::env::var_os("GLOCKWORK_LONG").is_some()
-}
-
 #[test]
 fn nothing_is_lost() {
-    let seeds = seeds(if long() { SEEDS_LONG } else { SEEDS });
+    let seeds = seeds(if is_long() { SEEDS_LONG } else { SEEDS });
     let some = std::env::var_os(SEED).is_some();
     let (mut faults, mut covered, mut answered) = (Coverage::default(), Covered::default(), 0);
     for outcome in all(seeds.clone(), Scenario::default(), LOST) {
@@ -154,7 +152,7 @@ fn no_lock_is_given_away_before_its_dead_holders_journal_is_replayed() {
         taste: Some(Taste::Journals),
         ..Scenario::default()
     };
-    let seeds = seeds(if long() { SEEDS_LONG / 10 } else { 30 });
+    let seeds = seeds(if is_long() { SEEDS_LONG / 10 } else { 30 });
     let outcomes = all(seeds, scenario, JOURNALS);
     let replayed: usize = outcomes.iter().map(|outcome| outcome.replayed).sum();
     assert!(replayed > outcomes.len(), "{replayed} journals");

@@ -7,6 +7,8 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
 
+use glockwork_testing::effort::is_long;
+
 use super::*;
 
 const ALL: [usize; 3] = [0, 1, 2];
@@ -297,10 +299,6 @@ fn search(first: World, mut look: impl FnMut(&World)) -> usize {
         next.extend(worlds.filter(|world| seen.insert(hasher.hash_one(world))));
     }
     seen.len()
-}
-
-fn is_long() -> bool {
-    std::env::var_os("GLOCKWORK_LONG").is_some_and(|value| value == "1")
 }
 
 /// Returns N, such that every Nth world is run to its end. That takes many steps, and worlds that are one event apart

@@ -1,8 +1,9 @@
 //! Disks that fail or hang, and servers that move.
 
 use dlm_server::machine::ServerMachine;
+use glockwork_testing::effort::is_long;
 
-use super::{SEED, SEEDS_LONG, all, long, seeds};
+use super::{SEED, SEEDS_LONG, all, seeds};
 use crate::cluster::{Course, CoveragePoint, Part, Scenario, Tally, world};
 use crate::{Fault, Kind, ProcessId, World};
 
@@ -18,7 +19,7 @@ fn nothing_is_lost() {
         ..Scenario::default()
     };
     let outcomes = all(
-        seeds(if long() { SEEDS_LONG / 10 } else { 40 }),
+        seeds(if is_long() { SEEDS_LONG / 10 } else { 40 }),
         scenario,
         LOST,
     );

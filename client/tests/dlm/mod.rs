@@ -1,0 +1,23 @@
+//! The `dlm` program against a server, as processes.
+
+mod caches;
+mod dump;
+mod engine;
+mod fault;
+mod fence;
+mod finding;
+mod graph;
+mod graph_parts;
+mod history;
+mod jobs;
+mod leaving;
+mod listings;
+mod lock;
+mod names;
+mod node;
+mod session;
+mod stage;
+mod terminal;
+mod top;
+mod watch;
+mod watchdog;

@@ -1,0 +1,113 @@
+//! Files' data on real volumes: against a slow model, on volumes that run full, with damaged blocks.
+//!
+//! What is found stays in `proptest-regressions`. `GLOCKWORK_LONG=1` runs twenty times as much.
+
+mod crash;
+mod cutting;
+mod damage;
+mod full;
+mod model;
+mod pieces;
+mod random;
+
+use std::ops::Range;
+
+use fs_core::gfs2::disk::{Dinode, DinodeFlags, StatfsChange};
+use fs_core::gfs2::namespace::{self, Content, New};
+use fs_core::gfs2::{Error, Need, Progress, Transaction, file};
+
+use crate::volume::Volume;
+
+const BLOCK_SIZES: [u32; 4] = [512, 1024, 2048, 4096];
+
+impl Volume {
+    /// A new empty file in the root directory: its inode's block.
+    fn create_file(&mut self, name: &str, is_journaled: bool) -> u64 {
+        let new = New {
+            content: Content::Regular,
+            permissions: 0o644,
+            uid: 1,
+            gid: 2,
+        };
+        let root = self.superblock.root.address;
+        let created = self.run(|tx| {
+            let mut created = namespace::create(tx, root, name.as_bytes(), &new)?;
+            created.flags.set(DinodeFlags::JDATA, is_journaled);
+            tx.put_inode(&created)?;
+            Ok(created.inum.address)
+        });
+        created.expect("a new file")
+    }
+
+    /// Free blocks, as the volume says.
+    fn free(&self) -> i64 {
+        let statfs = self.inode(self.system.statfs);
+        let bytes = file::read_all(&self.image, &statfs, 4096).expect("its numbers");
+        StatfsChange::decode(&bytes, 0).free
+    }
+
+    /// Runs an operation as a node does: at first it holds the glock of no resource group, and then those that the
+    /// operation asks for. [`Error::NoSpace`]: there are no more to ask for.
+    fn go<T>(
+        &mut self,
+        number: u64,
+        operation: impl Fn(&mut Transaction<'_>, &mut Dinode) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let before = self.inode(number);
+        let mut held: Vec<usize> = Vec::new();
+        loop {
+            let mut inode = before.clone();
+            let done = self.run_holding(&held, |tx| operation(tx, &mut inode));
+            match done {
+                Err(Error::Needs(Need::Group(group))) => {
+                    assert!(!held.contains(&group), "it has group {group}");
+                    // One is enough for each step.
+                    held = vec![group];
+                }
+                Err(Error::Needs(Need::Space { .. })) => {
+                    if held.len() == self.image.index.groups().len() {
+                        assert_eq!(inode, before, "a failed operation changed it");
+                        return Err(Error::NoSpace);
+                    }
+                    held.push(held.len());
+                }
+                Err(error) => {
+                    assert_eq!(inode, before, "a failed operation changed it");
+                    return Err(error);
+                }
+                Ok(done) => {
+                    assert_eq!(inode, self.inode(number), "it was not written back");
+                    return Ok(done);
+                }
+            }
+        }
+    }
+
+    /// Truncates a file in as many steps as it takes; returns how many.
+    fn truncate(&mut self, number: u64, size: u64) -> usize {
+        let mut steps = 1;
+        loop {
+            let truncated = self.go(number, |tx, inode| file::truncate(tx, inode, size));
+            let truncated = truncated.expect("a truncation");
+            if let Some(stale) = truncated.stale {
+                self.image.edit(stale.address)[stale.bytes].fill(0);
+            }
+            if truncated.progress == Progress::Done {
+                return steps;
+            }
+            steps += 1;
+        }
+    }
+
+    fn punch(&mut self, number: u64, blocks: &Range<u64>) {
+        let punch = |volume: &mut Self| {
+            volume.go(number, |tx, inode| file::punch(tx, inode, blocks.clone()))
+        };
+        while punch(self).expect("a hole") == Progress::More {}
+    }
+
+    fn release(&mut self, number: u64) {
+        while self.go(number, file::release).expect("a step") == Progress::More {}
+        assert_eq!(self.inode(number).blocks, 1);
+    }
+}

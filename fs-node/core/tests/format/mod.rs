@@ -1,0 +1,38 @@
+//! New volumes against those that `mkfs.gfs2` makes: the same bytes, or, where it puts blocks elsewhere, the same files.
+//!
+//! `GLOCKWORK_LONG=1` makes large ones as well.
+
+mod bytes;
+mod files;
+mod theirs;
+
+use fs_core::gfs2::disk::{Geometry, Time};
+use fs_core::gfs2::format::{FormatError, Options, lay_out};
+use glockwork_testing::needs::has_gfs2_utils;
+
+use crate::volume::Volume;
+
+fn options(block_bytes: u32, mib: u64) -> Options {
+    let geometry = Geometry::new(block_bytes).expect("a block size");
+    let blocks = mib << (20 - geometry.block_shift());
+    Options::new(geometry, blocks, Time::default())
+}
+
+/// 16 MiB for one journal: it has the smallest one that there is, and no more than half of it.
+#[test]
+fn the_smallest_volume_is_sound() {
+    for size in [512, 1024, 2048, 4096] {
+        let too_small = lay_out(&options(size, 15)).err();
+        let expected = FormatError::TooSmall {
+            journals: 1,
+            mib: 16,
+        };
+        assert_eq!(too_small, Some(expected));
+        let layout = lay_out(&options(size, 16)).expect("a volume");
+        let written = layout.blocks().count() as u64;
+        assert_eq!(written, layout.blocks_to_write());
+        if has_gfs2_utils() {
+            Volume::new(layout.image(), layout.superblock().clone()).check();
+        }
+    }
+}

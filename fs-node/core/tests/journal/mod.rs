@@ -1,0 +1,55 @@
+//! A node that journals and loses its power at any moment, again and again.
+//!
+//! `GLOCKWORK_LONG=1` makes a hundred times as many; `GLOCKWORK_SEED=7` makes the one of that seed again.
+
+mod calls;
+mod damage;
+mod node;
+mod operation;
+mod sizes;
+mod tokens;
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use glockwork_testing::effort::is_long;
+use node::Node;
+
+/// Runs so many seeds, until one says that there is no use; or the one that is asked for.
+fn seeds(count: u64, test: &str, run: impl Fn(u64) -> bool) {
+    if let Ok(seed) = std::env::var("GLOCKWORK_SEED") {
+        run(seed.parse().expect("GLOCKWORK_SEED is a number"));
+        return;
+    }
+    for seed in 0..if is_long() { count * 100 } else { count } {
+        match catch_unwind(AssertUnwindSafe(|| run(seed))) {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(panic) => {
+                eprintln!(
+                    "seed {seed}; again: GLOCKWORK_SEED={seed} cargo test -p fs-core --test checks {test}"
+                );
+                resume_unwind(panic);
+            }
+        }
+    }
+}
+
+/// After every crash, crashes while it is repaired included, the volume is as after one of the node's operations:
+/// one that was durable or a later one, and nothing of the next.
+#[test]
+fn what_is_durable_survives_and_nothing_else_is_there_in_part() {
+    seeds(60, "survives", |seed| {
+        Node::run(seed);
+        true
+    });
+}
+
+#[test]
+fn a_volume_with_files_is_sound_after_a_crash() {
+    seeds(8, "sound", calls::run);
+}
+
+#[test]
+fn a_journal_that_lies_is_refused_or_replayed() {
+    seeds(20, "lies", damage::run);
+}

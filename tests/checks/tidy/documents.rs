@@ -1,0 +1,100 @@
+//! Every page, heading, file and function that a document names exists.
+
+use std::path::Path;
+
+use super::{files, read, root, sources};
+
+fn documents() -> Vec<String> {
+    let mut all = ["docs", "deploy", "tests/data"]
+        .map(|folder| files(folder, ".md"))
+        .concat();
+    let top = root().read_dir().expect("the workspace");
+    let names = top.map(|entry| entry.expect("an entry").file_name().display().to_string());
+    all.extend(names.filter(|name| name.ends_with(".md")));
+    all
+}
+
+/// Reads a document without its code blocks.
+fn prose(document: &str) -> String {
+    read(document).split("```").step_by(2).collect()
+}
+
+/// Returns whether a heading of the document gets this anchor on GitHub.
+fn has_anchor(document: &str, anchor: &str) -> bool {
+    prose(document).lines().any(|line| {
+        let mut heading = line
+            .trim_start_matches('#')
+            .trim()
+            .to_lowercase()
+            .replace(' ', "-");
+        heading.retain(|c| c.is_alphanumeric() || "-_".contains(c));
+        line.starts_with('#') && heading == anchor
+    })
+}
+
+#[test]
+fn documents_link_to_what_exists() {
+    let mut broken = Vec::new();
+    for document in documents() {
+        for rest in prose(&document).split("](").skip(1) {
+            let link = rest.split(')').next().expect("a link");
+            let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = match path {
+                "" => document.clone(),
+                _ => Path::new(&document)
+                    .with_file_name(path)
+                    .display()
+                    .to_string(),
+            };
+            let exists =
+                root().join(&target).exists() && (anchor.is_empty() || has_anchor(&target, anchor));
+            if !exists && !link.starts_with("http") {
+                broken.push(format!("{document} links to {link}"));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn the_readme_links_to_every_page() {
+    let readme = read("README.md");
+    for page in files("docs", ".md") {
+        assert!(
+            page.starts_with("docs/reference/") || readme.contains(&format!("]({page}")),
+            "README.md does not link to {page}"
+        );
+    }
+}
+
+#[test]
+fn messages_and_comments_name_pages_that_exist() {
+    for path in [sources(), files("proto", ".proto"), files("deploy", "ml")].concat() {
+        for word in read(&path).split(|c: char| !c.is_alphanumeric() && !"/.-".contains(c)) {
+            let page = word.trim_end_matches('.');
+            if page.starts_with("docs/") && page.ends_with(".md") {
+                assert!(root().join(page).exists(), "{path} names {page}");
+            }
+        }
+    }
+}
+
+/// ARCHITECTURE.md names code as `path/from/root.rs` or `path/from/root.rs:function`.
+#[test]
+fn the_architecture_names_code_that_exists() {
+    let (mut functions, mut missing) = (0, Vec::new());
+    let text = prose("ARCHITECTURE.md");
+    for code in text.split('`').skip(1).step_by(2) {
+        let (path, function) = code.split_once(':').unwrap_or((code, ""));
+        if !path.contains('/') || !(path.ends_with(".rs") || path.ends_with('/')) {
+            continue;
+        }
+        functions += usize::from(!function.is_empty());
+        let defines = |next: &char| read(path).contains(&format!("fn {function}{next}"));
+        if !root().join(path).exists() || !(function.is_empty() || ['(', '<'].iter().any(defines)) {
+            missing.push(code);
+        }
+    }
+    assert!(missing.is_empty(), "ARCHITECTURE.md names {missing:#?}");
+    assert!(functions > 30, "the walks name {functions} functions");
+}

@@ -1,0 +1,139 @@
+//! Checks the repository's own rules. This file covers source files; the modules cover packages, imports and documents.
+
+mod circles;
+mod documents;
+mod packages;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The files that may contain `unsafe`. All are at the boundary with the kernel or with C.
+const UNSAFE: &[&str] = &[
+    "client/agent/src/watchdog.rs",
+    "client/libdlm/src/lib.rs",
+    "client/libdlm/src/lockspace.rs",
+    "client/libdlm/src/status_block.rs",
+    "client/libdlm/src/thread.rs",
+    "dlm-server/core/benches/lock_table.rs",
+    "dlm-server/src/runtime/batching.rs",
+    "fs-node/src/cache/access.rs",
+    "fs-node/src/cache/memfd.rs",
+    "fs-node/src/cache/userfaultfd.rs",
+    "fs-node/src/demo/child.rs",
+    "fs-node/src/mount/fuse/notify.rs",
+    "fs-node/src/mount/own_calls.rs",
+    "fs-node/src/mounting/kernel.rs",
+    "fs-node/src/store/file.rs",
+    "fs-node/src/store/lease_timer.rs",
+    "fs-node/tests/mount/checker/calls.rs",
+    "fs-node/tests/mount/durability.rs",
+    "fs-node/tests/mount/locks/program.rs",
+    "fs-node/tests/mount/page.rs",
+    "fs-node/volume/src/usage/kernel.rs",
+    "proto/clock/src/processor.rs",
+];
+
+/// Uninformative file names, and markers of unfinished work.
+const BANNED_NAMES: [&str; 5] = ["utils", "util", "helper", "manager", "common"];
+const BANNED_TEXT: [&str; 5] = ["TO\x44O", "FIX\x4dE", "XX\x58", "#[ig\x6eore", "dbg\x21("];
+
+const LINES_MAX: usize = 800;
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("the workspace")
+        .to_owned()
+}
+
+/// Lists the files below `folder` that end in `extension`, as paths from the root.
+fn files(folder: &str, extension: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(root().join(folder)).expect("a folder") {
+        let name = entry.expect("an entry").file_name();
+        let path = format!("{folder}/{}", name.display());
+        if root().join(&path).is_dir() && name != "target" {
+            found.extend(files(&path, extension));
+        } else if path.ends_with(extension) {
+            found.push(path);
+        }
+    }
+    found
+}
+
+fn sources() -> Vec<String> {
+    let folders = ["proto", "dlm-server", "client", "fs-node", "tests"];
+    let mut sources = folders.map(|folder| files(folder, ".rs")).concat();
+    sources.retain(|path| !path.starts_with("proto/generated/"));
+    assert!(sources.len() > 50, "the walk found the sources");
+    sources
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+#[test]
+fn the_node_takes_the_server_by_its_one_door() {
+    for path in sources()
+        .iter()
+        .filter(|path| path.starts_with("fs-node/src"))
+    {
+        for (number, line) in read(path).lines().enumerate() {
+            for (at, _) in line.match_indices("dlm_server::") {
+                let door = line[at..].starts_with("dlm_server::embedded");
+                assert!(
+                    door,
+                    "{path}:{}: only dlm_server::embedded is for the node",
+                    number + 1
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn unsafe_is_at_the_border_only() {
+    for path in sources() {
+        let text = read(&path);
+        let code = text
+            .lines()
+            .filter(|line| !line.trim_start().starts_with("//"));
+        let has_unsafe = code.into_iter().any(|line| {
+            line.contains("unsafe {")
+                || line.contains("unsafe fn")
+                || line.contains("unsafe extern")
+        });
+        let listed = UNSAFE.contains(&path.as_str()) || path == "tests/checks/tidy/mod.rs";
+        assert!(
+            !has_unsafe || listed,
+            "{path} has unsafe code and is not in the list"
+        );
+    }
+}
+
+#[test]
+fn files_say_what_they_are() {
+    for path in sources() {
+        let text = read(&path);
+        assert!(text.starts_with("//!"), "{path} does not open with //!");
+        assert!(
+            text.lines().count() <= LINES_MAX,
+            "{path} has more than {LINES_MAX} lines"
+        );
+        let stem = Path::new(&path)
+            .file_stem()
+            .expect("a name")
+            .to_string_lossy()
+            .into_owned();
+        assert!(
+            !BANNED_NAMES.contains(&stem.as_str()),
+            "{path}: a name that says nothing"
+        );
+        if path != "tests/checks/tidy/mod.rs" {
+            for word in BANNED_TEXT {
+                assert!(!text.contains(word), "{path} has {word}");
+            }
+        }
+    }
+}

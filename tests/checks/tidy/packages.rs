@@ -1,0 +1,202 @@
+//! Packages import what ARCHITECTURE.md's table says, and the product does not depend on its laboratory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::{read, root};
+
+/// The crates without clock, I/O, threads and randomness, and what they may import from elsewhere.
+const PURE: [&str; 3] = ["dlm-core", "glock-core", "fs-core"];
+const PURE_IMPORTS: [&str; 3] = ["bitflags", "crc", "hashbrown"];
+
+/// Allowed licences of dependencies. If a dependency offers a choice, one of them is enough.
+const LICENCES: [&str; 9] = [
+    "0BSD",
+    "Apache-2.0",
+    "Apache-2.0 WITH LLVM-exception",
+    "BSD-2-Clause",
+    "BSD-3-Clause",
+    "ISC",
+    "MIT",
+    "Unicode-3.0",
+    "Zlib",
+];
+
+/// Kinds of packages. A package may import its own kind and earlier ones.
+const KINDS: [&str; 4] = ["library", "laboratory", "program", "test"];
+
+/// A row of ARCHITECTURE.md's table of packages.
+struct Row {
+    folder: String,
+    /// An index into [`KINDS`].
+    kind: usize,
+    imports: BTreeSet<String>,
+}
+
+fn table() -> BTreeMap<String, Row> {
+    let parse = |line: &str| {
+        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
+        let ["", name, folder, kind, imports, _, ""] = cells[..] else {
+            return None;
+        };
+        let row = Row {
+            folder: folder.replace('`', ""),
+            kind: KINDS.iter().position(|known| *known == kind)?,
+            imports: imports
+                .split('`')
+                .skip(1)
+                .step_by(2)
+                .map(String::from)
+                .collect(),
+        };
+        Some((name.replace('`', ""), row))
+    };
+    read("ARCHITECTURE.md").lines().filter_map(parse).collect()
+}
+
+fn cargo(arguments: &str) -> String {
+    let output = Command::new(env!("CARGO"))
+        .args(arguments.split(' '))
+        .arg("--offline")
+        .current_dir(root())
+        .output()
+        .expect("cargo runs");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "cargo {arguments}: {errors}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+/// Returns the direct dependencies of each of our packages, without those of tests and build scripts.
+fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
+    let metadata: Value = cargo("metadata --format-version 1 --no-deps")
+        .parse()
+        .expect("JSON");
+    let name = |value: &Value| value["name"].as_str().expect("a name").to_owned();
+    let packages = metadata["packages"].as_array().expect("packages").iter();
+    packages
+        .map(|package| {
+            let all = package["dependencies"].as_array().expect("dependencies");
+            let normal = all.iter().filter(|one| one["kind"].is_null());
+            (name(package), normal.map(name).collect())
+        })
+        .collect()
+}
+
+#[test]
+fn imports_point_one_way() {
+    let (table, dependencies) = (table(), dependencies());
+    assert_eq!(
+        Vec::from_iter(table.keys()),
+        Vec::from_iter(dependencies.keys()),
+        "ARCHITECTURE.md needs one row for each package"
+    );
+    for (name, mut imports) in dependencies {
+        let row = &table[&name];
+        imports.retain(|import| table.contains_key(import));
+        assert_eq!(imports, row.imports, "ARCHITECTURE.md's row for {name}");
+        let manifest = read(&format!("{}Cargo.toml", row.folder));
+        assert!(
+            manifest.contains(&format!("name = \"{name}\"")),
+            "{name} is not in {}",
+            row.folder
+        );
+        for import in imports {
+            assert!(
+                table[&import].kind <= row.kind,
+                "{name} may not import {import}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_product_builds_without_its_laboratory() {
+    let laboratory = "glockwork-bench glockwork-runs glockwork-workload plotters tiny-skia ratatui";
+    let beyond_locks = "clap dlm-admin glockwork-views opentelemetry protox raft tonic-reflection";
+    for (package, unwanted) in [
+        ("dlm-locks", beyond_locks),
+        ("dlm-client --no-default-features", beyond_locks),
+        ("dlm-admin", "clap raft"),
+        ("dlm-agent", "clap raft"),
+        ("dlm-server", "dlm-locks"),
+        ("dlm-machine", "clap raft-engine tokio"),
+        ("fs-node --no-default-features", "dlm-server raft"),
+    ] {
+        let tree = cargo(&format!("tree -e no-dev --prefix none -p {package}"));
+        let names: BTreeSet<&str> = tree
+            .lines()
+            .filter_map(|line| line.split(' ').next())
+            .collect();
+        assert!(names.contains("dlm-core"), "{tree}");
+        for name in laboratory.split(' ').chain(unwanted.split(' ')) {
+            assert!(!names.contains(name), "{package} depends on {name}");
+        }
+    }
+}
+
+/// With `--no-default-features`, cargo silently skips a program that requires one of them.
+#[test]
+fn the_images_enable_the_features_that_their_programs_require() {
+    for recipe in ["deploy/Dockerfile", "deploy/image"] {
+        for name in ["dlm-server", "dlm-client", "fs-node"] {
+            let manifest = read(&format!("{}Cargo.toml", table()[name].folder));
+            assert!(
+                !manifest.contains("required-features")
+                    || read(recipe).contains(&format!("{name}/default")),
+                "{recipe} does not build the program of {name}"
+            );
+        }
+    }
+}
+
+#[test]
+fn pure_crates_are_pure() {
+    let (table, dependencies) = (table(), dependencies());
+    for name in PURE {
+        let lib = read(&format!("{}src/lib.rs", table[name].folder));
+        assert!(
+            lib.lines().any(|line| line == "#![no_std]"),
+            "{name} is no_std"
+        );
+        for import in &dependencies[name] {
+            let mut allowed = PURE.iter().chain(&PURE_IMPORTS);
+            assert!(allowed.any(|one| one == import), "{name} imports {import}");
+        }
+    }
+}
+
+/// Checks an SPDX expression. Old manifests write `/` for `OR`.
+fn is_allowed(expression: &str) -> bool {
+    let plain = expression.replace(['(', ')'], "").replace('/', " OR ");
+    plain.split(" OR ").any(|alternative| {
+        let mut terms = alternative.split(" AND ").map(str::trim);
+        terms.all(|term| LICENCES.contains(&term))
+    })
+}
+
+#[test]
+fn licences_of_dependencies_are_on_the_list() {
+    for (expression, allowed) in [
+        ("MIT OR GPL-3.0", true),
+        ("MIT/Apache-2.0", true),
+        ("(MIT OR Apache-2.0) AND Unicode-3.0", true),
+        ("GPL-3.0", false),
+        ("MIT AND GPL-3.0", false),
+    ] {
+        assert_eq!(is_allowed(expression), allowed, "{expression}");
+    }
+    let tree = cargo("tree --workspace --prefix none --format {p}|{l}|");
+    let packages: Vec<(&str, &str)> = tree
+        .lines()
+        .filter_map(|line| line.rsplit_once('|')?.0.rsplit_once('|'))
+        .collect();
+    assert!(packages.len() > 50);
+    for (package, licence) in packages {
+        assert!(
+            is_allowed(licence),
+            "{package} is licensed under {licence:?}"
+        );
+    }
+}

@@ -1,0 +1,16 @@
+//! What the tests of all packages share. It imports none of our packages; the clusters that do are in `tests`.
+
+pub mod effort;
+pub mod emulator;
+pub mod needs;
+pub mod programs;
+pub mod recorded;
+
+use std::path::{Path, PathBuf};
+
+/// Returns the place of a file, given its path from the repository's root.
+#[must_use]
+pub fn repository(path: impl AsRef<Path>) -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
+    root.expect("the workspace").join(path)
+}

@@ -1,0 +1,150 @@
+//! What a test needs of the machine. If something is missing, the test prints a notice and returns. It fails instead if
+//! `GLOCKWORK_REQUIRE` names the feature. CONTRIBUTING.md lists the features.
+
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs, thread};
+
+/// Returns whether a feature was found. If not, prints which test lacks it, and why.
+///
+/// # Panics
+/// If it is missing and `GLOCKWORK_REQUIRE` names it.
+#[must_use]
+pub fn has<T>(feature: &str, found: Result<T, impl Display>) -> bool {
+    let Err(why) = found else {
+        return true;
+    };
+    let required = env::var("GLOCKWORK_REQUIRE").unwrap_or_default();
+    assert!(
+        !required.split(',').any(|name| name.trim() == feature),
+        "GLOCKWORK_REQUIRE names {feature}, and it is missing: {why}"
+    );
+    let thread = thread::current();
+    let test = thread.name().unwrap_or("a test");
+    let notice = format!("SKIPPED {test}: {feature} is missing: {why}\n");
+    // The test harness would hide what a passing test prints with `eprintln`.
+    let _ = io::stderr().write_all(notice.as_bytes());
+    false
+}
+
+/// Runs a command, and says what went wrong if it fails.
+fn succeeds(command: &mut Command) -> Result<(), String> {
+    let output = command.output().map_err(|error| error.to_string())?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let why = errors.lines().next().map(String::from);
+    let why = || why.unwrap_or_else(|| format!("{command:?} fails"));
+    output.status.success().then_some(()).ok_or_else(why)
+}
+
+/// Works like [`has`], for a feature that is there if the shell command `probe` succeeds.
+#[must_use]
+pub fn has_program(feature: &str, probe: &str) -> bool {
+    has(feature, succeeds(Command::new("sh").args(["-c", probe])))
+}
+
+/// Works like [`has`], for a feature that is there if the program `name` is installed.
+#[must_use]
+pub fn has_installed(feature: &str, name: &str) -> bool {
+    has(feature, installed(name))
+}
+
+/// Finds a program in `PATH`.
+///
+/// # Errors
+/// If it is not there.
+pub fn installed(name: &str) -> Result<PathBuf, String> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let mut places = env::split_paths(&path).map(|directory| directory.join(name));
+    places
+        .find(|place| place.is_file())
+        .ok_or_else(|| format!("{name} is not in PATH"))
+}
+
+/// Checks for `mkfs.gfs2` and `fsck.gfs2`.
+#[must_use]
+pub fn has_gfs2_utils() -> bool {
+    has(
+        "gfs2-utils",
+        installed("mkfs.gfs2").and(installed("fsck.gfs2")),
+    )
+}
+
+/// Checks that `strace` can attach to a process that it did not start.
+#[must_use]
+pub fn has_strace() -> bool {
+    let attach =
+        "strace -p $$ & while kill -0 $! && grep -q '^TracerPid:.0' /proc/$$/status; do :; done";
+    let output = Command::new("sh").args(["-c", attach]).output();
+    let errors = output.expect("a shell").stderr;
+    let errors = String::from_utf8_lossy(&errors);
+    has("strace", errors.find("attached").ok_or(&errors))
+}
+
+/// Checks that network namespaces can be made and connected.
+#[must_use]
+pub fn has_netns() -> bool {
+    let probe = "unshare -n sh -c 'ip link add type veth && ip address add fe80::1/64 dev veth0'";
+    has_program("netns", probe)
+}
+
+/// Checks that a Docker engine is running and Compose is installed.
+#[must_use]
+pub fn has_docker() -> bool {
+    let probe = "docker info && { docker compose version || docker-compose version; }";
+    has_program("docker", probe)
+}
+
+/// A small tmpfs that is quick to fill. It is unmounted on drop.
+#[derive(Debug)]
+pub struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    /// Creates `dir` and mounts a disk of `size_kib` KiB on it. Only root may mount; a test that gets `None` returns.
+    ///
+    /// # Panics
+    /// If mounting fails and `GLOCKWORK_REQUIRE` names `mount`.
+    #[must_use]
+    pub fn at(dir: &Path, size_kib: u32) -> Option<Self> {
+        fs::create_dir_all(dir).expect("a directory");
+        let mut mount = Command::new("mount");
+        mount.args([
+            "-t",
+            "tmpfs",
+            "-o",
+            &format!("size={size_kib}k"),
+            "glockwork",
+        ]);
+        has("mount", succeeds(mount.arg(dir))).then(|| Self(dir.to_owned()))
+    }
+
+    /// Fills the disk to the last page.
+    ///
+    /// # Panics
+    /// If the file that fills it cannot be created.
+    pub fn fill(&self) {
+        let mut ballast = fs::File::create(self.ballast()).expect("a file");
+        let page = [0; 4096];
+        while ballast.write_all(&page).is_ok() {}
+    }
+
+    /// Removes the file that fills the disk.
+    ///
+    /// # Panics
+    /// If it was not filled.
+    pub fn make_room(&self) {
+        fs::remove_file(self.ballast()).expect("the file that filled it");
+    }
+
+    fn ballast(&self) -> PathBuf {
+        self.0.join("ballast")
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // Unmount lazily: a process that still has a file open there keeps it.
+        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}

@@ -1,0 +1,216 @@
+//! Python and Go programs on the stream `Hold`.
+
+use std::path::PathBuf;
+use std::{env, fs};
+
+use glockwork_testing::needs::has_program;
+use rustix::process::Signal;
+use tests::process::Process;
+use tokio::process::Command;
+
+use super::stage::{Agent, LONG_LEASE_MS, Stage, repository, run, until};
+
+/// Long enough for an agent's restart on a busy machine.
+const LEASE_MS: u32 = 4000;
+
+/// Returns a command line for a Python program, if there is an interpreter with the package installed.
+fn python(script: &str) -> Option<Vec<PathBuf>> {
+    let python = env::var("GLOCKWORK_PYTHON").unwrap_or_else(|_| "python3".into());
+    let has = has_program("python", &format!("'{python}' -c 'import glockwork.locks'"));
+    has.then(|| vec![python.into(), repository(script)])
+}
+
+/// Builds the Go example with Debian's packages.
+async fn go(stage: &Stage) -> Option<Vec<PathBuf>> {
+    let probe = "go version && command -v protoc-gen-go-grpc && cd /usr/share/gocode/src && ls google.golang.org/grpc github.com/golang/protobuf/proto/deprecated.go google.golang.org/protobuf";
+    if !has_program("go", probe) {
+        return None;
+    }
+    // Flags that also applied to the standard library would have Go compile it again.
+    let build = "mkdir src; to=Mhold.proto=hold/\\;hold
+        protoc -I \"$1\" --go_out=$to:src --go-grpc_out=$to:src hold.proto
+        GOGC=800 GO111MODULE=off GOPATH=$PWD:/usr/share/gocode go build -gcflags='google.golang.org/...=-N -l' -o hold \"$2\"";
+    let sources = [
+        repository("proto/proto"),
+        repository("client/examples/hold.go"),
+    ];
+    run(Command::new("sh")
+        .args(["-ec", build, "sh"])
+        .args(sources)
+        .current_dir(stage.path("")))
+    .await;
+    Some(vec![stage.path("hold")])
+}
+
+/// A program that prints a line each time it has checked that it holds the lock "nightly".
+struct Worker(Process);
+
+impl Worker {
+    fn start(stage: &Stage, agent: &Agent, line: &[PathBuf], name: &str) -> Self {
+        let mut command = stage.program(agent, &line[0]);
+        Self(stage.start(name, command.args(&line[1..]).env("STEPS", "100000")))
+    }
+
+    /// Returns the times of its checks, with its token.
+    fn checks(&self) -> Vec<(f64, u64)> {
+        let parse = |line: &str| {
+            let (time, token) = line
+                .strip_prefix("working at ")?
+                .split_once(" with token ")?;
+            Some((time.parse().ok()?, token.parse().ok()?))
+        };
+        self.0.said().lines().filter_map(parse).collect()
+    }
+
+    /// Waits until it has worked on for this many seconds.
+    async fn works_for(&self, seconds: f64) {
+        let known = self.checks().len();
+        until("it works", async || {
+            assert!(!self.0.said().contains("is lost"), "{}", self.0.said());
+            matches!(self.checks()[known..], [(first, _), .., (last, _)] if last - first > seconds)
+        })
+        .await;
+    }
+
+    /// Waits until `next` has the lock, and checks that this worker had stopped believing in it.
+    async fn loses_to(mut self, next: &Self) -> String {
+        next.works_for(0.0).await;
+        self.0.signal(Signal::CONT);
+        until("it has ended", async || self.0.ended().is_some()).await;
+        let (last, first) = (*self.checks().last().unwrap(), next.checks()[0]);
+        assert!(
+            last.0 < first.0 && last.1 < first.1,
+            "{last:?} and {first:?}"
+        );
+        assert!(self.0.said().contains("is lost"), "{}", self.0.said());
+        self.0.said()
+    }
+}
+
+async fn is_queued(stage: &Stage) {
+    until("a request waits", async || {
+        run(&mut stage.dlm("locks --waiting"))
+            .await
+            .contains("nightly")
+    })
+    .await;
+}
+
+/// Passes the lock between two machines while one part after the other fails.
+async fn none_believes_in_anothers_lock(mut stage: Stage, line: &[PathBuf]) {
+    let (mut one, mut two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
+    let first = Worker::start(&stage, &one, line, "first");
+    first.works_for(0.0).await;
+    let second = Worker::start(&stage, &two, line, "second");
+    is_queued(&stage).await;
+    stage.servers.kill(1).await;
+    first.works_for(1.0).await;
+    stage.servers.restart(1);
+    stage.servers.ready().await;
+    assert_eq!(second.checks(), []);
+    // The network fails while the program is stopped.
+    first.0.stop();
+    stage.cut("one").await;
+    first.loses_to(&second).await;
+    stage.heal().await;
+    one.until_it_says("has session", 2).await;
+    // The agent dies for good.
+    let third = Worker::start(&stage, &one, line, "third");
+    is_queued(&stage).await;
+    two.process.kill().await;
+    second.loses_to(&third).await;
+    two.start_again().await;
+    // The agent hangs.
+    let fourth = Worker::start(&stage, &two, line, "fourth");
+    is_queued(&stage).await;
+    one.process.stop();
+    third.loses_to(&fourth).await;
+    one.process.kill().await;
+}
+
+/// Restarts the agent under a program that does not take its lock over.
+async fn a_new_agent_keeps_the_old_ones_promise(stage: Stage, line: &[PathBuf]) {
+    let (mut one, two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
+    let first = Worker::start(&stage, &one, line, "first");
+    first.works_for(0.0).await;
+    let second = Worker::start(&stage, &two, line, "second");
+    is_queued(&stage).await;
+    one.process.kill().await;
+    one.start_again().await;
+    first.loses_to(&second).await;
+}
+
+#[tokio::test]
+async fn the_python_example_never_reports_a_lock_that_another_holds() {
+    let Some(line) = python("client/examples/hold.py") else {
+        return;
+    };
+    tokio::join!(
+        none_believes_in_anothers_lock(Stage::new(3, LEASE_MS).await, &line),
+        a_new_agent_keeps_the_old_ones_promise(Stage::new(1, LEASE_MS).await, &line),
+    );
+}
+
+#[tokio::test]
+async fn the_go_example_never_reports_a_lock_that_another_holds() {
+    let stage = Stage::new(3, LEASE_MS).await;
+    let Some(line) = go(&stage).await else { return };
+    none_believes_in_anothers_lock(stage, &line).await;
+}
+
+#[tokio::test]
+async fn the_package_keeps_its_lock_through_a_restart_and_reports_a_loss() {
+    let Some(mut line) = python("tests/system/agent/package.py") else {
+        return;
+    };
+    let stage = Stage::new(1, LEASE_MS).await;
+    let (mut one, mut two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
+    run(stage.program(&one, &line[0]).args(&line[1..])).await;
+    line.push("holds".into());
+    let first = Worker::start(&stage, &one, &line, "first");
+    first.works_for(0.0).await;
+    let mut second = Worker::start(&stage, &two, &line, "second");
+    is_queued(&stage).await;
+    for agent in [&mut one, &mut two] {
+        agent.process.kill().await;
+        agent.start_again().await;
+    }
+    first.works_for(f64::from(LEASE_MS) / 1000.0 + 0.5).await;
+    assert_eq!(second.checks(), []);
+    stage.cut("one").await;
+    let said = first.loses_to(&second).await;
+    assert!(
+        said.contains("told\n") && said.contains("LockLost: the lock \"nightly\" is lost"),
+        "{said}"
+    );
+    second.0.kill().await;
+    until("a killed program's lock is free", async || {
+        run(&mut stage.dlm("locks")).await.contains("no locks")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_manual_has_the_examples_and_the_package_todays_messages() {
+    let manual = fs::read_to_string(repository("docs/other-languages.md")).unwrap();
+    let [python_example, go_example] = ["py", "go"]
+        .map(|end| fs::read_to_string(repository(&format!("client/examples/hold.{end}"))).unwrap());
+    assert!(manual.contains(&python_example));
+    assert!(manual.contains(&go_example[go_example.find("func main").unwrap()..]));
+    let Some(line) = python("") else { return };
+    let stage = Stage::new(1, LONG_LEASE_MS).await;
+    fs::write(
+        stage.path("descriptors"),
+        glockwork_proto::AGENT_DESCRIPTORS,
+    )
+    .unwrap();
+    let compare = "from glockwork import hold_pb2; from google.protobuf import descriptor_pb2 as d
+ours = d.FileDescriptorSet.FromString(open('descriptors', 'rb').read()).file[0]
+its = d.FileDescriptorProto.FromString(hold_pb2.DESCRIPTOR.serialized_pb)
+fields = lambda file: [(f.name, f.number, f.type) for m in file.message_type for f in m.field]
+assert fields(ours) == fields(its), 'run protoc as CONTRIBUTING.md says'";
+    run(Command::new(&line[0])
+        .args(["-c", compare])
+        .current_dir(stage.path("")))
+    .await;
+}

@@ -1,0 +1,159 @@
+//! An agent that stops, or loses its session.
+
+use std::fs;
+
+use dlm_core::{Mode, RequestFlags};
+use dlm_socket::Kind;
+use rustix::io::Errno;
+
+use super::stage::{
+    LONG_LEASE_MS, SHORT_LEASE_MS, Stage, output, request, run, text, try_lock, unlock, until,
+    wait_for,
+};
+
+#[tokio::test]
+async fn a_machine_that_is_cut_off_stops_its_writing_and_keeps_its_locks_until_its_fence() {
+    let stage = Stage::new(1, SHORT_LEASE_MS).await;
+    let (watchdog, stopped) = (stage.path("watchdog"), stage.path("stopped"));
+    fs::write(&watchdog, "").unwrap();
+    let command = format!("echo $GLOCKWORK_LOCKSPACES >{}", stopped.display());
+    let flags = [
+        "--watchdog",
+        watchdog.to_str().unwrap(),
+        "--stop-command",
+        &command,
+    ];
+    let (one, two) = (
+        stage.agent("one", &flags).await,
+        stage.agent("two", &[]).await,
+    );
+    let [here, there] = [&one, &two].map(|agent| agent.open(Kind::Create, "disk").unwrap());
+    let idle = one.open(Kind::Create, "idle").unwrap();
+    let written = || fs::read_to_string(&watchdog).unwrap();
+    unlock(&here, try_lock(&here, "volume").unwrap()).unwrap();
+    assert!(
+        written().contains('.'),
+        "it runs before the program has a lock"
+    );
+    until("the watchdog is stopped", async || written().ends_with('V')).await;
+    try_lock(&here, "volume").unwrap();
+
+    stage.cut("one").await;
+    until("the command has run", async || {
+        fs::read_to_string(&stopped).is_ok_and(|it| it == "disk\n")
+    })
+    .await;
+    let fed = written();
+    stage.until_dead("one").await;
+    stage.heal().await;
+    one.until_it_says("has session", 2).await;
+    assert_eq!(try_lock(&there, "volume"), Err(Errno::AGAIN));
+    assert_eq!(try_lock(&here, "other"), Err(Errno::NOTCONN));
+    try_lock(&idle, "it had no locks to lose").unwrap();
+    assert!(two.process.said().contains("NOT SAFE") && !one.process.said().contains("NOT SAFE"));
+    stage.fence("one").await;
+    until("the lock is free", async || {
+        try_lock(&there, "volume").is_ok()
+    })
+    .await;
+    assert!(
+        fed.ends_with('.') && written() == fed,
+        "it is neither fed nor stopped"
+    );
+
+    let local = async |what| output(stage.dlm(what).env("GLOCKWORK_AGENT", &one.directory)).await;
+    let status = local("agent status").await;
+    assert!(status.status.code() == Some(1) && text(&status).contains("LOST"));
+    assert!(
+        !local("agent leave idle").await.status.success(),
+        "it has a lock"
+    );
+    assert!(local("agent leave disk").await.status.success());
+    assert!(local("agent status --json").await.status.success());
+    until("the watchdog is fed for the other lock", async || {
+        written() != fed
+    })
+    .await;
+    assert_eq!(
+        try_lock(&one.open(Kind::Create, "disk").unwrap(), "volume"),
+        Err(Errno::AGAIN)
+    );
+}
+
+#[tokio::test]
+async fn an_agent_that_comes_too_late_raises_the_alarm() {
+    let stage = Stage::new(1, SHORT_LEASE_MS).await;
+    let mut agent = stage.agent("one", &[]).await;
+    let handle = agent.open(Kind::Create, "disk").unwrap();
+    try_lock(&handle, "volume").unwrap();
+    assert!(agent.process.terminate().await.success());
+    agent.until_it_says("the session stays", 1).await;
+    stage.until_dead("one").await;
+    agent.start_again().await;
+    agent.until_it_says("the locks in disk are lost", 1).await;
+    assert_eq!(try_lock(&handle, "other"), Err(Errno::NOTCONN));
+    assert!(run(&mut stage.dlm("locks")).await.contains("volume"));
+}
+
+#[tokio::test]
+async fn a_machine_without_locks_needs_no_fence() {
+    let stage = Stage::new(1, SHORT_LEASE_MS).await;
+    let mut agent = stage.agent("one", &[]).await;
+    let handle = agent.open(Kind::Create, "disk").unwrap();
+    assert!(agent.process.terminate().await.success());
+    assert!(
+        run(&mut stage.dlm("status"))
+            .await
+            .contains("sessions    none")
+    );
+    assert_eq!(agent.open(Kind::Open, "disk").err(), Some(Errno::NOENT));
+    agent.start_again().await;
+    wait_for(&handle, request("a", Mode::Nl, RequestFlags::empty())).unwrap();
+    agent.process.kill().await;
+    stage.until_dead("one").await;
+    agent.start_again().await;
+    until("the new session has vouched for the old one", async || {
+        run(&mut stage.dlm("status"))
+            .await
+            .contains("1 live, 0 dead")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn libdlm_joins_no_lockspace_without_fencing_unless_it_may() {
+    let stage = Stage::new(1, LONG_LEASE_MS).await;
+    let (lax, strict) = (
+        stage.agent("one", &["--unfenced", "cache*"]).await,
+        stage.agent("two", &[]).await,
+    );
+    lax.open(Kind::Create, "caches").unwrap();
+    assert_eq!(
+        strict.open(Kind::Create, "caches").err(),
+        Some(Errno::INVAL)
+    );
+    strict.until_it_says("--unfenced", 1).await;
+}
+
+#[tokio::test]
+async fn an_agent_that_cannot_start_says_why_and_disturbs_no_other() {
+    let stage = Stage::new(1, LONG_LEASE_MS).await;
+    let agent = stage.agent("one", &[]).await;
+    for (flags, advice) in [
+        ("", "another agent"),
+        ("2 --watchdog /dev/null/none", "--watchdog"),
+        ("/dlm/x", "--directory"),
+    ] {
+        let ended = output(&mut stage.dlm(&format!(
+            "agent --directory {}{flags}",
+            agent.directory.display()
+        )))
+        .await;
+        let said = text(&ended);
+        assert!(
+            ended.status.code() == Some(1) && said.lines().count() == 1 && said.contains(advice),
+            "{said}"
+        );
+    }
+    try_lock(&agent.open(Kind::Create, "disk").unwrap(), "a").unwrap();
+}

@@ -1,0 +1,255 @@
+//! The distribution's lvmlockd, twice: two hosts share a volume group on a loop device.
+//!
+//! Each host has its own mount namespace. LVM takes all its locks but activates nothing, so the test needs no device
+//! mapper. A host counts as active from a successful `lvchange -aey` until it deactivates or is fenced.
+
+use std::fs::{self, File};
+
+use glockwork_testing::needs::has_program;
+use rustix::process::Signal;
+use tests::process::Process;
+use tokio::process::Command;
+
+use super::stage::{Agent, Stage, output, run, text, until};
+
+/// Long enough for an agent's restart on a busy machine.
+const LEASE_MS: u32 = 5000;
+
+/// Gives the host its own `/run`, and the agent's files in place of configfs. A copy of another test's mount would
+/// keep its daemon from ending.
+const HOST: &str = "umount -acil -t fuse.glockwork || true
+    mount -t tmpfs run /run; mkdir -p /run/lvm /run/lock/lvm
+    mount -t tmpfs kernel /sys/kernel; mkdir /sys/kernel/config
+    mount --bind -o ro $GLOCKWORK_AGENT/configfs /sys/kernel/config; echo ready; exec sleep infinity";
+
+struct Loop(String);
+
+impl Drop for Loop {
+    fn drop(&mut self) {
+        let _ = std::process::Command::new("losetup")
+            .args(["-d", &self.0])
+            .status();
+    }
+}
+
+struct Host {
+    name: &'static str,
+    agent: Agent,
+    namespace: Process,
+    lvmlockd: Option<Process>,
+}
+
+impl Host {
+    async fn new(stage: &Stage, name: &'static str, device: &str) -> Self {
+        let agent = stage.agent(name, &[]).await;
+        let settings = format!(
+            "global {{ use_lvmlockd = 1 activation = 0 }}\nbackup {{ backup = 0 archive = 0 }}\n\
+             devices {{ global_filter = [\"a|^{device}$|\", \"r|.*|\"] obtain_device_list_from_udev = 0 \
+             use_devicesfile = 0 hints = \"none\" }}\nactivation {{ udev_sync = 0 monitoring = 0 }}\n"
+        );
+        fs::write(agent.directory.join("lvm.conf"), settings).unwrap();
+        let namespace = stage.start(
+            &format!("{name}-host"),
+            stage
+                .program(&agent, "unshare")
+                .args(["-m", "sh", "-ec", HOST]),
+        );
+        until("the host is ready", async || {
+            namespace.said().contains("ready")
+        })
+        .await;
+        let mut host = Self {
+            name,
+            agent,
+            namespace,
+            lvmlockd: None,
+        };
+        host.start_lvmlockd(stage).await;
+        host
+    }
+
+    fn command(&self, stage: &Stage, line: &str) -> Command {
+        let mut command = stage.program(&self.agent, "nsenter");
+        let namespace = self.namespace.pid().unwrap().as_raw_pid().to_string();
+        command
+            .env("LVM_SYSTEM_DIR", &self.agent.directory)
+            .env("LC_ALL", "C");
+        command.args(["-m", "-t", &namespace]).args(line.split(' '));
+        command
+    }
+
+    async fn start_lvmlockd(&mut self, stage: &Stage) {
+        let mut command = self.command(stage, "lvmlockd --foreground --daemon-debug");
+        self.lvmlockd = Some(stage.start(&format!("{}-lvmlockd", self.name), &mut command));
+        until("lvmlockd answers", async || {
+            self.tries(stage, "lvmlockctl --info").await.is_ok()
+        })
+        .await;
+    }
+
+    async fn tries(&self, stage: &Stage, line: &str) -> Result<(), String> {
+        let ended = output(&mut self.command(stage, line)).await;
+        ended
+            .status
+            .success()
+            .then_some(())
+            .ok_or_else(|| text(&ended))
+    }
+
+    async fn does(&self, stage: &Stage, line: &str) {
+        run(&mut self.command(stage, line)).await;
+    }
+
+    async fn is_kept_out(&self, stage: &Stage) {
+        let refusal = self
+            .tries(stage, ACTIVATE)
+            .await
+            .expect_err("both hosts have activated the volume");
+        assert!(refusal.contains("locked by other host"), "{refusal}");
+    }
+}
+
+const ACTIVATE: &str = "lvchange -aey shared/volume";
+const DEACTIVATE: &str = "lvchange -an shared/volume";
+
+/// Makes the volume group with one volume, which the first host has activated.
+async fn shared(servers: usize) -> Option<(Stage, [Host; 2], Loop)> {
+    if !has_program(
+        "lvmlockd",
+        "lvmlockd --version && unshare -m true && losetup --find",
+    ) {
+        return None;
+    }
+    let stage = Stage::new(servers, LEASE_MS).await;
+    File::create(stage.path("disk"))
+        .unwrap()
+        .set_len(64 << 20)
+        .unwrap();
+    let device = run(Command::new("losetup")
+        .args(["--find", "--show"])
+        .arg(stage.path("disk")))
+    .await;
+    let device = Loop(device.trim().to_owned());
+    let [one, two] = [
+        Host::new(&stage, "one", &device.0).await,
+        Host::new(&stage, "two", &device.0).await,
+    ];
+    one.does(&stage, &format!("vgcreate --shared shared {}", device.0))
+        .await;
+    two.does(&stage, "vgchange --lockstart").await;
+    one.does(&stage, "lvcreate -an -Zn -L 8m -n volume shared")
+        .await;
+    one.does(&stage, ACTIVATE).await;
+    two.is_kept_out(&stage).await;
+    Some((stage, [one, two], device))
+}
+
+#[tokio::test]
+async fn lvm_commands_work_while_lock_servers_are_killed() {
+    let Some((mut stage, [mut one, two], _device)) = shared(3).await else {
+        return;
+    };
+    for (round, [active, other]) in [[&one, &two], [&two, &one], [&one, &two]]
+        .into_iter()
+        .enumerate()
+    {
+        stage.servers.kill(round + 1).await;
+        assert!(other.tries(&stage, ACTIVATE).await.is_err());
+        // lvmlockd only tries its locks, and a try fails while its slot recovers.
+        until("a host writes metadata", async || {
+            other
+                .tries(&stage, "vgchange --addtag tag shared")
+                .await
+                .is_ok()
+        })
+        .await;
+        other.is_kept_out(&stage).await;
+        active.does(&stage, DEACTIVATE).await;
+        until("the other activates", async || {
+            other.tries(&stage, ACTIVATE).await.is_ok()
+        })
+        .await;
+        assert!(active.tries(&stage, ACTIVATE).await.is_err());
+        stage.servers.restart(round + 1);
+        stage.servers.ready().await;
+    }
+    assert!(
+        one.tries(&stage, "lvremove -y shared/volume")
+            .await
+            .is_err()
+    );
+    two.does(&stage, DEACTIVATE).await;
+    one.does(&stage, "lvremove -y shared/volume").await;
+    let refusal = one.tries(&stage, "vgremove shared").await.unwrap_err();
+    assert!(refusal.contains("not stopped on other hosts"), "{refusal}");
+    two.does(&stage, "vgchange --lockstop shared").await;
+    // A new agent must not take its own session for another host.
+    one.agent.process.kill().await;
+    one.agent.start_again().await;
+    until("the group is removed", async || {
+        one.tries(&stage, "vgremove shared").await.is_ok()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn no_failure_lets_both_hosts_activate_a_volume() {
+    let Some((stage, [mut one, two], _device)) = shared(1).await else {
+        return;
+    };
+    // lvmlockd is killed. Its lock stays as an orphan, which only an lvmlockd with a device mapper would adopt.
+    one.lvmlockd.take().unwrap().kill().await;
+    until("the lock is an orphan", async || {
+        run(&mut stage.dlm("locks")).await.contains("orphan")
+    })
+    .await;
+    two.is_kept_out(&stage).await;
+    for lockspace in ["lvm_global", "lvm_shared"] {
+        let mut leave = stage.dlm(&format!("agent leave --force {lockspace}"));
+        run(leave.env("GLOCKWORK_AGENT", &one.agent.directory)).await;
+    }
+    one.start_lvmlockd(&stage).await;
+    one.does(&stage, "vgchange --lockstart").await;
+    one.does(&stage, ACTIVATE).await;
+    // The agent is killed, and the next one continues.
+    one.agent.process.kill().await;
+    two.is_kept_out(&stage).await;
+    one.agent.start_again().await;
+    two.is_kept_out(&stage).await;
+    one.does(&stage, DEACTIVATE).await;
+    two.does(&stage, ACTIVATE).await;
+    // The active host is cut off. Its lock outlasts its session.
+    stage.cut("two").await;
+    one.is_kept_out(&stage).await;
+    stage.until_dead("two").await;
+    one.is_kept_out(&stage).await;
+    two.agent
+        .until_it_says("NOTHING STOPS THIS MACHINE'S WRITING", 1)
+        .await;
+    stage.heal().await;
+    stage.fence("two").await;
+    until("the survivor activates", async || {
+        one.tries(&stage, ACTIVATE).await.is_ok()
+    })
+    .await;
+    // The fenced host joins again, and the agent of the active one dies for good.
+    let _ = two.tries(&stage, DEACTIVATE).await;
+    two.does(&stage, "lvmlockctl --drop shared").await;
+    two.does(&stage, "lvmlockctl -S -w 1").await;
+    until("it has started anew", async || {
+        let _ = two.tries(&stage, "vgchange --lockstart").await;
+        two.tries(&stage, ACTIVATE)
+            .await
+            .expect_err("both have activated")
+            .contains("locked by other host")
+    })
+    .await;
+    one.agent.process.signal(Signal::KILL);
+    stage.until_dead("one").await;
+    two.is_kept_out(&stage).await;
+    stage.fence("one").await;
+    until("the survivor activates", async || {
+        two.tries(&stage, ACTIVATE).await.is_ok()
+    })
+    .await;
+}

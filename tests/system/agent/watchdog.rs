@@ -1,0 +1,62 @@
+//! What the agent does to a watchdog, as a file that stands in for one records it. `guest.rs` has a real one.
+
+use std::fs;
+
+use dlm_socket::Kind;
+
+use super::stage::{LONG_LEASE_MS, Stage, run, try_lock, until};
+
+/// Starts an agent that must fail, and returns its one line.
+async fn refusal(stage: &Stage, name: &str, flags: &str) -> String {
+    let mut command = stage.dlm(&format!("agent {flags}"));
+    command.env("GLOCKWORK_AGENT", stage.path(name));
+    let mut agent = stage.start(name, &mut command);
+    until("it has ended", async || agent.ended().is_some()).await;
+    let said = agent.said();
+    assert!(
+        agent.wait().await.code() == Some(1) && said.lines().count() == 1,
+        "{said}"
+    );
+    said
+}
+
+#[tokio::test]
+async fn a_watchdog_that_cannot_reset_the_machine_is_refused() {
+    let stage = Stage::new(1, LONG_LEASE_MS).await;
+    let file = stage.path("file");
+    fs::write(&file, "").unwrap();
+    for (name, flags) in [
+        ("null", "/dev/null".to_owned()),
+        ("folder", stage.path("lib").display().to_string()),
+    ] {
+        let said = refusal(&stage, name, &format!("--watchdog {flags}")).await;
+        assert!(said.contains("cannot reset this machine"), "{said}");
+    }
+    let flags = ["--watchdog", file.to_str().unwrap()];
+    let trial = stage.agent("one", &flags).await;
+    try_lock(&trial.open(Kind::Create, "disk").unwrap(), "volume").unwrap();
+    trial.until_it_says("CANNOT RESET THIS MACHINE", 1).await;
+    trial.until_it_says("NOT SAFE", 1).await;
+}
+
+#[tokio::test]
+async fn no_later_agent_feeds_or_stops_the_watchdog_of_lost_locks() {
+    let stage = Stage::new(1, LONG_LEASE_MS).await;
+    let file = stage.path("watchdog");
+    fs::write(&file, "").unwrap();
+    let flags = ["--watchdog", file.to_str().unwrap()];
+    let mut agent = stage.agent("one", &flags).await;
+    let handle = agent.open(Kind::Create, "disk").unwrap();
+    try_lock(&handle, "volume").unwrap();
+    run(&mut stage.dlm("evict one")).await;
+    agent.until_it_says("the locks in disk are lost", 1).await;
+    let fed = fs::read_to_string(&file).unwrap();
+    agent.process.kill().await;
+    agent.start_again().await;
+    assert!(agent.process.terminate().await.success());
+    // This one lacks the journal, as after `rm -r /run/glockwork`.
+    let said = refusal(&stage, "fresh", &flags.join(" ")).await;
+    assert!(said.contains("it is running"), "{said}");
+    assert!(fed.ends_with('.'));
+    assert_eq!(fs::read_to_string(&file).unwrap(), fed);
+}

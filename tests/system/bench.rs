@@ -1,0 +1,203 @@
+//! Tests `dlm bench` with servers that it starts itself.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use glockwork_testing::needs::has_installed;
+use glockwork_testing::programs::program;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tests::process::{PATIENCE, within};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
+use tokio::time::sleep;
+
+/// Arguments for a short measurement with JSON output.
+const SHORT: [&str; 4] = ["--clients=4", "--rounds=1", "--seconds=1", "--json"];
+
+fn dlm() -> Command {
+    let mut dlm = Command::new(program("dlm"));
+    dlm.arg("bench").kill_on_drop(true);
+    dlm
+}
+
+async fn bench(arguments: &[&str]) -> Output {
+    let ran = dlm().args(arguments).output();
+    within(PATIENCE * 2, "a benchmark", ran)
+        .await
+        .expect("dlm runs")
+}
+
+/// Asserts that the run succeeded, and parses its output.
+fn document(ran: &Output) -> Value {
+    let said = String::from_utf8_lossy(&ran.stderr);
+    assert!(ran.status.success(), "{said}");
+    serde_json::from_slice(&ran.stdout).expect("a document")
+}
+
+/// Returns the scenarios that were measured for `service`.
+fn measured<'a>(document: &'a Value, service: &str) -> Vec<&'a str> {
+    let rows = document["scenarios"].as_array().expect("scenarios").iter();
+    let of_service = rows.filter(|row| row["service"] == service);
+    let names = of_service.map(|row| row["scenario"].as_str().expect("a name"));
+    names.collect()
+}
+
+#[tokio::test]
+async fn everything_that_can_be_measured_is() {
+    let ran = bench(&[&["--start=3"], &SHORT[..]].concat()).await;
+    let document = document(&ran);
+    let wanted = [
+        "seq",
+        "conc",
+        "waited",
+        "spread",
+        "pipelined",
+        "cached",
+        "threads",
+        "handoff",
+        "shared",
+        "convert",
+    ];
+    assert_eq!(measured(&document, "glockwork"), wanted);
+    // The baselines: with one client, and with all clients.
+    for echo in ["TCP echo", "gRPC echo"] {
+        assert_eq!(measured(&document, echo), ["seq", "waited"]);
+    }
+    let rows = document["scenarios"].as_array().expect("scenarios");
+    for row in rows {
+        assert!(row["per_second"][0].as_f64() > Some(0.0), "{row}");
+        assert!(row["cpu_servers"].is_number(), "{row}");
+        let is_beside = row["service"] == "glockwork" && row["scenario"] == "seq";
+        assert_eq!(row["round_trips"].is_number(), is_beside, "{row}");
+    }
+    for (what, least) in [("/memory/0/mib", 1.0), ("/failover/0/longest_ms", 0.0)] {
+        let measured = document.pointer(what).and_then(Value::as_f64);
+        assert!(measured > Some(least), "{what}: {document}");
+    }
+}
+
+#[tokio::test]
+async fn what_needs_servers_of_its_own_says_so() {
+    for arguments in [&["memory"][..], &["failover"], &["failover", "--start=1"]] {
+        let ran = bench(arguments).await;
+        let said = String::from_utf8_lossy(&ran.stderr);
+        assert_eq!(ran.status.code(), Some(2), "{said}");
+        assert!(said.contains("--start 3"), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn its_servers_end_with_it() {
+    // Three servers and the echo server.
+    all_end(&["--start=3"], 4).await;
+}
+
+#[tokio::test]
+async fn another_service_is_measured_beside_it_and_ends_with_it() {
+    if !has_installed("redis-server", "redis-server") {
+        return;
+    }
+    let arguments = [
+        "--start=1",
+        "--peers=redis",
+        "seq",
+        "pipelined",
+        "handoff",
+        "shared",
+        "memory",
+    ];
+    let document = document(&bench(&[&arguments, &SHORT[..]].concat()).await);
+    // Redis has no blocking locks, and so no handoff. It has no shared locks either.
+    assert_eq!(measured(&document, "redis"), ["seq", "pipelined"]);
+    assert_eq!(
+        measured(&document, "glockwork"),
+        ["seq", "pipelined", "handoff", "shared"]
+    );
+    let memory = document["memory"].as_array().expect("memory");
+    assert_eq!(memory.len(), 2, "{document}");
+    assert_eq!(memory[1]["service"], "redis", "{document}");
+    assert!(memory[1]["mib"].as_f64() > Some(1.0), "{document}");
+    let rows = document["scenarios"].as_array().expect("scenarios").iter();
+    for row in rows.filter(|row| row["service"] == "redis") {
+        assert!(row["per_second"][0].as_f64() > Some(0.0), "{row}");
+        assert!(
+            row["version"]
+                .as_str()
+                .is_some_and(|version| version.contains('.')),
+            "{row}"
+        );
+        assert_eq!(row["servers"], 1, "{row}");
+    }
+    // One server, the echo server and Redis.
+    all_end(&["--start=1", "--peers=redis"], 3).await;
+}
+
+#[tokio::test]
+async fn services_that_are_not_there_are_left_out() {
+    let programs = tempfile::tempdir().expect("a directory");
+    let fails = programs.path().join("redis-server");
+    std::fs::write(&fails, "#!/bin/sh\necho there is no room; exit 1\n").expect("a program");
+    std::fs::set_permissions(&fails, PermissionsExt::from_mode(0o755)).expect("it can be run");
+    let arguments = ["--start=1", "--peers=redis,etcd", "seq"];
+    let ran = dlm()
+        .args(arguments)
+        .args(SHORT)
+        .env("PATH", programs.path())
+        .output();
+    let ran = within(PATIENCE * 2, "a benchmark", ran)
+        .await
+        .expect("dlm runs");
+    let said = String::from_utf8_lossy(&ran.stderr);
+    let says = |what: &[&str]| {
+        said.lines()
+            .any(|line| what.iter().all(|word| line.contains(word)))
+    };
+    assert!(
+        says(&["redis", "does not start", "there is no room"]),
+        "{said}"
+    );
+    assert!(says(&["etcd", "not installed", "etcd-server"]), "{said}");
+    assert_eq!(measured(&document(&ran), "glockwork"), ["seq"]);
+}
+
+/// Starts a benchmark, sends it SIGTERM, and asserts that all its child processes exit too.
+async fn all_end(arguments: &[&str], processes: usize) {
+    let mut dlm = dlm();
+    dlm.args(arguments)
+        .args(["conc", "--clients=2", "--seconds=1", "--rounds=600"]);
+    let mut running = dlm
+        .stderr(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("dlm runs");
+    let mut said = BufReader::new(running.stderr.take().expect("it is piped")).lines();
+    let began = async {
+        while let Some(line) = said.next_line().await.expect("a line") {
+            if line.contains("turn 1") {
+                return;
+            }
+        }
+        panic!("it ended before it began");
+    };
+    within(PATIENCE, "its beginning", began).await;
+    let id = running.id().expect("it runs");
+    let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
+    let children = children.expect("its children");
+    assert_eq!(children.split_whitespace().count(), processes, "{children}");
+    let pid = Pid::from_raw(id.cast_signed()).expect("a process");
+    kill_process(pid, Signal::TERM).expect("told to end");
+    let ended = within(PATIENCE, "its end", running.wait()).await;
+    assert_eq!(ended.expect("it ended").code(), Some(128 + 15));
+    let gone = async {
+        for child in children.split_whitespace() {
+            // A killed process stays in `/proc` until it is reaped.
+            while Path::new("/proc").join(child).exists() {
+                sleep(Duration::from_millis(10)).await;
+            }
+        }
+    };
+    within(PATIENCE, "the end of its servers", gone).await;
+}

@@ -1,0 +1,151 @@
+//! Certificates that are renewed under running programs, and SIGHUP.
+
+use dlm_client::{Servers, Tls, health};
+use rustix::process::Signal;
+use tests::cluster::has_userfaultfd;
+use tests::process::{PATIENCE, Process};
+
+use super::site::{AGENT, SERVER, Site, authority, free, member, says, shows, tls};
+
+async fn node(site: &Site, server: &str, options: &str) -> (Process, String) {
+    site.succeeds("fs-node mkfs -q -j 1 -J 8 -t test:glockwork volume 64m")
+        .await;
+    let mut node = site.start(&format!(
+        "fs-node run --volume volume --endpoints {server} {options}"
+    ));
+    let at = says(&mut node, "takes orders at ").await;
+    (node, at)
+}
+
+#[tokio::test]
+async fn a_server_an_agent_and_a_client_take_renewed_files_by_themselves() {
+    let site = Site::new();
+    site.issue(&authority(), &["server", "agent", "client", "former"]);
+    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
+    let at = says(&mut server, "serving on ").await;
+    let mut agent = site.start(&format!("{AGENT} --endpoints {at} {}", tls("agent")));
+    let agent_at = says(&mut agent, "listens on ").await;
+    let [ca, cert, key] = ["client.ca", "client.pem", "client.key"].map(|file| site.path(file));
+    let client = Servers::parse(&at)
+        .unwrap()
+        .with_tls(Tls::read(&ca, Some((&cert, &key))).unwrap());
+    health::check(&client, "", PATIENCE).await.unwrap();
+
+    site.issue(&authority(), &["server", "agent", "client"]);
+    says(&mut server, "reloaded the certificates").await;
+    says(&mut agent, "reloaded the certificates").await;
+    // On a busy machine the first connection may not wait for the files.
+    let _ = health::check(&client, "", PATIENCE).await;
+    health::check(&client, "", PATIENCE).await.unwrap();
+    site.fails(
+        &format!("dlm {} fence call {agent_at} 1 a", shows("server")),
+        "none.sock",
+    )
+    .await;
+    site.write("former.ca", &site.read("client.ca"));
+    site.fails(
+        &format!("dlm {} health {at}", tls("former")),
+        "refuses our certificate",
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn a_server_dials_its_peers_with_renewed_files() {
+    let (site, all) = (Site::new(), free::<2>("127.0.71.1"));
+    site.issue(&authority(), &["server"]);
+    let mut first = site.start(&format!("{} {}", member(1, &all), tls("server")));
+    says(&mut first, "INFO").await;
+    site.write("server.ca", &authority().pem());
+    first.signal(Signal::HUP);
+    says(&mut first, "the other servers would refuse").await;
+    site.issue(&authority(), &["server"]);
+    let mut second = site.start(&format!("{} {}", member(2, &all), tls("server")));
+    says(&mut first, "serving on").await;
+    says(&mut second, "serving on").await;
+}
+
+#[tokio::test]
+async fn files_that_cannot_be_used_leave_the_old_ones_in_use() {
+    let (site, authority) = (Site::new(), authority());
+    site.issue(&authority, &["server", "client"]);
+    site.issue_until(&authority, "expired", 2020);
+    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
+    let at = says(&mut server, "serving on ").await;
+    for (file, text, cause) in [
+        (
+            "server.pem",
+            &site.read("client.pem")[..100],
+            "has no -----END",
+        ),
+        (
+            "server.pem",
+            &site.read("expired.pem"),
+            "cannot be used with",
+        ),
+        ("server.key", &site.read("expired.key"), "and not now"),
+        ("server.ca", "", "server.ca: the file has no CERTIFICATE"),
+    ] {
+        site.write(file, text);
+        server.signal(Signal::HUP);
+        says(&mut server, cause).await;
+        site.succeeds(&format!("dlm {} health {at}", tls("client")))
+            .await;
+    }
+    assert!(!server.said().contains("reloaded"), "{}", server.said());
+}
+
+#[tokio::test]
+async fn a_node_takes_renewed_files_and_keeps_its_session() {
+    if !has_userfaultfd() {
+        return;
+    }
+    let site = Site::new();
+    site.issue(&authority(), &["server", "node"]);
+    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
+    let (mut node, at) = node(&site, &says(&mut server, "serving on ").await, &tls("node")).await;
+    site.issue(&authority(), &["server", "node", "client"]);
+    node.signal(Signal::HUP);
+    says(&mut node, "reloaded the certificates").await;
+    site.succeeds(&format!("dlm {} health {at}", tls("client")))
+        .await;
+    assert!(node.terminate().await.success(), "{}", node.said());
+}
+
+#[tokio::test]
+async fn a_hangup_ends_no_service_without_tls_either() {
+    let site = Site::new();
+    let (mut server, mut agent) = (site.start(SERVER), site.start(AGENT));
+    let at = says(&mut server, "serving on ").await;
+    says(&mut agent, "listens on").await;
+    let mut all = vec![agent, server];
+    if has_userfaultfd() {
+        all.insert(0, node(&site, &at, "").await.0);
+    }
+    for process in &mut all {
+        process.signal(Signal::HUP);
+        says(process, "SIGHUP").await;
+        assert!(process.terminate().await.success(), "{}", process.said());
+    }
+}
+
+#[tokio::test]
+async fn files_with_a_byte_order_mark_are_read() {
+    let site = Site::new();
+    site.issue(&authority(), &["server", "client"]);
+    for name in ["server", "client"] {
+        for file in ["pem", "key", "ca"].map(|end| format!("{name}.{end}")) {
+            site.write(
+                &file,
+                &format!("\u{feff}{}", site.read(&file).replace('\n', "\r\n")),
+            );
+        }
+    }
+    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
+    let at = says(&mut server, "serving on ").await;
+    site.succeeds(&format!(
+        "dlm {} --endpoints {at} lock a -- true",
+        tls("client")
+    ))
+    .await;
+}

@@ -1,0 +1,53 @@
+//! A server that does not serve yet, and one that has stalled.
+
+use std::io::{self, BufRead, BufReader, Write};
+use std::thread;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tests::process::PATIENCE;
+use tokio::time::{Duration, sleep, timeout};
+
+use super::site::{SERVER, Site, free, member, says};
+
+#[tokio::test]
+async fn a_server_is_not_healthy_until_it_has_found_its_cluster() {
+    let (site, all) = (Site::new(), free::<2>("127.0.71.3"));
+    let mut first = site.start(&member(1, &all));
+    says(&mut first, "INFO").await;
+    let health = format!("dlm health {}", all[0]);
+    site.fails(&health, "not yet").await;
+    site.fails(&format!("{health} --service glockwork.v1.Link"), "not yet")
+        .await;
+    let _second = site.start(&member(2, &all));
+    site.succeeds(&health).await;
+}
+
+#[tokio::test]
+async fn a_stalled_server_ends_and_one_that_was_stopped_as_long_does_not() {
+    let (site, [at]) = (Site::new(), free("127.0.71.4"));
+    let mut stopped = site.start(SERVER);
+    let stopped_at = says(&mut stopped, "serving on ").await;
+    stopped.stop();
+
+    let (unread, mut log) = io::pipe().unwrap();
+    let mut stalling = site.command(&format!("dlm-server --listen {at}"));
+    let mut stalling = stalling.stderr(log.try_clone().unwrap()).spawn().unwrap();
+    site.succeeds(&format!("dlm health {at}")).await;
+    let mut lines = BufReader::new(&unread).lines();
+    assert!(lines.any(|line| line.unwrap().contains("serving on")));
+    // Once the pipe is full, the next line of the log blocks the server's thread. SIGHUP causes one.
+    thread::spawn(move || while log.write_all(&[b'\n'; 4096]).is_ok() {});
+    let pid = Pid::from_raw(stalling.id().unwrap().try_into().unwrap()).unwrap();
+    let ends = async {
+        while stalling.try_wait().unwrap().is_none() {
+            kill_process(pid, Signal::HUP).unwrap();
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(PATIENCE, ends).await.unwrap();
+    assert_eq!(stalling.wait().await.unwrap().code(), Some(1));
+
+    stopped.resume();
+    site.succeeds(&format!("dlm health {stopped_at}")).await;
+    assert!(stopped.terminate().await.success(), "{}", stopped.said());
+}

@@ -1,0 +1,78 @@
+//! The plain link as PROTOCOL.md describes it, byte by byte, with TLS and without.
+
+use dlm_client::internal::transport;
+use dlm_client::{Servers, Tls};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tonic::Code;
+
+use super::site::{SERVER, Site, authority, says, tls};
+
+const PING: [u8; 5] = [2, 0, 0, 0, 0];
+const PONG: [u8; 5] = [3, 0, 0, 0, 0];
+
+/// Sends a ping and then `record`, and returns the status with which the server ends the link.
+async fn ends(mut link: impl AsyncRead + AsyncWrite + Unpin, record: &[u8]) -> (Code, String) {
+    link.write_all(&[&PING, record].concat()).await.unwrap();
+    let mut answer = Vec::new();
+    link.read_to_end(&mut answer).await.unwrap();
+    let end = answer.strip_prefix(&PONG).expect("a pong");
+    let [1, 0, 0, 0, length, code, message @ ..] = end else {
+        panic!("{end:?}");
+    };
+    assert_eq!(usize::from(*length), 1 + message.len());
+    (
+        Code::from_i32((*code).into()),
+        String::from_utf8_lossy(message).into(),
+    )
+}
+
+#[tokio::test]
+async fn a_server_answers_the_preface_and_names_what_is_wrong_with_a_record() {
+    let site = Site::new();
+    let mut server = site.start(SERVER);
+    let at = says(&mut server, "serving on ").await;
+    for (record, code, words) in [
+        (&[0, 0, 0, 0, 0][..], Code::InvalidArgument, "hello"),
+        (&[0, 0, 0, 0, 1, 0xff], Code::InvalidArgument, "frame"),
+        (&[7, 0, 0, 0, 0], Code::InvalidArgument, "kind 7"),
+        (&[0, 0, 0x40, 0, 1], Code::ResourceExhausted, "frame"),
+    ] {
+        let mut link = TcpStream::connect(&at).await.unwrap();
+        let mut preface = *b"PRI * GLOCKWORK-LINK/1\r\n";
+        link.write_all(&preface).await.unwrap();
+        link.read_exact(&mut preface).await.unwrap();
+        assert_eq!(&preface, b"PRI * GLOCKWORK-LINK/1\r\n");
+        let ended = ends(link, record).await;
+        assert!(
+            ended.0 == code && ended.1.contains(words),
+            "{record:?}: {ended:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn with_tls_the_link_is_offered_and_needs_the_right_to_join() {
+    let site = Site::new();
+    site.write(
+        "rules.toml",
+        "servers = [\"server\"]\n[[access]]\nname = \"locker\"\nlockspaces = [\"*\"]\n",
+    );
+    site.issue(&authority(), &["server", "locker", "stranger"]);
+    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
+    let servers = Servers::parse(&says(&mut server, "serving on ").await).unwrap();
+    for name in ["locker", "stranger"] {
+        let [ca, certificate, key] =
+            ["ca", "pem", "key"].map(|end| site.path(&format!("{name}.{end}")));
+        let tls = Tls::read(&ca, Some((&certificate, &key))).unwrap();
+        let dialer = transport(&servers.endpoints()[0], Some(&tls)).unwrap();
+        let mut link = dialer.link().await.unwrap().expect("a plain link");
+        if name == "locker" {
+            assert_eq!(ends(link, &[0; 5]).await.0, Code::InvalidArgument);
+        } else {
+            let mut header = [0; 6];
+            link.read_exact(&mut header).await.unwrap();
+            assert_eq!((header[0], header[5]), (1, Code::PermissionDenied as u8));
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! The rules of the manual's example with real programs: names and fences, limits, and how a denial arrives.
+
+use std::time::Duration;
+
+use dlm_client::{
+    Client, CommandRefusal, ConnectError, ConnectOptions, LockError, Mode, Servers, Tls, inspect,
+};
+use tests::cluster::has_userfaultfd;
+use tests::process::{PATIENCE, Process, within};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::site::{AGENT, SERVER, Site, authority, free, member, says, shows, tls};
+
+pub(crate) const MANUAL: &str = include_str!("../../../docs/access.md");
+
+/// Sets up the example's rules and certificates, after these settings.
+fn example(settings: &str) -> Site {
+    let site = Site::new();
+    let rules = &MANUAL[MANUAL.find("\n[[access]]").unwrap()..];
+    site.write(
+        "rules.toml",
+        &format!("{settings}{}", rules.split_once("```").unwrap().0),
+    );
+    let authority = authority();
+    site.issue(&authority, &["server"]);
+    for name in [
+        "fence1", "node1", "rack", "backup", "monitor", "tester", "operator",
+    ] {
+        site.issue(&authority, &[&format!("{name}.example")]);
+    }
+    site
+}
+
+async fn alone(site: &Site) -> (String, Process) {
+    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
+    (says(&mut server, "serving on ").await, server)
+}
+
+fn flags(at: &str, who: &str) -> String {
+    format!("--endpoints {at} {}", shows(&format!("{who}.example")))
+}
+
+fn servers(site: &Site, at: &str, who: &str) -> Servers {
+    let [ca, cert, key] =
+        ["ca", "pem", "key"].map(|end| site.path(&format!("{who}.example.{end}")));
+    Servers::parse(at)
+        .unwrap()
+        .with_tls(Tls::read(&ca, Some((&cert, &key))).unwrap())
+}
+
+async fn join(servers: Servers, name: &str) -> Result<Client, ConnectError> {
+    let name = name.into();
+    Client::connect(ConnectOptions { servers, name }).await
+}
+
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let waiting = async {
+        while !holds().await {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    within(PATIENCE, what, waiting).await;
+}
+
+#[tokio::test]
+async fn the_fence_command_runs_only_for_a_certificates_own_names() {
+    let site = example("fence-command = 'sh fence'");
+    site.write("fence", "echo $2 >> fenced");
+    let (at, _server) = alone(&site).await;
+    for (who, name, fenced) in [
+        ("node1", "node2", "node1.example~node2\n"),
+        ("node1", "node1", "node1\n"),
+        ("rack", "blade2", "blade2\n"),
+    ] {
+        site.write("fenced", "");
+        let client = join(servers(&site, &at, who), name).await.unwrap();
+        client.lockspace("vol1").await.unwrap();
+        inspect::evict(&servers(&site, &at, "operator"), client.id().0)
+            .await
+            .unwrap();
+        until("a fence", async || !site.read("fenced").is_empty()).await;
+        assert_eq!(site.read("fenced"), fenced);
+    }
+    let denied = join(servers(&site, &at, "node1"), "blade1").await;
+    assert!(
+        denied
+            .err()
+            .unwrap()
+            .to_string()
+            .contains("sessions = [\"blade1\"]")
+    );
+}
+
+#[tokio::test]
+async fn nodes_run_under_their_own_names_and_take_orders() {
+    if !has_userfaultfd() {
+        return;
+    }
+    let site = example("fence-command = 'true'");
+    let (at, _server) = alone(&site).await;
+    site.succeeds("fs-node mkfs -q -j 3 -J 8 -t site:vol1 volume 96m")
+        .await;
+    site.succeeds(&format!("fs-node quotacheck volume {}", flags(&at, "rack")))
+        .await;
+    let run = |who, name| {
+        format!(
+            "fs-node run --volume volume --name {name} {}",
+            flags(&at, who)
+        )
+    };
+    site.fails(&run("node1", "node2"), "sessions = [\"node2\"]")
+        .await;
+    site.fails(&run("backup", "backup"), "lockspaces = [\"vol1\"]")
+        .await;
+    site.fails(&run("fence1", "fence1"), "may not have a session")
+        .await;
+    let mut nodes = Vec::new();
+    for (who, name) in [("node1", "node1"), ("rack", "blade1"), ("rack", "blade2")] {
+        let mut node = site.start(&run(who, name));
+        says(&mut node, "takes orders at ").await;
+        nodes.push(node);
+    }
+    let withdraw = |who| format!("dlm {} node withdraw blade2", flags(&at, who));
+    site.fails(&withdraw("rack"), "orders = ").await;
+    site.run(&withdraw("tester")).await.unwrap();
+    assert_eq!(nodes[2].wait().await.code(), Some(1));
+}
+
+#[tokio::test]
+async fn a_denied_lockspace_leaves_the_session_alive() {
+    let site = example("");
+    let (at, _server) = alone(&site).await;
+    let client = join(servers(&site, &at, "backup"), "any name")
+        .await
+        .unwrap();
+    let denied = within(PATIENCE, "a denial", client.lockspace("vol1"))
+        .await
+        .err();
+    assert_eq!(
+        denied,
+        Some(LockError::LockspaceRefused(CommandRefusal::NotYours))
+    );
+    assert!(MANUAL.contains(&format!("\ndlm: {}\n", client.denial().unwrap())));
+    let jobs = client.lockspace("jobs").await.unwrap();
+    drop(jobs.lock("a", Mode::Ex).await.unwrap());
+}
+
+#[tokio::test]
+async fn only_admins_read_why_a_fence_failed() {
+    let site = example("fence-command = 'sh fence'");
+    site.write("fence", "echo secret >&2; exit 1");
+    let (at, _server) = alone(&site).await;
+    let client = join(servers(&site, &at, "node1"), "node1").await.unwrap();
+    client.lockspace("vol1").await.unwrap();
+    inspect::evict(&servers(&site, &at, "operator"), client.id().0)
+        .await
+        .unwrap();
+    let reads = async |who| {
+        let status = inspect::cluster(&servers(&site, &at, who)).await.unwrap();
+        format!("{status:?}").contains("secret")
+    };
+    until("a failure", async || reads("operator").await).await;
+    assert!(!reads("monitor").await && !reads("node1").await);
+}
+
+#[tokio::test]
+async fn an_agent_obeys_a_lone_server_and_nobody_if_it_cannot_ask() {
+    let site = example("");
+    let (at, _server) = alone(&site).await;
+    let call = async |endpoint: &str, cause| {
+        let mut agent = site.start(&format!("{AGENT} {}", flags(endpoint, "fence1")));
+        let at = says(&mut agent, "listens on ").await;
+        site.fails(
+            &format!("dlm {} fence call {at} 7 a", shows("server")),
+            cause,
+        )
+        .await;
+        (at, agent)
+    };
+    // The order gets as far as the engine.
+    let (no_server, _agent) = call(&at, "none.sock").await;
+    call(&no_server, "no lock server tells").await;
+    let [nobody] = free("127.0.71.1");
+    let (_, mut agent) = call(&nobody, "GLOCKWORK_ENDPOINTS").await;
+    says(&mut agent, "GLOCKWORK_ENDPOINTS").await;
+}
+
+#[tokio::test]
+async fn the_limit_of_sessions_holds_in_a_rush_and_under_a_new_leader() {
+    let site = example("servers = ['server']\nsession-lease-ms = 30000");
+    let all = free::<3>("127.0.71.1");
+    let mut processes =
+        [1, 2, 3].map(|id| site.start(&format!("{} {}", member(id, &all), tls("server"))));
+    for process in &mut processes {
+        says(process, "serving on").await;
+    }
+    let backup = servers(&site, &all.join(","), "backup");
+    let rush: JoinSet<_> = (0..12).map(|_| join(backup.clone(), "job")).collect();
+    let mut clients: Vec<_> = rush.join_all().await.into_iter().flatten().collect();
+    assert_eq!(clients.len(), 4);
+
+    let leader = inspect::cluster(&backup).await.unwrap().leader.unwrap_or(1);
+    processes[usize::try_from(leader).unwrap() - 1].kill().await;
+    let is_denied = async || {
+        let error = join(backup.clone(), "job")
+            .await
+            .err()
+            .expect("a fifth session");
+        error.to_string().contains("sessions-max")
+    };
+    until("a denial", is_denied).await;
+    join(servers(&site, &all.join(","), "node1"), "node1")
+        .await
+        .unwrap();
+    clients.pop().unwrap().close().await;
+    until("room", async || join(backup.clone(), "job").await.is_ok()).await;
+}
+
+#[tokio::test]
+async fn value_blocks_are_for_those_who_may_lock_and_for_admins() {
+    let site = example("");
+    let (at, _server) = alone(&site).await;
+    let client = join(servers(&site, &at, "node1"), "node1").await.unwrap();
+    let volume = client.lockspace("vol1").await.unwrap();
+    let mut held = volume.lock_with_value("a", Mode::Ex).await.unwrap();
+    held.convert_storing(Mode::Pr, b"secret").await.unwrap();
+    for (who, has_value) in [
+        ("rack", Some(true)),
+        ("operator", Some(true)),
+        ("monitor", Some(false)),
+        ("tester", Some(false)),
+        ("backup", None),
+    ] {
+        let mut listed = inspect::locks(&servers(&site, &at, who), None)
+            .await
+            .unwrap();
+        let resource = listed.next_whole().await.unwrap();
+        assert_eq!(resource.map(|one| one.value.is_some()), has_value, "{who}");
+    }
+}

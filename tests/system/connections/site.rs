@@ -1,0 +1,180 @@
+//! A directory with certificates, and programs that run in it.
+
+use std::cell::Cell;
+use std::fs;
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use glockwork_testing::programs::program;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use tempfile::TempDir;
+use tests::process::{PATIENCE, Process};
+use tokio::process::Command;
+use tokio::time::{sleep, timeout};
+
+pub(crate) const SERVER: &str = "dlm-server --listen 127.0.0.1:0";
+pub(crate) const AGENT: &str = "dlm fence agent --listen 127.0.0.1:0 --engine none.sock";
+const RULES: &str = "servers = [\"server*\"]\n[[access]]\nname = \"*\"\nlockspaces = [\"*\"]\n";
+
+pub(crate) type Authority = CertifiedIssuer<'static, KeyPair>;
+
+pub(crate) fn authority() -> Authority {
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+}
+
+/// Returns the options for the files that [`Site::issue`] wrote.
+pub(crate) fn tls(name: &str) -> String {
+    let rules = if name.starts_with("server") {
+        "--config rules.toml"
+    } else {
+        ""
+    };
+    format!("{} {rules}", shows(name))
+}
+
+/// Returns them without a server's rules.
+pub(crate) fn shows(name: &str) -> String {
+    format!("--tls-ca {name}.ca --tls-cert {name}.pem --tls-key {name}.key")
+}
+
+/// Returns free ports of a loopback address that no other test uses.
+pub(crate) fn free<const N: usize>(ip: &str) -> [String; N] {
+    let sockets = [(); N].map(|()| TcpListener::bind((ip, 0)).unwrap());
+    sockets.map(|socket| socket.local_addr().unwrap().to_string())
+}
+
+/// Returns the command of one server of a cluster.
+pub(crate) fn member(id: usize, all: &[String]) -> String {
+    let peers: Vec<_> = (1..)
+        .zip(all)
+        .map(|(id, at)| format!("--peer {id}={at}"))
+        .collect();
+    format!(
+        "dlm-server --id {id} --data data{id} --listen {} {}",
+        all[id - 1],
+        peers.join(" ")
+    )
+}
+
+pub(crate) struct Site {
+    dir: TempDir,
+    started: Cell<usize>,
+}
+
+impl Site {
+    pub(crate) fn new() -> Self {
+        let site = Self {
+            dir: TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap(),
+            started: Cell::new(0),
+        };
+        site.write("rules.toml", RULES);
+        site
+    }
+
+    pub(crate) fn path(&self, file: &str) -> PathBuf {
+        self.dir.path().join(file)
+    }
+
+    pub(crate) fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.path(file)).unwrap()
+    }
+
+    pub(crate) fn write(&self, file: &str, text: &str) {
+        fs::write(self.path(file), text).unwrap();
+    }
+
+    pub(crate) fn issue(&self, by: &Authority, names: &[&str]) {
+        for name in names {
+            self.issue_until(by, name, 4000);
+        }
+    }
+
+    pub(crate) fn issue_until(&self, by: &Authority, name: &str, year: i32) {
+        let hosts = ["127.0.0.1", "127.0.71.1", "fe80::1", "fe80::2"].map(String::from);
+        let mut params = CertificateParams::new(hosts).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        let key = KeyPair::generate().unwrap();
+        self.write(
+            &format!("{name}.pem"),
+            &params.signed_by(&key, by).unwrap().pem(),
+        );
+        self.write(&format!("{name}.ca"), &by.pem());
+        self.write(&format!("{name}.key"), &key.serialize_pem());
+    }
+
+    /// Makes a command of words with blanks between them.
+    pub(crate) fn command(&self, line: &str) -> Command {
+        let words = line.split_whitespace().map(|word| match word {
+            "dlm" | "dlm-server" | "fs-node" => program(word),
+            _ => word.into(),
+        });
+        // Under nohup, SIGHUP would prove nothing.
+        let mut command = Command::new("env");
+        command
+            .arg("--default-signal")
+            .args(words)
+            .current_dir(&self.dir)
+            .kill_on_drop(true);
+        command
+    }
+
+    pub(crate) fn start(&self, line: &str) -> Process {
+        let number = self.started.replace(self.started.get() + 1);
+        Process::start(
+            line,
+            &mut self.command(line),
+            &self.path(&format!("{number}.log")),
+        )
+        .unwrap()
+    }
+
+    /// Runs a command, and returns what it said if it failed.
+    pub(crate) async fn run(&self, line: &str) -> Result<(), String> {
+        let output = timeout(PATIENCE, self.command(line).output()).await;
+        let output = output.expect(line).unwrap();
+        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        output.status.success().then_some(()).ok_or(said)
+    }
+
+    /// Repeats a command until it succeeds.
+    pub(crate) async fn succeeds(&self, line: &str) {
+        let begun = Instant::now();
+        while let Err(said) = self.run(line).await {
+            assert!(begun.elapsed() < PATIENCE, "{line}: {said}");
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// Checks that a command fails with one line that names the cause.
+    pub(crate) async fn fails(&self, line: &str, cause: &str) {
+        let said = self.run(line).await.expect_err(line);
+        assert!(
+            said.contains(cause) && !said.contains("start one"),
+            "{line}: {said}"
+        );
+        assert_eq!(said.lines().count(), 1, "{line}: {said}");
+    }
+}
+
+/// Waits until a process has said `words`, and returns the word after them.
+pub(crate) async fn says(process: &mut Process, words: &str) -> String {
+    let begun = Instant::now();
+    loop {
+        let has_ended = process.ended().is_some();
+        if let Some((_, rest)) = process.said().split_once(words)
+            && let Some((word, _)) = rest.split_once([' ', ';', '/', '\n'])
+        {
+            return word.to_owned();
+        }
+        assert!(
+            !has_ended && begun.elapsed() < PATIENCE,
+            "no \"{words}\" in {}",
+            process.last_words()
+        );
+        sleep(Duration::from_millis(20)).await;
+    }
+}

@@ -1,0 +1,98 @@
+//! More files than a node keeps in its caches.
+
+use std::time::{Duration, Instant};
+
+use fs_node::{AlignedBuf, Node, UserBuf};
+use rustix::time::{ClockId, clock_gettime};
+
+use super::stage::Stage;
+
+/// How many inodes a node keeps that no task uses.
+const INODES_CACHED: usize = 8192;
+
+fn processor_time() -> Duration {
+    let time = clock_gettime(ClockId::ProcessCPUTime);
+    time.try_into().expect("a duration")
+}
+
+/// Prints what `work` costs this process, which has the nodes and the lock server.
+fn measured<T>(what: &str, work: impl FnOnce() -> T) -> T {
+    let (began, used) = (Instant::now(), processor_time());
+    let result = work();
+    let (took, used) = (began.elapsed(), processor_time() - used);
+    let status = std::fs::read_to_string("/proc/self/status").expect("a status");
+    let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let memory = memory.unwrap_or_default().trim();
+    println!("{what}: {took:.2?}, {used:.2?} of processor time, {memory}");
+    result
+}
+
+fn inodes_in_use(node: &Node) -> usize {
+    node.dump().matches(" H: s:SH ").count()
+}
+
+/// `GLOCKWORK_FILES` sets another number of files.
+#[test]
+fn a_large_directory_is_made_read_and_emptied() {
+    let files = std::env::var("GLOCKWORK_FILES").ok();
+    let files: usize = files.map_or(1000, |files| files.parse().expect("a number"));
+    let stage = Stage::sized(8 << 30, 2, &["-J", "32"]).expect("a volume");
+    let mut nodes = stage.nodes(2);
+    let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
+    let directory = one.make_directory(one.root(), "many").expect("made");
+    let names = || (0..files).map(|number| format!("file-{number:08}"));
+    measured("create and write", || {
+        for name in names() {
+            let file = one.create_file(directory, &name).expect("a file");
+            let written = one.write(file, 0, &[UserBuf::of(&mut name.into_bytes())]);
+            written.expect("written");
+        }
+        nodes[0].sync().expect("synced");
+    });
+    measured("read on another node", || {
+        for name in names() {
+            let file = other.look_up(directory, &name).expect("found");
+            let mut read = vec![0; name.len()];
+            other
+                .read(file, 0, &[UserBuf::of(&mut read)])
+                .expect("read");
+            assert_eq!(read, name.as_bytes());
+        }
+    });
+    drop(one);
+    measured("stop", || nodes.remove(0).stop().expect("stopped"));
+    measured("unlink", || {
+        names().for_each(|name| other.unlink(directory, name).expect("unlinked"));
+    });
+    other.remove_directory(other.root(), "many").expect("empty");
+    drop(other);
+    stage.end(nodes);
+}
+
+#[test]
+fn closed_files_are_forgotten_but_their_times_are_not() {
+    let stage = Stage::new(1).expect("a volume");
+    let nodes = stage.nodes(1);
+    let task = nodes[0].task("task");
+    let root = task.root();
+    let first = task.create_file(root, "first").expect("a file");
+    let mut page = AlignedBuf::new(4096);
+    // The second write needs no block, so only the cached inode knows its time.
+    for _ in 0..2 {
+        task.write(first, 0, &[UserBuf::of(&mut page)])
+            .expect("written");
+    }
+    let modified = task.attributes(first).expect("attributes").modified;
+    for number in 0..INODES_CACHED + 100 {
+        let name = number.to_string();
+        task.create_file(root, &name).expect("a file");
+        drop(task.open(root, &name).expect("opened"));
+    }
+    assert!((1..INODES_CACHED).contains(&inodes_in_use(&nodes[0])));
+    assert_eq!(
+        task.attributes(first).expect("attributes").modified,
+        modified
+    );
+    drop(task);
+    stage.end(nodes);
+}

@@ -1,0 +1,402 @@
+//! Tests of nodes on a real volume: each node sees the others' changes, and `fsck.gfs2` passes after they stop.
+
+mod alerts;
+mod inheritance;
+mod many_files;
+mod orphans;
+mod outside;
+mod process;
+mod quotas;
+mod ranges;
+mod space;
+mod stage;
+mod starting;
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use fs_node::gfs2::namespace::{Content, New, RenameMode};
+use fs_node::{AlignedBuf, Protection, SetAttributes, Share, UserBuf};
+
+use stage::Stage;
+
+/// Sets the flag on drop, so that other threads stop waiting even after a panic.
+struct Ends<'a>(&'a AtomicBool);
+
+impl Drop for Ends<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn a_file_is_written_on_one_node_and_read_on_another() {
+    let Some(stage) = Stage::new(2) else { return };
+    let nodes = stage.nodes(2);
+    let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
+    let root = one.root();
+    let directory = one.make_directory(root, "directory").expect("a directory");
+    let file = one.create_file(directory, "file").expect("a file");
+    let data: Vec<u8> = (0..100_000_u32).map(|at| (at * 7 % 251) as u8).collect();
+    let mut buf = data.clone();
+    let written = one
+        .write(file, 0, &[UserBuf::of(&mut buf)])
+        .expect("written");
+    assert_eq!(written.bytes, data.len());
+
+    assert_eq!(other.resolve("/directory/file").expect("found"), file);
+    let mut read = vec![0; data.len() + 10];
+    let outcome = other
+        .read(file, 0, &[UserBuf::of(&mut read)])
+        .expect("read");
+    assert_eq!(outcome.bytes, data.len());
+    assert!(read[..data.len()] == data);
+    other
+        .rename((directory, "file"), (root, "moved"), RenameMode::Replace)
+        .expect("renamed");
+    assert_eq!(one.resolve("/moved").expect("found"), file);
+    one.unlink(root, "moved").expect("unlinked");
+    one.remove_directory(root, "directory").expect("removed");
+    drop((one, other));
+    stage.end(nodes);
+}
+
+#[test]
+fn mappings_and_direct_io_of_a_file_that_grows() {
+    let Some(stage) = Stage::new(2) else { return };
+    let nodes = stage.nodes(2);
+    let task = nodes[0].task("one");
+    let file = task.create_file(task.root(), "file").expect("a file");
+    task.allocate(file, 0..64 << 10, false).expect("places");
+    let mapping = nodes[1]
+        .map(file, 0, 64 << 10, Share::Shared, Protection::ReadWrite)
+        .expect("a mapping");
+    assert_eq!(mapping.load_u64(4096), 0);
+    mapping.store_u64(4096, 77);
+    let mut buf = AlignedBuf::new(8192);
+    let read = task
+        .direct_read(file, 4096, &[UserBuf::of(&mut buf)])
+        .expect("read");
+    assert_eq!((read.bytes, buf[0]), (8192, 77));
+    assert!(!read.buffered);
+    drop(mapping);
+    drop(task);
+    stage.end(nodes);
+}
+
+#[test]
+fn a_store_into_a_hole_that_was_loaded_before_gets_its_place() {
+    const PAGES: usize = 16;
+    const PAGE: usize = 4096;
+    let Some(stage) = Stage::new(2) else { return };
+    let nodes = stage.nodes(2);
+    let task = nodes[0].task("one");
+    let file = task.create_file(task.root(), "file").expect("a file");
+    task.truncate(file, (PAGES * PAGE) as u64).expect("a hole");
+    let map = || nodes[0].map(file, 0, PAGES * PAGE, Share::Shared, Protection::ReadWrite);
+    let (first, second) = (map().expect("a mapping"), map().expect("a mapping"));
+    for page in 0..PAGES {
+        assert_eq!(first.load_u64(page * PAGE), 0);
+    }
+    // Store both through the mapping that has the zero pages mapped and through the one that has no pages yet.
+    for page in 0..PAGES - 1 {
+        let mapping = if page % 2 == 0 { &first } else { &second };
+        mapping.store_u64(page * PAGE, page as u64 + 1);
+    }
+    drop((first, second));
+    let other = nodes[1].task("other");
+    let mut read = vec![0; PAGES * PAGE];
+    let outcome = other.read(file, 0, &[UserBuf::of(&mut read)]);
+    assert_eq!(outcome.expect("read").bytes, read.len());
+    let firsts: Vec<u8> = read.chunks(PAGE).map(|page| page[0]).collect();
+    let stored = (1..PAGES as u8).chain([0]);
+    assert_eq!(firsts, stored.collect::<Vec<_>>());
+    drop((task, other));
+    stage.end(nodes);
+}
+
+#[test]
+fn a_direct_read_ends_where_a_short_file_does() {
+    let Some(stage) = Stage::new(1) else { return };
+    let nodes = stage.nodes(1);
+    let task = nodes[0].task("one");
+    let file = task.create_file(task.root(), "file").expect("a file");
+    let mut data = [7; 700];
+    task.write(file, 0, &[UserBuf::of(&mut data)])
+        .expect("written");
+    let mut buf = AlignedBuf::new(4096);
+    let read = task.direct_read(file, 0, &[UserBuf::of(&mut buf)]);
+    assert_eq!(read.expect("read").bytes, 700);
+    assert!(buf[..700] == data && buf[700..].iter().all(|&byte| byte == 0));
+    drop(task);
+    stage.end(nodes);
+}
+
+#[test]
+fn a_direct_read_of_a_file_that_is_cut_meanwhile_ends_where_the_file_does() {
+    const BYTES: usize = 64 << 10;
+    let Some(stage) = Stage::new(2) else { return };
+    let nodes = stage.nodes(2);
+    let task = nodes[0].task("cuts");
+    let file = task.create_file(task.root(), "file").expect("a file");
+    let done = AtomicBool::new(false);
+    std::thread::scope(|threads| {
+        for node in &nodes {
+            let done = &done;
+            threads.spawn(move || {
+                let task = node.task("reads");
+                let mut buf = AlignedBuf::new(BYTES);
+                while !done.load(Ordering::Relaxed) {
+                    let read = task.direct_read(file, 0, &[UserBuf::of(&mut buf)]);
+                    let bytes = read.expect("there is always something to say").bytes;
+                    assert!([0, 700, BYTES].contains(&bytes), "{bytes}");
+                }
+            });
+        }
+        for size in [BYTES as u64, 0, 700, 0].into_iter().cycle().take(400) {
+            task.truncate(file, size).expect("another length");
+        }
+        done.store(true, Ordering::Relaxed);
+    });
+    drop(task);
+    stage.end(nodes);
+}
+
+/// A committing task first writes back the data of new blocks, even if the file is growing at that moment.
+#[test]
+fn a_file_that_grows_while_others_commit_has_all_its_bytes() {
+    const PIECE: usize = 4096;
+    const PIECES: usize = 4000;
+    let Some(stage) = Stage::new(2) else { return };
+    let nodes = stage.nodes(2);
+    let task = nodes[0].task("grows");
+    let file = task.create_file(task.root(), "log").expect("a file");
+    let content = |piece: usize| (piece % 255) as u8 + 1;
+    let done = AtomicBool::new(false);
+    std::thread::scope(|threads| {
+        for name in ["first", "second"] {
+            let (done, node) = (&done, &nodes[0]);
+            threads.spawn(move || {
+                let task = node.task(name);
+                let own = task.create_file(task.root(), name).expect("a file");
+                while !done.load(Ordering::Relaxed) {
+                    let written = task.write(own, 0, &[UserBuf::of(&mut [7; 10])]);
+                    written.expect("written");
+                    task.sync(own).expect("durable");
+                }
+            });
+        }
+        for piece in 0..PIECES {
+            let mut data = [content(piece); PIECE];
+            let at = (piece * PIECE) as u64;
+            task.write(file, at, &[UserBuf::of(&mut data)])
+                .expect("written");
+        }
+        done.store(true, Ordering::Relaxed);
+    });
+    // The other node has nothing cached, so it reads what is on the volume.
+    let other = nodes[1].task("reads");
+    let mut read = vec![0; PIECES * PIECE];
+    let outcome = other.read(file, 0, &[UserBuf::of(&mut read)]);
+    assert_eq!(outcome.expect("read").bytes, read.len());
+    let lost = (0..PIECES).filter(|&piece| {
+        let bytes = &read[piece * PIECE..(piece + 1) * PIECE];
+        bytes.iter().any(|&byte| byte != content(piece))
+    });
+    assert_eq!(lost.collect::<Vec<_>>(), [0; 0]);
+    drop((task, other));
+    stage.end(nodes);
+}
+
+/// A freed inode's block is soon reused for another inode. A task that still uses the old number, and so holds its
+/// lock, must not confuse the two inodes.
+#[test]
+fn a_number_that_somebody_remembers_is_soon_another_inodes() {
+    const FILES: usize = 1000;
+    let Some(stage) = Stage::new(2) else { return };
+    let nodes = stage.nodes(2);
+    let numbers = Mutex::new(VecDeque::new());
+    let done = AtomicBool::new(false);
+    let new = New {
+        content: Content::Regular,
+        permissions: 0o644,
+        uid: 0,
+        gid: 0,
+    };
+    std::thread::scope(|threads| {
+        for node in &nodes {
+            let (numbers, done) = (&numbers, &done);
+            threads.spawn(move || {
+                let task = node.task("remembers");
+                while !done.load(Ordering::Relaxed) {
+                    let all: Vec<u64> = numbers.lock().expect("numbers").iter().copied().collect();
+                    for number in all {
+                        // The inode may have been deleted.
+                        let _ = task.set_attributes(number, &SetAttributes::default());
+                        node.forget(number);
+                    }
+                }
+            });
+        }
+        let _ends = Ends(&done);
+        let (makes, looks) = (nodes[0].task("makes"), nodes[1].task("looks"));
+        for file in 0..FILES {
+            let name = file.to_string();
+            let inum = makes
+                .create(makes.root(), &name, &new)
+                .expect("a file")
+                .inum;
+            for task in [&looks, &makes] {
+                let found = task.look_up(task.root(), &name).expect("found");
+                let dinode = task.attributes(found).expect("an inode");
+                assert_eq!((dinode.inum, dinode.links), (inum, 1), "{name}");
+            }
+            makes.unlink(makes.root(), &name).expect("removed");
+            let mut numbers = numbers.lock().expect("numbers");
+            if !numbers.contains(&inum.address) {
+                numbers.push_back(inum.address);
+            }
+            if numbers.len() > 4 {
+                numbers.pop_front();
+            }
+        }
+    });
+    stage.end(nodes);
+}
+
+/// A committing task writes journaled data back from cached pages, while a writing task bypasses those pages.
+#[test]
+fn a_file_in_the_journal_grows_while_others_store_into_it_and_commit() {
+    const WORDS: usize = 4096 / 8;
+    const PIECE: usize = 500;
+    const PIECES: usize = 2000;
+    let Some(stage) = Stage::with(2, &["-o", "root_inherit_jdata"]) else {
+        return;
+    };
+    let nodes = stage.nodes(2);
+    let task = nodes[0].task("appends");
+    let file = task.create_file(task.root(), "log").expect("a file");
+    // Stores go to the first half of the first page, and repeated writes to the second half.
+    let mut first = vec![0; 4096];
+    task.write(file, 0, &[UserBuf::of(&mut first)])
+        .expect("written");
+    let done = AtomicBool::new(false);
+    let stored = std::thread::scope(|threads| {
+        let _ends = Ends(&done);
+        let (done, node) = (&done, &nodes[0]);
+        let stores = threads.spawn(move || {
+            let mapping = node.map(file, 0, 4096, Share::Shared, Protection::ReadWrite);
+            let mapping = mapping.expect("a mapping");
+            let mut count = 0;
+            while !done.load(Ordering::Relaxed) {
+                count += 1;
+                mapping.store_u64((count % (WORDS / 2)) * 8, count as u64);
+            }
+            count
+        });
+        threads.spawn(move || {
+            while !done.load(Ordering::Relaxed) {
+                node.sync().expect("durable");
+            }
+        });
+        for piece in 0..PIECES {
+            let mut data = [(piece % 255) as u8 + 1; PIECE];
+            task.append(file, &[UserBuf::of(&mut data)])
+                .expect("appended");
+            let again = task.write(file, 4096 - 100, &[UserBuf::of(&mut data[..100])]);
+            again.expect("written again");
+        }
+        done.store(true, Ordering::Relaxed);
+        stores.join().expect("stored")
+    });
+    let other = nodes[1].task("reads");
+    let mut read = vec![0; 4096 + PIECE * PIECES + 1];
+    let outcome = other.read(file, 0, &[UserBuf::of(&mut read)]);
+    assert_eq!(outcome.expect("read").bytes, read.len() - 1);
+    let word = |at: usize| u64::from_ne_bytes(read[at * 8..][..8].try_into().expect("a word"));
+    for count in (stored + 1).saturating_sub(WORDS / 2).max(1)..=stored {
+        assert_eq!(word(count % (WORDS / 2)), count as u64);
+    }
+    let last = ((PIECES - 1) % 255) as u8 + 1;
+    assert!(read[4096 - 100..4096].iter().all(|&byte| byte == last));
+    let lost = (0..PIECES).filter(|&piece| {
+        let bytes = &read[4096 + piece * PIECE..][..PIECE];
+        bytes.iter().any(|&byte| byte != (piece % 255) as u8 + 1)
+    });
+    assert_eq!(lost.collect::<Vec<_>>(), [0; 0]);
+    drop((task, other));
+    stage.end(nodes);
+}
+
+/// A write that bypasses the cache first reads the rest of its block. It must not undo a store to that part that is
+/// written back before the write commits.
+#[test]
+fn a_store_beside_a_write_through_the_journal_stays() {
+    const PAGE: usize = 4096;
+    const PAGES: usize = 1000;
+    let Some(stage) = Stage::with(2, &["-o", "root_inherit_jdata"]) else {
+        return;
+    };
+    let nodes = stage.nodes(2);
+    let task = nodes[0].task("writes");
+    let file = task.create_file(task.root(), "file").expect("a file");
+    task.allocate(file, 0..(PAGES * PAGE) as u64, false)
+        .expect("places");
+    let (at, done) = (AtomicUsize::new(0), AtomicBool::new(false));
+    std::thread::scope(|threads| {
+        let _ends = Ends(&done);
+        let (at, done, node) = (&at, &done, &nodes[0]);
+        threads.spawn(move || {
+            let mapping = node.map(file, 0, PAGES * PAGE, Share::Shared, Protection::ReadWrite);
+            let mapping = mapping.expect("a mapping");
+            for page in 0..PAGES {
+                while at.load(Ordering::Relaxed) < page && !done.load(Ordering::Relaxed) {
+                    std::thread::yield_now();
+                }
+                mapping.store_u64(page * PAGE, page as u64 + 1);
+            }
+        });
+        threads.spawn(move || {
+            while !done.load(Ordering::Relaxed) {
+                node.sync().expect("durable");
+            }
+        });
+        for page in 0..PAGES {
+            at.store(page, Ordering::Relaxed);
+            for part in 1..8 {
+                let offset = (page * PAGE + part * 500) as u64;
+                let written = task.write(file, offset, &[UserBuf::of(&mut [7; 500])]);
+                written.expect("written");
+            }
+        }
+    });
+    let other = nodes[1].task("reads");
+    let mut read = vec![0; PAGES * PAGE];
+    let outcome = other.read(file, 0, &[UserBuf::of(&mut read)]);
+    assert_eq!(outcome.expect("read").bytes, read.len());
+    let lost = (0..PAGES).filter(|&page| {
+        let bytes = &read[page * PAGE..][..PAGE];
+        bytes[..8] != (page as u64 + 1).to_ne_bytes() || bytes[500..4000] != [7; 3500]
+    });
+    assert_eq!(lost.collect::<Vec<_>>(), [0; 0]);
+    drop((task, other));
+    stage.end(nodes);
+}
+
+#[test]
+fn no_write_of_the_library_passes_once_the_session_has_ended() {
+    let Some(stage) = Stage::new(1) else { return };
+    let node = stage.node("one");
+    let task = node.task("one");
+    let file = task.create_file(task.root(), "file").expect("a file");
+    task.allocate(file, 0..8192, false).expect("blocks");
+    let mut page = node.raw_page(file).expect("a page");
+    page.write().expect("written");
+    node.client().abandon("a test");
+    stage.runtime.block_on(node.lost());
+    for result in [page.write(), page.read()] {
+        let error = result.expect_err("refused").to_string();
+        assert!(error.contains("a test"), "{error}");
+    }
+}

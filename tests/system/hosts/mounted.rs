@@ -1,0 +1,189 @@
+//! Offline commands on a volume that is mounted.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use fs_core::tenure::{BEAT_OFFSET, SECTOR_BYTES};
+use fs_node::store::writer_name;
+use glockwork_testing::needs::has;
+use glockwork_testing::programs::program;
+use glockwork_volume::{Access, Device, Usage, Use};
+use rustix::fs::{CWD, FileType, Mode, mknodat};
+
+use super::stage::{Running, Stage, ends};
+
+const WRITERS: [&str; 4] = [
+    "replay",
+    "quotacheck",
+    "mkfs -O -J 8",
+    "demo --nodes 2 --volume",
+];
+const READERS: [&str; 3] = ["inspect", "replay --dry-run", "quotacheck --dry-run"];
+const HERE: &str = "a node has it mounted";
+
+fn assert_refused(command: &mut Command, why: &str) {
+    let said = ends(command, 1);
+    assert!(
+        said.contains(why) && said.lines().count() == 1,
+        "{command:?}: {said}"
+    );
+}
+
+/// Reads the volume without the sector in which a running node beats.
+fn contents(path: &Path) -> Vec<u8> {
+    let mut bytes = fs::read(path).expect("the volume");
+    bytes[BEAT_OFFSET as usize..][..SECTOR_BYTES].fill(0);
+    bytes
+}
+
+fn assert_left_alone(stage: &Stage, path: &Path, why: &str) {
+    let before = contents(path);
+    for writer in WRITERS {
+        assert_refused(&mut stage.command(writer, path), why);
+    }
+    for reader in READERS {
+        let said = ends(&mut stage.command(reader, path), 0);
+        assert!(
+            said.contains("warning") && said.contains(why),
+            "{reader}: {said}"
+        );
+    }
+    ends(&mut stage.command("mkfs --if-missing", path), 0);
+    assert!(contents(path) == before, "it was written");
+}
+
+/// Returns the volume as another machine sees it: the same bytes, and no trace of its nodes in the kernel.
+fn from_afar(stage: &Stage) -> PathBuf {
+    let copy = stage.volume.with_file_name("copy");
+    fs::copy(&stage.volume, &copy).expect("a copy");
+    copy
+}
+
+#[test]
+fn on_the_same_machine_writers_are_refused_until_the_last_node_is_gone() {
+    let Some(stage) = Stage::new() else { return };
+    let link = stage.volume.with_file_name("link");
+    fs::hard_link(&stage.volume, &link).expect("a link");
+    let process = Running::node(&mut stage.command("run --volume", &stage.volume));
+    assert_left_alone(&stage, &link, HERE);
+    let node = stage.node("library");
+    let clone = node.clone();
+    node.stop().expect("stopped");
+    let mut replay = stage.command("replay --no-cluster-check", &link);
+    assert_refused(&mut replay, HERE);
+    drop(process);
+    assert_eq!(ends(&mut replay, 0), "");
+    drop(clone);
+}
+
+#[test]
+fn elsewhere_the_lock_servers_tell() {
+    let Some(stage) = Stage::new() else { return };
+    let node = stage.node("faraway");
+    let copy = from_afar(&stage);
+    assert_left_alone(&stage, &copy, "faraway");
+    node.stop().expect("stopped");
+    assert_eq!(ends(&mut stage.command("replay", &copy), 0), "");
+
+    let run = "run --name renamed --lockspace another --volume";
+    let _node = Running::node(&mut stage.command(run, &stage.volume));
+    let copy = from_afar(&stage);
+    assert_refused(&mut stage.command("replay", &copy), "renamed");
+
+    // A port that is ours, and at which nobody listens.
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    let replay = format!(
+        "replay --endpoints {}",
+        socket.local_addr().expect("a port")
+    );
+    let said = ends(&mut stage.command(&replay, &copy), 0);
+    assert!(said.contains("without knowing"), "{said}");
+}
+
+#[test]
+fn nobody_mounts_or_writes_while_a_command_writes() {
+    let Some(stage) = Stage::new() else { return };
+    let [mut run, mut replay] =
+        ["run --volume", "replay"].map(|words| stage.command(words, &stage.volume));
+    let here = Device::open(&stage.volume, Access::Write).expect("the volume");
+    assert_refused(&mut run, "is writing it");
+    assert_refused(&mut replay, "is writing it");
+
+    let elsewhere = stage.client(writer_name(here.superblock()));
+    drop(here);
+    assert_refused(&mut run, "is writing it");
+    assert_refused(&mut replay, "written by offline-");
+    stage.runtime.block_on(elsewhere.close());
+
+    let demo = Usage::begin(&stage.volume, Use::Demo).expect("unused");
+    assert_refused(&mut run, "demo is using it");
+    drop(demo);
+    Running::node(&mut run);
+}
+
+struct Loop(PathBuf);
+
+impl Loop {
+    fn over(path: &Path, offset: &str) -> Result<Self, String> {
+        let mut losetup = Command::new("losetup");
+        losetup
+            .args(["--find", "--show", "--offset", offset])
+            .arg(path);
+        let output = losetup.output().map_err(|error| error.to_string())?;
+        match output.status.success() {
+            true => Ok(Self(String::from_utf8_lossy(&output.stdout).trim().into())),
+            false => Err(String::from_utf8_lossy(&output.stderr).into()),
+        }
+    }
+}
+
+impl Drop for Loop {
+    fn drop(&mut self) {
+        let _ = Command::new("losetup")
+            .arg("--detach")
+            .arg(&self.0)
+            .status();
+    }
+}
+
+#[test]
+fn every_path_to_the_same_blocks_counts() {
+    let Some(stage) = Stage::new() else { return };
+    let first = Loop::over(&stage.volume, "0");
+    if !has("loop", first.as_ref()) {
+        return;
+    }
+    let first = first.expect("a loop device");
+    let [second, part, other_part] =
+        ["0", "1M", "24M"].map(|offset| Loop::over(&stage.volume, offset).expect("a loop device"));
+    // A container has device files of its own.
+    let devices = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let (twin, number) = (
+        devices.path().join("twin"),
+        first.0.metadata().expect("a device").rdev(),
+    );
+    mknodat(CWD, &twin, FileType::BlockDevice, Mode::RWXU, number).expect("a device file");
+
+    let node = Running::node(&mut stage.command("run --volume", &first.0));
+    for path in [&stage.volume, &first.0, &second.0, &twin, &part.0] {
+        assert_refused(&mut stage.command("mkfs -O -J 8", path), HERE);
+    }
+    let mut contained = Command::new("unshare");
+    contained.args(["--pid", "--fork", "--mount-proc", "--net"]);
+    contained.arg(program("fs-node"));
+    assert_refused(
+        contained.args(["replay", "--no-cluster-check"]).arg(&twin),
+        HERE,
+    );
+    drop(node);
+
+    let _mounted = Usage::begin(&part.0, Use::Mount).expect("unused");
+    assert_eq!(
+        Usage::find(&stage.volume).expect("the whole"),
+        Some(Use::Mount)
+    );
+    assert_eq!(Usage::find(&other_part.0).expect("a part"), None);
+}

@@ -1,0 +1,109 @@
+//! What a node's process inherits: a limit of open files, and variables.
+
+use std::fs::{self, File};
+use std::process::Command;
+use std::{env, iter};
+
+use fs_node::{Protection, Share, UserBuf};
+use glockwork_testing::programs::program;
+use tests::cluster::has_userfaultfd;
+
+use super::stage::{INSIDE, Running, Stage, ends};
+
+fn under_ulimit(limit: &str) -> Command {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("ulimit {limit} && exec \"$@\""), "sh"]);
+    shell
+}
+
+#[test]
+fn the_soft_limit_is_raised() {
+    let Some(stage) = Stage::new() else { return };
+    let mut command = under_ulimit("-n 900 && ulimit -Sn 100");
+    command.arg(program("fs-node"));
+    command.args(["run", "--endpoints", &stage.endpoint(), "--volume"]);
+    let node = Running::node(command.arg(&stage.volume));
+    let limits = fs::read_to_string(format!("/proc/{}/limits", node.0.id())).expect("limits");
+    let files = limits
+        .lines()
+        .find_map(|line| line.strip_prefix("Max open files"));
+    assert_eq!(
+        files.and_then(|line| line.split_whitespace().next()),
+        Some("900")
+    );
+}
+
+#[test]
+fn empty_variables_are_not_set() {
+    let Some(stage) = Stage::new() else { return };
+    let names = [
+        "TLS_CA",
+        "LOCKSPACE",
+        "NODE_NAME",
+        "NODE_LISTEN",
+        "FENCED",
+        "QUOTA",
+    ];
+    let empty = names.map(|name| (format!("GLOCKWORK_{name}"), ""));
+    Running::node(stage.command("run --volume", &stage.volume).envs(empty));
+}
+
+#[test]
+fn no_file_fails_for_a_low_hard_limit() {
+    if env::var_os(INSIDE).is_some() {
+        use_more_files_than_the_limit();
+    } else if has_userfaultfd() {
+        let mut again = under_ulimit("-n 80");
+        again.arg(env::current_exe().expect("this program"));
+        again.env("GLOCKWORK_PROGRAMS", program("fs-node").with_file_name(""));
+        again.args(["no_file_fails_for_a_low_hard_limit", "--nocapture"]);
+        let log = ends(again.env(INSIDE, "1"), 0);
+        assert_eq!(
+            log.matches("open files are running out").count(),
+            1,
+            "{log}"
+        );
+    }
+}
+
+fn use_more_files_than_the_limit() {
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .init();
+    let stage = Stage::new().expect("userfaultfd");
+    let nodes = ["one", "other"].map(|name| stage.node(name));
+    let [one, other] = nodes.each_ref().map(|node| node.task("task"));
+    let mapped_file = |number: u64| {
+        let file = one
+            .create_file(one.root(), number.to_string())
+            .expect("a file");
+        one.write(file, 4096, &[UserBuf::of(&mut number.to_ne_bytes())])
+            .expect("written");
+        let mapping = nodes[0].map(file, 0, 8192, Share::Shared, Protection::ReadWrite);
+        let mapping = mapping.expect("a mapping");
+        assert_eq!([0, 4096].map(|at| mapping.load_u64(at)), [0, number]);
+        mapping.store_u64(0, !number);
+        (number, file, mapping)
+    };
+    // First the program around the node takes every descriptor.
+    let all: Vec<File> = iter::from_fn(|| File::open("/dev/null").ok()).collect();
+    let mut files: Vec<_> = (0..2).map(mapped_file).collect();
+    drop(all);
+    files.extend((2..80).map(mapped_file));
+    File::open("/dev/null").expect("the cache leaves descriptors to others");
+    for (number, file, mapping) in files {
+        let mut word = [0; 8];
+        other
+            .read(file, 0, &[UserBuf::of(&mut word)])
+            .expect("read");
+        assert_eq!(u64::from_ne_bytes(word), !number);
+        other
+            .write(file, 8, &[UserBuf::of(&mut word)])
+            .expect("written");
+        assert_eq!(mapping.load_u64(8), !number);
+    }
+    drop((one, other));
+    for node in nodes {
+        node.stop().expect("stopped");
+    }
+}

@@ -1,0 +1,26 @@
+//! System tests: real processes, leases, volumes, kernels and containers. The script `run` beside this file runs them.
+
+mod agent;
+mod bad_input;
+mod bench;
+mod connections;
+mod demo;
+mod direct_io;
+mod filesystem;
+mod hosts;
+mod logs;
+mod mappings;
+mod matrix;
+mod names;
+mod node_bench;
+mod nodes;
+mod processes;
+mod real_machines;
+mod rings;
+mod smoke;
+mod survive;
+mod traces;
+mod tree;
+mod tutorial;
+mod web;
+mod workload;

@@ -1,0 +1,70 @@
+//! Reads and writes whose buffer lies in memory of every kind: 192 of them, as Linux's gfs2 does them.
+
+mod page;
+mod recording;
+mod stage;
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use fs_node::Policy;
+use glockwork_testing::needs::has_gfs2_utils;
+use tests::cluster::has_userfaultfd;
+use tests::deadline::Watchdog;
+
+use page::{PATH, page};
+use recording::{Answer, Recorded, recorded};
+use stage::Stage;
+
+const LIMIT: Duration = Duration::from_secs(180);
+
+/// The policies whose I/O ends.
+const ENDING: [Policy; 3] = [Policy::Nofault, Policy::TryCycle, Policy::Ordered];
+
+/// All cases under one policy. What is wrong is collected: one case rarely comes alone.
+fn answers(policy: Policy) -> Vec<(Recorded, Answer)> {
+    let stage = Stage::new(policy);
+    let _watchdog = Watchdog::start(stage.endpoint(), policy.name(), LIMIT);
+    let answers: Vec<_> = recorded()
+        .into_iter()
+        .map(|recorded| {
+            let ours = stage.run(recorded.case);
+            (recorded, ours)
+        })
+        .collect();
+    let cluster = stage.end();
+    if has_gfs2_utils() {
+        tests::volume::check(&cluster.volume());
+    }
+    let is_wrong = |(recorded, ours): &&(Recorded, Answer)| match &recorded.answer {
+        // Real gfs2 reads into the mapping of what it reads for ever.
+        Answer::Never => *ours != Answer::Bytes(recorded.case.len),
+        answer => ours != answer,
+    };
+    let wrong = answers.iter().filter(is_wrong);
+    let wrong: Vec<String> = wrong.map(|answer| format!("{answer:?}")).collect();
+    assert!(wrong.is_empty(), "under {}: {wrong:#?}", policy.name());
+    answers
+}
+
+#[test]
+fn every_io_ends_as_on_the_kernels_gfs2() {
+    if !has_userfaultfd() {
+        return;
+    }
+    let [first, rest @ ..] = ENDING.map(answers);
+    for other in rest {
+        assert_eq!(first, other, "the policies answer the same");
+    }
+    let page = page(&first);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(PATH);
+    if std::env::var_os("GLOCKWORK_WRITE").is_some() {
+        fs::write(&path, &page).expect("the page can be written");
+    }
+    let there = fs::read_to_string(&path).unwrap_or_default();
+    assert!(
+        there == page,
+        "{PATH} is not what would be written; write it again with: GLOCKWORK_WRITE=1 cargo test --test system matrix::"
+    );
+}

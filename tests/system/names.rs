@@ -1,0 +1,109 @@
+//! Workloads of names on real nodes: logs, mailboxes, trees and files without a name, on a volume that `fsck.gfs2` judges
+//! when everybody is gone.
+
+use std::process::Output;
+use std::time::Duration;
+
+use glockwork_proto::node::WorkloadPhase;
+use glockwork_testing::needs::has_gfs2_utils;
+use glockwork_testing::programs::program;
+use serde_json::Value;
+use tests::cluster::has_userfaultfd;
+use tests::process::{Nodes, PATIENCE, Servers, ServersOptions, within};
+use tests::volume;
+use tokio::process::Command;
+use tokio::time::sleep;
+
+const NODES: usize = 3;
+const MIB: usize = 256;
+
+fn workload(servers: &Servers, group: &str, seconds: &str) -> Command {
+    let mut command = Command::new(program("dlm"));
+    command
+        .args(["--endpoints", &servers.endpoints(), "workload"])
+        .args([
+            "--group",
+            group,
+            "--seconds",
+            seconds,
+            "--no-save",
+            "--json",
+        ])
+        .kill_on_drop(true);
+    command
+}
+
+fn document(output: &Output) -> Value {
+    let said = String::from_utf8_lossy(&output.stderr);
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {said}"))
+}
+
+async fn end(nodes: &mut Nodes) {
+    for number in 1..=NODES {
+        let process = nodes.process(number);
+        assert!(
+            process.terminate().await.success(),
+            "{}",
+            process.last_words()
+        );
+    }
+    volume::check(nodes.volume());
+}
+
+#[tokio::test]
+async fn what_nodes_write_under_names_is_there_once_and_whole_and_nothing_is_left() {
+    if !has_userfaultfd() || !has_gfs2_utils() {
+        return;
+    }
+    within(PATIENCE * 3, "the workloads", async {
+        let servers = Servers::start(ServersOptions::default()).await;
+        let mut nodes = Nodes::start(&servers, NODES, MIB, &[]).await;
+        nodes.found(NODES, &[]).await;
+        for group in ["append", "spool", "tree", "unlinked", "everything"] {
+            let mut command = workload(&servers, group, "1");
+            let output = command.output().await.expect("a program");
+            let run = document(&output);
+            assert!(output.status.success(), "{group}: {}", run["verdict"]);
+            assert!(
+                run["total"]["ops"].as_u64() > Some(0),
+                "{group}: {}",
+                run["total"]
+            );
+        }
+        end(&mut nodes).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn killing_a_node_loses_no_change_that_others_have_seen() {
+    if !has_userfaultfd() || !has_gfs2_utils() {
+        return;
+    }
+    within(PATIENCE * 3, "the workload", async {
+        let servers = Servers::start(ServersOptions::default()).await;
+        let mut nodes = Nodes::start(&servers, NODES, MIB, &[]).await;
+        let handles = nodes.handles(NODES).await;
+        let mut command = workload(&servers, "everything", "12");
+        let killed = async {
+            // If a node dies during the preparation, there is no run.
+            for handle in &handles {
+                while handle.status().await.expect("a status").phase != WorkloadPhase::Running {
+                    sleep(Duration::from_millis(50)).await;
+                }
+            }
+            sleep(Duration::from_secs(1)).await;
+            nodes.process(2).kill().await;
+            nodes.start_again(2);
+        };
+        let (output, ()) = tokio::join!(command.output(), killed);
+        let run = document(&output.expect("a program"));
+        assert_eq!(run["checked"]["count"], 0, "{}", run["checked"]);
+        let errors = &run["total"]["data_errors"];
+        assert_eq!(errors["count"], 0, "{errors}");
+        let lives = run["nodes"][1]["lives"].as_array().map(Vec::len);
+        assert_eq!(lives, Some(2), "{}", run["verdict"]);
+        end(&mut nodes).await;
+    })
+    .await;
+}

@@ -1,0 +1,165 @@
+//! `fs-node bench`, with everything of its own.
+
+use std::path::Path;
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use glockwork_testing::programs::program;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+use tests::cluster::has_userfaultfd;
+use tests::process::{PATIENCE, within};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
+use tokio::time::sleep;
+
+/// The command, whose temporary files go where they can be looked for.
+fn bench(temporary: &TempDir, arguments: &[&str]) -> Command {
+    let mut command = Command::new(program("fs-node"));
+    command.arg("bench").args(arguments).kill_on_drop(true);
+    command.env("TMPDIR", temporary.path());
+    command
+}
+
+async fn output(temporary: &TempDir, arguments: &[&str]) -> Output {
+    let ran = within(
+        PATIENCE * 2,
+        "a benchmark",
+        bench(temporary, arguments).output(),
+    );
+    ran.await.expect("fs-node runs")
+}
+
+fn left(temporary: &TempDir) -> Vec<String> {
+    let entries = std::fs::read_dir(temporary.path()).expect("a directory");
+    let names = entries.map(|entry| entry.expect("an entry").file_name());
+    names.map(|name| name.to_string_lossy().into()).collect()
+}
+
+#[tokio::test]
+async fn everything_has_its_rows_and_nothing_is_left() {
+    if !has_userfaultfd() {
+        return;
+    }
+    let temporary = TempDir::new().expect("a directory");
+    let ran = output(&temporary, &["--rounds=1", "--turn-ms=20", "--json"]).await;
+    let said = String::from_utf8_lossy(&ran.stderr);
+    assert!(ran.status.success(), "{said}");
+    let document: Value = serde_json::from_slice(&ran.stdout).expect("a document");
+    let rows = document["rows"].as_array().expect("rows");
+    let text = |row: &Value, name: &str| row[name].as_str().expect("a text").to_owned();
+    let names = rows
+        .iter()
+        .map(|row| format!("{} {}", text(row, "scenario"), text(row, "what")));
+    let wanted = [
+        "fault load",
+        "fault store",
+        "fault store after load",
+        "read 4 KiB",
+        "read 64 KiB",
+        "write 4 KiB",
+        "write 64 KiB",
+        "direct read 4 KiB",
+        "direct read 1 MiB",
+        "direct write 4 KiB",
+        "direct write 1 MiB",
+        "cross ordered",
+        "cross try-cycle",
+        "cross nofault",
+    ];
+    let scaling = ["scaling own files", "scaling one file, read"].map(|what| [what; 4]);
+    let wanted = wanted.into_iter().chain(scaling.into_iter().flatten());
+    assert_eq!(names.collect::<Vec<_>>(), wanted.collect::<Vec<_>>());
+    for row in rows {
+        let several = row["nodes"].as_u64() > Some(1);
+        assert!(row["per_second"][0].as_f64() > Some(0.0), "{row}");
+        assert_eq!(row["smallest_share"].is_number(), several, "{row}");
+        let is_scaling = row["scenario"] == "scaling";
+        assert_eq!(row["times_floor"].is_array(), !is_scaling, "{row}");
+    }
+    assert_eq!(left(&temporary), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn a_scenario_alone_is_a_table() {
+    if !has_userfaultfd() {
+        return;
+    }
+    let temporary = TempDir::new().expect("a directory");
+    let ran = output(&temporary, &["fault", "fault", "--rounds=1", "--turn-ms=1"]).await;
+    let said = String::from_utf8_lossy(&ran.stdout);
+    assert!(ran.status.success(), "{said}");
+    assert!(said.contains("TIMES THE FLOOR"), "{said}");
+    let rows = said.lines().filter(|line| line.starts_with("fault"));
+    assert_eq!(rows.count(), 3, "{said}");
+    assert!(!said.contains("scaling"), "{said}");
+}
+
+#[tokio::test]
+async fn wrong_arguments_are_told_and_nothing_is_started() {
+    let temporary = TempDir::new().expect("a directory");
+    for (arguments, wrong) in [
+        (&["speed"][..], "speed"),
+        (&["--rounds=0"], "--rounds"),
+        (&["--turn-ms=soon"], "--turn-ms"),
+        (&["--nodes=3"], "--nodes"),
+    ] {
+        let ran = output(&temporary, arguments).await;
+        let said = String::from_utf8_lossy(&ran.stderr);
+        assert_eq!(ran.status.code(), Some(2), "{said}");
+        let first = said.lines().next().unwrap_or_default();
+        assert!(
+            first.starts_with("error:") && first.contains(wrong),
+            "{said}"
+        );
+        assert!(ran.stdout.is_empty());
+    }
+    assert_eq!(left(&temporary), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn a_signal_ends_everything() {
+    if !has_userfaultfd() {
+        return;
+    }
+    for signal in [Signal::INT, Signal::TERM] {
+        let temporary = TempDir::new().expect("a directory");
+        let arguments = ["cross", "--rounds=1000", "--turn-ms=50"];
+        let mut command = bench(&temporary, &arguments);
+        let mut running = command.stderr(Stdio::piped()).spawn().expect("it runs");
+        let mut said = BufReader::new(running.stderr.take().expect("it is piped")).lines();
+        let measures = async {
+            while let Some(line) = said.next_line().await.expect("a line") {
+                if line.contains("turn") {
+                    return;
+                }
+            }
+            panic!("it ended by itself");
+        };
+        within(PATIENCE, "a turn", measures).await;
+        assert_eq!(left(&temporary).len(), 1, "the volume's directory");
+        let id = running.id().expect("it runs");
+        let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
+        let children = children.expect("its children");
+        assert_eq!(children.split_whitespace().count(), 1, "the lock server");
+        let pid = Pid::from_raw(id.cast_signed()).expect("a process");
+        kill_process(pid, signal).expect("told to end");
+        let ended = within(PATIENCE, "its end", running.wait()).await;
+        assert_eq!(ended.expect("it ended").code(), Some(130));
+        let gone = async {
+            // Killed, it is there until the system has cleared it away.
+            while Path::new("/proc").join(children.trim()).exists() {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        within(PATIENCE, "the end of its server", gone).await;
+        assert_eq!(left(&temporary), Vec::<String>::new());
+        let mut words = Vec::new();
+        while let Some(line) = said.next_line().await.expect("a line") {
+            words.push(line);
+        }
+        let complaints: Vec<_> = words.iter().filter(|line| !line.contains("turn")).collect();
+        assert!(complaints.is_empty(), "{complaints:?}");
+    }
+}

@@ -1,0 +1,202 @@
+//! Lock servers as processes, on machines whose disks fail or hang, whose addresses change, and that keep no data.
+
+use std::fs;
+use std::time::Duration;
+
+use glockwork_testing::needs::has_strace;
+use tests::process::{Process, Servers, ServersOptions, Stage, StageOptions, within};
+use tokio::process::Command;
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+
+/// Runs one cluster at a time: on a machine that is busy with all of them sessions may end of that.
+async fn alone(what: &str, body: impl Future<Output = ()>) {
+    static TURN: Mutex<()> = Mutex::const_new(());
+    let _turn = TURN.lock().await;
+    within(Duration::from_secs(180), what, body).await;
+}
+
+async fn until(mut is_so: impl FnMut() -> bool) {
+    while !is_so() {
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Tampers with a server's syncs until the result is dropped.
+async fn inject(servers: &mut Servers, server: usize, fault: &str) -> Process {
+    let pid = servers.process(server).pid().unwrap().as_raw_nonzero();
+    let mut threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
+    let disk = threads
+        .find(|thread| fs::read(thread.path().join("comm")).is_ok_and(|name| name == b"disk\n"));
+    let thread = disk.expect("a thread writes the disk").file_name();
+    let mut command = Command::new("strace");
+    command
+        .arg(format!("--inject=fdatasync:{fault}"))
+        .arg("-p")
+        .arg(&thread);
+    let strace = Process::start("strace", &mut command, &servers.dir().join(thread)).unwrap();
+    until(|| strace.said().contains("attach")).await;
+    assert!(strace.said().contains("attached"), "{}", strace.said());
+    strace
+}
+
+async fn nothing_was_lost(mut stage: Stage) {
+    let verdict = stage.judge().await;
+    assert_eq!(verdict.violation, None);
+    assert!(
+        verdict.locks_lost == 0 && verdict.lost.is_empty(),
+        "{verdict:?}"
+    );
+}
+
+/// Runs a script under a lock, and returns what it printed.
+async fn locked(servers: &Servers, script: &str) -> String {
+    let arguments = ["lock", "a", "--", "sh", "-c", script];
+    let output = servers.dlm(&servers.endpoints(), &arguments).await;
+    let output = output.expect("the lock is granted");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+async fn token(servers: &Servers) -> u64 {
+    let token = locked(servers, "echo $GLOCKWORK_TOKEN").await;
+    token.trim().parse().unwrap()
+}
+
+#[tokio::test]
+async fn a_leader_whose_sync_fails_once_ends_and_names_its_disk() {
+    if !has_strace() {
+        return;
+    }
+    alone("a failed sync", async {
+        let mut stage = Stage::start(StageOptions::default()).await;
+        // The first sync is the log's, the second the mark's.
+        for fault in ["error=EIO:when=1", "error=EIO:when=2"] {
+            let leader = stage.leader().await;
+            let _strace = inject(&mut stage.servers, leader, fault).await;
+            token(&stage.servers).await;
+            assert_eq!(stage.servers.process(leader).wait().await.code(), Some(1));
+            let said = stage.servers.process(leader).said();
+            let line = format!("server{leader}: Input/output error");
+            assert!(said.contains(&line) && !said.contains("panicked"), "{said}");
+            stage.servers.restart(leader);
+            stage.even().await;
+        }
+        nothing_was_lost(stage).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_server_whose_disk_hangs_gives_way_and_comes_back() {
+    if !has_strace() {
+        return;
+    }
+    alone("a disk that hangs", async {
+        let mut stage = Stage::start(StageOptions::default()).await;
+        for leads in [true, false] {
+            let hung = if leads {
+                stage.leader().await
+            } else {
+                stage.follower().await
+            };
+            let strace = inject(&mut stage.servers, hung, "delay_enter=1000s").await;
+            token(&stage.servers).await;
+            stage.gone(hung).await;
+            stage.all_granted_anew("while a disk hangs").await;
+            assert!(
+                stage
+                    .servers
+                    .process(hung)
+                    .said()
+                    .contains("does not keep up")
+            );
+            drop(strace);
+            stage.even().await;
+        }
+        nothing_was_lost(stage).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_server_that_moves_is_found_and_counts_for_the_majority() {
+    alone("a server that moves", async {
+        let mut stage = Stage::start(StageOptions::default()).await;
+        stage.servers.kill(2).await;
+        stage.gone(2).await;
+        stage.servers.readdress(2);
+        stage.servers.restart(2);
+        stage.even().await;
+        stage.servers.kill(1).await;
+        token(&stage.servers).await;
+        stage
+            .all_granted_anew("by the moved server and one more")
+            .await;
+        nothing_was_lost(stage).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn all_servers_move_at_once_and_serve() {
+    alone("all servers move", async {
+        let mut servers = Servers::start(ServersOptions::default()).await;
+        let before = token(&servers).await;
+        for server in servers.numbers() {
+            servers.kill(server).await;
+            servers.readdress(server);
+        }
+        servers.numbers().for_each(|server| servers.restart(server));
+        servers.ready().await;
+        assert!(token(&servers).await > before);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients() {
+    const WAITS: &str = "may still hold locks";
+    alone("a restart in memory", async {
+        let options = ServersOptions {
+            count: 1,
+            ..ServersOptions::default()
+        };
+        let mut servers = Servers::start(options).await;
+        let first = token(&servers).await;
+        servers.kill(1).await;
+        servers.restart(1);
+        servers.ready().await;
+        let second = token(&servers).await;
+        assert!(second > first);
+        assert!(
+            !servers.process(1).said().contains(WAITS),
+            "nobody held anything"
+        );
+
+        // The kernel's lock on a file shows whether the first command still runs.
+        let file = servers.dir().join("held").display().to_string();
+        let mut command = servers.dlm_command(&servers.endpoints());
+        command.args([
+            "lock",
+            "a",
+            "--",
+            "flock",
+            &file,
+            "-c",
+            "echo held; sleep 1000",
+        ]);
+        let holder = Process::start("holder", &mut command, &servers.dir().join("holder")).unwrap();
+        until(|| holder.said().contains("held")).await;
+        // It hears nothing of the restarts; its watchdog ends the command with the lease.
+        holder.stop();
+        for waits in 1..=2 {
+            servers.kill(1).await;
+            servers.restart(1);
+            until(|| servers.process(1).said().matches(WAITS).count() == waits).await;
+        }
+        locked(&servers, &format!("flock --nonblock {file} true")).await;
+        assert!(token(&servers).await > second + 1);
+    })
+    .await;
+}

@@ -1,0 +1,106 @@
+//! Runs `deploy/cluster smoke`, which starts a cluster in containers, injects faults and removes the cluster.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Command};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use glockwork_testing::needs::has_docker;
+use glockwork_testing::programs::program;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tests::cluster::has_userfaultfd;
+
+/// Each step of the script has its own timeout, and together they are far below this one.
+const LIMIT: Duration = Duration::from_secs(600);
+/// How long the script may take to clean up after SIGTERM.
+const CLEANING_MAX: Duration = Duration::from_secs(120);
+
+#[test]
+fn a_cluster_in_containers_comes_up_is_broken_and_goes() {
+    if !has_docker() || !has_userfaultfd() {
+        return;
+    }
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("the workspace");
+    let dlm = program("dlm");
+    let mut smoke = Command::new(root.join("deploy/cluster"));
+    smoke
+        .arg("smoke")
+        .arg("--from")
+        .arg(dlm.parent().expect("a directory"));
+    // The script must not inherit the endpoints of another cluster.
+    smoke.env_remove("GLOCKWORK_ENDPOINTS").process_group(0);
+    let mut smoke = Ended(smoke.spawn().expect("deploy/cluster"));
+    let status = smoke.within(LIMIT).expect("it ends in time");
+    assert!(status.success(), "{status}");
+}
+
+/// A fake `docker` in which node1 and node2 wait for their restart policy, node3 was stopped, and all but node1 are off
+/// the network. It records what it does to the nodes.
+const ENGINE: &str = r#"#!/bin/sh
+for last; do :; done
+case $* in
+    restart*node? | "network connect"*node?) echo "$1 $last" >>"$0.done" ;;
+    *State.Status*node[12]) echo restarting ;;
+    *State.Status*node3) echo exited ;;
+    *State.Status*) echo running ;;
+    *Networks*node1) echo yes ;;
+esac
+"#;
+
+#[test]
+fn heal_restarts_only_a_member_that_waits_and_has_no_network_yet() {
+    let programs = tempfile::tempdir().expect("a directory");
+    let engine = programs.path().join("docker");
+    // A child process writes the file: if this process had it open for writing while another test forks, it could not
+    // be executed.
+    let written = Command::new("sh")
+        .args(["-c", r#"printf %s "$1" >"$0" && chmod +x "$0""#])
+        .arg(&engine)
+        .arg(ENGINE)
+        .status();
+    assert!(written.expect("a shell").success());
+    let path = std::env::var("PATH").expect("a path");
+    let healed = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/cluster"))
+        .arg("heal")
+        .env("PATH", format!("{}:{path}", programs.path().display()))
+        .env("GLOCKWORK_CLUSTER", "made-up")
+        .output()
+        .expect("deploy/cluster");
+    assert!(healed.status.success(), "{healed:?}");
+    let done = std::fs::read_to_string(engine.with_extension("done"));
+    assert_eq!(
+        done.expect("a record"),
+        "restart made-up-node2\nnetwork made-up-node2\nnetwork made-up-node3\nnetwork made-up-node4\n"
+    );
+}
+
+/// The script's process. If it is still running on drop, it gets SIGTERM and removes what it created.
+struct Ended(Child);
+
+impl Ended {
+    fn within(&mut self, limit: Duration) -> Option<std::process::ExitStatus> {
+        let until = Instant::now() + limit;
+        while Instant::now() < until {
+            if let Some(status) = self.0.try_wait().expect("a child") {
+                return Some(status);
+            }
+            sleep(Duration::from_millis(100));
+        }
+        None
+    }
+}
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        if self.within(Duration::from_millis(1)).is_none() {
+            let id = i32::try_from(self.0.id()).expect("a process's number");
+            let _ = kill_process_group(Pid::from_raw(id).expect("a process"), Signal::TERM);
+            if self.within(CLEANING_MAX).is_none() {
+                let _ = self.0.kill();
+            }
+        }
+    }
+}
