@@ -1,0 +1,127 @@
+# shellcheck shell=bash
+# Installs what the system tests use, and exports GLOCKWORK_REQUIRE with all that this machine can do: a test that
+# lacks one of those fails instead of being skipped. Root sources it on Debian, in the repository's top folder.
+
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+
+step() { printf '\n== %s\n' "$*"; }
+
+# Installs the packages from $2 on, unless the program $1 is there.
+provide() {
+    if ! command -v "$1" >/dev/null && command -v apt-get >/dev/null; then
+        step "$2"
+        apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${@:2}" ||
+            echo "$2 cannot be installed: the tests that need it will say so" >&2
+    fi
+}
+
+# Unpacks Debian 12's Linux 6.1 into the file $1, and four of its modules beside it. Installing it would change how
+# this machine boots.
+fetch_old_kernel() (
+    download=$(mktemp -d)
+    trap 'rm -rf "$download"' EXIT
+    cd "$download" && apt-get update -qq &&
+        package=$(apt-cache search --names-only '^linux-image-6\.1\.0-[0-9]+-cloud-amd64$' | cut -d' ' -f1 | sort -V | tail -n 1) &&
+        apt-get download -qq "$package" &&
+        dpkg-deb --fsys-tarfile ./*.deb | tar -xO --wildcards './boot/vmlinuz-*' >kernel &&
+        mkdir -p "$1.modules" && dpkg-deb --fsys-tarfile ./*.deb |
+        tar -x -C "$1.modules" --transform 's|.*/||' --wildcards '*/dm-mod.ko' '*/fuse.ko' '*/watchdog.ko' '*/softdog.ko' &&
+        install -D -m 644 kernel "$1"
+)
+
+required=uffd,gfs2-utils,strace
+# A full disk is a small one that is mounted. Where nobody may mount anything, the test says so.
+small=$(mktemp -d)
+if mount -t tmpfs -o size=1m small "$small" 2>/dev/null; then
+    umount "$small"
+    required=$required,mount
+fi
+rmdir "$small"
+# gfs2's own tools read what ours write.
+provide glocktop gfs2-utils
+# The lock server's page is looked at with a browser.
+provide chromium chromium
+if command -v chromium >/dev/null; then
+    required=$required,chromium
+fi
+# Makes system calls fail and hang.
+provide strace strace
+# Knows the groups of system calls that the units name.
+provide systemd-analyze systemd
+# Makes the key in the README's example.
+provide openssl openssl
+provide pgrep procps
+# The benchmark has a client for it.
+provide redis-server redis-server
+required=$required,systemd,openssl,redis-server
+# Alerts are seen to fire in a real Prometheus.
+provide prometheus prometheus
+if command -v prometheus >/dev/null && command -v promtool >/dev/null; then
+    required=$required,prometheus
+fi
+# Other people's programs run on mounts.
+provide fusermount3 fuse3
+provide fio fio
+provide sqlite3 sqlite3
+provide git git
+provide setfacl acl
+provide setfattr attr
+/usr/bin/python3 -c 'import lmdb' 2>/dev/null || provide python3-lmdb python3-lmdb
+if ! command -v pjdfstest >/dev/null; then
+    provide pjdfstest libacl1-dev
+    cargo install --locked --debug pjdfstest@0.2.2
+fi
+required=$required,fuse,fio,sqlite3,git,acl,pjdfstest,python3,lmdb
+if grep -qw overlay /proc/filesystems; then
+    required=$required,overlay
+fi
+if [ -u "$(command -v fusermount3)" ]; then
+    required=$required,fusermount
+fi
+if fio --name=probe --ioengine=io_uring --filename=/dev/zero --size=4k >/dev/null 2>&1; then
+    required=$required,io_uring
+fi
+# Link-local addresses are tried in a network namespace.
+provide ip iproute2
+if unshare -n true 2>/dev/null; then
+    required=$required,netns
+fi
+# A loop device is another path to a mounted volume.
+if [ -w "$(losetup --find 2>/dev/null)" ]; then
+    required=$required,loop
+fi
+# Nodes run on the oldest kernel that we promise, in an emulated machine.
+if [ "$(uname -m)" = x86_64 ]; then
+    provide qemu-system-x86_64 qemu-system-x86
+    provide busybox busybox
+    provide mkfs.ext4 e2fsprogs
+    export GLOCKWORK_OLD_KERNEL="${GLOCKWORK_OLD_KERNEL:-$target/vmlinuz-6.1}"
+    [[ -f $GLOCKWORK_OLD_KERNEL && -f $GLOCKWORK_OLD_KERNEL.modules/fuse.ko ]] || fetch_old_kernel "$GLOCKWORK_OLD_KERNEL" ||
+        echo "Linux 6.1 cannot be downloaded: set GLOCKWORK_OLD_KERNEL to its vmlinuz" >&2
+    required=$required,old-kernel,old-modules
+fi
+# C programs and lvmlockd run on our libdlm; Python and Go programs use the agent's stream.
+if [ ! -f /usr/include/libdlm.h ]; then
+    provide libdlm.h libdlm-dev
+fi
+provide lvmlockd lvm2 lvm2-lockd
+provide protoc-gen-go-grpc golang-go protobuf-compiler protoc-gen-go protoc-gen-go-grpc golang-google-grpc-dev \
+    golang-github-golang-protobuf-1-5-dev golang-google-protobuf-dev golang-golang-x-sys-dev
+python3 -c 'import ensurepip' 2>/dev/null || provide ensurepip python3-venv
+step "the Python package"
+python=$target/python
+rm -rf "$python"
+python3 -m venv "$python"
+cp -r client/python "$python/package"
+"$python/bin/pip" wheel --quiet --no-deps --wheel-dir "$python" "$python/package"
+"$python/bin/pip" install --quiet "$python"/glockwork-*.whl
+export GLOCKWORK_PYTHON=$python/bin/python
+required=$required,libdlm-dev,python,go
+if [[ $required = *,loop* && $required = *,mount* ]]; then
+    required=$required,lvmlockd,root
+fi
+# A cluster in containers is brought up and broken where there is an engine.
+if docker info >/dev/null 2>&1; then
+    required=$required,docker
+fi
+export GLOCKWORK_REQUIRE=$required
