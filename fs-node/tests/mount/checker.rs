@@ -36,8 +36,8 @@ mod versions;
 mod ways;
 mod words;
 
+use std::fs;
 use std::time::{Duration, Instant};
-use std::{fs};
 
 use glockwork_testing::effort::is_long;
 

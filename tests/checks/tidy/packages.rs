@@ -1,11 +1,13 @@
 //! Packages import what ARCHITECTURE.md's table says, and the product does not depend on its laboratory.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write};
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
 
-use super::{read, root};
+use super::{read, root, sources};
 
 /// The crates without clock, I/O, threads and randomness, and what they may import from elsewhere.
 const PURE: [&str; 3] = ["dlm-core", "glock-core", "fs-core"];
@@ -68,14 +70,17 @@ fn cargo(arguments: &str) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
+fn packages() -> Vec<Value> {
+    let metadata = cargo("metadata --format-version 1 --no-deps");
+    let metadata: Value = metadata.parse().expect("JSON");
+    metadata["packages"].as_array().expect("packages").clone()
+}
+
 /// Returns the direct dependencies of each of our packages, without those of tests and build scripts.
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
-    let metadata: Value = cargo("metadata --format-version 1 --no-deps")
-        .parse()
-        .expect("JSON");
     let name = |value: &Value| value["name"].as_str().expect("a name").to_owned();
-    let packages = metadata["packages"].as_array().expect("packages").iter();
-    packages
+    packages()
+        .iter()
         .map(|package| {
             let all = package["dependencies"].as_array().expect("dependencies");
             let normal = all.iter().filter(|one| one["kind"].is_null());
@@ -199,4 +204,79 @@ fn licences_of_dependencies_are_on_the_list() {
             "{package} is licensed under {licence:?}"
         );
     }
+}
+
+/// If tests added a feature to a program's dependency, `cargo test` would compile most of `cargo run`'s work again.
+#[test]
+fn tests_and_programs_share_their_dependencies() {
+    let tree = |options: &str| {
+        let tree = cargo(&format!(
+            "tree --prefix none --format {{p}}|{{f}}| {options}"
+        ));
+        let lines = tree.lines().filter_map(|line| line.rsplit_once('|'));
+        BTreeSet::from_iter(lines.map(|(line, _)| line.to_owned()))
+    };
+    let (built, tested) = (tree("--workspace -e no-dev"), tree("--workspace"));
+    let programs = tree("-p fs-node -p dlm-client -e no-dev");
+    let name = |line: &String| line.split('|').next().map(String::from);
+    let mut changed = Vec::from_iter(built.difference(&tested));
+    // The code generator has a copy of syn, and the test of imports adds to that one.
+    changed.retain(|line| {
+        !line.starts_with("syn ") && programs.iter().any(|it| name(it) == name(line))
+    });
+    assert!(changed.is_empty(), "tests add features to {changed:#?}");
+}
+
+/// Reads the sources of a target: its file, or all of its folder if that has its root.
+fn text_of(target: &Value) -> String {
+    let file = Path::new(target["src_path"].as_str().expect("a path"));
+    let file = file.strip_prefix(root()).expect("one of ours");
+    let folder = file.parent().expect("a folder");
+    let is_root = file.ends_with("main.rs") || file.ends_with("lib.rs");
+    let belongs = |path: &&String| match Path::new(path).strip_prefix(folder) {
+        Ok(below) => is_root && !below.starts_with("bin") || Path::new(path) == file,
+        Err(_) => false,
+    };
+    sources()
+        .iter()
+        .filter(belongs)
+        .map(|path| read(path))
+        .collect()
+}
+
+/// Manifests switch off the empty test programs. This also tells the user of `cargo test` what it has left out.
+#[test]
+fn only_the_system_tests_are_left_out() {
+    let mut left_out = 0;
+    let targets = |package: &Value| package["targets"].as_array().expect("targets").clone();
+    for target in packages().iter().flat_map(targets) {
+        let (name, text) = (&target["name"], text_of(&target));
+        let starts = |start| {
+            text.lines()
+                .filter(move |line| line.trim().starts_with(start))
+        };
+        let tests = starts("#[test").chain(starts("#[tokio::test")).count();
+        let mut openings = starts("//! ```")
+            .step_by(2)
+            .chain(starts("/// ```").step_by(2));
+        let is_rust = |line: &str| {
+            ["```", "rust", "no_run"]
+                .iter()
+                .any(|end| line.ends_with(end))
+        };
+        let is_skipped = target["doctest"] == false && openings.any(is_rust);
+        assert!(!is_skipped, "{name} has examples: remove `doctest = false`");
+        if name == "system" {
+            left_out += tests;
+        } else if target["test"] == false {
+            assert_eq!(tests, 0, "{name} has tests: remove `test = false`");
+        }
+    }
+    assert!(left_out > 0, "there are system tests");
+    let notice = format!(
+        "\nLEFT OUT: {left_out} system tests, with real leases, other people's programs, old kernels and containers.\n\
+         tests/system/run runs them. GLOCKWORK_THOROUGH=1 gives the random tests more seeds.\n\n"
+    );
+    // The test harness would hide what a passing test prints with `eprintln`.
+    io::stderr().write_all(notice.as_bytes()).expect("printed");
 }
