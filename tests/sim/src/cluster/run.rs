@@ -5,11 +5,9 @@ use std::rc::Rc;
 
 use dlm_core::SessionId;
 use dlm_core::cluster::ClusterState;
-use dlm_server::members::{Member, Members, ServerIdentity};
-use dlm_server::storage::{ClusterId, Founding, Identity, MemoryStorage};
 
 use super::super::faults::Coverage;
-use super::super::log::{LogDisk, server_at};
+use super::super::log::LogDisk;
 use super::super::network::Traffic;
 use super::super::{Faults, ProcessId, World, report};
 use super::coverage::Covered;
@@ -78,19 +76,6 @@ fn world_with(
     tally: &Tally,
     borrowers: Option<&Rc<dyn Borrowers>>,
 ) -> World<Part> {
-    let identity = |place: ProcessId| Identity {
-        cluster: ClusterId(1),
-        server: server_at(place),
-        server_identity: ServerIdentity(u128::from(place.0) + 1000),
-    };
-    let places = (0..SERVERS).map(ProcessId);
-    let members = Members::new(places.clone().map(|place| {
-        let member = Member {
-            identity: identity(place).server_identity,
-            voter: true,
-        };
-        (server_at(place), member)
-    }));
     let moved = Moved::default();
     let large = scenario.course == Some(Course::Large);
     let setup = |role| Setup {
@@ -105,10 +90,7 @@ fn world_with(
     };
     let mut world = World::new(seed);
     world.loud = report::loud();
-    for place in places {
-        let identity = identity(place);
-        let founding = Founding::Together(members.clone());
-        let disk = LogDisk(Some(MemoryStorage::create(identity, founding)));
+    for (identity, disk) in LogDisk::found(SERVERS) {
         world.add(setup(Role::Server(identity)), disk);
     }
     for _ in 0..CLIENTS {

@@ -2,14 +2,13 @@
 
 use dlm_core::Tick;
 use dlm_core::cluster::ClusterState;
-use dlm_server::members::{Member, Members, ServerIdentity};
-use dlm_server::storage::{ClusterId, Founding, Identity, MemoryStorage};
+use dlm_server::storage::Identity;
 
 use super::super::faults::Coverage;
 use super::super::network::Traffic;
 use super::super::process::{Birth, InputOf, OutputOf};
-use super::super::{Faults, Plan, Process, ProcessId, World, report};
-use super::{Client, LogDisk, Message, Server, server_at};
+use super::super::{Faults, Plan, Process, World, report};
+use super::{Client, LogDisk, Message, Server};
 use crate::checkers::{Fact, Violation, check_safety, progress};
 
 const SERVERS: u32 = 3;
@@ -95,30 +94,9 @@ pub struct Outcome {
 }
 
 fn world(seed: u64) -> World<Part> {
-    let identity = |place: ProcessId| Identity {
-        cluster: ClusterId(1),
-        server: server_at(place),
-        server_identity: ServerIdentity(u128::from(place.0) + 1000),
-    };
-    let places = (0..SERVERS).map(ProcessId);
-    let members = Members::new(places.clone().map(|place| {
-        let Identity {
-            server,
-            server_identity,
-            ..
-        } = identity(place);
-        let member = Member {
-            identity: server_identity,
-            voter: true,
-        };
-        (server, member)
-    }));
     let mut world = World::new(seed);
     world.loud = report::loud();
-    for place in places {
-        let identity = identity(place);
-        let founding = Founding::Together(members.clone());
-        let disk = LogDisk(Some(MemoryStorage::create(identity, founding)));
+    for (identity, disk) in LogDisk::found(SERVERS) {
         world.add(Setup::Server(identity, SERVERS.into()), disk);
     }
     for _ in 0..CLIENTS {

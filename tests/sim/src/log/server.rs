@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use dlm_core::cluster::{ClusterState, Command, Endpoint, Role as Vote, ServerStarted, Versions};
 use dlm_core::{LogIndex, ServerId, Tick};
+use dlm_server::members::{Member, Members, ServerIdentity};
 use dlm_server::replica::{Action, Config, Context, Dropped, Event, Replica, Role};
-use dlm_server::storage::{Fault, Identity, MemoryStorage, Storage as _};
+use dlm_server::storage::{ClusterId, Fault, Founding, Identity, MemoryStorage, Storage as _};
 use glockwork_proto::{convert, render};
 
 use super::super::process::{Birth, Device};
 use super::super::random::Digest;
-use super::super::{Input, Output, StreamKey};
+use super::super::{Input, Output, ProcessId, StreamKey};
 use super::{Batch, Bytes, Message, place_of, server_at};
 use crate::checkers::Fact;
 
@@ -27,6 +28,28 @@ const DIGEST_ENTRIES: u64 = 8;
 /// A server's disk, or `None` for a client.
 #[derive(Clone, Debug)]
 pub struct LogDisk(pub Option<MemoryStorage>);
+
+impl LogDisk {
+    /// Creates the identities and disks of `servers` servers that found a cluster together.
+    pub(crate) fn found(servers: u32) -> impl Iterator<Item = (Identity, Self)> {
+        let identities = (0..servers).map(|place| Identity {
+            cluster: ClusterId(1),
+            server: server_at(ProcessId(place)),
+            server_identity: ServerIdentity(u128::from(place) + 1000),
+        });
+        let members = Members::new(identities.clone().map(|one| {
+            let member = Member {
+                identity: one.server_identity,
+                voter: true,
+            };
+            (one.server, member)
+        }));
+        identities.map(move |identity| {
+            let disk = MemoryStorage::create(identity, Founding::Together(members.clone()));
+            (identity, Self(Some(disk)))
+        })
+    }
+}
 
 impl Device for LogDisk {
     type Write = Batch;
