@@ -13,6 +13,8 @@ pub mod operations;
 use std::path::Path;
 use std::{fs, io};
 
+use glockwork_sim::Random;
+
 /// The most bytes of an input that is made up here: what is longer finds nothing new and takes long.
 const INPUT_BYTES_MAX: u64 = 600;
 
@@ -35,7 +37,7 @@ pub fn corpus(target: &str) -> io::Result<Vec<Vec<u8>>> {
 /// The input of this seed: one of `corpus` with changes, or noise.
 #[must_use]
 pub fn input(seed: u64, corpus: &[Vec<u8>]) -> Vec<u8> {
-    let mut random = Random(seed);
+    let mut random = Random::new(seed);
     let kept = corpus.get(random.below(1 + corpus.len() as u64) as usize);
     let Some(kept) = kept.filter(|kept| !kept.is_empty()) else {
         let length = random.below(INPUT_BYTES_MAX);
@@ -55,17 +57,4 @@ pub fn input(seed: u64, corpus: &[Vec<u8>]) -> Vec<u8> {
         }
     }
     bytes
-}
-
-/// The same seed, the same numbers (splitmix64).
-struct Random(u64);
-
-impl Random {
-    const fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % end
-    }
 }

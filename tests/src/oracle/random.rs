@@ -6,28 +6,19 @@
 
 use std::fmt::Write as _;
 
-/// A source of random numbers: the same seed, the same numbers (splitmix64).
+/// The simulator's random numbers, with the choices that scenarios need.
 #[derive(Clone, Debug)]
-pub struct Random(u64);
+pub struct Random(glockwork_sim::Random);
 
 impl Random {
     /// The source of this seed.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
-        Self(seed)
+        Self(glockwork_sim::Random::new(seed))
     }
 
-    const fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    /// A number below `end`.
     const fn below(&mut self, end: u64) -> u64 {
-        self.next() % end
+        self.0.below(end)
     }
 
     const fn percent(&mut self, chance: u64) -> bool {
