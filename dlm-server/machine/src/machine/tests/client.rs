@@ -582,6 +582,22 @@ impl World {
         world
     }
 
+    /// Makes a cluster whose fence command fails, with clients in a lockspace that requires fencing.
+    pub(super) fn with_failing_fence(seed: u64, clients: usize) -> Self {
+        let mut world = Self::new(seed, &[]);
+        (world.fences, world.fences_fail) = (true, true);
+        for server in 0..3 {
+            world.start(server);
+        }
+        world.settle();
+        let options = ClusterOptions {
+            fenced: true,
+            ..ClusterOptions::default()
+        };
+        world.open_space(clients, options);
+        world
+    }
+
     pub(super) fn open_space(&mut self, clients: usize, options: ClusterOptions) {
         for _ in 0..clients {
             let client = self.client();

@@ -209,17 +209,7 @@ fn orphans_go_in_all_slots_and_waiters_are_granted() {
 #[test]
 fn a_dead_session_keeps_its_orphans() {
     seeds(|seed| {
-        let mut world = World::new(seed, &[]);
-        (world.fences, world.fences_fail) = (true, true);
-        for server in 0..3 {
-            world.start(server);
-        }
-        world.settle();
-        let options = ClusterOptions {
-            fenced: true,
-            ..ClusterOptions::default()
-        };
-        world.open_space(1, options);
+        let mut world = World::with_failing_fence(seed, 1);
         let session = world.clients[0].session().expect("it joined");
         world.clients[0].silent = true;
         world.until("it is dead", |world| world.fenced.contains(&session));

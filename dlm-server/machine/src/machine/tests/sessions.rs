@@ -264,17 +264,7 @@ fn the_replayer_is_notified_promptly_and_locks_wait_for_the_replay() {
 #[test]
 fn a_session_whose_fence_fails_stays_dead() {
     seeds(|seed| {
-        let mut world = World::new(seed, &[]);
-        (world.fences, world.fences_fail) = (true, true);
-        for server in 0..3 {
-            world.start(server);
-        }
-        world.settle();
-        let options = ClusterOptions {
-            fenced: true,
-            ..ClusterOptions::default()
-        };
-        world.open_space(2, options);
+        let mut world = World::with_failing_fence(seed, 2);
         let held = world.clients[0].lock(1, "a", Mode::Ex);
         world.until_status(0, held, Status::Granted);
         let waits = world.clients[1].lock(1, "a", Mode::Ex);
