@@ -13,7 +13,7 @@
 //! | `glocks.rs` | a client's glocks, and the tasks that hold them |
 //! | `borrower.rs` | caches that borrow a glock, such as the model of a mount |
 //! | `coverage.rs` | counts the situations that runs reach |
-//! | `plan/` | targeted fault plans |
+//! | `plan.rs` | targeted fault plans |
 //! | `sabotage.rs` | deliberate bugs that the checkers must find |
 //! | `run.rs` | a whole run of one seed, and its checks |
 

@@ -1,0 +1,389 @@
+//! Fault plans that each target one situation, as opposed to the random mix. A plan is a series of faults, usually with
+//! healthy periods between them.
+//!
+//! Each course has a function that adds faults from the time `at` on, and returns the time for the next call.
+
+use crate::{Delay, Fault, Faults, Gate, Kind, Plan, ProcessId, Purpose, Random};
+
+/// The situation that a plan targets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Course {
+    /// A random mix of faults.
+    Any,
+    /// One master after the other is lost.
+    Masters,
+    /// Servers die and restart at once.
+    Restarts,
+    /// A network partition.
+    Split,
+    /// Streams break, and answers are lost.
+    Breaks,
+    /// A lost master's messages arrive late.
+    Late,
+    /// Failures during slot recovery.
+    Anew,
+    /// Disks fail or hang, and servers move. Odd seeds add the random mix.
+    Machines,
+    /// A session with very many locks ends, while the servers list all locks continuously. Odd seeds add a
+    /// failover; even ones have no fault.
+    Large,
+}
+
+impl Course {
+    /// The targeted courses that a seed can select.
+    const APT: [Self; 6] = [
+        Self::Masters,
+        Self::Restarts,
+        Self::Split,
+        Self::Breaks,
+        Self::Late,
+        Self::Anew,
+    ];
+
+    /// Derives the course from a seed. Even seeds get a targeted one.
+    pub(super) fn of(seed: u64) -> Self {
+        let one = seed / 2 % Self::APT.len() as u64;
+        if seed.is_multiple_of(2) {
+            Self::APT[one as usize]
+        } else {
+            Self::Any
+        }
+    }
+}
+
+/// The time of the first fault. Clients hold locks by then.
+const FIRST_US: (u64, u64) = (1_200_000, 2_500_000);
+
+/// Draws the plan for a seed and course.
+pub(super) fn draw(seed: u64, course: Course, faults: &Faults) -> Plan {
+    let trouble = match course {
+        Course::Any => return Plan::draw(seed, faults),
+        Course::Masters => masters,
+        Course::Restarts => restarts,
+        Course::Split => split,
+        Course::Breaks => breaks,
+        Course::Late => late,
+        Course::Anew => anew,
+        Course::Machines => machines,
+        Course::Large if seed.is_multiple_of(2) => calm,
+        Course::Large => failover,
+    };
+    let mut troubles = Troubles {
+        random: Random::of(seed, Purpose::Faults),
+        faults,
+        planned: Vec::new(),
+    };
+    let mut at = troubles.between(FIRST_US);
+    while at < faults.phase_us {
+        at = trouble(&mut troubles, at);
+    }
+    let mut planned = troubles.planned;
+    if course == Course::Machines && !seed.is_multiple_of(2) {
+        planned.extend(Plan::draw(seed, faults).faults);
+    }
+    planned.retain(|(at, _)| *at < faults.phase_us);
+    planned.sort_by_key(|(at, _)| *at);
+    planned.push((faults.phase_us, Fault::Heal));
+    let kinds = planned.iter().filter_map(|(_, fault)| fault.kind());
+    let mut kinds: Vec<Kind> = kinds.collect();
+    kinds.sort_unstable();
+    kinds.dedup();
+    Plan {
+        kinds,
+        faults: planned,
+    }
+}
+
+/// Masters are lost one at a time: servers die, are suspended or are cut off. Most slots are recovered several times
+/// while clients request locks in them.
+fn masters(plan: &mut Troubles<'_>, at: u64) -> u64 {
+    // How long a server is away, and the pause before the next fault.
+    const AWAY_US: (u64, u64) = (300_000, 1_500_000);
+    const THERE_US: (u64, u64) = (200_000, 900_000);
+    // How long a server is cut off from its peers only: longer than a session's lease.
+    const SPLIT_US: (u64, u64) = (3_600_000, 4_600_000);
+
+    let one = plan.server();
+    let end = at + plan.between(AWAY_US);
+    let servers = links(&[one], &plan.faults.servers);
+    let all = [servers.clone(), links(&[one], &plan.faults.clients)].concat();
+    let mut until = end;
+    match plan.random.below(5) {
+        0 => plan.dies(one, at, end),
+        1 => {
+            plan.add(at, Fault::Stop(one));
+            plan.add(end, Fault::Resume(one));
+        }
+        2 => plan.shut(Kind::Isolate, all, Gate::Cut, at, end),
+        3 => plan.shut(Kind::Stall, all, Gate::Stalled, at, end),
+        _ => {
+            until = at + plan.between(SPLIT_US);
+            plan.shut(Kind::CutBoth, servers, Gate::Cut, at, until);
+        }
+    }
+    until + plan.between(THERE_US)
+}
+
+/// Servers die and restart at once, usually before their leases end, so that the cluster has not yet detected the loss
+/// of their tables.
+fn restarts(plan: &mut Troubles<'_>, at: u64) -> u64 {
+    // How long a server is down, and the pause before the next fault.
+    const AWAY_US: (u64, u64) = (1_000, 400_000);
+    const THERE_US: (u64, u64) = (100_000, 900_000);
+
+    let one = plan.server();
+    let end = at + plan.between(AWAY_US);
+    plan.dies(one, at, end);
+    end + plan.between(THERE_US)
+}
+
+/// A partition separates one server and some clients from the rest. If it outlasts a session's lease, the majority
+/// grants the minority's locks to others. A short partition is enough to produce two leaders.
+fn split(plan: &mut Troubles<'_>, at: u64) -> u64 {
+    // How long a partition lasts (long and short are equally likely), and the pause before the next.
+    const LONG_US: (u64, u64) = (3_600_000, 5_000_000);
+    const SHORT_US: (u64, u64) = (300_000, 1_000_000);
+    const WHOLE_US: (u64, u64) = (300_000, 1_000_000);
+
+    let one = plan.server();
+    let mut small = vec![plan.client()];
+    for &client in &plan.faults.clients {
+        if !small.contains(&client) && plan.random.per_mille(400) {
+            small.push(client);
+        }
+    }
+    small.push(one);
+    let all = plan.faults.servers.iter().chain(&plan.faults.clients);
+    let large: Vec<ProcessId> = all
+        .copied()
+        .filter(|other| !small.contains(other))
+        .collect();
+    let stalls = plan.random.per_mille(250);
+    let (kind, gate) = if stalls {
+        (Kind::Stall, Gate::Stalled)
+    } else {
+        (Kind::CutBoth, Gate::Cut)
+    };
+    let long = plan.random.per_mille(500);
+    let end = at + plan.between(if long { LONG_US } else { SHORT_US });
+    plan.shut(kind, links(&small, &large), gate, at, end);
+    end + plan.between(WHOLE_US)
+}
+
+/// The pause after a broken stream.
+const AFTER_BREAK_US: (u64, u64) = (20_000, 300_000);
+
+/// Streams break. Usually the links from servers to the client are cut first, so that replies are lost. Sometimes a
+/// server dies meanwhile. A client claims only at a server that it hears, so slow links lose the replies to claims.
+fn breaks(plan: &mut Troubles<'_>, at: u64) -> u64 {
+    // How long the links to the client are cut. If a server dies, the cut lasts long enough for its slots to recover.
+    const DEAF_US: (u64, u64) = (20_000, 400_000);
+    const DEAF_LONG_US: (u64, u64) = (500_000, 1_200_000);
+    // How long before the end of the cut the server restarts.
+    const BACK_US: (u64, u64) = (0, 200_000);
+
+    let client = plan.client();
+    if plan.random.per_mille(400) {
+        let server = plan.server();
+        plan.add(at, Fault::Break(server, client));
+        return at + plan.between(AFTER_BREAK_US);
+    }
+    if plan.random.per_mille(150) {
+        return break_during_claims(plan, at, client);
+    }
+    let lost = plan.random.per_mille(450).then(|| plan.server());
+    let lasts = lost.map_or(DEAF_US, |_| DEAF_LONG_US);
+    let end = at + plan.between(lasts);
+    if let Some(server) = lost {
+        let back = end - plan.between(BACK_US);
+        plan.dies(server, at, back);
+    }
+    // One server stays connected, so that the client learns of the failover.
+    let heard = plan.server();
+    let servers = plan.faults.servers.iter();
+    let deaf = servers.filter(|server| **server != heard && Some(**server) != lost);
+    let deaf: Vec<_> = deaf.map(|&server| (server, client)).collect();
+    for &(server, client) in &deaf {
+        plan.add(end, Fault::Break(server, client));
+    }
+    plan.shut(Kind::CutOneWay, deaf, Gate::Cut, at, end);
+    end + plan.between(AFTER_BREAK_US)
+}
+
+fn break_during_claims(plan: &mut Troubles<'_>, at: u64, client: ProcessId) -> u64 {
+    // The delay of a slow link, and the time after a server's death at which replies to claims are on it.
+    const SLOW_US: u64 = 200_000;
+    const CLAIMED_US: (u64, u64) = (600_000, 720_000);
+
+    let (lost, end) = (plan.server(), at + plan.between(CLAIMED_US));
+    let slow = Delay {
+        least_us: SLOW_US,
+        most_us: SLOW_US,
+        late_per_mille: 0,
+        late_us_max: SLOW_US,
+    };
+    plan.dies(lost, at, end + SLOW_US);
+    for server in plan.faults.servers.clone() {
+        plan.add(at, Fault::LinkDelay(server, client, Some(slow)));
+        plan.add(end, Fault::Break(server, client));
+        plan.add(end, Fault::LinkDelay(server, client, None));
+    }
+    end + SLOW_US + plan.between(AFTER_BREAK_US)
+}
+
+/// A lost master's messages arrive late. A server is cut off from its peers and keeps granting until its lease ends,
+/// while its replies are stalled. They arrive after another master has the slots and the clients' claims.
+fn late(plan: &mut Troubles<'_>, at: u64) -> u64 {
+    // How long the stall lasts: longer than the slots take to recover.
+    const LATE_US: (u64, u64) = (600_000, 1_600_000);
+    // The pause before the next fault.
+    const WELL_US: (u64, u64) = (200_000, 600_000);
+
+    let one = plan.server();
+    let end = at + plan.between(LATE_US);
+    let servers = links(&[one], &plan.faults.servers);
+    plan.shut(Kind::CutBoth, servers, Gate::Cut, at, end);
+    let clients = plan.faults.clients.iter();
+    let late: Vec<(ProcessId, ProcessId)> = clients.map(|&client| (one, client)).collect();
+    plan.shut(Kind::CutOneWay, late, Gate::Stalled, at, end);
+    end + plan.between(WELL_US)
+}
+
+/// Servers and clients fail during slot recovery. A dead or suspended client sends no claims, so a lost server's slots
+/// wait until its lease expires. Meanwhile more clients and servers die, one after another.
+fn anew(plan: &mut Troubles<'_>, at: u64) -> u64 {
+    // The delay from the client's failure to the first server's, and the delay before each later failure.
+    const FIRST_US: (u64, u64) = (10_000, 200_000);
+    const LATER_US: (u64, u64) = (400_000, 1_000_000);
+    // How long a killed process is down.
+    const AWAY_US: (u64, u64) = (10_000, 500_000);
+    // How long the silent client is away, which may be more or less than its lease.
+    const SILENT_US: (u64, u64) = (1_000_000, 4_000_000);
+    // The pause before the next fault.
+    const WELL_US: (u64, u64) = (200_000, 700_000);
+
+    let silent = plan.client();
+    let end = at + plan.between(SILENT_US);
+    if plan.random.per_mille(500) {
+        plan.add(at, Fault::Stop(silent));
+        plan.add(end, Fault::Resume(silent));
+    } else {
+        plan.dies(silent, at, end);
+    }
+    let mut lost = at + plan.between(FIRST_US);
+    while lost < end {
+        let server = plan.server();
+        let back = lost + plan.between(AWAY_US);
+        plan.dies(server, lost, back);
+        if plan.random.per_mille(800) {
+            let other = plan.client();
+            let dies = lost + plan.between(LATER_US);
+            let back = dies + plan.between(AWAY_US);
+            if other != silent {
+                plan.dies(other, dies, back);
+            }
+        }
+        lost = back + plan.between(LATER_US);
+    }
+    end.max(lost) + plan.between(WELL_US)
+}
+
+/// Faults of the servers' hosts: disks fail once, fail persistently or hang, and servers change address.
+fn machines(plan: &mut Troubles<'_>, at: u64) -> u64 {
+    // How long a fault lasts, and the time from its start to the next one's. Faults may overlap.
+    const LASTS_US: (u64, u64) = (1_000, 3_500_000);
+    const NEXT_US: (u64, u64) = (200_000, 2_500_000);
+
+    let kind = plan.between((0, 4));
+    let struck = match plan.random.per_mille(200) {
+        true => plan.faults.servers.clone(),
+        false => vec![plan.server()],
+    };
+    for one in struck {
+        let lasts_us = plan.between(LASTS_US);
+        let fault = match kind {
+            0 => Fault::DiskFails(one),
+            1 => Fault::DiskBreaks(one),
+            2 => Fault::Move(one),
+            _ => Fault::DiskHangs(one),
+        };
+        plan.add(at, fault);
+        // A supervisor restarts the process without waiting for the repair.
+        plan.add(at + lasts_us / 2, Fault::Start(one));
+        plan.add(at + lasts_us, Fault::DiskWorks(one));
+        plan.add(at + lasts_us, Fault::Start(one));
+    }
+    at + plan.between(NEXT_US)
+}
+
+fn calm(plan: &mut Troubles<'_>, _at: u64) -> u64 {
+    plan.faults.phase_us
+}
+
+/// One server dies with its share of a large session's locks, and later gets them back.
+fn failover(plan: &mut Troubles<'_>, _at: u64) -> u64 {
+    // When the server dies, which is after the locks were taken, and when it is back.
+    const AWAY_US: (u64, u64) = (3_500_000, 6_500_000);
+
+    let one = plan.server();
+    plan.dies(one, AWAY_US.0, AWAY_US.1);
+    plan.faults.phase_us
+}
+
+/// A plan under construction.
+struct Troubles<'a> {
+    random: Random,
+    faults: &'a Faults,
+    planned: Vec<(u64, Fault)>,
+}
+
+impl Troubles<'_> {
+    const fn between(&mut self, (least, most): (u64, u64)) -> u64 {
+        self.random.between(least, most)
+    }
+
+    fn server(&mut self) -> ProcessId {
+        let server = self.random.pick(&self.faults.servers);
+        server.expect("there are servers")
+    }
+
+    fn client(&mut self) -> ProcessId {
+        let client = self.random.pick(&self.faults.clients);
+        client.expect("there are clients")
+    }
+
+    fn add(&mut self, at: u64, fault: Fault) {
+        self.planned.push((at, fault));
+    }
+
+    /// Crashes a process at `at` and restarts it at `end`.
+    fn dies(&mut self, one: ProcessId, at: u64, end: u64) {
+        self.add(at, Fault::Crash(one));
+        self.add(end, Fault::Start(one));
+    }
+
+    /// Shuts links from `at` until `end`.
+    fn shut(
+        &mut self,
+        kind: Kind,
+        links: Vec<(ProcessId, ProcessId)>,
+        gate: Gate,
+        at: u64,
+        end: u64,
+    ) {
+        let open = Fault::Open(links.clone());
+        self.add(at, Fault::Shut { kind, links, gate });
+        self.add(end, open);
+    }
+}
+
+/// Returns all links between two groups, in both directions.
+fn links(some: &[ProcessId], others: &[ProcessId]) -> Vec<(ProcessId, ProcessId)> {
+    let pairs = some
+        .iter()
+        .flat_map(|&one| others.iter().map(move |&other| (one, other)));
+    let distinct = pairs.filter(|(one, other)| one != other);
+    distinct
+        .flat_map(|(one, other)| [(one, other), (other, one)])
+        .collect()
+}
