@@ -2,8 +2,11 @@
 //!
 //! A glock's lock operations go through the client's [`Book`], so that the lock checkers see them. Glock holders are
 //! recorded as separate facts.
+//!
+//! A test can put a cache on top of each session. This [`Borrower`] borrows one of the glocks that the tasks use.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
 
 use dlm_core::link::OperationKind;
 use dlm_core::{LockId, Mode, Owner, RequestFlags, StatusFlags, Tick, ValueBlock};
@@ -16,7 +19,6 @@ use glock_core::session::{Completion, Input as SessionInput, Ticket as SessionTi
 
 use super::super::Random;
 use super::book::Book;
-use super::borrower::Borrower;
 use super::coverage::{CoveragePoint, Tally};
 use crate::checkers::{Fact, Resource, Ticket};
 
@@ -376,4 +378,29 @@ impl Glocks {
         }
         around.wants.push(SessionInput::Operate { ticket, kind });
     }
+}
+
+/// The caches of a whole run.
+pub trait Borrowers: Debug {
+    /// Makes the cache of a new session. The client drops it when it dies or loses the session.
+    fn begin(&self, random: Random) -> Box<dyn Borrower>;
+
+    /// Checks the caches at the end of the run, and says what is wrong.
+    fn check(&self) -> Result<(), String>;
+}
+
+/// The cache of one session. The numbers of its holders must fit 32 bits.
+pub trait Borrower: Debug {
+    /// Starts new work.
+    fn act(&mut self, now: Tick);
+
+    /// Returns when to call [`Self::wake`].
+    fn next(&self) -> Option<Tick>;
+
+    fn wake(&mut self, now: Tick);
+
+    fn granted(&mut self, now: Tick, holder: HolderId);
+
+    /// Returns the next input for the glock. The client asks after each step of the glock or the cache.
+    fn call(&mut self, now: Tick, glock: &mut Glock) -> Option<Input>;
 }

@@ -1,6 +1,10 @@
-//! The messages between the cluster's processes, and their abbreviated `Debug` output.
+//! The messages between the cluster's processes, their abbreviated `Debug` output, and the servers'
+//! addresses. Messages to a server's former address are lost.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt;
+use std::rc::Rc;
 
 use dlm_core::call::{Call, CallAnswer, CallId};
 use dlm_core::cluster::Endpoint;
@@ -8,6 +12,8 @@ use dlm_core::link::{FromServer, Hello, SlotMap, ToServer};
 use dlm_server::machine::PeerMessage;
 use dlm_server::members::ServerIdentity;
 
+use super::super::ProcessId;
+use super::super::process::Birth;
 use super::super::random::Digest;
 
 /// The most slots that a map may have for them to be printed individually.
@@ -104,4 +110,49 @@ fn peer(message: &PeerMessage, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         }
         other => write!(f, "{other:?}"),
     }
+}
+
+/// The addresses of the servers that have moved. It stands for the network, and for an operator who corrects
+/// a server's settings before starting it.
+#[derive(Clone, Debug, Default)]
+pub struct Moved(Rc<RefCell<BTreeMap<ProcessId, Endpoint>>>);
+
+impl Moved {
+    /// Returns the address at which a server that starts listens.
+    pub(super) fn listen(&self, birth: Birth) -> Endpoint {
+        if birth.moves > 0 {
+            let at = Endpoint::lossy(&format!("moved{}:{}", birth.moves, birth.id.0));
+            self.0.borrow_mut().insert(birth.id, at);
+        }
+        self.address(birth.id)
+    }
+
+    pub(super) fn address(&self, place: ProcessId) -> Endpoint {
+        let moved = self.0.borrow().get(&place).cloned();
+        moved.unwrap_or_else(|| endpoint(place))
+    }
+
+    pub(super) fn any(&self) -> bool {
+        !self.0.borrow().is_empty()
+    }
+
+    /// Returns whether a client finds a server there. The names in a client's settings follow the servers.
+    pub(super) fn client_reaches(&self, at: &Endpoint) -> bool {
+        let place = place_at(at);
+        *at == endpoint(place) || *at == self.address(place)
+    }
+}
+
+/// Returns a server's original address.
+#[must_use]
+pub fn endpoint(place: ProcessId) -> Endpoint {
+    Endpoint::new(format!("server:{}", place.0)).expect("an endpoint")
+}
+
+/// Returns the process that an address belongs to.
+#[must_use]
+pub fn place_at(endpoint: &Endpoint) -> ProcessId {
+    let number = endpoint.as_str().rsplit(':').next();
+    let number = number.and_then(|number| number.parse().ok());
+    ProcessId(number.expect("one of ours"))
 }

@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use dlm_core::SessionId;
 use dlm_core::cluster::ClusterState;
+use dlm_core::{SessionId, Tick};
 
 use super::super::faults::Coverage;
 use super::super::log::LogDisk;
 use super::super::network::Traffic;
-use super::super::{Faults, ProcessId, World, report};
+use super::super::process::{Birth, InputOf, OutputOf};
+use super::super::{Faults, Process, ProcessId, World, report};
 use super::coverage::Covered;
 use super::{
-    Borrowers, Client, Course, CoveragePoint, Ending, Moved, Order, Part, Role, Sabotage, Server,
-    Setup, TIMING, Tally, Taste, plan,
+    Borrowers, Client, Course, CoveragePoint, Ending, Hoarder, Message, Moved, Order, Role,
+    Sabotage, Server, Setup, TIMING, Tally, Taste, plan,
 };
 use crate::checkers::{Fact, Violation, check_safety, faultless, forgotten, progress, replays};
 
@@ -31,6 +32,78 @@ const FINISH_US: u64 = 3_000_000;
 /// The longest time for an answer after healing. It allows for an election, the expiry of a freshly renewed session
 /// lease, the lease of a second session that the masters evict as a result, and the waiters ahead in the queue.
 const ANSWER_US_MAX: u64 = 10_000_000;
+
+/// A process of this cluster.
+#[derive(Debug)]
+pub enum Part {
+    Server(Box<Server>),
+    Client(Box<Client>),
+    /// A client with very many locks.
+    Hoarder(Box<Hoarder>),
+}
+
+impl Process for Part {
+    type Message = Message;
+    type Order = Order;
+    type Disk = LogDisk;
+    type Setup = Setup;
+
+    fn start(
+        now: Tick,
+        birth: Birth,
+        setup: &Setup,
+        disk: &mut LogDisk,
+        out: &mut Vec<OutputOf<Self>>,
+    ) -> Self {
+        match setup.role {
+            Role::Server(identity) => {
+                let server = Server::start(now, birth, identity, setup, disk, out);
+                Self::Server(Box::new(server))
+            }
+            Role::Hoarder(ending) => {
+                Self::Hoarder(Box::new(Hoarder::start(now, birth, ending, setup, out)))
+            }
+            Role::Client => Self::Client(Box::new(Client::start(now, birth, setup, out))),
+        }
+    }
+
+    fn step(&mut self, now: Tick, input: InputOf<Self>, out: &mut Vec<OutputOf<Self>>) {
+        match self {
+            Self::Server(server) => server.step(now, input, out),
+            Self::Client(client) => client.step(now, input, out),
+            Self::Hoarder(hoarder) => hoarder.step(now, input, out),
+        }
+    }
+
+    fn step_us(&self) -> u64 {
+        match self {
+            Self::Server(server) => server.step_us(),
+            Self::Client(_) | Self::Hoarder(_) => 0,
+        }
+    }
+
+    fn died(&self) -> Option<Fact> {
+        Some(match self {
+            Self::Server(server) => Fact::Deposed {
+                server: server.id(),
+            },
+            Self::Hoarder(_) => return None,
+            Self::Client(client) => Fact::Died {
+                client: client.id(),
+            },
+        })
+    }
+
+    fn expires(&self) -> Option<(Tick, Fact)> {
+        match self {
+            Self::Server(_) | Self::Hoarder(_) => None,
+            Self::Client(client) => {
+                let client_id = client.id();
+                Some((client.lease_ends()?, Fact::Lost { client: client_id }))
+            }
+        }
+    }
+}
 
 /// The settings of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,20 +2,20 @@
 //!
 //! Each alters the inputs or outputs of a state machine. The machines themselves contain no sabotage code.
 
-mod frames;
-mod tokens;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::call::{Call, CallAnswer};
-use dlm_core::link::{FromServer, Hello, ToServer};
+use dlm_core::link::{Event, FromServer, Hello, OperationKind, ToServer};
 use dlm_core::recovery::{Claim, Stands};
-use dlm_core::{Epoch, RequestFlags, ServerId, SessionId, Tick};
+use dlm_core::{
+    Epoch, Incarnation, LockId, LockspaceId, RequestFlags, ResourceName, ServerId, SessionId,
+    SlotId, Status, Tick, Token,
+};
 use dlm_server::machine::{Input as ServerInput, PeerMessage, ServerMachine, StreamId};
 use dlm_server::replica::Role;
 
 use super::super::ProcessId;
 use super::super::process::Birth;
-use frames::Frames;
-use tokens::Tokens;
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -243,5 +243,140 @@ fn in_old_mode(claim: &mut Claim) {
 const fn without_place(claim: &mut Claim) {
     if let Stands::Converting { serial, .. } | Stands::Waiting { serial, .. } = &mut claim.stands {
         *serial = None;
+    }
+}
+
+/// The state carried between a session's streams.
+#[derive(Clone, Debug, Default)]
+struct Frame {
+    process: Option<Incarnation>,
+    stream: Option<StreamId>,
+    /// The last request.
+    last: Option<ToServer>,
+    /// The sequence number under which `last` is repeated before the next message.
+    due: Option<u64>,
+    /// The number of requests repeated so far.
+    extra: u64,
+}
+
+/// Makes a server repeat the last request of an old stream as the next message of the new one. Later sequence numbers
+/// are adjusted to match.
+#[derive(Clone, Debug, Default)]
+struct Frames(BTreeMap<SessionId, Frame>);
+
+impl Frames {
+    fn opened(&mut self, session: SessionId, stream: StreamId) {
+        let frame = self.0.entry(session).or_default();
+        (frame.stream, frame.due) = (Some(stream), None);
+    }
+
+    fn hears(
+        &mut self,
+        session: SessionId,
+        stream: StreamId,
+        mut message: ToServer,
+    ) -> Vec<(StreamId, ToServer)> {
+        let frame = self.0.entry(session).or_default();
+        if frame.stream != Some(stream) {
+            return vec![(stream, message)];
+        }
+        let mut messages = Vec::new();
+        if let (Some(due), Some(mut again)) = (frame.due.take(), frame.last.take())
+            && let Some(number) = number(&mut again)
+        {
+            *number = due;
+            frame.extra += 1;
+            messages.push((stream, again));
+        }
+        if let Some(number) = number(&mut message) {
+            *number += frame.extra;
+        }
+        if let ToServer::Operation {
+            kind: OperationKind::Request { .. },
+            ..
+        } = &message
+        {
+            frame.last = Some(message.clone());
+        }
+        messages.push((stream, message));
+        messages
+    }
+
+    fn says(&mut self, session: SessionId, mut message: FromServer) -> FromServer {
+        let frame = self.0.entry(session).or_default();
+        if let FromServer::Welcome(welcome) = &mut message {
+            if frame.process.replace(welcome.incarnation) == Some(welcome.incarnation) {
+                frame.due = Some(welcome.last_number + 1).filter(|_| frame.last.is_some());
+                welcome.last_number -= frame.extra;
+            } else {
+                (frame.last, frame.due, frame.extra) = (None, None, 0);
+            }
+        }
+        message
+    }
+}
+
+const fn number(message: &mut ToServer) -> Option<&mut u64> {
+    match message {
+        ToServer::Operation { number, .. }
+        | ToServer::Everywhere { number, .. }
+        | ToServer::Claims { number, .. }
+        | ToServer::Unreadable { number, .. } => Some(number),
+        ToServer::Hello(_) | ToServer::Acknowledge { .. } => None,
+    }
+}
+
+/// Makes a server restart its token count whenever a resource is created.
+#[derive(Clone, Debug, Default)]
+struct Tokens {
+    /// The token count at each resource's last creation.
+    before: BTreeMap<(LockspaceId, ResourceName), u64>,
+    known: BTreeSet<(SessionId, LockId)>,
+}
+
+impl Tokens {
+    fn says(
+        &mut self,
+        session: SessionId,
+        mut message: FromServer,
+        node: &ServerMachine,
+    ) -> FromServer {
+        if let FromServer::Event {
+            slot: Some((slot, _)),
+            event: Event::Done(done),
+            ..
+        } = &mut message
+            && done.status == Status::Granted
+        {
+            self.lower(node, *slot, (session, done.lock), &mut done.token);
+        }
+        message
+    }
+
+    fn lower(
+        &mut self,
+        node: &ServerMachine,
+        slot: SlotId,
+        (session, lock): (SessionId, LockId),
+        token: &mut Token,
+    ) {
+        let master = node.masters().find(|master| master.slot() == slot);
+        let views = master.map(|master| master.table().view(None));
+        let mut views = views.into_iter().flatten();
+        let view = views.find(|view| {
+            let mut locks = view.locks.iter();
+            locks.any(|one| (one.session, one.lock) == (session, lock))
+        });
+        let Some(view) = view else { return };
+        let alone = view.locks.len() == 1;
+        let key = (view.lockspace, view.name);
+        let is_new = self.known.insert((session, lock));
+        // The count is in the lower bits, and begins with 1.
+        let count = token.0 & ((1 << 40) - 1);
+        if alone && is_new {
+            self.before.insert(key.clone(), count - 1);
+        }
+        let before = self.before.get(&key).copied().unwrap_or_default();
+        token.0 -= before.min(count - 1);
     }
 }
