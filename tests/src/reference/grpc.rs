@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use glockwork_proto::{AGENT_DESCRIPTORS, FENCE_DESCRIPTORS, NODE_DESCRIPTORS, SERVER_DESCRIPTORS};
 
-use super::prose::{cell, paragraphs, slug};
+use super::page::{cell, paragraphs, slug};
 use super::schema::{Call, Content, Field, FieldKind, File, Payload, Service, Type, files};
 use super::{Page, ReferenceError};
 

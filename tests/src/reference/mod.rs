@@ -4,10 +4,8 @@
 //! tests --bin reference`, and the test is `tests/checks/reference.rs`.
 
 mod grpc;
-mod index;
 mod page;
 mod programs;
-mod prose;
 mod schema;
 
 use std::collections::BTreeSet;
@@ -19,7 +17,7 @@ pub use self::page::{COMMAND, DIRECTORY, Page, ReferenceError};
 
 /// Renders all pages in memory.
 pub fn pages() -> Result<Vec<Page>, ReferenceError> {
-    let mut pages = vec![index::page()];
+    let mut pages = vec![programs::index()];
     for program in programs::PROGRAMS {
         pages.push(programs::page(
             &glockwork_testing::programs::program(program.name),

@@ -1,11 +1,11 @@
-//! The pages of the programs: what each of their commands prints when it is asked for help.
+//! Generates a page for each program from its commands' help texts, and the index.
 
 use std::fmt::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::prose::slug;
-use super::{Page, ReferenceError};
+use super::page::slug;
+use super::{COMMAND, Page, ReferenceError};
 
 /// A program that has a page.
 #[derive(Clone, Copy, Debug)]
@@ -140,6 +140,36 @@ fn commands(help: &str) -> Vec<String> {
         .filter(|name| *name != "help")
         .map(str::to_owned)
         .collect()
+}
+
+/// Renders the index of all pages.
+pub(super) fn index() -> Page {
+    let mut text = String::from(
+        "# Reference\n\n\
+         Every command, option and gRPC message.\n\n\
+         | page | content |\n\
+         |---|---|\n",
+    );
+    for program in PROGRAMS {
+        let _ = writeln!(text, "| [{0}]({0}.md) | {1} |", program.name, program.what);
+    }
+    text.push_str(
+        "| [gRPC](grpc.md) | services, calls, messages and enums of lock servers, nodes and fence agents; how to \
+         ask without a `.proto` file |\n\n\
+         The [README](../../README.md#documentation) lists the other pages.\n\n\
+         ## Regenerating these pages\n\n\
+         They come from `--help` and from the comments in [proto/proto](../../proto/proto): change those, and \
+         then run\n\n",
+    );
+    let _ = write!(
+        text,
+        "```console\n$ {COMMAND}\n```\n\n\
+         A test fails if a page is stale.\n",
+    );
+    Page {
+        name: "README.md".into(),
+        text,
+    }
 }
 
 #[cfg(test)]
