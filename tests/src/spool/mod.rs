@@ -4,14 +4,12 @@
 //! its origin ([`content`]). A clerk posts on the [`Board`] the state that others must see from now on, and prints on
 //! standard output the state that must survive a crash ([`Said`]). The parent process records that in a [`Ledger`].
 
-mod board;
 pub mod content;
 mod ledger;
 mod said;
 
-pub use board::Board;
 pub use content::offset;
-pub use ledger::Ledger;
+pub use ledger::{Board, Ledger};
 pub use said::{Cells, File, Said};
 
 /// Nodes that take part.

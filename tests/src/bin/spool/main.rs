@@ -4,7 +4,6 @@
 mod clerk;
 mod desk;
 mod reader;
-mod tree;
 
 use std::io::{IsTerminal, stderr};
 use std::path::PathBuf;
@@ -127,7 +126,7 @@ fn work(desk: &Desk<'_>, cli: &Cli) {
             scope.spawn(|| clerk.work(&stop));
         }
         scope.spawn(|| reader::read(desk, seed(CLERKS), &stop));
-        scope.spawn(|| tree::build(desk, seed(CLERKS + 1), &stop));
+        scope.spawn(|| clerk::build(desk, seed(CLERKS + 1), &stop));
         runtime.block_on(async {
             let mut replays = 0;
             while tokio::time::timeout(LOOK, ended.recv()).await.is_err() {
