@@ -3,17 +3,14 @@
 //! Timings are unreliable on a busy host, but instruction counts are the same in every run. The cost of one turn comes
 //! from the difference between runs of N and 2N turns, so that process startup and exit cancel out.
 
-mod baseline;
-mod count;
-
-use std::process::ExitCode;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::{Command, ExitCode, Stdio};
+use std::{fs, io};
 
 use clap::Parser;
 use glockwork_machines::ALL;
-use serde::Serialize;
-
-use baseline::Baseline;
-use count::CountError;
+use serde::{Deserialize, Serialize};
 
 /// How far a count may exceed the baseline, in percent.
 const TOLERANCE_PERCENT: f64 = 3.0;
@@ -79,7 +76,7 @@ fn run(cli: &Cli) -> Result<ExitCode, CountError> {
     for (at, work) in ALL.iter().enumerate() {
         rows.push(Row {
             work: work.name,
-            instructions: count::turn(at)?,
+            instructions: count_turn(at)?,
             baseline: before.of(work.name),
         });
     }
@@ -101,7 +98,7 @@ fn run(cli: &Cli) -> Result<ExitCode, CountError> {
         eprintln!(
             "\n*** NOT COMPARED: the baseline is of {}, and this is {}; --write makes a new one\n",
             before.compiler(),
-            baseline::COMPILER
+            COMPILER
         );
         return Ok(ExitCode::SUCCESS);
     }
@@ -137,5 +134,98 @@ fn print(rows: &[Row]) {
             "{:<wide$}  {:>12}  {baseline:>12}  {change:>8}",
             row.work, row.instructions
         );
+    }
+}
+
+/// Turns that are counted; as many more come before them.
+const TURNS: u64 = 500;
+
+/// Why nothing was counted.
+#[derive(Debug, thiserror::Error)]
+enum CountError {
+    /// There is no valgrind.
+    #[error("valgrind cannot be run: {0}; install it, as with apt-get install valgrind")]
+    Valgrind(io::Error),
+    /// It was there, and did not count.
+    #[error("valgrind counted nothing: {0}")]
+    Silent(String),
+    /// The baseline.
+    #[error("the baseline cannot be written: {0}")]
+    Baseline(io::Error),
+}
+
+/// The instructions of one turn of a work, by its place in the list.
+fn count_turn(work: usize) -> Result<u64, CountError> {
+    let (once, twice) = (count_turns(work, TURNS)?, count_turns(work, 2 * TURNS)?);
+    Ok(twice.saturating_sub(once) / TURNS)
+}
+
+fn count_turns(work: usize, turns: u64) -> Result<u64, CountError> {
+    let program = std::env::current_exe().map_err(CountError::Valgrind)?;
+    let ran = Command::new("valgrind")
+        .args([
+            "--tool=cachegrind",
+            "--cache-sim=no",
+            "--cachegrind-out-file=/dev/null",
+        ])
+        .arg(program)
+        .args(["--run", &work.to_string(), &turns.to_string()])
+        .stdin(Stdio::null())
+        .output()
+        .map_err(CountError::Valgrind)?;
+    let said = String::from_utf8_lossy(&ran.stderr);
+    // ==123== I   refs:      1,234,567
+    let line = said.lines().find(|line| line.contains("refs:"));
+    let digits = line.and_then(|line| line.rsplit(' ').next());
+    let digits: Option<String> = digits.map(|text| text.replace(',', ""));
+    let counted = digits.and_then(|digits| digits.parse().ok());
+    let counted = counted.filter(|_| ran.status.success());
+    counted.ok_or_else(|| CountError::Silent(said.lines().last().unwrap_or_default().to_owned()))
+}
+
+/// The compiler that made this program.
+const COMPILER: &str = env!("GLOCKWORK_COMPILER");
+
+/// The recorded counts, and the compiler that they hold for.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Baseline {
+    compiler: String,
+    instructions: BTreeMap<String, u64>,
+}
+
+fn baseline_path() -> std::path::PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("instructions.json")
+}
+
+impl Baseline {
+    /// The one that there is; an empty one where there is none.
+    fn read() -> Self {
+        let text = fs::read(baseline_path()).unwrap_or_default();
+        serde_json::from_slice(&text).unwrap_or_default()
+    }
+
+    fn of_now(counted: impl Iterator<Item = (&'static str, u64)>) -> Self {
+        Self {
+            compiler: COMPILER.into(),
+            instructions: counted.map(|(work, count)| (work.into(), count)).collect(),
+        }
+    }
+
+    fn of(&self, work: &str) -> Option<u64> {
+        self.instructions.get(work).copied()
+    }
+
+    fn compiler(&self) -> &str {
+        &self.compiler
+    }
+
+    fn is_of_this_compiler(&self) -> bool {
+        self.compiler == COMPILER
+    }
+
+    fn write(&self) -> Result<(), CountError> {
+        let mut text = serde_json::to_string_pretty(self).expect("a document");
+        text.push('\n');
+        fs::write(baseline_path(), text).map_err(CountError::Baseline)
     }
 }
