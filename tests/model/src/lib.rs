@@ -14,7 +14,7 @@
 //! ```
 //!
 //! [`setup`] defines a world's parameters, and [`catalogue`] lists the named worlds. [`world`] defines the states and
-//! actions. `task.rs` defines a task's steps, and `turn.rs` executes them. `io.rs` and `bounce.rs` model the node's
+//! actions. `task.rs` defines a task's steps, and `turn.rs` executes them. `io.rs` models the node's
 //! direct I/O. `site.rs` is a node's side of a lock, and `master.rs` the lock manager's. [`trace`] prints executions.
 //!
 //! [`mount`] is a second model, of the kernel's pages, names and sizes above a FUSE mount.
@@ -30,7 +30,6 @@
 //! lost, because a real link reconnects and resends unacknowledged messages. Lock servers, sessions and nodes never
 //! fail: the simulator in `tests/sim/src/` covers that.
 
-mod bounce;
 pub mod catalogue;
 pub mod check;
 pub mod endless;
@@ -47,5 +46,4 @@ mod site;
 mod task;
 pub mod trace;
 mod turn;
-mod waits;
 pub mod world;

@@ -13,13 +13,14 @@
 
 use stateright::Property;
 
+use dlm_core::deadlock::{self, GlockReport, Graph, HolderReport, NodeReport, Role};
+use dlm_core::{LockspaceId, SessionId};
 use fs_core::direct_io::Policy;
 use glock_core::State;
 
 use crate::io::cycles_max;
 use crate::setup::Work;
 use crate::task::Hold;
-use crate::waits;
 use crate::world::{Cluster, World};
 
 /// No state is a deadlock.
@@ -64,7 +65,7 @@ pub fn is_deadlock(world: &World, state: &Cluster) -> bool {
 fn is_seen(world: &World, state: &Cluster) -> bool {
     world.setup.sabotage.is_some()
         || !is_deadlock(world, state)
-        || !waits::graph(world, state).cycles.is_empty()
+        || !wait_graph(world, state).cycles.is_empty()
 }
 
 /// Returns the glock state that the lock manager has granted to a place.
@@ -118,4 +119,49 @@ pub fn wrong(state: &Cluster) -> Option<&'static str> {
     let tasks = state.tasks.iter().filter_map(|task| task.wrong);
     let sites = state.sites.iter().filter_map(|site| site.violation);
     tasks.chain(sites).next()
+}
+
+/// Runs the real deadlock search on what it gets in a cluster: the lock manager's tables, and each node's report of the
+/// tasks behind its locks.
+pub(crate) fn wait_graph(world: &World, state: &Cluster) -> Graph {
+    let setup = &world.setup;
+    let tables = (0..setup.locks()).zip(&state.masters);
+    let views = tables.filter_map(|(lock, &master)| {
+        let mut view = world.masters.view(master)?;
+        view.name = setup.name(lock).resource();
+        Some(view)
+    });
+    let views: Vec<_> = views.collect();
+    let lockspace = views.first().map_or(LockspaceId(0), |view| view.lockspace);
+    let reports: Vec<NodeReport> = (0..setup.nodes)
+        .map(|node| report(world, state, node, lockspace))
+        .collect();
+    deadlock::build(&views, &reports)
+}
+
+/// What a node says of its tasks.
+fn report(world: &World, state: &Cluster, node: u8, lockspace: LockspaceId) -> NodeReport {
+    let setup = &world.setup;
+    let glock = |lock| {
+        let site = &state.sites[setup.place(node, lock)];
+        let holders = site.glock.holders().map(|holder| HolderReport {
+            serial: holder.id.0,
+            owner: holder.owner,
+            mode: holder.state.mode(),
+            granted: holder.granted,
+            role: Role::Operation,
+            pins: u32::from(site.pins),
+            age_us: 0,
+        });
+        GlockReport {
+            lockspace,
+            name: setup.name(lock).resource(),
+            holders: holders.collect(),
+        }
+    };
+    NodeReport {
+        session: SessionId(u64::from(node)),
+        tasks: Vec::new(),
+        glocks: (0..setup.locks()).map(glock).collect(),
+    }
 }

@@ -8,9 +8,9 @@ use stateright::Model;
 
 use crate::endless::Endless;
 use crate::master::News;
+use crate::properties::wait_graph;
 use crate::setup::{Lock, Plan, lock_of};
 use crate::task::{Hold, Step, Task};
-use crate::waits;
 use crate::world::{Cluster, Happening, World};
 
 /// A path through the model, to be printed.
@@ -237,7 +237,7 @@ impl World {
             let node = node(self.setup.node_of(place));
             let _ = writeln!(text, "  node {node} {waits} {lock}");
         }
-        let graph = waits::graph(self, state);
+        let graph = wait_graph(self, state);
         for cycle in &graph.cycles {
             let edge = |&edge: &usize| {
                 let edge = &graph.edges[edge];
