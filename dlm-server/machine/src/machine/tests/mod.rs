@@ -7,7 +7,6 @@ mod crowd;
 mod failover;
 mod leases;
 mod membership;
-mod moves;
 mod operator;
 mod sessions;
 mod world;
