@@ -1,7 +1,7 @@
 //! Checks flags against each other and turns them into settings.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use dlm_locks::{ConnectError, DEFAULT_ENDPOINT, HoldTime, Servers, Tls};
@@ -9,6 +9,7 @@ use fs_node::mount::MountOptions;
 use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy};
 
 use crate::cli::{DemoArgs, MountArgs, NodeArgs, RunArgs, Switch, TlsArgs};
+use crate::demo::DemoConfig;
 use crate::service::ServiceConfig;
 use crate::workload::layout::{Layout, PAGE_BYTES};
 
@@ -48,69 +49,30 @@ pub(crate) enum ConfigError {
     Tls(#[from] ConnectError),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DemoConfig {
-    pub(crate) layout: Layout,
-    /// How long each policy runs its cross group.
-    pub(crate) length: Duration,
-    /// The policies, in the order in which they run.
-    pub(crate) policies: Vec<Policy>,
-    /// The seed of all random choices.
-    pub(crate) seed: u64,
-    /// `None`: a temporary volume.
-    pub(crate) volume: Option<PathBuf>,
-    /// Where the deadlock is drawn.
-    pub(crate) svg: PathBuf,
-    /// Whether the result is one JSON document.
-    pub(crate) json: bool,
-    /// A fixed minimum hold time.
-    pub(crate) hold_ms: Option<u64>,
-}
-
-impl DemoConfig {
-    /// Checks the flags against each other and fills in defaults.
-    pub(crate) fn new(args: DemoArgs) -> Result<Self, ConfigError> {
-        let files = args
-            .files
-            .unwrap_or_else(|| (2 * args.nodes).max(FILES_DEFAULT_MIN));
-        let layout = layout(args.nodes, args.tasks, files, args.io_size)?;
-        let bytes = layout.inode_bytes() * layout.files as u64;
-        if args.volume.is_none() && bytes > DEMO_VOLUME_BYTES_MAX {
-            return Err(ConfigError::Volume { mib: bytes >> 20 });
-        }
-        let asked = args.policy;
-        let policies = Policy::ALL
-            .into_iter()
-            .filter(|policy| asked.is_empty() || asked.contains(policy));
-        Ok(Self {
-            layout,
-            length: Duration::from_secs(args.seconds),
-            policies: policies.collect(),
-            seed: args.seed,
-            volume: args.volume,
-            svg: args.svg,
-            json: args.json,
-            hold_ms: args.hold_ms,
-        })
+/// Checks the flags of `demo` against each other, and fills in defaults.
+pub(crate) fn demo(args: DemoArgs) -> Result<DemoConfig, ConfigError> {
+    let files = args
+        .files
+        .unwrap_or_else(|| (2 * args.nodes).max(FILES_DEFAULT_MIN));
+    let layout = layout(args.nodes, args.tasks, files, args.io_size)?;
+    let bytes = layout.inode_bytes() * layout.files as u64;
+    if args.volume.is_none() && bytes > DEMO_VOLUME_BYTES_MAX {
+        return Err(ConfigError::Volume { mib: bytes >> 20 });
     }
-
-    /// Describes the run in one line.
-    pub(crate) fn describe(&self) -> String {
-        let Layout {
-            nodes,
-            tasks,
-            files,
-            io_pages,
-            part_ios: _,
-        } = self.layout;
-        format!(
-            "{nodes} nodes with {tasks} tasks each, {files} files, {} KiB in each I/O, {} s for each \
-             policy, seed {}",
-            io_pages * PAGE_BYTES / 1024,
-            self.length.as_secs(),
-            self.seed
-        )
-    }
+    let asked = args.policy;
+    let policies = Policy::ALL
+        .into_iter()
+        .filter(|policy| asked.is_empty() || asked.contains(policy));
+    Ok(DemoConfig {
+        layout,
+        length: Duration::from_secs(args.seconds),
+        policies: policies.collect(),
+        seed: args.seed,
+        volume: args.volume,
+        svg: args.svg,
+        json: args.json,
+        hold_ms: args.hold_ms,
+    })
 }
 
 fn layout(
@@ -248,7 +210,7 @@ mod tests {
             .map_err(|error| error.to_string())?
             .command
         {
-            Command::Demo(args) => DemoConfig::new(*args).map_err(|error| error.to_string()),
+            Command::Demo(args) => super::demo(*args).map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }

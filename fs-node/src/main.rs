@@ -27,9 +27,9 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
-use crate::bench::BenchArgs;
+use crate::bench::{BenchArgs, BenchOutcome};
 use crate::cli::{Cli, Command, DemoArgs, MountArgs, NodeArgs, RunArgs};
-use crate::config::{ConfigError, DemoConfig};
+use crate::config::ConfigError;
 use crate::demo::DemoOutcome;
 use crate::mounting::background::Caller;
 use crate::service::{MountConfig, ServiceConfig};
@@ -150,12 +150,15 @@ fn bench(args: BenchArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    Ok(runtime.block_on(bench::run(args))?)
+    Ok(match runtime.block_on(bench::run(args))? {
+        BenchOutcome::Finished => ExitCode::SUCCESS,
+        BenchOutcome::Interrupted => ExitCode::from(EXIT_INTERRUPTED),
+    })
 }
 
 fn demo(args: DemoArgs) -> anyhow::Result<ExitCode> {
     let cluster = args.cluster.clone();
-    let config = DemoConfig::new(args).unwrap_or_else(|error| misused(&error));
+    let config = config::demo(args).unwrap_or_else(|error| misused(&error));
     let volume = config.volume.as_deref();
     let _kept = volume
         .map(|path| offline::keep_for_demo(path, &cluster))

@@ -17,7 +17,6 @@ mod tally;
 
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -94,9 +93,15 @@ impl Scenario {
     }
 }
 
+pub(crate) enum BenchOutcome {
+    Finished,
+    /// A signal ended it.
+    Interrupted,
+}
+
 /// Runs the benchmark until all rounds are done or a signal arrives. Even on an error, it stops the lock server and
 /// removes the temporary files.
-pub(crate) async fn run(args: BenchArgs) -> Result<ExitCode, BenchError> {
+pub(crate) async fn run(args: BenchArgs) -> Result<BenchOutcome, BenchError> {
     let listen = |kind| signal(kind).map_err(BenchError::system("listening for signals"));
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
@@ -138,7 +143,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<ExitCode, BenchError> {
     // Clear the progress line before further output.
     Display::new(true).clear();
     let Some(report) = outcome else {
-        return Ok(ExitCode::from(crate::EXIT_INTERRUPTED));
+        return Ok(BenchOutcome::Interrupted);
     };
     let report = report?;
     let said = match args.json {
@@ -147,7 +152,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<ExitCode, BenchError> {
     };
     let written = io::stdout().write_all(said.as_bytes());
     written.map_err(BenchError::Output)?;
-    Ok(ExitCode::SUCCESS)
+    Ok(BenchOutcome::Finished)
 }
 
 /// The input of the measuring thread.

@@ -8,6 +8,7 @@
 mod audit;
 pub(crate) mod child;
 pub(crate) mod cluster;
+mod config;
 mod deadlock;
 mod error;
 mod phase;
@@ -28,13 +29,13 @@ use fs_node::Policy;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::cluster::{Cluster, NodeSettings};
+pub(crate) use self::config::DemoConfig;
 use self::deadlock::Deadlock;
 pub(crate) use self::error::DemoError;
 use self::phase::PhasePlan;
 use self::progress::Display;
 use self::report::{Document, Record};
 use self::volume::Volume;
-use crate::config::DemoConfig;
 use crate::workload::Group;
 
 /// The same-file group runs for the cross group's time divided by this, but at least half a second.
