@@ -12,8 +12,10 @@ use glockwork_volume::mkfs::Mkfs;
 use glockwork_volume::quotacheck::Quotacheck;
 use glockwork_volume::replay::Replay;
 
-use crate::bench::BenchArgs;
-use crate::workload::layout::{FILES_MAX, HALF_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX};
+use crate::laboratory::bench::BenchArgs;
+use crate::laboratory::workload::layout::{
+    FILES_MAX, HALF_PAGES_MAX, NODES_MAX, PAGE_BYTES, TASKS_MAX,
+};
 
 const NODE_EXAMPLES: &str = "\
 Examples:
@@ -89,7 +91,7 @@ pub(crate) enum Command {
     #[command(after_long_help = DEMO_EXAMPLES)]
     Demo(Box<DemoArgs>),
     /// Measure a node's overhead, using a temporary lock server, volume and nodes
-    #[command(after_long_help = crate::bench::HELP)]
+    #[command(after_long_help = crate::laboratory::bench::HELP)]
     Bench(BenchArgs),
     #[command(after_long_help = MKFS_EXAMPLES)]
     Mkfs(Box<Offline<Mkfs>>),

@@ -9,9 +9,9 @@ use fs_node::mount::MountOptions;
 use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy};
 
 use crate::cli::{DemoArgs, MountArgs, NodeArgs, RunArgs, Switch, TlsArgs};
-use crate::demo::DemoConfig;
+use crate::laboratory::demo::DemoConfig;
+use crate::laboratory::workload::layout::{Layout, PAGE_BYTES};
 use crate::service::ServiceConfig;
-use crate::workload::layout::{Layout, PAGE_BYTES};
 
 /// 8 GiB, so that the demo runs on a laptop.
 const DEMO_VOLUME_BYTES_MAX: u64 = 8 << 30;

@@ -3,15 +3,13 @@
 //! Exit codes: 0 for success, 1 for a failure (with cause and remedy in one line on standard error), 2 for wrong usage,
 //! 130 after a signal.
 
-mod bench;
 mod cli;
 mod config;
-mod demo;
+mod laboratory;
 mod mounting;
 mod offline;
 mod service;
 mod spans;
-mod workload;
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -27,10 +25,10 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
-use crate::bench::{BenchArgs, BenchOutcome};
 use crate::cli::{Cli, Command, DemoArgs, MountArgs, NodeArgs, RunArgs};
 use crate::config::ConfigError;
-use crate::demo::DemoOutcome;
+use crate::laboratory::bench::{self, BenchArgs, BenchOutcome};
+use crate::laboratory::demo::{self, DemoOutcome};
 use crate::mounting::background::Caller;
 use crate::service::{MountConfig, ServiceConfig};
 use crate::spans::Export;

@@ -8,12 +8,12 @@ use dlm_admin::nodes::{self, Errors, OrderError, Phase, Workload, WorkloadResult
 use fs_node::mount::Mount;
 use fs_node::{Node, NodeError, Policy};
 
-use crate::workload::Plan;
-use crate::workload::crew::{Crew, CrewError, CrewResult};
-use crate::workload::expected::ExpectedContents;
-use crate::workload::layout::Layout;
-use crate::workload::progress::{Progress, break_up};
-use crate::workload::verify::verify;
+use crate::laboratory::workload::Plan;
+use crate::laboratory::workload::crew::{Crew, CrewError, CrewResult};
+use crate::laboratory::workload::expected::ExpectedContents;
+use crate::laboratory::workload::layout::Layout;
+use crate::laboratory::workload::progress::{Progress, break_up};
+use crate::laboratory::workload::verify::verify;
 
 /// How often the thread that waits for the tasks checks the time.
 const TICK: Duration = Duration::from_millis(50);

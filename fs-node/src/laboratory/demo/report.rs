@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::deadlock::EdgeReport;
 use super::phase::PhaseResult;
-use crate::workload::Group;
+use crate::laboratory::workload::Group;
 use dlm_admin::nodes::Errors;
 
 /// The whole report.

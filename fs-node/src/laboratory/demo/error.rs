@@ -6,7 +6,7 @@ use fs_node::Policy;
 use glockwork_volume::VolumeError;
 
 use super::volume::PrepareError;
-use crate::workload::Group;
+use crate::laboratory::workload::Group;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DemoError {

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use crate::workload::Group;
-use crate::workload::stamp::Writer;
-use crate::workload::worker::seed_of;
+use crate::laboratory::workload::Group;
+use crate::laboratory::workload::stamp::Writer;
+use crate::laboratory::workload::worker::seed_of;
 
 /// Names in a tree at most: a verifier reads them all.
 const ENTRIES_MAX: usize = 48;

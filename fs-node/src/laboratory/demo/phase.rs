@@ -10,9 +10,9 @@ use super::cluster::Cluster;
 use super::deadlock::{self, Deadlock};
 use super::progress::Display;
 use super::protocol::{Event, Order};
-use crate::workload::expected::ExpectedContents;
-use crate::workload::layout::Layout;
-use crate::workload::{Group, Plan};
+use crate::laboratory::workload::expected::ExpectedContents;
+use crate::laboratory::workload::layout::Layout;
+use crate::laboratory::workload::{Group, Plan};
 use dlm_admin::nodes::{Errors, Tally};
 
 /// A run is aborted if no operation completes for this long. No lock is held for even a hundredth of it.

@@ -4,8 +4,8 @@
 use fs_node::Policy;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::workload::Plan;
-use crate::workload::expected::ExpectedContents;
+use crate::laboratory::workload::Plan;
+use crate::laboratory::workload::expected::ExpectedContents;
 use dlm_admin::nodes::{Errors, Tally};
 
 /// From the demo to a node.
@@ -63,9 +63,9 @@ fn policy_named<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Policy, D:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::Group;
-    use crate::workload::layout::Layout;
-    use crate::workload::stamp::Writer;
+    use crate::laboratory::workload::Group;
+    use crate::laboratory::workload::layout::Layout;
+    use crate::laboratory::workload::stamp::Writer;
 
     #[test]
     fn results_are_read_back() {

@@ -3,8 +3,8 @@
 use fs_node::gfs2::Error;
 use fs_node::{IoError, Task, UserBuf};
 
-use crate::workload::files;
-use crate::workload::stamp::Writer;
+use crate::laboratory::workload::files;
+use crate::laboratory::workload::stamp::Writer;
 
 /// Names of a listing that come at once.
 const BATCH: usize = 1024;

@@ -13,10 +13,10 @@ use rand::Rng;
 use super::account::Account;
 use super::piece::{Chain, Piece};
 use super::volume::{self, directory, if_there, list, name_of, numbered, read};
-use crate::workload::expected::ExpectedContents;
-use crate::workload::files;
-use crate::workload::stamp::Writer;
-use crate::workload::worker::Worker;
+use crate::laboratory::workload::expected::ExpectedContents;
+use crate::laboratory::workload::files;
+use crate::laboratory::workload::stamp::Writer;
+use crate::laboratory::workload::worker::Worker;
 
 /// The most unread messages per sender in a mailbox.
 const WAITING_MAX: u64 = 8;

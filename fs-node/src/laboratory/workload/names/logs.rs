@@ -14,10 +14,10 @@ use rand::Rng;
 use super::account::Account;
 use super::piece::{Chain, Piece};
 use super::volume::{directory, if_there, list, read};
-use crate::workload::expected::ExpectedContents;
-use crate::workload::files;
-use crate::workload::stamp::Writer;
-use crate::workload::worker::Worker;
+use crate::laboratory::workload::expected::ExpectedContents;
+use crate::laboratory::workload::files;
+use crate::laboratory::workload::stamp::Writer;
+use crate::laboratory::workload::worker::Worker;
 
 /// The size at which a segment is full. It may grow slightly beyond.
 const SEGMENT_BYTES: u64 = 32 << 10;

@@ -15,9 +15,9 @@ use dlm_server::embedded::run_alone;
 use fs_node::{Node, NodeConfig, NodeError};
 
 use super::protocol::{Event, Order};
-use crate::workload::crew::{Crew, CrewError};
-use crate::workload::expected::ExpectedContents;
-use crate::workload::progress::{Progress, break_up};
+use crate::laboratory::workload::crew::{Crew, CrewError};
+use crate::laboratory::workload::expected::ExpectedContents;
+use crate::laboratory::workload::progress::{Progress, break_up};
 
 /// How often a node reports its progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(250);

@@ -36,7 +36,7 @@ use self::phase::PhasePlan;
 use self::progress::Display;
 use self::report::{Document, Record};
 use self::volume::Volume;
-use crate::workload::Group;
+use crate::laboratory::workload::Group;
 
 /// The same-file group runs for the cross group's time divided by this, but at least half a second.
 const SAME_FILE_PART: u32 = 3;

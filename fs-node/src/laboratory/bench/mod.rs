@@ -26,9 +26,9 @@ use tokio::sync::oneshot;
 use self::error::BenchError;
 use self::report::Report;
 use self::stage::Stage;
-use crate::demo::cluster::Cluster;
-use crate::demo::progress::Display;
-use crate::demo::volume::Volume;
+use crate::laboratory::demo::cluster::Cluster;
+use crate::laboratory::demo::progress::Display;
+use crate::laboratory::demo::volume::Volume;
 
 pub(crate) const HELP: &str = "\
 Examples:

@@ -4,8 +4,8 @@ use std::io;
 
 use fs_node::{IoError, NodeError, VolumeError};
 
-use crate::demo::DemoError;
-use crate::demo::volume::PrepareError;
+use crate::laboratory::demo::DemoError;
+use crate::laboratory::demo::volume::PrepareError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BenchError {

@@ -6,10 +6,10 @@ use std::path::Path;
 use fs_node::gfs2::{Blocks, Error, directory, file, inode};
 use glockwork_volume::{Access, Device, VolumeError};
 
-use crate::workload::expected::ExpectedContents;
-use crate::workload::files::{DIRECTORY, name_of};
-use crate::workload::layout::{Layout, PAGE_BYTES};
-use crate::workload::stamp::page_of;
+use crate::laboratory::workload::expected::ExpectedContents;
+use crate::laboratory::workload::files::{DIRECTORY, name_of};
+use crate::laboratory::workload::layout::{Layout, PAGE_BYTES};
+use crate::laboratory::workload::stamp::page_of;
 use dlm_admin::nodes::Errors;
 
 /// Compares the volume with the expected contents. Fails only if the volume cannot be read.

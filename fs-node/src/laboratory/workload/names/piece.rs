@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use dlm_admin::nodes::Errors;
 
-use crate::workload::stamp::Writer;
+use crate::laboratory::workload::stamp::Writer;
 
 /// The first word, whose low 16 bits hold the piece's length in words.
 const MAGIC: u64 = 0x676c_6f63_6b77 << 16;

@@ -1,16 +1,16 @@
 //! Which numbers a task's ledger has beside those of its pages.
 
-use crate::workload::layout::Layout;
+use crate::laboratory::workload::layout::Layout;
 
 /// Where each number stands.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::workload) struct Account {
+pub(in crate::laboratory::workload) struct Account {
     logs: usize,
     mailboxes: usize,
 }
 
 impl Account {
-    pub(in crate::workload) const fn new(layout: &Layout) -> Self {
+    pub(in crate::laboratory::workload) const fn new(layout: &Layout) -> Self {
         Self {
             logs: layout.files,
             mailboxes: layout.nodes * layout.tasks,
@@ -18,7 +18,7 @@ impl Account {
     }
 
     /// How many there are.
-    pub(in crate::workload) const fn len(self) -> usize {
+    pub(in crate::laboratory::workload) const fn len(self) -> usize {
         self.unlinked() + 1
     }
 

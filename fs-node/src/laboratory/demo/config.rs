@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use fs_node::Policy;
 
-use crate::workload::layout::{Layout, PAGE_BYTES};
+use crate::laboratory::workload::layout::{Layout, PAGE_BYTES};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DemoConfig {

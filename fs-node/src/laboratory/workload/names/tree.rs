@@ -12,10 +12,10 @@ use rand::Rng;
 use super::account::Account;
 use super::model::{Model, ROOT, Step, name_of};
 use super::volume::{self, directory, if_there, list};
-use crate::workload::expected::ExpectedContents;
-use crate::workload::files;
-use crate::workload::stamp::Writer;
-use crate::workload::worker::Worker;
+use crate::laboratory::workload::expected::ExpectedContents;
+use crate::laboratory::workload::files;
+use crate::laboratory::workload::stamp::Writer;
+use crate::laboratory::workload::worker::Worker;
 
 /// A tree has too few names to be this deep, so a deeper one is corrupt.
 const DEPTH_MAX: usize = 64;
