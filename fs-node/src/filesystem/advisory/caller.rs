@@ -1,0 +1,56 @@
+//! The owner behind a request, and the events that end its waits.
+
+use std::time::Duration;
+
+use dlm_locks::{LockError, Owner};
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+
+use crate::filesystem::error::IoError;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Caller<'a> {
+    pub(crate) owner: Owner,
+    /// Ends every wait while it is true.
+    pub(crate) interrupted: &'a watch::Sender<bool>,
+    /// Ends a wait for another owner, because another thread of this owner needs its locks.
+    pub(crate) displaced: Option<&'a Notify>,
+    /// Tells whether the owner may hold a range in any file. If not, it cannot be part of a deadlock.
+    pub(crate) may_hold: &'a (dyn Fn() -> bool + Sync),
+}
+
+impl Caller<'_> {
+    /// Waits for an answer, and heeds interrupts only after `grace`.
+    pub(super) async fn unless_interrupted<T>(
+        &self,
+        grace: Duration,
+        asking: impl Future<Output = Result<T, LockError>>,
+    ) -> Result<T, IoError> {
+        let interrupted = async {
+            sleep(grace).await;
+            // This cannot fail, since `self` borrows the sender.
+            let _ = self.interrupted.subscribe().wait_for(|&on| on).await;
+        };
+        tokio::select! {
+            biased;
+            answer = asking => Ok(answer?),
+            () = interrupted => Err(IoError::Interrupted),
+        }
+    }
+
+    /// Waits for another owner's lock. A displaced wait also ends with [`IoError::Interrupted`].
+    pub(super) async fn wait<T>(
+        &self,
+        asking: impl Future<Output = Result<T, LockError>>,
+    ) -> Result<T, IoError> {
+        let waiting = self.unless_interrupted(Duration::ZERO, asking);
+        let Some(displaced) = self.displaced else {
+            return waiting.await;
+        };
+        tokio::select! {
+            biased;
+            answer = waiting => answer,
+            () = displaced.notified() => Err(IoError::Interrupted),
+        }
+    }
+}

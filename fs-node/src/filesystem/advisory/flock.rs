@@ -1,0 +1,119 @@
+//! flock(2) locks on whole files, implemented as glocks that protect no cached data.
+
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::Duration;
+
+use dlm_locks::glocks::{GlockError, Glocks, Holder, HolderRequest};
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
+
+use super::{IfHeld, LockKind};
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::error::IoError;
+use crate::filesystem::vfs::Filesystem;
+
+/// The pause before each retry in milliseconds, as in gfs2's `do_flock`. Another node may have the glock cached but
+/// unused, and the first try sends it a callback.
+pub(super) const TRIES_AFTER_MS: [u64; 3] = [1, 2, 4];
+
+/// A lock on a file as a whole. Dropping it unlocks.
+pub struct FlockGuard {
+    holder: Holder,
+    kind: LockKind,
+    /// Keeps the file open, so that it is not freed while it is locked.
+    inode: Arc<CachedInode>,
+    glocks: Glocks,
+}
+
+impl FlockGuard {
+    pub(crate) fn new(
+        filesystem: &Filesystem,
+        number: u64,
+        kind: LockKind,
+        if_held: IfHeld,
+    ) -> Result<Self, IoError> {
+        let inode = filesystem.open_inode(number)?;
+        let glocks = filesystem.glocks.clone();
+        Ok(Self {
+            holder: lock(&glocks, number, kind, if_held)?,
+            kind,
+            inode,
+            glocks,
+        })
+    }
+
+    #[must_use]
+    pub const fn kind(&self) -> LockKind {
+        self.kind
+    }
+
+    /// Returns true if the node's session has ended, so that another node may hold the lock.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.holder.lost()
+    }
+
+    /// Changes the lock's kind. As in Linux, the old lock is released first: another owner may get the lock in between,
+    /// and after an error none is held.
+    ///
+    /// # Errors
+    /// As [`crate::Task::flock`].
+    pub fn convert(self, kind: LockKind, if_held: IfHeld) -> Result<Self, IoError> {
+        if kind == self.kind {
+            return Ok(self);
+        }
+        let Self {
+            holder,
+            inode,
+            glocks,
+            ..
+        } = self;
+        let number = holder.name().number;
+        drop(holder);
+        Ok(Self {
+            holder: lock(&glocks, number, kind, if_held)?,
+            kind,
+            inode,
+            glocks,
+        })
+    }
+}
+
+pub(super) const fn glock_of(number: u64) -> GlockName {
+    GlockName {
+        kind: GlockType::Flock,
+        number,
+    }
+}
+
+fn lock(glocks: &Glocks, number: u64, kind: LockKind, if_held: IfHeld) -> Result<Holder, IoError> {
+    let ask = |flags| {
+        glocks.lock(HolderRequest {
+            name: glock_of(number),
+            state: match kind {
+                LockKind::Shared => State::Sh,
+                LockKind::Exclusive => State::Ex,
+            },
+            // A cached state stronger than the requested one would block other nodes.
+            flags: HolderFlags::EXACT | flags,
+            // It belongs to an open file and not to a task (gfs2's `GL_NOPID`).
+            owner: Owner(0),
+            role: Role::Operation,
+        })
+    };
+    if if_held == IfHeld::Wait {
+        return Ok(ask(HolderFlags::empty())?);
+    }
+    let mut tried = ask(HolderFlags::TRY_1CB);
+    for pause in TRIES_AFTER_MS {
+        if !matches!(tried, Err(GlockError::TryFailed)) {
+            break;
+        }
+        sleep(Duration::from_millis(pause));
+        tried = ask(HolderFlags::TRY);
+    }
+    tried.map_err(|error| match error {
+        GlockError::TryFailed => IoError::WouldBlock,
+        error => error.into(),
+    })
+}

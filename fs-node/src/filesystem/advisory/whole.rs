@@ -1,0 +1,69 @@
+//! The flock(2) lock of a file that is open in a mount: an uncached lock on the resource of the file's flock glock.
+//!
+//! It excludes the glock's holders, but differs from them where programs expect Linux's rules: the lock is free on
+//! all nodes when an unlock returns, a waiter blocks nobody, and a downgrade is atomic.
+
+use std::time::Duration;
+
+use dlm_locks::{Guard, LockError, Lockspace, RequestFlags};
+use fs_core::ranges::Access;
+use tokio::time::sleep;
+
+use super::caller::Caller;
+use super::flock::{TRIES_AFTER_MS, glock_of};
+use super::ranges::{TRY, WAIT, mode};
+use super::{IfHeld, LockKind};
+use crate::filesystem::error::IoError;
+
+/// Dropping it unlocks.
+#[derive(Default)]
+pub(crate) struct HeldFile(Option<Guard>);
+
+impl HeldFile {
+    pub(crate) const fn is_held(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Takes or converts the lock. As in Linux, a conversion that meets a conflict gives up the old lock.
+    pub(crate) async fn lock(
+        &mut self,
+        volume: &Lockspace,
+        inode: u64,
+        caller: Caller<'_>,
+        kind: LockKind,
+        if_held: IfHeld,
+    ) -> Result<(), IoError> {
+        let mode = mode(Access::whole(kind));
+        if let Some(guard) = &mut self.0 {
+            match guard.convert_with(mode, TRY).await {
+                Err(LockError::TryFailed) => self.unlock().await?,
+                converted => return Ok(converted?),
+            }
+        }
+        let name = glock_of(inode).resource();
+        let ask = |flags| volume.request(name.as_bytes(), mode, flags, caller.owner);
+        // A blocking request tries first too, so that no signal keeps it from a free lock.
+        let mut tried = ask(TRY | RequestFlags::NOQUEUEBAST).await;
+        if if_held == IfHeld::Wait && matches!(tried, Err(LockError::TryFailed)) {
+            self.0 = Some(caller.wait(ask(WAIT)).await?);
+            return Ok(());
+        }
+        // The retries also give another mount time to hear of a close, which its kernel reports late.
+        for pause in TRIES_AFTER_MS {
+            if !matches!(tried, Err(LockError::TryFailed)) {
+                break;
+            }
+            sleep(Duration::from_millis(pause)).await;
+            tried = ask(TRY).await;
+        }
+        self.0 = Some(tried?);
+        Ok(())
+    }
+
+    pub(crate) async fn unlock(&mut self) -> Result<(), IoError> {
+        if let Some(guard) = self.0.take() {
+            guard.unlock().await?;
+        }
+        Ok(())
+    }
+}

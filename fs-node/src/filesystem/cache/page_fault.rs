@@ -1,0 +1,295 @@
+//! The page-fault handler: serves the faults that userfaultfd reports for the node's mappings.
+//!
+//! A fault that may wait for a glock or the volume goes to a pool of workers, so that it does not delay others. A
+//! faulting thread holds no glock (an I/O on user memory never lets the kernel fault), so faults do not wait for each
+//! other.
+//!
+//! If the node has both the page and its glock, the reader thread serves the fault itself, because waking a worker
+//! would take longer than the work.
+
+use std::collections::{HashMap, VecDeque};
+use std::io::{self, PipeReader, PipeWriter};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Condvar, Mutex};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
+use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use fs_core::direct_io::Access;
+use fs_core::limits::PAGE_BYTES;
+
+use super::{Fault, Share, Vma, page_of};
+use crate::filesystem::error::IoError;
+use crate::filesystem::vfs::Filesystem;
+use crate::filesystem::volume::{Remembered, now};
+
+/// Log filters select this module by this name.
+const LOG_TARGET: &str = "fs_node::cache::fault";
+
+/// Further faults wait in the queue. No fault depends on another, so the queue always drains.
+const WORKERS_MAX: usize = 256;
+
+/// The threads that serve a node's page faults.
+pub(crate) struct PageFaultHandler {
+    shared: Arc<Shared>,
+    /// The reader thread, and a pipe that stops it when closed.
+    reader: Mutex<Option<(JoinHandle<()>, PipeWriter)>>,
+}
+
+struct Shared {
+    filesystem: Arc<Filesystem>,
+    queue: Mutex<Queue>,
+    work: Condvar,
+    threads: Mutex<HashMap<i32, Owner>>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    faults: VecDeque<Fault>,
+    workers: usize,
+    idle: usize,
+    stopped: bool,
+}
+
+impl PageFaultHandler {
+    pub(crate) fn start(filesystem: Arc<Filesystem>) -> io::Result<Self> {
+        let shared = Arc::new(Shared {
+            filesystem,
+            queue: Mutex::default(),
+            work: Condvar::new(),
+            threads: Mutex::default(),
+        });
+        let (stopped, stop) = io::pipe()?;
+        let reader = shared.clone();
+        let thread = std::thread::Builder::new()
+            .name("page-faults".into())
+            .spawn(move || reader.run(&stopped))?;
+        Ok(Self {
+            shared,
+            reader: Mutex::new(Some((thread, stop))),
+        })
+    }
+
+    /// Attributes the future faults of `thread` to the task `owner`.
+    pub(crate) fn register(&self, thread: i32, owner: Owner) {
+        self.shared
+            .threads
+            .lock()
+            .expect("the thread table")
+            .insert(thread, owner);
+    }
+
+    /// Stops the threads. A later fault sleeps until its mapping is removed.
+    pub(crate) fn stop(&self) {
+        if let Some((thread, stop)) = self.reader.lock().expect("the fault thread").take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Aborts the process on a panic. Without the handler, accesses to mappings would hang or, worse, read zeros.
+pub(super) struct AbortOnPanic;
+
+impl Drop for AbortOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            std::process::abort();
+        }
+    }
+}
+
+impl Shared {
+    fn run(self: &Arc<Self>, stop: &PipeReader) {
+        let _guard = AbortOnPanic;
+        let mut faults = Vec::new();
+        while self
+            .filesystem
+            .cache
+            .uffd
+            .wait(stop)
+            .expect("polling userfaultfd")
+        {
+            faults.clear();
+            self.filesystem
+                .cache
+                .uffd
+                .read(&mut faults)
+                .expect("reading userfaultfd");
+            let count = faults.len() as u64;
+            self.filesystem
+                .cache
+                .counters
+                .faults
+                .fetch_add(count, Ordering::Relaxed);
+            // On an old kernel a worker waits for this thread under a page lock (`Vma::map_protected`).
+            let may_serve = self.filesystem.cache.uffd.maps_protected();
+            for &fault in &faults {
+                if !(may_serve && self.serve_at_once(fault)) {
+                    self.dispatch(fault);
+                }
+            }
+        }
+        self.end_workers();
+    }
+
+    /// Lets the workers finish, and goes on reading the messages that they may wait for.
+    fn end_workers(&self) {
+        let mut queue = self.queue.lock().expect("the fault queue");
+        queue.stopped = true;
+        self.work.notify_all();
+        while queue.workers > 0 {
+            let read = self.filesystem.cache.uffd.read(&mut Vec::new());
+            read.expect("reading userfaultfd");
+            let waited = self.work.wait_timeout(queue, Duration::from_millis(10));
+            queue = waited.expect("the fault queue").0;
+        }
+    }
+
+    fn dispatch(self: &Arc<Self>, fault: Fault) {
+        let mut queue = self.queue.lock().expect("the fault queue");
+        queue.faults.push_back(fault);
+        if queue.idle >= queue.faults.len() || queue.workers >= WORKERS_MAX {
+            self.work.notify_one();
+            return;
+        }
+        queue.workers += 1;
+        drop(queue);
+        let worker = self.clone();
+        let thread = std::thread::Builder::new().name("page-fault".into());
+        if let Err(error) = thread.spawn(move || worker.work()) {
+            // An existing worker will serve this fault.
+            let mut queue = self.queue.lock().expect("the fault queue");
+            queue.workers -= 1;
+            assert!(queue.workers > 0, "no thread to serve page faults: {error}");
+            self.work.notify_one();
+        }
+    }
+
+    fn work(&self) {
+        let _guard = AbortOnPanic;
+        let mut queue = self.queue.lock().expect("the fault queue");
+        loop {
+            if let Some(fault) = queue.faults.pop_front() {
+                drop(queue);
+                self.serve(fault);
+                queue = self.queue.lock().expect("the fault queue");
+            } else if queue.stopped {
+                queue.workers -= 1;
+                self.work.notify_all();
+                return;
+            } else {
+                queue.idle += 1;
+                queue = self.work.wait(queue).expect("the fault queue");
+                queue.idle -= 1;
+            }
+        }
+    }
+
+    /// Serves the fault if that needs no waiting. Otherwise returns `false` and changes nothing.
+    fn serve_at_once(&self, fault: Fault) -> bool {
+        let filesystem = &self.filesystem;
+        let Some(vma) = filesystem.cache.vma_at(fault.addr) else {
+            return false;
+        };
+        let (inode, access) = (vma.cached(), access(&vma, fault));
+        let writes = access == Access::Write;
+        let cached = filesystem.glocks.cached(GlockName::inode(vma.inode()));
+        let is_enough = cached == State::Ex || cached == State::Sh && !writes;
+        let page = page_of(vma.offset_at(fault.addr));
+        if !is_enough || !inode.is_resident(page) {
+            return false;
+        }
+        let _span =
+            tracing::debug_span!(target: LOG_TARGET, "fault", inode = vma.inode(), page, writes)
+                .entered();
+        let flags = HolderFlags::FAULT | HolderFlags::NOBLOCK;
+        let Ok(holder) = self.hold(&vma, fault, access, flags) else {
+            return false;
+        };
+        if !Remembered(&filesystem.volume).has_page(vma.inode(), page, writes) {
+            return false;
+        }
+        let mapped = inode.map_resident_page(page, access, &vma, fault.addr, fault.protected);
+        if !matches!(mapped, Some(Ok(()))) {
+            return false;
+        }
+        if writes {
+            inode.touch(now());
+        }
+        drop(holder);
+        let _ = filesystem.cache.uffd.wake(fault.addr, PAGE_BYTES);
+        true
+    }
+
+    /// Serves the fault of a load or store. The thread holds no other glock, so it is safe to wait for this one.
+    fn serve(&self, fault: Fault) {
+        let Some(vma) = self.filesystem.cache.vma_at(fault.addr) else {
+            // Unmapped in the meantime.
+            let _ = self.filesystem.cache.uffd.wake(fault.addr, PAGE_BYTES);
+            return;
+        };
+        let access = access(&vma, fault);
+        let writes = access == Access::Write;
+        let page = page_of(vma.offset_at(fault.addr));
+        let _span =
+            tracing::debug_span!(target: LOG_TARGET, "fault", inode = vma.inode(), page, writes)
+                .entered();
+        let result = self.map(&vma, fault, access);
+        if let Err(error) = result {
+            // An access beyond the end of the file is the program's mistake, and not worth a log line.
+            if !matches!(error, IoError::NoPage { .. }) {
+                let (inode, addr) = (vma.inode(), fault.addr);
+                tracing::error!(target: LOG_TARGET, inode, addr, %error, "cannot resolve a page fault");
+            }
+            if !vma.cached().refuse_page(&vma, fault.addr) {
+                // The thread gets SIGSEGV instead of SIGBUS; never a page of zeros.
+                vma.make_inaccessible();
+            }
+        }
+        // Wake the thread only after the release, so that its next request cannot conflict with this fault's hold.
+        let _ = self.filesystem.cache.uffd.wake(fault.addr, PAGE_BYTES);
+        self.filesystem.cache.reclaim(vma.inode());
+    }
+
+    fn map(&self, vma: &Vma, fault: Fault, access: Access) -> Result<(), IoError> {
+        let (filesystem, inode) = (&self.filesystem, vma.cached());
+        let _holder = self.hold(vma, fault, access, HolderFlags::FAULT)?;
+        let index = page_of(vma.offset_at(fault.addr));
+        filesystem.reach_page(self.owner(fault.thread), inode, index, access)?;
+        Ok(inode.map_page(index, access, vma, fault.addr, fault.protected)?)
+    }
+
+    fn hold(
+        &self,
+        vma: &Vma,
+        fault: Fault,
+        access: Access,
+        flags: HolderFlags,
+    ) -> Result<Holder, GlockError> {
+        self.filesystem.glocks.lock(HolderRequest {
+            name: GlockName::inode(vma.inode()),
+            state: access.state(),
+            flags,
+            owner: self.owner(fault.thread),
+            role: Role::Fault,
+        })
+    }
+
+    fn owner(&self, thread: i32) -> Owner {
+        let mut threads = self.threads.lock().expect("the thread table");
+        *threads
+            .entry(thread)
+            .or_insert_with(|| self.filesystem.glocks.task(&format!("thread {thread}")))
+    }
+}
+
+/// Returns the access that a fault makes to the cached page. A store to a private mapping only reads it, to copy it.
+fn access(vma: &Vma, fault: Fault) -> Access {
+    if fault.write && vma.share() == Share::Shared {
+        Access::Write
+    } else {
+        Access::Read
+    }
+}

@@ -1,0 +1,186 @@
+//! Copies between user memory and memory of the node, with no lock held: the user's pages fault freely.
+
+use std::ffi::CStr;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use dlm_locks::glocks::HolderRequest;
+use dlm_locks::{GlockName, HolderFlags, Role};
+use fs_core::direct_io::Access;
+use fs_core::limits::PAGE_BYTES;
+
+use super::pieces::{MemoryKind, Piece};
+use super::{IoContext, IoError};
+use crate::filesystem::cache::{CachedInode, Memory, Share, Vma, page_of};
+
+const NAME: &CStr = c"glockwork-bounce";
+
+/// The most bytes moved under one hold of the glock, and the size of a pooled buffer.
+pub(super) const CHUNK_BYTES: usize = 256 << 10;
+
+/// A pool of idle buffers, about as many as threads use at once. Creating one takes ten times as long as reading a
+/// cached page.
+static SPARE: Mutex<Vec<Arc<Memory>>> = Mutex::new(Vec::new());
+const SPARE_MAX: usize = 16;
+
+/// A buffer of the node that stands in for pieces of user memory.
+pub(super) struct Bounce {
+    pub(super) memory: Arc<Memory>,
+    is_kept: bool,
+}
+
+impl Bounce {
+    /// Allocates a zeroed buffer.
+    pub(super) fn new(bytes: usize) -> Result<Self, IoError> {
+        let bytes = bytes.max(1).next_multiple_of(PAGE_BYTES);
+        Ok(Self {
+            memory: Arc::new(Memory::new(NAME, bytes)?),
+            is_kept: false,
+        })
+    }
+
+    /// Takes [`CHUNK_BYTES`] from the pool. They contain old data, so the caller must write before it reads.
+    pub(super) fn chunk() -> Result<Self, IoError> {
+        let spare = spare().pop();
+        let memory = match spare {
+            Some(memory) => memory,
+            None => Arc::new(Memory::new(NAME, CHUNK_BYTES)?),
+        };
+        Ok(Self {
+            memory,
+            is_kept: true,
+        })
+    }
+
+    /// Copies a piece of user memory in, to `to`; returns the bytes copied.
+    ///
+    /// # Errors
+    /// If the page cannot be locked or read.
+    pub(super) fn copy_in(
+        &self,
+        task: &IoContext<'_>,
+        piece: &Piece,
+        to: usize,
+    ) -> Result<usize, IoError> {
+        let mut block = vec![0; piece.len];
+        match &piece.kind {
+            MemoryKind::Plain => {
+                return Ok(self
+                    .memory
+                    .fetch_user(to, piece.addr, piece.len)
+                    .unwrap_or(0));
+            }
+            MemoryKind::Mapped(vma) if vma.share() == Share::Private => {
+                vma.memory().copy_to(piece.addr - vma.addr(), &mut block)?;
+            }
+            MemoryKind::Mapped(vma) => {
+                let inode = hold(task, vma, piece, Access::Read)?;
+                inode.inode.copy_out(inode.offset, &mut block, 0)?;
+            }
+        }
+        self.memory.copy_from(to, &block);
+        Ok(piece.len)
+    }
+
+    /// Copies from `from` out to a piece of user memory; returns the bytes copied.
+    ///
+    /// # Errors
+    /// If the page cannot be locked or read.
+    pub(super) fn copy_out(
+        &self,
+        task: &IoContext<'_>,
+        piece: &Piece,
+        from: usize,
+    ) -> Result<usize, IoError> {
+        if let MemoryKind::Plain = piece.kind {
+            return Ok(self
+                .memory
+                .store_user(from, piece.addr, piece.len)
+                .unwrap_or(0));
+        }
+        let mut block = vec![0; piece.len];
+        self.memory.copy_to(from, &mut block);
+        match &piece.kind {
+            MemoryKind::Mapped(vma) if vma.share() == Share::Shared => {
+                let inode = hold(task, vma, piece, Access::Write)?;
+                inode.inode.copy_in(inode.offset, &block)?;
+            }
+            MemoryKind::Mapped(vma) => vma.memory().copy_from(piece.addr - vma.addr(), &block)?,
+            MemoryKind::Plain => unreachable!("handled above"),
+        }
+        Ok(piece.len)
+    }
+}
+
+impl Drop for Bounce {
+    fn drop(&mut self) {
+        let mut spare = spare();
+        if self.is_kept && spare.len() < SPARE_MAX {
+            spare.push(Arc::clone(&self.memory));
+        }
+    }
+}
+
+fn spare() -> MutexGuard<'static, Vec<Arc<Memory>>> {
+    // A panic cannot leave the pool inconsistent.
+    SPARE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A page under a glock that is held for it.
+struct LockedPage<'a> {
+    inode: &'a CachedInode,
+    offset: usize,
+    _holder: dlm_locks::glocks::Holder,
+}
+
+/// Locks and prepares the page that `piece` lies in, as a page fault would.
+fn hold<'a>(
+    task: &IoContext<'_>,
+    vma: &'a Vma,
+    piece: &Piece,
+    access: Access,
+) -> Result<LockedPage<'a>, IoError> {
+    let filesystem = task.filesystem;
+    let holder = filesystem.glocks.lock(HolderRequest {
+        name: GlockName::inode(vma.inode()),
+        state: access.state(),
+        flags: HolderFlags::empty(),
+        owner: task.owner,
+        role: Role::Fault,
+    })?;
+    let offset = vma.offset_at(piece.addr);
+    debug_assert_eq!(page_of(offset), page_of(offset + piece.len - 1));
+    filesystem.reach_page(task.owner, vma.cached(), page_of(offset), access)?;
+    let faults = &filesystem.cache.counters.faults;
+    faults.fetch_add(1, Ordering::Relaxed);
+    Ok(LockedPage {
+        inode: vma.cached(),
+        offset,
+        _holder: holder,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_used_again_is_no_new_memory() {
+        let word = |bounce: &Bounce| {
+            let mut word = [0; 4];
+            bounce.memory.copy_to(0, &mut word);
+            word
+        };
+        let chunk = Bounce::chunk().expect("memory");
+        chunk.memory.copy_from(0, b"used");
+        let other = Bounce::chunk().expect("memory");
+        other.memory.copy_from(0, b"more");
+        assert_eq!(&word(&chunk), b"used", "each has its own");
+        drop((chunk, other));
+        let new = Bounce::new(CHUNK_BYTES).expect("memory");
+        assert_eq!(word(&new), [0; 4]);
+        drop(new);
+        let kept = spare().iter().all(|one| one.len() == CHUNK_BYTES);
+        assert!(kept && spare().len() <= SPARE_MAX);
+    }
+}

@@ -1,0 +1,194 @@
+//! Direct I/O: between the volume and user memory, which may be mapped from other files of the volume.
+//!
+//! The I/O holds its target's glock in DF, walks the buffer, and pins each mapped page under the rules of its policy
+//! ([`fs_core::direct_io`]). The kernel then moves the bytes between the device and the pinned pages. It uses the
+//! node's own mapping of those pages, which never faults.
+
+mod pass;
+
+use dlm_locks::glocks::HolderRequest;
+use dlm_locks::{GlockName, HolderFlags, Role, State};
+use fs_core::direct_io::{Direction, Why};
+
+use super::buffered;
+use super::pieces::{self, Piece};
+use super::{IoContext, IoError, Outcome, UserBuf};
+use crate::filesystem::cache::CachedInode;
+use pass::{Exit, Pass};
+
+/// The most bytes in one pass. This bounds the bounce memory of a long I/O.
+const PASS_BYTES_MAX: usize = 16 << 20;
+
+pub(crate) fn direct_io(
+    task: &IoContext<'_>,
+    direction: Direction,
+    number: u64,
+    offset: u64,
+    bufs: &[UserBuf],
+) -> Result<Outcome, IoError> {
+    let filesystem = task.filesystem;
+    let inode = filesystem.open_inode(number)?;
+    let align = filesystem.volume.store().alignment();
+    let odd = |number: usize| !number.is_multiple_of(align);
+    if odd(offset as usize) || bufs.iter().any(|buf| odd(buf.addr) || odd(buf.len)) {
+        return Err(IoError::Unaligned { align });
+    }
+    let mut available = length(task, direction, number, offset, bufs)?;
+    // The device transfers only whole sectors, and the aligned buffer has room for them.
+    let total = available.next_multiple_of(align);
+    let mut pieces = pieces::cut(&filesystem.cache, bufs, total);
+    let allowed = pieces::allowed(&pieces, direction.access());
+    let bounced = pieces.iter().any(|piece| piece.bounced);
+    let mut outcome = Outcome {
+        bounced,
+        ..Outcome::default()
+    };
+    while outcome.bytes < allowed {
+        let end = allowed.min(outcome.bytes + PASS_BYTES_MAX);
+        let mut pass = Pass::new(task, direction, &inode, offset as usize, &pieces, end);
+        let exit = pass.run(outcome.bytes);
+        let stats = pass.stats();
+        outcome.retries += stats.retries;
+        outcome.trylock_failed += stats.trylock_failed;
+        outcome.lock_cycles += stats.lock_cycles;
+        outcome.bytes = pass.done();
+        available = available.min(pass.available());
+        drop(pass);
+        match exit {
+            Ok(Exit::Done) if outcome.bytes >= end => {}
+            Ok(Exit::Done | Exit::Stopped) => break,
+            Ok(Exit::Left(why)) => {
+                let offset = offset as usize;
+                if leave(
+                    task,
+                    direction,
+                    &inode,
+                    offset,
+                    &mut pieces,
+                    why,
+                    &mut outcome,
+                )? {
+                    // A complete failure has returned an error, so the file ends here.
+                    available = available.min(outcome.bytes);
+                    break;
+                }
+            }
+            Err(error) if outcome.bytes == 0 => return Err(error),
+            Err(_) => break,
+        }
+    }
+    if direction == Direction::Write && outcome.bytes > 0 {
+        inode.touch(crate::filesystem::volume::now());
+    }
+    filesystem.cache.reclaim(number);
+    if outcome.bytes == 0 && total > 0 && available > 0 {
+        return Err(IoError::Fault);
+    }
+    outcome.bytes = outcome.bytes.min(available);
+    Ok(outcome)
+}
+
+/// Returns the bytes to transfer: the buffers' length, or less if a read reaches the end of the file. The size is valid
+/// in any glock state but UN, so this takes the cached state and drops no pages.
+fn length(
+    task: &IoContext<'_>,
+    direction: Direction,
+    number: u64,
+    offset: u64,
+    bufs: &[UserBuf],
+) -> Result<usize, IoError> {
+    let wanted = buffered::bytes(bufs);
+    let filesystem = task.filesystem;
+    let _holder = filesystem.glocks.lock(HolderRequest {
+        name: GlockName::inode(number),
+        state: State::Df,
+        flags: HolderFlags::ANY,
+        owner: task.owner,
+        role: Role::Operation,
+    })?;
+    let size = filesystem.regular(number)?.size;
+    Ok(match direction {
+        Direction::Write => wanted,
+        Direction::Read => wanted.min(size.saturating_sub(offset) as usize),
+    })
+}
+
+/// Switches the rest of the I/O to bounce memory or to the page cache. Returns whether that finished the I/O, possibly
+/// at the end of the file in the middle of a sector.
+fn leave(
+    task: &IoContext<'_>,
+    direction: Direction,
+    inode: &CachedInode,
+    offset: usize,
+    pieces: &mut [Piece],
+    why: Why,
+    outcome: &mut Outcome,
+) -> Result<bool, IoError> {
+    match why {
+        Why::SameMapping => {
+            outcome.bounced = true;
+            bounce(pieces, |piece| {
+                piece
+                    .shared()
+                    .is_some_and(|vma| vma.inode() == inode.number())
+            });
+        }
+        Why::OutOfRounds => {
+            outcome.fallback = true;
+            outcome.bounced = true;
+            bounce(pieces, |piece| piece.shared().is_some());
+        }
+        Why::Buffered | Why::Exclusive => {
+            outcome.fallback |= why == Why::Buffered;
+            outcome.buffered |= why == Why::Exclusive;
+            finish_buffered(task, direction, inode, offset, pieces, outcome)?;
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Finishes the I/O through the page cache. As after direct I/O, written data end up on the volume and not in the
+/// cache.
+fn finish_buffered(
+    task: &IoContext<'_>,
+    direction: Direction,
+    inode: &CachedInode,
+    offset: usize,
+    pieces: &[Piece],
+    outcome: &mut Outcome,
+) -> Result<(), IoError> {
+    let rest = rest(pieces, outcome.bytes);
+    let from = outcome.bytes;
+    match buffered::move_pieces(task, direction, inode, offset, &rest) {
+        Ok(done) => outcome.bytes = done,
+        Err(error) if from == 0 => return Err(error),
+        Err(_) => return Ok(()),
+    }
+    if direction == Direction::Write {
+        pass::clear_under_lock(task, inode, offset + from, offset + outcome.bytes)?;
+    }
+    Ok(())
+}
+
+fn bounce(pieces: &mut [Piece], which: impl Fn(&Piece) -> bool) {
+    for piece in pieces {
+        piece.bounced |= which(piece);
+    }
+}
+
+/// Returns `pieces` without their first `done` bytes.
+fn rest(pieces: &[Piece], done: usize) -> Vec<Piece> {
+    let mut rest: Vec<Piece> = pieces
+        .iter()
+        .filter(|piece| piece.end() > done)
+        .cloned()
+        .collect();
+    if let Some(first) = rest.first_mut() {
+        let skip = done.saturating_sub(first.at);
+        first.addr += skip;
+        first.at += skip;
+        first.len -= skip;
+    }
+    rest
+}

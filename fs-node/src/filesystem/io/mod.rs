@@ -1,0 +1,44 @@
+//! I/O on user memory.
+
+mod bounce;
+mod buffered;
+mod direct;
+mod pieces;
+
+use dlm_locks::Owner;
+use fs_core::direct_io::Policy;
+
+pub(crate) use buffered::{buffered_read, buffered_write};
+pub(crate) use direct::direct_io;
+
+use crate::filesystem::cache::ReadAhead;
+pub use crate::filesystem::cache::mapping::UserBuf;
+pub use crate::filesystem::error::IoError;
+use crate::filesystem::vfs::Filesystem;
+
+/// The parts of a task and its node that one I/O needs.
+pub(crate) struct IoContext<'a> {
+    pub(crate) filesystem: &'a Filesystem,
+    pub(crate) read_ahead: &'a ReadAhead,
+    pub(crate) owner: Owner,
+    pub(crate) policy: Policy,
+}
+
+/// The result and statistics of an I/O.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Outcome {
+    /// Bytes transferred, as read(2) and write(2) return them.
+    pub bytes: usize,
+    /// Restarts of the walk over the buffer.
+    pub retries: u32,
+    pub trylock_failed: u32,
+    /// Times that locks were dropped and taken again.
+    pub lock_cycles: u32,
+    /// Whether some of it went through bounce memory.
+    pub bounced: bool,
+    /// Whether the policy gave up and another path finished.
+    pub fallback: bool,
+    /// Whether a direct I/O went through the page cache. As on gfs2, it does if it writes to unallocated blocks, or if
+    /// the file's data are stuffed or journaled.
+    pub buffered: bool,
+}

@@ -1,0 +1,102 @@
+//! Splits a buffer by the kind of memory behind it. The node knows its own mappings, so this touches no page.
+
+use std::sync::Arc;
+
+use fs_core::direct_io::Access;
+use fs_core::limits::PAGE_BYTES;
+
+use super::UserBuf;
+use crate::filesystem::cache::{Cache, Share, Vma};
+
+/// The longest piece in a private mapping: it is bounced whole, and bounce memory is bounded.
+const PRIVATE_BYTES: usize = 1 << 20;
+
+/// The memory behind a piece of a buffer.
+#[derive(Clone, Debug)]
+pub(super) enum MemoryKind {
+    /// Not a mapping of the volume. Only the kernel knows whether the address is valid.
+    Plain,
+    /// In a mapping. A piece in a shared mapping lies in one page.
+    Mapped(Arc<Vma>),
+}
+
+/// A piece of a buffer.
+#[derive(Clone, Debug)]
+pub(super) struct Piece {
+    pub(super) addr: usize,
+    pub(super) len: usize,
+    /// The offset from the start of the I/O.
+    pub(super) at: usize,
+    pub(super) kind: MemoryKind,
+    /// Whether it goes through bounce memory.
+    pub(super) bounced: bool,
+}
+
+impl Piece {
+    /// Returns the piece's mapping if that is shared.
+    pub(super) fn shared(&self) -> Option<&Arc<Vma>> {
+        match &self.kind {
+            MemoryKind::Mapped(vma) if vma.share() == Share::Shared => Some(vma),
+            _ => None,
+        }
+    }
+
+    /// Checks that the piece's mapping allows `access`. The kernel checks plain memory.
+    pub(super) fn allows(&self, access: Access) -> bool {
+        match &self.kind {
+            MemoryKind::Plain => true,
+            MemoryKind::Mapped(vma) => access == Access::Read || vma.writable(),
+        }
+    }
+
+    pub(super) const fn end(&self) -> usize {
+        self.at + self.len
+    }
+}
+
+/// Cuts the first `total` bytes of `bufs` into pieces. Pieces in private mappings are bounced, because their pages may
+/// be private copies that the cache does not have.
+pub(super) fn cut(cache: &Cache, bufs: &[UserBuf], total: usize) -> Vec<Piece> {
+    let mut pieces = Vec::new();
+    let mut at = 0;
+    for buf in bufs {
+        let end = buf.addr.saturating_add(buf.len.min(total - at));
+        let mut addr = buf.addr;
+        while addr < end {
+            let vma = cache.vma_at(addr);
+            let len = match &vma {
+                Some(vma) if vma.share() == Share::Shared => {
+                    let page_end = (addr / PAGE_BYTES + 1) * PAGE_BYTES;
+                    end.min(page_end) - addr
+                }
+                Some(vma) => end.min(vma.end()).min(addr + PRIVATE_BYTES) - addr,
+                None => {
+                    cache
+                        .next_vma_start(addr)
+                        .map_or(end, |start| end.min(start))
+                        - addr
+                }
+            };
+            let bounced = vma
+                .as_ref()
+                .is_some_and(|vma| vma.share() == Share::Private);
+            let kind = vma.map_or(MemoryKind::Plain, MemoryKind::Mapped);
+            pieces.push(Piece {
+                addr,
+                len,
+                at,
+                kind,
+                bounced,
+            });
+            addr += len;
+            at += len;
+        }
+    }
+    pieces
+}
+
+/// Counts the bytes before the first piece whose mapping does not allow `access`.
+pub(super) fn allowed(pieces: &[Piece], access: Access) -> usize {
+    let bad = pieces.iter().find(|piece| !piece.allows(access));
+    bad.map_or_else(|| pieces.last().map_or(0, Piece::end), |piece| piece.at)
+}

@@ -1,0 +1,23 @@
+//! The filesystem, which is all of the library.
+//!
+//! | module | job |
+//! |---|---|
+//! | `mount/` | serves a node's files to the kernel through FUSE |
+//! | `node/` | starts and stops a node; tasks and their calls |
+//! | `io/` | buffered and direct I/O on user memory |
+//! | `advisory/` | the locks of flock(2) and fcntl(2) |
+//! | `vfs/` | operations on files and directories, under glocks |
+//! | `cache/` | the library's page cache, and mappings under userfaultfd |
+//! | `volume/` | the volume's blocks and the node's journal |
+//! | `error.rs` | the errors of I/O |
+//! | `store/` | the shared device |
+
+pub(crate) mod advisory;
+pub mod cache;
+mod error;
+pub mod io;
+pub mod mount;
+pub mod node;
+pub mod store;
+pub(crate) mod vfs;
+mod volume;

@@ -1,0 +1,413 @@
+//! The state that a mount's requests share, and the threads that serve them.
+//!
+//! One thread reads the kernel's requests, so that they keep their order. It never waits for a glock. All other work
+//! runs in pools, which are separate so that no kind of wait can take the threads that would end it.
+//!
+//! This file, `inodes.rs` and the files beside them import each other: each topic keeps its part of the state together
+//! with the methods of `Daemon` that use it.
+
+use std::cell::Cell;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
+use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use fs_core::gfs2::Error;
+use fs_core::gfs2::disk::{Dinode, DinodeFlags, Inum};
+use fs_core::kernel_cache::{Tick, Timing};
+use tokio::runtime::{Builder, Runtime};
+
+use super::caller::{Caller, is_asleep_in};
+use super::counters::Counters;
+use super::fuse::notify::{Abilities, Kernel};
+use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode, Inodes, locked};
+use super::locks::FileLocks;
+use super::options::MountOptions;
+use super::own_calls::OwnCalls;
+use super::synchronous::SyncOption;
+use super::unapplied::Unapplied;
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::error::IoError;
+use crate::filesystem::node::{Node, Sharing};
+use crate::filesystem::vfs::Filesystem;
+
+/// The most threads of a pool. Further work queues, bounded by the programs that wait for it.
+const THREADS_MAX: usize = 512;
+
+/// Ends an attempt on the reading thread.
+pub(super) const WOULD_WAIT: Errno = Errno(libc::EAGAIN);
+
+/// How often the daemon looks at a thread whose progress no request would show.
+pub(super) const LOOK: Duration = Duration::from_micros(200);
+
+/// How long the daemon keeps a file or an answer for a thread that sleeps in the kernel, if it cannot tell why. That
+/// thread may be waiting for a file that another node keeps for the same reason.
+pub(super) const ASLEEP_MAX: Duration = Duration::from_secs(1);
+
+/// Threads that start on demand and end when idle.
+pub(super) struct Pool(Option<Runtime>);
+
+impl Pool {
+    fn new(name: &str, threads_max: usize) -> io::Result<Self> {
+        let mut builder = Builder::new_current_thread();
+        builder.thread_name(name).max_blocking_threads(threads_max);
+        Ok(Self(Some(builder.build()?)))
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        // One of its own threads may drop it.
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+pub(super) struct Daemon {
+    pub(super) filesystem: Arc<Filesystem>,
+    pub(super) options: MountOptions,
+    /// Whether other nodes can change the volume.
+    pub(super) is_shared: bool,
+    pub(super) inodes: Inodes,
+    pub(super) locks: FileLocks,
+    pub(super) kernel: OnceLock<Kernel>,
+    pub(super) abilities: OnceLock<Abilities>,
+    /// The id of the thread that reads the requests.
+    pub(super) reader: OnceLock<u32>,
+    pub(super) unapplied: Unapplied,
+    pub(super) own_calls: Arc<OwnCalls>,
+    /// Set once such a call has found that it cannot open the mount's files.
+    pub(super) cannot_call: AtomicBool,
+    pub(super) sync_option: OnceLock<SyncOption>,
+    pub(super) counters: Counters,
+    pub(super) failure: OnceLock<String>,
+    /// If set, only write-back is still served.
+    pub(super) is_closing: AtomicBool,
+    /// Whether a write-back has arrived since the stores were last saved.
+    pub(super) has_write_backs: AtomicBool,
+    /// For work that may wait for another node's inode.
+    pub(super) requests: Pool,
+    /// For work under a loan, which an invalidation may wait for.
+    pub(super) transfers: Pool,
+    pub(super) invalidations: Pool,
+    pub(super) recalls: Pool,
+    pub(super) freeing: Pool,
+    pub(super) confirming: Pool,
+    /// Directories that wait until the answers with their names are applied.
+    pub(super) to_confirm: Mutex<Vec<Arc<Inode>>>,
+    /// Inodes without a name that the kernel has forgotten.
+    pub(super) to_free: Mutex<Vec<Inum>>,
+    started: Instant,
+    /// Tasks of the lock graph that no thread uses now.
+    idle_owners: Mutex<Vec<Owner>>,
+    busy: AtomicUsize,
+    last_id: AtomicU64,
+}
+
+impl Daemon {
+    pub(super) fn new(node: &Node, options: &MountOptions) -> io::Result<Self> {
+        let filesystem = Arc::clone(&node.inner().filesystem);
+        let is_shared = node.sharing() == Sharing::Cluster;
+        let hold = u64::try_from(options.hold.as_micros()).unwrap_or(u64::MAX);
+        let inodes = Inodes::new(Timing {
+            hold: if is_shared { hold } else { 0 },
+            ..Timing::DEFAULT
+        });
+        inodes.remember(filesystem.volume.superblock().root);
+        let mut options = options.clone();
+        options.read_only |= node.sharing() == Sharing::ReadOnly;
+        options.atime &= !options.read_only;
+        Ok(Self {
+            filesystem,
+            options,
+            is_shared,
+            inodes,
+            locks: FileLocks::new(node),
+            kernel: OnceLock::new(),
+            abilities: OnceLock::new(),
+            reader: OnceLock::new(),
+            unapplied: Unapplied::default(),
+            own_calls: Arc::default(),
+            cannot_call: AtomicBool::new(false),
+            sync_option: OnceLock::new(),
+            counters: Counters::default(),
+            failure: OnceLock::new(),
+            is_closing: AtomicBool::new(false),
+            has_write_backs: AtomicBool::new(false),
+            requests: Pool::new("mount-request", THREADS_MAX)?,
+            transfers: Pool::new("mount-transfer", THREADS_MAX)?,
+            invalidations: Pool::new("mount-inval", THREADS_MAX)?,
+            recalls: Pool::new("mount-recall", THREADS_MAX)?,
+            freeing: Pool::new("mount-free", 1)?,
+            confirming: Pool::new("mount-confirm", 1)?,
+            to_confirm: Mutex::default(),
+            to_free: Mutex::default(),
+            started: Instant::now(),
+            idle_owners: Mutex::default(),
+            busy: AtomicUsize::new(0),
+            last_id: AtomicU64::new(0),
+        })
+    }
+
+    pub(super) fn kernel(&self) -> &Kernel {
+        self.kernel
+            .get()
+            .expect("it is set before the first request")
+    }
+
+    pub(super) fn abilities(&self) -> Abilities {
+        self.abilities.get().copied().unwrap_or_default()
+    }
+
+    pub(super) fn now(&self) -> Tick {
+        Tick(self.started.elapsed().as_micros() as u64)
+    }
+
+    /// Returns a number for a handle or a job.
+    pub(super) fn new_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Returns whether the kernel has no request that the daemon has not seen.
+    pub(super) fn has_read_all(&self) -> bool {
+        let is_waiting = |&reader: &u32| is_asleep_in(reader, libc::SYS_read);
+        self.reader.get().is_some_and(is_waiting)
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.busy.load(Ordering::SeqCst) == 0
+    }
+
+    pub(super) fn check_serving(&self) -> Result<(), Errno> {
+        let has_stopped = self.failure.get().is_some() || self.is_closing.load(Ordering::SeqCst);
+        if has_stopped { Err(EIO) } else { Ok(()) }
+    }
+
+    pub(super) fn spawn(
+        self: &Arc<Self>,
+        pool: &Pool,
+        work: impl FnOnce(&Arc<Self>, Owner) + Send + 'static,
+    ) {
+        self.spawn_boxed(pool, Box::new(work));
+    }
+
+    // Not generic, so that tokio's task code is compiled once instead of once for each kind of request.
+    fn spawn_boxed(self: &Arc<Self>, pool: &Pool, work: Work) {
+        let daemon = Arc::clone(self);
+        self.busy.fetch_add(1, Ordering::SeqCst);
+        let threads = pool.0.as_ref().expect("it goes with the daemon");
+        threads.spawn_blocking(move || {
+            let idle = locked(&daemon.idle_owners).pop();
+            let owner = idle.unwrap_or_else(|| daemon.filesystem.glocks.task("mount"));
+            work(&daemon, owner);
+            locked(&daemon.idle_owners).push(owner);
+            daemon.busy.fetch_sub(1, Ordering::SeqCst);
+        });
+    }
+
+    /// Begins a request about an inode, on the reading thread.
+    pub(super) fn call(self: &Arc<Self>, caller: Caller, number: u64) -> Result<Call, Errno> {
+        self.check_serving()?;
+        Ok(self.call_on(caller, self.inodes.get(number).ok_or(ESTALE)?))
+    }
+
+    pub(super) fn call_on(self: &Arc<Self>, caller: Caller, inode: Arc<Inode>) -> Call {
+        let formal = inode.state().formal;
+        Call {
+            daemon: Arc::clone(self),
+            inode,
+            formal,
+            caller,
+            owner: Owner(0),
+            seen: Cell::new(None),
+        }
+    }
+
+    /// Takes an inode's glock. The reading thread passes owner 0, and gets [`WOULD_WAIT`] unless it is cached.
+    pub(super) fn hold(&self, owner: Owner, number: u64, state: State) -> Result<Holder, Errno> {
+        let mut flags = HolderFlags::empty();
+        flags.set(HolderFlags::NOBLOCK, owner == Owner(0));
+        let held = self.filesystem.glocks.lock(HolderRequest {
+            name: GlockName::inode(number),
+            state,
+            flags,
+            owner,
+            role: Role::Operation,
+        });
+        held.map_err(|error| match error {
+            GlockError::TryFailed => WOULD_WAIT,
+            _ => EIO,
+        })
+    }
+}
+
+type Work = Box<dyn FnOnce(&Arc<Daemon>, Owner) + Send>;
+
+/// One request about one inode.
+#[derive(Clone)]
+pub(super) struct Call {
+    pub(super) daemon: Arc<Daemon>,
+    pub(super) inode: Arc<Inode>,
+    /// Which inode the block held when the request arrived.
+    pub(super) formal: u64,
+    pub(super) caller: Caller,
+    pub(super) owner: Owner,
+    /// From the request's last look, since another one could fetch the glock back from another node.
+    seen: Cell<Option<Seen>>,
+}
+
+#[derive(Clone, Copy)]
+struct Seen {
+    is_directory: bool,
+    has_sync_flag: bool,
+}
+
+impl Call {
+    pub(super) fn filesystem(&self) -> &Filesystem {
+        &self.daemon.filesystem
+    }
+
+    /// Continues on a thread that may wait.
+    pub(super) fn spawn(self, work: impl FnOnce(Self) + Send + 'static) {
+        let daemon = Arc::clone(&self.daemon);
+        daemon.spawn(&daemon.requests, move |_, owner| work(self.by(owner)));
+    }
+
+    /// Hands the request to another task.
+    pub(super) fn by(self, owner: Owner) -> Self {
+        Self { owner, ..self }
+    }
+
+    /// Returns the same request for another inode that it names.
+    pub(super) fn with(&self, number: u64) -> Result<Self, Errno> {
+        Ok(self.daemon.call(self.caller, number)?.by(self.owner))
+    }
+
+    /// Reads the inode under SH, and checks that no node has freed it.
+    pub(super) fn look(&self) -> Result<(Holder, Dinode), Errno> {
+        let (holder, dinode) = self.look_at_any()?;
+        let state = self.inode.state();
+        let is_kept = dinode.links > 0 || state.is_nameless || !state.pins.is_empty();
+        drop(state);
+        is_kept
+            .then_some((holder, dinode))
+            .ok_or_else(|| self.gone())
+    }
+
+    /// Returns the error for an inode that another node has removed. A removed directory is empty and stays so. Another
+    /// file may have been replaced, so the kernel has to look its name up again.
+    fn gone(&self) -> Errno {
+        match self.inode.state().shown.iter().any(Dinode::is_directory) {
+            true => ENOENT,
+            false => ESTALE,
+        }
+    }
+
+    /// Works like [`Self::look`], but also returns an inode without links, which may be free.
+    pub(super) fn look_at_any(&self) -> Result<(Holder, Dinode), Errno> {
+        let number = self.inode.number;
+        let holder = self.daemon.hold(self.owner, number, State::Sh)?;
+        let read = match self.filesystem().inode(number) {
+            // Only the bitmap tells a freed inode from a damaged one.
+            Err(IoError::Filesystem(Error::NotFound)) => match self.owner {
+                Owner(0) => return Err(WOULD_WAIT),
+                owner => self.filesystem().inode_for(owner, number),
+            },
+            read => read,
+        };
+        let dinode = match read {
+            Err(IoError::Filesystem(Error::NotFound)) => return Err(self.gone()),
+            read => read?,
+        };
+        self.seen.set(Some(Seen {
+            is_directory: dinode.is_directory(),
+            has_sync_flag: dinode.flags.contains(DinodeFlags::SYNC),
+        }));
+        let is_same = dinode.inum.formal == self.formal || number == self.filesystem().root();
+        is_same
+            .then_some((holder, dinode))
+            .ok_or_else(|| self.gone())
+    }
+
+    /// Checks the inode as [`Self::look`] does, and keeps all nodes from freeing it while the result lives.
+    pub(super) fn pin(&self) -> Result<Arc<CachedInode>, Errno> {
+        if let Some(pin) = self.inode.state().pins.last() {
+            return Ok(Arc::clone(pin));
+        }
+        if self.owner == Owner(0) {
+            return Err(WOULD_WAIT);
+        }
+        let pin = self.filesystem().open_inode(self.inode.number)?;
+        let (_holder, dinode) = self.look_at_any()?;
+        // A file that lost its name since the lookup can still be opened, unless a node has freed it already.
+        match dinode.links > 0
+            || self
+                .filesystem()
+                .is_unlinked(self.owner, self.inode.number)?
+        {
+            true => Ok(pin),
+            false => Err(self.gone()),
+        }
+    }
+
+    fn seen(&self) -> Result<Seen, Errno> {
+        if self.seen.get().is_none() {
+            self.look_at_any()?;
+        }
+        Ok(self.seen.get().expect("a look sets it"))
+    }
+
+    /// Returns whether the inode has the flag of `chattr +S`, which the kernel does not know.
+    pub(super) fn has_sync_flag(&self) -> Result<bool, Errno> {
+        Ok(self.seen()?.has_sync_flag)
+    }
+
+    /// Returns whether the inode's flag or the mount's options ask for every change to be durable.
+    fn is_synchronous(&self) -> Result<bool, Errno> {
+        let (seen, daemon) = (self.seen()?, &self.daemon);
+        Ok(seen.has_sync_flag
+            || seen.is_directory && daemon.options.dirsync
+            || daemon.sync_option.get().is_some_and(SyncOption::is_set))
+    }
+
+    /// Makes the inode's changes durable, without its glock.
+    pub(super) fn sync_changes(&self) -> Result<(), Errno> {
+        Ok(self.filesystem().sync_changes(self.inode.number)?)
+    }
+
+    /// Runs an operation that changes the inode, and makes it durable if the inode is synchronous.
+    pub(super) fn change<T>(
+        &self,
+        operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,
+    ) -> Result<T, Errno> {
+        let _pin = self.pin()?;
+        let is_synchronous = self.is_synchronous()?;
+        let result = operation(self.filesystem(), self.owner, self.inode.number)?;
+        self.inode.state().changed_at = Some(Instant::now());
+        if is_synchronous {
+            self.sync_changes()?;
+        }
+        Ok(result)
+    }
+
+    /// Runs an operation that only reads the inode. Checking it twice costs less than a pin, which is a cluster lock.
+    pub(super) fn read<T>(
+        &self,
+        operation: impl FnOnce(&Filesystem, Owner, u64) -> Result<T, IoError>,
+    ) -> Result<T, Errno> {
+        self.look()?;
+        let result = operation(self.filesystem(), self.owner, self.inode.number);
+        self.look()?;
+        Ok(result?)
+    }
+}
+
+/// Polls, for waits that are too rare to deserve a signal.
+pub(super) fn until(mut is_done: impl FnMut() -> bool) {
+    while !is_done() {
+        std::thread::sleep(Duration::from_millis(2));
+    }
+}

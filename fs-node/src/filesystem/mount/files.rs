@@ -1,0 +1,385 @@
+//! Opening and closing files, and changing their extent.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use dlm_locks::State;
+use fs_core::gfs2::disk::DinodeFlags;
+use fs_core::gfs2::namespace::{Content, New, RenameMode};
+use fs_core::kernel_cache::Input;
+
+use super::caller::Caller;
+use super::daemon::{Call, Daemon, WOULD_WAIT, until};
+use super::inodes::{ENOENT, ESTALE, Errno, Job, Reply, locked};
+use super::names::Entry;
+use super::sizes::Patience;
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::vfs::SetAttributes;
+
+/// The low bits of a handle say how it was opened: for writing, past the kernel's cache, with `O_SYNC` or `O_DSYNC`, so
+/// that it can be mapped for stores.
+const WRITES: u64 = 1;
+const BYPASSES_CACHE: u64 = 2;
+const SYNCS: u64 = 4;
+const MAPS: u64 = 8;
+const HANDLE_BITS: u32 = 4;
+
+impl Call {
+    /// Opens the file with the flags of `open(2)`, and answers with a handle.
+    pub(super) fn open(&self, flags: i32, reply: Reply<u64>) {
+        let pin = self
+            .pin()
+            .and_then(|pin| self.check_open(flags).map(|()| pin));
+        match pin {
+            Ok(pin) => self.open_pinned(pin, flags, reply),
+            Err(errno) => reply(Err(errno)),
+        }
+    }
+
+    /// Checks the inode's flags, which the kernel does not know.
+    fn check_open(&self, flags: i32) -> Result<(), Errno> {
+        if !can_write(flags) {
+            return Ok(());
+        }
+        let mut forbidding = DinodeFlags::IMMUTABLE;
+        forbidding.set(DinodeFlags::APPEND_ONLY, flags & libc::O_APPEND == 0);
+        match self.look_at_any()?.1.flags.intersects(forbidding) {
+            true => Err(Errno(libc::EPERM)),
+            false => Ok(()),
+        }
+    }
+
+    fn open_pinned(&self, pin: Arc<CachedInode>, flags: i32, reply: Reply<u64>) {
+        let mut handle = self.daemon.new_id() << HANDLE_BITS;
+        handle |= u64::from(can_write(flags)) * WRITES;
+        handle |= u64::from(self.daemon.bypasses_cache(flags)) * BYPASSES_CACHE;
+        handle |= u64::from(asks_for_sync(flags)) * SYNCS;
+        handle |= u64::from(flags & libc::O_ACCMODE == libc::O_RDWR) * MAPS;
+        // From here on, no answer changes the kernel's size.
+        self.inode.state().handles += 1;
+        self.daemon
+            .refresh_size(self.owner, &self.inode, Patience::Of(self.caller));
+        let (daemon, inode) = (Arc::clone(&self.daemon), Arc::clone(&self.inode));
+        let opened = move |result: Result<(), Errno>| {
+            let mut state = inode.state();
+            state.handles -= u32::from(result.is_err());
+            if result.is_ok() {
+                state.pins.push(pin);
+                if handle & MAPS != 0 {
+                    state.mappers += 1;
+                    locked(&daemon.inodes.mappable).insert(inode.number, Arc::clone(&inode));
+                }
+            }
+            drop(state);
+            reply(result.map(|()| handle));
+        };
+        match can_write(flags) {
+            true => self
+                .daemon
+                .submit(self.inode.number, Job::Open(Box::new(opened))),
+            false => opened(Ok(())),
+        }
+    }
+
+    /// Creates a file in this directory and opens it.
+    pub(super) fn create(
+        &self,
+        name: Option<&[u8]>,
+        new: &New<'_>,
+        umask: u32,
+        flags: i32,
+        reply: Reply<(Entry, u64)>,
+    ) {
+        let mut entry = match self.make_child(name, new, umask) {
+            Ok(entry) => entry,
+            Err(Errno(libc::EEXIST)) if flags & libc::O_EXCL == 0 => {
+                return self.open_rival(name.unwrap_or_default(), new, umask, flags, reply);
+            }
+            Err(errno) => return reply(Err(errno)),
+        };
+        let number = entry.dinode.as_ref().expect("it was made").inum.address;
+        let pin = entry.pin.take().expect("it is a regular file");
+        match self.with(number) {
+            Ok(file) => file.open_pinned(pin, flags, file.answer_with(entry, reply)),
+            Err(errno) => {
+                self.daemon.forget(number, 1);
+                reply(Err(errno));
+            }
+        }
+    }
+
+    /// Returns the function that answers a create once this file is open.
+    fn answer_with(&self, entry: Entry, reply: Reply<(Entry, u64)>) -> Reply<u64> {
+        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
+        Box::new(move |result| {
+            if result.is_err() {
+                daemon.forget(number, 1);
+            }
+            reply(result.map(|handle| (entry, handle)));
+        })
+    }
+
+    /// Opens the file that another node has made since the kernel's lookup.
+    ///
+    /// The kernel takes it for a new file, so it checks no permission and truncates nothing. Unless the mode alone
+    /// allows the open, `ESTALE` makes it begin again.
+    fn open_rival(
+        &self,
+        name: &[u8],
+        new: &New<'_>,
+        umask: u32,
+        flags: i32,
+        reply: Reply<(Entry, u64)>,
+    ) {
+        // The open waits for a glock, so nothing may wait for its answer.
+        let unseen = Caller {
+            pid: 0,
+            ..self.caller
+        };
+        let directory = self
+            .daemon
+            .call_on(unseen, Arc::clone(&self.inode))
+            .by(self.owner);
+        let mut entry = match directory.look_up(name) {
+            Ok(entry) => entry,
+            Err(errno) => return reply(Err(errno)),
+        };
+        let Some(dinode) = &mut entry.dinode else {
+            return self.create(Some(name), new, umask, flags, reply);
+        };
+        let number = dinode.inum.address;
+        if dinode.is_directory() {
+            self.daemon.forget(number, 1);
+            return reply(Err(Errno(libc::EISDIR)));
+        }
+        let is_allowed = self
+            .look()
+            .is_ok_and(|(_, parent)| self.caller.may_open(&parent, dinode));
+        let (pin, file) = match directory.pin_child(number, Some(name)) {
+            Ok(pinned) if is_allowed => pinned,
+            failed => {
+                self.daemon.forget(number, 1);
+                return match failed.err() {
+                    Some(ESTALE) => self.create(Some(name), new, umask, flags, reply),
+                    errno => reply(Err(errno.unwrap_or(ESTALE))),
+                };
+            }
+        };
+        let truncates = flags & libc::O_TRUNC != 0;
+        dinode.size *= u64::from(!truncates);
+        let opened = file.answer_with(entry, reply);
+        let this = file.clone();
+        let open: Reply<()> = Box::new(move |result| {
+            this.spawn(
+                move |file| match result.and_then(|()| file.check_open(flags)) {
+                    Ok(()) => file.open_pinned(pin, flags, opened),
+                    Err(errno) => opened(Err(errno)),
+                },
+            );
+        });
+        match truncates {
+            true => file.resize(Self::empty, open),
+            false => open(Ok(())),
+        }
+    }
+
+    /// Truncates the file behind the kernel's back.
+    fn empty(&self) -> Result<(), Errno> {
+        let set = SetAttributes {
+            size: Some(0),
+            ..SetAttributes::default()
+        };
+        self.set_attributes(&set, false, !self.caller.is_root())?;
+        let mut state = self.inode.state();
+        state.size.is_right = false;
+        state.size.offer(0);
+        Ok(())
+    }
+
+    /// Keeps a directory from being freed while it is open. Otherwise its block could become another inode.
+    pub(super) fn open_directory(&self) -> Result<(), Errno> {
+        let pin = self.pin()?;
+        self.inode.state().pins.push(pin);
+        Ok(())
+    }
+
+    fn pin_child(
+        &self,
+        number: u64,
+        name: Option<&[u8]>,
+    ) -> Result<(Arc<CachedInode>, Self), Errno> {
+        let child = self.with(number)?;
+        match name {
+            Some(_) => Ok((child.pin()?, child)),
+            None => Ok((self.filesystem().open_inode(number)?, child)),
+        }
+    }
+
+    /// Works like [`Self::make`], and passes this directory's flag of `chattr +S` on, as ext4 and XFS do.
+    pub(super) fn make_child(
+        &self,
+        name: Option<&[u8]>,
+        new: &New<'_>,
+        umask: u32,
+    ) -> Result<Entry, Errno> {
+        let entry = self.make(name, new, umask)?;
+        if !matches!(new.content, Content::Regular | Content::Directory) || !self.has_sync_flag()? {
+            return Ok(entry);
+        }
+        let number = entry.dinode.as_ref().expect("it was made").inum.address;
+        let flagged = self
+            .pin_child(number, name)
+            .and_then(|_pinned| Ok(self.filesystem().make_synchronous(self.owner, number)?));
+        match flagged {
+            // Another node may have removed it already.
+            Ok(()) | Err(ESTALE | ENOENT) => Ok(entry),
+            Err(errno) => {
+                self.daemon.forget(number, 1);
+                Err(errno)
+            }
+        }
+    }
+
+    /// Works like [`Self::rename`], which heeds only this directory's flag of `chattr +S`, and heeds the target's too.
+    pub(super) fn move_child(
+        &self,
+        from: &[u8],
+        to: (u64, &[u8]),
+        how: (RenameMode, Option<(u32, u32)>),
+    ) -> Result<(), Errno> {
+        let target = self.with(to.0)?;
+        let is_synchronous = to.0 != self.inode.number && target.has_sync_flag()?;
+        self.rename(from, to, how)?;
+        if is_synchronous {
+            target.sync_changes()?;
+        }
+        Ok(())
+    }
+
+    /// Serves `fsync`, `fdatasync` and `msync`.
+    pub(super) fn fsync(&self) -> Result<(), Errno> {
+        let _pin = self.pin()?;
+        Ok(self.filesystem().sync_file(self.owner, self.inode.number)?)
+    }
+
+    /// Makes a truncation or an allocation durable if its handle was opened with `O_SYNC` or `O_DSYNC`.
+    pub(super) fn sync_for(&self, handle: u64) -> Result<(), Errno> {
+        match handle & SYNCS {
+            0 => Ok(()),
+            _ => self.sync_changes(),
+        }
+    }
+
+    /// Runs an operation that changes the file's size or blocks, in order with its reads and writes.
+    pub(super) fn resize<T: 'static>(
+        self,
+        operation: impl FnOnce(&Self) -> Result<T, Errno> + Send + 'static,
+        reply: Reply<T>,
+    ) {
+        // A pin may wait for a node that is freeing the inode, which must not happen under the loan.
+        let pin = match self.pin() {
+            Ok(pin) => pin,
+            Err(WOULD_WAIT) => return self.spawn(|call| call.resize(operation, reply)),
+            Err(errno) => return reply(Err(errno)),
+        };
+        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
+        let job = Job::Resize(Box::new(move |owner| {
+            let result = owner.and_then(|owner| operation(&self.by(owner)));
+            drop(pin);
+            reply(result);
+        }));
+        daemon.submit(number, job);
+    }
+
+    pub(super) fn fallocate(&self, bytes: Range<u64>, mode: i32) -> Result<(), Errno> {
+        let keeps_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
+        match mode & !libc::FALLOC_FL_KEEP_SIZE {
+            0 => {
+                let end = if keeps_size { 0 } else { bytes.end };
+                self.change(|fs, owner, number| fs.allocate(owner, number, bytes, keeps_size))?;
+                self.inode.state().size.extend(self.caller, end);
+                Ok(())
+            }
+            libc::FALLOC_FL_PUNCH_HOLE => {
+                self.change(|fs, owner, number| fs.punch_hole(owner, number, bytes))
+            }
+            // gfs2 has no other modes.
+            _ => Err(Errno(libc::EOPNOTSUPP)),
+        }
+    }
+
+    /// Waits until stores into mappings have their blocks, and returns whether there could be any. The kernel does not
+    /// write them back before a seek, so `cp` would skip them as holes.
+    pub(super) fn collect_stores(&self) -> bool {
+        let state = self.inode.state();
+        let first_read = state.first_read;
+        if first_read.is_none() || state.pages.loan() != State::Ex {
+            return false;
+        }
+        self.daemon.step_locked(&self.inode, state, Input::Recalled);
+        until(|| self.inode.state().first_read != first_read);
+        true
+    }
+
+    pub(super) fn seek(&self, offset: i64, hole: bool) -> Result<i64, Errno> {
+        let beyond = Errno(libc::ENXIO);
+        let offset = u64::try_from(offset).map_err(|_| beyond)?;
+        let seek =
+            || self.read(|filesystem, owner, number| filesystem.seek(owner, number, offset, hole));
+        let (mut found, size) = (seek()?, self.look()?.1.size);
+        let without_holes = (offset < size).then_some(if hole { size } else { offset });
+        if found != without_holes && self.collect_stores() {
+            found = seek()?;
+        }
+        found.map(u64::cast_signed).ok_or(beyond)
+    }
+}
+
+impl Daemon {
+    /// Returns whether an open with these flags gets `FOPEN_DIRECT_IO`. A later `fcntl` does not change that.
+    fn bypasses_cache(&self, flags: i32) -> bool {
+        let mode = flags & libc::O_ACCMODE;
+        flags & libc::O_APPEND != 0
+            && (mode == libc::O_WRONLY || mode == libc::O_RDWR && self.is_shared)
+    }
+
+    /// Closes a handle. The kernel has written its dirty pages back by now.
+    pub(super) fn release(self: &Arc<Self>, number: u64, handle: u64) {
+        self.locks.release(number, handle);
+        let Some(inode) = self.inodes.get(number) else {
+            return;
+        };
+        let mut state = inode.state();
+        state.pins.pop();
+        state.handles = state.handles.saturating_sub(1);
+        if state.handles == 0 {
+            state.size.confirm(None);
+        }
+        state.mappers -= u32::from(handle & MAPS != 0);
+        if handle & MAPS != 0 && state.mappers == 0 {
+            locked(&self.inodes.mappable).remove(&number);
+        }
+        if handle & WRITES != 0 {
+            self.step_locked(&inode, state, Input::Closed);
+        }
+    }
+}
+
+/// Returns whether a write must be durable before its answer. The kernel sends an FSYNC after a synchronous write, but
+/// not if the handle bypasses its cache. It puts `RWF_SYNC`, `RWF_DSYNC` and the mount's `sync` into `flags`.
+pub(super) const fn must_sync(handle: u64, flags: i32) -> bool {
+    bypasses_cache(handle) && asks_for_sync(flags)
+}
+
+pub(super) const fn bypasses_cache(handle: u64) -> bool {
+    handle & BYPASSES_CACHE != 0
+}
+
+/// Covers `O_SYNC` too, which includes the bit of `O_DSYNC`.
+const fn asks_for_sync(flags: i32) -> bool {
+    flags & libc::O_DSYNC != 0
+}
+
+const fn can_write(flags: i32) -> bool {
+    flags & libc::O_ACCMODE != libc::O_RDONLY
+}

@@ -1,0 +1,112 @@
+//! Mounts, and starts the thread that reads the kernel's requests.
+
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::{fs, io, thread};
+
+use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, open, openat, statx};
+
+use super::dispatch::Requests;
+use super::notify::Kernel;
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::locked;
+use crate::filesystem::mount::synchronous::SyncOption;
+
+/// Larger reads suit the device, but a page fault reads as much again after each recall.
+const READ_AHEAD_KIB: &str = "512";
+
+pub(crate) struct Unmounter {
+    session: Mutex<SessionUnmounter>,
+    place: Place,
+}
+
+/// Where the volume was mounted. After a move or a lazy unmount, the directory may have another daemon's mount.
+#[derive(Clone)]
+pub(crate) struct Place {
+    at: PathBuf,
+    pub(crate) device: (u32, u32),
+}
+
+impl Place {
+    /// Opens the mount's root directory, which keeps it from being unmounted.
+    pub(crate) fn open(&self) -> io::Result<OwnedFd> {
+        let root = open(&self.at, OFlags::PATH, Mode::empty())?;
+        if device(&root, Path::new(""))? != self.device {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok(openat(root, ".", OFlags::RDONLY, Mode::empty())?)
+    }
+}
+
+impl Unmounter {
+    pub(crate) fn unmount(&self) -> io::Result<()> {
+        match device(CWD, &self.place.at) {
+            Ok(device) if device != self.place.device => Ok(()),
+            _ => locked(&self.session).unmount(),
+        }
+    }
+}
+
+/// Returns a path's device number. Asking for no field sends no request.
+fn device(from: impl AsFd, path: &Path) -> io::Result<(u32, u32)> {
+    let flags = AtFlags::STATX_DONT_SYNC | AtFlags::EMPTY_PATH;
+    let found = statx(from, path, flags, StatxFlags::empty())?;
+    Ok((found.stx_dev_major, found.stx_dev_minor))
+}
+
+/// Mounts on `at`, and calls `ended` when the kernel closes the connection.
+pub(in crate::filesystem::mount) fn start(
+    daemon: &Arc<Daemon>,
+    at: &Path,
+    ended: impl FnOnce(io::Result<()>) + Send + 'static,
+) -> io::Result<Unmounter> {
+    use MountOption as M;
+    let options = &daemon.options;
+    let mut config = Config::default();
+    config.mount_options = vec![
+        M::FSName(options.source.clone()),
+        // fuser passes `Subtype` only to fusermount3, which root does not use.
+        M::CUSTOM("subtype=glockwork".into()),
+        M::DefaultPermissions,
+        if options.read_only { M::RO } else { M::RW },
+        if options.suid { M::Suid } else { M::NoSuid },
+        if options.devices { M::Dev } else { M::NoDev },
+        if options.exec { M::Exec } else { M::NoExec },
+        if options.atime { M::Atime } else { M::NoAtime },
+        if options.sync { M::Sync } else { M::Async },
+    ];
+    if options.dirsync {
+        config.mount_options.push(M::DirSync);
+    }
+    if options.allow_other {
+        config.acl = SessionACL::All;
+    }
+    let at = at.canonicalize()?;
+    let mut session = Session::new(Requests(Arc::clone(daemon)), &at, &config)?;
+    let device @ (major, minor) = device(CWD, &at)?;
+    let place = Place { at, device };
+    let kernel = Kernel {
+        notifier: session.notifier(),
+        device: session.as_fd().try_clone_to_owned()?,
+        place: place.clone(),
+        root: daemon.filesystem.root(),
+    };
+    daemon.kernel.get_or_init(|| kernel);
+    daemon
+        .sync_option
+        .get_or_init(|| SyncOption::new(device, options.sync));
+    // Only root may do this, and the default is merely slower.
+    let _ = fs::write(
+        format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb"),
+        READ_AHEAD_KIB,
+    );
+    let unmounter = Unmounter {
+        session: Mutex::new(session.unmount_callable()),
+        place,
+    };
+    let thread = thread::Builder::new().name("mount".into());
+    thread.spawn(move || ended(session.run()))?;
+    Ok(unmounter)
+}

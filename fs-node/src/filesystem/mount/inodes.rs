@@ -1,0 +1,288 @@
+//! The inodes that the kernel knows, and what it caches of each. The kernel bounds the table: it forgets inodes under
+//! memory pressure.
+//!
+//! An entry holds no lock, so another node can free its inode and reuse the block. The formal number tells them apart.
+
+use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use dlm_locks::Owner;
+use fs_core::gfs2::disk::{Dinode, Inum};
+use fs_core::kernel_cache::{KernelCache, Timing};
+use fs_core::name_cache::NameCache;
+
+use super::caller::{Caller, Progress};
+use super::moved::Whereabouts;
+use super::own_calls::OwnCall;
+use super::pages::Loan;
+use super::sizes::KernelSize;
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::error::IoError;
+use crate::filesystem::vfs::WriteKind;
+
+/// How long a lookup keeps its inode from being freed at least, and how many inodes may be kept so.
+const LINGER: Duration = Duration::from_secs(1);
+const LINGERING_MAX: usize = 1024;
+
+/// How long an inode counts as contended after the node gave up its glock.
+const CONTENDED: Duration = Duration::from_secs(5);
+
+/// The error of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Errno(pub(super) i32);
+
+pub(super) const EIO: Errno = Errno(libc::EIO);
+pub(super) const ENOENT: Errno = Errno(libc::ENOENT);
+/// Makes the kernel look the path up once more.
+pub(super) const ESTALE: Errno = Errno(libc::ESTALE);
+
+impl From<IoError> for Errno {
+    fn from(error: IoError) -> Self {
+        Self(error.errno())
+    }
+}
+
+pub(super) type Reply<T> = Box<dyn FnOnce(Result<T, Errno>) + Send>;
+pub(super) type DataReply = Box<dyn FnOnce(Result<&[u8], Errno>) + Send>;
+
+/// A request that waits in a file's [`KernelCache`].
+pub(super) enum Job {
+    Open(Reply<()>),
+    /// Does the work as the given task, and answers.
+    Resize(Reply<Owner>),
+    Keep(Reply<Loan>),
+    Read(Range<u64>, DataReply),
+    Write(Write, Reply<u32>),
+    /// A write that was applied.
+    Answer(Result<u32, Errno>, Reply<u32>),
+}
+
+impl Job {
+    /// Answers without further work, which is a failure for all but an applied write.
+    pub(super) fn end(self) {
+        match self {
+            Self::Open(reply) => reply(Err(EIO)),
+            Self::Resize(reply) => reply(Err(EIO)),
+            Self::Keep(reply) => reply(Err(EIO)),
+            Self::Read(_, reply) => reply(Err(EIO)),
+            Self::Write(_, reply) => reply(Err(EIO)),
+            Self::Answer(result, reply) => reply(result),
+        }
+    }
+}
+
+pub(super) struct Write {
+    pub(super) caller: Caller,
+    pub(super) offset: u64,
+    pub(super) data: Vec<u8>,
+    pub(super) kind: WriteKind,
+    /// Whether the kernel has copied the bytes into its pages.
+    pub(super) cached: bool,
+    pub(super) append: bool,
+    pub(super) drops_privileges: bool,
+}
+
+pub(super) struct Inode {
+    pub(super) number: u64,
+    /// Held while the kernel's size is corrected, and before the state.
+    pub(super) correcting: Mutex<()>,
+    state: Mutex<InodeState>,
+}
+
+pub(super) struct InodeState {
+    pub(super) formal: u64,
+    /// Answers that gave the kernel this inode, less those that it has forgotten.
+    pub(super) lookups: u64,
+    /// When this node made the file, if no lookup has found it yet.
+    pub(super) made_at: Option<Instant>,
+    /// Open files, and those of them that can be mapped for stores.
+    pub(super) handles: u32,
+    pub(super) mappers: u32,
+    /// One for each open handle or lingering lookup. They keep all nodes from freeing the inode.
+    pub(super) pins: Vec<Arc<CachedInode>>,
+    /// Whether this node removed the last name, and frees the inode once the kernel forgets it.
+    pub(super) is_nameless: bool,
+    /// Whether an answer has had attributes or an access list since they were last dropped.
+    pub(super) has_attributes: bool,
+    /// The attributes of the last answer.
+    pub(super) shown: Option<Dinode>,
+    pub(super) size: KernelSize,
+    /// Whether the kernel has ever had a page of it.
+    pub(super) had_pages: bool,
+    /// The last request of an append that is under way in the kernel's cache.
+    pub(super) append: Option<u64>,
+    /// When a request last changed it.
+    pub(super) changed_at: Option<Instant>,
+    /// When the node last gave up the inode's glock.
+    pub(super) revoked_at: Option<Instant>,
+    /// Whether it has done so since the last loan in EX.
+    pub(super) is_revoked: bool,
+    /// The first read under the present loan. Without one, the kernel has no page of a hole.
+    pub(super) first_read: Option<u64>,
+    pub(super) pages: KernelCache,
+    pub(super) jobs: HashMap<u64, Job>,
+    /// The passes of the present recall.
+    pub(super) passes: u32,
+    /// The writes whose repairs run, each with the thread that does it once that has begun.
+    pub(super) repairs: HashMap<u64, Option<u32>>,
+    pub(super) names: Option<Box<NameCache>>,
+    pub(super) whereabouts: Whereabouts,
+    /// The calls that move directories into this one, each with the thread that needs it.
+    pub(super) arrivals: Vec<(u32, Arc<OwnCall>)>,
+}
+
+impl InodeState {
+    pub(super) fn is_contended(&self) -> bool {
+        self.revoked_at.is_some_and(|at| at.elapsed() < CONTENDED)
+    }
+
+    /// Ends the append, unless a later request has continued it.
+    pub(super) fn end_append(&mut self, caller: Caller) {
+        self.append.take_if(|request| *request == caller.request);
+    }
+
+    pub(super) fn has_names(&self, which: impl FnOnce(&NameCache) -> bool) -> bool {
+        self.names.as_deref().is_some_and(which)
+    }
+
+    /// Returns whether `dinode` gives other permissions than the last answer.
+    pub(super) fn has_other_rights(&self, dinode: &Dinode) -> bool {
+        let rights = |dinode: &Dinode| (dinode.mode, dinode.uid, dinode.gid);
+        let mut shown = self.shown.iter();
+        shown.any(|shown| rights(shown) != rights(dinode))
+    }
+
+    /// Returns whether the glock is not lent, and no machine expects an input.
+    pub(super) fn is_idle(&self) -> bool {
+        self.pages.is_idle() && !self.has_names(NameCache::is_lent)
+    }
+}
+
+impl Inode {
+    pub(super) fn state(&self) -> MutexGuard<'_, InodeState> {
+        locked(&self.state)
+    }
+}
+
+/// Lock the table before an inode.
+pub(super) struct Inodes {
+    timing: Timing,
+    table: Mutex<HashMap<u64, Arc<Inode>>>,
+    /// The directories with a loan, and the files with mappers. Lock these after an inode.
+    pub(super) with_names: Mutex<HashMap<u64, Arc<Inode>>>,
+    pub(super) mappable: Mutex<HashMap<u64, Arc<Inode>>>,
+    lingering: Mutex<VecDeque<(Instant, Progress, Arc<Inode>)>>,
+}
+
+impl Inodes {
+    pub(super) fn new(timing: Timing) -> Self {
+        Self {
+            timing,
+            table: Mutex::default(),
+            with_names: Mutex::default(),
+            mappable: Mutex::default(),
+            lingering: Mutex::default(),
+        }
+    }
+
+    pub(super) fn get(&self, number: u64) -> Option<Arc<Inode>> {
+        locked(&self.table).get(&number).cloned()
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<Inode>> {
+        locked(&self.table).values().cloned().collect()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        locked(&self.table).len()
+    }
+
+    /// Counts an answer that gives the kernel this inode.
+    pub(super) fn remember(&self, inum: Inum) -> Arc<Inode> {
+        let mut table = locked(&self.table);
+        let inode = table.entry(inum.address).or_insert_with(|| {
+            Arc::new(Inode {
+                number: inum.address,
+                correcting: Mutex::default(),
+                state: Mutex::new(InodeState {
+                    formal: inum.formal,
+                    lookups: 0,
+                    made_at: None,
+                    handles: 0,
+                    mappers: 0,
+                    pins: Vec::new(),
+                    is_nameless: false,
+                    has_attributes: false,
+                    shown: None,
+                    size: KernelSize::default(),
+                    had_pages: false,
+                    append: None,
+                    first_read: None,
+                    changed_at: None,
+                    revoked_at: None,
+                    is_revoked: false,
+                    pages: KernelCache::new(self.timing),
+                    jobs: HashMap::new(),
+                    passes: 0,
+                    repairs: HashMap::new(),
+                    names: None,
+                    whereabouts: Whereabouts::default(),
+                    arrivals: Vec::new(),
+                }),
+            })
+        });
+        let mut state = inode.state();
+        state.lookups += 1;
+        if state.formal != inum.formal {
+            (state.formal, state.is_nameless) = (inum.formal, false);
+            (state.shown, state.size) = (None, KernelSize::default());
+            (state.made_at, state.whereabouts) = (None, Whereabouts::default());
+        }
+        Arc::clone(inode)
+    }
+
+    pub(super) fn remove_if_unused(&self, number: u64) {
+        let mut table = locked(&self.table);
+        let state = table.get(&number).map(|inode| inode.state());
+        if state.is_some_and(|state| state.lookups == 0 && state.is_idle()) {
+            table.remove(&number);
+        }
+    }
+
+    /// Pins an inode for a while, so that the open after a lookup finds it even if another node has replaced it.
+    pub(super) fn linger(&self, caller: Caller, inode: Arc<Inode>, pin: Arc<CachedInode>) {
+        inode.state().pins.push(pin);
+        let mut lingering = locked(&self.lingering);
+        lingering.push_back((Instant::now(), Progress::of(caller.pid), inode));
+        if lingering.len() > LINGERING_MAX
+            && let Some((.., oldest)) = lingering.pop_front()
+        {
+            oldest.state().pins.pop();
+        }
+    }
+
+    pub(super) fn end_lingering_now(&self) {
+        locked(&self.lingering).clear();
+    }
+
+    /// Drops the pins of old lookups, unless their threads are starved.
+    pub(super) fn end_lingering(&self) {
+        let mut lingering = locked(&self.lingering);
+        let old = lingering.partition_point(|(since, ..)| since.elapsed() > LINGER);
+        let old = Vec::from_iter(lingering.drain(..old));
+        drop(lingering);
+        for (since, mut progress, inode) in old.into_iter().rev() {
+            if progress.has_moved_on() {
+                inode.state().pins.pop();
+            } else {
+                locked(&self.lingering).push_front((since, progress, inode));
+            }
+        }
+    }
+}
+
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

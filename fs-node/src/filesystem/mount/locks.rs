@@ -1,0 +1,175 @@
+//! The fcntl(2) and flock(2) locks of a mount's programs.
+//!
+//! Each request is a task on the node's runtime, so a wait costs no thread and no method blocks. The caller must
+//! pass requests in the kernel's order: an interrupt after its request, and a release before later locks.
+
+mod call;
+mod owners;
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::watch;
+
+use self::call::{Call, Table};
+use self::owners::{Conflict, Who};
+use crate::Node;
+use crate::filesystem::advisory::{END, IfHeld, LockKind};
+use crate::filesystem::error::IoError;
+
+/// Blocking requests in progress. Each takes one of the session's operations in flight, which the glocks need too.
+const LOCK_WAITS_MAX: usize = 4096;
+
+pub(super) struct LockRequest {
+    /// The number by which the kernel interrupts the request.
+    pub(super) id: u64,
+    pub(super) inode: u64,
+    /// Differs for each open file.
+    pub(super) handle: u64,
+    pub(super) owner: u64,
+    pub(super) pid: u32,
+    /// `None` unlocks.
+    pub(super) kind: Option<LockKind>,
+    pub(super) first: u64,
+    /// Inclusive.
+    pub(super) last: u64,
+    pub(super) wait: bool,
+}
+
+impl LockRequest {
+    fn range(&self) -> Option<Range<u64>> {
+        Some(self.first..self.last.min(END - 1) + 1).filter(|range| !range.is_empty())
+    }
+}
+
+/// Takes a result or an errno. It must not block, because it runs on the thread that renews the lease.
+pub(super) type Done<T> = Box<dyn FnOnce(Result<T, i32>) + Send>;
+
+/// The interrupts of the blocking requests, by their ids.
+#[derive(Clone, Default)]
+struct Waits(Arc<Mutex<HashMap<u64, watch::Sender<bool>>>>);
+
+impl Waits {
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, watch::Sender<bool>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) struct FileLocks {
+    table: Arc<Table>,
+    waits: Waits,
+    closed: watch::Sender<bool>,
+}
+
+impl FileLocks {
+    pub(super) fn new(node: &Node) -> Self {
+        Self {
+            table: Arc::new(Table::new(node)),
+            waits: Waits::default(),
+            closed: watch::Sender::default(),
+        }
+    }
+
+    /// Serves `F_SETLK`, `F_SETLKW` and their OFD forms.
+    pub(super) fn set(&self, request: LockRequest, done: Done<()>) {
+        match request.range() {
+            Some(range) => self.change(Who::Fcntl(request.owner), range, request, done),
+            None => done(Err(libc::EINVAL)),
+        }
+    }
+
+    pub(super) fn flock(&self, request: LockRequest, done: Done<()>) {
+        self.change(Who::Flock(request.handle), 0..END, request, done);
+    }
+
+    /// Serves `F_GETLK` and `F_OFD_GETLK`.
+    pub(super) fn test(&self, request: LockRequest, done: Done<Option<Conflict>>) {
+        let (Some(range), Some(kind)) = (request.range(), request.kind) else {
+            return done(Err(libc::EINVAL));
+        };
+        let call = Call::new(&self.table, request.inode, Who::Fcntl(request.owner));
+        self.spawn(call.test(range, kind), done);
+    }
+
+    /// Ends a blocking request with `EINTR`, unless its grant comes first. Ignores all other requests.
+    pub(super) fn interrupt(&self, id: u64) {
+        if let Some(interrupted) = self.waits.lock().get(&id) {
+            interrupted.send_replace(true);
+        }
+    }
+
+    /// Drops the ranges of a process that closes any descriptor of the file. As in Linux, its waits go on.
+    pub(super) fn flush(&self, inode: u64, owner: u64, done: Done<()>) {
+        let who = Who::Fcntl(owner);
+        if !self.table.owners().holds(inode, who) {
+            return done(Ok(()));
+        }
+        self.spawn(Call::new(&self.table, inode, who).unlock(0..END), done);
+    }
+
+    /// Drops the locks that are left at an open file's last close: its own, and those that a process was granted
+    /// after it had closed the descriptor.
+    pub(super) fn release(&self, inode: u64, handle: u64) {
+        let holders = self.table.owners().holding_through(inode, handle);
+        for who in holders {
+            let call = Call::new(&self.table, inode, who);
+            self.spawn(call.release(handle), Box::new(drop));
+        }
+    }
+
+    /// Drops all locks, and fails current and later requests with `EIO`. The kernel would take `EINTR` for a signal.
+    pub(super) fn close(&self) {
+        self.closed.send_replace(true);
+        self.table.owners().clear();
+    }
+
+    fn change(&self, who: Who, range: Range<u64>, request: LockRequest, done: Done<()>) {
+        let call = Call::new(&self.table, request.inode, who);
+        let Some(kind) = request.kind else {
+            return self.spawn(call.unlock(range), done);
+        };
+        let by = (request.handle, request.pid);
+        if !request.wait {
+            return self.spawn(call.lock(range, kind, IfHeld::Fail, by), done);
+        }
+        let waits = self.waits.clone();
+        if waits.lock().len() >= LOCK_WAITS_MAX {
+            return done(Err(libc::ENOLCK));
+        }
+        waits.lock().insert(request.id, call.interrupted.clone());
+        let done = move |result| {
+            waits.lock().remove(&request.id);
+            done(result);
+        };
+        self.spawn(call.lock(range, kind, IfHeld::Wait, by), Box::new(done));
+    }
+
+    fn spawn<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, IoError>> + Send + 'static,
+        done: Done<T>,
+    ) {
+        let (node, mut closed) = (self.table.node.clone(), self.closed.subscribe());
+        self.table.node.range_locks().runtime.spawn(async move {
+            let result = tokio::select! {
+                biased;
+                _ = closed.wait_for(|&closed| closed) => Err(libc::EIO),
+                result = work => result.map_err(errno),
+            };
+            // A grant is worth nothing if the lease has ended meanwhile.
+            done(node.lease().map_err(|_| libc::EIO).and(result));
+        });
+    }
+}
+
+fn errno(error: IoError) -> i32 {
+    match error {
+        // A limit or a refusal of the lock manager. The program learns no reason.
+        IoError::Lock(why) => {
+            tracing::warn!(why, "a program's lock fails with ENOLCK");
+            libc::ENOLCK
+        }
+        error => error.errno(),
+    }
+}

@@ -1,0 +1,206 @@
+//! One lock request from its arrival to its result.
+
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{Semaphore, watch};
+
+use super::owners::{Conflict, Held, Owners, Turns, Who};
+use crate::Node;
+use crate::filesystem::advisory::{Caller, Change, END, IfHeld, LockKind};
+use crate::filesystem::error::IoError;
+
+/// The lock manager's locks for all programs on a mount: an eighth of a session's default limit, so that the glocks
+/// keep their room. A whole file takes one, and a reader of an SQLite database about 40.
+const MOUNT_LOCKS_MAX: usize = 1 << 17;
+
+/// How often `F_GETLK` looks for the holder of a range that changes hands, or whose holder is unknown in a recovery.
+const LOOKS: usize = 3;
+
+/// The state that all requests share.
+pub(super) struct Table {
+    pub(super) node: Node,
+    owners: Mutex<Owners>,
+    room: Arc<Semaphore>,
+}
+
+impl Table {
+    pub(super) fn new(node: &Node) -> Self {
+        Self {
+            node: node.clone(),
+            owners: Mutex::default(),
+            room: Arc::new(Semaphore::new(MOUNT_LOCKS_MAX)),
+        }
+    }
+
+    pub(super) fn owners(&self) -> MutexGuard<'_, Owners> {
+        self.owners.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Keeps its owner in the table.
+pub(super) struct Call {
+    table: Arc<Table>,
+    inode: u64,
+    who: Who,
+    turns: Arc<Turns>,
+    releases: watch::Sender<()>,
+    pub(super) interrupted: watch::Sender<bool>,
+}
+
+impl Call {
+    pub(super) fn new(table: &Arc<Table>, inode: u64, who: Who) -> Self {
+        let (turns, releases) = table.owners().enter(inode, who);
+        Self {
+            table: Arc::clone(table),
+            inode,
+            who,
+            turns,
+            releases,
+            interrupted: watch::Sender::default(),
+        }
+    }
+
+    pub(super) async fn lock(
+        self,
+        range: Range<u64>,
+        kind: LockKind,
+        if_held: IfHeld,
+        (handle, pid): (u64, u32),
+    ) -> Result<(), IoError> {
+        self.releases.closed().await;
+        let mut displaced = false;
+        loop {
+            let mut held = self.turns.take(displaced).await;
+            let done = self
+                .change(&mut held, range.clone(), Some(kind), if_held)
+                .await;
+            if done.is_ok() {
+                (held.handle, held.pid) = (handle, pid);
+            }
+            self.end_turn(&mut held)?;
+            displaced = matches!(done, Err(IoError::Interrupted)) && !*self.interrupted.borrow();
+            if !displaced {
+                return done;
+            }
+        }
+    }
+
+    pub(super) async fn unlock(self, range: Range<u64>) -> Result<(), IoError> {
+        let mut held = self.turns.take(false).await;
+        let done = self.change(&mut held, range, None, IfHeld::Wait).await;
+        self.end_turn(&mut held).and(done)
+    }
+
+    /// Unlocks everything if the last lock came through `handle`. From this call on, new locks in the file wait for
+    /// that, because close(2) does not.
+    pub(super) fn release(self, handle: u64) -> impl Future<Output = Result<(), IoError>> {
+        let releasing = self.releases.subscribe();
+        async move {
+            let _releasing = releasing;
+            let mut held = self.turns.take(false).await;
+            if held.handle != handle {
+                return Ok(());
+            }
+            let done = self.change(&mut held, 0..END, None, IfHeld::Wait).await;
+            self.end_turn(&mut held).and(done)
+        }
+    }
+
+    /// Finds a lock in the way. A probe decides whether there is one, since a listing is slow and not atomic.
+    pub(super) async fn test(
+        self,
+        range: Range<u64>,
+        kind: LockKind,
+    ) -> Result<Option<Conflict>, IoError> {
+        let Self { inode, who, .. } = self;
+        self.releases.closed().await;
+        for _ in 0..LOOKS {
+            if self.is_free(range.clone(), kind).await? {
+                return Ok(None);
+            }
+            if let Some(local) = self.table.owners().in_the_way(inode, who, &range, kind) {
+                return Ok(Some(local));
+            }
+            let locks = self.table.node.range_locks();
+            match locks.in_the_way(inode, who.owner(), &range, kind).await {
+                Ok(Some(lock)) => {
+                    return Ok(Some((lock.kind, lock.range.start, lock.range.end - 1, 0)));
+                }
+                Ok(None) => {}
+                Err(_) => break,
+            }
+        }
+        // The holder is unknown, so report the range itself.
+        let kind = match self.is_free(range.clone(), LockKind::Shared).await? {
+            true if kind == LockKind::Shared => return Ok(None),
+            true => LockKind::Shared,
+            false => LockKind::Exclusive,
+        };
+        Ok(Some((kind, range.start, range.end - 1, 0)))
+    }
+
+    async fn is_free(&self, range: Range<u64>, kind: LockKind) -> Result<bool, IoError> {
+        let mut held = self.turns.take(false).await;
+        let change = self.plan(&mut held, range, Some(kind))?;
+        let (locks, caller) = (self.table.node.range_locks(), self.caller(&|| true));
+        let free = held.ranges.probe(locks, self.inode, caller, &change).await;
+        self.end_turn(&mut held).and(free)
+    }
+
+    async fn change(
+        &self,
+        held: &mut Held,
+        range: Range<u64>,
+        kind: Option<LockKind>,
+        if_held: IfHeld,
+    ) -> Result<(), IoError> {
+        let may_hold = || self.table.owners().holds_anywhere(self.who);
+        let (node, inode, caller) = (&self.table.node, self.inode, self.caller(&may_hold));
+        match (self.who, kind) {
+            (Who::Fcntl(_), _) => {
+                let (locks, change) = (node.range_locks(), self.plan(held, range, kind)?);
+                held.ranges
+                    .apply(locks, inode, caller, change, if_held)
+                    .await
+            }
+            (Who::Flock(_), Some(kind)) => {
+                held.reserve(&self.table.room, 1)?;
+                let volume = node.flock_lockspace();
+                held.whole.lock(volume, inode, caller, kind, if_held).await
+            }
+            (Who::Flock(_), None) => held.whole.unlock().await,
+        }
+    }
+
+    fn plan(
+        &self,
+        held: &mut Held,
+        range: Range<u64>,
+        kind: Option<LockKind>,
+    ) -> Result<Change, IoError> {
+        let change = held.ranges.plan(range, kind)?;
+        held.reserve(&self.table.room, change.blocks)?;
+        Ok(change)
+    }
+
+    fn end_turn(&self, held: &mut Held) -> Result<(), IoError> {
+        self.table.owners().note(self.inode, self.who, held);
+        held.reserve(&self.table.room, held.locks())
+    }
+
+    fn caller<'a>(&'a self, may_hold: &'a (dyn Fn() -> bool + Sync)) -> Caller<'a> {
+        Caller {
+            owner: self.who.owner(),
+            interrupted: &self.interrupted,
+            displaced: Some(&self.turns.displaced),
+            may_hold,
+        }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.table.owners().leave(self.inode, self.who);
+    }
+}

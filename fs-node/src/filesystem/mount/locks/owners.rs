@@ -1,0 +1,223 @@
+//! The owners that hold or request locks through the mount, and the turns that an owner's threads take.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dlm_locks::Owner;
+use fs_core::ranges::Ranges;
+use tokio::sync::{Mutex, MutexGuard, Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::timeout;
+
+use crate::filesystem::advisory::{HeldFile, HeldRanges, LockKind};
+use crate::filesystem::error::IoError;
+
+/// If several threads of one owner wait in one file, one waits at the server, and the others retry this often.
+const TURN: Duration = Duration::from_millis(50);
+
+/// A lock in the way: its kind, first and last byte, and its process, or 0 if that is not of this mount.
+pub(in crate::filesystem::mount) type Conflict = (LockKind, u64, u64, u32);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Who {
+    /// The kernel's lock owner. FUSE does not tell whether that is a process or, for an OFD lock, an open file.
+    Fcntl(u64),
+    /// The handle of an open file.
+    Flock(u64),
+}
+
+impl Who {
+    /// Returns its number for the lock manager, which is the same in all files and above those of the node's tasks.
+    /// It has 53 bits, which every reader of JSON keeps; exclusion does not depend on it.
+    pub(super) const fn owner(self) -> Owner {
+        const FIRST: u64 = 1 << 52;
+        let (Self::Fcntl(number) | Self::Flock(number)) = self;
+        Owner(FIRST + number % FIRST)
+    }
+}
+
+/// One owner's locks in one file.
+#[derive(Default)]
+pub(super) struct Held {
+    pub(super) ranges: HeldRanges,
+    pub(super) whole: HeldFile,
+    /// The open file and the process of the last lock.
+    pub(super) handle: u64,
+    pub(super) pid: u32,
+    reserved: Option<OwnedSemaphorePermit>,
+}
+
+impl Held {
+    /// Sets this owner's share of `room` to so many locks. Lowering it never fails.
+    pub(super) fn reserve(&mut self, room: &Arc<Semaphore>, locks: usize) -> Result<(), IoError> {
+        let had = self.reserved.as_ref().map_or(0, |had| had.num_permits());
+        let more = Arc::clone(room).try_acquire_many_owned(locks.saturating_sub(had) as u32);
+        let mut all = more.map_err(|_| IoError::TooManyLocks)?;
+        if let Some(had) = self.reserved.take() {
+            all.merge(had);
+        }
+        self.reserved = all.split(locks);
+        Ok(())
+    }
+
+    pub(super) fn locks(&self) -> usize {
+        self.ranges.blocks() + usize::from(self.whole.is_held())
+    }
+}
+
+/// Gives one request at a time an owner's locks. A request that waits for another owner makes way for the next.
+#[derive(Default)]
+pub(super) struct Turns {
+    held: Mutex<Held>,
+    pub(super) displaced: Notify,
+}
+
+impl Turns {
+    /// Waits for a turn. A displaced request is `patient`, or two waiters would displace each other without a pause.
+    pub(super) async fn take(&self, mut patient: bool) -> MutexGuard<'_, Held> {
+        if let Ok(held) = self.held.try_lock() {
+            return held;
+        }
+        let mut locking = pin!(self.held.lock());
+        loop {
+            if !std::mem::take(&mut patient) {
+                self.displaced.notify_one();
+            }
+            if let Ok(held) = timeout(TURN, &mut locking).await {
+                return held;
+            }
+        }
+    }
+}
+
+/// An owner in a file, with a copy of its state after the last turn, which can be read without waiting.
+#[derive(Default)]
+struct Entry {
+    turns: Arc<Turns>,
+    requests: usize,
+    /// `None` if it holds no lock.
+    handle: Option<u64>,
+    pid: u32,
+    ranges: Ranges,
+}
+
+#[derive(Default)]
+struct File {
+    entries: BTreeMap<Who, Entry>,
+    /// Each release in progress has a receiver.
+    releases: watch::Sender<()>,
+}
+
+/// Has an entry only while its owner has a lock or a request.
+#[derive(Default)]
+pub(super) struct Owners(HashMap<u64, File>);
+
+impl Owners {
+    /// Counts a request until [`Self::leave`]. Returns the owner's turns and the file's releases.
+    pub(super) fn enter(&mut self, inode: u64, who: Who) -> (Arc<Turns>, watch::Sender<()>) {
+        let file = self.0.entry(inode).or_default();
+        let entry = file.entries.entry(who).or_default();
+        entry.requests += 1;
+        (Arc::clone(&entry.turns), file.releases.clone())
+    }
+
+    /// Copies the state at the end of a turn.
+    pub(super) fn note(&mut self, inode: u64, who: Who, held: &Held) {
+        if let Some(file) = self.0.get_mut(&inode)
+            && let Some(entry) = file.entries.get_mut(&who)
+        {
+            entry.handle = (held.locks() > 0).then_some(held.handle);
+            entry.pid = held.pid;
+            entry.ranges.clone_from(held.ranges.ranges());
+        }
+    }
+
+    pub(super) fn leave(&mut self, inode: u64, who: Who) {
+        if let Some(file) = self.0.get_mut(&inode)
+            && let Some(entry) = file.entries.get_mut(&who)
+        {
+            entry.requests -= 1;
+            if entry.requests == 0 && entry.handle.is_none() {
+                file.entries.remove(&who);
+            }
+            if file.entries.is_empty() {
+                self.0.remove(&inode);
+            }
+        }
+    }
+
+    /// Forgets all locks. Those of an owner with a request go when that ends.
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+
+    pub(super) fn holds(&self, inode: u64, who: Who) -> bool {
+        let entry = self.0.get(&inode).and_then(|file| file.entries.get(&who));
+        entry.is_some_and(|entry| entry.handle.is_some())
+    }
+
+    pub(super) fn holds_anywhere(&self, who: Who) -> bool {
+        self.0.keys().any(|&inode| self.holds(inode, who))
+    }
+
+    pub(super) fn holding_through(&self, inode: u64, handle: u64) -> Vec<Who> {
+        let found = self
+            .of(inode)
+            .filter(|(_, entry)| entry.handle == Some(handle));
+        found.map(|(&who, _)| who).collect()
+    }
+
+    pub(super) fn in_the_way(
+        &self,
+        inode: u64,
+        who: Who,
+        range: &Range<u64>,
+        kind: LockKind,
+    ) -> Option<Conflict> {
+        let mut others = self.of(inode).filter(|&(&other, _)| other != who);
+        others.find_map(|(_, entry)| {
+            let (range, kind) = entry.ranges.in_the_way(range, kind)?;
+            Some((kind, range.start, range.end - 1, entry.pid))
+        })
+    }
+
+    fn of(&self, inode: u64) -> impl Iterator<Item = (&Who, &Entry)> {
+        self.0
+            .get(&inode)
+            .into_iter()
+            .flat_map(|file| &file.entries)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_owner_without_locks_goes_with_its_last_request() {
+        let (mut owners, who) = (Owners::default(), Who::Fcntl(1));
+        owners.enter(7, who);
+        owners.enter(7, who);
+        owners.note(7, who, &Held::default());
+        owners.leave(7, who);
+        assert_eq!(owners.of(7).count(), 1);
+        owners.leave(7, who);
+        assert!(owners.0.is_empty());
+    }
+
+    #[test]
+    fn owners_share_the_room_for_locks_and_give_it_back() {
+        let room = Arc::new(Semaphore::new(10));
+        let (mut one, mut other) = (Held::default(), Held::default());
+        one.reserve(&room, 7).expect("room");
+        other.reserve(&room, 3).expect("room");
+        let refused = other.reserve(&room, 4).expect_err("no room");
+        assert_eq!(refused.errno(), libc::ENOLCK);
+        one.reserve(&room, 6).expect("less");
+        other.reserve(&room, 4).expect("room");
+        drop((one, other));
+        assert_eq!(room.available_permits(), 10);
+    }
+}

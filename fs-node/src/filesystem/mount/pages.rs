@@ -1,0 +1,293 @@
+//! The loop around each file's [`fs_core::kernel_cache::KernelCache`], and the glocks' hooks into the kernel's caches.
+
+use std::mem::take;
+use std::ops::Range;
+use std::sync::mpsc::channel;
+use std::sync::{Arc, MutexGuard};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use dlm_locks::{GlockName, Owner, State};
+use fs_core::gfs2::disk::Dinode;
+use fs_core::kernel_cache::{Input, Kind, Output, Purpose, Request};
+
+use super::caller::is_asleep_in;
+use super::daemon::{ASLEEP_MAX, Daemon, LOOK};
+use super::inodes::{EIO, Errno, Inode, InodeState, Job};
+use super::own_calls::own_thread;
+use crate::filesystem::vfs::{KernelCaches, WriteKind};
+
+/// Keeps a file on this node, and its requests served, until it is dropped.
+pub(super) struct Loan {
+    daemon: Arc<Daemon>,
+    inode: Arc<Inode>,
+    id: u64,
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.daemon.step(&self.inode, Input::Served(self.id));
+    }
+}
+
+impl Daemon {
+    /// Waits for a file's loan, and keeps it. The caller has no holder of its glock.
+    pub(super) fn keep(self: &Arc<Self>, number: u64) -> Result<Loan, Errno> {
+        let (done, loan) = channel();
+        self.submit(number, Job::Keep(Box::new(move |it| drop(done.send(it)))));
+        loan.recv().unwrap_or(Err(EIO))
+    }
+
+    /// Hands a request to its file's machine.
+    pub(super) fn submit(self: &Arc<Self>, number: u64, job: Job) {
+        let (kind, bytes) = match &job {
+            Job::Open(_) => (Kind::Open, 0..0),
+            Job::Resize(_) => (Kind::Resize, 0..0),
+            Job::Keep(_) => (Kind::Read, 0..0),
+            Job::Read(bytes, _) => (Kind::Read, bytes.clone()),
+            Job::Write(write, _) => {
+                let (cached, append) = (write.cached, write.append);
+                let kind = match write.kind {
+                    WriteKind::WriteBack => Kind::WriteBack,
+                    _ => Kind::Write { cached, append },
+                };
+                (kind, write.offset..write.offset + write.data.len() as u64)
+            }
+            Job::Answer(..) => unreachable!("only a write becomes one"),
+        };
+        let Some(inode) = self.inodes.get(number) else {
+            return job.end();
+        };
+        let mut state = inode.state();
+        let is_lent = state.pages.loan() == State::Ex;
+        if self.check_serving().is_err() && !(kind == Kind::WriteBack && is_lent) {
+            drop(state);
+            return job.end();
+        }
+        if kind == Kind::WriteBack && state.is_revoked && self.is_shared {
+            drop(state);
+            tracing::error!(
+                inode = number,
+                "the kernel wrote a page back after the file had gone to another node, so its stores are lost and msync reports EIO; mount as root, or use Linux 6.16"
+            );
+            return job.end();
+        }
+        if let Job::Write(write, _) = &job
+            && write.cached
+            && write.append
+            && kind != Kind::WriteBack
+            && self.is_shared
+        {
+            state.append = Some(write.caller.request);
+        }
+        let fills = matches!(kind, Kind::Read | Kind::Write { cached: true, .. });
+        state.had_pages |= fills && !bytes.is_empty();
+        let id = self.new_id();
+        state.jobs.insert(id, job);
+        self.step_locked(&inode, state, Input::Arrived(Request { id, kind, bytes }));
+    }
+
+    pub(super) fn step(self: &Arc<Self>, inode: &Arc<Inode>, input: Input) {
+        self.step_locked(inode, inode.state(), input);
+    }
+
+    pub(super) fn step_locked(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        mut state: MutexGuard<'_, InodeState>,
+        input: Input,
+    ) {
+        let mut outputs = Vec::new();
+        state.pages.step(self.now(), input, &mut outputs);
+        // Loans change under the inode's mutex, so that the glock sees them in the machine's order.
+        for output in &outputs {
+            state.passes += u32::from(matches!(output, Output::Invalidate(Purpose::Pass, _)));
+            if let Output::Lend(loan) = *output {
+                state.passes = 0;
+                state.first_read.take_if(|_| loan == State::Un);
+                state.is_revoked &= loan != State::Ex;
+                self.filesystem
+                    .glocks
+                    .lend(GlockName::inode(inode.number), loan);
+            }
+        }
+        let is_forgotten = state.lookups == 0;
+        drop(state);
+        for output in outputs {
+            self.act(Arc::clone(inode), output);
+        }
+        if is_forgotten {
+            self.inodes.remove_if_unused(inode.number);
+        }
+    }
+
+    fn act(self: &Arc<Self>, inode: Arc<Inode>, output: Output) {
+        let job = |id: u64| {
+            inode
+                .state()
+                .jobs
+                .remove(&id)
+                .expect("each request has its job")
+        };
+        match output {
+            Output::Lend(_) => {}
+            Output::Acquire(state) => self.acquire(inode, state),
+            Output::Serve {
+                id,
+                suspect,
+                patches,
+            } => match job(id) {
+                Job::Open(reply) => {
+                    self.step(&inode, Input::Served(id));
+                    reply(Ok(()));
+                }
+                Job::Keep(reply) => {
+                    let daemon = Arc::clone(self);
+                    reply(Ok(Loan { daemon, inode, id }));
+                }
+                job => self.spawn(&self.transfers, move |daemon, owner| {
+                    daemon.serve(owner, &inode, (id, job), suspect, &patches);
+                }),
+            },
+            Output::Answer(id) if inode.state().repairs.contains_key(&id) => {
+                let job = job(id);
+                self.spawn(&self.transfers, move |daemon, _| {
+                    daemon.await_repair(&inode, id);
+                    job.end();
+                });
+            }
+            Output::Answer(id) => job(id).end(),
+            Output::Fail(id) => {
+                let job = job(id);
+                if let Job::Write(write, _) = &job {
+                    inode.state().end_append(write.caller);
+                }
+                job.end();
+            }
+            Output::Invalidate(purpose, pages) => {
+                let repair = match purpose {
+                    Purpose::Repair(id) => Some(id),
+                    Purpose::Pass => None,
+                };
+                inode.state().repairs.extend(repair.map(|id| (id, None)));
+                self.spawn(&self.invalidations, move |daemon, _| {
+                    let begun = repair.map(|id| (id, Some(own_thread())));
+                    inode.state().repairs.extend(begun);
+                    daemon.drop_pages(&inode, purpose, &pages);
+                    inode.state().repairs.retain(|&id, _| Some(id) != repair);
+                    daemon.step(&inode, Input::Invalidated(purpose));
+                })
+            }
+            // tokio's timers count whole milliseconds, which is longer than most of these.
+            Output::ArmTimer(at) => self.spawn(&self.transfers, move |daemon, _| {
+                let passes = inode.state().passes;
+                sleep(Duration::from_micros(at.since(daemon.now())) + back_off(passes));
+                daemon.step(&inode, Input::Timer);
+            }),
+        }
+    }
+
+    fn acquire(self: &Arc<Self>, inode: Arc<Inode>, state: State) {
+        let is_access = state == State::Sh && self.options.atime && {
+            let known = inode.state();
+            !known.is_contended() && known.jobs.values().any(|job| matches!(job, Job::Read(..)))
+        };
+        if !is_access && let Ok(_holder) = self.hold(Owner(0), inode.number, state) {
+            return self.step(&inode, Input::Granted);
+        }
+        self.spawn(&self.requests, move |daemon, owner| {
+            let (filesystem, number) = (&daemon.filesystem, inode.number);
+            let held = daemon.counters.waits.time("glock", || {
+                // The access time needs EX, which would recall the loan if it came later.
+                if is_access && let Ok(dinode) = filesystem.attributes(owner, number) {
+                    filesystem.accessed(owner, &dinode);
+                }
+                daemon.hold(owner, number, state)
+            });
+            match held {
+                Ok(_holder) => daemon.step(&inode, Input::Granted),
+                Err(_) => daemon.step(&inode, Input::Refused),
+            }
+        });
+    }
+
+    /// Waits until a write's repair has ended, or waits for the page that the writer has locked. The machine can only
+    /// guess that from the time, which a starved thread takes as well.
+    fn await_repair(&self, inode: &Inode, id: u64) {
+        let mut asleep_at = None;
+        loop {
+            let Some(thread) = inode.state().repairs.get(&id).copied() else {
+                return;
+            };
+            let is_asleep = || thread.is_some_and(|it| is_asleep_in(it, libc::SYS_writev));
+            asleep_at = is_asleep().then(|| asleep_at.unwrap_or_else(Instant::now));
+            let is_stuck =
+                || self.has_read_all() && !inode.state().pages.has_requests() && is_asleep();
+            if asleep_at.is_some_and(|at| at.elapsed() > ASLEEP_MAX || is_stuck()) {
+                return;
+            }
+            sleep(LOOK);
+        }
+    }
+
+    fn drop_pages(self: &Arc<Self>, inode: &Inode, purpose: Purpose, pages: &[Range<u64>]) {
+        self.counters.invalidations.count(match purpose {
+            Purpose::Pass => "pages",
+            Purpose::Repair(_) => "repair",
+        });
+        let duties = &self.filesystem.retirement.duties;
+        let _duty = duties.begin("taking pages back from the kernel");
+        self.counters.waits.time("invalidation", || {
+            self.await_attributes(inode.number);
+            for run in pages {
+                self.kernel().drop_pages(inode.number, run.clone());
+            }
+            inode.state().pages.drain(purpose);
+            self.await_overtaken(inode);
+        });
+    }
+}
+
+/// Returns how much later a timer fires after this many passes of one recall. On a slow machine a pass outlasts the
+/// machine's delays, so that the reads that it lets through would spoil every one.
+fn back_off(passes: u32) -> Duration {
+    let doublings = passes.checked_sub(4).map(|count| count.min(9));
+    doublings.map_or(Duration::ZERO, |count| Duration::from_micros(500 << count))
+}
+
+impl KernelCaches for Daemon {
+    fn invalidate(&self, number: u64) {
+        let Some(inode) = self.inodes.get(number) else {
+            return;
+        };
+        let mut state = inode.state();
+        state.revoked_at = self.is_shared.then(Instant::now);
+        (state.is_revoked, state.size.is_right) = (state.pages.loan() != State::Ex, false);
+        let has_listing = !self.is_shared && state.shown.iter().all(Dinode::is_directory);
+        let has_attributes = take(&mut state.has_attributes);
+        drop(state);
+        // Without other nodes, the kernel's caches stay valid until the mount stops serving. A needless notification
+        // would discard the answer that `lseek` is waiting for.
+        let is_serving = self.check_serving().is_ok();
+        if is_serving && !(self.is_shared && has_attributes) {
+            return;
+        }
+        if is_serving {
+            self.await_attributes(number);
+        }
+        self.counters.invalidations.count("attributes");
+        match has_listing {
+            true => self.kernel().drop_pages(number, 0..u64::MAX),
+            false => self.kernel().drop_attributes(number),
+        }
+    }
+
+    fn recall(self: Arc<Self>, number: u64) {
+        self.spawn(&self.recalls, move |daemon, _| {
+            if let Some(inode) = daemon.inodes.get(number) {
+                daemon.step(&inode, Input::Recalled);
+                daemon.recall_names(&inode);
+            }
+        });
+    }
+}

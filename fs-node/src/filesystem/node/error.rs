@@ -1,0 +1,58 @@
+//! The errors of a node as a whole.
+
+use dlm_locks::{Client, ConnectError, LockError, SessionLost};
+use fs_core::limits::PAGE_BYTES;
+
+use crate::filesystem::cache::OpenError;
+use crate::filesystem::error::IoError;
+use crate::filesystem::store::VolumeError;
+
+/// A node that cannot start, map or stop.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    #[error(transparent)]
+    Volume(#[from] VolumeError),
+    #[error(transparent)]
+    Userfaultfd(#[from] OpenError),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error("the lockspace cannot be opened: {0}")]
+    Lockspace(LockError),
+    /// Another node holds an exclusive claim.
+    #[error("{0}")]
+    Claimed(String),
+    /// The session with the cluster is over.
+    #[error(transparent)]
+    Lost(#[from] SessionLost),
+    /// The node was started without `allow_faults`.
+    #[error(
+        "the storage does not fail on request, since the node was started without leave to do so"
+    )]
+    NoFaults,
+    /// The range of a mapping is invalid.
+    #[error(
+        "a mapping of inode {inode}: offset {offset} and length {len} must be multiples of {PAGE_BYTES}, and not empty"
+    )]
+    Range {
+        inode: u64,
+        /// The mapping's first byte.
+        offset: u64,
+        len: usize,
+    },
+    #[error(transparent)]
+    Io(#[from] IoError),
+    /// The operating system refused.
+    #[error("{what}: {source}")]
+    System {
+        /// The attempted operation.
+        what: &'static str,
+        source: std::io::Error,
+    },
+}
+
+impl NodeError {
+    /// Explains why a lockspace cannot be opened, with the missing right if a server has named one.
+    pub(super) fn opening(client: &Client, error: LockError) -> Self {
+        client.denial().map_or(Self::Lockspace(error), Self::from)
+    }
+}

@@ -1,0 +1,295 @@
+//! Ties a lockspace to one volume and the volume to that lockspace, with the sectors of [`fs_core::tenure`].
+//!
+//! Every node holds one lock in PR, whose value is the tenure's number. A node that gets it in EX is the first, and
+//! bids for the volume. Any other node's failed try makes the holders beat, and it joins once it has seen that on its
+//! own device. A copy of the volume has the same UUID, journals and tenure, but no beat arrives on it.
+//!
+//! The lock lies in the nodes' lockspace. In the volume's own, a node could be assigned a replay before its proof.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use std::{io, mem};
+
+use dlm_admin::inspect::{self, ClusterSession};
+use dlm_admin::nodes::nodes_lockspace;
+use dlm_locks::{Client, Guard, LockError, Lockspace, Mode, RequestFlags, internal};
+use fs_core::tenure::{Bid, Owner};
+use tokio::runtime::{Handle, Runtime};
+use tokio::sync::Notify;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{sleep, timeout};
+
+use super::{Cancel, NodeConfig, NodeError, recover};
+use crate::filesystem::error::IoError;
+use crate::filesystem::store::tenure::{self, Tenure};
+use crate::filesystem::store::{Door, LeaseTimer, Store, VolumeError};
+use crate::filesystem::vfs::Retirement;
+use crate::filesystem::volume::Volume;
+
+const RESOURCE: &str = "tenure";
+
+/// A newcomer's first pause between two looks for a beat. Each is that much longer than the one before.
+const PROOF_PAUSE: Duration = Duration::from_millis(2);
+/// After so many looks it asks for a beat again.
+const PROOF_LOOKS: u32 = 16;
+
+/// How long a leaving node waits for the servers to say whether it is the last.
+const LEAVING_MAX: Duration = Duration::from_secs(2);
+
+/// The task that beats for this node.
+pub(super) struct Membership {
+    task: Mutex<Option<JoinHandle<()>>>,
+    stopping: Arc<Notify>,
+}
+
+impl Membership {
+    /// Opens the door for writes, once the node has proved that its device and its lockspace belong together.
+    pub(super) fn enter(
+        config: &NodeConfig,
+        volume: &Arc<Volume>,
+        retirement: &Arc<Retirement>,
+        cancel: &Cancel,
+    ) -> Result<Self, NodeError> {
+        let (client, door) = (&retirement.client, volume.door());
+        door.set_lease(
+            LeaseTimer::start(client).map_err(|source| NodeError::System {
+                what: "starting the lease's timer",
+                source,
+            })?,
+        );
+        let newcomer = Newcomer {
+            config,
+            volume,
+            client,
+            cancel,
+            lockspace: config.lockspace_of(volume.superblock()),
+        };
+        let nodes = newcomer.wait(client.lockspace(&nodes_lockspace(&newcomer.lockspace)))?;
+        let nodes = nodes.map_err(|error| NodeError::opening(client, error))?;
+        let (guard, tenure) = newcomer.prove(&nodes)?;
+        door.set_tenure(Arc::clone(&tenure));
+        let stopping = Arc::new(Notify::new());
+        let member = Member {
+            nodes,
+            tenure,
+            volume: Arc::clone(volume),
+            retirement: Arc::clone(retirement),
+        };
+        let task = tokio::spawn(member.run(guard, Arc::clone(&stopping)));
+        Ok(Self {
+            task: Mutex::new(Some(task)),
+            stopping,
+        })
+    }
+
+    /// Stops beating, and frees the volume if no other node is left. The node must have made its last write.
+    pub(super) fn leave(&self, runtime: &Runtime) {
+        self.stopping.notify_one();
+        let task = self.task.lock();
+        if let Some(task) = task.unwrap_or_else(PoisonError::into_inner).take() {
+            // A panic of the task has already been printed.
+            let _ = runtime.block_on(task);
+        }
+    }
+}
+
+/// A node that has yet to prove which volume it sees.
+struct Newcomer<'a> {
+    config: &'a NodeConfig,
+    volume: &'a Volume,
+    client: &'a Client,
+    cancel: &'a Cancel,
+    lockspace: String,
+}
+
+impl Newcomer<'_> {
+    /// Begins a tenure or joins the lockspace's. Waits while the lockspace has only dead nodes that are not fenced.
+    fn prove(&self, nodes: &Lockspace) -> Result<(Guard, Arc<Tenure>), NodeError> {
+        let bid = tenure::begin_bid(self.door()).map_err(|error| self.failed(error))?;
+        let mut silent: Option<(u64, Instant)> = None;
+        loop {
+            let mut last = tenure::read_beat(self.door()).map_err(|error| self.failed(error))?;
+            let flags = RequestFlags::NOQUEUE | RequestFlags::NOQUEUEBAST;
+            match self.wait(nodes.request(RESOURCE, Mode::Ex, flags, dlm_locks::Owner(0)))? {
+                Ok(guard) => return self.begin(guard, bid),
+                Err(LockError::TryFailed) => {}
+                Err(error) => return Err(NodeError::Lockspace(error)),
+            }
+            for look in 1..=PROOF_LOOKS {
+                let beat = tenure::read_beat(self.door()).map_err(|error| self.failed(error))?;
+                if mem::replace(&mut last, beat) != beat
+                    && let Some(joined) = self.join(nodes, beat.tenure)?
+                {
+                    return Ok(joined);
+                }
+                self.wait(sleep(PROOF_PAUSE * look))?;
+            }
+            self.refuse_if_ignored(&mut silent)?;
+        }
+    }
+
+    /// Joins the lockspace's tenure, if that is the one whose beat has just arrived on the device.
+    fn join(
+        &self,
+        nodes: &Lockspace,
+        beating: u64,
+    ) -> Result<Option<(Guard, Arc<Tenure>)>, NodeError> {
+        let guard = self.wait(nodes.lock_with_value(RESOURCE, Mode::Pr))?;
+        let guard = guard.map_err(NodeError::Lockspace)?;
+        let number = beating.to_be_bytes();
+        let is_ours = guard
+            .value()
+            .is_some_and(|value| value.whatever_it_is().starts_with(&number));
+        let owner = self.owner()?.filter(|one| is_ours && one.tenure == beating);
+        Ok(owner.map(|owner| (guard, Arc::new(Tenure::new(&owner, self.client.id())))))
+    }
+
+    /// Refuses the volume if one node of the lockspace has renewed its lease for a whole lease without a beat arriving.
+    fn refuse_if_ignored(&self, silent: &mut Option<(u64, Instant)>) -> Result<(), NodeError> {
+        let whole = self.client.lease()?.whole;
+        let mut live = self.sessions()?;
+        live.retain(|one| one.state == "live");
+        let Some(node) = live.first() else {
+            return Ok(());
+        };
+        let known = silent.filter(|&(session, _)| session == node.session);
+        let (_, since) = *silent.insert(known.unwrap_or_else(|| (node.session, Instant::now())));
+        let left = Duration::from_micros(node.lease_left_us.unwrap_or_default());
+        if since.elapsed() < whole || left < whole / 2 {
+            return Ok(());
+        }
+        Err(self.refused(format!(
+            "{} has another volume mounted in the lockspace {}, or its device hangs; give a copy or a volume of the \
+             same name a lockspace of its own with --lockspace NAME, or read it with --read-only",
+            node.name, self.lockspace
+        )))
+    }
+
+    /// Bids for the volume as the lockspace's first node, which holds the lock in EX.
+    fn begin(&self, mut guard: Guard, bid: Bid) -> Result<(Guard, Arc<Tenure>), NodeError> {
+        let drawn = internal::draw().map_err(|error| self.failed(error))?;
+        let lease_us = self.client.lease()?.whole.as_micros();
+        let owner = Owner {
+            tenure: drawn.seed.max(1),
+            lease_us: lease_us.try_into().unwrap_or(u64::MAX),
+            fenced: self.config.fenced,
+            servers: self.config.servers.to_string(),
+            lockspace: self.lockspace.clone(),
+            lock_table: self.volume.superblock().lock_table.clone(),
+            node: self.config.name.clone(),
+        };
+        self.refuse_if_unfenced(&owner)?;
+        let pause = |length| self.wait(sleep(length)).map_err(io::Error::other);
+        let is_free = tenure::run_bid(self.door(), bid, Some(&owner), pause);
+        if !is_free.map_err(|error| self.failed(error))? {
+            let other = self.owner()?.filter(|other| other.tenure != owner.tenure);
+            let who = other.map_or_else(|| "another cluster".into(), |one| one.to_string());
+            return Err(self.refused(format!(
+                "{who} has it mounted; give that cluster's --endpoints and --lockspace, or unmount it there first"
+            )));
+        }
+        let tenure = Tenure::new(&owner, self.client.id());
+        tenure
+            .beat(self.door())
+            .map_err(|error| self.failed(error))?;
+        // This is not cancelled, so that the node gets to free the volume again.
+        let storing = guard.convert_storing(Mode::Pr, owner.tenure.to_be_bytes());
+        Handle::current()
+            .block_on(storing)
+            .map_err(NodeError::Lockspace)?;
+        Ok((guard, Arc::new(tenure)))
+    }
+
+    /// Refuses a volume whose nodes need a fence that this cluster knows nothing of. A paused machine is silent too.
+    fn refuse_if_unfenced(&self, own: &Owner) -> Result<(), NodeError> {
+        let other = self.owner()?;
+        let Some(other) = other.filter(|other| other.fenced && other.servers != own.servers) else {
+            return Ok(());
+        };
+        if !self.sessions()?.is_empty() || !recover::has_dirty_journal(self.volume)? {
+            return Ok(());
+        }
+        Err(self.refused(format!(
+            "{other} has it mounted with --fenced, or had when it crashed; give that cluster's --endpoints, or run \
+             fs-node replay if you know that all its machines are off"
+        )))
+    }
+
+    /// Lists the sessions that have the volume's lockspace open, or none if the servers do not say.
+    fn sessions(&self) -> Result<Vec<ClusterSession>, NodeError> {
+        let status = self.wait(inspect::cluster(self.client.servers()))?;
+        let mut sessions = status.map(|status| status.sessions).unwrap_or_default();
+        sessions.retain(|one| one.lockspaces.contains(&self.lockspace));
+        Ok(sessions)
+    }
+
+    fn door(&self) -> &Door {
+        self.volume.door()
+    }
+
+    fn owner(&self) -> Result<Option<Owner>, NodeError> {
+        tenure::read_owner(self.door()).map_err(|error| self.failed(error))
+    }
+
+    fn wait<T>(&self, work: impl Future<Output = T>) -> Result<T, IoError> {
+        Handle::current().block_on(self.cancel.or(work))
+    }
+
+    fn refused(&self, why: String) -> NodeError {
+        self.failed(io::Error::new(io::ErrorKind::ResourceBusy, why))
+    }
+
+    fn failed(&self, error: io::Error) -> NodeError {
+        let path = self.config.volume.clone();
+        match error.downcast::<IoError>() {
+            Ok(cancelled) => cancelled.into(),
+            Err(source) => VolumeError::Open { path, source }.into(),
+        }
+    }
+}
+
+/// A node of the tenure.
+struct Member {
+    nodes: Lockspace,
+    tenure: Arc<Tenure>,
+    volume: Arc<Volume>,
+    retirement: Arc<Retirement>,
+}
+
+impl Member {
+    async fn run(self, mut guard: Guard, stopping: Arc<Notify>) {
+        loop {
+            tokio::select! {
+                () = stopping.notified() => break,
+                () = sleep(self.tenure.period()) => {}
+                asked = guard.blocked() => {
+                    if asked.is_none() {
+                        // The session has ended, which is reported elsewhere.
+                        return;
+                    }
+                    // Only after a grant does a lock get the next callback. The beats must not wait for it.
+                    let _ = timeout(self.tenure.period(), guard.convert(Mode::Pr)).await;
+                }
+            }
+            self.on_device(Tenure::beat).await;
+            if let Some(why) = self.tenure.lost() {
+                return self.retirement.withdraw(&self.volume, why);
+            }
+        }
+        let is_last = async {
+            guard.unlock().await?;
+            self.nodes.try_lock(RESOURCE, Mode::Ex).await
+        };
+        if let Ok(Ok(_last)) = timeout(LEAVING_MAX, is_last).await {
+            self.on_device(Tenure::end).await;
+        }
+    }
+
+    /// Runs `work` on a thread that may block. A failure is left to the next write, which then has to beat itself.
+    async fn on_device(&self, work: fn(&Tenure, &dyn Store) -> io::Result<()>) {
+        let (tenure, volume) = (Arc::clone(&self.tenure), Arc::clone(&self.volume));
+        if let Ok(Err(error)) = spawn_blocking(move || work(&tenure, volume.door())).await {
+            tracing::debug!(%error, "the node cannot write its tenure");
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Mounting: takes a journal, and replays all dirty journals that have no owner.
+//!
+//! A journal belongs to the node that holds its glock in EX. A mounting node takes the first free one, and replays it
+//! if it is dirty. After the whole cluster went down, the first node replays the others too. One glock serializes all
+//! mounts. A node runs the replays assigned to it on opening the lockspace before it takes any lock
+//! ([`super::recover`]).
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use dlm_locks::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest};
+use dlm_locks::{
+    Client, ClusterOptions, GlockName, GlockType, HolderFlags, LockError, Lockspace, Owner, Role,
+    SessionId, State,
+};
+use fs_core::gfs2::disk::StatfsChange;
+use fs_core::gfs2::journal;
+use tokio::runtime::Handle;
+use tokio::time::sleep;
+
+use super::recover::MOUNT;
+use super::{Cancel, NodeConfig, NodeError};
+use crate::filesystem::cache::{ALL, Cache};
+use crate::filesystem::error::IoError;
+use crate::filesystem::store::VolumeError;
+use crate::filesystem::vfs::{Filesystem, Groups, Hooks, Orphans, Quotas, Retirement};
+use crate::filesystem::volume::{Log, Uncached, Volume};
+
+/// Above this many glocks, a node drops the least recently used. A file has two, and each takes about 1 KiB.
+const GLOCKS_KEPT: usize = 1 << 18;
+
+/// How long a node waits for a journal. Its predecessor's becomes free after the fence and the replay.
+const JOURNAL_WAIT_MAX: Duration = Duration::from_secs(60);
+const JOURNAL_WAIT: Duration = Duration::from_millis(100);
+
+/// The ownership of a journal. On a read-only volume a node owns none.
+#[derive(Default)]
+pub(super) struct Mounted {
+    number: usize,
+    holders: Mutex<Option<Holders>>,
+    /// Journals that were dirty and unowned at mount.
+    found_dirty: u64,
+    /// Whether an unowned journal had unpublished statfs changes at mount: the node that replayed it left too soon.
+    found_counts: bool,
+}
+
+/// The glocks that a journal's owner holds while the volume is mounted.
+struct Holders {
+    _journal: Holder,
+    /// The file with the owner's statfs changes. The journal's next owner reads it, and a replay writes it bypassing
+    /// all caches, so no other node may cache it.
+    _numbers: Holder,
+    /// The file with the owner's quota changes, held for the same reason.
+    _quotas: Holder,
+}
+
+/// Opens the volume's lockspace, in which a dead node's locks stay until its journal is replayed.
+pub(super) async fn open_lockspace(
+    client: &Client,
+    name: &str,
+    fenced: bool,
+) -> Result<Lockspace, LockError> {
+    let options = ClusterOptions {
+        fenced,
+        replayed: true,
+        ..ClusterOptions::default()
+    };
+    client.lockspace_with(name, options).await
+}
+
+pub(super) const fn journal_glock(number: usize) -> GlockName {
+    GlockName {
+        kind: GlockType::Journal,
+        number: number as u64,
+    }
+}
+
+/// Mounts the volume for a session that has its lockspace open.
+pub(super) fn mount(
+    config: &NodeConfig,
+    cache: Arc<Cache>,
+    retirement: Arc<Retirement>,
+    lockspace: &Lockspace,
+    cancel: &Cancel,
+) -> Result<(Arc<Filesystem>, Mounted), NodeError> {
+    let volume = Arc::clone(&cache.volume);
+    let orphans = Orphans::new();
+    let hooks = Hooks {
+        wanted: orphans.wanted(),
+        volume: Arc::clone(&volume),
+        cache: Arc::clone(&cache),
+        retirement: Arc::clone(&retirement),
+    };
+    let glock_config = GlockConfig {
+        hold: config.hold,
+        instantiate: false,
+        ..GlockConfig::default()
+    };
+    let glocks = Glocks::new(lockspace, Arc::new(hooks), glock_config);
+    glocks.shrink_above(GLOCKS_KEPT);
+    // It is not cached, so that a dead node has it only if it died while it mounted.
+    let one = lock(&glocks, MOUNT, HolderFlags::NOCACHE, cancel).map_err(IoError::from)?;
+    // No glock protects the blocks that were read so far.
+    volume.forget_all();
+    let (mounted, quotas) = if volume.store().is_read_only() {
+        (Mounted::default(), None)
+    } else {
+        let mounted = claim(&volume, &glocks, cancel)?;
+        let quotas = Quotas::new(config.quotas, &volume, mounted.number);
+        let quotas = quotas.map_err(VolumeError::from)?;
+        // This is the last step that can fail: until here the journal is clean, and the node can simply leave.
+        open_log(&volume, mounted.number, retirement.client.id())?;
+        (mounted, quotas)
+    };
+    let journals = volume.system().journals.len();
+    let filesystem = Arc::new(Filesystem {
+        quotas,
+        groups: Groups::new(volume.index().groups().len(), mounted.number, journals),
+        volume,
+        cache,
+        glocks,
+        orphans,
+        retirement,
+    });
+    let written = Arc::clone(&filesystem.cache);
+    filesystem.volume.log().set_data(move |number| {
+        let inode = written.cached(number);
+        inode.map_or(Ok(()), |inode| inode.write_back(ALL))
+    });
+    drop(one);
+    Ok((filesystem, mounted))
+}
+
+fn lock(
+    glocks: &Glocks,
+    name: GlockName,
+    flags: HolderFlags,
+    cancel: &Cancel,
+) -> Result<Holder, GlockError> {
+    let asking = glocks.lock_async(HolderRequest {
+        name,
+        state: State::Ex,
+        flags,
+        owner: Owner(0),
+        role: Role::Operation,
+    });
+    let answer = Handle::current().block_on(cancel.or(asking));
+    answer.unwrap_or(Err(GlockError::Interrupted))
+}
+
+/// Takes a journal, and replays all dirty journals that have no owner.
+fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, NodeError> {
+    let journals = volume.system().journals.len();
+    let until = Instant::now() + JOURNAL_WAIT_MAX;
+    let mut own: Option<Mounted> = None;
+    let (mut found_dirty, mut found_counts) = (0, false);
+    loop {
+        for number in 0..journals {
+            let flags = HolderFlags::TRY | HolderFlags::NOCACHE;
+            let holder = match lock(glocks, journal_glock(number), flags, cancel) {
+                Ok(holder) => holder,
+                Err(GlockError::TryFailed) => continue,
+                Err(error) => return Err(IoError::from(error).into()),
+            };
+            found_dirty += u64::from(super::recover::replay(volume, number)?);
+            let files = volume.system().journals[number];
+            if own.is_some() {
+                let left = journal::numbers(&Uncached::new(volume), files.statfs);
+                found_counts |= left.is_ok_and(|left| left != StatfsChange::default());
+            } else {
+                let hold = |file| {
+                    let holder = lock(glocks, GlockName::inode(file), HolderFlags::empty(), cancel);
+                    holder.map_err(IoError::from)
+                };
+                let holders = Holders {
+                    _journal: holder,
+                    _numbers: hold(files.statfs)?,
+                    _quotas: hold(files.quota)?,
+                };
+                own = Some(Mounted {
+                    number,
+                    holders: Mutex::new(Some(holders)),
+                    ..Mounted::default()
+                });
+            }
+        }
+        match own {
+            Some(own) => {
+                return Ok(Mounted {
+                    found_dirty,
+                    found_counts,
+                    ..own
+                });
+            }
+            None if Instant::now() < until => {
+                Handle::current().block_on(cancel.or(sleep(JOURNAL_WAIT)))?;
+            }
+            None => return Err(VolumeError::Journals { journals }.into()),
+        }
+    }
+}
+
+/// Opens the clean journal `number` for writing. The caller holds its glocks.
+fn open_log(volume: &Volume, number: usize, session: SessionId) -> Result<(), VolumeError> {
+    let files = volume.system().journals[number];
+    let journal = journal::Journal::find(volume, files)?;
+    let head = journal::look(&Uncached::new(volume), &journal)?;
+    let local = journal::numbers(volume, files.statfs)?;
+    let machine = journal::Log::new(journal, &head, local).of_session(session.0);
+    volume.set_log(Log::new(machine));
+    // From here on, a survivor can identify the journal's owner.
+    volume.log().claim(volume).map_err(VolumeError::Write)
+}
+
+impl Mounted {
+    pub(super) const fn journal(&self) -> usize {
+        self.number
+    }
+
+    /// Returns how many journals were dirty and unowned at mount.
+    pub(super) const fn found_dirty(&self) -> u64 {
+        self.found_dirty
+    }
+
+    /// Returns whether an unowned journal showed at mount that a dead node's work is unfinished.
+    pub(super) const fn found_unfinished(&self) -> bool {
+        self.found_dirty > 0 || self.found_counts
+    }
+
+    /// Writes everything back, publishes the node's quota and statfs changes, and leaves a clean journal.
+    fn unmount(&self, filesystem: &Filesystem) -> Result<(), IoError> {
+        let volume = &filesystem.volume;
+        if volume.store().is_read_only() {
+            return Ok(());
+        }
+        loop {
+            filesystem.settle_all(Owner(0))?;
+            filesystem.publish_quotas()?;
+            filesystem.publish_numbers(Owner(0), self.number, Duration::MAX)?;
+            filesystem.sync_all()?;
+            let ended = volume.log().end(volume);
+            if ended.map_err(|error| filesystem.failed(&error))? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Unmounts, and releases all glocks.
+    pub(super) fn leave(&self, filesystem: &Filesystem) -> Result<(), IoError> {
+        filesystem.orphans.stop();
+        let result = self.unmount(filesystem);
+        filesystem.cache.close_all();
+        let holders = self.holders.lock();
+        drop(holders.unwrap_or_else(PoisonError::into_inner).take());
+        filesystem.orphans.end();
+        filesystem.glocks.release_all();
+        result
+    }
+}

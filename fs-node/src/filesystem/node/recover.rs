@@ -1,0 +1,270 @@
+//! Replays the journals of dead nodes before their locks are released.
+//!
+//! The cluster assigns each replay to a survivor ([`Lockspace::replay_wanted`]), which finds the journal by the session
+//! number in its headers. The survivor takes no glock: the dead node's locks stay until the replay is reported, so no
+//! node accesses those blocks meanwhile.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+
+use dlm_admin::inspect::{self, Resource};
+use dlm_locks::{GlockName, GlockType, LockError, Lockspace, Mode, SessionId};
+use fs_core::gfs2::System;
+use fs_core::gfs2::disk::LogFlags;
+use fs_core::gfs2::journal::{self, Head};
+use tokio::runtime::{Handle, Runtime};
+use tokio::sync::Notify;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::sleep;
+
+use super::NodeError;
+use crate::filesystem::store::{VolumeError, lone_session};
+use crate::filesystem::vfs::{Filesystem, Retirement};
+use crate::filesystem::volume::{Uncached, Volume, now};
+
+const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(100);
+
+/// gfs2's `GFS2_MOUNT_LOCK`. A node holds it from before it takes a journal until that names its session.
+pub(super) const MOUNT: GlockName = GlockName {
+    kind: GlockType::Nondisk,
+    number: 0,
+};
+
+/// The task that runs the replays assigned to this node. It starts before the node has a journal, because the node may
+/// be waiting for a dead node's journal with no other node left to replay it.
+pub(super) struct Recovery {
+    task: Mutex<Option<JoinHandle<()>>>,
+    stopping: Arc<Notify>,
+    replayed: Arc<AtomicU64>,
+    filesystem: Arc<OnceLock<Weak<Filesystem>>>,
+}
+
+impl Recovery {
+    /// Starts the task. `replayed` counts the journals replayed so far.
+    pub(super) fn start(
+        replayed: u64,
+        volume: &Arc<Volume>,
+        retirement: &Arc<Retirement>,
+        lockspace: &Lockspace,
+    ) -> Self {
+        let replayed = Arc::new(AtomicU64::new(replayed));
+        let filesystem = Arc::new(OnceLock::new());
+        let stopping = Arc::new(Notify::new());
+        let waiting = wait(
+            Arc::clone(&stopping),
+            Arc::clone(volume),
+            Arc::clone(retirement),
+            lockspace.clone(),
+            Arc::clone(&replayed),
+            Arc::clone(&filesystem),
+        );
+        Self {
+            task: Mutex::new(Some(Handle::current().spawn(waiting))),
+            stopping,
+            replayed,
+            filesystem,
+        }
+    }
+
+    /// Records that the volume is mounted, so that later replays also complete the dead node's unfinished work. Starts
+    /// that now if this node has replayed a journal, or the mount has `found_unfinished` work.
+    pub(super) fn mounted(&self, filesystem: &Arc<Filesystem>, found_unfinished: bool) {
+        let first = self.filesystem.set(Arc::downgrade(filesystem));
+        assert!(first.is_ok(), "a node mounts once");
+        if found_unfinished || self.replayed() > 0 {
+            filesystem.after_replay();
+        }
+    }
+
+    /// Returns how many journals this node has replayed for others.
+    pub(super) fn replayed(&self) -> u64 {
+        self.replayed.load(Ordering::Relaxed)
+    }
+
+    /// Stops the task after any replay in progress. A replay assigned later is reassigned only when this session ends.
+    /// Until then it can block any node, including this one.
+    pub(super) fn stop(&self, runtime: &Runtime) {
+        self.stopping.notify_one();
+        let task = self
+            .task
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
+        if let Some(task) = task {
+            // A panic of the task has already been printed.
+            let _ = runtime.block_on(task);
+        }
+    }
+}
+
+async fn wait(
+    stopping: Arc<Notify>,
+    volume: Arc<Volume>,
+    retirement: Arc<Retirement>,
+    lockspace: Lockspace,
+    replayed: Arc<AtomicU64>,
+    filesystem: Arc<OnceLock<Weak<Filesystem>>>,
+) {
+    loop {
+        let order = tokio::select! {
+            // The cluster refuses the goodbye of a session that owes a replay.
+            biased;
+            order = lockspace.replay_wanted() => order,
+            () = stopping.notified() => return,
+        };
+        // The session has ended, which is reported elsewhere.
+        let Ok(order) = order else { return };
+        let _duty = retirement.duties.begin("replaying a journal");
+        let (volume_of_dead, locks) = (Arc::clone(&volume), lockspace.clone());
+        let done = spawn_blocking(move || {
+            let heads = heads(&volume_of_dead, volume_of_dead.system());
+            let heads = heads.map_err(|error| error.to_string())?;
+            check_found(&heads, &locks, order.dead)?;
+            replay_of(&volume_of_dead, &heads, order.dead).map_err(|error| error.to_string())
+        });
+        let done = done.await;
+        let journals = match done {
+            Ok(Ok(journals)) => journals,
+            Ok(Err(error)) => {
+                let why = format!("the journal of {} cannot be replayed: {error}", order.name);
+                retirement.withdraw(&volume, &why);
+                return;
+            }
+            Err(error) => {
+                // Otherwise the runtime ends, and the session with it.
+                if error.is_panic() {
+                    let why = format!("the replay of the journal of {} has panicked", order.name);
+                    retirement.withdraw(&volume, &why);
+                }
+                return;
+            }
+        };
+        replayed.fetch_add(journals, Ordering::Relaxed);
+        // If this session ends before it can report, the cluster reassigns the replay.
+        if report(&lockspace, order.dead).await.is_err() {
+            continue;
+        }
+        if let Some(filesystem) = filesystem.get().and_then(Weak::upgrade) {
+            filesystem.after_replay();
+        }
+    }
+}
+
+/// Reports a replay, retrying while the session is busy: the dead node's locks stay blocked until the report arrives.
+async fn report(lockspace: &Lockspace, dead: SessionId) -> Result<(), LockError> {
+    loop {
+        match lockspace.replayed(dead).await {
+            Err(LockError::QueueFull | LockError::InFlight) => sleep(REPORT_AGAIN_AFTER).await,
+            reported => return reported,
+        }
+    }
+}
+
+/// Replays the journals of the session `dead`, and returns their count. A journal whose replay fails stays dirty.
+fn replay_of(volume: &Volume, heads: &[Head], dead: SessionId) -> Result<u64, VolumeError> {
+    let mut replayed = 0;
+    for (number, head) in heads.iter().enumerate() {
+        if head.session == dead.0 && !head.is_clean() {
+            replay(volume, number)?;
+            replayed += 1;
+        }
+    }
+    Ok(replayed)
+}
+
+/// Reads the newest header of each journal.
+fn heads(volume: &Volume, system: &System) -> Result<Vec<Head>, VolumeError> {
+    let raw = Uncached::new(volume);
+    let head = |&files| Ok(journal::look(&raw, &journal::Journal::find(&raw, files)?)?);
+    system.journals.iter().map(head).collect()
+}
+
+/// Returns whether a journal is dirty. It needs no lock, and may be called before the node has found the system files.
+pub(super) fn has_dirty_journal(volume: &Volume) -> Result<bool, VolumeError> {
+    let system = System::find(&Uncached::new(volume), volume.superblock())?;
+    Ok(heads(volume, &system)?.iter().any(|head| !head.is_clean()))
+}
+
+/// Fails if the session `dead` owned a journal, and this volume shows neither that nor an earlier replay of it. Its
+/// changes are then on another volume or destroyed, and its locks must stay.
+fn check_found(heads: &[Head], lockspace: &Lockspace, dead: SessionId) -> Result<(), String> {
+    if heads.iter().any(|head| head.session == dead.0) {
+        return Ok(());
+    }
+    let Some(number) = Handle::current().block_on(journal_of(lockspace, dead)) else {
+        return Ok(());
+    };
+    let is_replayed = |head: &Head| head.flags.contains(LogFlags::RECOVERY);
+    if heads.get(number).is_some_and(is_replayed) {
+        return Ok(());
+    }
+    Err(format!(
+        "the dead node had journal {number}, but on this device that journal is not its own; check that all nodes \
+         see the same volume"
+    ))
+}
+
+/// Returns the journal of a dead node that had finished mounting, as its locks show.
+async fn journal_of(lockspace: &Lockspace, dead: SessionId) -> Option<usize> {
+    let glock = |resource: &Resource| {
+        let mut locks = resource.locks.iter();
+        let is_held = locks.any(|lock| lock.session == dead.0 && lock.granted == Some(Mode::Ex));
+        GlockName::of_resource(&resource.object.name).filter(|_| is_held)
+    };
+    let is_wanted = |one: &Resource| {
+        glock(one).is_some_and(|name| name == MOUNT || name.kind == GlockType::Journal)
+    };
+    let held = inspect::search(lockspace.client().servers(), lockspace.name(), is_wanted).await;
+    let held = held.inspect_err(
+        |error| tracing::warn!(%error, "a dead node left no journal, and the servers cannot say whether it had one"),
+    );
+    match held.ok()?.iter().filter_map(glock).collect::<Vec<_>>()[..] {
+        [journal] if journal != MOUNT => journal.number.try_into().ok(),
+        _ => None,
+    }
+}
+
+/// Replays the journal `number` if it is dirty, and returns whether it was. The journal must have no writer: its owner
+/// is dead and fenced, or has left.
+pub(super) fn replay(volume: &Volume, number: usize) -> Result<bool, VolumeError> {
+    let raw = Uncached::new(volume);
+    let files = volume.system().journals[number];
+    let found = journal::Journal::find(&raw, files)?;
+    let head = journal::look(&raw, &found)?;
+    if head.is_clean() {
+        return Ok(false);
+    }
+    lone_session::check_ended(head.session)?;
+    let replay = journal::replay(&raw, &found, &head, volume.length())?;
+    journal::recover(&raw, &replay, now(), LogFlags::USERSPACE)?;
+    tracing::info!(
+        journal = number,
+        flushes = replay.flushes,
+        blocks = replay.found,
+        revoked = replay.revoked,
+        "replayed a journal that was left dirty"
+    );
+    Ok(true)
+}
+
+/// Runs the replays assigned to this session when it opened the lockspace, before it takes a lock there. Returns the
+/// number of journals replayed.
+pub(super) fn replay_owed(volume: &Volume, lockspace: &Lockspace) -> Result<u64, NodeError> {
+    let runtime = Handle::current();
+    let mut replayed = 0;
+    for _ in lockspace.replays() {
+        // Each replay is also queued as an order, which must be consumed.
+        let order = runtime.block_on(lockspace.replay_wanted())?;
+        let heads = heads(volume, volume.system())?;
+        // No node is alive, so the volume may have been repaired or made anew. If this is a copy instead, the original
+        // loses nothing: its first node replays every dirty journal.
+        if let Err(error) = check_found(&heads, lockspace, order.dead) {
+            tracing::warn!(%error, "the journal of {} is not replayed", order.name);
+        }
+        replayed += replay_of(volume, &heads, order.dead)?;
+        let told = runtime.block_on(lockspace.replayed(order.dead));
+        told.map_err(NodeError::Lockspace)?;
+    }
+    Ok(replayed)
+}

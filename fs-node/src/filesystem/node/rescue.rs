@@ -1,0 +1,102 @@
+//! Prepares a volume that must not be written. Names and data need none of the system files, so damage to those costs
+//! only a warning.
+
+use std::io;
+use std::sync::Arc;
+
+use fs_core::gfs2::disk::{LogFlags, StatfsChange};
+use fs_core::gfs2::journal::{self, Head, Journal, Replay};
+use fs_core::gfs2::{Blocks, Error, JournalFiles, System};
+
+use super::NodeError;
+use crate::filesystem::store::{Overlay, Sectors, Store, VolumeError};
+use crate::filesystem::volume::{Log, Uncached, Volume, now};
+
+/// Opens the volume as it would be after a replay of all journals.
+pub(super) fn open(device: Arc<dyn Store>) -> Result<Volume, NodeError> {
+    let device: Arc<dyn Store> = Arc::new(Sectors(device));
+    let what = "replaying the journals in memory";
+    let overlay = replay_all(&Volume::open(Arc::clone(&device), None)?, device);
+    let overlay = overlay.map_err(|source| NodeError::System { what, source })?;
+    let volume = Volume::open(Arc::new(overlay), None)?;
+    if let Err(error) = find_system(&volume) {
+        tracing::warn!("{error}; going on without its system files");
+        volume.do_without_system();
+    }
+    volume.set_log(idle_log(&volume));
+    Ok(volume)
+}
+
+/// Also reads the statfs counts, because some programs give up if statfs(2) fails.
+fn find_system(volume: &Volume) -> Result<(), VolumeError> {
+    journal::numbers(volume, System::find(volume, volume.superblock())?.statfs)?;
+    volume.find_system()
+}
+
+fn replay_all(volume: &Volume, device: Arc<dyn Store>) -> io::Result<Overlay> {
+    let raw = Uncached::new(volume);
+    let mut overlay = Overlay::new(device, volume.geometry().block_bytes())?;
+    let journals = System::find(volume, volume.superblock())
+        .map(|system| system.journals)
+        .inspect_err(
+            |error| tracing::warn!(%error, "no journal is found, so recent changes may be missing"),
+        );
+    for (number, files) in journals.into_iter().flatten().enumerate() {
+        let damage = match read(&raw, files, volume.length()) {
+            Ok(replay) if replay.head.is_clean() => None,
+            Ok(replay) => {
+                tracing::warn!(
+                    "journal {number} is dirty and is replayed in memory; if its node still runs, files may look damaged"
+                );
+                apply(&raw, &replay, &mut overlay)?
+            }
+            Err(error) => Some(error),
+        };
+        if let Some(error) = damage {
+            tracing::warn!(%error, "journal {number} is damaged, so recent changes may be missing");
+        }
+    }
+    Ok(overlay)
+}
+
+fn read(raw: &Uncached<'_>, files: JournalFiles, length: u64) -> Result<Replay, Error> {
+    let found = Journal::find(raw, files)?;
+    journal::replay(raw, &found, &journal::look(raw, &found)?, length)
+}
+
+/// Takes every copy that is readable, and returns the error of one that is not.
+fn apply(raw: &Uncached<'_>, replay: &Replay, overlay: &mut Overlay) -> io::Result<Option<Error>> {
+    let mut damage = None;
+    for number in replay.blocks() {
+        match replay.read(raw, number) {
+            Ok(Some(block)) => overlay.replace(number, &block)?,
+            Ok(None) => {}
+            Err(error) => damage = Some(error),
+        }
+    }
+    Ok(damage)
+}
+
+/// Makes a log that lies nowhere and stays empty. It carries all nodes' unpublished statfs changes.
+fn idle_log(volume: &Volume) -> Log {
+    const BLOCKS: u32 = 1 << 14;
+    let journals = volume.system().journals.iter();
+    let changes = journals.filter_map(|files| journal::numbers(volume, files.statfs).ok());
+    let local = changes.fold(StatfsChange::default(), |sum, one| sum + one);
+    let files = JournalFiles {
+        journal: 0,
+        statfs: 0,
+        quota: 0,
+    };
+    let nowhere = Journal::new(files, volume.geometry(), volume.length(), BLOCKS);
+    let head = Head {
+        sequence: 0,
+        session: 0,
+        position: 0,
+        tail: 0,
+        flags: LogFlags::UNMOUNT,
+        written: now(),
+        local: None,
+    };
+    Log::new(journal::Log::new(nowhere, &head, local))
+}

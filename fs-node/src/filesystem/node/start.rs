@@ -1,0 +1,269 @@
+//! Starting a node. A failed or cancelled start closes its session, so that the cluster does not fence the node.
+
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use dlm_admin::inspect;
+use dlm_locks::{Client, ConnectOptions, SessionId, internal};
+use glockwork_volume::Usage;
+use tokio::runtime::{Builder, Handle, Runtime};
+
+use super::membership::Membership;
+use super::recover::{Recovery, replay_owed};
+use super::{
+    Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, committer, mount, publisher,
+    rescue,
+};
+use crate::filesystem::advisory::RangeLocks;
+use crate::filesystem::cache::{Cache, OpenError, PageFaultHandler, ReadAhead, Userfaultfd};
+use crate::filesystem::store::{
+    DeviceFile, Door, FaultyStore, Store, VolumeError, gate, lone_session,
+};
+use crate::filesystem::vfs::{Duties, Filesystem, Orphans, Retirement};
+use crate::filesystem::volume::Volume;
+
+/// How long a cancelled start still waits for the servers' reply. Only the reply identifies the session to close, and
+/// the journals to replay first.
+const ANSWER_WAIT_MAX: Duration = Duration::from_millis(500);
+
+impl Node {
+    /// Opens the volume, joins the cluster, mounts, and starts serving page faults.
+    ///
+    /// # Errors
+    /// [`NodeError`] gives the cause and remedy in one line. The node has then left the cluster.
+    pub fn start(config: NodeConfig) -> Result<Self, NodeError> {
+        Self::start_unless(config, &Cancel::default())
+    }
+
+    /// Starts as [`Self::start`] does, but stops waiting for servers, locks and a journal on a cancel. It finishes a
+    /// replay that is under way.
+    ///
+    /// # Errors
+    /// As [`Self::start`]; [`crate::IoError::Interrupted`] if a wait was cancelled.
+    pub fn start_unless(config: NodeConfig, cancel: &Cancel) -> Result<Self, NodeError> {
+        Self::start_with(config, Sharing::Cluster, Userfaultfd::open, cancel)
+    }
+
+    /// Starts a node whose files the kernel maps, so that it needs no userfaultfd. If it gets none, [`Self::map`]
+    /// fails. Only [`Sharing::Cluster`] uses the configured servers.
+    ///
+    /// # Errors
+    /// As [`Self::start_unless`].
+    pub fn start_for_mount(
+        config: NodeConfig,
+        sharing: Sharing,
+        cancel: &Cancel,
+    ) -> Result<Self, NodeError> {
+        Self::start_with(config, sharing, Userfaultfd::open_if_possible, cancel)
+    }
+
+    fn start_with(
+        config: NodeConfig,
+        sharing: Sharing,
+        open_uffd: fn() -> Result<Userfaultfd, OpenError>,
+        cancel: &Cancel,
+    ) -> Result<Self, NodeError> {
+        let (device, usage) = open_device(&config.volume, sharing)?;
+        let (mut device, door): (Arc<dyn Store>, _) = if sharing == Sharing::ReadOnly {
+            (Arc::new(device), None)
+        } else {
+            let door = Door::new(device, sharing == Sharing::Cluster);
+            (Arc::<Door>::clone(&door), Some(door))
+        };
+        let mut store = None;
+        if config.allow_faults {
+            let faulty = Arc::new(FaultyStore::new(device));
+            store = Some(Arc::clone(&faulty));
+            device = faulty;
+        }
+        let volume = Arc::new(match sharing {
+            Sharing::Cluster | Sharing::Alone => Volume::open(device, door)?,
+            Sharing::ReadOnly => rescue::open(device)?,
+        });
+        let uffd = Arc::new(open_uffd()?);
+        let pages_max = config.cache_pages_max.max(1);
+        let cache = Arc::new(Cache::new(Arc::clone(&volume), uffd, pages_max));
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("locks")
+            .enable_all()
+            .build()
+            .map_err(system("starting the runtime"))?;
+        let client = runtime.block_on(connect(&config, sharing, cancel))?;
+        let retirement = Arc::new(Retirement {
+            client: client.clone(),
+            on_withdraw: config.on_withdraw.clone(),
+            duties: Duties::default(),
+            kernel: OnceLock::new(),
+        });
+        let say_goodbye = |_: &NodeError| {
+            volume.give_up();
+            runtime.block_on(client.clone().close());
+        };
+        let membership = (sharing == Sharing::Cluster).then(|| {
+            let _entered = runtime.enter();
+            // Only the later check is free of races, but by then the node may owe a replay and be unable to leave.
+            pass_gate(&config, &volume, &client, cancel)?;
+            Membership::enter(&config, &volume, &retirement, cancel)
+        });
+        let membership = membership.transpose().inspect_err(say_goodbye)?;
+        if sharing == Sharing::Cluster {
+            // The next wait reports a cancel.
+            let _ = runtime.block_on(cancel.or(warn_if_unfenced(&config)));
+        }
+        let mut inner = join(config, sharing, usage, cache, retirement, &runtime, cancel)
+            .inspect_err(|_| membership.iter().for_each(|one| one.leave(&runtime)))
+            .inspect_err(say_goodbye)?;
+        inner.membership = membership;
+        inner.store = store;
+        inner.runtime = Some(runtime);
+        inner
+            .messages_before
+            .store(inner.messages(), Ordering::Relaxed);
+        Ok(Self {
+            inner: Arc::new(inner),
+        })
+    }
+}
+
+fn open_device(path: &Path, sharing: Sharing) -> Result<(DeviceFile, Usage), VolumeError> {
+    let open = match sharing {
+        Sharing::Cluster => return Ok((DeviceFile::open(path)?, gate::pass_here(path)?)),
+        Sharing::Alone => DeviceFile::open_alone,
+        Sharing::ReadOnly => DeviceFile::open_read_only,
+    };
+    // The gate comes first, because it waits for a predecessor that is ending, and names one that is not.
+    let usage = gate::pass_alone(path, sharing == Sharing::Alone)?;
+    Ok((open(path)?, usage))
+}
+
+async fn connect(
+    config: &NodeConfig,
+    sharing: Sharing,
+    cancel: &Cancel,
+) -> Result<Client, NodeError> {
+    if sharing != Sharing::Cluster {
+        let drawn = internal::draw().map_err(system("drawing a random number"))?;
+        return Ok(internal::alone(SessionId(lone_session::here()), drawn.seed));
+    }
+    let connecting = Client::connect(ConnectOptions {
+        servers: config.servers.clone(),
+        name: config.name.clone(),
+    });
+    Ok(cancel.or_within(ANSWER_WAIT_MAX, connecting).await??)
+}
+
+/// Warns if only the lease keeps a dead node's writes from a block device, which other machines may share.
+async fn warn_if_unfenced(config: &NodeConfig) {
+    let is_device = config
+        .volume
+        .metadata()
+        .is_ok_and(|file| file.file_type().is_block_device());
+    if !is_device || config.fenced {
+        return;
+    }
+    if !inspect::has_fence_command(&config.servers)
+        .await
+        .unwrap_or(false)
+    {
+        tracing::warn!(
+            "{} has no fence, so a paused machine or a write that the storage delays can damage it; set fence-command \
+             on the lock servers, or give all nodes --fenced (docs/fencing.md)",
+            config.volume.display()
+        );
+    }
+}
+
+/// Checks that no command on another machine writes the volume.
+fn pass_gate(
+    config: &NodeConfig,
+    volume: &Volume,
+    client: &Client,
+    cancel: &Cancel,
+) -> Result<(), NodeError> {
+    let passing = gate::pass_in_cluster(&config.volume, volume.superblock(), client);
+    Ok(Handle::current().block_on(cancel.or_within(ANSWER_WAIT_MAX, passing))??)
+}
+
+/// Mounts the volume in a new session. After an error nothing writes to the volume any more.
+fn join(
+    config: NodeConfig,
+    sharing: Sharing,
+    usage: Usage,
+    cache: Arc<Cache>,
+    retirement: Arc<Retirement>,
+    runtime: &Runtime,
+    cancel: &Cancel,
+) -> Result<Inner, NodeError> {
+    let _entered = runtime.enter();
+    let volume = &cache.volume;
+    let client = retirement.client.clone();
+    let name = config.lockspace_of(volume.superblock());
+    let opening = mount::open_lockspace(&client, &name, config.fenced);
+    let lockspace = runtime.block_on(cancel.or_within(ANSWER_WAIT_MAX, opening))?;
+    let lockspace = lockspace.map_err(|error| NodeError::opening(&client, error))?;
+    if sharing == Sharing::Cluster {
+        pass_gate(&config, volume, &client, cancel)?;
+    }
+    if sharing != Sharing::ReadOnly {
+        volume.find_system()?;
+    }
+    let replayed = replay_owed(volume, &lockspace)?;
+    let recovery = Recovery::start(replayed, volume, &retirement, &lockspace);
+    let (filesystem, mounted) = mount::mount(&config, cache, retirement, &lockspace, cancel)
+        .inspect_err(|_| recovery.stop(runtime))?;
+    let (writers, read_ahead, faults) =
+        begin_work(&filesystem, mounted.journal()).inspect_err(|_| {
+            // Report the first error. If the volume fails here, the node withdraws without a goodbye.
+            let _ = mounted.leave(&filesystem);
+            recovery.stop(runtime);
+        })?;
+    recovery.mounted(&filesystem, mounted.found_unfinished());
+    Ok(Inner {
+        ranges: RangeLocks::new(&client, lockspace.name(), config.fenced, runtime.handle()),
+        filesystem,
+        client,
+        lockspace,
+        store: None,
+        usage,
+        faults,
+        mounted,
+        membership: None,
+        recovery,
+        writers,
+        sharing,
+        read_ahead,
+        policy: AtomicU8::new(config.policy as u8),
+        messages_before: AtomicU64::new(0),
+        runtime: None,
+    })
+}
+
+fn begin_work(
+    filesystem: &Arc<Filesystem>,
+    journal: usize,
+) -> Result<(Option<Writers>, ReadAhead, PageFaultHandler), NodeError> {
+    let no_thread = system("starting a thread");
+    let mut writers = None;
+    if !filesystem.volume.store().is_read_only() {
+        filesystem.repair_quota_changes(journal)?;
+        Orphans::start(filesystem).map_err(no_thread)?;
+        writers = Some((
+            committer::start(filesystem).map_err(no_thread)?,
+            publisher::start(filesystem, journal).map_err(no_thread)?,
+        ));
+    }
+    Ok((
+        writers,
+        ReadAhead::start(filesystem).map_err(no_thread)?,
+        PageFaultHandler::start(Arc::clone(filesystem))
+            .map_err(system("starting the fault handler"))?,
+    ))
+}
+
+fn system(what: &'static str) -> impl Fn(std::io::Error) -> NodeError + Copy {
+    move |source| NodeError::System { what, source }
+}

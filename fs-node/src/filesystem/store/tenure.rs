@@ -1,0 +1,183 @@
+//! The reads and writes of [`fs_core::tenure`], which has the protocol. `node/membership.rs` is the locks' side of it.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+use std::{io, thread};
+
+use dlm_locks::SessionId;
+use fs_core::gfs2::Block;
+use fs_core::tenure::{BEAT_OFFSET, Beat, Bid, Input, OWNER_OFFSET, Output, Owner, SECTOR_BYTES};
+use rustix::time::{ClockId, clock_gettime};
+
+use super::{DeviceFile, RawBuf, Store, read_block};
+use crate::filesystem::cache::AlignedBuf;
+
+/// The pause between two looks at the beat of a volume's recorded owner.
+const WATCH_PAUSE: Duration = Duration::from_millis(50);
+
+/// A node's share in its cluster's tenure of the volume.
+pub(crate) struct Tenure {
+    lease_us: u64,
+    /// The last beat. It is locked during the next one.
+    beat: Mutex<Beat>,
+    /// The boot time from which a write needs a new beat first, in microseconds.
+    due_us: AtomicU64,
+    lost: OnceLock<String>,
+}
+
+impl Tenure {
+    pub(crate) fn new(owner: &Owner, session: SessionId) -> Self {
+        Self {
+            lease_us: owner.lease_us,
+            beat: Mutex::new(Beat {
+                tenure: owner.tenure,
+                session: session.0,
+                count: 0,
+            }),
+            due_us: AtomicU64::new(0),
+            lost: OnceLock::new(),
+        }
+    }
+
+    /// Returns how often the node should beat, so that no write has to.
+    pub(crate) const fn period(&self) -> Duration {
+        Duration::from_micros(self.lease_us / 4)
+    }
+
+    /// Returns why the tenure has ended, if it has.
+    pub(crate) fn lost(&self) -> Option<&str> {
+        self.lost.get().map(String::as_str)
+    }
+
+    /// Checks that the node may write. Beats first if the last beat is too old, as it is after the device has hung.
+    pub(super) fn confirm(&self, device: &dyn Store) -> io::Result<()> {
+        let is_due = || now_us() >= self.due_us.load(Ordering::Acquire);
+        // A beat that took long itself proves nothing. On a device that is always so slow, the write waits.
+        while is_due() {
+            let mut beat = self.last();
+            if is_due() {
+                self.renew(device, &mut beat)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Shows on the device that the node lives, and checks that the tenure does.
+    pub(crate) fn beat(&self, device: &dyn Store) -> io::Result<()> {
+        self.renew(device, &mut self.last())
+    }
+
+    fn last(&self) -> MutexGuard<'_, Beat> {
+        self.beat.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn renew(&self, device: &dyn Store, beat: &mut Beat) -> io::Result<()> {
+        if self.lost.get().is_none() {
+            let began_us = now_us();
+            beat.count += 1;
+            write(device, BEAT_OFFSET, |sector| beat.encode(sector))?;
+            let why = match read_owner(device)? {
+                Some(owner) if owner.tenure == beat.tenure => {
+                    // The last quarter is left for the way from the check to the device.
+                    let due_us = began_us + self.lease_us / 4 * 3;
+                    self.due_us.store(due_us, Ordering::Release);
+                    return Ok(());
+                }
+                Some(owner) => format!("{owner} has taken the volume"),
+                None => "another program has overwritten the start of the volume".to_owned(),
+            };
+            self.due_us.store(0, Ordering::Release);
+            self.lost.get_or_init(|| why);
+        }
+        Err(io::Error::other(self.lost().unwrap_or_default()))
+    }
+
+    /// Frees the volume, so that its next mount need not wait. No other node of the tenure may be left.
+    pub(crate) fn end(&self, device: &dyn Store) -> io::Result<()> {
+        self.beat(device)?;
+        self.due_us.store(0, Ordering::Release);
+        write(device, OWNER_OFFSET, |_| {})?;
+        device.flush()
+    }
+}
+
+/// Starts a bid from what the device shows now.
+pub(crate) fn begin_bid(device: &dyn Store) -> io::Result<Bid> {
+    let beat = read_beat(device)?;
+    Ok(Bid::new(now_us(), beat))
+}
+
+/// Runs a bid, and returns whether the volume is free. Without an `owner` to record, it writes nothing. `pause` sleeps,
+/// and may fail to cancel the bid.
+pub(crate) fn run_bid(
+    device: &dyn Store,
+    mut bid: Bid,
+    owner: Option<&Owner>,
+    pause: impl Fn(Duration) -> io::Result<()>,
+) -> io::Result<bool> {
+    let mut output = Output::ReadBeat;
+    loop {
+        let input = match (output, owner) {
+            (Output::Won, _) | (Output::WriteOwner, None) => return Ok(true),
+            (Output::InUse, _) => return Ok(false),
+            (Output::ReadBeat, _) => Input::Beat(read_beat(device)?),
+            (Output::WatchBeat, _) => {
+                pause(WATCH_PAUSE)?;
+                Input::Beat(read_beat(device)?)
+            }
+            (Output::ReadOwner, _) => Input::Owner(read_owner(device)?.map(|one| one.lease_us)),
+            (Output::WriteOwner, Some(owner)) => {
+                write(device, OWNER_OFFSET, |sector| owner.encode(sector))?;
+                device.flush()?;
+                Input::Written
+            }
+        };
+        output = bid.step(now_us(), input);
+    }
+}
+
+/// Returns the cluster whose nodes write to the volume at `path`, if any. If they have crashed, this takes a lease.
+///
+/// # Errors
+/// If the device cannot be opened or read.
+#[doc(hidden)]
+pub fn live_owner(path: &Path) -> io::Result<Option<Owner>> {
+    let device = DeviceFile::open(path).map_err(io::Error::other)?;
+    let pause = |length| {
+        thread::sleep(length);
+        Ok(())
+    };
+    if run_bid(&device, begin_bid(&device)?, None, pause)? {
+        return Ok(None);
+    }
+    read_owner(&device)
+}
+
+pub(crate) fn read_owner(device: &dyn Store) -> io::Result<Option<Owner>> {
+    Ok(Owner::decode(&read(device, OWNER_OFFSET)?))
+}
+
+pub(crate) fn read_beat(device: &dyn Store) -> io::Result<Beat> {
+    Ok(Beat::decode(&read(device, BEAT_OFFSET)?))
+}
+
+fn read(device: &dyn Store, offset: u64) -> io::Result<Block> {
+    read_block(device, offset, SECTOR_BYTES)
+}
+
+fn write(device: &dyn Store, offset: u64, encode: impl FnOnce(&mut [u8])) -> io::Result<()> {
+    let mut sector = AlignedBuf::new(SECTOR_BYTES);
+    encode(&mut sector);
+    let (addr, len) = (sector.addr(), SECTOR_BYTES);
+    match device.write(offset, &[RawBuf { addr, len }])? {
+        SECTOR_BYTES => Ok(()),
+        _ => Err(io::ErrorKind::WriteZero.into()),
+    }
+}
+
+fn now_us() -> u64 {
+    let now = clock_gettime(ClockId::Boottime);
+    now.tv_sec.unsigned_abs() * 1_000_000 + now.tv_nsec.unsigned_abs() / 1000
+}

@@ -1,0 +1,338 @@
+//! Runs operations that change the volume, and adds each to the journal atomically.
+//!
+//! An operation holds the glocks of its inodes, but does not know its resource groups in advance. It runs with the
+//! groups held so far. If it needs another, it fails without effect and runs again with that group. Groups are locked
+//! in address order: before waiting for one, a task releases all higher ones. So no task waits for a glock inside a
+//! transaction, and no two nodes wait for each other's groups.
+
+mod groups;
+mod quotas;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Mutex;
+
+use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
+use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use fs_core::gfs2::quota::{self, Pending, QuotaId};
+use fs_core::gfs2::space::Space;
+use fs_core::gfs2::{Changes, Error, Need, Progress, Transaction, file, inode};
+
+use super::Filesystem;
+use super::quotas::{HeldQuota, locked};
+use crate::filesystem::error::IoError;
+use crate::filesystem::volume::now;
+
+/// The state that an operation keeps between attempts.
+pub(crate) struct Change<'a> {
+    filesystem: &'a Filesystem,
+    owner: Owner,
+    /// The block to allocate near.
+    goal: u64,
+    held: BTreeMap<usize, Holder>,
+    /// The group that new blocks come from.
+    source: Option<usize>,
+    /// Groups that had too little space.
+    full: BTreeSet<usize>,
+    /// Blocks whose former inode's glock is still held elsewhere.
+    avoided: BTreeSet<u64>,
+    /// Whether the operation now waits for groups instead of only trying them.
+    patient: bool,
+    /// Whether the current search for space began with all frees committed.
+    is_last_search: bool,
+    /// The last step of the background freeing that the operation has seen.
+    freed: u64,
+    /// The quotas of the users and groups that gain or lose blocks.
+    quotas: BTreeMap<QuotaId, HeldQuota>,
+    /// If the operation publishes quota changes: the node's pending changes, and the deltas that cancel them.
+    said: Option<(&'a Mutex<Pending>, BTreeMap<QuotaId, i64>)>,
+}
+
+/// The result of running an operation, not yet committed.
+struct Attempt<T> {
+    value: T,
+    changes: Changes,
+    /// The inodes that it created.
+    new: Vec<u64>,
+    /// The change of each quota in blocks, if quotas are enabled.
+    used: BTreeMap<QuotaId, i64>,
+}
+
+impl Filesystem {
+    /// Runs an operation for the task `owner`, allocating near `goal`. The task holds the glocks of all inodes
+    /// involved. If the operation fails, or cannot be locked or journaled, nothing changes.
+    pub(crate) fn change<T>(
+        &self,
+        owner: Owner,
+        goal: u64,
+        operation: impl Fn(&mut Transaction<'_>) -> Result<T, Error>,
+    ) -> Result<T, IoError> {
+        self.change_data(owner, goal, None, operation, |_| {})
+    }
+
+    /// Works like [`Self::change`] for an operation that always allocates. Locks a group first, which saves an attempt.
+    pub(crate) fn grow<T>(
+        &self,
+        owner: Owner,
+        goal: u64,
+        operation: impl Fn(&mut Transaction<'_>) -> Result<T, Error>,
+    ) -> Result<T, IoError> {
+        self.change_after(owner, goal, true, operation, |_| Ok(()))
+    }
+
+    /// Works like [`Self::grow`] if `allocates`, and otherwise like [`Self::change`]. Calls `write` before the journal
+    /// gets the change, to queue the contents of its new data blocks.
+    pub(super) fn change_after<T>(
+        &self,
+        owner: Owner,
+        goal: u64,
+        allocates: bool,
+        operation: impl Fn(&mut Transaction<'_>) -> Result<T, Error>,
+        write: impl FnOnce(&T) -> io::Result<()>,
+    ) -> Result<T, IoError> {
+        let mut change = Change::new(self, owner, goal);
+        if allocates {
+            change.find_space()?;
+        }
+        change.run_after(None, operation, write, |_| {})
+    }
+
+    /// Works like [`Self::change`] for an operation that allocates data blocks to the inode `data_of`. `then` dirties
+    /// their pages, atomically with the change.
+    pub(crate) fn change_data<T>(
+        &self,
+        owner: Owner,
+        goal: u64,
+        data_of: Option<u64>,
+        operation: impl Fn(&mut Transaction<'_>) -> Result<T, Error>,
+        then: impl FnOnce(&T),
+    ) -> Result<T, IoError> {
+        Change::new(self, owner, goal).run(data_of, operation, then)
+    }
+}
+
+impl<'a> Change<'a> {
+    /// Creates a change that publishes a node's pending quota changes.
+    pub(super) fn saying(
+        filesystem: &'a Filesystem,
+        goal: u64,
+        pending: &'a Mutex<Pending>,
+        changes: &BTreeMap<QuotaId, i64>,
+    ) -> Self {
+        let gone = changes.iter().map(|(&id, &change)| (id, -change)).collect();
+        Self {
+            said: Some((pending, gone)),
+            ..Self::new(filesystem, Owner(0), goal)
+        }
+    }
+
+    const fn new(filesystem: &'a Filesystem, owner: Owner, goal: u64) -> Self {
+        Self {
+            filesystem,
+            owner,
+            goal,
+            held: BTreeMap::new(),
+            source: None,
+            full: BTreeSet::new(),
+            avoided: BTreeSet::new(),
+            patient: false,
+            is_last_search: false,
+            freed: 0,
+            quotas: BTreeMap::new(),
+            said: None,
+        }
+    }
+
+    pub(super) fn run<T>(
+        self,
+        data_of: Option<u64>,
+        operation: impl Fn(&mut Transaction<'_>) -> Result<T, Error>,
+        then: impl FnOnce(&T),
+    ) -> Result<T, IoError> {
+        self.run_after(data_of, operation, |_| Ok(()), then)
+    }
+
+    fn run_after<T>(
+        mut self,
+        data_of: Option<u64>,
+        operation: impl Fn(&mut Transaction<'_>) -> Result<T, Error>,
+        write: impl FnOnce(&T) -> io::Result<()>,
+        then: impl FnOnce(&T),
+    ) -> Result<T, IoError> {
+        let filesystem = self.filesystem;
+        filesystem.volume.writable()?;
+        loop {
+            for &group in self.held.keys() {
+                filesystem.check_group(group)?;
+            }
+            let done = match self.attempt(&operation) {
+                Ok(done) => done,
+                Err(error @ Error::Needs(Need::Inode(_))) => {
+                    // Inodes precede groups in the lock order, so the caller must start over.
+                    return Err(IoError::Filesystem(error));
+                }
+                Err(Error::Needs(need)) => {
+                    self.satisfy(need)?;
+                    continue;
+                }
+                Err(error) => return Err(filesystem.broken(error)),
+            };
+            if !self.hold_quotas(&done.used)? {
+                continue;
+            }
+            // Held until the change is made.
+            let Some(_new) = self.new_inodes(&done.new)? else {
+                continue;
+            };
+            for &number in &done.new {
+                filesystem.volume.log().creating(number);
+            }
+            let Attempt {
+                value,
+                changes,
+                used,
+                ..
+            } = done;
+            write(&value).map_err(|error| filesystem.failed(&error))?;
+            if changes.is_empty() {
+                then(&value);
+                return Ok(value);
+            }
+            self.commit(changes, &used, data_of, || then(&value))?;
+            self.say()?;
+            self.say_quotas()?;
+            return Ok(value);
+        }
+    }
+
+    fn attempt<T>(
+        &self,
+        operation: &impl Fn(&mut Transaction<'_>) -> Result<T, Error>,
+    ) -> Result<Attempt<T>, Error> {
+        let volume = &self.filesystem.volume;
+        let others = self.held.keys().copied();
+        let others = others.filter(|&group| Some(group) != self.source);
+        let held: Vec<usize> = self.source.into_iter().chain(others).collect();
+        let is_pending =
+            |block: u64| self.avoided.contains(&block) || volume.log().is_pending(block);
+        let space = Space {
+            index: volume.index(),
+            held: &held,
+            is_pending: &is_pending,
+        };
+        let mut transaction = Transaction::new(&**volume, space, now());
+        let value = operation(&mut transaction)?;
+        let used = match self.filesystem.quotas {
+            Some(_) => quota::used(&transaction)?,
+            None => BTreeMap::new(),
+        };
+        Ok(Attempt {
+            value,
+            new: transaction.new_inodes().collect(),
+            changes: transaction.finish(),
+            used,
+        })
+    }
+
+    /// Adds a whole operation to the journal, together with its quota changes.
+    fn commit(
+        &self,
+        mut changes: Changes,
+        used: &BTreeMap<QuotaId, i64>,
+        data_of: Option<u64>,
+        then: impl FnOnce(),
+    ) -> Result<(), IoError> {
+        let volume = &self.filesystem.volume;
+        let counted = match (&self.said, &self.filesystem.quotas) {
+            (Some((pending, gone)), _) => Some((*pending, gone)),
+            (None, Some(quotas)) if !used.is_empty() => Some((quotas.pending(), used)),
+            _ => None,
+        };
+        // Held until the journal has the changes, because all operations write the same few blocks.
+        let mut pending = None;
+        if let Some((all, used)) = counted {
+            let space = Space {
+                index: volume.index(),
+                held: &[],
+                is_pending: &|_| false,
+            };
+            let mut transaction = Transaction::new(&**volume, space, now());
+            let all = pending.insert(locked(all));
+            let added = all.add(&mut transaction, used);
+            added.map_err(|error| self.filesystem.broken(error))?;
+            changes.blocks.extend(transaction.finish().blocks);
+        }
+        let added = volume.log().add(volume, changes, data_of, then);
+        added.map_err(|error| self.filesystem.failed(&error))
+    }
+
+    /// Provides what the operation needs for its next attempt.
+    fn satisfy(&mut self, need: Need) -> Result<(), IoError> {
+        match need {
+            Need::Inode(_) => unreachable!("the caller's"),
+            Need::Truncation(number) => self.finish_truncation(number),
+            Need::Group(group) => self.take(group),
+            Need::Space { .. } => {
+                self.full.extend(self.source.take());
+                self.full.extend(self.held.keys());
+                self.find_space()
+            }
+        }
+    }
+
+    /// Waits for the blocks of files that were just unlinked, and returns whether another attempt is worthwhile.
+    fn await_freeing(&mut self) -> bool {
+        // Freeing needs these glocks, and also those that a publisher of quotas holds.
+        self.held.clear();
+        self.source = None;
+        self.quotas.clear();
+        self.said.is_none() && self.filesystem.orphans.awaited.wait(&mut self.freed)
+    }
+
+    /// Finishes a truncation that a crash interrupted. The caller holds the inode in EX.
+    fn finish_truncation(&mut self, number: u64) -> Result<(), IoError> {
+        // The truncation may need groups below those held, and quotas precede groups in the lock order.
+        self.held.clear();
+        self.source = None;
+        self.quotas.clear();
+        let filesystem = self.filesystem;
+        let step = || {
+            filesystem.change(self.owner, self.goal, |transaction| {
+                let mut dinode = inode(transaction, number)?;
+                let size = dinode.size;
+                Ok(file::truncate(transaction, &mut dinode, size)?.progress)
+            })
+        };
+        while step()? == Progress::More {}
+        Ok(())
+    }
+
+    /// Locks the inodes that the operation created, because they can be looked up as soon as it commits. The glock of a
+    /// former inode in the same block may still be held elsewhere. This function never waits: it then marks the block
+    /// as avoided and returns `None`.
+    ///
+    /// This node may itself have that glock cached and about to be released, as after freeing the former inode. So a
+    /// holder is always needed. Otherwise the glock could be released during the change, leaving stale blocks in this
+    /// node's journal and cache once another node changes them.
+    fn new_inodes(&mut self, new: &[u64]) -> Result<Option<Vec<Holder>>, IoError> {
+        let mut holders = Vec::with_capacity(new.len());
+        for &number in new {
+            let request = HolderRequest {
+                name: GlockName::inode(number),
+                state: State::Ex,
+                flags: HolderFlags::TRY_1CB,
+                owner: self.owner,
+                role: Role::Operation,
+            };
+            match self.filesystem.glocks.lock(request) {
+                Ok(holder) => holders.push(holder),
+                Err(GlockError::TryFailed) => {
+                    self.avoided.insert(number);
+                    return Ok(None);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(Some(holders))
+    }
+}

@@ -1,0 +1,132 @@
+//! The resource groups of an operation.
+
+use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
+use dlm_locks::{HolderFlags, Role, State};
+use fs_core::gfs2::disk::{Group, GroupFlags, GroupValue, LogFlags};
+use fs_core::gfs2::{Blocks, Error};
+
+use super::Change;
+use crate::filesystem::error::IoError;
+
+impl Change<'_> {
+    /// Waits for a group in lock order: releases all higher groups first, and retakes them afterwards.
+    pub(super) fn take(&mut self, group: usize) -> Result<(), IoError> {
+        let above: Vec<usize> = self.held.split_off(&group).into_keys().collect();
+        for group in std::iter::once(group).chain(above) {
+            if !self.held.contains_key(&group) {
+                let holder = self.lock(group, HolderFlags::empty())?;
+                self.held.insert(group, holder);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn lock(&self, group: usize, flags: HolderFlags) -> Result<Holder, GlockError> {
+        self.filesystem.glocks.lock(HolderRequest {
+            name: self.filesystem.volume.index().glock(group),
+            state: State::Ex,
+            flags,
+            owner: self.owner,
+            role: Role::Operation,
+        })
+    }
+
+    /// Locks another group with free blocks: the goal's, then this node's preferred ones, then any. The first pass uses
+    /// only trylocks.
+    pub(super) fn find_space(&mut self) -> Result<(), IoError> {
+        let filesystem = self.filesystem;
+        loop {
+            for group in filesystem.groups.order(&filesystem.volume, self.goal) {
+                if self.full.contains(&group) {
+                    continue;
+                }
+                if self.patient {
+                    self.take(group)?;
+                } else if !self.held.contains_key(&group) {
+                    match self.lock(group, HolderFlags::TRY_1CB) {
+                        Ok(holder) => {
+                            self.held.insert(group, holder);
+                        }
+                        Err(GlockError::TryFailed) => continue,
+                        Err(error) => return Err(error.into()),
+                    }
+                }
+                if self.has_room(group)? {
+                    self.source = Some(group);
+                    return Ok(());
+                }
+                self.full.insert(group);
+                self.held.remove(&group);
+            }
+            if !self.patient {
+                self.patient = true;
+                continue;
+            }
+            return self.last_resort();
+        }
+    }
+
+    /// Flushes the journal, because freed blocks can be reused only once committed. Fails with `NoSpace` if nothing is
+    /// uncommitted or about to be freed.
+    pub(super) fn last_resort(&mut self) -> Result<(), IoError> {
+        let volume = &self.filesystem.volume;
+        // Another thread's flush may have ended during the first search, so there is always a second.
+        let was_last = std::mem::replace(&mut self.is_last_search, true);
+        if was_last && !volume.log().has_pending() && !self.await_freeing() {
+            // A closed group may have had room.
+            let damage = self.filesystem.groups.damage.of_any_group();
+            return Err(self
+                .filesystem
+                .broken(damage.map_or(Error::NoSpace, Error::Corrupt)));
+        }
+        let flushed = volume.log().flush(volume, LogFlags::NORMAL);
+        flushed.map_err(|error| self.filesystem.failed(&error))?;
+        self.full.clear();
+        Ok(())
+    }
+
+    /// Returns whether a held group has free blocks and is sound.
+    fn has_room(&self, group: usize) -> Result<bool, IoError> {
+        let free = self.free(group);
+        if matches!(free, Ok(0)) {
+            return Ok(false);
+        }
+        match self.filesystem.check_group(group) {
+            Err(IoError::Filesystem(Error::Corrupt(_))) => {
+                self.filesystem.groups.seen(group, 0);
+                Ok(false)
+            }
+            checked => checked.and(free).map(|_| true),
+        }
+    }
+
+    /// Returns a held group's free block count, from its value block if that is valid, or else from its header.
+    pub(super) fn free(&self, group: usize) -> Result<u32, IoError> {
+        let value = self.held[&group].value();
+        let said = GroupValue::decode(&value.bytes).filter(|_| value.valid);
+        let free = match said {
+            Some(said) if !said.flags.contains(GroupFlags::NO_ALLOCATION) => said.free,
+            Some(_) => 0,
+            None => self.header(group)?.free,
+        };
+        self.filesystem.groups.seen(group, free);
+        Ok(free)
+    }
+
+    pub(super) fn header(&self, group: usize) -> Result<Group, IoError> {
+        let volume = &self.filesystem.volume;
+        let address = volume.index().groups()[group].address;
+        let block = volume.read(address, volume.index().glock(group));
+        let header = block.and_then(|block| Ok(Group::decode(&block, address)?));
+        header.map_err(|error| self.filesystem.broken(error))
+    }
+
+    /// Updates the value blocks of the held groups from their headers.
+    pub(super) fn say(&self) -> Result<(), IoError> {
+        for (&group, holder) in &self.held {
+            let value = GroupValue::of(&self.header(group)?);
+            holder.set_value(value.encode())?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,49 @@
+//! The quotas that an operation affects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fs_core::gfs2::quota::QuotaId;
+
+use super::Change;
+use crate::filesystem::error::IoError;
+
+impl Change<'_> {
+    /// Locks the affected quotas and checks their limits. Returns `false` if the operation must run again: quotas
+    /// precede groups in the lock order, so locking a missing quota releases the groups.
+    pub(super) fn hold_quotas(&mut self, used: &BTreeMap<QuotaId, i64>) -> Result<bool, IoError> {
+        let Some(quotas) = &self.filesystem.quotas else {
+            return Ok(true);
+        };
+        if used.keys().all(|id| self.quotas.contains_key(id)) {
+            return match quotas.check(used, &self.quotas) {
+                Ok(()) => Ok(true),
+                Err(_) if self.await_freeing() => Ok(false),
+                Err(error) => Err(error.into()),
+            };
+        }
+        self.held.clear();
+        self.source = None;
+        let held = std::mem::take(&mut self.quotas).into_keys();
+        let ids: BTreeSet<QuotaId> = held.chain(used.keys().copied()).collect();
+        for id in ids {
+            let quota = self.filesystem.hold_quota(self.owner, id)?;
+            self.quotas.insert(id, quota);
+        }
+        Ok(false)
+    }
+
+    /// Publishes the changes to quotas that are near a limit, since other nodes may be just as near.
+    pub(super) fn say_quotas(self) -> Result<(), IoError> {
+        let filesystem = self.filesystem;
+        let Some(quotas) = &filesystem.quotas else {
+            return Ok(());
+        };
+        let nodes = filesystem.volume.system().journals.len();
+        let urgent = quotas.urgent(&self.quotas, nodes);
+        drop(self);
+        match urgent.is_empty() {
+            true => Ok(()),
+            false => filesystem.publish_some(quotas.pending(), &urgent),
+        }
+    }
+}

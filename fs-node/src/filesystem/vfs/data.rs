@@ -1,0 +1,334 @@
+//! Operations on a file's size and blocks, and syncing.
+
+use std::ops::Range;
+
+use dlm_locks::{GlockName, Owner, State};
+use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType, LogFlags, Time};
+use fs_core::gfs2::{Error, Progress, Transaction, file, inode};
+
+use super::flags::{check_changeable, check_writable};
+use super::pages::extend;
+use super::{Filesystem, acl};
+use crate::filesystem::cache::ALL;
+use crate::filesystem::error::IoError;
+
+/// Changes to an inode's attributes. `None` leaves one unchanged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SetAttributes {
+    /// The lower twelve bits of the mode.
+    pub permissions: Option<u32>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+    /// The length of a regular file.
+    pub size: Option<u64>,
+    /// The access time.
+    pub accessed: Option<Time>,
+    /// The modification time.
+    pub modified: Option<Time>,
+}
+
+impl Filesystem {
+    /// Changes an inode's attributes, starting with its size.
+    ///
+    /// # Errors
+    /// [`Error::NotPermitted`], [`Error::TooLarge`], [`Error::IsDirectory`], or a volume or lock error.
+    pub(crate) fn set_attributes(
+        &self,
+        owner: Owner,
+        number: u64,
+        set: &SetAttributes,
+    ) -> Result<Dinode, IoError> {
+        let cached = self.open_inode(number)?;
+        let _holder = self.hold(owner, number, State::Ex)?;
+        let dinode = self.inode_for(owner, number)?;
+        if dinode.flags.contains(DinodeFlags::IMMUTABLE) {
+            return Err(IoError::Filesystem(Error::NotPermitted));
+        }
+        if set.permissions.or(set.uid).or(set.gid).is_some() {
+            check_changeable(&dinode)?;
+        }
+        if let Some(size) = set.size {
+            self.resize(owner, number, size)?;
+        }
+        let touched = *cached.touched();
+        let dinode = self.change(owner, number, |transaction| {
+            let mut dinode = inode(transaction, number)?;
+            if let Some(permissions) = set.permissions {
+                dinode.mode = dinode.mode & !0o7777 | permissions & 0o7777;
+                acl::follow_mode(transaction, &mut dinode)?;
+            }
+            dinode.uid = set.uid.unwrap_or(dinode.uid);
+            dinode.gid = set.gid.unwrap_or(dinode.gid);
+            dinode.accessed = set.accessed.unwrap_or(dinode.accessed);
+            let modified = touched.map_or(dinode.modified, |time| dinode.modified.max(time));
+            dinode.modified = set.modified.unwrap_or(modified);
+            dinode.changed = transaction.now();
+            transaction.put_inode(&dinode)?;
+            Ok(dinode)
+        })?;
+        // The pending time has been written or overridden.
+        *cached.touched() = None;
+        Ok(dinode)
+    }
+
+    /// Sets a file's size. The caller holds EX.
+    fn resize(&self, owner: Owner, number: u64, size: u64) -> Result<(), IoError> {
+        let dinode = self.regular(number)?;
+        check_changeable(&dinode)?;
+        self.volume.writable()?;
+        if size > i64::MAX as u64 {
+            return Err(IoError::Filesystem(Error::TooLarge));
+        }
+        self.drop_capabilities(owner, &dinode)?;
+        let cached = self.open_inode(number)?;
+        // Zero everything beyond the smaller of the two sizes, in the cache and, after write-back, on the volume.
+        let kept = size.min(dinode.size);
+        self.zero_rest(owner, number, kept)?;
+        cached.cut(usize::try_from(kept).unwrap_or(usize::MAX));
+        // The zeros must reach the volume before the new size does.
+        let data_of = Some(number).filter(|_| crate::filesystem::volume::is_plain(&dinode));
+        let truncate = |transaction: &mut Transaction<'_>| {
+            let mut dinode = inode(transaction, number)?;
+            if size == dinode.size && !dinode.is_stuffed() {
+                // This frees the blocks that were allocated past the end.
+                dinode.flags.insert(DinodeFlags::TRUNCATING);
+            }
+            Ok(file::truncate(transaction, &mut dinode, size)?.progress)
+        };
+        // A journaled last block is zeroed through the journal.
+        let since = cached.write_backs();
+        let last = kept as usize / fs_core::limits::PAGE_BYTES;
+        let cut = |_: &Progress| {
+            if data_of.is_none() {
+                cached.bypassed(last, since);
+            }
+        };
+        let step = || self.change_data(owner, dinode.goal_data, data_of, truncate, cut);
+        while step()? == Progress::More {}
+        cached.forgive();
+        Ok(())
+    }
+
+    /// Zeroes the rest of the block that contains `end`, because growing the file later would expose it.
+    fn zero_rest(&self, owner: Owner, number: u64, end: u64) -> Result<(), IoError> {
+        let block = 1 << self.block_shift();
+        let dinode = self.inode(number)?;
+        let last = end.next_multiple_of(block).min(dinode.size);
+        if !crate::filesystem::volume::is_plain(&dinode) || end >= last {
+            return Ok(());
+        }
+        self.write_zeros(owner, number, end..last)
+    }
+
+    fn write_zeros(&self, owner: Owner, number: u64, range: Range<u64>) -> Result<(), IoError> {
+        let cached = self.open_inode(number)?;
+        let dinode = self.inode(number)?;
+        let there = self.volume.is_writable_in_place(&dinode, range.clone());
+        if !there.map_err(|error| self.broken(error))? {
+            // A hole already reads as zeros.
+            return Ok(());
+        }
+        let zeros = vec![0; (range.end - range.start) as usize];
+        self.write_through(owner, &cached, range.start, &zeros)
+            .map(drop)
+    }
+
+    /// Allocates zeroed blocks for a byte range of a file. Extends the file over them or, with `keep_size`, leaves them
+    /// past its end.
+    ///
+    /// # Errors
+    /// [`Error::NoSpace`], possibly after a partial allocation. Others as [`Self::set_attributes`].
+    pub(crate) fn allocate(
+        &self,
+        owner: Owner,
+        number: u64,
+        range: Range<u64>,
+        keep_size: bool,
+    ) -> Result<(), IoError> {
+        /// Bytes per step, which bounds how long a resource group stays locked.
+        const STEP: u64 = 4 << 20;
+        if range.is_empty() {
+            return Err(IoError::Filesystem(Error::Invalid));
+        }
+        let cached = self.open_inode(number)?;
+        let _holder = self.hold(owner, number, State::Ex)?;
+        let dinode = self.regular(number)?;
+        check_writable(&dinode, dinode.size)?;
+        if range.end > i64::MAX as u64 {
+            return Err(IoError::Filesystem(Error::TooLarge));
+        }
+        self.drop_capabilities(owner, &dinode)?;
+        let size = if keep_size { 0 } else { range.end };
+        if size > dinode.size {
+            // A store into a mapping of the last page may have left data beyond the end.
+            cached.cut(dinode.size as usize);
+            cached.forgive();
+        }
+        let glock = GlockName::inode(number);
+        let zero = |(dinode, placed): &(Dinode, file::Allocated)| {
+            match crate::filesystem::volume::is_plain(dinode) {
+                true => self.volume.queue_zeros(glock, &placed.new),
+                false => Ok(()),
+            }
+        };
+        let (mut at, mut goal) = (range.start, dinode.goal_data);
+        while at < range.end {
+            let end = range.end.min((at + 1).next_multiple_of(STEP));
+            let step =
+                |transaction: &mut Transaction<'_>| extend(transaction, number, at..end, size);
+            let (dinode, placed) = self.change_after(owner, goal, false, step, zero)?;
+            (at, goal) = (placed.end << self.block_shift(), dinode.goal_data);
+        }
+        self.volume
+            .drain(glock)
+            .map_err(|error| self.failed(&error))
+    }
+
+    /// Finds the first byte of data, or of a hole, at or after `offset`. The end of the file counts as a hole.
+    pub(crate) fn seek(
+        &self,
+        owner: Owner,
+        number: u64,
+        offset: u64,
+        hole: bool,
+    ) -> Result<Option<u64>, IoError> {
+        let _holder = self.hold(owner, number, State::Sh)?;
+        let seek = if hole {
+            file::seek_hole
+        } else {
+            file::seek_data
+        };
+        seek(&*self.volume, &self.regular(number)?, offset).map_err(|error| self.broken(error))
+    }
+
+    /// Turns a byte range into a hole. The file keeps its size.
+    ///
+    /// # Errors
+    /// As [`Self::set_attributes`].
+    pub(crate) fn punch_hole(
+        &self,
+        owner: Owner,
+        number: u64,
+        range: Range<u64>,
+    ) -> Result<(), IoError> {
+        if range.is_empty() {
+            return Err(IoError::Filesystem(Error::Invalid));
+        }
+        let cached = self.open_inode(number)?;
+        let _holder = self.hold(owner, number, State::Ex)?;
+        let dinode = self.regular(number)?;
+        check_changeable(&dinode)?;
+        self.volume.writable()?;
+        self.drop_capabilities(owner, &dinode)?;
+        cached.touch(crate::filesystem::volume::now());
+        let shift = self.block_shift();
+        let block = 1 << shift;
+        let [start, end] = [range.start, range.end].map(|at| at.min(i64::MAX as u64));
+        let first = start.next_multiple_of(block);
+        let mut last = end / block * block;
+        if end >= dinode.size {
+            // A partial last block can be freed entirely.
+            last = last.max(dinode.size.next_multiple_of(block));
+        }
+        let range = start.min(dinode.size)..end.min(dinode.size);
+        if dinode.is_stuffed() || first > last {
+            return self.overwrite_zeros(owner, number, range);
+        }
+        // Each partial block is zeroed by itself, because one may be a hole and the other not.
+        self.overwrite_zeros(owner, number, range.start..first.min(range.end))?;
+        self.overwrite_zeros(owner, number, last.min(range.end)..range.end)?;
+        if first == last {
+            return Ok(());
+        }
+        cached.write_back(ALL)?;
+        cached.punch(range.start as usize..range.end as usize);
+        let blocks = first >> shift..last >> shift;
+        let step = || {
+            self.change(owner, dinode.goal_data, |transaction| {
+                let mut dinode = inode(transaction, number)?;
+                file::punch(transaction, &mut dinode, blocks.clone())
+            })
+        };
+        while step()? == Progress::More {}
+        Ok(())
+    }
+
+    /// Zeroes existing bytes of a file, leaving holes alone. The caller holds EX.
+    fn overwrite_zeros(&self, owner: Owner, number: u64, range: Range<u64>) -> Result<(), IoError> {
+        if range.start >= range.end {
+            return Ok(());
+        }
+        let dinode = self.inode(number)?;
+        if crate::filesystem::volume::is_plain(&dinode) {
+            return self.write_zeros(owner, number, range);
+        }
+        let zeros = vec![0; (range.end - range.start) as usize];
+        let cached = self.open_inode(number)?;
+        self.write_journaled(owner, &cached, range.start, &zeros)
+            .map(drop)
+    }
+
+    /// Makes the contents and metadata of a file or directory durable, except for the fraction of a second in the time
+    /// of an overwrite. That halves the device writes of a database's commit.
+    pub(crate) fn sync_file(&self, owner: Owner, number: u64) -> Result<(), IoError> {
+        self.sync_inode(owner, number, false)
+    }
+
+    /// Works like [`Self::sync_file`], but without the exception if `is_exact`.
+    pub(crate) fn sync_inode(
+        &self,
+        owner: Owner,
+        number: u64,
+        is_exact: bool,
+    ) -> Result<(), IoError> {
+        let cached = self.open_inode(number)?;
+        let _holder = self.hold(owner, number, State::Sh)?;
+        let written = cached.write_back(ALL);
+        written.map_err(|error| self.failed(&error))?;
+        let touched = *cached.touched();
+        if let Some(time) = touched
+            && (is_exact || time.seconds != self.inode(number)?.modified.seconds)
+            && self.glocks.cached(GlockName::inode(number)) == State::Ex
+        {
+            let settled = cached.settle_times();
+            settled.map_err(|error| self.failed(&error))?;
+        }
+        let volume = &self.volume;
+        let flushed = volume.sync(GlockName::inode(number));
+        flushed.map_err(|error| self.failed(&error))
+    }
+
+    /// Commits all completed operations by flushing the journal.
+    pub(crate) fn commit(&self) -> Result<(), IoError> {
+        let flushed = self.volume.log().flush(&self.volume, LogFlags::NORMAL);
+        flushed.map_err(|error| self.failed(&error))
+    }
+
+    /// Works like [`Self::commit`], and makes overwritten data durable too, which no transaction covers. That leaves
+    /// only the dirty pages of the node's own cache, of which a mount has none. An idle node does no I/O.
+    pub(crate) fn commit_with_data(&self) -> Result<(), IoError> {
+        self.commit()?;
+        let flushed = self.volume.flush_if_written();
+        flushed.map_err(|error| self.failed(&error))
+    }
+
+    /// Makes all of this node's changes durable, including dirty pages.
+    pub(crate) fn sync_all(&self) -> Result<(), IoError> {
+        let written = self.cache.sync_all();
+        let flushed = written.and_then(|()| {
+            self.volume.log().flush(&self.volume, LogFlags::SYNC)?;
+            self.volume.store().flush()
+        });
+        flushed.map_err(|error| self.failed(&error))
+    }
+
+    /// Checks that the inode exists and is a regular file.
+    pub(crate) fn check_mappable(&self, number: u64) -> Result<(), IoError> {
+        let _holder = self.hold(Owner(0), number, State::Sh)?;
+        match self.inode(number)?.file_type() {
+            Some(FileType::Regular) => Ok(()),
+            Some(FileType::Directory) => Err(IoError::Filesystem(Error::IsDirectory)),
+            _ => Err(IoError::Filesystem(Error::Invalid)),
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The filesystem: operations on names, inodes and data, each under the glocks that gfs2 takes for it.
+//!
+//! The lock order is gfs2's: rename, directories before their children, regular inodes by number, resource groups. An
+//! operation's changes form one transaction ([`change`]). It reads each block under the glock that covers it, from a
+//! cache that is invalidated with the glock ([`objects`]).
+
+mod acl;
+mod attributes;
+mod change;
+mod damage;
+mod data;
+mod duties;
+mod flags;
+mod groups;
+mod handles;
+mod inodes;
+mod names;
+mod numbers;
+mod objects;
+mod orphans;
+mod pages;
+mod quotas;
+mod through;
+mod times;
+mod trim;
+mod vital;
+mod write;
+
+use std::io;
+use std::sync::Arc;
+
+use dlm_locks::glocks::{Glocks, Holder, HolderRequest};
+use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use fs_core::gfs2::{Corrupt, Error, Flaw};
+
+pub use self::data::SetAttributes;
+pub(crate) use self::duties::Duties;
+pub(crate) use self::flags::check_writable;
+pub(crate) use self::groups::Groups;
+pub use self::objects::OnWithdraw;
+pub(crate) use self::objects::{Hooks, KernelCaches, Retirement};
+pub(crate) use self::orphans::Orphans;
+pub use self::quotas::QuotaMode;
+pub(crate) use self::quotas::Quotas;
+pub(crate) use self::vital::{Vital, VitalThread};
+pub(crate) use self::write::{WriteKind, WritePosition};
+use crate::filesystem::cache::Cache;
+use crate::filesystem::error::IoError;
+use crate::filesystem::volume::Volume;
+
+/// A mounted filesystem: the volume, the page cache, and the glocks that keep both coherent.
+pub(crate) struct Filesystem {
+    pub(crate) volume: Arc<Volume>,
+    pub(crate) cache: Arc<Cache>,
+    pub(crate) glocks: Glocks,
+    pub(crate) groups: Groups,
+    pub(crate) orphans: Orphans,
+    /// `None` if quotas are off.
+    pub(crate) quotas: Option<Quotas>,
+    /// Withdraws the node after a fatal error.
+    pub(crate) retirement: Arc<Retirement>,
+}
+
+impl Filesystem {
+    /// Waits for an inode's glock.
+    pub(crate) fn hold(&self, owner: Owner, number: u64, state: State) -> Result<Holder, IoError> {
+        Ok(self.glocks.lock(HolderRequest {
+            name: GlockName::inode(number),
+            state,
+            flags: HolderFlags::empty(),
+            owner,
+            role: Role::Operation,
+        })?)
+    }
+
+    /// Converts a filesystem error, and logs any damage. A bitmap that contradicts a block's use closes its group.
+    pub(crate) fn broken(&self, error: Error) -> IoError {
+        if let Error::Corrupt(corrupt) = error {
+            let at = self.volume.index().group_of(corrupt.block);
+            match at.filter(|_| corrupt.flaw == Flaw::Bitmap) {
+                Some(at) => self.close_group(at, corrupt),
+                None => self.groups.damage.log(corrupt),
+            }
+        }
+        IoError::Filesystem(error)
+    }
+
+    /// Fails unless the bitmap of the group with index `at` can be trusted. The caller holds the group's glock.
+    fn check_group(&self, at: usize) -> Result<(), IoError> {
+        if let Some(corrupt) = self.groups.damage.of_group(at) {
+            return Err(self.broken(corrupt.into()));
+        }
+        let checked = self.volume.check_group(at);
+        if let Err(Error::Corrupt(corrupt)) = checked {
+            self.close_group(at, corrupt);
+        }
+        Ok(checked?)
+    }
+
+    fn close_group(&self, at: usize, corrupt: Corrupt) {
+        let group = self.volume.index().groups()[at];
+        self.groups.damage.close_group(at, group, corrupt);
+    }
+
+    /// Withdraws the node after a failed write of the journal or the data it protects, because the volume's state is
+    /// now unknown.
+    pub(crate) fn failed(&self, error: &io::Error) -> IoError {
+        let why = format!("the volume cannot be written: {error}");
+        self.retirement.withdraw(&self.volume, &why);
+        IoError::Withdrawn(why)
+    }
+}

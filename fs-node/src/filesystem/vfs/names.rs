@@ -1,0 +1,441 @@
+//! Operations on names.
+//!
+//! A directory's glock is taken before those of its children. An operation looks a name up first, so the name may refer
+//! to another inode by the time the glocks are held. The operation then fails without effect ([`Need::Inode`]) and
+//! starts over.
+
+use std::sync::Arc;
+
+use dlm_locks::glocks::{Holder, HolderRequest};
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
+use fs_core::gfs2::directory::{self, Batch, Found};
+use fs_core::gfs2::disk::{BlockState, Dinode, FileType, Inum};
+use fs_core::gfs2::namespace::{self, Content, Dentry, New, RenameMode};
+use fs_core::gfs2::{Blocks, Corrupt, Error, Need, file, inode};
+
+use super::{Filesystem, acl};
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::error::IoError;
+
+/// gfs2's `GFS2_RENAME_LOCK`.
+const RENAME: GlockName = GlockName {
+    kind: GlockType::Nondisk,
+    number: 3,
+};
+
+/// The most entries in one batch of a listing.
+const BATCH_MAX: usize = 1024;
+
+/// The inodes that a rename has moved in each direction, and the one that has lost its last name.
+pub(crate) struct Moved {
+    pub(crate) forth: Option<u64>,
+    pub(crate) back: Option<u64>,
+    pub(crate) gone: Option<Inum>,
+}
+
+impl Filesystem {
+    pub(crate) fn root(&self) -> u64 {
+        self.volume.superblock().root.address
+    }
+
+    /// Looks up `name` in `directory`.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`], [`Error::NotDirectory`], or a volume or lock error.
+    pub(crate) fn look_up(
+        &self,
+        owner: Owner,
+        directory: u64,
+        name: &[u8],
+    ) -> Result<Found, IoError> {
+        let found = self.find(owner, directory, name)?;
+        found.ok_or(IoError::Filesystem(Error::NotFound))
+    }
+
+    fn find(&self, owner: Owner, number: u64, name: &[u8]) -> Result<Option<Found>, IoError> {
+        let _holder = self.hold(owner, number, State::Sh)?;
+        let inode = self.inode_for(owner, number)?;
+        let found = directory::look_up(&*self.volume, &inode, name);
+        found.map_err(|error| self.broken(error))
+    }
+
+    /// Reads the inode in block `number`, whose glock the caller holds. Never waits. The number may be stale, so a
+    /// block without an inode is [`Error::NotFound`], unless it is the root's.
+    pub(crate) fn inode(&self, number: u64) -> Result<Dinode, IoError> {
+        match self.volume.inode(number) {
+            Err(Error::NotFound) if number == self.root() => self.certain_inode(number),
+            read => read.map_err(|error| self.broken(error)),
+        }
+    }
+
+    /// Works like [`Self::inode`], but asks the bitmap whether a missing inode was freed or is damaged. The caller holds
+    /// no resource group.
+    pub(crate) fn inode_for(&self, owner: Owner, number: u64) -> Result<Dinode, IoError> {
+        match self.inode(number) {
+            Err(IoError::Filesystem(Error::NotFound))
+                if self.block_state(owner, number)? == BlockState::Dinode =>
+            {
+                self.certain_inode(number)
+            }
+            read => read,
+        }
+    }
+
+    /// Reads the inode that an entry of `directory` names. The caller holds both glocks, so the entry is not stale.
+    pub(crate) fn named_inode(&self, directory: u64, found: Found) -> Result<Dinode, IoError> {
+        let number = found.inum.address;
+        if !self.volume.contains(number) {
+            return Err(self.broken(Corrupt::pointer(directory, number).into()));
+        }
+        let dinode = self.certain_inode(number)?;
+        let checked = found.check(directory, &dinode);
+        checked.map_err(|corrupt| self.broken(corrupt.into()))?;
+        Ok(dinode)
+    }
+
+    /// Reads a block that must hold an inode.
+    pub(super) fn certain_inode(&self, number: u64) -> Result<Dinode, IoError> {
+        inode(&*self.volume, number).map_err(|error| self.broken(error))
+    }
+
+    /// Lists a directory from `cookie`, which is 0 at the start.
+    ///
+    /// # Errors
+    /// As [`Self::look_up`].
+    pub(crate) fn list(
+        &self,
+        owner: Owner,
+        number: u64,
+        cookie: u64,
+        names_max: usize,
+    ) -> Result<Batch, IoError> {
+        let (inode, batch) = {
+            let _holder = self.hold(owner, number, State::Sh)?;
+            let inode = self.inode_for(owner, number)?;
+            let names_max = names_max.clamp(1, BATCH_MAX);
+            let batch = directory::list_from(&*self.volume, &inode, cookie, names_max);
+            (inode, batch.map_err(|error| self.broken(error))?)
+        };
+        self.accessed(owner, &inode);
+        Ok(batch)
+    }
+
+    /// Creates an inode under `name`.
+    ///
+    /// # Errors
+    /// As [`namespace::create`].
+    pub(crate) fn create(
+        &self,
+        owner: Owner,
+        parent: u64,
+        name: &[u8],
+        new: &New<'_>,
+    ) -> Result<Dinode, IoError> {
+        let _parent = self.hold(owner, parent, State::Ex)?;
+        let goal = self.inode_for(owner, parent)?.goal_metadata;
+        self.grow(owner, goal, |transaction| {
+            namespace::create(transaction, parent, name, new)
+        })
+    }
+
+    /// Works like [`Self::create`], and applies the parent's default ACL or else `umask`. A file without a name stays
+    /// until [`Self::link`] gives it one or the caller passes it to [`Self::orphaned`].
+    ///
+    /// Also opens a regular file, before any other node can find its name and free it.
+    pub(crate) fn make(
+        &self,
+        owner: Owner,
+        parent: u64,
+        name: Option<&[u8]>,
+        new: &New<'_>,
+        umask: u32,
+    ) -> Result<(Dinode, Option<Arc<CachedInode>>), IoError> {
+        loop {
+            let holder = self.hold(owner, parent, State::Ex)?;
+            let directory = self.inode_for(owner, parent)?;
+            let made = self.grow(owner, directory.goal_metadata, |transaction| {
+                let mut made = match name {
+                    Some(name) => namespace::create(transaction, parent, name, new)?,
+                    None => namespace::create_unnamed(transaction, parent, new)?,
+                };
+                acl::inherit(transaction, &directory, &mut made, umask)?;
+                Ok(made)
+            })?;
+            let open =
+                (new.content == Content::Regular).then(|| self.open_inode(made.inum.address));
+            let open = open.transpose()?;
+            drop(holder);
+            if name.is_some() || self.keep_unnamed(owner, made.inum)? {
+                return Ok((made, open));
+            }
+        }
+    }
+
+    /// Creates a hard link.
+    ///
+    /// # Errors
+    /// As [`namespace::link`].
+    pub(crate) fn link(
+        &self,
+        owner: Owner,
+        number: u64,
+        parent: u64,
+        name: &[u8],
+    ) -> Result<(), IoError> {
+        let _parent = self.hold(owner, parent, State::Ex)?;
+        if number == parent {
+            return Err(IoError::Filesystem(Error::NotPermitted));
+        }
+        let _inode = self.hold(owner, number, State::Ex)?;
+        let link = match self.orphans.unnamed().contains_key(&number) {
+            true => namespace::link_unnamed,
+            false => namespace::link,
+        };
+        self.change(owner, parent, |transaction| {
+            link(transaction, number, parent, name)
+        })?;
+        self.orphans.unnamed().remove(&number);
+        Ok(())
+    }
+
+    /// Removes a name of a non-directory.
+    ///
+    /// # Errors
+    /// As [`namespace::unlink`].
+    pub(crate) fn unlink(&self, owner: Owner, parent: u64, name: &[u8]) -> Result<(), IoError> {
+        self.remove_name(owner, parent, name, false, &|| ())
+            .map(|gone| self.free_later(gone))
+    }
+
+    /// Removes an empty directory.
+    ///
+    /// # Errors
+    /// As [`namespace::remove_directory`].
+    pub(crate) fn remove_directory(
+        &self,
+        owner: Owner,
+        parent: u64,
+        name: &[u8],
+    ) -> Result<(), IoError> {
+        self.remove_name(owner, parent, name, true, &|| ())
+            .map(|gone| self.free_later(gone))
+    }
+
+    fn free_later(&self, gone: Option<Inum>) {
+        if let Some(inum) = gone {
+            self.orphaned(inum);
+        }
+    }
+
+    /// Removes a name. Returns its inode if that was the last one, and the caller must pass it to [`Self::orphaned`].
+    /// Calls `changed` before any other node can see the change.
+    pub(crate) fn remove_name(
+        &self,
+        owner: Owner,
+        parent: u64,
+        name: &[u8],
+        is_directory: bool,
+        changed: &dyn Fn(),
+    ) -> Result<Option<Inum>, IoError> {
+        let gone = again(|| {
+            let inode = self
+                .find(owner, parent, name)?
+                .map(|found| found.inum.address);
+            let _parent = self.hold(owner, parent, State::Ex)?;
+            let _inode = self.hold_other(owner, inode, &[parent])?;
+            let dentry = Dentry {
+                directory: parent,
+                name,
+                inode,
+            };
+            self.change(owner, parent, |transaction| match is_directory {
+                true => namespace::remove_directory(transaction, &dentry).map(Some),
+                false => namespace::unlink(transaction, &dentry),
+            })
+            .inspect(|_| changed())
+        })?;
+        Ok(gone.inspect(|inum| self.orphans.awaited.add(inum.address)))
+    }
+
+    /// Takes the glock that serializes all renames between directories in the cluster.
+    fn hold_renames(&self, owner: Owner) -> Result<Holder, IoError> {
+        Ok(self.glocks.lock(HolderRequest {
+            name: RENAME,
+            state: State::Ex,
+            flags: HolderFlags::empty(),
+            owner,
+            role: Role::Operation,
+        })?)
+    }
+
+    /// Takes an inode's glock in EX, unless the caller already holds it.
+    fn hold_other(
+        &self,
+        owner: Owner,
+        inode: Option<u64>,
+        held: &[u64],
+    ) -> Result<Option<Holder>, IoError> {
+        let inode = inode.filter(|number| !held.contains(number));
+        inode
+            .map(|number| self.hold(owner, number, State::Ex))
+            .transpose()
+    }
+
+    /// Renames `from` to `to`. Each is a directory and a name.
+    ///
+    /// # Errors
+    /// As [`namespace::rename`].
+    pub(crate) fn rename(
+        &self,
+        owner: Owner,
+        from: (u64, &[u8]),
+        to: (u64, &[u8]),
+        mode: RenameMode,
+    ) -> Result<(), IoError> {
+        self.move_name(owner, from, to, mode)
+            .map(|gone| self.free_later(gone))
+    }
+
+    /// Works like [`Self::rename`], and returns a replaced inode as [`Self::remove_name`] does.
+    pub(crate) fn move_name(
+        &self,
+        owner: Owner,
+        from: (u64, &[u8]),
+        to: (u64, &[u8]),
+        mode: RenameMode,
+    ) -> Result<Option<Inum>, IoError> {
+        Ok(self
+            .move_name_leaving(owner, from, to, mode, None, &|| ())?
+            .gone)
+    }
+
+    /// Works like [`Self::move_name`]. If `whiteout` names a user and a group, leaves a whiteout of theirs under the old
+    /// name, as [`namespace::rename_with_whiteout`] does. Calls `changed` before any other node can see the change.
+    pub(crate) fn move_name_leaving(
+        &self,
+        owner: Owner,
+        (old, from): (u64, &[u8]),
+        (new, to): (u64, &[u8]),
+        mode: RenameMode,
+        whiteout: Option<(u32, u32)>,
+        changed: &dyn Fn(),
+    ) -> Result<Moved, IoError> {
+        // No directory moves without this glock, so ancestry stays stable.
+        let moves = (old != new).then(|| self.hold_renames(owner)).transpose()?;
+        let moved = again(|| {
+            let number = |found: Option<Found>| found.map(|found| found.inum.address);
+            let inode = number(self.find(owner, old, from)?);
+            let target = number(self.find(owner, new, to)?);
+            let parents = self.parents_in_order(owner, (old, inode), (new, target), mode)?;
+            let mut holders = Vec::with_capacity(4);
+            for parent in &parents {
+                holders.push(self.hold(owner, *parent, State::Ex)?);
+            }
+            let mut inodes: Vec<u64> = inode.into_iter().chain(target).collect();
+            inodes.sort_unstable();
+            inodes.dedup();
+            for number in inodes {
+                holders.extend(self.hold_other(owner, Some(number), &parents)?);
+            }
+            let dentry = |directory, name, inode| Dentry {
+                directory,
+                name,
+                inode,
+            };
+            let (from, to) = (dentry(old, from, inode), dentry(new, to, target));
+            let gone = self.change(owner, new, |transaction| match whiteout {
+                None => namespace::rename(transaction, &from, &to, mode),
+                Some(ids) => namespace::rename_with_whiteout(transaction, &from, &to, mode, ids),
+            })?;
+            changed();
+            Ok(Moved {
+                forth: inode,
+                back: target.filter(|_| mode == RenameMode::Exchange),
+                gone,
+            })
+        })?;
+        drop(moves);
+        if let Some(inum) = moved.gone {
+            self.orphans.awaited.add(inum.address);
+        }
+        Ok(moved)
+    }
+
+    /// Returns a rename's directories in lock order. An ancestor comes first, because other operations lock a parent
+    /// before its child. Unrelated directories are ordered by number. Only one node at a time renames between
+    /// directories.
+    fn parents_in_order(
+        &self,
+        owner: Owner,
+        (old, inode): (u64, Option<u64>),
+        (new, target): (u64, Option<u64>),
+        mode: RenameMode,
+    ) -> Result<Vec<u64>, IoError> {
+        if old == new {
+            return Ok(vec![old]);
+        }
+        let above = |above: Option<u64>, below: u64| match above {
+            None => Ok(false),
+            Some(above) => namespace::is_ancestor(above, below, |number| {
+                let _holder = self.hold(owner, number, State::Sh)?;
+                // The parent of a removed directory may be gone.
+                if self.inode_for(owner, number)?.links == 0 {
+                    return Err(IoError::Filesystem(Error::NotFound));
+                }
+                let parent = namespace::parent_of(&*self.volume, number);
+                parent.map_err(IoError::Filesystem)
+            })
+            .map_err(|error| match error {
+                IoError::Filesystem(error) => self.broken(error),
+                error => error,
+            }),
+        };
+        let into_itself = above(inode.filter(|&inode| inode != new), new)?;
+        let other = mode == RenameMode::Exchange;
+        let exchanged = other && above(target.filter(|&target| target != old), old)?;
+        if into_itself || exchanged {
+            return Err(IoError::Filesystem(Error::Invalid));
+        }
+        let new_first = above(Some(new), old)? || (!above(Some(old), new)? && new < old);
+        Ok(if new_first {
+            vec![new, old]
+        } else {
+            vec![old, new]
+        })
+    }
+
+    /// Returns a symbolic link's target, or [`Error::Invalid`] for any other inode.
+    pub(crate) fn read_link(&self, owner: Owner, number: u64) -> Result<Vec<u8>, IoError> {
+        let _holder = self.hold(owner, number, State::Sh)?;
+        let inode = self.inode_for(owner, number)?;
+        if inode.file_type() != Some(FileType::Link) {
+            return Err(IoError::Filesystem(Error::Invalid));
+        }
+        let bytes_max = self.volume.superblock().geometry.link_bytes_max();
+        if !(1..=bytes_max as u64).contains(&inode.size) {
+            return Err(self.broken(Corrupt::field(number, "di_size", inode.size).into()));
+        }
+        let target = file::read_all(&*self.volume, &inode, bytes_max);
+        target.map_err(|error| self.broken(error))
+    }
+
+    /// Returns an inode's attributes, including times that are not written yet.
+    pub(crate) fn attributes(&self, owner: Owner, number: u64) -> Result<Dinode, IoError> {
+        let _holder = self.hold(owner, number, State::Sh)?;
+        let mut inode = self.inode_for(owner, number)?;
+        if let Some(cached) = self.cache.cached(number) {
+            cached.refresh(&mut inode);
+        }
+        Ok(inode)
+    }
+}
+
+/// Retries an operation while it finds that a name now refers to another inode.
+fn again<T>(mut operation: impl FnMut() -> Result<T, IoError>) -> Result<T, IoError> {
+    loop {
+        match operation() {
+            Err(IoError::Filesystem(Error::Needs(Need::Inode(_)))) => {}
+            ended => return ended,
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The statfs counts. As in gfs2, each node counts its allocations and frees locally, and adds them to the global
+//! counts periodically and when it leaves. If a node dies, the one that replays its journal adds its counts.
+
+use std::time::Duration;
+
+use dlm_locks::glocks::{GlockError, HolderRequest};
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
+use fs_core::gfs2::disk::StatfsChange;
+use fs_core::gfs2::journal;
+
+use super::Filesystem;
+use crate::filesystem::error::IoError;
+
+impl Filesystem {
+    /// Returns the volume's block and inode counts, without other nodes' unpublished changes.
+    pub(crate) fn numbers(&self, owner: Owner) -> Result<StatfsChange, IoError> {
+        let all = self.volume.system().statfs;
+        if all == 0 {
+            // A rescue has not found the file.
+            return Ok(StatfsChange::default());
+        }
+        let _holder = self.hold(owner, all, State::Sh)?;
+        let numbers = journal::numbers(&*self.volume, all);
+        Ok(numbers.map_err(|error| self.broken(error))? + self.volume.log().local())
+    }
+
+    /// Adds this node's counts to the global ones. The node owns journal `number`, and always holds the glock of its
+    /// local counts. Returns false if other nodes held the global counts for longer than `patience`.
+    pub(crate) fn publish_numbers(
+        &self,
+        owner: Owner,
+        number: usize,
+        patience: Duration,
+    ) -> Result<bool, IoError> {
+        let (all, own) = self.number_files(number);
+        let inherited = journal::numbers(&*self.volume, own).map_err(|error| self.broken(error))?;
+        if [inherited, self.volume.log().local()] == [StatfsChange::default(); 2] {
+            return Ok(true);
+        }
+        let request = HolderRequest {
+            name: GlockName::inode(all),
+            state: State::Ex,
+            // If this node died with the glock cached, no node could read the counts until it is fenced.
+            flags: HolderFlags::NOCACHE,
+            owner,
+            role: Role::Operation,
+        };
+        let _all = match self.glocks.lock_within(request, patience) {
+            Err(GlockError::TimedOut) => return Ok(false),
+            held => held?,
+        };
+        let local = self.volume.log().local();
+        self.change(owner, all, |transaction| {
+            journal::publish_own(transaction, all, own, local)
+        })?;
+        Ok(true)
+    }
+
+    /// Publishes the statfs and quota changes left with journal `number`. Returns false if its glock is held.
+    pub(super) fn publish_left(&self, number: usize) -> Result<bool, IoError> {
+        let journal = self.glocks.lock(HolderRequest {
+            name: GlockName {
+                kind: GlockType::Journal,
+                number: number as u64,
+            },
+            state: State::Ex,
+            flags: HolderFlags::TRY | HolderFlags::NOCACHE,
+            owner: Owner(0),
+            role: Role::Operation,
+        });
+        let _journal = match journal {
+            Err(GlockError::TryFailed) => return Ok(false),
+            held => held?,
+        };
+        self.publish_left_quotas(number)?;
+        let (all, own) = self.number_files(number);
+        let _all = self.hold(Owner(0), all, State::Ex)?;
+        let _own = self.hold(Owner(0), own, State::Ex)?;
+        let left = journal::numbers(&*self.volume, own).map_err(|error| self.broken(error))?;
+        if left != StatfsChange::default() {
+            self.change(Owner(0), all, |transaction| {
+                journal::publish(transaction, all, own, left)
+            })?;
+        }
+        Ok(true)
+    }
+
+    fn number_files(&self, number: usize) -> (u64, u64) {
+        let system = self.volume.system();
+        (system.statfs, system.journals[number].statfs)
+    }
+
+    /// Writes the times that stores and direct writes changed.
+    pub(crate) fn settle_all(&self, owner: Owner) -> Result<(), IoError> {
+        for inode in self.cache.touched() {
+            let _holder = self.hold(owner, inode.number(), State::Ex)?;
+            let settled = inode.settle_times();
+            settled.map_err(|error| self.failed(&error))?;
+        }
+        Ok(())
+    }
+}

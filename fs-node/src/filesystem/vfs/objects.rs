@@ -1,0 +1,148 @@
+//! gfs2's glock operations, which sync and invalidate cached objects, and the withdrawal when they fail.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock, Weak};
+
+use dlm_locks::glocks::Objects;
+use dlm_locks::{Client, GlockName, GlockType, State};
+
+use super::Duties;
+use super::orphans::Wanted;
+use crate::filesystem::cache::{ALL, Cache};
+use crate::filesystem::volume::Volume;
+
+/// The hooks of the node's glocks.
+pub(crate) struct Hooks {
+    pub(crate) volume: Arc<Volume>,
+    pub(crate) cache: Arc<Cache>,
+    pub(crate) retirement: Arc<Retirement>,
+    pub(crate) wanted: Wanted,
+}
+
+/// Ends a node that cannot continue: gfs2's withdraw.
+pub(crate) struct Retirement {
+    pub(crate) client: Client,
+    pub(crate) on_withdraw: OnWithdraw,
+    pub(crate) duties: Duties,
+    /// Set if the node serves a mount.
+    pub(crate) kernel: OnceLock<Weak<dyn KernelCaches>>,
+}
+
+/// What the kernel caches above a mount.
+pub(crate) trait KernelCaches: Send + Sync {
+    /// Drops the attributes and names that are cached under an inode's glock.
+    fn invalidate(&self, inode: u64);
+
+    /// Begins to drop an inode's pages, in order to return the loan of its glock.
+    fn recall(self: Arc<Self>, inode: u64);
+}
+
+impl Retirement {
+    fn kernel(&self) -> Option<Arc<dyn KernelCaches>> {
+        self.kernel.get()?.upgrade()
+    }
+
+    /// Stops all writes and abandons the session. The cluster fences this node, has another replay its journal, and
+    /// only then releases its locks.
+    pub(crate) fn withdraw(&self, volume: &Volume, why: &str) {
+        // Log only the first failure.
+        if volume.withdraw(why) {
+            tracing::error!(why, "the node withdraws from the volume");
+        }
+        self.on_withdraw.call(why);
+        self.client.abandon(why);
+    }
+}
+
+impl Objects for Hooks {
+    fn sync(&self, name: GlockName) {
+        if let Some(why) = self.volume.withdrawn() {
+            // The glock is not written back, so the session must end before it can release it.
+            return self.retirement.client.abandon(why);
+        }
+        let _duty = self.retirement.duties.begin("writing back under a glock");
+        let inode = inode_of(name).and_then(|number| self.cache.cached(number));
+        let data = inode.map_or(Ok(()), |inode| {
+            inode.write_back(ALL)?;
+            inode.settle_times()
+        });
+        if let Err(error) = data.and_then(|()| self.volume.sync_for_release(name)) {
+            let counter = &self.cache.counters.io_errors;
+            counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            let why = format!("glock {name} cannot be written back: {error}");
+            self.retirement.withdraw(&self.volume, &why);
+        }
+    }
+
+    fn invalidate(&self, name: GlockName, to: State) {
+        if let Some(inode) = inode_of(name).and_then(|number| self.cache.cached(number)) {
+            inode.invalidate();
+            let counter = &self.cache.counters.invalidations;
+            counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        }
+        if let Some((number, kernel)) = inode_of(name).zip(self.retirement.kernel()) {
+            kernel.invalidate(number);
+        }
+        // Direct I/O's state keeps the metadata.
+        if to == State::Un {
+            self.volume.forget(name);
+        }
+    }
+
+    fn recall(&self, name: GlockName) {
+        if let Some(kernel) = self.retirement.kernel() {
+            kernel.recall(name.number);
+        }
+    }
+
+    fn wanted(&self, name: GlockName, to: State) {
+        if name.kind == GlockType::Iopen && to == State::Un {
+            self.wanted.tell(name.number);
+        }
+    }
+
+    fn dump(&self, name: GlockName) -> Option<String> {
+        match name.kind {
+            GlockType::Inode | GlockType::Iopen => self.volume.dump_inode(name.number, || {
+                let inode = self.cache.cached(name.number);
+                inode.map_or(0, |inode| inode.resident())
+            }),
+            GlockType::Rgrp => self.volume.dump_group(name),
+            _ => None,
+        }
+    }
+}
+
+fn inode_of(name: GlockName) -> Option<u64> {
+    (name.kind == GlockType::Inode).then_some(name.number)
+}
+
+/// A callback for when dirty pages cannot be written back. gfs2 withdraws then (`gfs2_withdraw`), because other nodes
+/// would read stale data if the glock were released.
+#[derive(Clone, Default)]
+pub struct OnWithdraw(Option<Arc<End>>);
+
+type End = dyn Fn(&str) + Send + Sync;
+
+impl OnWithdraw {
+    /// Calls `end` with the reason while the glock is still held. `end` should exit the process, so that the session
+    /// expires and the cluster fences it.
+    pub fn new(end: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(end)))
+    }
+
+    pub(crate) fn call(&self, why: &str) {
+        if let Some(end) = &self.0 {
+            end(why);
+        }
+    }
+}
+
+/// Without one the error is logged, and the pages are lost.
+impl fmt::Debug for OnWithdraw {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("OnWithdraw")
+            .field(&self.0.is_some())
+            .finish()
+    }
+}

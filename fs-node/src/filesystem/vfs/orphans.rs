@@ -1,0 +1,108 @@
+//! Frees unlinked inodes once no node has them open. As in gfs2, a node that caches an inode holds its iopen glock in
+//! SH, and freeing needs that glock in EX.
+//!
+//! One thread frees inodes. It only tries the iopen glock, which asks other nodes to evict the inode, and retries
+//! later, so that no unlink queues behind an open file. A second thread evicts inodes that other nodes want to free.
+
+mod awaited;
+mod free;
+mod inheritance;
+mod queues;
+mod sweeper;
+
+use std::collections::BTreeSet;
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::{Arc, Weak};
+
+use dlm_locks::{Owner, State};
+use fs_core::gfs2::disk::Inum;
+
+pub(crate) use self::queues::{Orphans, Wanted};
+use self::queues::{USERS_LOOK, Work, next};
+use self::sweeper::Sweeper;
+use super::{Filesystem, Vital};
+use crate::filesystem::error::IoError;
+
+/// The most inodes that wait to be freed. Further unlinks block, as on gfs2, where the caller frees the inode itself.
+/// Otherwise unlinked inodes would fill the volume, and unmounting would take minutes.
+const BACKLOG_MAX: usize = 128;
+
+impl Orphans {
+    /// Starts both threads.
+    pub(crate) fn start(filesystem: &Arc<Filesystem>) -> std::io::Result<()> {
+        // The filesystem owns the threads, so they hold only weak references to it.
+        let (freeing, giving) = (Arc::downgrade(filesystem), Arc::downgrade(filesystem));
+        let orphans = &filesystem.orphans;
+        let (entries, backlog) = sync_channel(BACKLOG_MAX);
+        orphans.backlog.set(entries).expect("it begins once");
+        let sweeper = Sweeper::new(filesystem.glocks.task("orphans"));
+        let free = move |work| {
+            let _vital = Vital::new(freeing.clone());
+            sweeper.run(&freeing, &work, &backlog);
+        };
+        orphans.free.start("orphans", free)?;
+        let give = move |wanted| {
+            let _vital = Vital::new(giving.clone());
+            give_up(&wanted, &giving);
+        };
+        orphans.wanted.start("wanted", give)
+    }
+}
+
+/// Evicts inodes that other nodes want to free. If one is still in use here, this node frees it after the last use.
+fn give_up(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
+    let mut used = BTreeSet::new();
+    let look = Some(0);
+    while let Some(Some(number)) = next(wanted, used.first().map(|_| USERS_LOOK), look) {
+        let Some(filesystem) = filesystem.upgrade() else {
+            return;
+        };
+        let _duty = filesystem
+            .retirement
+            .duties
+            .begin("giving up unlinked files");
+        used.retain(|&number| {
+            let is_used = !filesystem.evict_idle(number);
+            if !is_used {
+                filesystem.orphans.tell(Work::Left(number));
+            }
+            is_used
+        });
+        // No inode is in block 0.
+        if number != 0 && !filesystem.evict_idle(number) {
+            filesystem.orphans.doubt();
+            used.insert(number);
+        }
+    }
+}
+
+impl Filesystem {
+    /// Queues an inode that lost its last name. Blocks if the backlog is full, so the caller must hold no glock.
+    pub(crate) fn orphaned(&self, inum: Inum) {
+        self.orphans.unnamed().remove(&inum.address);
+        self.orphans.awaited.add(inum.address);
+        if let Some(backlog) = self.orphans.backlog.get()
+            && backlog.send(()).is_ok()
+        {
+            self.orphans.tell(Work::Free(inum));
+        }
+    }
+
+    /// Keeps a new file without a name open. Returns false if a node's search for unlinked inodes has freed it first.
+    pub(super) fn keep_unnamed(&self, owner: Owner, inum: Inum) -> Result<bool, IoError> {
+        let number = inum.address;
+        let cached = self.open_inode(number)?;
+        let _holder = self.hold(owner, number, State::Sh)?;
+        let exists = self.is_unlinked(owner, number)? && self.inode(number)?.inum == inum;
+        if exists {
+            self.orphans.unnamed().insert(number, cached);
+        }
+        Ok(exists)
+    }
+
+    /// Queues the work that a dead node left unfinished, once its journal is replayed and its locks are released. The
+    /// caller cannot do it: the work may need locks of another dead node, whose journal the caller must replay.
+    pub(crate) fn after_replay(&self) {
+        self.orphans.tell(Work::Inherit);
+    }
+}

@@ -1,0 +1,207 @@
+//! Finding unlinked inodes, and a single attempt to free one.
+
+use std::sync::Arc;
+
+use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
+use dlm_locks::{HolderFlags, Owner, Role, State};
+use fs_core::gfs2::disk::{BlockState, InodeValue};
+use fs_core::gfs2::space::Bitmap;
+use fs_core::gfs2::{
+    Blocks, Corrupt, Error, Flaw, Progress, Transaction, attribute, directory, file, inode,
+};
+
+use crate::filesystem::error::IoError;
+use crate::filesystem::vfs::Filesystem;
+use crate::filesystem::vfs::inodes::iopen;
+
+/// The result of an attempt to free an inode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Attempt {
+    /// This attempt has freed it, and its glock is still cached.
+    Freed,
+    /// It was freed before.
+    Done,
+    /// A task of this node uses it.
+    UsedHere,
+    /// Another node has it open or cached, and has been asked to give it up.
+    HeldElsewhere,
+}
+
+impl Filesystem {
+    /// Frees an inode if it is unlinked and no node has it open. Never waits for a node to close it.
+    pub(super) fn try_to_free(
+        &self,
+        owner: Owner,
+        number: u64,
+        formal: Option<u64>,
+    ) -> Result<Attempt, IoError> {
+        self.settle(owner, number)?;
+        if !self.close_idle(number) {
+            return Ok(Attempt::UsedHere);
+        }
+        let alone = self.glocks.lock(HolderRequest {
+            name: iopen(number),
+            state: State::Ex,
+            flags: HolderFlags::TRY_1CB | HolderFlags::NOCACHE,
+            owner,
+            role: Role::Operation,
+        });
+        let attempt = match alone {
+            Ok(_alone) => self.free(owner, number, formal),
+            Err(GlockError::TryFailed) => Ok(Attempt::HeldElsewhere),
+            Err(error) => Err(error.into()),
+        };
+        // Without the iopen glock, this node would get no callback when another one frees the inode.
+        self.evict_idle(number);
+        attempt
+    }
+
+    /// Writes an inode back and evicts it, unless a task uses it. Returns whether it was evicted.
+    pub(super) fn evict_idle(&self, number: u64) -> bool {
+        self.cache.is_idle(number)
+            && self.settle(Owner(0), number).is_ok()
+            && self.cache.evict(number)
+    }
+
+    /// Writes a pending time, which is safe only while the iopen glock keeps other nodes from freeing the inode.
+    fn settle(&self, owner: Owner, number: u64) -> Result<(), IoError> {
+        let Some(cached) = self
+            .cache
+            .cached(number)
+            .filter(|cached| cached.touched().is_some())
+        else {
+            return Ok(());
+        };
+        let _holder = self.hold(owner, number, State::Ex)?;
+        cached.settle_times().map_err(|error| self.failed(&error))
+    }
+
+    /// Releases the iopen glock of an inode, or returns false if a task uses it. Dirty pages stay, since another node
+    /// may still read them.
+    fn close_idle(&self, number: u64) -> bool {
+        let Some(cached) = self.cache.cached(number) else {
+            return true;
+        };
+        let mut open = cached.iopen();
+        // The cache has one reference, and this function the other. A task that gets a third one from now on finds no
+        // holder, and asks for its own.
+        let is_idle = Arc::strong_count(&cached) <= 2 && cached.touched().is_none();
+        if is_idle {
+            *open = None;
+        }
+        is_idle
+    }
+
+    /// Frees an inode, and records that in its glock's value block, as gfs2 does. The caller holds its iopen glock in
+    /// EX.
+    fn free(&self, owner: Owner, number: u64, formal: Option<u64>) -> Result<Attempt, IoError> {
+        let holder = self.hold(owner, number, State::Ex)?;
+        let value = holder.value();
+        let said = InodeValue::decode(&value.bytes).filter(|_| value.valid);
+        // Compare for equality only: formal numbers from an old kernel may be greater than later ones.
+        let is_freed = said.is_some_and(|said| Some(said.deleted) == formal);
+        if is_freed || !self.is_unlinked(owner, number)? {
+            return Ok(Attempt::Done);
+        }
+        let inode = inode(&*self.volume, number).map_err(|error| self.broken(error))?;
+        if inode.links > 0 {
+            // One flipped bit makes the bitmap say this of a file that has a name.
+            let (block, flaw) = (number, Flaw::Bitmap);
+            return Err(self.broken(Corrupt { block, flaw }.into()));
+        }
+        let placed = self
+            .orphans
+            .awaited
+            .during(|| self.volume.log().place_unlinked(&self.volume, number));
+        placed.map_err(|error| self.failed(&error))?;
+        // Only now is it certain that no node will read the dirty pages.
+        if !self.cache.forget_idle(number) {
+            return Ok(Attempt::UsedHere);
+        }
+        let (goal, deleted) = (inode.goal_data, inode.inum.formal);
+        let step = || self.change(owner, goal, |transaction| release(transaction, number));
+        while step().inspect(|_| self.orphans.awaited.step())? == Progress::More {}
+        holder.set_value(InodeValue { deleted }.encode())?;
+        Ok(Attempt::Freed)
+    }
+
+    /// Checks whether a block holds an inode that has no links and is not freed yet. If the caller has opened that
+    /// inode, it stays so. The caller may hold the inode's glock, but no resource group.
+    pub(crate) fn is_unlinked(&self, owner: Owner, number: u64) -> Result<bool, IoError> {
+        Ok(self.block_state(owner, number)? == BlockState::Unlinked)
+    }
+
+    /// Returns what the bitmap says of a block.
+    pub(in crate::filesystem::vfs) fn block_state(
+        &self,
+        owner: Owner,
+        number: u64,
+    ) -> Result<BlockState, IoError> {
+        let index = self.volume.index();
+        let at = index.group_of(number);
+        let at = at.ok_or(IoError::Filesystem(Error::NotFound))?;
+        let _group = self.hold_group(owner, at)?;
+        let group = index.groups()[at];
+        let offset = (number - group.data_start) as u32;
+        let part = Bitmap::new(group, self.volume.geometry()).part_of(offset);
+        let bits = self.volume.read(part.block, index.glock(at));
+        let bits = bits.map_err(|error| self.broken(error))?;
+        Ok(part.state(&bits, offset))
+    }
+
+    /// Locks a group for reading its bitmap. Fails if it is damaged.
+    pub(crate) fn hold_group(&self, owner: Owner, at: usize) -> Result<Holder, IoError> {
+        let holder = self.glocks.lock(HolderRequest {
+            name: self.volume.index().glock(at),
+            state: State::Sh,
+            flags: HolderFlags::empty(),
+            owner,
+            role: Role::Operation,
+        })?;
+        self.check_group(at).map(|()| holder)
+    }
+
+    pub(super) fn find_orphans(&self, owner: Owner) -> Result<Vec<u64>, IoError> {
+        let mut found = Vec::new();
+        let index = self.volume.index();
+        for (at, &group) in index.groups().iter().enumerate() {
+            let _group = match self.hold_group(owner, at) {
+                Err(IoError::Filesystem(Error::Corrupt(_))) => continue,
+                held => held?,
+            };
+            let bitmap = Bitmap::new(group, self.volume.geometry());
+            for part in (0..bitmap.parts()).map(|index| bitmap.part(index)) {
+                let bits = self.volume.read(part.block, index.glock(at));
+                let bits = bits.map_err(|error| self.broken(error))?;
+                let mut rest = part.blocks.clone();
+                while let Some(offset) = part.find(&bits, rest.clone(), BlockState::Unlinked) {
+                    found.push(group.data_start + u64::from(offset));
+                    rest.start = offset + 1;
+                }
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Does one bounded step of freeing: first the data, then the extended attributes, then the inode.
+fn release(transaction: &mut Transaction<'_>, number: u64) -> Result<Progress, Error> {
+    let mut dinode = inode(transaction, number)?;
+    let data = match dinode.is_directory() {
+        true => directory::release(transaction, &mut dinode)?,
+        false => file::release(transaction, &mut dinode)?,
+    };
+    if data == Progress::More {
+        return Ok(Progress::More);
+    }
+    if dinode.attributes != 0 {
+        // A later step frees the inode's own block.
+        let _ = attribute::release(transaction, &mut dinode)?;
+        return Ok(Progress::More);
+    }
+    if dinode.blocks != 1 {
+        return Err(Corrupt::field(number, "di_blocks", dinode.blocks).into());
+    }
+    transaction.free_dinode(number)?;
+    Ok(Progress::Done)
+}

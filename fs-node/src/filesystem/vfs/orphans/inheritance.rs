@@ -1,0 +1,75 @@
+//! Publishes the statfs and quota changes that dead nodes left with their journals.
+//!
+//! That needs the journal's glock. A node only tries it, because an owner never releases it and publishes the changes
+//! itself. But a failed try does not prove that there is an owner: the lock's master may not have purged the dead
+//! session yet, or a mounting node may be checking the journal. So the node keeps trying for a while.
+
+use std::time::{Duration, Instant};
+
+use crate::filesystem::error::IoError;
+use crate::filesystem::vfs::Filesystem;
+
+/// The pause between attempts doubles from the first value to the last, which makes about a minute in all. After that,
+/// the next node to mount the volume publishes what is left.
+const PAUSE_FIRST: Duration = Duration::from_millis(4);
+const PAUSE_MAX: Duration = Duration::from_secs(40);
+/// The longest pause of a node that is leaving.
+const PAUSE_MAX_LEAVING: Duration = Duration::from_millis(256);
+
+/// The journals that this node has not obtained since the last replay.
+pub(super) struct Inheritance {
+    journals: Vec<usize>,
+    due: Instant,
+    /// The pause after the next attempt.
+    pause: Duration,
+}
+
+impl Inheritance {
+    /// Plans an immediate attempt at the first `journals` journals.
+    pub(super) fn new(journals: usize) -> Self {
+        Self {
+            journals: (0..journals).collect(),
+            due: Instant::now(),
+            pause: PAUSE_FIRST,
+        }
+    }
+
+    /// Returns the time of the next attempt, if there is one.
+    pub(super) fn due(&self) -> Option<Instant> {
+        (!self.journals.is_empty()).then_some(self.due)
+    }
+
+    /// Makes an attempt if one is due.
+    pub(super) fn publish(&mut self, filesystem: &Filesystem) {
+        if self.due().is_some_and(|due| due <= Instant::now()) {
+            self.attempt(filesystem, PAUSE_MAX);
+        }
+    }
+
+    /// Makes the last attempts before the node leaves.
+    pub(super) fn finish(&mut self, filesystem: &Filesystem) {
+        self.attempt(filesystem, PAUSE_MAX_LEAVING);
+        while let Some(due) = self.due() {
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+            self.attempt(filesystem, PAUSE_MAX_LEAVING);
+        }
+    }
+
+    fn attempt(&mut self, filesystem: &Filesystem, pause_max: Duration) {
+        self.journals
+            .retain(|&journal| match filesystem.publish_left(journal) {
+                Ok(is_published) => !is_published,
+                Err(IoError::Interrupted) => true,
+                Err(error) => {
+                    tracing::warn!(journal, %error, "cannot publish a dead node's statfs and quota changes");
+                    false
+                }
+            });
+        if self.pause > pause_max {
+            self.journals.clear();
+            return;
+        }
+        self.due = Instant::now() + self.pause;
+        self.pause *= 2;
+    }
+}

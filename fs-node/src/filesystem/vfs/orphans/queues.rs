@@ -1,0 +1,154 @@
+//! The work queues of the two threads that deal with unlinked inodes.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use fs_core::gfs2::disk::Inum;
+
+use super::awaited::Awaited;
+use crate::filesystem::cache::CachedInode;
+
+/// How often to recheck inodes that are still in use on this node.
+pub(super) const USERS_LOOK: Duration = Duration::from_millis(200);
+
+/// Reports inodes that another node wants to free.
+#[derive(Clone, Debug)]
+pub(crate) struct Wanted(Sender<Option<u64>>);
+
+impl Wanted {
+    pub(crate) fn tell(&self, number: u64) {
+        // Once the thread has stopped, no inode is cached.
+        let _ = self.0.send(Some(number));
+    }
+}
+
+/// The thread that frees inodes, and the thread that evicts them.
+#[derive(Debug)]
+pub(crate) struct Orphans {
+    pub(super) free: Worker<Work>,
+    /// Has one entry per queued [`Work::Free`]. Senders stop blocking when the thread ends.
+    pub(super) backlog: OnceLock<SyncSender<()>>,
+    /// `None` stops the thread.
+    pub(super) wanted: Worker<Option<u64>>,
+    /// Whether unlinked inodes may have leaked, because a node died or two nodes blocked each other. If so, this node
+    /// searches for them when it unmounts.
+    pub(super) doubtful: AtomicBool,
+    pub(crate) awaited: Awaited,
+    /// The open files that never had a name, and may still get one.
+    unnamed: Mutex<BTreeMap<u64, Arc<CachedInode>>>,
+}
+
+/// A thread and its queue.
+#[derive(Debug)]
+pub(super) struct Worker<T> {
+    queue: Sender<T>,
+    work: Mutex<Option<Receiver<T>>>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl<T: Send + 'static> Worker<T> {
+    fn new() -> Self {
+        let (queue, work) = channel();
+        Self {
+            queue,
+            work: Mutex::new(Some(work)),
+            thread: Mutex::default(),
+        }
+    }
+
+    pub(super) fn start(
+        &self,
+        name: &str,
+        run: impl FnOnce(Receiver<T>) + Send + 'static,
+    ) -> std::io::Result<()> {
+        let work = locked(&self.work).take().expect("it begins once");
+        let thread = std::thread::Builder::new().name(name.into());
+        *locked(&self.thread) = Some(thread.spawn(move || run(work))?);
+        Ok(())
+    }
+
+    fn stop(&self, end: T) {
+        let _ = self.queue.send(end);
+        if let Some(thread) = locked(&self.thread).take() {
+            let _ = thread.join();
+        }
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A job for the thread that frees inodes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Work {
+    /// This inode may have lost its last name.
+    Free(Inum),
+    /// Others wanted to free this one, and it was in use here.
+    Left(u64),
+    /// Take over a dead node's unpublished statfs changes and unlinked inodes.
+    Inherit,
+    /// Another attempt is due.
+    Look,
+    /// Stop the thread.
+    End,
+}
+
+impl Orphans {
+    pub(crate) fn new() -> Self {
+        Self {
+            free: Worker::new(),
+            backlog: OnceLock::new(),
+            wanted: Worker::new(),
+            doubtful: AtomicBool::new(false),
+            awaited: Awaited::default(),
+            unnamed: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn unnamed(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<CachedInode>>> {
+        locked(&self.unnamed)
+    }
+
+    pub(crate) fn wanted(&self) -> Wanted {
+        Wanted(self.wanted.queue.clone())
+    }
+
+    pub(super) fn tell(&self, work: Work) {
+        // Once the thread has stopped, the next node to mount the volume frees the inode.
+        let _ = self.free.queue.send(work);
+    }
+
+    pub(super) fn doubt(&self) {
+        self.doubtful.store(true, Ordering::Relaxed);
+    }
+
+    /// Finishes the queued work, then stops freeing inodes.
+    pub(crate) fn stop(&self) {
+        for number in std::mem::take(&mut *self.unnamed()).into_keys() {
+            self.tell(Work::Left(number));
+        }
+        self.free.stop(Work::End);
+    }
+
+    /// Stops evicting. Call this once no inode is cached.
+    pub(crate) fn end(&self) {
+        self.wanted.stop(None);
+    }
+}
+
+/// Waits for work, and returns `look` if none comes within `pause`.
+pub(super) fn next<T>(work: &Receiver<T>, pause: Option<Duration>, look: T) -> Option<T> {
+    let Some(pause) = pause else {
+        return work.recv().ok();
+    };
+    match work.recv_timeout(pause) {
+        Ok(work) => Some(work),
+        Err(RecvTimeoutError::Timeout) => Some(look),
+        Err(RecvTimeoutError::Disconnected) => None,
+    }
+}

@@ -1,0 +1,235 @@
+//! The thread that frees unlinked inodes: schedules the attempts, and decides when to leave an inode to other nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::Receiver;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use dlm_locks::{GlockName, Owner};
+
+use super::free::Attempt;
+use super::inheritance::Inheritance;
+use super::queues::{USERS_LOOK, Work, next};
+use crate::filesystem::error::IoError;
+use crate::filesystem::vfs::Filesystem;
+
+/// The pauses between attempts at an inode that other nodes hold; together about the 5 s that gfs2 waits. A node that
+/// holds it for longer has it open, and frees it after the last close.
+const PAUSES_MS: [u64; 6] = [4, 16, 64, 256, 1024, 4096];
+
+/// How many of those pauses are short. A node that leaves makes only these.
+const PAUSES_SHORT: usize = 4;
+
+/// Retries of older inodes per new one: enough that they do not pile up, but few, because unlinks may be waiting.
+const RETRIES_IN_A_ROW: usize = 3;
+
+/// Releasing a freed inode's glock flushes the journal. So these glocks go together: when there are this many, or the
+/// first has waited this long.
+const FREED_MAX: usize = 1024;
+const FREED_WAIT: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Orphan {
+    /// The formal inode number, if this node removed the last name.
+    formal: Option<u64>,
+    /// Attempts that failed because the inode was still held.
+    refusals: usize,
+}
+
+/// The inodes that this node still has to free.
+pub(super) struct Sweeper {
+    /// The sweeper is a separate task in the lock graph. Otherwise its waits would be attributed to the whole node.
+    owner: Owner,
+    orphans: BTreeMap<u64, (Instant, Orphan)>,
+    /// The same inodes, by the time of their next attempt.
+    due: BTreeSet<(Instant, u64)>,
+    /// Freed inodes whose glocks are still cached, each with the time to release it.
+    freed: Vec<(Instant, u64)>,
+    inheritance: Inheritance,
+    is_leaving: bool,
+}
+
+impl Sweeper {
+    pub(super) fn new(owner: Owner) -> Self {
+        Self {
+            owner,
+            orphans: BTreeMap::new(),
+            due: BTreeSet::new(),
+            freed: Vec::new(),
+            inheritance: Inheritance::new(0),
+            is_leaving: false,
+        }
+    }
+
+    /// Works until [`Work::End`], and takes one entry out of `backlog` for each [`Work::Free`].
+    pub(super) fn run(
+        mut self,
+        filesystem: &Weak<Filesystem>,
+        work: &Receiver<Work>,
+        backlog: &Receiver<()>,
+    ) {
+        while let Some(work) = next(work, self.pause(), Work::Look)
+            && let Some(filesystem) = filesystem.upgrade()
+        {
+            let _duty = filesystem.retirement.duties.begin("freeing unlinked files");
+            match work {
+                Work::Free(inum) => {
+                    let orphan = Orphan {
+                        formal: Some(inum.formal),
+                        refusals: 0,
+                    };
+                    self.attempt(&filesystem, inum.address, orphan);
+                    let _ = backlog.try_recv();
+                }
+                Work::Left(number) => {
+                    self.plan(number, Orphan::default(), Duration::ZERO);
+                    // Many may arrive at once, and queued unlinks should not wait for an attempt at each.
+                    continue;
+                }
+                Work::Inherit => self.inherit(&filesystem),
+                Work::Look => {}
+                Work::End => return self.leave(&filesystem),
+            }
+            self.inheritance.publish(&filesystem);
+            self.retry(&filesystem);
+            self.release_freed(&filesystem);
+        }
+    }
+
+    fn release_freed(&mut self, filesystem: &Filesystem) {
+        let is_due = self
+            .freed
+            .first()
+            .is_some_and(|&(at, _)| at <= Instant::now());
+        if !is_due && self.freed.len() < FREED_MAX {
+            return;
+        }
+        // Otherwise each release would occupy a thread until this flush ends. A failure withdraws the node.
+        let _ = filesystem.commit();
+        for (_, number) in self.freed.drain(..) {
+            // The block may hold a new file by now.
+            if filesystem.cache.cached(number).is_none() {
+                filesystem.glocks.free(GlockName::inode(number));
+            }
+        }
+    }
+
+    fn pause(&self) -> Option<Duration> {
+        // A node that leaves releases all its glocks anyway.
+        let freed = self.freed.first().filter(|_| !self.is_leaving);
+        let inodes = self.due.first().into_iter().chain(freed).map(|&(at, _)| at);
+        let at = inodes.chain(self.inheritance.due()).min()?;
+        Some(at.saturating_duration_since(Instant::now()))
+    }
+
+    fn plan(&mut self, number: u64, orphan: Orphan, after: Duration) {
+        self.forget(number);
+        let at = Instant::now() + after;
+        self.orphans.insert(number, (at, orphan));
+        self.due.insert((at, number));
+    }
+
+    fn forget(&mut self, number: u64) {
+        if let Some((at, _)) = self.orphans.remove(&number) {
+            self.due.remove(&(at, number));
+        }
+    }
+
+    fn retry(&mut self, filesystem: &Filesystem) {
+        let now = Instant::now();
+        let mut retries = 0;
+        while retries < RETRIES_IN_A_ROW
+            && let Some(&(at, number)) = self.due.first()
+            && at <= now
+        {
+            // An inode in use on this node does not count, because checking it costs no message.
+            retries += usize::from(filesystem.cache.is_idle(number));
+            self.attempt(filesystem, number, self.orphans[&number].1);
+        }
+    }
+
+    /// Tries to free an inode, and plans the next attempt if it needs one.
+    fn attempt(&mut self, filesystem: &Filesystem, number: u64, mut orphan: Orphan) {
+        self.forget(number);
+        let pauses = if self.is_leaving {
+            PAUSES_SHORT
+        } else {
+            PAUSES_MS.len()
+        };
+        match self.try_to_free(filesystem, number, orphan) {
+            Ok(Attempt::Freed) => self.freed.push((Instant::now() + FREED_WAIT, number)),
+            Ok(Attempt::Done) => {}
+            Ok(Attempt::UsedHere) | Err(IoError::Interrupted) if !self.is_leaving => {
+                self.plan(number, orphan, USERS_LOOK);
+            }
+            Ok(_) if orphan.refusals < pauses => {
+                let pause = Duration::from_millis(PAUSES_MS[orphan.refusals]);
+                orphan.refusals += 1;
+                self.plan(number, orphan, pause);
+            }
+            Ok(_) => filesystem.orphans.doubt(),
+            Err(error) => {
+                filesystem.orphans.doubt();
+                tracing::warn!(inode = number, %error, "cannot free an unlinked inode");
+            }
+        }
+        if !self.orphans.contains_key(&number) {
+            filesystem.orphans.awaited.remove(number);
+        }
+    }
+
+    fn try_to_free(
+        &self,
+        filesystem: &Filesystem,
+        number: u64,
+        orphan: Orphan,
+    ) -> Result<Attempt, IoError> {
+        if !filesystem.cache.is_idle(number) {
+            return Ok(Attempt::UsedHere);
+        }
+        // The block may hold a new file by now, which an attempt would drive out of the other nodes' caches.
+        let is_hearsay = orphan.formal.is_none() && orphan.refusals == 0;
+        if (is_hearsay || orphan.refusals > PAUSES_SHORT)
+            && !filesystem.is_unlinked(self.owner, number)?
+        {
+            return Ok(Attempt::Done);
+        }
+        filesystem.try_to_free(self.owner, number, orphan.formal)
+    }
+
+    fn inherit(&mut self, filesystem: &Filesystem) {
+        self.inheritance = Inheritance::new(filesystem.volume.system().journals.len());
+        self.inheritance.publish(filesystem);
+        filesystem.orphans.doubt();
+        self.search(filesystem);
+    }
+
+    fn search(&mut self, filesystem: &Filesystem) {
+        match filesystem.find_orphans(self.owner) {
+            Ok(found) => {
+                for number in found {
+                    self.plan(number, Orphan::default(), Duration::ZERO);
+                }
+            }
+            Err(error) => tracing::warn!(%error, "cannot search for unlinked inodes"),
+        }
+    }
+
+    fn leave(mut self, filesystem: &Filesystem) {
+        self.inheritance.finish(filesystem);
+        self.is_leaving = true;
+        self.due.clear();
+        for number in std::mem::take(&mut self.orphans).into_keys() {
+            self.plan(number, Orphan::default(), Duration::ZERO);
+        }
+        if filesystem.orphans.doubtful.load(Ordering::Relaxed) {
+            self.search(filesystem);
+        }
+        while let Some(pause) = self.pause() {
+            sleep(pause);
+            self.retry(filesystem);
+        }
+    }
+}

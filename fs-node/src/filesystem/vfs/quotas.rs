@@ -1,0 +1,212 @@
+//! Quota accounting and enforcement: blocks are charged to their inode's user and group.
+//!
+//! Each quota has a glock, whose value block holds the limits and the published usage. An operation that changes the
+//! usage holds it in SH, so that no node publishes meanwhile. A node keeps its unpublished changes in its own file
+//! ([`quota::Pending`]). As in gfs2, it publishes them periodically, when it leaves, and as soon as the limit could be
+//! exceeded if every node had used as much. Until then, the nodes together can exceed the limit.
+
+mod mode;
+mod state;
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use dlm_locks::glocks::{Holder, HolderRequest};
+use dlm_locks::{HolderFlags, Owner, Role, State};
+use fs_core::gfs2::disk::QuotaRecord;
+use fs_core::gfs2::quota::{self, Pending, QuotaId};
+use fs_core::gfs2::{Error, System};
+
+use super::Filesystem;
+use super::change::Change;
+use crate::filesystem::error::IoError;
+
+pub use mode::QuotaMode;
+pub(crate) use state::{HeldQuota, Quotas, locked};
+
+/// Quotas published at once. They must fit into one transaction.
+const TOGETHER_MAX: usize = 32;
+
+impl Filesystem {
+    /// Locks a quota in SH, and returns its published record.
+    pub(super) fn hold_quota(&self, owner: Owner, id: QuotaId) -> Result<HeldQuota, IoError> {
+        loop {
+            let holder = self.lock_quota(owner, id, State::Sh)?;
+            let value = holder.value();
+            if let Some(record) = QuotaRecord::from_value(&value.bytes).filter(|_| value.valid) {
+                return Ok(HeldQuota {
+                    _holder: holder,
+                    record,
+                });
+            }
+            drop(holder);
+            // The value block was never set, or was lost with a server.
+            let holder = self.lock_quota(owner, id, State::Ex)?;
+            let record = self.read_quota(owner, id)?;
+            holder.set_value(record.to_value())?;
+        }
+    }
+
+    fn lock_quota(&self, owner: Owner, id: QuotaId, state: State) -> Result<Holder, IoError> {
+        Ok(self.glocks.lock(HolderRequest {
+            name: id.glock(),
+            state,
+            flags: HolderFlags::empty(),
+            owner,
+            role: Role::Operation,
+        })?)
+    }
+
+    fn read_quota(&self, owner: Owner, id: QuotaId) -> Result<QuotaRecord, IoError> {
+        let all = self.volume.system().quota;
+        let _all = self.hold(owner, all, State::Sh)?;
+        quota::record(&*self.volume, all, id).map_err(|error| self.broken(error))
+    }
+
+    /// Returns a quota's limits and usage, including this node's unpublished changes.
+    pub(crate) fn quota(&self, id: QuotaId) -> Result<QuotaRecord, IoError> {
+        let mut record = self.hold_quota(Owner(0), id)?.record;
+        if let Some(quotas) = &self.quotas {
+            record.value += locked(&quotas.pending).change(id);
+        }
+        Ok(record)
+    }
+
+    /// Returns at most `count` quotas from the index `from`, and the index to continue at.
+    pub(crate) fn quotas(
+        &self,
+        from: u64,
+        count: usize,
+    ) -> Result<(BTreeMap<QuotaId, QuotaRecord>, Option<u64>), IoError> {
+        let all = self.volume.system().quota;
+        let mut quotas: BTreeMap<QuotaId, QuotaRecord> = {
+            let _all = self.hold(Owner(0), all, State::Sh)?;
+            let said = quota::records(&*self.volume, all, from);
+            let said = said.and_then(|said| said.take(count + 1).collect::<Result<_, _>>());
+            said.map_err(|error| self.broken(error))?
+        };
+        if let Some(own) = &self.quotas {
+            let pending = locked(&own.pending);
+            let changes = pending.changes().filter(|(id, _)| id.index() >= from);
+            for (id, change) in changes {
+                let record = quotas.entry(id).or_default();
+                record.value = record.value.saturating_add(change);
+            }
+        }
+        // Quotas known only to this node may sort among the records read, or after them.
+        let next = quotas.keys().nth(count).map(|id| id.index());
+        if let Some(next) = next {
+            quotas.retain(|id, _| id.index() < next);
+        }
+        Ok((quotas, next))
+    }
+
+    /// Sets a quota's limit and warning threshold in blocks. 0 means none.
+    pub(crate) fn set_quota(&self, id: QuotaId, limit: u64, warn: u64) -> Result<(), IoError> {
+        let all = self.volume.system().quota;
+        let holder = self.lock_quota(Owner(0), id, State::Ex)?;
+        let _all = self.hold(Owner(0), all, State::Ex)?;
+        let record = quota::record(&*self.volume, all, id).map_err(|error| self.broken(error))?;
+        let record = QuotaRecord {
+            limit,
+            warn,
+            ..record
+        };
+        self.change(Owner(0), all, |transaction| {
+            quota::set_record(transaction, all, id, record)
+        })?;
+        Ok(holder.set_value(record.to_value())?)
+    }
+
+    /// Publishes all of this node's quota changes.
+    pub(crate) fn publish_quotas(&self) -> Result<(), IoError> {
+        match &self.quotas {
+            Some(quotas) => self.publish_all(&quotas.pending),
+            None => Ok(()),
+        }
+    }
+
+    /// Publishes the quota changes of the former owner of journal `number`. The caller holds that journal's glock.
+    pub(super) fn publish_left_quotas(&self, number: usize) -> Result<(), IoError> {
+        if self.quotas.is_none() {
+            return Ok(());
+        }
+        let System { journals, .. } = self.volume.system();
+        let own = journals[number].quota;
+        let _own = self.hold(Owner(0), own, State::Ex)?;
+        let left = Pending::read(&*self.volume, own).map_err(|error| self.broken(error))?;
+        self.erase_duplicates(number, &left)?;
+        self.publish_all(&Mutex::new(left))
+    }
+
+    /// Repairs the quota changes inherited with this node's journal `number`, before any task adds to them.
+    pub(crate) fn repair_quota_changes(&self, number: usize) -> Result<(), IoError> {
+        let Some(quotas) = &self.quotas else {
+            return Ok(());
+        };
+        let found = locked(&quotas.pending).clone();
+        self.erase_duplicates(number, &found)
+    }
+
+    fn erase_duplicates(&self, number: usize, pending: &Pending) -> Result<(), IoError> {
+        let duplicates = pending.duplicates();
+        if let Some(first) = duplicates.first() {
+            tracing::error!(
+                "quota_change{number} is damaged: slot {} is a duplicate entry for {} {} ({} in all); the first entry \
+                 counts and duplicates are erased; run fs-node quotacheck when no node has the volume mounted",
+                first.slot,
+                if first.id.is_group { "group" } else { "user" },
+                first.id.id,
+                duplicates.len(),
+            );
+        }
+        let file = self.volume.system().journals[number].quota;
+        for some in duplicates.chunks(Pending::ERASED_MAX) {
+            self.change(Owner(0), file, |transaction| {
+                pending.erase(transaction, some)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn publish_all(&self, pending: &Mutex<Pending>) -> Result<(), IoError> {
+        let changed: Vec<QuotaId> = locked(pending).changes().map(|(id, _)| id).collect();
+        let mut pieces = changed.chunks(TOGETHER_MAX);
+        pieces.try_for_each(|ids| self.publish_some(pending, ids))
+    }
+
+    /// Publishes the changes to `ids`, which must be sorted.
+    pub(super) fn publish_some(
+        &self,
+        pending: &Mutex<Pending>,
+        ids: &[QuotaId],
+    ) -> Result<(), IoError> {
+        let mut holders = BTreeMap::new();
+        for &id in ids {
+            holders.insert(id, self.lock_quota(Owner(0), id, State::Ex)?);
+        }
+        let all = self.volume.system().quota;
+        let _all = self.hold(Owner(0), all, State::Ex)?;
+        // These values are stable: a task that would change them waits for the glocks.
+        let changes: BTreeMap<QuotaId, i64> = {
+            let pending = locked(pending);
+            let changes = ids.iter().map(|&id| (id, pending.change(id)));
+            changes.filter(|&(_, change)| change != 0).collect()
+        };
+        let said = Change::saying(self, all, pending, &changes).run(
+            None,
+            |tx| quota::publish(tx, all, &changes),
+            |_| {},
+        );
+        let now = match said {
+            // The global quota file may need a block on a full volume. The changes then stay in this node's file, and
+            // pass to its next owner if necessary.
+            Err(IoError::Filesystem(Error::NoSpace)) => return Ok(()),
+            said => said?,
+        };
+        for (id, record) in now {
+            holders[&id].set_value(record.to_value())?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,93 @@
+//! A node's unpublished quota changes, and the checks against the limits.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use dlm_locks::glocks::Holder;
+use fs_core::gfs2::Error;
+use fs_core::gfs2::disk::QuotaRecord;
+use fs_core::gfs2::quota::{Pending, QuotaId};
+
+use super::QuotaMode;
+use crate::filesystem::volume::Volume;
+
+pub(crate) struct Quotas {
+    mode: QuotaMode,
+    pub(super) pending: Mutex<Pending>,
+}
+
+/// A quota record, and the hold that keeps it current.
+pub(crate) struct HeldQuota {
+    pub(super) _holder: Holder,
+    pub(super) record: QuotaRecord,
+}
+
+impl Quotas {
+    /// Loads the changes that belong to journal `number`, whose glocks the node holds. Returns `None` if quotas are
+    /// off.
+    pub(crate) fn new(
+        mode: QuotaMode,
+        volume: &Volume,
+        number: usize,
+    ) -> Result<Option<Self>, Error> {
+        if mode == QuotaMode::Off {
+            return Ok(None);
+        }
+        let own = volume.system().journals[number].quota;
+        Ok(Some(Self {
+            mode,
+            pending: Mutex::new(Pending::read(volume, own)?),
+        }))
+    }
+
+    pub(crate) const fn mode(&self) -> QuotaMode {
+        self.mode
+    }
+
+    pub(crate) const fn pending(&self) -> &Mutex<Pending> {
+        &self.pending
+    }
+
+    /// Refuses allocations that would exceed a limit.
+    pub(crate) fn check(
+        &self,
+        used: &BTreeMap<QuotaId, i64>,
+        held: &BTreeMap<QuotaId, HeldQuota>,
+    ) -> Result<(), Error> {
+        let pending = locked(&self.pending);
+        let is_over = |(id, &more): (&QuotaId, &i64)| {
+            let record = held[id].record;
+            let now = record.value.saturating_add(pending.change(*id));
+            record.limit != 0 && more > 0 && now.saturating_add(more) > limit(&record)
+        };
+        if self.mode == QuotaMode::On && used.iter().any(is_over) {
+            Err(Error::QuotaExceeded)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Lists the quotas to publish at once (gfs2's `need_sync`): those that would be at their limit if each of `nodes`
+    /// nodes had allocated as much as this one.
+    pub(crate) fn urgent(&self, held: &BTreeMap<QuotaId, HeldQuota>, nodes: usize) -> Vec<QuotaId> {
+        let pending = locked(&self.pending);
+        let is_urgent = |(id, held): &(&QuotaId, &HeldQuota)| {
+            let (record, change) = (held.record, pending.change(**id));
+            let all = change.saturating_mul(nodes as i64);
+            record.limit != 0
+                && change > 0
+                && record.value < limit(&record)
+                && record.value.saturating_add(all) >= limit(&record)
+        };
+        let urgent = held.iter().filter(is_urgent);
+        urgent.map(|(&id, _)| id).collect()
+    }
+}
+
+fn limit(record: &QuotaRecord) -> i64 {
+    i64::try_from(record.limit).unwrap_or(i64::MAX)
+}
+
+pub(crate) fn locked(pending: &Mutex<Pending>) -> MutexGuard<'_, Pending> {
+    pending.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,149 @@
+//! File data that bypass the node's page cache: the kernel above a mount has its own, and a memory file cannot be as
+//! long as a sparse file.
+
+use std::ops::Range;
+
+use dlm_locks::{GlockName, Owner, State};
+use fs_core::gfs2::disk::Dinode;
+use fs_core::gfs2::{Transaction, file, inode};
+use fs_core::limits::PAGE_BYTES;
+
+use super::Filesystem;
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::error::IoError;
+use crate::filesystem::volume::{Buffer, is_plain, now, segments};
+
+impl Filesystem {
+    /// Reads `len` bytes, or fewer at the end of the file, and calls `with` while the glock is still held.
+    pub(crate) fn read_bytes(
+        &self,
+        owner: Owner,
+        cached: &CachedInode,
+        offset: u64,
+        len: usize,
+        with: impl FnOnce(&[u8]),
+    ) -> Result<(), IoError> {
+        let _holder = self.hold(owner, cached.number(), State::Sh)?;
+        let dinode = self.regular(cached.number())?;
+        let len = dinode.size.saturating_sub(offset).min(len as u64);
+        if len == 0 {
+            with(&[]);
+            return Ok(());
+        }
+        let range = offset..offset + len;
+        cached.write_back(pages(&range))?;
+        let whole = self.whole_blocks(&range);
+        let bytes = (whole.end - whole.start) as usize;
+        let mut buffer = Buffer::at_least(bytes);
+        self.read_blocks(&dinode, whole.start, &mut buffer[..bytes])?;
+        with(&buffer[(offset - whole.start) as usize..][..len as usize]);
+        Ok(())
+    }
+
+    fn whole_blocks(&self, range: &Range<u64>) -> Range<u64> {
+        let block = 1 << self.block_shift();
+        range.start / block * block..range.end.next_multiple_of(block)
+    }
+
+    /// Reads whole blocks into aligned memory. Bytes past the end of the file are zeros.
+    fn read_blocks(&self, dinode: &Dinode, offset: u64, to: &mut [u8]) -> Result<(), IoError> {
+        let there = dinode.size.saturating_sub(offset).min(to.len() as u64) as usize;
+        if !is_plain(dinode) {
+            file::read(&*self.volume, dinode, offset, to).map_err(|error| self.broken(error))?;
+        } else if there > 0 {
+            let found = self
+                .volume
+                .segments(dinode, offset..offset + to.len() as u64);
+            let found = found.map_err(|error| self.broken(error))?;
+            self.volume.read_segments(&found, to)?;
+        }
+        to[there..].fill(0);
+        Ok(())
+    }
+
+    /// Queues unjournaled data for the device. The caller holds EX. Returns the bytes written, and fails only if there
+    /// were none.
+    pub(super) fn write_through(
+        &self,
+        owner: Owner,
+        cached: &CachedInode,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<usize, IoError> {
+        let (number, range) = (cached.number(), offset..offset + data.len() as u64);
+        cached.clear(pages(&range))?;
+        let mut dinode = self.inode(number)?;
+        if dinode.is_stuffed() && dinode.size > 0 {
+            // In a common transaction, the old first block would be written after the new one.
+            dinode = self.grow(owner, dinode.goal_data, |transaction| {
+                let mut dinode = inode(transaction, number)?;
+                file::unstuff(transaction, &mut dinode)?;
+                Ok(dinode)
+            })?;
+        }
+        let whole = self.whole_blocks(&range);
+        let padded = (whole != range)
+            .then(|| self.pad(&dinode, &range, data))
+            .transpose()?;
+        let blocks = padded.as_deref().unwrap_or(data);
+        let found = self.volume.segments(&dinode, whole.clone());
+        let found = found.map_err(|error| self.broken(error))?;
+        let allocates = found.iter().any(|segment| segment.at.is_none());
+        let (glock, time) = (GlockName::inode(number), now());
+        // A deferred time cannot replace a later one.
+        if !allocates && range.end <= dinode.size && dinode.modified <= time {
+            let queued = self.volume.queue_segments(glock, &found, blocks);
+            queued.map_err(|error| self.failed(&error))?;
+            cached.touch(time);
+            return Ok(data.len());
+        }
+        let mut at = whole.start;
+        while at < whole.end {
+            let place = |transaction: &mut Transaction<'_>| {
+                let (dinode, placed) =
+                    super::pages::extend(transaction, number, at..range.end, range.end)?;
+                let end = placed.end << self.block_shift();
+                Ok((end, segments(transaction, &dinode, at..end)?))
+            };
+            let rest = &blocks[(at - whole.start) as usize..];
+            let is_first = at == whole.start;
+            let step = self.change_after(
+                owner,
+                dinode.goal_data,
+                allocates && is_first,
+                place,
+                |(_, found)| self.volume.queue_segments(glock, found, rest),
+            );
+            match step {
+                Ok((end, _)) => at = end,
+                Err(error) if is_first => return Err(error),
+                Err(_) => break,
+            }
+        }
+        Ok((at.min(range.end) - offset) as usize)
+    }
+
+    /// Surrounds `data` with the rest of its first and last block.
+    fn pad(&self, dinode: &Dinode, range: &Range<u64>, data: &[u8]) -> Result<Buffer, IoError> {
+        let (whole, block) = (self.whole_blocks(range), 1 << self.block_shift());
+        let skip = (range.start - whole.start) as usize;
+        let last = (whole.end - whole.start) as usize - block;
+        let mut buffer = Buffer::at_least(last + block);
+        if skip > 0 && last > 0 {
+            self.read_blocks(dinode, whole.start, &mut buffer[..block])?;
+        }
+        if range.end < whole.end || last == 0 {
+            self.read_blocks(
+                dinode,
+                whole.start + last as u64,
+                &mut buffer[last..][..block],
+            )?;
+        }
+        buffer[skip..][..data.len()].copy_from_slice(data);
+        Ok(buffer)
+    }
+}
+
+const fn pages(bytes: &Range<u64>) -> Range<usize> {
+    bytes.start as usize / PAGE_BYTES..(bytes.end as usize).div_ceil(PAGE_BYTES)
+}

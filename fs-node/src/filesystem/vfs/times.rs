@@ -1,0 +1,54 @@
+//! Deferred time updates from stores and direct writes. They are cached with the inode, and written when its glock is
+//! demoted or the inode is written anyway. Journaling them at each write fault would add a flush to every handover of a
+//! page.
+
+use std::io;
+
+use dlm_locks::GlockName;
+use fs_core::gfs2::Blocks;
+use fs_core::gfs2::disk::{Dinode, Time};
+
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::volume::Volume;
+
+impl CachedInode {
+    /// Records that the contents changed at `now`.
+    pub(crate) fn touch(&self, now: Time) {
+        *self.touched() = Some(now);
+    }
+
+    /// Applies any pending time to `dinode`.
+    pub(crate) fn refresh(&self, dinode: &mut Dinode) {
+        if let Some(time) = *self.touched() {
+            dinode.modified = dinode.modified.max(time);
+            dinode.changed = dinode.changed.max(time);
+        }
+    }
+
+    /// Writes any pending time. The caller holds EX.
+    pub(crate) fn settle_times(&self) -> io::Result<()> {
+        let touched = self.touched().take();
+        match touched {
+            Some(time) => self.volume.write_times(self.number(), time),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Volume {
+    /// Sets an inode's modification and change times. If the journal has no newer version of the block, writes it in
+    /// place at once. That is safe because the times lie in the first 512 bytes, which a device writes atomically, and
+    /// a replayed copy would differ in nothing else.
+    fn write_times(&self, number: u64, time: Time) -> io::Result<()> {
+        let glock = GlockName::inode(number);
+        let block = self.read(number, glock).map_err(io::Error::other)?;
+        let mut dinode = Dinode::decode(&block, number).map_err(io::Error::other)?;
+        if dinode.modified >= time {
+            return Ok(());
+        }
+        (dinode.modified, dinode.changed) = (time, time.max(dinode.changed));
+        let mut bytes = block.to_vec();
+        dinode.encode(&mut bytes);
+        self.write_inode_block(glock, number, bytes.into())
+    }
+}

@@ -1,0 +1,328 @@
+//! Write-behind: a short queue of file data in front of the device, for writes that bypass the node's page cache.
+//!
+//! To its users it is the device with a volatile cache. A read or write waits for the queued bytes that it overlaps,
+//! and a flush for all earlier ones. So the journal's flush before each header also puts the data of new blocks before
+//! their commit, and the last write to a freed block before its reuse.
+//!
+//! Threads write long runs at once. Short ones stay, so that their neighbours can join them. A thread that waits for a
+//! run writes it itself, so an `fsync` wakes no other thread.
+
+use std::io;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dlm_locks::GlockName;
+
+use super::buffer::{BUFFER_BYTES, Buffer};
+use crate::filesystem::store::{RawBuf, Store};
+
+/// The queue's capacity, which bounds its memory and the wait of a flush. Further writes block.
+const RUNS_MAX: usize = 32;
+/// How many of the newest runs may stay because they are short: one for each file that grows at the same time.
+const STAYING_MAX: usize = 8;
+/// The most threads, and so the depth of the device's queue.
+const WRITERS_MAX: usize = 4;
+/// A thread ends after this long without work.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct WriteBehind {
+    device: Arc<dyn Store>,
+    queue: Mutex<Queue>,
+    due: Condvar,
+    written: Condvar,
+    /// Flushes are numbered as they begin. `flushed` is the highest number among those that have ended.
+    flushes: AtomicU64,
+    flushed: AtomicU64,
+    /// Whether a write was queued or has ended since the last flush began.
+    is_written: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The oldest comes first, and no two overlap.
+    runs: Vec<Run>,
+    tickets: u64,
+    writers: usize,
+    idle: usize,
+    /// Why no further run is written. The runs stay, so that no read or commit exposes their blocks' old contents.
+    failure: Option<String>,
+}
+
+type Locked<'a> = MutexGuard<'a, Queue>;
+
+/// Consecutive bytes of the device that belong to one file.
+#[derive(Debug)]
+struct Run {
+    ticket: u64,
+    under: GlockName,
+    bytes: Range<u64>,
+    /// `None` while a thread writes it.
+    data: Option<Buffer>,
+}
+
+impl Run {
+    const fn len(&self) -> usize {
+        (self.bytes.end - self.bytes.start) as usize
+    }
+
+    const fn overlaps(&self, bytes: &Range<u64>) -> bool {
+        self.bytes.start < bytes.end && bytes.start < self.bytes.end
+    }
+
+    fn can_take(&self, under: GlockName, bytes: &Range<u64>) -> bool {
+        self.data.is_some()
+            && self.under == under
+            && (self.bytes.start..=self.bytes.end).contains(&bytes.start)
+            && bytes.end - self.bytes.start <= BUFFER_BYTES as u64
+    }
+}
+
+impl Queue {
+    fn alive(&self) -> io::Result<()> {
+        self.failure
+            .as_deref()
+            .map_or(Ok(()), |why| Err(io::Error::other(why)))
+    }
+
+    fn next_due(&self) -> Option<usize> {
+        let old = self.runs.len().saturating_sub(STAYING_MAX);
+        let is_due = |(nth, run): (usize, &Run)| {
+            run.data.is_some() && (nth < old || run.len() > BUFFER_BYTES / 4 * 3)
+        };
+        let due = self.runs.iter().enumerate().position(is_due);
+        due.filter(|_| self.failure.is_none())
+    }
+
+    fn begin_run(&mut self, under: GlockName, at: u64) -> usize {
+        self.tickets += 1;
+        self.runs.push(Run {
+            ticket: self.tickets,
+            under,
+            bytes: at..at,
+            data: Some(Buffer::at_least(BUFFER_BYTES)),
+        });
+        self.runs.len() - 1
+    }
+}
+
+impl WriteBehind {
+    pub(super) fn new(device: Arc<dyn Store>) -> Arc<Self> {
+        Arc::new(Self {
+            device,
+            queue: Mutex::default(),
+            due: Condvar::new(),
+            written: Condvar::new(),
+            flushes: AtomicU64::new(0),
+            flushed: AtomicU64::new(0),
+            is_written: AtomicBool::new(false),
+        })
+    }
+
+    fn lock(&self) -> Locked<'_> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Queues whole blocks for byte `at` of the device. The caller holds `under` in EX.
+    pub(super) fn put(self: &Arc<Self>, under: GlockName, at: u64, data: &[u8]) -> io::Result<()> {
+        let mut pieces = (at..).step_by(BUFFER_BYTES).zip(data.chunks(BUFFER_BYTES));
+        pieces.try_for_each(|(at, piece)| self.put_piece(under, at, piece))
+    }
+
+    fn put_piece(self: &Arc<Self>, under: GlockName, at: u64, data: &[u8]) -> io::Result<()> {
+        let bytes = at..at + data.len() as u64;
+        let mut queue = self.lock();
+        let nth = loop {
+            queue.alive()?;
+            let host = queue
+                .runs
+                .iter()
+                .rposition(|run| run.can_take(under, &bytes));
+            let ticket = host.map(|nth| queue.runs[nth].ticket);
+            let is_in_the_way = |run: &Run| run.overlaps(&bytes) && Some(run.ticket) != ticket;
+            if queue.runs.iter().any(is_in_the_way) {
+                queue = self.advance(queue, is_in_the_way);
+            } else if let Some(nth) = host {
+                break nth;
+            } else if queue.runs.len() < RUNS_MAX {
+                break queue.begin_run(under, at);
+            } else {
+                queue = self.advance(queue, |_| true);
+            }
+        };
+        let run = &mut queue.runs[nth];
+        let buffer = run.data.as_mut().expect("no thread writes it");
+        buffer[(at - run.bytes.start) as usize..][..data.len()].copy_from_slice(data);
+        run.bytes.end = run.bytes.end.max(bytes.end);
+        self.is_written.store(true, Ordering::SeqCst);
+        if queue.next_due().is_some() {
+            self.call_writer(queue);
+        }
+        Ok(())
+    }
+
+    fn call_writer(self: &Arc<Self>, mut queue: Locked<'_>) {
+        if queue.idle > 0 {
+            drop(queue);
+            self.due.notify_one();
+        } else if queue.writers < WRITERS_MAX {
+            let this = Arc::clone(self);
+            let thread = std::thread::Builder::new().name("write-behind".into());
+            // If no thread can be started, those that wait do the writing.
+            queue.writers += usize::from(thread.spawn(move || this.work()).is_ok());
+        }
+    }
+
+    fn work(&self) {
+        let mut queue = self.lock();
+        while let Some(nth) = {
+            queue.idle += 1;
+            let woken = self
+                .due
+                .wait_timeout_while(queue, IDLE_MAX, |queue| queue.next_due().is_none());
+            queue = woken.unwrap_or_else(PoisonError::into_inner).0;
+            queue.idle -= 1;
+            queue.next_due()
+        } {
+            queue = self.write_run(queue, nth);
+        }
+        queue.writers -= 1;
+    }
+
+    fn write_run<'a>(&'a self, mut queue: Locked<'a>, nth: usize) -> Locked<'a> {
+        let run = &mut queue.runs[nth];
+        let data = run.data.take().expect("no thread writes it");
+        let (ticket, at, len) = (run.ticket, run.bytes.start, run.len());
+        drop(queue);
+        let addr = data.as_ptr() as usize;
+        let written = self.device.write(at, &[RawBuf { addr, len }]);
+        drop(data);
+        let mut queue = self.lock();
+        match written {
+            Ok(bytes) if bytes == len => queue.runs.retain(|run| run.ticket != ticket),
+            Ok(_) => queue.failure = Some("the device took only a part of a write".into()),
+            Err(error) => queue.failure = Some(error.to_string()),
+        }
+        self.written.notify_all();
+        queue
+    }
+
+    /// Writes one of the `wanted` runs, or waits for a write to end if other threads have them all.
+    fn advance<'a>(&'a self, queue: Locked<'a>, wanted: impl Fn(&Run) -> bool) -> Locked<'a> {
+        match queue
+            .runs
+            .iter()
+            .position(|run| run.data.is_some() && wanted(run))
+        {
+            Some(nth) => self.write_run(queue, nth),
+            None => self
+                .written
+                .wait(queue)
+                .unwrap_or_else(PoisonError::into_inner),
+        }
+    }
+
+    /// Waits until the device has the `wanted` runs, apart from those that are queued later.
+    fn drain(&self, wanted: impl Fn(&Run) -> bool) -> io::Result<()> {
+        let mut queue = self.lock();
+        let last = queue.tickets;
+        let wanted = |run: &Run| run.ticket <= last && wanted(run);
+        while queue.runs.iter().any(wanted) {
+            queue.alive()?;
+            queue = self.advance(queue, wanted);
+        }
+        Ok(())
+    }
+
+    pub(super) fn drain_under(&self, under: GlockName) -> io::Result<()> {
+        self.drain(|run| run.under == under)
+    }
+
+    fn drain_at(&self, at: u64, bufs: &[RawBuf]) -> io::Result<()> {
+        let bytes = at..at + bufs.iter().map(|buf| buf.len as u64).sum::<u64>();
+        self.drain(|run| run.overlaps(&bytes))
+    }
+
+    /// Reads into aligned memory, without any I/O if one run has all the bytes.
+    pub(super) fn read_exact(&self, at: u64, to: &mut [u8]) -> io::Result<()> {
+        let len = to.len();
+        let has_all = |run: &&Run| run.bytes.start <= at && at + len as u64 <= run.bytes.end;
+        if let Some(run) = self.lock().runs.iter().find(has_all)
+            && let Some(data) = &run.data
+        {
+            to.copy_from_slice(&data[(at - run.bytes.start) as usize..][..len]);
+            return Ok(());
+        }
+        let addr = to.as_mut_ptr() as usize;
+        match self.read(at, &[RawBuf { addr, len }])? == len {
+            true => Ok(()),
+            false => Err(io::ErrorKind::UnexpectedEof.into()),
+        }
+    }
+
+    /// Runs `first`, and flushes unless a whole flush has happened meanwhile.
+    pub(super) fn flush_with(&self, first: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let begun = self.flushes.load(Ordering::SeqCst);
+        first()?;
+        match self.flushed.load(Ordering::SeqCst) > begun {
+            true => Ok(()),
+            false => self.flush(),
+        }
+    }
+
+    /// Returns whether there is a write that no flush covers, not even one under way.
+    pub(super) fn is_written(&self) -> bool {
+        self.is_written.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn has(&self, under: GlockName) -> bool {
+        self.lock().runs.iter().any(|run| run.under == under)
+    }
+
+    /// Keeps all queued runs from the device for good.
+    pub(super) fn stop(&self, why: &str) {
+        self.lock().failure.get_or_insert_with(|| why.into());
+        self.written.notify_all();
+    }
+}
+
+impl Store for WriteBehind {
+    fn size(&self) -> u64 {
+        self.device.size()
+    }
+
+    fn read(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
+        self.drain_at(offset, bufs)?;
+        self.device.read(offset, bufs)
+    }
+
+    fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
+        self.drain_at(offset, bufs)?;
+        let written = self.device.write(offset, bufs);
+        self.is_written.store(true, Ordering::SeqCst);
+        written
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        let number = self.flushes.fetch_add(1, Ordering::SeqCst) + 1;
+        self.is_written.store(false, Ordering::SeqCst);
+        self.drain(|_| true)?;
+        self.device.flush()?;
+        self.flushed.fetch_max(number, Ordering::SeqCst);
+        Ok(())
+    }
+
+    fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.device.discard(offset, len)
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.device.is_read_only()
+    }
+
+    fn alignment(&self) -> usize {
+        self.device.alignment()
+    }
+}

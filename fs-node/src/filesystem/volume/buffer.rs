@@ -1,0 +1,52 @@
+//! Aligned memory for transfers. It is reused, because faulting its pages in takes longer than the transfer.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::filesystem::cache::AlignedBuf;
+
+/// The size of a reused buffer, and of the kernel's largest request to a mount.
+pub(super) const BUFFER_BYTES: usize = 1 << 20;
+
+/// Enough for a full queue of writes and for the readers beside it.
+const SPARE_MAX: usize = 48;
+
+static SPARE: Mutex<Vec<AlignedBuf>> = Mutex::new(Vec::new());
+
+/// A buffer with old contents, which its user must overwrite.
+#[derive(Debug)]
+pub(crate) struct Buffer(Option<AlignedBuf>);
+
+impl Buffer {
+    pub(crate) fn at_least(bytes: usize) -> Self {
+        let spare = (bytes <= BUFFER_BYTES).then(|| spare().pop()).flatten();
+        Self(spare.or_else(|| Some(AlignedBuf::new(bytes.max(BUFFER_BYTES)))))
+    }
+}
+
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        let mut spare = spare();
+        if self.len() == BUFFER_BYTES && spare.len() < SPARE_MAX {
+            spare.extend(self.0.take());
+        }
+    }
+}
+
+impl Deref for Buffer {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        self.0.as_deref().unwrap_or_default()
+    }
+}
+
+impl DerefMut for Buffer {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        self.0.as_deref_mut().unwrap_or_default()
+    }
+}
+
+fn spare() -> MutexGuard<'static, Vec<AlignedBuf>> {
+    SPARE.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,426 @@
+//! The I/O driver for the journal's state machine, [`fs_core::gfs2::journal::Log`].
+//!
+//! The machine decides what to write and in which order, and tracks the effects. This file does the writing. One flush
+//! runs at a time. Threads that need one meanwhile all share the next.
+
+use std::collections::BTreeSet;
+use std::panic::resume_unwind;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::{io, iter, thread};
+
+use dlm_locks::GlockName;
+use fs_core::gfs2::disk::{LogFlags, StatfsChange};
+use fs_core::gfs2::journal;
+use fs_core::gfs2::journal::log::{Flush, Release, Which, WriteBack};
+use fs_core::gfs2::{Block, Blocks, Changes, Error};
+
+use super::{Volume, now};
+use crate::filesystem::store::write_blocks;
+
+/// Up to this many committed blocks are all written back when one glock is released: 16 MiB at the largest block size.
+const ALONG_MAX: usize = 4096;
+
+/// The most threads in one write-back. A large directory's leaves are scattered over the volume, so writing them
+/// serially would cost each new file a round trip to the device.
+const WRITERS_MAX: usize = 8;
+
+/// This many separate writes justify starting a thread.
+const RUNS_PER_WRITER: usize = 32;
+
+/// This node's journal.
+pub(crate) struct Log {
+    state: Mutex<State>,
+    /// Held during a flush or a write-back.
+    flushing: Mutex<()>,
+    /// Writes back the data of an inode.
+    data: OnceLock<Box<WriteData>>,
+    counters: Counters,
+}
+
+/// Writes the dirty pages of an inode back.
+type WriteData = dyn Fn(u64) -> io::Result<()> + Send + Sync;
+
+struct State {
+    machine: journal::Log,
+    /// Inodes with new blocks in the current batch. Their data is written first, so that a crash cannot expose another
+    /// file's old bytes.
+    ordered: BTreeSet<u64>,
+    /// Inodes that the current batch creates, and of which the device therefore has no version.
+    created: BTreeSet<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Counters {
+    flushes: AtomicU64,
+    blocks: AtomicU64,
+    written_back: AtomicU64,
+}
+
+/// Event counts since the volume was mounted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogCounters {
+    pub(crate) flushes: u64,
+    /// Blocks written into the journal.
+    pub(crate) blocks: u64,
+    /// Blocks written in place.
+    pub(crate) written_back: u64,
+}
+
+impl std::fmt::Debug for Log {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Log")
+            .field("counters", &self.counters)
+            .finish()
+    }
+}
+
+impl State {
+    /// Adds a whole operation to the machine and the block cache. Returns false if the journal is full.
+    fn take(&mut self, volume: &Volume, changes: &Changes) -> bool {
+        let taken = self.machine.add(changes.clone()).is_ok();
+        if taken {
+            for (&number, changed) in &changes.blocks {
+                let block = Block::clone(&changed.block);
+                volume.blocks.put(changed.under, number, block);
+            }
+        }
+        taken
+    }
+}
+
+impl Log {
+    /// Wraps a machine that starts after a clean journal head.
+    pub(crate) fn new(machine: journal::Log) -> Self {
+        Self {
+            state: Mutex::new(State {
+                machine,
+                ordered: BTreeSet::new(),
+                created: BTreeSet::new(),
+            }),
+            flushing: Mutex::default(),
+            data: OnceLock::new(),
+            counters: Counters::default(),
+        }
+    }
+
+    /// Sets the callback that writes back a file's data.
+    pub(crate) fn set_data(&self, write: impl Fn(u64) -> io::Result<()> + Send + Sync + 'static) {
+        let first = self.data.set(Box::new(write));
+        assert!(first.is_ok(), "a volume has one page cache");
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // Poisoning is harmless: a broken invariant ends the node before any thread sees a half-finished step.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a whole operation. `data_of` is the inode that got new data blocks. `then` runs atomically with the
+    /// addition and dirties their pages, which must happen before the commit.
+    ///
+    /// Fails if the volume is withdrawn or a write fails, such as while emptying a full journal.
+    pub(crate) fn add(
+        &self,
+        volume: &Volume,
+        mut changes: Changes,
+        data_of: Option<u64>,
+        then: impl FnOnce(),
+    ) -> io::Result<()> {
+        volume.alive()?;
+        let bytes = volume.geometry().block_bytes();
+        // Write these now: later, the page cache may have newer data for the same blocks.
+        let ordered = std::mem::take(&mut changes.ordered);
+        let ordered = ordered.iter().map(|(&number, block)| (number, block));
+        write_blocks(volume.store(), bytes, ordered)?;
+        loop {
+            let places = volume.change_places();
+            let mut state = self.state();
+            if state.take(volume, &changes) {
+                state.ordered.extend(data_of);
+                // Dirty the pages last, because a concurrent write-back must be able to find their blocks.
+                then();
+                return Ok(());
+            }
+            drop((state, places));
+            self.make_room(volume)?;
+        }
+    }
+
+    /// Computes changes from the current state and adds them atomically: `make` sees every other operation entirely or
+    /// not at all. The changes must have no ordered data.
+    ///
+    /// # Errors
+    /// As [`Self::add`], or the error of `make`.
+    pub(super) fn add_following(
+        &self,
+        volume: &Volume,
+        mut make: impl FnMut() -> Result<Changes, Error>,
+    ) -> io::Result<()> {
+        volume.alive()?;
+        loop {
+            let places = volume.change_places();
+            let changes = make().map_err(io::Error::other)?;
+            if changes.is_empty() || self.state().take(volume, &changes) {
+                return Ok(());
+            }
+            drop(places);
+            self.make_room(volume)?;
+        }
+    }
+
+    /// Empties the journal by writing all blocks in place.
+    fn make_room(&self, volume: &Volume) -> io::Result<()> {
+        self.flush(volume, LogFlags::NORMAL)?;
+        self.write_back(volume, Which::All)?;
+        self.trim(volume)
+    }
+
+    /// Writes a header that drops the journal's copies of blocks already written in place.
+    fn trim(&self, volume: &Volume) -> io::Result<()> {
+        let _one = self.one();
+        // This also commits any operations added meanwhile.
+        self.write_batch(volume, |machine| {
+            machine.begin_trim(now(), LogFlags::NORMAL)
+        })
+    }
+
+    /// Returns a block's newest version, if that is not yet written in place.
+    pub(super) fn latest(&self, number: u64) -> Option<Block> {
+        self.state().machine.latest(number)
+    }
+
+    /// Returns whether an uncommitted operation freed the block.
+    pub(crate) fn is_pending(&self, number: u64) -> bool {
+        self.state().machine.is_pending(number)
+    }
+
+    /// Returns this node's unpublished statfs changes.
+    pub(crate) fn local(&self) -> StatfsChange {
+        self.state().machine.local()
+    }
+
+    /// Returns whether the glock covers uncommitted changes.
+    pub(super) fn has_uncommitted(&self, name: GlockName) -> bool {
+        self.state().machine.has_uncommitted(name)
+    }
+
+    /// Returns whether there are uncommitted operations, whose freed blocks cannot be reused until the next flush.
+    pub(crate) fn has_pending(&self) -> bool {
+        let state = self.state();
+        state.machine.newest() > state.machine.durable()
+    }
+
+    /// Serializes journal writes and in-place writes, so that an older version of a block never overwrites a newer one.
+    fn one(&self) -> MutexGuard<'_, ()> {
+        self.flushing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes all operations added so far durable. A failure withdraws the volume, because the journal's state is then
+    /// unknown.
+    pub(crate) fn flush(&self, volume: &Volume, flags: LogFlags) -> io::Result<()> {
+        let wanted = self.state().machine.newest();
+        let _one = self.one();
+        if self.state().machine.durable() >= wanted {
+            // Another thread's flush has committed them.
+            return Ok(());
+        }
+        self.write_batch(volume, |machine| machine.begin_flush(now(), flags))
+    }
+
+    /// Commits the current batch, writing the data of new blocks first. The caller holds `flushing`.
+    fn write_batch(
+        &self,
+        volume: &Volume,
+        begin: impl FnOnce(&mut journal::Log) -> Option<Flush>,
+    ) -> io::Result<()> {
+        // No flush may follow a failed one.
+        volume.alive()?;
+        let (flush, ordered) = {
+            let mut state = self.state();
+            let Some(flush) = begin(&mut state.machine) else {
+                return Ok(());
+            };
+            state.created.clear();
+            (flush, std::mem::take(&mut state.ordered))
+        };
+        let write = self.data.get();
+        let written = ordered
+            .iter()
+            .try_for_each(|&inode| write.map_or(Ok(()), |write| write(inode)));
+        match written {
+            Ok(()) => self.commit(volume, flush),
+            Err(error) => Err(withdrawn(volume, error)),
+        }
+    }
+
+    /// Writes a flush, and reports its completion to the machine.
+    fn commit(&self, volume: &Volume, flush: Flush) -> io::Result<()> {
+        let written = self.write(volume, &flush);
+        written.map_err(|error| withdrawn(volume, error))?;
+        self.state().machine.flushed(flush);
+        Ok(())
+    }
+
+    fn write(&self, volume: &Volume, flush: &Flush) -> io::Result<()> {
+        let (store, bytes) = (volume.store(), volume.geometry().block_bytes());
+        let blocks = flush.blocks.iter().map(|(number, block)| (*number, block));
+        write_blocks(store, bytes, blocks)?;
+        // The header commits the blocks before it, so they must be durable first.
+        store.flush()?;
+        write_blocks(store, bytes, [(flush.header.0, &flush.header.1)])?;
+        store.flush()?;
+        self.counters.flushes.fetch_add(1, Ordering::Relaxed);
+        let count = flush.blocks.len() as u64 + 1;
+        self.counters.blocks.fetch_add(count, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Writes committed blocks in place. If that fails, they stay in the journal.
+    pub(crate) fn write_back(&self, volume: &Volume, which: Which) -> io::Result<()> {
+        let _one = self.one();
+        let blocks = self.state().machine.to_write_back(which);
+        if blocks.is_empty() {
+            return Ok(());
+        }
+        if let Err(error) = Self::place(volume, &blocks) {
+            self.state().machine.not_written_back(&blocks);
+            return Err(error);
+        }
+        let count = blocks.len() as u64;
+        self.counters
+            .written_back
+            .fetch_add(count, Ordering::Relaxed);
+        self.state().machine.written_back(blocks);
+        Ok(())
+    }
+
+    fn place(volume: &Volume, blocks: &[WriteBack]) -> io::Result<()> {
+        let (store, bytes) = (volume.store(), volume.geometry().block_bytes());
+        let runs: Vec<&[WriteBack]> = blocks
+            .chunk_by(|one, next| one.number + 1 == next.number)
+            .collect();
+        let next = AtomicUsize::new(0);
+        let write = || {
+            let own = iter::from_fn(|| runs.get(next.fetch_add(1, Ordering::Relaxed)).copied());
+            write_blocks(
+                store,
+                bytes,
+                own.flatten().map(|back| (back.number, &back.block)),
+            )
+        };
+        thread::scope(|scope| {
+            // If a thread cannot be started, the others do its share.
+            let writers = (runs.len() / RUNS_PER_WRITER).min(WRITERS_MAX);
+            let spawn = |_| thread::Builder::new().spawn_scoped(scope, write).ok();
+            let others: Vec<_> = (1..writers).filter_map(spawn).collect();
+            write()?;
+            others
+                .into_iter()
+                .try_for_each(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        })?;
+        store.flush()
+    }
+
+    /// Notes an inode that the caller is about to add.
+    pub(crate) fn creating(&self, number: u64) {
+        self.state().created.insert(number);
+    }
+
+    /// Ensures that the block of an unlinked inode will never show a link again. The journal does not write a freed
+    /// block, and a kernel that still knows the number would find a living file there.
+    pub(crate) fn place_unlinked(&self, volume: &Volume, number: u64) -> io::Result<()> {
+        let is_new = self.state().created.contains(&number);
+        if is_new || self.latest(number).is_none() {
+            return Ok(());
+        }
+        // This also serves the inodes that wait behind this one.
+        self.flush(volume, LogFlags::NORMAL)?;
+        self.write_back(volume, Which::All)
+    }
+
+    /// See [`Volume::sync_for_release`].
+    pub(super) fn sync_for_release(&self, volume: &Volume, name: GlockName) -> io::Result<()> {
+        loop {
+            volume.alive()?;
+            let next = self.state().machine.before_release(name);
+            match next {
+                Release::Ready => return Ok(()),
+                Release::Flush => self.flush(volume, LogFlags::NORMAL)?,
+                Release::WriteBack => self.write_back(volume, self.along(name))?,
+                Release::Revoke => self.revoke(volume, name)?,
+            }
+        }
+    }
+
+    /// Chooses the blocks to write back for a glock's release. Prefers all: a node that wants one file will want
+    /// others, and many sorted blocks cost little more than one, which already needs a device flush.
+    fn along(&self, name: GlockName) -> Which {
+        match self.state().machine.usage().committed {
+            0..=ALONG_MAX => Which::All,
+            _ => Which::One(name),
+        }
+    }
+
+    fn revoke(&self, volume: &Volume, name: GlockName) -> io::Result<()> {
+        // If all blocks are in place, one header drops the copies of all glocks. Try that once, then revoke any that
+        // remain.
+        if self.state().machine.usage().committed == 0 {
+            self.trim(volume)?;
+            if self.state().machine.before_release(name) != Release::Revoke {
+                return Ok(());
+            }
+        }
+        // If the journal is full, empty it, which leaves no copies to revoke.
+        let revoked = self.state().machine.revoke_all_of(name);
+        revoked.or_else(|_| self.make_room(volume))
+    }
+
+    /// Writes a header that names this session as the journal's owner.
+    pub(crate) fn claim(&self, volume: &Volume) -> io::Result<()> {
+        let _one = self.one();
+        let claim = self.state().machine.begin_claim(now(), LogFlags::NORMAL);
+        self.commit(volume, claim)
+    }
+
+    /// Writes all blocks in place and marks the journal clean. The statfs changes must already be published. Returns
+    /// false if another thread has added anything meanwhile, even just statfs changes.
+    pub(crate) fn end(&self, volume: &Volume) -> io::Result<bool> {
+        self.flush(volume, LogFlags::SHUTDOWN)?;
+        self.write_back(volume, Which::All)?;
+        let _one = self.one();
+        let end = {
+            let machine = &mut self.state().machine;
+            let is_clean = machine.is_clean();
+            is_clean.then(|| machine.begin_end(now(), LogFlags::SHUTDOWN))
+        };
+        let Some(end) = end else {
+            return Ok(false);
+        };
+        self.commit(volume, end)?;
+        Ok(true)
+    }
+
+    /// Writes the older half of the committed blocks in place if the journal is half full.
+    pub(crate) fn write_back_if_half_full(&self, volume: &Volume) -> io::Result<()> {
+        let usage = self.state().machine.usage();
+        if usage.used < usage.length / 2 {
+            return Ok(());
+        }
+        self.write_back(volume, Which::Oldest(usage.committed.div_ceil(2)))
+    }
+
+    pub(crate) fn counters(&self) -> LogCounters {
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        LogCounters {
+            flushes: load(&self.counters.flushes),
+            blocks: load(&self.counters.blocks),
+            written_back: load(&self.counters.written_back),
+        }
+    }
+}
+
+/// Withdraws the volume because of `error`, and returns the error.
+fn withdrawn(volume: &Volume, error: io::Error) -> io::Error {
+    volume.withdraw(&format!("the journal cannot be written: {error}"));
+    error
+}

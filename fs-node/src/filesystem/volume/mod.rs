@@ -1,0 +1,338 @@
+//! A mounted gfs2 volume: its blocks, its journal, and the location of file data.
+//!
+//! Callers hold the necessary glocks, and nothing here waits for one. So the work for a demotion
+//! ([`Volume::sync_for_release`]) can always proceed.
+//!
+//! This file and `log.rs` import each other because the journal is part of the volume's block cache: a read looks in
+//! the journal for a block's newest version, and a flush writes through the volume's device.
+
+mod behind;
+mod blocks;
+mod buffer;
+mod data;
+mod dump;
+mod log;
+mod remembered;
+mod uncached;
+
+use std::io;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use dlm_locks::GlockName;
+use fs_core::gfs2::disk::{Dinode, Geometry, LogFlags, SUPERBLOCK_OFFSET, Superblock, Time};
+use fs_core::gfs2::space::Index;
+use fs_core::gfs2::{Block, Blocks, Changed, Changes, Corrupt, Error, Flaw, System, inode};
+
+use self::behind::WriteBehind;
+use self::blocks::BlockCache;
+pub(crate) use self::buffer::Buffer;
+pub(crate) use self::data::{is_plain, segments};
+pub(crate) use self::log::Log;
+pub(crate) use self::remembered::Remembered;
+pub(crate) use self::uncached::Uncached;
+use crate::filesystem::store::{Door, Store, VolumeError, read_block, write_blocks};
+
+#[derive(Debug)]
+pub(crate) struct Volume {
+    store: Arc<WriteBehind>,
+    /// What lies beneath `store`. `None` if nothing is ever written.
+    door: Option<Arc<Door>>,
+    superblock: Superblock,
+    /// The device's size in blocks.
+    length: u64,
+    index: OnceLock<Index>,
+    system: OnceLock<System>,
+    blocks: BlockCache,
+    /// Makes an operation's changes to several blocks atomic for write-back, which maps pages to blocks without a
+    /// glock. Lock order: after the journal's `flushing`, before its other locks.
+    places: RwLock<()>,
+    log: OnceLock<Log>,
+    withdrawn: OnceLock<String>,
+}
+
+impl Volume {
+    /// Reads the superblock, which never changes while the volume is in use.
+    pub(crate) fn open(
+        store: Arc<dyn Store>,
+        door: Option<Arc<Door>>,
+    ) -> Result<Self, VolumeError> {
+        let page = fs_core::limits::PAGE_BYTES;
+        // A device that is too short for a superblock has none.
+        let first = read_block(&*store, SUPERBLOCK_OFFSET, page);
+        let first = first.unwrap_or_else(|_| Block::from(vec![0; page]));
+        let superblock = Superblock::decode(&first)?;
+        let (block, device) = (superblock.geometry.block_bytes(), store.alignment());
+        if block < device {
+            return Err(VolumeError::Alignment { block, device });
+        }
+        Ok(Self {
+            length: store.size() >> superblock.geometry.block_shift(),
+            store: WriteBehind::new(store),
+            door,
+            superblock,
+            index: OnceLock::new(),
+            system: OnceLock::new(),
+            blocks: BlockCache::default(),
+            places: RwLock::new(()),
+            log: OnceLock::new(),
+            withdrawn: OnceLock::new(),
+        })
+    }
+
+    /// Reads the resource group index and locates the system files. The caller holds their glocks, or has exclusive use
+    /// of the volume.
+    pub(crate) fn find_system(&self) -> Result<(), VolumeError> {
+        let index = System::group_index(self, &self.superblock)?;
+        let index = Index::decode(&index, self.geometry(), self.length)?;
+        let system = System::find(self, &self.superblock)?;
+        // A second call keeps the first result.
+        let _ = (self.index.set(index), self.system.set(system));
+        Ok(())
+    }
+
+    /// Stands in for system files that cannot be found, so that a rescue can still read the users' files.
+    pub(crate) fn do_without_system(&self) {
+        let _ = self.system.set(System {
+            journal_index: 0,
+            per_node: 0,
+            inum: 0,
+            statfs: 0,
+            group_index: 0,
+            quota: 0,
+            journals: Vec::new(),
+        });
+    }
+
+    /// Fails with EROFS if no change may begin.
+    pub(crate) fn writable(&self) -> io::Result<()> {
+        match self.store.is_read_only() {
+            true => Err(io::Error::from_raw_os_error(libc::EROFS)),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) const fn superblock(&self) -> &Superblock {
+        &self.superblock
+    }
+
+    pub(crate) fn store(&self) -> &dyn Store {
+        &*self.store
+    }
+
+    /// Returns the door of a volume that is not read-only.
+    pub(crate) fn door(&self) -> &Door {
+        self.door.as_ref().expect("it can be written")
+    }
+
+    /// Ends all writing, and waits for the writes under way. The session may say goodbye only after this.
+    pub(crate) fn give_up(&self) {
+        self.door.as_ref().inspect(|door| door.give_up());
+    }
+
+    /// Returns the resource group index, which is empty before [`Self::find_system`].
+    pub(crate) fn index(&self) -> &Index {
+        static NONE: OnceLock<Index> = OnceLock::new();
+        self.index
+            .get()
+            .unwrap_or_else(|| NONE.get_or_init(Index::default))
+    }
+
+    /// Returns the locations of the system files.
+    pub(crate) fn system(&self) -> &System {
+        self.system.get().expect("it was found when it was mounted")
+    }
+
+    /// Returns this node's journal.
+    pub(crate) fn log(&self) -> &Log {
+        self.log.get().expect("it was claimed when it was mounted")
+    }
+
+    /// Sets the journal for all further changes.
+    pub(crate) fn set_log(&self, log: Log) {
+        assert!(self.log.set(log).is_ok(), "a node has one journal");
+    }
+
+    /// Reads the inode in block `number`. The caller holds its glock.
+    ///
+    /// # Errors
+    /// As [`inode`].
+    pub(crate) fn inode(&self, number: u64) -> Result<Dinode, Error> {
+        if !self.contains(number) {
+            return Err(Error::NotFound);
+        }
+        // The caller's number may be stale, so a block without an inode is not corruption.
+        inode(self, number).map_err(|error| match error {
+            Error::Corrupt(Corrupt {
+                block,
+                flaw: Flaw::NoMetadata | Flaw::Kind { .. },
+            }) if block == number => Error::NotFound,
+            error => error,
+        })
+    }
+
+    /// Prepares a glock's release to another node, which may read or change its blocks: writes them in place, and
+    /// ensures that they are never replayed from the journal. If this fails, the glock must not be released.
+    pub(crate) fn sync_for_release(&self, name: GlockName) -> io::Result<()> {
+        self.drain(name)?;
+        match self.log.get() {
+            Some(log) => log.sync_for_release(self, name),
+            None => Ok(()),
+        }
+    }
+
+    /// Makes a glock's changes durable, along with writes that bypassed the journal.
+    pub(crate) fn sync(&self, name: GlockName) -> io::Result<()> {
+        self.alive()?;
+        let log = self.log();
+        self.store.flush_with(|| match log.has_uncommitted(name) {
+            true => log.flush(self, LogFlags::SYNC),
+            false => Ok(()),
+        })
+    }
+
+    /// Makes all queued and written blocks durable, if there are any.
+    pub(crate) fn flush_if_written(&self) -> io::Result<()> {
+        match self.store.is_written() {
+            true => self.store.flush(),
+            false => Ok(()),
+        }
+    }
+
+    /// Waits until the device has the data that were queued under a glock.
+    pub(crate) fn drain(&self, name: GlockName) -> io::Result<()> {
+        self.store.drain_under(name)
+    }
+
+    /// Tells the device that it may forget these bytes.
+    pub(crate) fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.store.discard(offset, len)
+    }
+
+    /// Writes an inode block in which only times changed: through the journal if that has the block, otherwise in
+    /// place.
+    pub(crate) fn write_inode_block(
+        &self,
+        under: GlockName,
+        number: u64,
+        block: Block,
+    ) -> io::Result<()> {
+        let journaled = self.log.get().filter(|log| log.latest(number).is_some());
+        if let Some(log) = journaled {
+            let changed = Changed {
+                block,
+                under,
+                is_data: false,
+            };
+            let blocks = [(number, changed)].into();
+            let changes = Changes {
+                blocks,
+                ..Changes::default()
+            };
+            return log.add(self, changes, None, || {});
+        }
+        write_blocks(&*self.store, block.len(), [(number, &block)])?;
+        self.blocks.put(under, number, block);
+        Ok(())
+    }
+
+    /// Returns the device's size in blocks.
+    pub(crate) const fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Keeps all block mappings stable until the guard is dropped.
+    pub(crate) fn places(&self) -> RwLockReadGuard<'_, ()> {
+        self.places.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the block mappings for a change.
+    fn change_places(&self) -> RwLockWriteGuard<'_, ()> {
+        self.places.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Empties the block cache.
+    pub(crate) fn forget_all(&self) {
+        self.blocks.clear();
+    }
+
+    /// Drops the cached blocks that a glock covers.
+    pub(crate) fn forget(&self, name: GlockName) {
+        if self.store.has(name) {
+            // Only a lost glock goes without a sync, and its blocks may belong to another node by now.
+            self.store
+                .stop("a glock was lost before its data were written");
+        }
+        self.blocks.forget(name);
+    }
+
+    /// Stops all writes, because the volume is inconsistent or its device failed. Returns whether this is the first
+    /// withdrawal.
+    pub(crate) fn withdraw(&self, why: &str) -> bool {
+        self.door.as_ref().inspect(|door| door.close(why));
+        self.store.stop(why);
+        self.withdrawn.set(why.to_owned()).is_ok()
+    }
+
+    /// Returns the reason for the withdrawal, if any.
+    pub(crate) fn withdrawn(&self) -> Option<&str> {
+        self.withdrawn.get().map(String::as_str)
+    }
+
+    /// Fails if the volume was withdrawn. This spares work in vain; it is the [`Door`] that stops writes.
+    fn alive(&self) -> io::Result<()> {
+        match self.withdrawn() {
+            None => Ok(()),
+            Some(why) => Err(io::Error::other(format!("the volume was withdrawn: {why}"))),
+        }
+    }
+}
+
+impl Blocks for Volume {
+    fn geometry(&self) -> Geometry {
+        self.superblock.geometry
+    }
+
+    fn contains(&self, number: u64) -> bool {
+        match self.index.get() {
+            Some(index) => index.group_of(number).is_some(),
+            // The index itself is still being read.
+            None => number < self.length,
+        }
+    }
+
+    fn read(&self, number: u64, under: GlockName) -> Result<Block, Error> {
+        if number >= self.length {
+            return Err(Corrupt::pointer(number, number).into());
+        }
+        if let Some(block) = self.blocks.get(under, number) {
+            return Ok(block);
+        }
+        // The journal's copy is newer than the one in place.
+        let journaled = self.log.get().and_then(|log| log.latest(number));
+        let block = match journaled {
+            Some(block) => block,
+            None => {
+                let bytes = self.geometry().block_bytes();
+                let buffer = &mut Buffer::at_least(bytes)[..bytes];
+                let read = self.store.read_exact(number * bytes as u64, buffer);
+                read.map_err(|error| {
+                    tracing::error!(block = number, %error, "a block cannot be read");
+                    Error::Io { block: number }
+                })?;
+                Block::from(&*buffer)
+            }
+        };
+        self.blocks.put(under, number, Block::clone(&block));
+        Ok(block)
+    }
+}
+
+/// Returns the wall-clock time, for timestamps.
+pub(crate) fn now() -> Time {
+    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    let since = since.unwrap_or_default();
+    Time {
+        seconds: since.as_secs().cast_signed(),
+        nanoseconds: since.subsec_nanos(),
+    }
+}
