@@ -1,15 +1,12 @@
 //! The program: a node, its mount, its workloads, and the demo.
 //!
+//! Imports point one way: `commands/` uses `laboratory/`, and both use the library, which is `filesystem/`.
+//!
 //! Exit codes: 0 for success, 1 for a failure (with cause and remedy in one line on standard error), 2 for wrong usage,
 //! 130 after a signal.
 
-mod cli;
-mod config;
+mod commands;
 mod laboratory;
-mod mounting;
-mod offline;
-mod service;
-mod spans;
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -25,23 +22,23 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
-use crate::cli::{Cli, Command, DemoArgs, MountArgs, NodeArgs, RunArgs};
-use crate::config::ConfigError;
+use crate::commands::cli::{Cli, Command, DemoArgs, MountArgs, NodeArgs, RunArgs};
+use crate::commands::config::ConfigError;
+use crate::commands::host::background::Caller;
+use crate::commands::host::sentinel;
+use crate::commands::service::{MountConfig, ServiceConfig};
+use crate::commands::spans::Export;
+use crate::commands::{EXIT_INTERRUPTED, cli, config, mount, mount_arguments, offline, service};
 use crate::laboratory::bench::{self, BenchArgs, BenchOutcome};
 use crate::laboratory::demo::{self, DemoOutcome};
-use crate::mounting::background::Caller;
-use crate::service::{MountConfig, ServiceConfig};
-use crate::spans::Export;
 
 const EXIT_USAGE: u8 = 2;
-/// The exit code that shells use for Ctrl-C.
-const EXIT_INTERRUPTED: u8 = 130;
 
 /// The filter if `RUST_LOG` is not set: errors, and the node's own warnings.
 const LOG_DEFAULT: &str = "error,fs_node=warn";
 
 fn main() -> ExitCode {
-    let cli: Cli = match mounting::arguments::rewrite(std::env::args_os().collect()) {
+    let cli: Cli = match mount_arguments::rewrite(std::env::args_os().collect()) {
         Ok(words) => dlm_admin::environment::parse_from(words),
         Err(error) => {
             Stderr::line(format_args!("fs-node: {error}"));
@@ -129,13 +126,13 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Inspect(args) => offline::inspect(&args),
         Command::Replay(args) => offline::replay(&args),
         Command::Quotacheck(args) => offline::quotacheck(&args),
-        Command::Mount(args) if args.remount && !args.fake => mounting::commands::remount(&args),
+        Command::Mount(args) if args.remount && !args.fake => mount::remount(&args),
         Command::Mount(args) => mount(*args, caller),
-        Command::Umount(args) => mounting::commands::umount(&args),
+        Command::Umount(args) => mount::umount(&args),
         Command::Run(args) => node(&args),
         #[cfg(feature = "laboratory")]
         Command::Workload(args) => workload(&args),
-        Command::Sentinel => Ok(mounting::sentinel::run().map(|()| ExitCode::SUCCESS)?),
+        Command::Sentinel => Ok(sentinel::run().map(|()| ExitCode::SUCCESS)?),
         Command::LockServer(args) => {
             demo::child::serve_locks(args.listen)?;
             Ok(ExitCode::SUCCESS)
@@ -202,7 +199,7 @@ fn mount(mut args: MountArgs, caller: Option<Caller>) -> anyhow::Result<ExitCode
         );
         return Ok(ExitCode::SUCCESS);
     }
-    mounting::commands::mount(&args, config, caller)
+    mount::mount(&args, config, caller)
 }
 
 fn service_config(node: NodeConfig, args: &NodeArgs) -> anyhow::Result<ServiceConfig> {

@@ -22,7 +22,7 @@ const RECORD_NAME: &str = "glockwork-mount";
 const RECORD_BYTES_MAX: usize = 32 << 10;
 
 /// A daemon never ends while a lazy unmount or another mount namespace keeps its mount in use.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 const QUIET_MAX: Duration = Duration::from_secs(2);
 /// A daemon that was just killed looks alive until it gets a processor.
 const DYING_MAX: Duration = Duration::from_secs(2);
@@ -60,7 +60,7 @@ impl Record {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Field {
+pub(crate) enum Field {
     Volume,
     Directory,
     Identity,
@@ -68,7 +68,7 @@ pub(super) enum Field {
 }
 
 /// Another process with a record.
-pub(super) struct Daemon {
+pub(crate) struct Daemon {
     process: PathBuf,
     record: File,
     /// Whether its main thread is gone. Another may hang in the kernel.
@@ -77,7 +77,7 @@ pub(super) struct Daemon {
 
 impl Daemon {
     /// Lists the daemons that this user may inspect.
-    pub(super) fn all() -> impl Iterator<Item = Self> {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
         let link = PathBuf::from(format!("/memfd:{RECORD_NAME} (deleted)"));
         entries("/proc".into()).filter_map(move |process| {
             fs::read(process.join("comm"))
@@ -104,7 +104,7 @@ impl Daemon {
     }
 
     /// Returns `None` until the daemon has written the field.
-    pub(super) fn get(&self, field: Field) -> Option<String> {
+    pub(crate) fn get(&self, field: Field) -> Option<String> {
         let mut bytes = vec![0; RECORD_BYTES_MAX];
         let length = self.record.read_at(&mut bytes, 0).ok()?;
         let text = String::from_utf8_lossy(&bytes[..length]);
@@ -113,19 +113,19 @@ impl Daemon {
             .map(str::to_owned)
     }
 
-    pub(super) fn has(&self, field: Field, path: &Path) -> bool {
+    pub(crate) fn has(&self, field: Field, path: &Path) -> bool {
         self.get(field)
             .is_some_and(|text| text == path.to_string_lossy())
     }
 
-    pub(super) fn is_unmounted(&self) -> bool {
+    pub(crate) fn is_unmounted(&self) -> bool {
         let identity = self.get(Field::Identity);
         let mut entries = directory::table(&self.process).into_iter();
         identity.is_some() && entries.all(|entry| entry.identity != identity)
     }
 
     /// Returns whether the daemon has ended within [`WAIT_MAX`] of `since`.
-    pub(super) fn wait(&self, since: Instant) -> bool {
+    pub(crate) fn wait(&self, since: Instant) -> bool {
         let ends_within = |limit| loop {
             let has_ended = flock(&self.record, FlockOperation::NonBlockingLockShared).is_ok();
             if has_ended || since.elapsed() >= limit {
@@ -178,7 +178,7 @@ pub(crate) fn vacate(at: &Path) -> anyhow::Result<()> {
 }
 
 /// Sends a request only if the daemon is not visible, because one that is stopped or hangs would never answer.
-pub(super) fn is_dead(at: &Path, identity: &str) -> bool {
+pub(crate) fn is_dead(at: &Path, identity: &str) -> bool {
     let since = Instant::now();
     loop {
         match Daemon::all().find(|one| one.get(Field::Identity).as_deref() == Some(identity)) {

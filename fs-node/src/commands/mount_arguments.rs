@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::{Args, ValueEnum};
 
-use crate::cli::{MountArgs, Switch};
+use crate::commands::cli::{MountArgs, Switch};
 
 /// Options that are meant for mount(8) or systemd, or that ask for what always holds.
 const IGNORED: [&str; 19] = [

@@ -21,8 +21,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-use crate::cli::ClusterArgs;
-use crate::config;
+use crate::commands::cli::ClusterArgs;
+use crate::commands::config;
 
 /// How long a command that only reads waits for the lock servers.
 const GLANCE_MAX: Duration = Duration::from_secs(2);
@@ -235,7 +235,7 @@ impl Reservation {
                 signals.recv().await;
                 warn("finishing first; send the signal again to stop at once");
                 if signals.recv().await.is_some() {
-                    process::exit(crate::EXIT_INTERRUPTED.into());
+                    process::exit(crate::commands::EXIT_INTERRUPTED.into());
                 }
             });
         }

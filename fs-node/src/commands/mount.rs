@@ -10,13 +10,13 @@ use glockwork_volume::{Usage, Use};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount_remount};
 
-use super::background::Caller;
-use super::daemons::{self, Daemon, Field, WAIT_MAX};
-use super::directory;
-use crate::cli::{ClusterArgs, MountArgs, UmountArgs};
-use crate::config::mount_options;
-use crate::offline;
-use crate::service::{self, MountConfig, ServiceConfig};
+use crate::commands::cli::{ClusterArgs, MountArgs, UmountArgs};
+use crate::commands::config::mount_options;
+use crate::commands::host::background::Caller;
+use crate::commands::host::daemons::{self, Daemon, Field, WAIT_MAX};
+use crate::commands::host::directory;
+use crate::commands::offline;
+use crate::commands::service::{self, MountConfig, ServiceConfig};
 
 pub(crate) fn mount(
     args: &MountArgs,

@@ -1,18 +1,14 @@
-//! The commands `mount` and `umount`. `service/mounted.rs` has the mount's life inside the daemon.
+//! This machine's mounts and their daemons. `service/mounted.rs` has the mount's life inside the daemon.
 //!
 //! | file | job |
 //! |---|---|
-//! | `commands.rs` | the two commands |
-//! | `arguments.rs` | the command lines of mount(8)'s helpers, and `-o` |
 //! | `background.rs` | leaves the caller once the mount is usable |
 //! | `directory.rs` | what is mounted on a directory, and unmounting it |
 //! | `daemons.rs` | finds this machine's daemons, waits for them, and clears the mounts of dead ones |
 //! | `sentinel.rs` | keeps the mount of a killed daemon from hanging |
 //! | `kernel.rs` | system calls |
 
-pub(crate) mod arguments;
 pub(crate) mod background;
-pub(crate) mod commands;
 pub(crate) mod daemons;
 pub(crate) mod directory;
 mod kernel;

@@ -17,9 +17,9 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use crate::mounting::background::Caller;
-use crate::mounting::daemons::{Record, vacate};
-use crate::mounting::{directory, sentinel};
+use crate::commands::host::background::Caller;
+use crate::commands::host::daemons::{Record, vacate};
+use crate::commands::host::{directory, sentinel};
 
 /// How long a failed node may take to unmount. Its threads may hang in the volume.
 const DETACHING_MAX: Duration = Duration::from_secs(10);

@@ -15,8 +15,8 @@ use glockwork_volume::{Usage, Use};
 
 pub(crate) use self::cluster::warn;
 use self::cluster::{Inquiry, Reservation, about};
-use crate::cli::{ClusterArgs, Offline};
-use crate::mounting::daemons::await_unmounted;
+use crate::commands::cli::{ClusterArgs, Offline};
+use crate::commands::host::daemons::await_unmounted;
 
 pub(crate) fn mkfs(Offline { cluster, command }: &Offline<Mkfs>) -> anyhow::Result<ExitCode> {
     // Without -O, mkfs never overwrites a volume.

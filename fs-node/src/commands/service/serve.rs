@@ -211,7 +211,7 @@ fn told_to_end() -> std::io::Result<impl Future<Output = ExitCode>> {
     let mut terminate = signal(SignalKind::terminate())?;
     Ok(async move {
         tokio::select! {
-            _ = interrupt.recv() => ExitCode::from(crate::EXIT_INTERRUPTED),
+            _ = interrupt.recv() => ExitCode::from(crate::commands::EXIT_INTERRUPTED),
             _ = terminate.recv() => ExitCode::SUCCESS,
         }
     })

@@ -8,10 +8,10 @@ use dlm_locks::{ConnectError, DEFAULT_ENDPOINT, HoldTime, Servers, Tls};
 use fs_node::mount::MountOptions;
 use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy};
 
-use crate::cli::{DemoArgs, MountArgs, NodeArgs, RunArgs, Switch, TlsArgs};
+use crate::commands::cli::{DemoArgs, MountArgs, NodeArgs, RunArgs, Switch, TlsArgs};
+use crate::commands::service::ServiceConfig;
 use crate::laboratory::demo::DemoConfig;
 use crate::laboratory::workload::layout::{Layout, PAGE_BYTES};
-use crate::service::ServiceConfig;
 
 /// 8 GiB, so that the demo runs on a laptop.
 const DEMO_VOLUME_BYTES_MAX: u64 = 8 << 30;
@@ -202,7 +202,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::{Cli, Command};
+    use crate::commands::cli::{Cli, Command};
 
     fn demo(flags: &[&str]) -> Result<DemoConfig, String> {
         let words = ["fs-node", "demo"].iter().chain(flags);

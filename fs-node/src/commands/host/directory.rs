@@ -10,17 +10,17 @@ use anyhow::anyhow;
 use super::kernel;
 
 /// A line of a process's mount table.
-pub(super) struct Entry {
+pub(crate) struct Entry {
     /// With the table's escapes.
     directory: Vec<u8>,
     /// The device number and the source, if the mount is of our type. Bind mounts share them. The number alone is
     /// reused at once.
-    pub(super) identity: Option<String>,
+    pub(crate) identity: Option<String>,
     has_dirsync: bool,
 }
 
 /// Reads the mount table of a directory in /proc. A process that has ended has none.
-pub(super) fn table(process: &Path) -> Vec<Entry> {
+pub(crate) fn table(process: &Path) -> Vec<Entry> {
     let table = fs::read(process.join("mountinfo")).unwrap_or_default();
     let entries = table.split(|&byte| byte == b'\n').filter_map(|line| {
         let fields: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();
@@ -44,7 +44,7 @@ pub(crate) fn mounted_on(directory: &Path) -> Option<String> {
     topmost(directory)?.identity
 }
 
-pub(super) fn has_dirsync(directory: &Path) -> bool {
+pub(crate) fn has_dirsync(directory: &Path) -> bool {
     topmost(directory).is_some_and(|entry| entry.has_dirsync)
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn resolve(directory: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Unmounts with the flags of umount2(2), through fusermount3 if this process lacks the right.
-pub(super) fn unmount(directory: &Path, flags: i32) -> anyhow::Result<()> {
+pub(crate) fn unmount(directory: &Path, flags: i32) -> anyhow::Result<()> {
     let unmounted = kernel::umount(directory, flags).or_else(|error| match error.raw_os_error() {
         Some(libc::EPERM) => fusermount(directory, flags & libc::MNT_DETACH != 0),
         Some(libc::EBUSY) => Err(io::Error::other(

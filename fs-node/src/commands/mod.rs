@@ -1,0 +1,24 @@
+//! The program's commands. Each module imports only those below it.
+//!
+//! | module | job |
+//! |---|---|
+//! | `mount.rs` | `mount` and `umount` |
+//! | `mount_arguments.rs` | the command lines of mount(8) and umount(8), and `-o` |
+//! | `offline/` | `mkfs`, `inspect`, `replay` and `quotacheck` |
+//! | `config.rs` | turns flags into settings |
+//! | `cli.rs` | the command line |
+//! | `service/` | the running node behind `run` and `mount` |
+//! | `host/` | this machine's mounts and their daemons |
+//! | `spans.rs` | exports spans |
+
+pub(crate) mod cli;
+pub(crate) mod config;
+pub(crate) mod host;
+pub(crate) mod mount;
+pub(crate) mod mount_arguments;
+pub(crate) mod offline;
+pub(crate) mod service;
+pub(crate) mod spans;
+
+/// The exit code that shells use for Ctrl-C.
+pub(crate) const EXIT_INTERRUPTED: u8 = 130;
