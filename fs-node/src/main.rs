@@ -104,13 +104,27 @@ fn log_filter() -> EnvFilter {
     let wanted = wanted.filter(|text| !text.is_empty());
     let filter = glockwork_net::log_filter::log_filter(wanted.as_deref().unwrap_or(LOG_DEFAULT));
     // Other programs read this variable, too, and it may have been set for one of them.
-    EnvFilter::new(filter.unwrap_or_else(|why| {
+    let filter = filter.unwrap_or_else(|why| {
         let _ = writeln!(
             std::io::stderr(),
             "fs-node: warning: ignoring RUST_LOG: {why}"
         );
         LOG_DEFAULT.into()
-    }))
+    });
+    EnvFilter::new(with_folders(&filter))
+}
+
+/// Lets a filter name a module without its top folder, as the library's public paths do: `fs_node::mount=debug`.
+fn with_folders(filter: &str) -> String {
+    let mut all = filter.to_owned();
+    for directive in filter.split(',') {
+        if let Some(rest) = directive.strip_prefix("fs_node::") {
+            for folder in ["filesystem", "commands", "laboratory"] {
+                all += &format!(",fs_node::{folder}::{rest}");
+            }
+        }
+    }
+    all
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -238,4 +252,19 @@ fn misused(error: &ConfigError) -> ! {
     Cli::command()
         .error(clap::error::ErrorKind::ValueValidation, error)
         .exit()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_filter_needs_no_top_folder() {
+        assert_eq!(with_folders(LOG_DEFAULT), LOG_DEFAULT);
+        let filter = with_folders("warn,fs_node::mount=debug,fs_node::service=info");
+        let targets: Targets = filter.parse().unwrap();
+        assert!(targets.would_enable("fs_node::filesystem::mount::pages", &Level::DEBUG));
+        assert!(targets.would_enable("fs_node::commands::service::serve", &Level::INFO));
+        assert!(!targets.would_enable("fs_node::filesystem::vfs", &Level::INFO));
+    }
 }
