@@ -3,14 +3,12 @@
 mod advisory;
 mod cancel;
 mod claim;
-mod committer;
 mod config;
 mod error;
 mod membership;
 mod mount;
-mod open;
 mod operations;
-mod publisher;
+mod periodic;
 mod quotas;
 mod raw_page;
 mod recover;
@@ -33,15 +31,13 @@ pub use cancel::Cancel;
 pub use claim::{Claim, Presence};
 pub use config::{CACHE_PAGES_DEFAULT, NodeConfig, Sharing};
 pub use error::NodeError;
-pub use open::Open;
 pub use quotas::{Quota, QuotaPage};
 pub use raw_page::RawPage;
-pub use task::Task;
+pub use task::{Open, Task};
 
-use self::committer::Committer;
 use self::membership::Membership;
 use self::mount::Mounted;
-use self::publisher::Publisher;
+use self::periodic::PeriodicThread;
 use self::recover::Recovery;
 use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Mapping, PageFaultHandler, Protection, ReadAhead, Share};
@@ -86,7 +82,8 @@ pub struct NodeCounters {
     pub journals_found_dirty: u64,
 }
 
-type Writers = (Committer, Publisher);
+/// The committer and the publisher.
+type Writers = (PeriodicThread, PeriodicThread);
 
 pub(crate) struct Inner {
     pub(crate) filesystem: Arc<Filesystem>,

@@ -14,8 +14,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use super::membership::Membership;
 use super::recover::{Recovery, replay_owed};
 use super::{
-    Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, committer, mount, publisher,
-    rescue,
+    Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, mount, periodic, rescue,
 };
 use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Cache, OpenError, PageFaultHandler, ReadAhead, Userfaultfd};
@@ -252,8 +251,8 @@ fn begin_work(
         filesystem.repair_quota_changes(journal)?;
         Orphans::start(filesystem).map_err(no_thread)?;
         writers = Some((
-            committer::start(filesystem).map_err(no_thread)?,
-            publisher::start(filesystem, journal).map_err(no_thread)?,
+            periodic::start_committer(filesystem).map_err(no_thread)?,
+            periodic::start_publisher(filesystem, journal).map_err(no_thread)?,
         ));
     }
     Ok((

@@ -1,4 +1,4 @@
-//! Tasks, and their calls for I/O.
+//! Tasks, their calls for I/O, and open inodes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -9,6 +9,7 @@ use fs_core::direct_io::Direction;
 
 use super::{Inner, Node};
 use crate::filesystem::advisory::{HeldRanges, RangeLocks};
+use crate::filesystem::cache::CachedInode;
 use crate::filesystem::io::{self, IoContext, IoError, Outcome, UserBuf};
 use crate::filesystem::vfs::Filesystem;
 
@@ -121,5 +122,40 @@ impl Task {
 
     pub(crate) const fn owner(&self) -> Owner {
         self.owner
+    }
+}
+
+/// An open inode. After the last unlink, it keeps its contents and blocks until no node has it open. Drop this before
+/// stopping the node.
+#[derive(Debug)]
+pub struct Open {
+    inode: Arc<CachedInode>,
+}
+
+impl Open {
+    /// Returns the inode number, for a task's operations.
+    #[must_use]
+    pub fn inode(&self) -> u64 {
+        self.inode.number()
+    }
+}
+
+impl Task {
+    /// Opens the entry `name` of a directory.
+    ///
+    /// # Errors
+    /// As [`Self::look_up`].
+    pub fn open(&self, directory: u64, name: impl AsRef<[u8]>) -> Result<Open, IoError> {
+        let name = name.as_ref();
+        let mut number = self.look_up(directory, name)?;
+        loop {
+            let inode = self.filesystem().open_inode(number)?;
+            // Before it was open, the inode could have been unlinked and its number reused.
+            let found = self.look_up(directory, name)?;
+            if found == number {
+                return Ok(Open { inode });
+            }
+            number = found;
+        }
     }
 }
