@@ -9,10 +9,9 @@ pub(crate) mod gate;
 mod lease_timer;
 pub(crate) mod lone_session;
 mod overlay;
-mod sectors;
 pub(crate) mod tenure;
 
-pub(crate) use aligned::{read_block, write_blocks};
+pub(crate) use aligned::{Sectors, read_block, write_blocks};
 pub(crate) use door::Door;
 pub use error::VolumeError;
 pub use fault_injection::{FaultyStore, StoreFault};
@@ -21,7 +20,6 @@ pub use gate::writer_name;
 pub use lease_timer::{LeaseTimer, Permit};
 pub use lone_session::is_lone_session;
 pub(crate) use overlay::Overlay;
-pub(crate) use sectors::Sectors;
 pub use tenure::live_owner;
 
 use std::io;

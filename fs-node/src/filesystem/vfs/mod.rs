@@ -12,7 +12,6 @@ mod data;
 mod duties;
 mod flags;
 mod groups;
-mod handles;
 mod inodes;
 mod names;
 mod numbers;

@@ -5,7 +5,6 @@
 //! ([`quota::Pending`]). As in gfs2, it publishes them periodically, when it leaves, and as soon as the limit could be
 //! exceeded if every node had used as much. Until then, the nodes together can exceed the limit.
 
-mod mode;
 mod state;
 
 use std::collections::BTreeMap;
@@ -21,7 +20,7 @@ use super::Filesystem;
 use super::change::Change;
 use crate::filesystem::error::IoError;
 
-pub use mode::QuotaMode;
+pub use state::QuotaMode;
 pub(crate) use state::{HeldQuota, Quotas, locked};
 
 /// Quotas published at once. They must fit into one transaction.

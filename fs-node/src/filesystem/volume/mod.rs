@@ -10,7 +10,6 @@ mod behind;
 mod blocks;
 mod buffer;
 mod data;
-mod dump;
 mod log;
 mod remembered;
 mod uncached;

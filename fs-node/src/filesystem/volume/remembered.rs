@@ -1,7 +1,8 @@
-//! A view of only the cached blocks of a volume, for callers that must not wait for the device.
+//! A view of only the cached blocks of a volume, for callers that must not wait for the device. It also formats the
+//! lines that follow a glock's line in gfs2's debugfs file.
 
 use dlm_locks::GlockName;
-use fs_core::gfs2::disk::{Dinode, Geometry};
+use fs_core::gfs2::disk::{Dinode, Geometry, Group};
 use fs_core::gfs2::{Block, Blocks, Error, file, inode};
 use fs_core::limits::PAGE_BYTES;
 
@@ -45,5 +46,36 @@ impl Blocks for Remembered<'_> {
     fn read(&self, number: u64, under: GlockName) -> Result<Block, Error> {
         let block = self.0.blocks.get(under, number);
         block.ok_or(Error::Io { block: number })
+    }
+}
+
+impl Volume {
+    /// Formats an inode's line: formal and real number, type, flags, size, cached pages.
+    pub(crate) fn dump_inode(&self, number: u64, pages: impl FnOnce() -> usize) -> Option<String> {
+        let block = self.blocks.get(GlockName::inode(number), number)?;
+        let inode = Dinode::decode(&block, number).ok()?;
+        Some(format!(
+            "I: n:{}/{} t:{} f:0x00 d:0x{:08x} s:{} p:{}",
+            inode.inum.formal,
+            number,
+            inode.mode >> 12,
+            inode.flags.bits(),
+            inode.size,
+            pages()
+        ))
+    }
+
+    /// Formats a resource group's line: flags, free blocks, inodes.
+    pub(crate) fn dump_group(&self, name: GlockName) -> Option<String> {
+        let block = self.blocks.get(name, name.number)?;
+        let group = Group::decode(&block, name.number).ok()?;
+        Some(format!(
+            "R: n:{} f:{:02x} b:{}/{} i:{} r:0 e:0",
+            name.number,
+            group.flags.bits(),
+            group.free,
+            group.free,
+            group.dinodes
+        ))
     }
 }

@@ -8,7 +8,6 @@ mod cross;
 mod direct;
 mod error;
 mod page_fault;
-mod processor;
 mod report;
 mod scaling;
 mod stage;

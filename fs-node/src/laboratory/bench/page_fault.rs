@@ -1,13 +1,18 @@
 //! Compares faults on pages that the node has cached and may map with bare faults, which involve no node.
+//!
+//! All threads run on one processor, because waking a thread on another takes longer than a fault.
 
 use std::rc::Rc;
 use std::time::Duration;
+use std::{fs, io};
 
 use fs_node::cache::BareFaults;
 use fs_node::{BusError, IoError, Node, Protection, Share};
+use rustix::io::Errno;
+use rustix::process::Pid;
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::BenchError;
-use super::processor::OneProcessor;
 use super::stage::Stage;
 use super::tally::{Case, Tally, Turn};
 
@@ -101,4 +106,49 @@ impl Touch {
             }
         }
     }
+}
+
+/// As long as it is kept. Threads that begin meanwhile are there, too.
+struct OneProcessor {
+    /// Where they could be before.
+    all: CpuSet,
+}
+
+impl OneProcessor {
+    /// Moves them there.
+    ///
+    /// # Errors
+    /// The system's.
+    fn keep() -> Result<Self, BenchError> {
+        let refused = BenchError::system("keeping to one processor");
+        let all = sched_getaffinity(None).map_err(|errno| refused(errno.into()))?;
+        // The system's own work tends to be on the first.
+        let last = (0..CpuSet::MAX_CPU).rev().find(|&one| all.is_set(one));
+        let mut one = CpuSet::new();
+        one.set(last.unwrap_or(0));
+        move_to(&one).map_err(refused)?;
+        Ok(Self { all })
+    }
+}
+
+impl Drop for OneProcessor {
+    fn drop(&mut self) {
+        // They were there before.
+        let _ = move_to(&self.all);
+    }
+}
+
+fn move_to(processors: &CpuSet) -> io::Result<()> {
+    for thread in fs::read_dir("/proc/self/task")? {
+        let number = thread?
+            .file_name()
+            .to_str()
+            .and_then(|name| name.parse().ok());
+        match sched_setaffinity(number.and_then(Pid::from_raw), processors) {
+            // It has ended meanwhile.
+            Ok(()) | Err(Errno::SRCH) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    Ok(())
 }
