@@ -11,7 +11,6 @@ mod page_fault;
 mod report;
 mod scaling;
 mod stage;
-mod table;
 mod tally;
 
 use std::io::{self, Write};

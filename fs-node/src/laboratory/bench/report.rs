@@ -5,8 +5,8 @@ use std::num::NonZero;
 
 use serde::{Serialize, Serializer};
 
-use super::table::Table;
 use super::tally::Turn;
+use crate::laboratory::columns::align;
 
 /// All turns of all cases.
 #[derive(Debug, Serialize)]
@@ -132,8 +132,13 @@ impl fmt::Display for Report {
     }
 }
 
+fn table<const N: usize>(heads: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let rows: Vec<_> = [heads.map(str::to_owned)].into_iter().chain(rows).collect();
+    align(&rows, 2).join("\n") + "\n"
+}
+
 /// What one node does, and what it is held against.
-fn of_one(rows: &[&Summary<'_>]) -> Table<9> {
+fn of_one(rows: &[&Summary<'_>]) -> String {
     let heads = [
         "SCENARIO",
         "WHAT",
@@ -159,11 +164,11 @@ fn of_one(rows: &[&Summary<'_>]) -> Table<9> {
             times(row),
         ]
     };
-    Table::new(heads, rows.iter().map(line))
+    table(heads, rows.iter().map(line))
 }
 
 /// What several do at once.
-fn of_several(rows: &[&Summary<'_>]) -> Table<10> {
+fn of_several(rows: &[&Summary<'_>]) -> String {
     let heads = [
         "SCENARIO",
         "WHAT",
@@ -192,7 +197,7 @@ fn of_several(rows: &[&Summary<'_>]) -> Table<10> {
             times(row),
         ]
     };
-    Table::new(heads, rows.iter().map(line))
+    table(heads, rows.iter().map(line))
 }
 
 fn whole(number: f64) -> String {

@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use super::report::Record;
+use crate::laboratory::columns::align;
 
 /// Two lines of heading over each column.
 const HEADINGS: [[&str; 2]; 15] = [
@@ -41,28 +42,9 @@ pub(crate) fn render(title: &str, records: &[Record]) -> String {
         rows.push(HEADINGS.map(|heading| heading[line].to_owned()));
     }
     rows.extend(records.iter().map(cells));
-    let widths: Vec<usize> = (0..HEADINGS.len())
-        .map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0))
-        .collect();
-    let mut text = format!("{title}\n");
-    for (number, row) in rows.iter().enumerate() {
-        let mut line = String::new();
-        for (column, (cell, &width)) in row.iter().zip(&widths).enumerate() {
-            // Names to the left, numbers to the right.
-            let written = if column == 0 {
-                write!(line, "{cell:<width$}")
-            } else {
-                write!(line, "  {cell:>width$}")
-            };
-            written.expect("writing to a string");
-        }
-        text.push_str(line.trim_end());
-        text.push('\n');
-        if number == 1 {
-            text.push_str(&"-".repeat(widths.iter().sum::<usize>() + 2 * (widths.len() - 1)));
-            text.push('\n');
-        }
-    }
+    let mut lines = align(&rows, 1);
+    lines.insert(2, "-".repeat(lines[1].len()));
+    let mut text = format!("{title}\n{}\n", lines.join("\n"));
     for record in records.iter().filter(|record| record.deadlocked) {
         writeln!(text, "{}: ended by a deadlock", record.policy).expect("writing to a string");
     }
