@@ -154,12 +154,15 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     }
 }
 
-fn bench(args: BenchArgs) -> anyhow::Result<ExitCode> {
-    // One thread is enough: the measured work has its own.
-    let runtime = tokio::runtime::Builder::new_current_thread()
+/// Builds a runtime with one thread. That is enough, because the measured work runs in other threads or processes.
+fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build()?;
-    Ok(match runtime.block_on(bench::run(args))? {
+        .build()
+}
+
+fn bench(args: BenchArgs) -> anyhow::Result<ExitCode> {
+    Ok(match runtime()?.block_on(bench::run(args))? {
         BenchOutcome::Finished => ExitCode::SUCCESS,
         BenchOutcome::Interrupted => ExitCode::from(EXIT_INTERRUPTED),
     })
@@ -172,11 +175,7 @@ fn demo(args: DemoArgs) -> anyhow::Result<ExitCode> {
     let _kept = volume
         .map(|path| offline::keep_for_demo(path, &cluster))
         .transpose()?;
-    // One thread is enough: the measured work runs in other processes.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    Ok(match runtime.block_on(demo::run(&config))? {
+    Ok(match runtime()?.block_on(demo::run(&config))? {
         DemoOutcome::Passed => ExitCode::SUCCESS,
         DemoOutcome::Failed => ExitCode::FAILURE,
         DemoOutcome::Interrupted => ExitCode::from(EXIT_INTERRUPTED),
@@ -237,10 +236,7 @@ fn workload(args: &cli::LoadArgs) -> anyhow::Result<ExitCode> {
     if let Some(tls) = config::tls(&args.tls)? {
         servers = servers.with_tls(tls);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let ran = runtime.block_on(glockwork_workload::run(&servers, &args.load));
+    let ran = runtime()?.block_on(glockwork_workload::run(&servers, &args.load));
     ran.or_else(|error| {
         Stderr::line(format_args!("fs-node: {error}"));
         Ok(ExitCode::from(error.exit_code()))
