@@ -456,7 +456,7 @@ pub(crate) fn misspelt_variables(set: &[String]) -> Vec<(&str, String)> {
 fn count<const MIN: usize, const MAX: usize>(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(number) if (MIN..=MAX).contains(&number) => Ok(number),
-        _ => Err(format!("it is a number in {MIN}..={MAX}")),
+        _ => Err(format!("give a number in {MIN}..={MAX}")),
     }
 }
 
@@ -466,7 +466,7 @@ fn io_bytes(text: &str) -> Result<usize, String> {
     let pages = bytes / PAGE_BYTES as u64;
     if !bytes.is_multiple_of(PAGE_BYTES as u64) || !(1..=HALF_PAGES_MAX as u64).contains(&pages) {
         return Err(format!(
-            "an I/O is a multiple of {PAGE_BYTES} bytes from 4k to {}m",
+            "give a multiple of {PAGE_BYTES} bytes from 4k to {}m",
             (HALF_PAGES_MAX * PAGE_BYTES) >> 20
         ));
     }

@@ -27,22 +27,23 @@ pub(crate) enum ConfigError {
     Files { files: usize, nodes: usize },
     /// The volume would be huge.
     #[error(
-        "the volume would take {mib} MiB, and the demo makes none above {} MiB; give a smaller \
+        "the volume would take {mib} MiB, but the demo's limit is {} MiB; give a smaller \
          --io-size, --tasks or --files", DEMO_VOLUME_BYTES_MAX >> 20
     )]
     Volume { mib: u64 },
     #[error(
-        "--listen: others can reach {listen}, and in plain text whoever does may give orders; set up TLS with --tls-ca, \
+        "--listen: other machines can reach {listen}, and without TLS anyone can send commands; set up TLS with \
+         --tls-ca, \
          --tls-cert and --tls-key, or allow it with --insecure"
     )]
     Exposed { listen: SocketAddr },
     /// A wildcard address cannot be advertised.
     #[error(
-        "--listen: others do not find a node at {listen}; say where they do with --advertise HOST:PORT"
+        "--listen: other machines cannot connect to {listen}; give the node's address with --advertise HOST:PORT"
     )]
     Nowhere { listen: SocketAddr },
     #[error(
-        "--tls-ca: whoever gives orders over TLS has to be shown a certificate; give --tls-cert and --tls-key"
+        "--tls-ca: the node needs a certificate to accept commands over TLS; give --tls-cert and --tls-key"
     )]
     NoCertificate,
     #[error(transparent)]

@@ -35,7 +35,9 @@ impl Export {
             .with_endpoint(endpoint)
             .with_timeout(EXPORT_WAIT_MAX)
             .build()
-            .with_context(|| format!("{endpoint} is no collector; write http://HOST:PORT"))?;
+            .with_context(|| {
+                format!("{endpoint} is not a collector's address; write http://HOST:PORT")
+            })?;
         drop(entered);
         let ours = Resource::builder()
             .with_service_name("fs-node")

@@ -10,7 +10,9 @@ pub enum IoError {
     #[error("EFAULT: the buffer's first address is not mapped with the access that the I/O needs")]
     Fault,
     /// The offset, an address or a length of a direct I/O is unaligned.
-    #[error("EINVAL: direct I/O wants offset, addresses and lengths to be multiples of {align}")]
+    #[error(
+        "EINVAL: for direct I/O, the offset, addresses and lengths must be multiples of {align}"
+    )]
     Unaligned {
         /// The required alignment in bytes.
         align: usize,
@@ -35,16 +37,14 @@ pub enum IoError {
     #[error("EINTR: interrupted while waiting for a lock")]
     Interrupted,
     /// Another owner has locked the file or the range.
-    #[error("EAGAIN: others have it locked")]
+    #[error("EAGAIN: another owner holds a conflicting lock; try again later")]
     WouldBlock,
     /// Waiting for this range lock would deadlock.
-    #[error(
-        "EDEADLK: others wait for what this task has locked, and it for them; unlock that first"
-    )]
+    #[error("EDEADLK: waiting for this lock would deadlock; release this task's other locks first")]
     Deadlock,
     /// The task has reached the limit for range locks on one file.
     #[error(
-        "ENOLCK: the task's locks in this file are too many, or too ragged; lock fewer and larger ranges"
+        "ENOLCK: the task's locks in this file are too many or too fragmented; lock fewer and larger ranges"
     )]
     TooManyLocks,
     /// The lock server's session is gone, and all locks with it.

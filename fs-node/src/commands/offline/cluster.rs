@@ -104,8 +104,9 @@ impl Inquiry {
                 self.path.display(),
                 self.servers
             );
-            let what =
-                format!("going on without knowing whether another machine has it mounted: {error}");
+            let what = format!(
+                "continuing without knowing whether another machine has it mounted: {error}"
+            );
             warn(about(&self.path, what));
             return Ok(None);
         }
@@ -155,7 +156,7 @@ impl Inquiry {
     }
 
     fn unknown(&self, error: &anyhow::Error) -> anyhow::Error {
-        let advice = "if you know that nobody has, add --no-cluster-check";
+        let advice = "if you know that it is not mounted, add --no-cluster-check";
         about(
             &self.path,
             format!("the lock servers cannot say who has it mounted ({error}); {advice}"),

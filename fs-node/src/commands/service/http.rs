@@ -73,7 +73,7 @@ async fn connection(stream: TcpStream, routes: Router) {
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes))
         .await;
     if let Err(error) = served {
-        tracing::debug!(%error, "a connection to the HTTP port broke");
+        tracing::debug!(%error, "a connection to the HTTP port failed");
     }
 }
 
@@ -84,11 +84,11 @@ fn routes(node: Node, mount: Option<Mount>) -> Router {
         None => line(StatusCode::OK, "well"),
         Some(why) => line(StatusCode::SERVICE_UNAVAILABLE, &why),
     };
-    let not_found = || line(StatusCode::NOT_FOUND, "there are /metrics and /health");
+    let not_found = || line(StatusCode::NOT_FOUND, "not found; use /metrics or /health");
     let refusal = async || {
         let refusal = line(
             StatusCode::METHOD_NOT_ALLOWED,
-            "nothing can be changed here",
+            "this port is read-only; use GET or HEAD",
         );
         ([(ALLOW, "GET, HEAD")], refusal.await)
     };

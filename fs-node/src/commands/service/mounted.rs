@@ -117,9 +117,9 @@ impl Mounted {
             tracing::warn!(%error, "the mount may hang if its daemon is killed; mount fusectl on /sys/fs/fuse/connections");
         }
         match self.config.caller.take() {
-            Some(caller) => caller
-                .release()
-                .map_err(|error| anyhow!("cannot leave the caller: {error}; try --foreground"))?,
+            Some(caller) => caller.release().map_err(|error| {
+                anyhow!("cannot move to the background: {error}; try --foreground")
+            })?,
             None => notify("READY=1"),
         }
         Stderr::line(format_args!("fs-node: {volume} is mounted on {at}"));
@@ -133,7 +133,7 @@ impl Mounted {
         result
             .transpose()
             .map(drop)
-            .map_err(|why| anyhow!("the mount broke: {why}; mount it again"))
+            .map_err(|why| anyhow!("the mount failed: {why}; mount it again"))
     }
 
     pub(super) async fn unmount(&self) -> anyhow::Result<()> {

@@ -259,7 +259,7 @@ impl Runs {
         let taken = |parts| ExpectedContents::of_parts(&plan.layout, parts);
         let ledgers: Option<Vec<ExpectedContents>> = ledgers.into_iter().map(taken).collect();
         let ledgers = ledgers.ok_or_else(|| {
-            OrderError::Unfit("these ledgers are of another workload's files".into())
+            OrderError::Unfit("these ledgers belong to another workload's files".into())
         })?;
         let found = verify(&self.node, &plan, &ledgers);
         self.refresh();

@@ -154,14 +154,16 @@ async fn work(
             .await
             .guarded_by(&config.node.servers, node.lockspace());
         door.serve(Arc::new(orders), config.tls.as_ref()).await?;
-        anyhow::bail!("nobody can give orders any more")
+        anyhow::bail!("the node's gRPC server has stopped; start the node again")
     };
     // Data cached under the locks is stale, and tasks get errors. Only a new process can recover.
     let lost = |why| match mounted {
         Some(mounted) if mounted.config.is_dedicated => {
             anyhow::anyhow!("the mount had failed: {why}; changes that were not synced are lost")
         }
-        _ => anyhow::anyhow!("{why}; this node's mappings and caches are void, start it again"),
+        _ => {
+            anyhow::anyhow!("{why}; this node's mappings and caches are invalid, so start it again")
+        }
     };
     let mut taking_orders = pin!(taking_orders);
     let ended = tokio::select! {

@@ -84,8 +84,7 @@ impl RangeLocks {
             }
             return Ok(());
         }
-        let unseen =
-            |why: String| IoError::Lock(format!("the locks on ranges are not seen: {why}"));
+        let unseen = |why: String| IoError::Lock(format!("cannot list the range locks: {why}"));
         let mut listed = match inspect::locks(self.client.servers(), Some(&self.name)).await {
             Ok(listed) => listed,
             // The first range lock opens the lockspace, so there are no locks.

@@ -10,7 +10,7 @@ use std::sync::{Once, OnceLock};
 
 /// The page is not there and cannot be had: what SIGBUS means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("SIGBUS: a page of the mapping cannot be had: the volume failed, or the session is lost")]
+#[error("SIGBUS: cannot access a page of the mapping: the volume failed, or the session is lost")]
 pub struct BusError;
 
 // Leaf routines without a stack frame: at any instruction the return address is where it was at entry,

@@ -162,7 +162,10 @@ impl Shared {
             // An existing worker will serve this fault.
             let mut queue = self.queue.lock().expect("the fault queue");
             queue.workers -= 1;
-            assert!(queue.workers > 0, "no thread to serve page faults: {error}");
+            assert!(
+                queue.workers > 0,
+                "cannot start a thread for page faults: {error}"
+            );
             self.work.notify_one();
         }
     }

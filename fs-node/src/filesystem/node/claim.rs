@@ -91,7 +91,8 @@ impl Node {
         match self.inner.runtime().block_on(cancel.or(announcing))? {
             Ok(Some(presence)) => Ok(presence),
             Ok(None) => Err(NodeError::Claimed(format!(
-                "another node is called {name}, and has been for {} s; give this one another --name, or end that one",
+                "another node is called {name} and is still running after {} s; give this one another --name, or \
+                 stop that one",
                 PREDECESSOR_MAX.as_secs()
             ))),
             Err(error) => Err(NodeError::Lockspace(error)),

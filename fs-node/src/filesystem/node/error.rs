@@ -16,7 +16,7 @@ pub enum NodeError {
     Userfaultfd(#[from] OpenError),
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    #[error("the lockspace cannot be opened: {0}")]
+    #[error("cannot open the lockspace: {0}")]
     Lockspace(LockError),
     /// Another node holds an exclusive claim.
     #[error("{0}")]
@@ -25,13 +25,12 @@ pub enum NodeError {
     #[error(transparent)]
     Lost(#[from] SessionLost),
     /// The node was started without `allow_faults`.
-    #[error(
-        "the storage does not fail on request, since the node was started without leave to do so"
-    )]
+    #[error("fault injection is disabled; start the node with --allow-faults")]
     NoFaults,
     /// The range of a mapping is invalid.
     #[error(
-        "a mapping of inode {inode}: offset {offset} and length {len} must be multiples of {PAGE_BYTES}, and not empty"
+        "cannot map inode {inode}: offset {offset} and length {len} must be multiples of {PAGE_BYTES}, and the \
+         length must not be 0"
     )]
     Range {
         inode: u64,

@@ -20,7 +20,7 @@ pub(super) fn open(device: Arc<dyn Store>) -> Result<Volume, NodeError> {
     let overlay = overlay.map_err(|source| NodeError::System { what, source })?;
     let volume = Volume::open(Arc::new(overlay), None)?;
     if let Err(error) = find_system(&volume) {
-        tracing::warn!("{error}; going on without its system files");
+        tracing::warn!("{error}; continuing without its system files");
         volume.do_without_system();
     }
     volume.set_log(idle_log(&volume));
@@ -39,7 +39,7 @@ fn replay_all(volume: &Volume, device: Arc<dyn Store>) -> io::Result<Overlay> {
     let journals = System::find(volume, volume.superblock())
         .map(|system| system.journals)
         .inspect_err(
-            |error| tracing::warn!(%error, "no journal is found, so recent changes may be missing"),
+            |error| tracing::warn!(%error, "cannot find the journals, so recent changes may be missing"),
         );
     for (number, files) in journals.into_iter().flatten().enumerate() {
         let damage = match read(&raw, files, volume.length()) {

@@ -35,8 +35,8 @@ pub enum VolumeError {
     Format(#[from] Error),
     /// The volume's blocks are smaller than the device's minimum I/O size.
     #[error(
-        "the volume's blocks have {block} bytes, and its device takes {device} at least; make the volume with \
-         -b {device}"
+        "the volume's blocks have {block} bytes, but its device needs at least {device}; make the volume with -b \
+         {device}"
     )]
     Alignment {
         /// The block size in bytes.

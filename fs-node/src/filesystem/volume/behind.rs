@@ -202,7 +202,7 @@ impl WriteBehind {
         let mut queue = self.lock();
         match written {
             Ok(bytes) if bytes == len => queue.runs.retain(|run| run.ticket != ticket),
-            Ok(_) => queue.failure = Some("the device took only a part of a write".into()),
+            Ok(_) => queue.failure = Some("the device completed only part of a write".into()),
             Err(error) => queue.failure = Some(error.to_string()),
         }
         self.written.notify_all();

@@ -24,7 +24,7 @@ pub(crate) enum BenchError {
         what: &'static str,
         source: io::Error,
     },
-    #[error("the benchmark broke off; it has said why")]
+    #[error("the benchmark's thread panicked; see the message above")]
     Broken,
     #[error("cannot write the result: {0}")]
     Output(io::Error),

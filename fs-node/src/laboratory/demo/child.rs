@@ -29,13 +29,13 @@ pub(crate) enum ChildError {
     #[error(transparent)]
     Crew(#[from] CrewError),
     /// The pipe to or from the demo failed.
-    #[error("the demo cannot be heard: {0}")]
+    #[error("cannot communicate with the demo: {0}")]
     Pipe(#[from] io::Error),
     /// A malformed order.
-    #[error("this is no order: {0}; orders come from fs-node demo of the same version")]
+    #[error("invalid command: {0}; commands must come from fs-node demo of the same version")]
     Order(#[from] serde_json::Error),
     /// `Start` arrived without a `Prepare`.
-    #[error("nothing was prepared that could be started")]
+    #[error("cannot start a workload that was not prepared")]
     Unprepared,
 }
 
@@ -197,6 +197,6 @@ fn die_with_parent() {
     // SAFETY: this option takes one number and touches no memory.
     let result = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
     if result != 0 {
-        tracing::warn!("cannot tie this process to its parent's life");
+        tracing::warn!("cannot make this process exit with its parent");
     }
 }

@@ -22,7 +22,7 @@ pub(crate) enum DemoError {
     Silent { name: String },
     #[error("{name} did not stop by itself and was killed")]
     Hangs { name: String },
-    #[error("{name} said what is no event: {source}")]
+    #[error("{name} sent an invalid event: {source}")]
     Garbled {
         name: String,
         source: serde_json::Error,

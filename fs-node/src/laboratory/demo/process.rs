@@ -115,8 +115,8 @@ impl Process {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         match telling(words.make_contiguous()) {
-            [] => format!("{how}; it said nothing"),
-            words => format!("{how}; it said: {}", words.join(" | ")),
+            [] => format!("{how}; it printed nothing"),
+            words => format!("{how}; it printed: {}", words.join(" | ")),
         }
     }
 }

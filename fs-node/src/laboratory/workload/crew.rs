@@ -47,7 +47,7 @@ pub(crate) enum CrewError {
     #[error("file {file} cannot be read to verify it: {why}")]
     Verify { file: usize, why: String },
     /// Names cannot be verified.
-    #[error("what was written cannot be read to verify it: {0}")]
+    #[error("cannot read the written data to verify them: {0}")]
     Names(#[from] fs_node::IoError),
     /// A task ended without a result, which is a bug.
     #[error("a task of the workload died; its message is above")]

@@ -50,7 +50,7 @@ impl FromStr for QuotaMode {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|mode| mode.name() == text);
-        found.ok_or_else(|| format!("\"{text}\" is none of off, account and on"))
+        found.ok_or_else(|| format!("\"{text}\" is not a quota mode; use off, account or on"))
     }
 }
 

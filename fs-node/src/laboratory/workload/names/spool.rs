@@ -180,7 +180,7 @@ impl Spool {
 }
 
 fn note_stranger(mailbox: usize, name: &str, errors: &mut Errors) {
-    errors.note(|| format!("mailbox {mailbox} has {name:?}, which nobody sent"));
+    errors.note(|| format!("mailbox {mailbox} has {name:?}, which no task sent"));
 }
 
 /// Reads a message, and checks that it is intact and in exactly one of `new` and `cur`.

@@ -82,7 +82,7 @@ impl Tree {
             let distinct: BTreeSet<&String> = names.iter().map(|(name, _)| name).collect();
             if distinct.len() < names.len() {
                 let errors = &mut worker.tally.data_errors;
-                errors.note(|| format!("{whose}'s tree: a name is twice in {names:?}"));
+                errors.note(|| format!("{whose}'s tree: a name occurs twice in {names:?}"));
             }
             let inside = names.iter().filter(|(name, _)| name.starts_with('d'));
             let inside: Vec<&String> = inside.map(|(name, _)| name).collect();
@@ -207,7 +207,7 @@ pub(super) fn verify(
         errors.note(|| {
             format!(
                 "{writer}'s tree after {certain} to {attempted} steps: {missing:?} and perhaps more are missing, \
-                 {strange:?} and perhaps more ought not to be there"
+                 {strange:?} and perhaps more are unexpected"
             )
         });
     }
