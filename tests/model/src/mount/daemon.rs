@@ -1,4 +1,5 @@
-//! One node's mount: the kernel, its programs, and a driver of the real machine as in `fs-node/src/mount/pages.rs`.
+//! One node's mount: the kernel, its programs, and a driver of the real machine as in
+//! `fs-node/src/filesystem/mount/pages.rs`.
 
 use std::ops::Range;
 

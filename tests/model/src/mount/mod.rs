@@ -22,7 +22,7 @@
 //!
 //! On [`Linux::V6_1`] the model's driver reads the kernel's queue empty after each invalidation. That stands for the
 //! real one's wait for the write-backs that the invalidation has overtaken, including those that a truncation holds
-//! back (`fs-node/src/mount/write_backs.rs`). [`Sabotage::NoBarrier`] shows what is lost without it.
+//! back (`fs-node/src/filesystem/mount/write_backs.rs`). [`Sabotage::NoBarrier`] shows what is lost without it.
 
 mod daemon;
 mod faults;

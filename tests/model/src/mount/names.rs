@@ -1,8 +1,8 @@
 //! A model of the names of two directories under the mounts of two nodes.
 //!
 //! [`NameCache`], the glocks and the lock table are the real ones. The driver follows
-//! `fs-node/src/mount/directories.rs`. A thread applies its answer at any later step, to the entry that it asked about,
-//! wherever a rename has moved that since.
+//! `fs-node/src/filesystem/mount/directories.rs`. A thread applies its answer at any later step, to the entry that
+//! it asked about, wherever a rename has moved that since.
 //!
 //! # Abstractions
 //!
