@@ -4,13 +4,14 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::Command;
 
 use fs_core::gfs2::disk::{Dinode, Geometry, Group, StatfsChange, Time};
 use fs_core::gfs2::format::{Options, lay_out};
 use fs_core::gfs2::namespace::{Content, New, create};
 use fs_core::gfs2::{Block, Blocks, Error, Image, System, Transaction, file as data, inode};
 use glock_core::GlockName;
+pub use glockwork_testing::gfs2_utils::check;
+use glockwork_testing::gfs2_utils::mkfs;
 use glockwork_volume::quotacheck::Quotacheck;
 
 /// Nodes that can have it mounted at once.
@@ -69,39 +70,10 @@ pub fn make(path: &Path, files: u64, bytes: u64) {
 /// # Panics
 /// If it does not.
 pub fn make_empty(path: &Path, mib: u64, journals: u32) {
-    let file = File::create(path).expect("a file");
-    file.set_len(mib << 20).expect("a size");
-    let fixed = [
-        "-O",
-        "-q",
-        "-K",
-        "-p",
-        "lock_dlm",
-        "-t",
-        "test:test",
-        "-J",
-        "8",
-    ];
-    let mut mkfs = Command::new("mkfs.gfs2");
-    mkfs.args(fixed).arg("-j").arg(journals.to_string());
-    let made = mkfs.arg(path).output().expect("mkfs.gfs2 runs");
-    assert!(made.status.success(), "{made:?}");
-}
-
-/// Has `fsck.gfs2` look at a volume that nobody has mounted: it is to say nothing but how far it is.
-///
-/// # Panics
-/// If it says anything else.
-pub fn check(path: &Path) {
-    let checked = Command::new("fsck.gfs2").arg("-n").arg(path).output();
-    let checked = checked.expect("fsck.gfs2 runs");
-    let said = [&checked.stdout[..], &checked.stderr[..]].concat();
-    let said = String::from_utf8_lossy(&said).replace('\r', "\n");
-    let complaints: Vec<&str> = said.lines().filter(|line| !is_progress(line)).collect();
-    assert!(
-        checked.status.success() && complaints.is_empty(),
-        "fsck.gfs2 ended with {}: {complaints:#?}",
-        checked.status
+    mkfs(
+        path,
+        mib,
+        &format!("-p lock_dlm -t test:test -J 8 -j {journals}"),
     );
 }
 
@@ -119,23 +91,6 @@ pub fn check_quotas(path: &Path) {
     check.run(&mut said).expect("a count");
     let said = String::from_utf8_lossy(&said);
     assert!(said.starts_with("0 of "), "{said}");
-}
-
-/// Whether a line of `fsck.gfs2` is one of those that it has for any volume.
-fn is_progress(line: &str) -> bool {
-    let fixed = [
-        "",
-        "Initializing fsck",
-        "Validating resource group index.",
-        "Level 1 resource group check: Checking if all rgrp and rindex values are good.",
-        "(level 1 passed)",
-        "Reconciling bitmaps.",
-        "fsck.gfs2 complete",
-    ];
-    let changing = line.starts_with("Starting ")
-        || line.contains(" completed in ")
-        || line.ends_with(" percent complete.");
-    fixed.contains(&line) || changing
 }
 
 fn fill(tx: &mut Transaction<'_>, number: u64, bytes: u64) -> Result<(), Error> {

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use glockwork_testing::gfs2_utils::mentions_progress;
 use glockwork_testing::needs::{has, has_gfs2_utils};
 use glockwork_testing::programs::program;
 use rustix::process::{Pid, Signal, kill_process};
@@ -204,21 +205,10 @@ impl Stage {
 
     /// Checks that `fsck.gfs2` reports nothing but its progress: some findings leave its status 0.
     pub(crate) fn fsck(&self) {
-        let progress = [
-            "Initializing fsck",
-            "Validating resource group index",
-            "Level 1 resource group check",
-            "(level 1 passed)",
-            "Reconciling bitmaps",
-            "Starting ",
-            " completed in ",
-            " percent complete",
-            "fsck.gfs2 complete",
-        ];
         let script = format!("fsck.gfs2 -n '{}' 2>&1", self.volume.display());
         let said = self.sh(self.dir.path(), &script);
         for line in said.split(['\r', '\n']).filter(|line| !line.is_empty()) {
-            assert!(progress.iter().any(|part| line.contains(part)), "{said}");
+            assert!(mentions_progress(line), "{said}");
         }
     }
 

@@ -3,7 +3,7 @@
 use fs_core::gfs2::disk::{Dinode, SUPERBLOCK_OFFSET, StatfsChange, Superblock, Time};
 use fs_core::gfs2::space::{Index, Space};
 use fs_core::gfs2::{Error, Image, Progress, System, Transaction, file, inode};
-use glockwork_testing::recorded;
+use glockwork_testing::{gfs2_utils, recorded};
 use serde_json::Value;
 
 /// Volumes that were unmounted.
@@ -135,7 +135,7 @@ fn files_can_be_cut_to_pieces() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("image");
         recorded::write(&bytes, &path);
-        if let Some(fsck) = recorded::fsck(&path) {
+        if let Some(fsck) = gfs2_utils::verdict(&path) {
             assert_eq!(fsck, (0, String::new()), "{name}");
         }
     }

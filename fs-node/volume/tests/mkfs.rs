@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Parser;
-use glockwork_testing::recorded;
+use glockwork_testing::gfs2_utils;
 use glockwork_volume::mkfs::{Mkfs, MkfsError, Report};
 use glockwork_volume::replay::{self, JournalState};
 use glockwork_volume::{Access, Device};
@@ -26,7 +26,7 @@ fn mkfs(device: &Path, arguments: &str) -> Result<String, MkfsError> {
 }
 
 fn sound(volume: &Path) {
-    if let Some((code, complaints)) = recorded::fsck(volume) {
+    if let Some((code, complaints)) = gfs2_utils::verdict(volume) {
         assert_eq!((code, complaints.as_str()), (0, ""));
     }
 }
@@ -125,7 +125,7 @@ fn tunegfs2_knows_it() {
     mkfs(&path, "20m -t cluster:name").expect("a volume");
     let Ok(output) = Command::new("tunegfs2").arg("-l").arg(&path).output() else {
         // Loud, or a failure where it is required.
-        assert_eq!(recorded::fsck(&path), None);
+        assert_eq!(gfs2_utils::verdict(&path), None);
         return;
     };
     let text = String::from_utf8_lossy(&output.stdout).into_owned();

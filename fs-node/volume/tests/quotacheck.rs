@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use glockwork_testing::recorded;
+use glockwork_testing::{gfs2_utils, recorded};
 use glockwork_volume::ReportError;
 use glockwork_volume::inspect::{Inspect, Part};
 use glockwork_volume::quotacheck::Quotacheck;
@@ -60,7 +60,7 @@ fn quotas_are_right_when_they_were_counted() {
             assert_eq!(quota["bytes"], quota["bytes_said"], "{volume}");
             assert_eq!(quota["bytes"], before["bytes"], "{volume}");
         }
-        if let Some((code, says)) = recorded::fsck(&path) {
+        if let Some((code, says)) = gfs2_utils::verdict(&path) {
             // It finds inodes that were open and had no name, as it does without us.
             let expected = recorded::expected(volume);
             let wanted = match expected["dirty"].as_bool() {

@@ -5,7 +5,7 @@ use std::path::Path;
 use fs_core::gfs2::journal::Journal;
 use fs_core::gfs2::{Blocks, System};
 use glock_core::GlockName;
-use glockwork_testing::recorded;
+use glockwork_testing::{gfs2_utils, recorded};
 use glockwork_volume::replay::{JournalState, Overlay, Replay, Report, look};
 use glockwork_volume::{Access, Device};
 
@@ -92,7 +92,7 @@ fn replays_as_the_kernel(volume: &str) {
     let again = look(&Device::find(&path, Access::Read).expect("a volume"));
     let mut again = again.expect("a report").journals.into_iter();
     assert!(again.all(|journal| journal.state == JournalState::Clean));
-    if let Some((code, says)) = recorded::fsck(&path) {
+    if let Some((code, says)) = gfs2_utils::verdict(&path) {
         let wanted = &expected["fsck_n_after_replay_and_umount"];
         assert_eq!(code, wanted["exit"], "{volume}: {says}");
         assert_eq!(says.is_empty(), wanted["stderr"] == "", "{volume}: {says}");

@@ -2,6 +2,7 @@
 
 pub mod effort;
 pub mod emulator;
+pub mod gfs2_utils;
 pub mod needs;
 pub mod programs;
 pub mod recorded;

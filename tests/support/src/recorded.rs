@@ -3,7 +3,6 @@
 use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// The volumes that were cleanly unmounted.
 pub const CLEAN: [&str; 4] = ["c1024_1802", "c2048_1801_j2", "c4096_1802", "c512_1801"];
@@ -95,14 +94,4 @@ pub fn write(image: &[u8], path: &Path) {
             file.write_all_at(piece, offset).expect("a piece");
         }
     }
-}
-
-/// Runs `fsck.gfs2 -n` on a volume, and returns its exit code and standard error. If the program is missing, prints a
-/// skip notice and returns `None`.
-pub fn fsck(path: &Path) -> Option<(i32, String)> {
-    crate::needs::has_gfs2_utils().then_some(())?;
-    let output = Command::new("fsck.gfs2").arg("-n").arg(path).output();
-    let output = output.expect("fsck.gfs2 runs");
-    let says = String::from_utf8_lossy(&output.stderr).into_owned();
-    Some((output.status.code().expect("an exit code"), says))
 }

@@ -2,11 +2,11 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::process::Command;
 
 use fs_core::gfs2::Block;
 use fs_core::gfs2::disk::{Dinode, Geometry, SUPERBLOCK_OFFSET, Superblock, Time};
 use fs_core::gfs2::format::{Options, Stripe};
+use glockwork_testing::gfs2_utils;
 
 use crate::volume::Scratch;
 
@@ -21,15 +21,7 @@ impl Theirs {
     /// Has `mkfs.gfs2` make a volume of so many MiB; `arguments` are in its own words.
     pub(crate) fn make(mib: u64, arguments: &str) -> Self {
         let scratch = Scratch::new();
-        let file = File::create_new(&scratch.0).expect("a scratch file");
-        file.set_len(mib << 20).expect("its length");
-        let made = Command::new("mkfs.gfs2")
-            .args(["-O", "-q", "-K"])
-            .args(arguments.split_whitespace())
-            .arg(&scratch.0)
-            .output()
-            .expect("mkfs.gfs2 runs");
-        assert!(made.status.success(), "{arguments}: {made:?}");
+        gfs2_utils::mkfs(&scratch.0, mib, arguments);
         let file = File::open(&scratch.0).expect("a volume");
         let mut head = [0; Superblock::BYTES];
         file.read_exact_at(&mut head, SUPERBLOCK_OFFSET)

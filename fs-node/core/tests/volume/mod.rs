@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 
@@ -12,6 +11,7 @@ use fs_core::gfs2::disk::{Dinode, SUPERBLOCK_OFFSET, StatfsChange, Superblock, T
 use fs_core::gfs2::quota::{self, QuotaId};
 use fs_core::gfs2::space::{Index, Space};
 use fs_core::gfs2::{Error, Image, System, Transaction};
+use glockwork_testing::gfs2_utils;
 use glockwork_testing::needs::has_gfs2_utils;
 
 /// The moment at which a volume's first operation happens; each one after it is a second later.
@@ -64,16 +64,9 @@ impl Volume {
         let mut made = MADE.lock().unwrap_or_else(PoisonError::into_inner);
         let volume = made.entry((block_bytes, mebibytes)).or_insert_with(|| {
             let scratch = Scratch::new();
-            let file = File::create(&scratch.0).expect("a scratch file");
-            file.set_len(mebibytes << 20).expect("its length");
             // Resource groups as small as they can be, so that there are some.
-            let made = Command::new("mkfs.gfs2")
-                .args(["-O", "-q", "-K", "-p", "lock_nolock", "-j", "1", "-J", "8"])
-                .args(["-r", "32", "-b", &block_bytes.to_string()])
-                .arg(&scratch.0)
-                .output()
-                .expect("mkfs.gfs2 runs");
-            assert!(made.status.success(), "mkfs.gfs2: {made:?}");
+            let options = format!("-p lock_nolock -j 1 -J 8 -r 32 -b {block_bytes}");
+            gfs2_utils::mkfs(&scratch.0, mebibytes, &options);
             Self::load(&scratch.0)
         });
         Some(volume.clone())
@@ -177,20 +170,18 @@ impl Volume {
         let mut used = self.used.clone();
         used.retain(|_, blocks| *blocks != 0);
         assert_eq!(used, count(&self.image));
-        let scratch = self.save();
-        let (status, said) = fsck(&scratch.0, "-n");
-        let complaints: Vec<&str> = said.lines().filter(|line| !is_progress(line)).collect();
-        assert!(
-            status == Some(0) && complaints.is_empty(),
-            "fsck.gfs2 ended with {status:?}: {complaints:#?}"
-        );
+        gfs2_utils::check(&self.save().0);
     }
 
     /// Has `fsck.gfs2` mend it, and returns what it made of it.
     pub(crate) fn mended(&self) -> Self {
         let scratch = self.save();
-        let (status, said) = fsck(&scratch.0, "-y");
-        assert_eq!(status, Some(1), "fsck.gfs2 mended nothing: {said}");
+        let output = gfs2_utils::fsck(&scratch.0, "-y");
+        assert_eq!(
+            output.status.code(),
+            Some(1),
+            "fsck.gfs2 mended nothing: {output:?}"
+        );
         Self::load(&scratch.0)
     }
 
@@ -217,29 +208,4 @@ impl Volume {
 
 fn count(image: &Image) -> BTreeMap<QuotaId, i64> {
     quota::count(image, &image.index, |corrupt| panic!("{corrupt}")).expect("inodes")
-}
-
-fn fsck(path: &Path, mode: &str) -> (Option<i32>, String) {
-    let ran = Command::new("fsck.gfs2").arg(mode).arg(path).output();
-    let ran = ran.expect("fsck.gfs2 runs");
-    let said = [&ran.stdout[..], &ran.stderr[..]].concat();
-    let said = String::from_utf8_lossy(&said).replace('\r', "\n");
-    (ran.status.code(), said)
-}
-
-/// Whether a line of `fsck.gfs2` is one of those that it has for any volume.
-fn is_progress(line: &str) -> bool {
-    let fixed = [
-        "",
-        "Initializing fsck",
-        "Validating resource group index.",
-        "Level 1 resource group check: Checking if all rgrp and rindex values are good.",
-        "(level 1 passed)",
-        "Reconciling bitmaps.",
-        "fsck.gfs2 complete",
-    ];
-    let changing = line.starts_with("Starting ")
-        || line.contains(" completed in ")
-        || line.ends_with(" percent complete.");
-    fixed.contains(&line) || changing
 }

@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use glockwork_testing::effort::is_long;
-use glockwork_testing::recorded;
+use glockwork_testing::{gfs2_utils, recorded};
 use ring::digest::{SHA256, digest};
 use rustix::fs::{lgetxattr, llistxattr, statfs};
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ fn mount_each(flags: &[&str], usual: &str) {
             assert!(fs::read(&stage.volume).unwrap() == image, "it was written");
         } else if name != "d_2node_4096_1802" {
             // In that one the kernel has lost a block.
-            let (status, said) = recorded::fsck(&stage.volume).unwrap();
+            let (status, said) = gfs2_utils::verdict(&stage.volume).unwrap();
             assert_eq!(status, 0, "{said}");
         }
     }
