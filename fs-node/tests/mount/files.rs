@@ -1,6 +1,5 @@
 //! What a file can have and do, set on one node and seen on the other.
 
-use std::env;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
@@ -10,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use glockwork_testing::effort::is_long;
 use glockwork_testing::needs::has_installed;
+use glockwork_testing::seeds;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use rustix::fs::{
@@ -439,9 +439,7 @@ fn change(random: &mut StdRng, files: [&File; 2]) {
 
 #[test]
 fn random_changes_give_the_same_bytes_as_on_the_hosts_filesystem() {
-    let seed = env::var("GLOCKWORK_SEED")
-        .map_or_else(|_| std::process::id().into(), |seed| seed.parse().unwrap());
-    println!("GLOCKWORK_SEED={seed}");
+    let seed = seeds::one_or(std::process::id().into());
     let mut random = StdRng::seed_from_u64(seed);
     let rounds = if is_long() { 500 } else { 30 };
     let Some(stage) = sized("64m") else { return };

@@ -10,9 +10,10 @@ use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use std::{env, fs, io};
+use std::{fs, io};
 
 use glockwork_testing::effort::is_long;
+use glockwork_testing::seeds;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -26,9 +27,7 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 
 #[test]
 fn no_acknowledged_byte_is_lost_whatever_strikes() {
-    let seed = env::var("GLOCKWORK_SEED")
-        .map_or_else(|_| std::process::id().into(), |seed| seed.parse().unwrap());
-    println!("GLOCKWORK_SEED={seed}");
+    let seed = seeds::one_or(std::process::id().into());
     let count = if is_long() { 200 } else { ROUND };
     let faults = faults::draw(&mut StdRng::seed_from_u64(seed), count);
     let plan = Plan {

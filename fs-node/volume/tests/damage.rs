@@ -21,6 +21,7 @@ use fs_core::gfs2::{Block, Blocks, Corrupt, Error, System, directory, file, inod
 use glock_core::GlockName;
 use glockwork_testing::effort::is_long;
 use glockwork_testing::recorded;
+use glockwork_testing::seeds;
 use glockwork_volume::inspect::{Inspect, InspectError, Part, View, Which};
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
@@ -332,17 +333,8 @@ fn read(volume: &Damaged<'_>, number: u64, random: &mut SmallRng) {
 }
 
 fn seeds() -> Range<u64> {
-    let Ok(wanted) = std::env::var("GLOCKWORK_SEED") else {
-        return 0..if is_long() { 20_000 } else { 300 };
-    };
-    let number = |text: &str| {
-        text.parse()
-            .expect("GLOCKWORK_SEED is a number, or two as in 7..90")
-    };
-    match wanted.split_once("..") {
-        Some((from, to)) => number(from)..number(to),
-        None => number(&wanted)..number(&wanted) + 1,
-    }
+    let count = if is_long() { 20_000 } else { 300 };
+    seeds::given().unwrap_or(0..count)
 }
 
 #[test]

@@ -6,6 +6,7 @@ pub mod gfs2_utils;
 pub mod needs;
 pub mod programs;
 pub mod recorded;
+pub mod seeds;
 
 use std::path::{Path, PathBuf};
 

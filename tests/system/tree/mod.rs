@@ -13,6 +13,7 @@ use fs_node::gfs2::disk::FileType;
 use fs_node::{Node, Policy, Task, UserBuf};
 use glockwork_testing::effort::is_long;
 use glockwork_testing::needs::has_gfs2_utils;
+use glockwork_testing::seeds;
 use tests::cluster::Cluster;
 use tests::cluster::has_userfaultfd;
 use tests::deadline::Watchdog;
@@ -126,8 +127,7 @@ fn a_tree_is_the_same_everywhere_and_after_everybody() {
         true => (10_000, 2 << 30, 1800),
         false => (300, 100 << 20, 180),
     };
-    let seed = tests::sim::report::seeds(1).start;
-    println!("GLOCKWORK_SEED={seed}");
+    let seed = seeds::one_or(0);
     let (plan, content) = (Plan::new(seed, files, bytes), Content::new(seed));
     let bytes: u64 = plan.files.iter().map(|file| file.bytes).sum();
     // Twice the room: what follows is about files and not about the last free block.

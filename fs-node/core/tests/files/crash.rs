@@ -3,8 +3,6 @@
 //!
 //! `GLOCKWORK_SEED=7` makes the run of that seed again.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-
 use fs_core::gfs2::disk::{Dinode, Geometry, LogFlags, Time};
 use fs_core::gfs2::journal::log::{Full, Which};
 use fs_core::gfs2::journal::{self, FragileDisk, Journal, Log, Store};
@@ -12,6 +10,7 @@ use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Block, Blocks, Changes, Error, Progress, Transaction, file, inode};
 use glock_core::GlockName;
 use glockwork_testing::effort::is_long;
+use glockwork_testing::seeds;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -285,24 +284,16 @@ impl Node {
 
 #[test]
 fn a_crash_leaves_files_in_a_consistent_state() {
-    let run = |seed: u64| {
+    let count = if is_long() { SEEDS * 100 } else { SEEDS };
+    seeds::run_while(count, "-p fs-core files::crash", |seed| {
         let size = BLOCK_SIZES[seed as usize % BLOCK_SIZES.len()];
-        if let Some(volume) = Volume::make(size) {
-            let mut node = Node::new(volume, SmallRng::seed_from_u64(seed));
-            let worked = node.work();
-            assert!(matches!(worked, Ok(()) | Err(Error::Io { .. })));
-            node.check();
-        }
-    };
-    if let Ok(seed) = std::env::var("GLOCKWORK_SEED") {
-        return run(seed.parse().expect("GLOCKWORK_SEED is a number"));
-    }
-    for seed in 0..if is_long() { SEEDS * 100 } else { SEEDS } {
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run(seed))) {
-            eprintln!(
-                "seed {seed}; again: GLOCKWORK_SEED={seed} cargo test -p fs-core --test checks files::"
-            );
-            resume_unwind(panic);
-        }
-    }
+        let Some(volume) = Volume::make(size) else {
+            return false;
+        };
+        let mut node = Node::new(volume, SmallRng::seed_from_u64(seed));
+        let worked = node.work();
+        assert!(matches!(worked, Ok(()) | Err(Error::Io { .. })));
+        node.check();
+        true
+    });
 }

@@ -9,29 +9,14 @@ mod operation;
 mod sizes;
 mod tokens;
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-
 use glockwork_testing::effort::is_long;
+use glockwork_testing::seeds::run_while;
 use node::Node;
 
 /// Runs so many seeds, until one says that there is no use; or the one that is asked for.
 fn seeds(count: u64, test: &str, run: impl Fn(u64) -> bool) {
-    if let Ok(seed) = std::env::var("GLOCKWORK_SEED") {
-        run(seed.parse().expect("GLOCKWORK_SEED is a number"));
-        return;
-    }
-    for seed in 0..if is_long() { count * 100 } else { count } {
-        match catch_unwind(AssertUnwindSafe(|| run(seed))) {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(panic) => {
-                eprintln!(
-                    "seed {seed}; again: GLOCKWORK_SEED={seed} cargo test -p fs-core --test checks {test}"
-                );
-                resume_unwind(panic);
-            }
-        }
-    }
+    let count = if is_long() { count * 100 } else { count };
+    run_while(count, &format!("-p fs-core {test}"), run);
 }
 
 /// After every crash, crashes while it is repaired included, the volume is as after one of the node's operations:

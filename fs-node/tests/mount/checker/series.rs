@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use std::{env, fs, process};
 
+use glockwork_testing::seeds;
+
 use super::round::{Game, Round};
 use crate::stage::{Mounted, Plan, Stage};
 
@@ -32,7 +34,7 @@ pub(super) fn number(variable: &str) -> Option<u64> {
 }
 
 pub(super) fn first_seed() -> u64 {
-    number("GLOCKWORK_SEED").unwrap_or_else(|| 10_000 * u64::from(process::id()))
+    seeds::one_or(10_000 * u64::from(process::id()))
 }
 
 /// Plans a stage on which programs play for `time`.
@@ -46,7 +48,6 @@ pub(super) fn plan(time: Duration) -> Plan {
 impl<'a> Series<'a> {
     pub(super) fn new(stage: &'a Stage, mounts: [PathBuf; 2], daemons: Vec<u32>) -> Self {
         let seed = first_seed();
-        println!("GLOCKWORK_SEED={seed}");
         let only = env::var("GLOCKWORK_GAME")
             .ok()
             .filter(|name| !name.is_empty());
