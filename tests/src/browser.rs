@@ -3,10 +3,11 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
+use glockwork_testing::child::Killed;
 use glockwork_testing::needs::has_installed;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -38,7 +39,8 @@ const ARGUMENTS: [&str; 11] = [
 /// A browser with one page, and all that happened in it.
 #[derive(Debug)]
 pub struct Browser {
-    child: Child,
+    /// Its other processes end with this one.
+    _child: Killed,
     input: ChildStdin,
     messages: Receiver<Value>,
     /// The page, once it is there.
@@ -82,7 +84,7 @@ impl Browser {
             }
         });
         let mut browser = Self {
-            child,
+            _child: Killed(child),
             input,
             messages,
             page: None,
@@ -188,13 +190,5 @@ impl Browser {
             )
         };
         self.events.iter().filter(complains).collect()
-    }
-}
-
-impl Drop for Browser {
-    fn drop(&mut self) {
-        // Its other processes end with the first.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -2,12 +2,13 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use dlm_core::ServerId;
 use dlm_server::embedded::Server;
 use dlm_server::members::{Member, Members, ServerIdentity};
 use dlm_server::storage::{ClusterId, EngineStorage, Founding, Identity};
+use glockwork_testing::child::Killed;
 
 fn program(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dlm-server"));
@@ -20,15 +21,6 @@ fn program(arguments: &[&str]) -> Command {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     command
-}
-
-struct Killed(Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 #[test]

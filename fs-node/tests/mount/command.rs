@@ -1,17 +1,18 @@
 //! The commands that mount and unmount, and the daemon's life.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use glockwork_testing::needs::has;
+use glockwork_testing::net::{free_address, get};
 use glockwork_testing::programs::program;
+use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
-use crate::stage::{Plan, Stage, free_addresses, is_mounted, run, until};
+use crate::stage::{Plan, Stage, is_mounted, run};
 
 /// Gives a script its own /dev and /sbin. The copies of other tests' mounts would keep their daemons from ending.
 const MACHINE: &str = r#"
@@ -58,15 +59,6 @@ fn hear(socket: &UnixDatagram) -> String {
     let mut bytes = [0; 1000];
     let length = socket.recv(&mut bytes).unwrap();
     String::from_utf8_lossy(&bytes[..length]).into()
-}
-
-pub(crate) fn get(address: &str, path: &str) -> String {
-    let (mut stream, mut text) = (TcpStream::connect(address).unwrap(), String::new());
-    stream
-        .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
-        .unwrap();
-    stream.read_to_string(&mut text).unwrap();
-    text
 }
 
 #[test]
@@ -134,7 +126,7 @@ fn a_mount_waits_for_its_servers_until_a_signal() {
         fs-node umount a"#;
     script(
         &stage,
-        &format!("GLOCKWORK_ENDPOINTS={}{steps}", free_addresses(1)[0]),
+        &format!("GLOCKWORK_ENDPOINTS={}{steps}", free_address()),
     );
 }
 
@@ -242,7 +234,7 @@ fn alone_refuses_what_a_cluster_may_have_mounted() {
         fails 1 'no lock server answers' fs-node mount --alone --endpoints $silent copy b
         fs-node mount --alone --no-cluster-check copy b 2>&1 | grep destroy
         fs-node umount b";
-    script(&stage, &format!("silent={}{steps}", free_addresses(1)[0]));
+    script(&stage, &format!("silent={}{steps}", free_address()));
 }
 
 #[test]
@@ -273,7 +265,7 @@ fn a_failed_mount_stays_and_says_why() {
     let Some(stage) = Stage::with(plan) else {
         return;
     };
-    let (systemd, http) = (listen(&stage, "systemd"), &free_addresses(1)[0]);
+    let (systemd, http) = (listen(&stage, "systemd"), &free_address());
     let mut command = stage.fs_node(&[
         "mount",
         "--foreground",
@@ -287,7 +279,9 @@ fn a_failed_mount_stays_and_says_why() {
     assert_eq!(hear(&systemd), "READY=1");
     fs::write(one.path("file"), "data").unwrap();
     assert!(
-        get(http, "/metrics").contains("glockwork_node_mount_requests_total{kind=\"write\"} 1")
+        get(http, "/metrics")
+            .unwrap()
+            .contains("glockwork_node_mount_requests_total{kind=\"write\"} 1")
     );
 
     run(&mut stage.dlm(&["node", "withdraw", "one", "--why", "a drill"]));
@@ -297,8 +291,12 @@ fn a_failed_mount_stays_and_says_why() {
         fs::read(one.path("file")).unwrap_err().raw_os_error(),
         Some(libc::EIO)
     );
-    assert!(get(http, "/health").contains("a drill"));
-    assert!(get(http, "/metrics").contains("glockwork_node_mount_failed 1"));
+    assert!(get(http, "/health").unwrap().contains("a drill"));
+    assert!(
+        get(http, "/metrics")
+            .unwrap()
+            .contains("glockwork_node_mount_failed 1")
+    );
     until("the list says why", || {
         run(&mut stage.dlm(&["node", "list"])).contains("a drill")
     });

@@ -8,10 +8,11 @@ use std::path::Path;
 use fs_node::gfs2::disk::{BlockState, Dinode, IndexEntry, name_hash};
 use fs_node::gfs2::space::Bitmap;
 use fs_node::gfs2::{Blocks, file, inode};
+use glockwork_testing::wait::until;
 use glockwork_volume::{Access, Device};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use crate::stage::{Mounted, Plan, Stage, run, until};
+use crate::stage::{Mounted, Plan, Stage, run};
 
 /// The volume's blocks, while nothing has it mounted.
 struct Disk {

@@ -10,11 +10,12 @@ use std::path::Path;
 use std::process::Command;
 
 use glockwork_testing::programs::program;
+use glockwork_testing::wait::until;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::net::{RecvAncillaryBuffer, RecvFlags, recvmsg};
 use rustix::process::Signal;
 
-use crate::stage::{Device, Mounted, Plan, Stage, run, until};
+use crate::stage::{Device, Mounted, Plan, Stage, run};
 
 fn with_device() -> Option<(Stage, Device)> {
     let stage = Stage::with(Plan {

@@ -9,12 +9,13 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use glockwork_testing::needs::{has, has_installed};
+use glockwork_testing::net::{free_address, get};
 use libc::{O_APPEND, O_DIRECT, O_DSYNC, O_RDWR, O_SYNC, O_WRONLY};
 use rustix::fs::{self as sys, FallocateFlags, IFlags, OFlags};
 use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::{Mounted, Stage, free_addresses, run};
+use crate::stage::{Mounted, Stage, run};
 
 /// Two of these do not fit into an inode, so a file goes through the journal first and past it afterwards.
 const RECORD: [u8; 3072] = [b'x'; 3072];
@@ -365,7 +366,7 @@ fn changes_survive_under_the_sync_flag_and_new_files_inherit_it() {
 #[test]
 fn changes_that_ask_for_nothing_wait_for_no_commit() {
     let Some(stage) = Stage::new() else { return };
-    let http = &free_addresses(1)[0];
+    let http = &free_address();
     let mount = stage.mount("one", &["--alone", "-o", "sync", "--http-listen", http]);
     stage.sh(&mount.dir, "mount -in -o remount,async .");
     for number in 0..200 {
@@ -373,7 +374,7 @@ fn changes_that_ask_for_nothing_wait_for_no_commit() {
         File::create(&path).unwrap().set_len(1).unwrap();
         write(&open(&path, APPENDS, 0), PLAIN);
     }
-    let metrics = crate::command::get(http, "/metrics");
+    let metrics = get(http, "/metrics").unwrap();
     let mut lines = metrics.lines();
     let commits = lines.find_map(|line| line.strip_prefix("glockwork_node_log_flushes_total "));
     // The node's own commits, one in 5 s, cannot reach this before the stage's watchdog ends the test.

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use glockwork_testing::effort::is_long;
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::seeds;
+use glockwork_testing::wait::until;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use rustix::fs::{
@@ -19,7 +20,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use crate::stage::{Mounted, Plan, Stage, run, until};
+use crate::stage::{Mounted, Plan, Stage, run};
 
 const MIB: u64 = 1 << 20;
 const KEEP: FallocateFlags = FallocateFlags::KEEP_SIZE;

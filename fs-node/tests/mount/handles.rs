@@ -6,9 +6,10 @@ use std::thread;
 use std::time::Duration;
 
 use glockwork_testing::needs::has;
+use glockwork_testing::wait::until;
 
 use crate::python::Python;
-use crate::stage::{Mounted, Stage, until};
+use crate::stage::{Mounted, Stage};
 
 /// Makes a file in a directory, and keeps their handles as `file` and `directory`.
 fn start(stage: &Stage, mount: &Mounted) -> Option<Python> {

@@ -6,8 +6,9 @@ use std::process::Command;
 use std::thread;
 
 use fs_core::tenure::{BEAT_OFFSET, OWNER_OFFSET, Owner, SECTOR_BYTES};
+use glockwork_testing::wait::until;
 
-use crate::stage::{LOCKSPACE, Mounted, Plan, Stage, run, umount, until};
+use crate::stage::{LOCKSPACE, Mounted, Plan, Stage, run, umount};
 
 /// Shortens the lease, because a refusal and a move each take one.
 fn stage() -> Option<Stage> {

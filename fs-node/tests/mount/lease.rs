@@ -7,9 +7,10 @@ use std::process::{Child, Stdio};
 
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::programs::program;
+use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::stage::{Device, Mounted, Plan, Stage, run, until};
+use crate::stage::{Device, Mounted, Plan, Stage, run};
 
 /// Each has an inode block that is a write of its own when the node gives its glocks up.
 const FILES: usize = 60;

@@ -12,11 +12,12 @@ use fs_node::IfHeld::{Fail, Wait};
 use fs_node::LockKind::{Exclusive, Shared};
 use fs_node::node::{Cancel, OnWithdraw, Sharing};
 use fs_node::{CACHE_PAGES_DEFAULT, IoError, Node, NodeConfig, QuotaMode};
+use glockwork_testing::wait::until;
 use libc::{EAGAIN, EDEADLK, EINTR, EIO, ENOLCK};
 use rustix::process::Signal;
 
 use self::program::Program;
-use crate::stage::{Plan, Stage, until};
+use crate::stage::{Plan, Stage};
 
 /// The first and the last are on one mount, and the second on the other.
 type Three = [Program; 3];

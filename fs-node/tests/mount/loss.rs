@@ -7,10 +7,11 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
 
+use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::{Mounted, Plan, Stage, run, umount, until};
+use crate::stage::{Mounted, Plan, Stage, run, umount};
 
 /// Shortens the lease, because the survivor waits for its end.
 fn stage() -> Option<Stage> {

@@ -5,8 +5,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt};
 
+use glockwork_testing::wait::until;
+
 use crate::site::{Site, together};
-use crate::stage::until;
 
 /// Describes the paths that the changes touch. Lookups come first, because a listing would refresh the names.
 fn view(site: &Site<'_>, side: usize) -> Vec<String> {

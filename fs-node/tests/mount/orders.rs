@@ -7,8 +7,9 @@ use std::process::Command;
 
 use glockwork_testing::needs::has;
 use glockwork_testing::programs::program;
+use glockwork_testing::wait::until;
 
-use crate::stage::{Stage, run, until};
+use crate::stage::{Stage, run};
 
 const NOBODY: u32 = 65534;
 

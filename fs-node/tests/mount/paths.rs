@@ -12,13 +12,14 @@ use std::thread;
 use std::time::Duration;
 
 use glockwork_testing::needs::has_installed;
+use glockwork_testing::net::free_address;
 use rustix::fs::{self as sys, AtFlags, Dir, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::python::Python;
 use crate::site::{Site, together};
 use crate::sizes::on_two_mounts;
-use crate::stage::{Stage, free_addresses};
+use crate::stage::Stage;
 
 /// Replaces a file in the directory `written` over and over, while three threads use it in `read`.
 fn replace_under_readers(written: &Path, read: &Path) {
@@ -110,7 +111,7 @@ fn a_change_in_one_directory_leaves_the_others_cached() {
     let Some(mut python) = Python::start(&stage) else {
         return;
     };
-    let address = free_addresses(1).remove(0);
+    let address = free_address();
     let one = stage.mount("one", &["--http-listen", &address]);
     let other = stage.mount("other", &[]);
     python.run("import http.client");

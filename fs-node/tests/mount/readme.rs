@@ -3,9 +3,10 @@
 use std::fs;
 
 use glockwork_testing::needs::has;
+use glockwork_testing::net::free_address;
 use glockwork_testing::programs::program;
 
-use crate::stage::{Stage, free_addresses};
+use crate::stage::Stage;
 
 #[test]
 fn the_readmes_two_machines_share_a_volume_and_wait_for_a_fence() {
@@ -21,7 +22,7 @@ fn the_readmes_two_machines_share_a_volume_and_wait_for_a_fence() {
         return;
     };
     let readme = include_str!("../../../README.md").replace("\\\n", "");
-    let (here, address) = (stage.path(""), free_addresses(1).remove(0));
+    let (here, address) = (stage.path(""), free_address());
     let (host, here) = (address.split(':').next().unwrap(), here.display());
     let programs = program("dlm").with_file_name("");
     let mut script = format!("PATH={}:$PATH; mkdir one two\n", programs.display());

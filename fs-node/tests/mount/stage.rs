@@ -2,19 +2,18 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{self, Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use glockwork_testing::gfs2_utils::mentions_progress;
 use glockwork_testing::needs::{has, has_gfs2_utils};
+use glockwork_testing::net::free_addresses;
 use glockwork_testing::programs::program;
+use glockwork_testing::wait::until;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -77,9 +76,10 @@ impl Stage {
             .stdin(Stdio::piped())
             .process_group(0)
             .spawn();
+        let addresses = free_addresses(plan.servers);
         let stage = Self {
             volume: dir.path().join("volume"),
-            addresses: free_addresses(plan.servers),
+            addresses: addresses.iter().map(ToString::to_string).collect(),
             servers: Mutex::default(),
             watchdog: watchdog.expect("a shell"),
             plan,
@@ -343,32 +343,6 @@ pub(crate) fn run(command: &mut Command) -> String {
     let status = output.status;
     assert!(status.success(), "{command:?}: {status}\n{out}{errors}");
     out.into_owned()
-}
-
-#[track_caller]
-pub(crate) fn until(what: &str, is_so: impl FnMut() -> bool) {
-    within(Duration::from_secs(90), what, is_so);
-}
-
-#[track_caller]
-pub(crate) fn within(patience: Duration, what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + patience;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "waited in vain until {what}");
-        thread::sleep(Duration::from_millis(20));
-    }
-}
-
-/// Finds free ports on a loopback address that no other test uses, so that they stay free.
-pub(crate) fn free_addresses(count: usize) -> Vec<String> {
-    static CALLS: AtomicU8 = AtomicU8::new(0);
-    let [.., high, low] = process::id().to_be_bytes();
-    let call = CALLS.fetch_add(1, Ordering::Relaxed);
-    let host = Ipv4Addr::new(127, 1 + call % 250, high, low);
-    let bind = |_| TcpListener::bind((host, 0)).expect("a port");
-    let listeners: Vec<TcpListener> = (0..count).map(bind).collect();
-    let address = |listener: &TcpListener| listener.local_addr().expect("a port").to_string();
-    listeners.iter().map(address).collect()
 }
 
 fn succeeds(command: &mut Command) -> bool {

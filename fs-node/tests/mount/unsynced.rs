@@ -6,8 +6,10 @@ use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use glockwork_testing::wait::within;
+
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::{Plan, Stage, within};
+use crate::stage::{Plan, Stage};
 
 /// The promise is 5 s. This leaves room for a busy machine, and ends before any other timer of the node or the kernel.
 const PATIENCE: Duration = Duration::from_secs(15);

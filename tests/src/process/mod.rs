@@ -7,7 +7,6 @@
 //! [`Witness`] is a file to which holders of locks write while they hold them, and which is judged afterwards.
 //! [`Contender`] is a client's process that takes locks and writes there, [`Stage`] all of these together.
 
-mod address;
 mod child;
 mod contend;
 mod contender;
@@ -21,6 +20,7 @@ mod witness;
 pub use child::Process;
 pub use contend::{ContendOptions, LOCKSPACE, contend, kept_name};
 pub use contender::{Contender, Contending, Said};
+pub use glockwork_testing::wait::PATIENCE;
 pub use masters::{Masters, master_of, not_served};
 pub use nodes::Nodes;
 pub use pulse::{Pulse, PulseFile, now_us};
@@ -30,10 +30,7 @@ pub use witness::Witness;
 
 use std::time::Duration;
 
-use tokio::time::timeout;
-
-/// Long enough for everything that is waited for, on a machine with much else to do.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+use tokio::time::{sleep, timeout};
 
 /// Runs a test's body for `limit` at most. What the body owns is dropped either way, and its processes with it.
 ///
@@ -44,4 +41,17 @@ pub async fn within<T>(limit: Duration, what: &str, body: impl Future<Output = T
         Ok(done) => done,
         Err(_) => panic!("{what}: not done within {limit:?}"),
     }
+}
+
+/// Polls a condition without blocking the runtime.
+///
+/// # Panics
+/// If it does not hold within [`PATIENCE`].
+pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    let waiting = async {
+        while !is_so().await {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    within(PATIENCE, what, waiting).await;
 }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
+use glockwork_testing::net::free_addresses;
 use glockwork_testing::programs::program;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -15,7 +16,6 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use super::address::free;
 use super::{PATIENCE, Process};
 
 /// The timeout for one request to a server.
@@ -59,7 +59,7 @@ impl Servers {
     /// # Panics
     /// If they cannot be started, or are not ready in time.
     pub async fn start(options: ServersOptions) -> Self {
-        let addresses = free(options.count).expect("free ports");
+        let addresses = free_addresses(options.count);
         let mut servers = Self {
             processes: addresses.iter().map(|_| None).collect(),
             dir: tempfile::tempdir().expect("a temporary directory"),
@@ -146,7 +146,7 @@ impl Servers {
     /// # Panics
     /// If no port is free.
     pub fn readdress(&mut self, number: usize) {
-        self.addresses[number - 1] = free(1).expect("a free port")[0];
+        self.addresses[number - 1] = free_addresses(1)[0];
     }
 
     /// Waits until every running server is ready: it responds and, if it is in a cluster, reports a leader.

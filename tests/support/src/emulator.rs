@@ -3,11 +3,12 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 use std::{env, fs, thread};
 
+use crate::child::Killed;
 use crate::needs::{has, installed};
 
 const BOOTED: &str = "the guest has booted";
@@ -27,7 +28,7 @@ pub struct Emulator {
 
 /// Dropping it switches the machine off.
 struct Guest {
-    qemu: Child,
+    qemu: Killed,
     console: Receiver<String>,
 }
 
@@ -126,10 +127,10 @@ impl Guest {
         let qemu = qemu.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
         let (sender, console) = mpsc::channel();
         let mut guest = Self {
-            qemu: qemu.expect("qemu starts"),
+            qemu: Killed(qemu.expect("qemu starts")),
             console,
         };
-        let output = BufReader::new(guest.qemu.stdout.take().expect("piped"));
+        let output = BufReader::new(guest.qemu.0.stdout.take().expect("piped"));
         thread::spawn(move || {
             output
                 .split(b'\n')
@@ -144,12 +145,5 @@ impl Guest {
         let line = self.console.recv_timeout(patience).ok()?;
         println!("{line}");
         Some(line)
-    }
-}
-
-impl Drop for Guest {
-    fn drop(&mut self) {
-        let _ = self.qemu.kill();
-        let _ = self.qemu.wait();
     }
 }

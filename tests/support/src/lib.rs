@@ -1,12 +1,15 @@
 //! What the tests of all packages share. It imports none of our packages; the clusters that do are in `tests`.
 
+pub mod child;
 pub mod effort;
 pub mod emulator;
 pub mod gfs2_utils;
 pub mod needs;
+pub mod net;
 pub mod programs;
 pub mod recorded;
 pub mod seeds;
+pub mod wait;
 
 use std::path::{Path, PathBuf};
 

@@ -5,10 +5,10 @@ use std::{env, fs};
 
 use glockwork_testing::needs::has_program;
 use rustix::process::Signal;
-use tests::process::Process;
+use tests::process::{Process, until};
 use tokio::process::Command;
 
-use super::stage::{Agent, LONG_LEASE_MS, Stage, repository, run, until};
+use super::stage::{Agent, LONG_LEASE_MS, Stage, repository, run};
 
 /// Long enough for an agent's restart on a busy machine.
 const LEASE_MS: u32 = 4000;

@@ -5,10 +5,10 @@ use std::fs;
 use dlm_core::{Mode, RequestFlags};
 use dlm_socket::Kind;
 use rustix::io::Errno;
+use tests::process::until;
 
 use super::stage::{
-    LONG_LEASE_MS, SHORT_LEASE_MS, Stage, output, request, run, text, try_lock, unlock, until,
-    wait_for,
+    LONG_LEASE_MS, SHORT_LEASE_MS, Stage, output, request, run, text, try_lock, unlock, wait_for,
 };
 
 #[tokio::test]

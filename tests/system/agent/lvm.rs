@@ -7,10 +7,10 @@ use std::fs::{self, File};
 
 use glockwork_testing::needs::has_program;
 use rustix::process::Signal;
-use tests::process::Process;
+use tests::process::{Process, until};
 use tokio::process::Command;
 
-use super::stage::{Agent, Stage, output, run, text, until};
+use super::stage::{Agent, Stage, output, run, text};
 
 /// Long enough for an agent's restart on a busy machine.
 const LEASE_MS: u32 = 5000;

@@ -10,10 +10,10 @@ use dlm_socket::{Addresses, Call, FORCE, Kind};
 use glockwork_testing::effort::is_long;
 use glockwork_testing::needs::has_program;
 use rustix::io::Errno;
-use tests::process::Process;
+use tests::process::{Process, until};
 
 use super::stage::{
-    Agent, LONG_LEASE_MS, Stage, output, request, run, text, try_lock, unlock, until, wait_for,
+    Agent, LONG_LEASE_MS, Stage, output, request, run, text, try_lock, unlock, wait_for,
 };
 
 async fn compile(stage: &Stage) -> Option<PathBuf> {

@@ -4,7 +4,6 @@ use std::ffi::OsStr;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
-use std::time::Duration;
 use std::{env, fs};
 
 use dlm_core::{Mode, RequestFlags};
@@ -13,9 +12,8 @@ use glockwork_testing::needs::has_program;
 use glockwork_testing::programs::program;
 use rustix::io::Errno;
 use serde_json::Value;
-use tests::process::{PATIENCE, Process, Servers, ServersOptions, within};
+use tests::process::{PATIENCE, Process, Servers, ServersOptions, until, within};
 use tokio::process::Command;
-use tokio::time::sleep;
 
 /// For tests that wait for a lease to end.
 pub(crate) const SHORT_LEASE_MS: u32 = 3000;
@@ -32,15 +30,6 @@ pub(crate) struct Agent {
     pub(crate) process: Process,
     pub(crate) directory: PathBuf,
     command: Command,
-}
-
-pub(crate) async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !is_so().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    within(PATIENCE, what, waiting).await;
 }
 
 pub(crate) fn text(output: &Output) -> String {

@@ -13,12 +13,12 @@ use glockwork_testing::programs::program;
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::process::{Resource, Rlimit, Uid, prlimit};
-use tests::process::{PATIENCE, within};
+use tests::process::{PATIENCE, until, within};
 use tokio_stream::StreamExt;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
-use super::stage::{LONG_LEASE_MS, Stage, output, run, text, try_lock, unlock, until};
+use super::stage::{LONG_LEASE_MS, Stage, output, run, text, try_lock, unlock};
 
 async fn client(directory: &Path) -> AgentClient<Channel> {
     let endpoint = Endpoint::from_shared(format!("unix://{}/hold", directory.display()));

@@ -3,8 +3,9 @@
 use std::fs;
 
 use dlm_socket::Kind;
+use tests::process::until;
 
-use super::stage::{LONG_LEASE_MS, Stage, run, try_lock, until};
+use super::stage::{LONG_LEASE_MS, Stage, run, try_lock};
 
 /// Starts an agent that must fail, and returns its one line.
 async fn refusal(stage: &Stage, name: &str, flags: &str) -> String {

@@ -1,14 +1,11 @@
 //! The rules of the manual's example with real programs: names and fences, limits, and how a denial arrives.
 
-use std::time::Duration;
-
 use dlm_client::{
     Client, CommandRefusal, ConnectError, ConnectOptions, LockError, Mode, Servers, Tls, inspect,
 };
 use tests::cluster::has_userfaultfd;
-use tests::process::{PATIENCE, Process, within};
+use tests::process::{PATIENCE, Process, until, within};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::site::{AGENT, SERVER, Site, authority, free, member, says, shows, tls};
 
@@ -52,15 +49,6 @@ fn servers(site: &Site, at: &str, who: &str) -> Servers {
 async fn join(servers: Servers, name: &str) -> Result<Client, ConnectError> {
     let name = name.into();
     Client::connect(ConnectOptions { servers, name }).await
-}
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !holds().await {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    within(PATIENCE, what, waiting).await;
 }
 
 #[tokio::test]

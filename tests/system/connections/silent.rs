@@ -3,9 +3,9 @@
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use glockwork_testing::needs::has_program;
+use glockwork_testing::wait::until;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with};
 use rustix::process::Uid;
 use rustix::thread::set_thread_uid;
@@ -100,14 +100,6 @@ fn check(program: &Process, at: &str, opening: &'static [u8], (request, answer):
         assert!(!program.said().contains("Too many open files"));
         drop(crowd);
         until("the crowd has gone", || files() <= before + 2);
-    }
-}
-
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < PATIENCE, "waited in vain for: {what}");
-        thread::sleep(Duration::from_millis(20));
     }
 }
 

@@ -9,15 +9,13 @@ use glockwork_proto::link::FromServerFrame;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::link_client::LinkClient;
 use glockwork_proto::{convert, render, wire};
+pub(crate) use glockwork_testing::wait::PATIENCE;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
-
-/// Long enough for a busy machine; a test that gets here has failed.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How often a session says that it lives.
 const KEEPALIVE: Duration = Duration::from_millis(500);

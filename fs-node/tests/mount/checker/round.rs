@@ -7,6 +7,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
+use glockwork_testing::wait::PATIENCE;
 use serde::{Deserialize, Serialize};
 
 use super::program::{Board, Checked, Diary, Line, PROGRAMS, Program, require};
@@ -19,7 +20,6 @@ const VARIABLE: &str = "GLOCKWORK_CHECKED_PROGRAM";
 const ENTRY: &str = "checker::a_local_directory_passes";
 /// How many of each program's last calls a violation shows.
 const SHOWN: usize = 5;
-const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Game {

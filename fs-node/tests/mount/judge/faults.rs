@@ -8,6 +8,7 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use glockwork_testing::wait::within;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -15,7 +16,7 @@ use rustix::process::Signal;
 
 use super::ledger::Ledger;
 use super::nodes::{Life, Node};
-use crate::stage::{Stage, within};
+use crate::stage::Stage;
 
 pub(super) const LEASE_MS: u32 = 5000;
 pub(super) const SERVERS: usize = 3;

@@ -7,9 +7,10 @@ use std::sync::{RwLock, RwLockReadGuard};
 use std::time::Duration;
 use std::{fs, thread};
 
+use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
-use crate::stage::{Device, Mounted, Stage, is_mounted, until};
+use crate::stage::{Device, Mounted, Stage, is_mounted};
 
 /// Other faults can cost a few attempts in a row, but a sound volume is mounted in the end.
 const ATTEMPTS_MAX: usize = 20;
