@@ -3,3 +3,60 @@
 mod cluster;
 mod dlm;
 mod server;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use dlm_client::{Client, ConnectOptions, Lockspace, Mode, Servers};
+use dlm_server::embedded::Server;
+use glockwork_testing::wait::PATIENCE;
+use tokio::time::{sleep, timeout};
+
+async fn serve() -> (Server, String) {
+    let any = SocketAddr::from(([127, 0, 0, 1], 0));
+    let server = Server::start(any).await.unwrap();
+    let endpoint = server.addr().to_string();
+    (server, endpoint)
+}
+
+async fn join(endpoint: &str, name: &str) -> Client {
+    let (servers, name) = (Servers::parse(endpoint).unwrap(), name.into());
+    Client::connect(ConnectOptions { servers, name })
+        .await
+        .unwrap()
+}
+
+async fn within<T>(what: impl Future<Output = T>) -> T {
+    timeout(PATIENCE, what).await.expect("it never happens")
+}
+
+async fn eventually(what: &str, is_so: impl Fn() -> bool) {
+    let waiting = async {
+        while !is_so() {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let waited = timeout(PATIENCE, waiting).await;
+    assert!(waited.is_ok(), "{what}: not within {PATIENCE:?}");
+}
+
+async fn assert_operations_share_frames(space: &Lockspace) {
+    let before = space.client().counters();
+    let names: Vec<[u8; 4]> = (0..2000u32).map(u32::to_be_bytes).collect();
+    let mut all: Vec<_> = names
+        .iter()
+        .map(|name| Box::pin(space.lock(name, Mode::Ex)))
+        .collect();
+    // Each is asked for by its first poll, before any answer can come.
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    for each in &mut all {
+        assert!(each.as_mut().poll(&mut context).is_pending());
+    }
+    for each in all {
+        within(each).await.unwrap();
+    }
+    let after = space.client().counters();
+    assert!(after.operations_sent - before.operations_sent >= 2000);
+    let frames = after.frames_sent - before.frames_sent;
+    assert!(frames < 500, "{frames} frames");
+}

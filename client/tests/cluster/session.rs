@@ -1,6 +1,5 @@
 //! A session from its beginning to its end.
 
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,24 +8,10 @@ use dlm_client::{
     Client, CommandRefusal, ConnectError, ConnectOptions, LockError, Lockspace, Mode, Servers,
     SessionId,
 };
+use glockwork_testing::net::free_address;
 
 use super::scripted::Script;
-
-/// What a test waits for happens within seconds or never.
-pub(crate) async fn within<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), what)
-        .await
-        .expect("it never happens")
-}
-
-async fn eventually(is_so: impl Fn() -> bool) {
-    within(async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
-}
+use crate::{assert_operations_share_frames, eventually, within};
 
 async fn connect(servers: Servers) -> Result<Client, ConnectError> {
     let name = "node1".to_owned();
@@ -36,12 +21,6 @@ async fn connect(servers: Servers) -> Result<Client, ConnectError> {
 async fn lockspace(script: &Arc<Script>) -> Lockspace {
     let client = connect(script.servers()).await.unwrap();
     client.lockspace("volume").await.unwrap()
-}
-
-/// An address at which nobody listens.
-fn nobody() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().to_string()
 }
 
 #[tokio::test]
@@ -111,7 +90,10 @@ async fn a_broken_stream_is_opened_again_and_nothing_is_asked_twice() {
     let space = lockspace(&script).await;
     let first = within(space.lock("x", Mode::Ex)).await.unwrap();
     script.end_streams();
-    eventually(|| script.heard().contains(&"hello 2".to_owned())).await;
+    eventually("the second hello", || {
+        script.heard().contains(&"hello 2".to_owned())
+    })
+    .await;
     let second = within(space.lock("y", Mode::Ex)).await.unwrap();
     assert!(!first.is_lost() && !second.is_lost());
     let count = |what: &str| script.heard().iter().filter(|each| *each == what).count();
@@ -125,7 +107,7 @@ async fn a_broken_stream_is_opened_again_and_nothing_is_asked_twice() {
 async fn whoever_is_up_lets_the_client_in_and_the_leader_is_found() {
     let (script, leader) = (Script::start().await, Script::start().await);
     *script.leader.lock().unwrap() = Some(Some(leader.addr));
-    let list = format!("{},{}", nobody(), script.addr);
+    let list = format!("{},{}", free_address(), script.addr);
     let client = connect(Servers::parse(&list).unwrap()).await.unwrap();
     assert_eq!(client.servers().to_string(), list);
     assert_eq!(leader.heard()[0], "join node1");
@@ -136,7 +118,7 @@ async fn whoever_is_up_lets_the_client_in_and_the_leader_is_found() {
 
 #[tokio::test]
 async fn nobody_in_reach_is_one_line_with_all_that_were_tried() {
-    let (one, other) = (nobody(), nobody());
+    let (one, other) = (free_address(), free_address());
     let servers = Servers::parse(&format!("{one},{other}")).unwrap();
     let error = connect(servers).await.map(drop).unwrap_err();
     assert!(
@@ -169,21 +151,5 @@ async fn a_refused_lockspace_is_reported_to_the_caller() {
 async fn many_operations_share_a_frame() {
     let script = Script::start().await;
     let space = lockspace(&script).await;
-    let before = space.client().counters();
-    let names: Vec<[u8; 4]> = (0..2000u32).map(u32::to_be_bytes).collect();
-    let mut all: Vec<_> = names
-        .iter()
-        .map(|name| Box::pin(space.lock(name, Mode::Ex)))
-        .collect();
-    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    for each in &mut all {
-        assert!(each.as_mut().poll(&mut context).is_pending());
-    }
-    for each in all {
-        within(each).await.unwrap();
-    }
-    let after = space.client().counters();
-    assert!(after.operations_sent - before.operations_sent >= 2000);
-    let frames = after.frames_sent - before.frames_sent;
-    assert!(frames < 500, "{frames} frames");
+    assert_operations_share_frames(&space).await;
 }

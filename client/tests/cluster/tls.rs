@@ -9,7 +9,7 @@ use dlm_client::{Client, ConnectError, ConnectOptions, Mode, Servers, Tls};
 use tonic::transport::{Certificate, Identity, ServerTlsConfig};
 
 use super::scripted::Script;
-use super::session::within;
+use crate::within;
 
 const CA: &str = "\
 -----BEGIN CERTIFICATE-----

@@ -1,10 +1,12 @@
 //! `dlm caches`: what nodes count of their glocks.
 
 use dlm_client::{Role, State};
+use glockwork_testing::wait::PATIENCE;
 use serde_json::Value;
 
 use super::node::Node;
-use super::stage::{PATIENCE, join, serve, succeeds};
+use super::stage::succeeds;
+use crate::{join, serve};
 
 async fn listed(endpoint: &str) -> Value {
     let text = succeeds(endpoint, &["caches", "--json"]).await;

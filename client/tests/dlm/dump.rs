@@ -6,10 +6,12 @@ use std::sync::Arc;
 use dlm_client::glocks::{GlockConfig, Glocks, Holder, HolderRequest, Objects};
 use dlm_client::{Client, GlockName, HolderFlags, Mode, Owner, Role, State};
 use glockwork_testing::needs::has_program;
+use glockwork_testing::wait::PATIENCE;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::stage::{PATIENCE, fails, join, serve, succeeds};
+use super::stage::{fails, succeeds};
+use crate::{join, serve};
 
 struct File;
 

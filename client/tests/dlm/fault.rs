@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use dlm_client::Mode;
+use glockwork_testing::wait::PATIENCE;
 use tokio::time::timeout;
 
-use super::stage::{PATIENCE, fails, join, run, serve, serve_allowing_faults, succeeds};
+use super::stage::{fails, run, serve_allowing_faults, succeeds};
+use crate::{join, serve};
 
 #[tokio::test]
 async fn a_session_that_is_cut_off_waits_and_goes_on_when_it_is_healed() {

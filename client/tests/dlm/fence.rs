@@ -3,6 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use glockwork_testing::wait::PATIENCE;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tonic_reflection::pb::v1::ServerReflectionRequest;
@@ -11,7 +12,8 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use super::engine::{Fake, FakeEngine, Run};
-use super::stage::{PATIENCE, dlm, eventually, run, serve};
+use super::stage::{dlm, run};
+use crate::{eventually, serve};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// As servers give it: the cluster, how old the session is, what is left of its lease.

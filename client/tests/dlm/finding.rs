@@ -6,7 +6,7 @@ use dlm_core::ServerId;
 use dlm_server::embedded::Cluster;
 use glockwork_proto::node::{NODE_AT, nodes_lockspace};
 
-use super::stage::join;
+use crate::join;
 
 const NODES: usize = 16;
 

@@ -8,7 +8,8 @@ use dlm_client::{Mode, Role, State, graph, inspect};
 use tokio::time::sleep;
 
 use super::node::Node;
-use super::stage::{dlm, fails, join, run, serve, servers, succeeds};
+use super::stage::{dlm, fails, run, servers, succeeds};
+use crate::{join, serve};
 
 /// Direct I/O on each node, into a mapping of the file that the other does direct I/O on: what this
 /// project is about. Seen through everything there is, from the nodes' reports to the command.

@@ -4,11 +4,13 @@ use std::fs;
 use std::time::Instant;
 
 use dlm_client::Mode;
+use glockwork_testing::wait::PATIENCE;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::timeout;
 
-use super::stage::{PATIENCE, dlm, eventually, join, run, serve, succeeds};
+use super::stage::{dlm, run, succeeds};
+use crate::{eventually, join, serve};
 
 /// Somebody who holds, somebody who waits for it, and somebody with something else.
 struct Scene {

@@ -4,7 +4,8 @@ use dlm_client::{Mode, Role, State};
 use serde_json::Value;
 
 use super::node::Node;
-use super::stage::{fails, join, run, serve, succeeds};
+use super::stage::{fails, run, succeeds};
+use crate::{join, serve};
 
 fn kinds(history: &str) -> Vec<Value> {
     let document: Value = serde_json::from_str(history).expect("a document");

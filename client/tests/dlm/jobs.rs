@@ -7,8 +7,9 @@ use dlm_server::embedded::Server;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use super::stage::{comes_to, eventually, is_alive, is_stopped, join, serve, servers};
+use super::stage::{comes_to, is_alive, is_stopped, servers};
 use super::terminal::Terminal;
+use crate::{eventually, join, serve};
 
 const CTRL_C: &str = "\u{3}";
 const CTRL_D: &str = "\u{4}";

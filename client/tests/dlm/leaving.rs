@@ -5,7 +5,8 @@ use std::net::TcpListener;
 use dlm_client::inspect;
 use rustix::process::{Signal, kill_process};
 
-use super::stage::{Held, comes_to, dlm, pid_of, run, serve, servers, succeeds};
+use super::stage::{Held, comes_to, dlm, pid_of, run, servers, succeeds};
+use crate::serve;
 
 #[tokio::test]
 async fn a_waiter_that_is_ended_has_left_when_it_exits() {

@@ -3,11 +3,13 @@
 use std::io::Read;
 
 use dlm_client::{Mode, RequestFlags};
+use glockwork_testing::wait::PATIENCE;
 use serde_json::Value;
 use tokio::time::timeout;
 
 use super::session::Session;
-use super::stage::{PATIENCE, dlm, fails, join, run, serve, succeeds};
+use super::stage::{dlm, fails, run, succeeds};
+use crate::{join, serve};
 
 fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))

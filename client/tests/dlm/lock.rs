@@ -7,7 +7,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::stage::{Held, dlm, fails, join, run, serve, servers, succeeds};
+use super::stage::{Held, dlm, fails, run, servers, succeeds};
+use crate::{join, serve};
 
 #[tokio::test]
 async fn the_lock_is_held_while_the_command_runs() {

@@ -2,7 +2,8 @@
 
 use dlm_client::{Mode, ResourceName, names};
 
-use super::stage::{comes_to, dlm, join, run, serve, succeeds};
+use super::stage::{comes_to, dlm, run, succeeds};
+use crate::{join, serve};
 
 #[tokio::test]
 async fn an_empty_name_is_refused_and_an_empty_variable_is_not_set() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dlm_client::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest, Objects};
 use dlm_client::{Client, GlockName, HolderFlags, Role, State};
 
-use super::stage::join;
+use crate::join;
 
 struct Nothing;
 

@@ -3,7 +3,7 @@
 use dlm_client::asts::{Ast, AstEvents, Asts};
 use dlm_client::{Client, Lockspace, Mode, Owner, RequestFlags};
 
-use super::stage;
+use crate::join;
 
 pub(crate) struct Session {
     pub(crate) number: u64,
@@ -14,7 +14,7 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) async fn join(endpoint: &str, name: &str, lockspace: &str) -> Self {
-        let client: Client = stage::join(endpoint, name).await;
+        let client: Client = join(endpoint, name).await;
         let (asts, events) = client.asts();
         Self {
             number: client.id().0,

@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::process::{ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use dlm_client::{Client, ConnectOptions, Servers, inspect};
+use dlm_client::{Servers, inspect};
 use dlm_server::embedded::{Server, Settings};
+use glockwork_testing::wait::PATIENCE;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
@@ -48,13 +49,6 @@ pub(crate) async fn fails(endpoint: &str, arguments: &[&str]) -> String {
     said
 }
 
-pub(crate) async fn serve() -> (Server, String) {
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let server = Server::start(any).await.unwrap();
-    let endpoint = server.addr().to_string();
-    (server, endpoint)
-}
-
 pub(crate) async fn serve_allowing_faults() -> (Server, String) {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let server = Server::start_with(&allowing_faults(any)).await.unwrap();
@@ -71,27 +65,6 @@ fn allowing_faults(listen: SocketAddr) -> Settings {
 
 pub(crate) fn servers(endpoint: &str) -> Servers {
     Servers::parse(endpoint).unwrap()
-}
-
-pub(crate) async fn join(endpoint: &str, name: &str) -> Client {
-    let (servers, name) = (servers(endpoint), name.into());
-    Client::connect(ConnectOptions { servers, name })
-        .await
-        .unwrap()
-}
-
-/// The timeout for every wait. It is long enough for a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-
-pub(crate) async fn eventually(what: &str, is_so: impl Fn() -> bool) {
-    let before = Instant::now();
-    while !is_so() {
-        assert!(
-            before.elapsed() < PATIENCE,
-            "{what}: not within {PATIENCE:?}"
-        );
-        sleep(Duration::from_millis(10)).await;
-    }
 }
 
 /// Waits until the server has exactly `sessions` sessions and `waiting` waiting locks.

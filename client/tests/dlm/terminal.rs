@@ -12,7 +12,8 @@ use rustix::process::{Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use tokio::process::{Child, Command};
 
-use super::stage::{eventually, pid_of, serve};
+use super::stage::pid_of;
+use crate::{eventually, serve};
 
 /// A pseudo-terminal, and a program that runs on it as a session leader, like a login shell.
 pub(crate) struct Terminal {

@@ -3,11 +3,13 @@
 use std::fs;
 
 use dlm_client::{Role, State};
+use glockwork_testing::wait::PATIENCE;
 use rustix::termios::{LocalModes, tcgetattr};
 
 use super::node::Node;
-use super::stage::{PATIENCE, run, serve, succeeds};
+use super::stage::{run, succeeds};
 use super::terminal::Terminal;
+use crate::serve;
 
 /// Two nodes that wait for each other, and what is done meanwhile.
 async fn during_a_deadlock<T>(endpoint: &str, look: impl Future<Output = T>) -> T {

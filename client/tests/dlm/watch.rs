@@ -2,6 +2,7 @@
 
 use dlm_client::glocks::GlockError;
 use dlm_client::{Mode, Role, State};
+use glockwork_testing::wait::PATIENCE;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
@@ -9,7 +10,8 @@ use tokio::process::{Child, ChildStdout};
 use tokio::time::timeout;
 
 use super::node::Node;
-use super::stage::{PATIENCE, dlm, join, serve};
+use super::stage::dlm;
+use crate::{join, serve};
 
 /// A `dlm watch` that runs.
 struct Watching {

@@ -6,10 +6,8 @@ use dlm_client::{Mode, inspect};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use super::stage::{
-    Held, eventually, is_alive, is_stopped, join, run, serve, serve_allowing_faults, servers,
-    succeeds,
-};
+use super::stage::{Held, is_alive, is_stopped, run, serve_allowing_faults, servers, succeeds};
+use crate::{eventually, join, serve};
 
 const LOCK: [&str; 3] = ["lock", "nightly", "--"];
 

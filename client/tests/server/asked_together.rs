@@ -5,7 +5,8 @@ use std::time::Duration;
 use dlm_client::glocks::{GlockError, Holder, HolderRequest};
 use dlm_client::{GlockName, State};
 
-use super::stage::{Node, PLAIN, request, server, within};
+use super::stage::{Node, PLAIN, request, server};
+use crate::within;
 
 const fn ex(number: u64) -> HolderRequest {
     HolderRequest {

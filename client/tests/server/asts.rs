@@ -4,7 +4,8 @@ use dlm_client::asts::{Ast, AstEvents, Ticket};
 use dlm_client::{LockError, LockId, Mode, Owner, Refusal, RequestFlags, Status, Value};
 use tokio_stream::StreamExt;
 
-use super::stage::{client, lockspace, server, within};
+use super::stage::{client, lockspace, server};
+use crate::within;
 
 const PLAIN: RequestFlags = RequestFlags::empty();
 

@@ -5,7 +5,8 @@ use std::task::Poll;
 
 use dlm_client::{Access, CacheHooks, LockError, Lockspace, Mode};
 
-use super::stage::{lockspace, server, within};
+use super::stage::{lockspace, server};
+use crate::within;
 
 type Calls = Arc<Mutex<Vec<&'static str>>>;
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use dlm_client::glocks::{GlockConfig, GlockError};
 use dlm_client::{GlockName, HoldTime, HolderFlags, Owner, Release, Role, State};
 
-use super::stage::{Hooks, Node, PLAIN, request, server, within};
+use super::stage::{Hooks, Node, PLAIN, request, server};
+use crate::within;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cached_glock_costs_no_message() {

@@ -5,9 +5,8 @@ use dlm_client::{ClusterOptions, GlockName, GlockType, GlockValue, LockspaceOpti
 use dlm_client::{State, ValueLength};
 use tokio::runtime::Runtime;
 
-use super::stage::{
-    FILE, Hooks, Node, PLAIN, client, fence, lockspace_of, request, server, within,
-};
+use super::stage::{FILE, Hooks, Node, PLAIN, client, fence, lockspace_of, request, server};
+use crate::within;
 
 const fn value(byte: u8) -> GlockValue {
     GlockValue {

@@ -8,7 +8,8 @@ use dlm_client::{GlockName, Role, State};
 use dlm_server::embedded::Server;
 use glockwork_proto::GLOCKS_PER_PAGE_MAX;
 
-use super::stage::{Node, PLAIN, client, lockspace, request, server, servers, within};
+use super::stage::{Node, PLAIN, client, lockspace, request, server, servers};
+use crate::within;
 
 /// Repeats the dump until every session answers. On a busy machine a session can miss the server's time limit.
 async fn pages(server: &Server, session: Option<u64>) -> Vec<NodeGlocks> {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use dlm_client::{LockError, Lockspace, Mode, Refusal, RequestFlags};
 use tokio_stream::StreamExt;
 
-use super::stage::{lockspace, server, within};
+use super::stage::{lockspace, server};
+use crate::{assert_operations_share_frames, within};
 
 /// Returns when the server has read everything that this session sent before.
 async fn barrier(lockspace: &Lockspace) {
@@ -156,22 +157,5 @@ async fn what_cannot_be_asked_for_is_refused_by_name() {
 async fn many_operations_share_a_frame() {
     let server = server().await;
     let a = lockspace(&server, "a").await;
-    let before = a.client().counters();
-    let names: Vec<[u8; 4]> = (0..2000u32).map(u32::to_be_bytes).collect();
-    let mut all: Vec<_> = names
-        .iter()
-        .map(|name| Box::pin(a.lock(name, Mode::Ex)))
-        .collect();
-    // Each is asked for by its first poll, before any answer can come.
-    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-    for each in &mut all {
-        assert!(each.as_mut().poll(&mut context).is_pending());
-    }
-    for each in all {
-        within(each).await.unwrap();
-    }
-    let after = a.client().counters();
-    assert!(after.operations_sent - before.operations_sent >= 2000);
-    let frames = after.frames_sent - before.frames_sent;
-    assert!(frames < 500, "{frames} frames");
+    assert_operations_share_frames(&a).await;
 }

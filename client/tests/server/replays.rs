@@ -4,7 +4,8 @@ use dlm_client::{ClusterOptions, CommandRefusal, LockError, Lockspace, Mode, Rep
 use dlm_server::embedded::Server;
 use tokio::runtime::Runtime;
 
-use super::stage::{client, fence, lockspace_of, server, within};
+use super::stage::{client, fence, lockspace_of, server};
+use crate::within;
 
 /// What a filesystem with journals wants.
 fn journaled() -> ClusterOptions {

@@ -1,19 +1,15 @@
 //! The ends of a session, and the ways into one that fail.
 
-use std::net::TcpListener;
-
 use dlm_client::glocks::{GlockConfig, GlockError};
 use dlm_client::{Client, ConnectError, ConnectOptions, LockError, Mode, Servers, State};
+use glockwork_testing::net::free_address;
 
-use super::stage::{FILE, Hooks, Node, client, lockspace, request, server, within};
+use super::stage::{FILE, Hooks, Node, client, lockspace, request, server};
+use crate::within;
 
 #[tokio::test]
 async fn a_server_that_is_not_there_is_named_in_one_line() {
-    let free = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .to_string();
+    let free = free_address();
     let options = ConnectOptions {
         servers: Servers::parse(&free).unwrap(),
         name: "a".into(),

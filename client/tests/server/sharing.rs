@@ -10,7 +10,8 @@ use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::{self, GraphRequest};
 use tonic::transport::Endpoint;
 
-use super::stage::{Node, PLAIN, request, server, within};
+use super::stage::{Node, PLAIN, request, server};
+use crate::within;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_count_together() {

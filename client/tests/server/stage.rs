@@ -1,8 +1,6 @@
 //! A server, and nodes that write down what their hooks are called for.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use dlm_client::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest, Objects};
 use dlm_client::{
@@ -12,13 +10,13 @@ use dlm_client::{
 use dlm_server::embedded::Server;
 use tokio::runtime::Runtime;
 
+use crate::{eventually, join, serve};
+
 pub(crate) const FILE: GlockName = GlockName::inode(0x102ab);
 pub(crate) const PLAIN: HolderFlags = HolderFlags::empty();
 
 pub(crate) async fn server() -> Server {
-    Server::start(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
-        .await
-        .unwrap()
+    serve().await.0
 }
 
 pub(crate) fn servers(server: &Server) -> Servers {
@@ -26,12 +24,7 @@ pub(crate) fn servers(server: &Server) -> Servers {
 }
 
 pub(crate) async fn client(server: &Server, name: &str) -> Client {
-    Client::connect(ConnectOptions {
-        servers: servers(server),
-        name: name.into(),
-    })
-    .await
-    .unwrap()
+    join(&server.addr().to_string(), name).await
 }
 
 pub(crate) async fn lockspace(server: &Server, name: &str) -> Lockspace {
@@ -111,12 +104,7 @@ impl Node {
 
     /// Waits until the glock's line of the dump has this in it.
     pub(crate) async fn shows(&self, text: &str) {
-        within(async {
-            while !self.glocks.dump().contains(text) {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        })
-        .await;
+        eventually(text, || self.glocks.dump().contains(text)).await;
     }
 }
 
@@ -128,13 +116,6 @@ pub(crate) const fn request(state: State, flags: HolderFlags) -> HolderRequest {
         owner: Owner(0),
         role: Role::Operation,
     }
-}
-
-/// What a test waits for happens within seconds or never.
-pub(crate) async fn within<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), what)
-        .await
-        .expect("it never happens")
 }
 
 /// Hooks that are written down.
@@ -159,12 +140,8 @@ impl Hooks {
             let at = wanted.iter().position(|one| *one == (name, to));
             at.map(|at| wanted.swap_remove(at))
         };
-        within(async {
-            while wanted(&mut self.wanted.lock().unwrap()).is_none() {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        })
-        .await;
+        let is_there = || wanted(&mut self.wanted.lock().unwrap()).is_some();
+        eventually("another node wants it", is_there).await;
     }
 
     fn call(&self, what: String) {

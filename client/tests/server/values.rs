@@ -3,7 +3,8 @@
 use dlm_client::{CommandRefusal, LockError, LockspaceOptions, Mode, Owner, Refusal};
 use dlm_client::{RequestFlags, StatusFlags, Value, ValueBlock, ValueLength};
 
-use super::stage::{client, lockspace, server, within};
+use super::stage::{client, lockspace, server};
+use crate::within;
 
 const PLAIN: RequestFlags = RequestFlags::empty();
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 use dlm_client::glocks::{GlockError, HolderRequest};
 use dlm_client::{GlockName, GlockType, HolderFlags, State};
 
-use super::stage::{FILE, Node, PLAIN, request, server, within};
+use super::stage::{FILE, Node, PLAIN, request, server};
+use crate::within;
 
 const IOPEN: GlockName = GlockName {
     kind: GlockType::Iopen,
