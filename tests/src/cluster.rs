@@ -2,11 +2,14 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use dlm_client::{HoldTime, Servers};
+use dlm_client::inspect::{self, ServerStatus};
+use dlm_client::{Client, ConnectOptions, HoldTime, Servers};
 use dlm_server::embedded::Server;
 use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, NodeError, OnWithdraw, Policy, QuotaMode};
 use glockwork_testing::needs::has;
+use glockwork_testing::programs::program;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -26,6 +29,7 @@ pub struct Cluster {
     server: Option<Server>,
     runtime: Option<Runtime>,
     endpoint: String,
+    configure: fn(&mut NodeConfig),
 }
 
 impl Cluster {
@@ -55,7 +59,48 @@ impl Cluster {
             server: Some(server),
             runtime: Some(runtime),
             endpoint,
+            configure: |_| (),
         }
+    }
+
+    /// Has `configure` change the settings of every node.
+    #[must_use]
+    pub fn with_nodes(mut self, configure: fn(&mut NodeConfig)) -> Self {
+        self.configure = configure;
+        self
+    }
+
+    #[must_use]
+    pub fn servers(&self) -> Servers {
+        servers(&self.endpoint)
+    }
+
+    /// Runs `work` on the lock server's runtime.
+    pub fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+        self.runtime.as_ref().expect("running").block_on(work)
+    }
+
+    /// Opens a session that belongs to no node.
+    #[must_use]
+    pub fn client(&self, name: &str) -> Client {
+        let (servers, name) = (self.servers(), name.to_owned());
+        let connecting = Client::connect(ConnectOptions { servers, name });
+        self.block_on(connecting).expect("a session")
+    }
+
+    /// Prepares `fs-node WORDS PATH`, with this cluster's lock server.
+    #[must_use]
+    pub fn command(&self, words: &str, path: &Path) -> Command {
+        let mut command = Command::new(program("fs-node"));
+        command.args(words.split(' ')).arg(path);
+        command.env("GLOCKWORK_ENDPOINTS", &self.endpoint);
+        command
+    }
+
+    #[must_use]
+    pub fn status(&self) -> ServerStatus {
+        let status = self.block_on(inspect::status(&self.servers()));
+        status.expect("a status")
     }
 
     /// Where the lock server is.
@@ -73,10 +118,10 @@ impl Cluster {
     /// What a node of this cluster is started with.
     #[must_use]
     pub fn config(&self, name: &str, policy: Policy) -> NodeConfig {
-        NodeConfig {
+        let mut config = NodeConfig {
             name: name.to_owned(),
             volume: self.volume(),
-            servers: servers(&self.endpoint),
+            servers: self.servers(),
             lockspace: Some("test".to_owned()),
             fenced: false,
             policy,
@@ -85,7 +130,9 @@ impl Cluster {
             quotas: QuotaMode::Off,
             allow_faults: true,
             on_withdraw: OnWithdraw::default(),
-        }
+        };
+        (self.configure)(&mut config);
+        config
     }
 
     /// A node.
@@ -119,10 +166,8 @@ impl Cluster {
     /// If the server does not answer.
     #[must_use]
     pub fn graph(&self) -> dlm_client::graph::GraphSnapshot {
-        let runtime = self.runtime.as_ref().expect("running");
-        runtime
-            .block_on(dlm_client::inspect::graph(&servers(&self.endpoint)))
-            .expect("the lock graph")
+        let graph = self.block_on(inspect::graph(&self.servers()));
+        graph.expect("the lock graph")
     }
 
     /// Stops the lock server while the nodes run.
@@ -148,7 +193,7 @@ pub fn graph_text(endpoint: &str) -> String {
     let Ok(runtime) = Runtime::new() else {
         return "no runtime".to_owned();
     };
-    match runtime.block_on(dlm_client::inspect::graph(&servers(endpoint))) {
+    match runtime.block_on(inspect::graph(&servers(endpoint))) {
         Ok(graph) => dlm_client::graph::text::render(&graph),
         Err(error) => error.to_string(),
     }

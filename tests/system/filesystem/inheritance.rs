@@ -8,11 +8,13 @@ use dlm_locks::glocks::{GlockConfig, Glocks, Holder, HolderRequest};
 use dlm_locks::{
     Client, ClusterOptions, ConnectOptions, GlockName, GlockType, HolderFlags, Owner, Role, State,
 };
+use fs_node::Policy::Ordered;
 use fs_node::{Node, Space, StoreFault, UserBuf};
+use glockwork_testing::wait::until;
+use tests::cluster::Cluster;
 
 use super::orphans::Nothing;
-use super::outside::until;
-use super::stage::Stage;
+use super::{finish, new_cluster};
 
 /// A volume on which the owner of journal 1 has died with unpublished counts.
 struct Death {
@@ -25,8 +27,11 @@ struct Death {
 }
 
 impl Death {
-    fn new(stage: &Stage) -> Self {
-        let (survivor, victim) = (stage.node("survivor"), stage.node("victim"));
+    fn new(cluster: &Cluster) -> Self {
+        let (survivor, victim) = (
+            cluster.node("survivor", Ordered),
+            cluster.node("victim", Ordered),
+        );
         let task = victim.task("writes");
         let file = task.create_file(task.root(), "file").expect("a file");
         task.write(file, 0, &[UserBuf::of(&mut vec![7; 1 << 16])])
@@ -35,11 +40,11 @@ impl Death {
         victim.sync().expect("durable");
         let space = victim.space().expect("numbers");
 
-        let (stranger, glocks) = stage.block_on(join(stage, survivor.lockspace()));
+        let (stranger, glocks) = cluster.block_on(join(cluster, survivor.lockspace()));
         let journal = thread::scope(|threads| {
             // The request is queued, so it beats the survivor's try.
             let waits = threads.spawn(|| glocks.lock(journal_request(1)));
-            until("the stranger waits", || stage.status().waiting == 1);
+            until("the stranger waits", || cluster.status().waiting == 1);
             let fails = victim.fail_store(StoreFault::Fail, None);
             fails.expect("faults are allowed");
             victim.stop().expect_err("it cannot write");
@@ -58,8 +63,8 @@ impl Death {
     }
 }
 
-async fn join(stage: &Stage, lockspace: &str) -> (Client, Glocks) {
-    let (servers, name) = (stage.servers(), "stranger".to_owned());
+async fn join(cluster: &Cluster, lockspace: &str) -> (Client, Glocks) {
+    let (servers, name) = (cluster.servers(), "stranger".to_owned());
     let client = Client::connect(ConnectOptions { servers, name }).await;
     let client = client.expect("a session");
     let options = ClusterOptions {
@@ -87,22 +92,26 @@ fn journal_request(number: u64) -> HolderRequest {
 
 #[test]
 fn a_survivor_publishes_a_dead_nodes_counts_when_the_journal_becomes_free() {
-    let Some(stage) = Stage::new(2) else { return };
-    let death = Death::new(&stage);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let death = Death::new(&cluster);
     drop(death.journal);
-    stage.block_on(death.stranger.close());
+    cluster.block_on(death.stranger.close());
     until("the survivor knows", || {
         death.survivor.space().expect("numbers") == death.space
     });
-    stage.end(vec![death.survivor]);
+    finish(&cluster, vec![death.survivor]);
 }
 
 #[test]
 fn the_next_node_publishes_a_dead_nodes_counts_if_the_survivor_has_left() {
-    let Some(stage) = Stage::new(2) else { return };
-    let death = Death::new(&stage);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let death = Death::new(&cluster);
     death.survivor.stop().expect("stopped");
     drop(death.journal);
-    stage.block_on(death.stranger.close());
-    stage.end(vec![stage.node("next")]);
+    cluster.block_on(death.stranger.close());
+    finish(&cluster, vec![cluster.node("next", Ordered)]);
 }

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use fs_node::Policy::Ordered;
 use fs_node::{AlignedBuf, Node, UserBuf};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::stage::Stage;
+use super::{cluster_of, finish, new_cluster};
 
 /// How many inodes a node keeps that no task uses.
 const INODES_CACHED: usize = 8192;
@@ -36,8 +37,10 @@ fn inodes_in_use(node: &Node) -> usize {
 fn a_large_directory_is_made_read_and_emptied() {
     let files = std::env::var("GLOCKWORK_FILES").ok();
     let files: usize = files.map_or(1000, |files| files.parse().expect("a number"));
-    let stage = Stage::sized(8 << 30, 2, &["-J", "32"]).expect("a volume");
-    let mut nodes = stage.nodes(2);
+    let Some(cluster) = cluster_of(8 << 10, "-j 2 -J 32") else {
+        return;
+    };
+    let mut nodes = cluster.nodes(2, Ordered);
     let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
     let directory = one.make_directory(one.root(), "many").expect("made");
     let names = || (0..files).map(|number| format!("file-{number:08}"));
@@ -66,13 +69,15 @@ fn a_large_directory_is_made_read_and_emptied() {
     });
     other.remove_directory(other.root(), "many").expect("empty");
     drop(other);
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 #[test]
 fn closed_files_are_forgotten_but_their_times_are_not() {
-    let stage = Stage::new(1).expect("a volume");
-    let nodes = stage.nodes(1);
+    let Some(cluster) = new_cluster(1) else {
+        return;
+    };
+    let nodes = cluster.nodes(1, Ordered);
     let task = nodes[0].task("task");
     let root = task.root();
     let first = task.create_file(root, "first").expect("a file");
@@ -94,5 +99,5 @@ fn closed_files_are_forgotten_but_their_times_are_not() {
         modified
     );
     drop(task);
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }

@@ -4,22 +4,86 @@ mod alerts;
 mod inheritance;
 mod many_files;
 mod orphans;
-mod outside;
-mod process;
 mod quotas;
 mod ranges;
 mod space;
-mod stage;
 mod starting;
 
 use std::collections::VecDeque;
+use std::fs::File;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use fs_node::Policy::Ordered;
 use fs_node::gfs2::namespace::{Content, New, RenameMode};
-use fs_node::{AlignedBuf, Protection, SetAttributes, Share, UserBuf};
+use fs_node::{AlignedBuf, Node, Protection, QuotaMode, SetAttributes, Share, UserBuf};
+use glockwork_testing::child::Process;
+use glockwork_testing::gfs2_utils::{fsck, mkfs};
+use glockwork_testing::needs::has_gfs2_utils;
+use glockwork_volume::quotacheck::Quotacheck;
+use tests::cluster::{Cluster, has_userfaultfd};
 
-use stage::Stage;
+/// Starts a lock server, and has mkfs.gfs2 make a volume. Returns `None` if this machine lacks something.
+fn new_cluster(journals: usize) -> Option<Cluster> {
+    cluster_of(200, &format!("-j {journals}"))
+}
+
+/// Works like [`new_cluster`], with a size and with options for mkfs.gfs2.
+fn cluster_of(mib: u64, options: &str) -> Option<Cluster> {
+    if !has_userfaultfd() || !has_gfs2_utils() {
+        return None;
+    }
+    let options = format!("-p lock_dlm -t test:test -J 8 {options}");
+    let cluster = Cluster::on(|path| mkfs(path, mib, &options));
+    Some(cluster.with_nodes(|node| {
+        node.lockspace = None;
+        node.quotas = QuotaMode::Account;
+    }))
+}
+
+/// Stops the nodes, and checks the volume and its quotas.
+fn finish(cluster: &Cluster, nodes: Vec<Node>) {
+    for node in nodes {
+        node.stop().expect("stopped");
+    }
+    let checked = fsck(&cluster.volume(), "-n");
+    assert!(
+        checked.status.success() && checked.stderr.is_empty(),
+        "{checked:?}"
+    );
+    assert_eq!(wrong_quotas(cluster), "[]\n");
+}
+
+/// Returns the quotas that differ from the actual usage, as JSON.
+fn wrong_quotas(cluster: &Cluster) -> String {
+    let check = Quotacheck {
+        image: cluster.volume(),
+        dry_run: true,
+        json: true,
+    };
+    let mut out = Vec::new();
+    check.run(&mut out).expect("a count");
+    String::from_utf8(out).expect("a text")
+}
+
+/// Opens the volume for a test to damage it.
+fn image(cluster: &Cluster) -> File {
+    let file = File::options().write(true).open(cluster.volume());
+    file.expect("the volume")
+}
+
+/// Starts a node in a process of its own.
+fn spawn_node(cluster: &Cluster, name: &str) -> Process {
+    let run = "run --allow-faults --quota=account --http-listen=127.0.0.1:0 --volume";
+    let mut command = cluster.command(run, &cluster.volume());
+    command.args(["--name", name, "--endpoints", cluster.endpoint()]);
+    Process::start(command.env_remove("RUST_LOG"))
+}
+
+/// Waits until a node has joined, and returns the address of its HTTP port.
+fn http_address(node: &Process) -> String {
+    node.says("metrics are at http://").replace("/metrics", "")
+}
 
 /// Sets the flag on drop, so that other threads stop waiting even after a panic.
 struct Ends<'a>(&'a AtomicBool);
@@ -32,8 +96,10 @@ impl Drop for Ends<'_> {
 
 #[test]
 fn a_file_is_written_on_one_node_and_read_on_another() {
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
     let root = one.root();
     let directory = one.make_directory(root, "directory").expect("a directory");
@@ -59,13 +125,15 @@ fn a_file_is_written_on_one_node_and_read_on_another() {
     one.unlink(root, "moved").expect("unlinked");
     one.remove_directory(root, "directory").expect("removed");
     drop((one, other));
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 #[test]
 fn mappings_and_direct_io_of_a_file_that_grows() {
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let task = nodes[0].task("one");
     let file = task.create_file(task.root(), "file").expect("a file");
     task.allocate(file, 0..64 << 10, false).expect("places");
@@ -82,15 +150,17 @@ fn mappings_and_direct_io_of_a_file_that_grows() {
     assert!(!read.buffered);
     drop(mapping);
     drop(task);
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 #[test]
 fn a_store_into_a_hole_that_was_loaded_before_gets_its_place() {
     const PAGES: usize = 16;
     const PAGE: usize = 4096;
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let task = nodes[0].task("one");
     let file = task.create_file(task.root(), "file").expect("a file");
     task.truncate(file, (PAGES * PAGE) as u64).expect("a hole");
@@ -113,13 +183,15 @@ fn a_store_into_a_hole_that_was_loaded_before_gets_its_place() {
     let stored = (1..PAGES as u8).chain([0]);
     assert_eq!(firsts, stored.collect::<Vec<_>>());
     drop((task, other));
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 #[test]
 fn a_direct_read_ends_where_a_short_file_does() {
-    let Some(stage) = Stage::new(1) else { return };
-    let nodes = stage.nodes(1);
+    let Some(cluster) = new_cluster(1) else {
+        return;
+    };
+    let nodes = cluster.nodes(1, Ordered);
     let task = nodes[0].task("one");
     let file = task.create_file(task.root(), "file").expect("a file");
     let mut data = [7; 700];
@@ -130,14 +202,16 @@ fn a_direct_read_ends_where_a_short_file_does() {
     assert_eq!(read.expect("read").bytes, 700);
     assert!(buf[..700] == data && buf[700..].iter().all(|&byte| byte == 0));
     drop(task);
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 #[test]
 fn a_direct_read_of_a_file_that_is_cut_meanwhile_ends_where_the_file_does() {
     const BYTES: usize = 64 << 10;
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let task = nodes[0].task("cuts");
     let file = task.create_file(task.root(), "file").expect("a file");
     let done = AtomicBool::new(false);
@@ -160,7 +234,7 @@ fn a_direct_read_of_a_file_that_is_cut_meanwhile_ends_where_the_file_does() {
         done.store(true, Ordering::Relaxed);
     });
     drop(task);
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 /// A committing task first writes back the data of new blocks, even if the file is growing at that moment.
@@ -168,8 +242,10 @@ fn a_direct_read_of_a_file_that_is_cut_meanwhile_ends_where_the_file_does() {
 fn a_file_that_grows_while_others_commit_has_all_its_bytes() {
     const PIECE: usize = 4096;
     const PIECES: usize = 4000;
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let task = nodes[0].task("grows");
     let file = task.create_file(task.root(), "log").expect("a file");
     let content = |piece: usize| (piece % 255) as u8 + 1;
@@ -206,7 +282,7 @@ fn a_file_that_grows_while_others_commit_has_all_its_bytes() {
     });
     assert_eq!(lost.collect::<Vec<_>>(), [0; 0]);
     drop((task, other));
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 /// A freed inode's block is soon reused for another inode. A task that still uses the old number, and so holds its
@@ -214,8 +290,10 @@ fn a_file_that_grows_while_others_commit_has_all_its_bytes() {
 #[test]
 fn a_number_that_somebody_remembers_is_soon_another_inodes() {
     const FILES: usize = 1000;
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let numbers = Mutex::new(VecDeque::new());
     let done = AtomicBool::new(false);
     let new = New {
@@ -262,7 +340,7 @@ fn a_number_that_somebody_remembers_is_soon_another_inodes() {
             }
         }
     });
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 /// A committing task writes journaled data back from cached pages, while a writing task bypasses those pages.
@@ -271,10 +349,10 @@ fn a_file_in_the_journal_grows_while_others_store_into_it_and_commit() {
     const WORDS: usize = 4096 / 8;
     const PIECE: usize = 500;
     const PIECES: usize = 2000;
-    let Some(stage) = Stage::with(2, &["-o", "root_inherit_jdata"]) else {
+    let Some(cluster) = cluster_of(200, "-j 2 -o root_inherit_jdata") else {
         return;
     };
-    let nodes = stage.nodes(2);
+    let nodes = cluster.nodes(2, Ordered);
     let task = nodes[0].task("appends");
     let file = task.create_file(task.root(), "log").expect("a file");
     // Stores go to the first half of the first page, and repeated writes to the second half.
@@ -326,7 +404,7 @@ fn a_file_in_the_journal_grows_while_others_store_into_it_and_commit() {
     });
     assert_eq!(lost.collect::<Vec<_>>(), [0; 0]);
     drop((task, other));
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 /// A write that bypasses the cache first reads the rest of its block. It must not undo a store to that part that is
@@ -335,10 +413,10 @@ fn a_file_in_the_journal_grows_while_others_store_into_it_and_commit() {
 fn a_store_beside_a_write_through_the_journal_stays() {
     const PAGE: usize = 4096;
     const PAGES: usize = 1000;
-    let Some(stage) = Stage::with(2, &["-o", "root_inherit_jdata"]) else {
+    let Some(cluster) = cluster_of(200, "-j 2 -o root_inherit_jdata") else {
         return;
     };
-    let nodes = stage.nodes(2);
+    let nodes = cluster.nodes(2, Ordered);
     let task = nodes[0].task("writes");
     let file = task.create_file(task.root(), "file").expect("a file");
     task.allocate(file, 0..(PAGES * PAGE) as u64, false)
@@ -381,20 +459,22 @@ fn a_store_beside_a_write_through_the_journal_stays() {
     });
     assert_eq!(lost.collect::<Vec<_>>(), [0; 0]);
     drop((task, other));
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 #[test]
 fn no_write_of_the_library_passes_once_the_session_has_ended() {
-    let Some(stage) = Stage::new(1) else { return };
-    let node = stage.node("one");
+    let Some(cluster) = new_cluster(1) else {
+        return;
+    };
+    let node = cluster.node("one", Ordered);
     let task = node.task("one");
     let file = task.create_file(task.root(), "file").expect("a file");
     task.allocate(file, 0..8192, false).expect("blocks");
     let mut page = node.raw_page(file).expect("a page");
     page.write().expect("written");
     node.client().abandon("a test");
-    stage.runtime.block_on(node.lost());
+    cluster.block_on(node.lost());
     for result in [page.write(), page.read()] {
         let error = result.expect_err("refused").to_string();
         assert!(error.contains("a test"), "{error}");

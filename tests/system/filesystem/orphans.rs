@@ -4,12 +4,16 @@ use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::Duration;
 
+use dlm_admin::graph::GraphSnapshot;
+use dlm_admin::inspect;
 use dlm_locks::glocks::{GlockConfig, Glocks, HolderRequest, Objects};
 use dlm_locks::{Client, ConnectOptions, GlockName, HolderFlags, Role, State};
+use fs_node::Policy::Ordered;
 use fs_node::{Node, UserBuf};
+use glockwork_testing::wait::until;
+use tests::cluster::Cluster;
 
-use super::outside::until;
-use super::stage::Stage;
+use super::{finish, new_cluster};
 
 /// Counts the files that were created and not freed. Valid only if no node has published its count, or all have.
 fn files(nodes: &[Node], at_first: u64) -> i64 {
@@ -30,12 +34,21 @@ fn waits_to_free(dump: &str) -> bool {
         .any(|flags| !flags.contains('T'))
 }
 
+/// Returns a lock graph for which every session has reported its tasks.
+fn whole_graph(cluster: &Cluster) -> GraphSnapshot {
+    let looks = (0..100).map(|_| cluster.block_on(inspect::graph(&cluster.servers())));
+    let whole = looks.flatten().find(|graph| graph.silent.is_empty());
+    whole.expect("a graph")
+}
+
 #[test]
 fn no_node_waits_for_a_file_that_another_has_open() {
     // Exceeds the limit on files that wait to be freed.
     const FILES: usize = 130;
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let at_first = nodes[0].space().expect("numbers").inodes;
     let tasks = [nodes[0].task("one"), nodes[1].task("other")];
     let root = tasks[0].root();
@@ -49,7 +62,7 @@ fn no_node_waits_for_a_file_that_another_has_open() {
             assert!(!waits_to_free(&dump), "{dump}");
         }
     }
-    assert_eq!(stage.graph().cycles.len(), 0);
+    assert_eq!(whole_graph(&cluster).cycles.len(), 0);
     // The other node only has this file cached, so there will be no close there to free it.
     tasks[0].create_file(root, "file").expect("a file");
     drop(tasks[1].open(root, "file").expect("opened"));
@@ -57,13 +70,15 @@ fn no_node_waits_for_a_file_that_another_has_open() {
     drop(open);
     until("all files are freed", || files(&nodes, at_first) == 0);
     drop(tasks);
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 #[test]
 fn what_was_written_before_an_unlink_is_read_by_a_node_that_has_the_file_open() {
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let (writes, reads) = (nodes[0].task("writes"), nodes[1].task("reads"));
     let root = writes.root();
     let file = writes.create_file(root, "file").expect("a file");
@@ -86,7 +101,7 @@ fn what_was_written_before_an_unlink_is_read_by_a_node_that_has_the_file_open() 
         .expect("read");
     assert!(read == data);
     drop((open, writes, reads));
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 pub(crate) struct Nothing;
@@ -98,10 +113,12 @@ impl Objects for Nothing {
 
 #[test]
 fn a_wait_with_a_time_limit_is_no_deadlock() {
-    let Some(stage) = Stage::new(1) else { return };
+    let Some(cluster) = new_cluster(1) else {
+        return;
+    };
     let tables = ["a", "b"].map(|name| {
-        stage.block_on(async {
-            let (servers, name) = (stage.servers(), name.to_owned());
+        cluster.block_on(async {
+            let (servers, name) = (cluster.servers(), name.to_owned());
             let client = Client::connect(ConnectOptions { servers, name }).await;
             let lockspace = client
                 .expect("a session")
@@ -132,8 +149,8 @@ fn a_wait_with_a_time_limit_is_no_deadlock() {
                 });
             }
             both_hold.wait();
-            until("both wait", || stage.status().waiting == 2);
-            let graph = stage.graph();
+            until("both wait", || cluster.status().waiting == 2);
+            let graph = whole_graph(&cluster);
             for glocks in &tables {
                 glocks.interrupt_all(true);
             }

@@ -2,15 +2,16 @@
 
 use std::os::unix::fs::FileExt;
 
+use fs_node::Policy::Ordered;
 use fs_node::gfs2::disk::{BlockHeader, QuotaChange};
 use fs_node::gfs2::quota::QuotaId;
 use fs_node::gfs2::{self, Error};
-use fs_node::{IoError, Node, QuotaMode, SetAttributes, Task, UserBuf};
+use fs_node::{IoError, Node, NodeConfig, QuotaMode, SetAttributes, Task, UserBuf};
 use glockwork_volume::{Access, Device};
 use rustix::process::Signal;
+use tests::cluster::Cluster;
 
-use super::process::Process;
-use super::stage::Stage;
+use super::{finish, image, new_cluster, spawn_node, wrong_quotas};
 
 const USER: QuotaId = QuotaId::user(1000);
 const GROUP: QuotaId = QuotaId::group(1000);
@@ -47,10 +48,17 @@ fn has(node: &Node, id: QuotaId) -> i64 {
     node.quota(id).expect("a quota").bytes
 }
 
+fn node_counting(cluster: &Cluster, name: &str, quotas: QuotaMode) -> Node {
+    let config = cluster.config(name, Ordered);
+    Node::start(NodeConfig { quotas, ..config }).expect("a node")
+}
+
 #[test]
 fn a_limit_holds_on_the_node_that_set_it_and_on_the_others() {
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = ["node1", "node2"].map(|name| stage.node_counting(name, QuotaMode::On));
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = ["node1", "node2"].map(|name| node_counting(&cluster, name, QuotaMode::On));
     let tasks = nodes.each_ref().map(|node| node.task("writer"));
     let files = [0, 1].map(|at| file(&tasks[at], &format!("file{at}")));
     let set = nodes[1].set_quota(USER, Some(LIMIT), Some(LIMIT / 2));
@@ -109,26 +117,30 @@ fn a_limit_holds_on_the_node_that_set_it_and_on_the_others() {
     assert_eq!(ids, ours);
 
     drop(tasks);
-    stage.end(nodes.into());
+    finish(&cluster, nodes.into());
 }
 
 #[test]
 fn quota_check_detects_a_node_that_ran_with_quotas_off() {
-    let Some(stage) = Stage::new(1) else { return };
-    let node = stage.node_counting("node1", QuotaMode::Off);
+    let Some(cluster) = new_cluster(1) else {
+        return;
+    };
+    let node = node_counting(&cluster, "node1", QuotaMode::Off);
     let task = node.task("writer");
     file(&task, "file");
     drop(task);
     node.stop().expect("stopped");
-    let wrong = stage.wrong_quotas();
+    let wrong = wrong_quotas(&cluster);
     assert_eq!(wrong.matches("\"id\"").count(), 2, "{wrong}");
 }
 
 /// Publishing a node's quota changes may need a block. If the volume is full, the next node publishes them.
 #[test]
 fn a_full_volume_is_in_no_quotas_way() {
-    let Some(stage) = Stage::new(1) else { return };
-    let node = stage.node("node1");
+    let Some(cluster) = new_cluster(1) else {
+        return;
+    };
+    let node = cluster.node("node1", Ordered);
     let task = node.task("writer");
     let given = file(&task, "file");
     let rest = task.create_file(task.root(), "rest").expect("a file");
@@ -143,19 +155,21 @@ fn a_full_volume_is_in_no_quotas_way() {
     }
     assert!(task.truncate(given, 1).is_ok());
     drop(task);
-    stage.end(vec![node]);
+    finish(&cluster, vec![node]);
 
-    let node = stage.node("node1");
+    let node = cluster.node("node1", Ordered);
     let task = node.task("writer");
     task.unlink(task.root(), "rest").expect("unlinked");
     drop(task);
-    stage.end(vec![node]);
+    finish(&cluster, vec![node]);
 }
 
 #[test]
 fn further_entries_for_one_user_are_reported_and_erased_and_the_first_one_counts() {
-    let Some(stage) = Stage::new(1) else { return };
-    let device = Device::open(&stage.volume(), Access::Read).expect("a volume");
+    let Some(cluster) = new_cluster(1) else {
+        return;
+    };
+    let device = Device::open(&cluster.volume(), Access::Read).expect("a volume");
     let changes = device.system().expect("its files").journals[0].quota;
     let changes = gfs2::inode(&device, changes).expect("an inode");
     let extents: Vec<_> = gfs2::file::extents(&device, &changes, 0..changes.size / 4096).collect();
@@ -174,14 +188,14 @@ fn further_entries_for_one_user_are_reported_and_erased_and_the_first_one_counts
         }
         .encode(&mut entry, 0);
         let at = block * 4096 + BlockHeader::BYTES as u64;
-        stage.image().write_all_at(&entry, at).expect("damaged");
+        image(&cluster).write_all_at(&entry, at).expect("damaged");
     }
-    let mut node = Process::node(&stage, "first");
+    let mut node = spawn_node(&cluster, "first");
     assert!(node.says("quota_change0 is damaged").contains("user 1000"));
     node.says("has joined");
     node.signal(Signal::TERM);
     assert_eq!(node.exit_code(), Some(0));
-    let node = stage.node("second");
+    let node = cluster.node("second", Ordered);
     assert_eq!(has(&node, USER), 5 * 4096);
     node.stop().expect("stopped");
 }

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use fs_node::IfHeld::{Fail, Wait};
 use fs_node::LockKind::{Exclusive, Shared};
+use fs_node::Policy::Ordered;
 use fs_node::{END, IoError, LockKind, Node, StoreFault, Task};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::stage::Stage;
+use super::{finish, new_cluster};
 
 /// How long something is watched that is not to happen.
 const NOT_YET: Duration = Duration::from_millis(100);
@@ -31,8 +32,10 @@ fn refused<T>(outcome: Result<T, IoError>) {
 
 #[test]
 fn files_are_locked_as_a_whole() {
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let file = a_file(&nodes[0], "file");
     let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
     let shared = one.flock(file, Shared, Wait).expect("nobody has it");
@@ -59,13 +62,15 @@ fn files_are_locked_as_a_whole() {
         assert_eq!(told.recv(), Ok(Exclusive));
     });
     drop((one, other));
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 #[test]
 fn ranges_are_locked_split_and_shown() {
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let file = a_file(&nodes[0], "file");
     let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
     one.lock_range(file, 0..END, Exclusive, Fail).expect("free");
@@ -118,13 +123,15 @@ fn ranges_are_locked_split_and_shown() {
     let empty = other.lock_range(file, 7..7, Shared, Fail);
     assert_eq!(empty.expect_err("no range").errno(), 22);
     drop(other);
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 #[test]
 fn a_range_lock_deadlock_fails_one_of_the_two_waiters() {
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let files = [a_file(&nodes[0], "one"), a_file(&nodes[0], "other")];
     let both_have_one = Barrier::new(2);
     let waits = |at: usize| {
@@ -162,7 +169,7 @@ fn a_range_lock_deadlock_fails_one_of_the_two_waiters() {
     one.lock_range(files[0], 9..10, Exclusive, Fail)
         .expect("free");
     drop((one, other));
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 /// Places where a range may begin or end.
@@ -197,8 +204,10 @@ fn step(model: &mut Model, at: usize, places: Range<usize>, kind: Option<LockKin
 
 #[test]
 fn random_range_locks_of_four_tasks_match_the_model() {
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let file = a_file(&nodes[0], "file");
     let tasks: Vec<Task> = (0..4).map(|at| nodes[at % 2].task("one of four")).collect();
     let seed = rand::random();
@@ -230,7 +239,7 @@ fn random_range_locks_of_four_tasks_match_the_model() {
     }
     assert!(given > 20 && kept > 20, "{given} {kept}");
     drop(tasks);
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 /// Who has each of these bytes: nobody, so many who share it, or -1, one alone.
@@ -257,8 +266,10 @@ fn leave(table: &Table, places: Range<usize>, kind: LockKind) {
 /// Whoever locks the bytes in their order is in no deadlock, and gets what he waits for.
 #[test]
 fn all_that_wait_in_order_are_served_and_none_with_another() {
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let file = a_file(&nodes[0], "file");
     let seed: u64 = rand::random();
     println!("seed {seed}");
@@ -291,14 +302,16 @@ fn all_that_wait_in_order_are_served_and_none_with_another() {
             threads.spawn(move || works(at));
         }
     });
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 /// It takes as long as a session lives.
 #[test]
 fn a_node_that_dies_leaves_its_locks_to_others() {
-    let Some(stage) = Stage::new(2) else { return };
-    let mut nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let mut nodes = cluster.nodes(2, Ordered);
     let file = a_file(&nodes[0], "file");
     let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
     one.lock_range(file, 3..9, Exclusive, Fail).expect("free");
@@ -320,5 +333,5 @@ fn a_node_that_dies_leaves_its_locks_to_others() {
     let taken = other.flock(file, Shared, Wait).expect("replayed");
     drop((taken, whole, one, other));
     drop(nodes.remove(0));
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }

@@ -1,14 +1,17 @@
 //! Holes in files, and the free space that each node reports.
 
+use fs_node::Policy::Ordered;
 use fs_node::UserBuf;
+use glockwork_testing::wait::until;
 
-use super::outside::until;
-use super::stage::Stage;
+use super::{finish, new_cluster};
 
 #[test]
 fn space_that_one_node_takes_shows_on_another_while_both_run() {
-    let Some(stage) = Stage::new(2) else { return };
-    let nodes = stage.nodes(2);
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = cluster.nodes(2, Ordered);
     let space = |node: usize| nodes[node].space().expect("numbers");
     let before = space(1);
     let task = nodes[0].task("writes");
@@ -20,15 +23,17 @@ fn space_that_one_node_takes_shows_on_another_while_both_run() {
     until("the other node knows", || space(1) == after);
     assert_eq!(space(0), after);
     drop(task);
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 #[test]
 fn a_punched_range_reads_as_zeros_wherever_holes_are() {
     const SIZE: usize = 12_000;
     const EDGES: [usize; 7] = [0, 4000, 4096, 4200, 8192, 8300, SIZE];
-    let Some(stage) = Stage::new(1) else { return };
-    let nodes = stage.nodes(1);
+    let Some(cluster) = new_cluster(1) else {
+        return;
+    };
+    let nodes = cluster.nodes(1, Ordered);
     let task = nodes[0].task("punches");
     let file = task.create_file(task.root(), "file").expect("a file");
     let ranges = EDGES.iter().flat_map(|&start| EDGES.map(|end| start..end));
@@ -51,14 +56,16 @@ fn a_punched_range_reads_as_zeros_wherever_holes_are() {
         }
     }
     drop(task);
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }
 
 #[test]
 fn a_task_reads_and_writes_beyond_any_address_space() {
     const FAR: u64 = 1 << 62;
-    let Some(stage) = Stage::new(1) else { return };
-    let nodes = stage.nodes(1);
+    let Some(cluster) = new_cluster(1) else {
+        return;
+    };
+    let nodes = cluster.nodes(1, Ordered);
     let task = nodes[0].task("writes");
     let file = task.create_file(task.root(), "file").expect("a file");
     task.write(file, FAR, &[UserBuf::of(&mut [7; 9])])
@@ -69,5 +76,5 @@ fn a_task_reads_and_writes_beyond_any_address_space() {
         .expect("read");
     assert_eq!(read, [0, 7, 7, 1]);
     drop(task);
-    stage.end(nodes);
+    finish(&cluster, nodes);
 }

@@ -9,7 +9,7 @@ use dlm_locks::Mode;
 use glockwork_testing::emulator::Emulator;
 use glockwork_testing::programs::program;
 
-use super::stage::{INSIDE, Stage};
+use super::{INSIDE, new_cluster};
 
 const PAUSE_NOW: &str = "the guest holds a lock";
 
@@ -51,9 +51,9 @@ fn nodes_work_on_linux_6_1_and_a_pause_ends_a_lease() {
 
 /// Runs in the guest. The server is paused with it and goes on renewing, so only the client's clock can end the lease.
 fn hold_a_lock_through_a_pause() {
-    let stage = Stage::new().expect("userfaultfd");
-    let client = stage.client("holder".into());
-    stage.runtime.block_on(async {
+    let cluster = new_cluster().expect("userfaultfd");
+    let client = cluster.client("holder");
+    cluster.block_on(async {
         let lockspace = client.lockspace("jobs").await.expect("a lockspace");
         let guard = lockspace.lock("job", Mode::Ex).await.expect("a lock");
         println!("{PAUSE_NOW}");
@@ -62,6 +62,6 @@ fn hold_a_lock_through_a_pause() {
         println!("after {:?} of the guest's time: {ended:?}", begun.elapsed());
         assert!(guard.is_lost());
     });
-    let lease = stage.client("successor".into()).lease().expect("a lease");
+    let lease = cluster.client("successor").lease().expect("a lease");
     assert!(!lease.left().is_zero() && lease.left() <= lease.whole);
 }

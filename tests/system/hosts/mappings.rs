@@ -4,9 +4,10 @@ use std::os::unix::fs::FileExt;
 use std::sync::Barrier;
 use std::thread;
 
+use fs_node::Policy::Ordered;
 use fs_node::{BusError, Mapping, Node, Protection, Share};
 
-use super::stage::Stage;
+use super::new_cluster;
 
 const PAGE: usize = 4096;
 
@@ -35,8 +36,8 @@ fn is_mapped(pagemap: &std::fs::File, addr: usize) -> bool {
 #[test]
 fn a_store_is_kept_that_comes_the_moment_a_load_has_mapped_its_page() {
     const PAGES: usize = 64;
-    let Some(stage) = Stage::new() else { return };
-    let nodes = ["one", "other"].map(|name| stage.node(name));
+    let Some(cluster) = new_cluster() else { return };
+    let nodes = ["one", "other"].map(|name| cluster.node(name, Ordered));
     let file = file(&nodes[0], PAGES);
     let [one, other] = nodes
         .each_ref()
@@ -80,8 +81,8 @@ fn a_store_is_kept_that_comes_the_moment_a_load_has_mapped_its_page() {
 
 #[test]
 fn a_page_behind_the_end_fails_alone_and_only_until_the_file_grows() {
-    let Some(stage) = Stage::new() else { return };
-    let nodes = ["one", "other"].map(|name| stage.node(name));
+    let Some(cluster) = new_cluster() else { return };
+    let nodes = ["one", "other"].map(|name| cluster.node(name, Ordered));
     let file = file(&nodes[0], 1);
     let [one, other] = nodes
         .each_ref()

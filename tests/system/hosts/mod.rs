@@ -5,4 +5,37 @@ mod guest;
 mod mappings;
 mod mounted;
 mod process;
-mod stage;
+
+use std::process::Command;
+
+use glockwork_testing::child::Process;
+use tests::cluster::{Cluster, has_userfaultfd};
+
+/// Set if a test has re-executed itself in another environment, such as the guest.
+const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
+
+/// Starts a lock server, and makes a volume with our own mkfs, because the guest has no gfs2-utils.
+fn new_cluster() -> Option<Cluster> {
+    let cluster = has_userfaultfd().then(|| Cluster::on(|_| ()))?;
+    let mut mkfs = cluster.command("mkfs -j 2 -J 8", &cluster.volume());
+    ends(mkfs.arg("48m"), 0);
+    Some(cluster.with_nodes(|node| {
+        node.lockspace = None;
+        node.allow_faults = false;
+    }))
+}
+
+/// Starts `fs-node run`, and waits until it has mounted.
+fn start_node(command: &mut Command) -> Process {
+    let node = Process::start(command);
+    node.says("has joined");
+    node
+}
+
+/// Runs a command, checks its exit code, and returns its standard error.
+fn ends(command: &mut Command, code: i32) -> String {
+    let output = command.output().expect("the program starts");
+    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{command:?}: {said}");
+    said
+}

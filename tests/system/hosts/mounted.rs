@@ -6,13 +6,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use fs_core::tenure::{BEAT_OFFSET, SECTOR_BYTES};
+use fs_node::Policy::Ordered;
 use fs_node::store::writer_name;
 use glockwork_testing::needs::has;
 use glockwork_testing::programs::program;
 use glockwork_volume::{Access, Device, Usage, Use};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
+use tests::cluster::Cluster;
 
-use super::stage::{Running, Stage, ends};
+use super::{ends, new_cluster, start_node};
 
 const WRITERS: [&str; 4] = [
     "replay",
@@ -38,40 +40,40 @@ fn contents(path: &Path) -> Vec<u8> {
     bytes
 }
 
-fn assert_left_alone(stage: &Stage, path: &Path, why: &str) {
+fn assert_left_alone(cluster: &Cluster, path: &Path, why: &str) {
     let before = contents(path);
     for writer in WRITERS {
-        assert_refused(&mut stage.command(writer, path), why);
+        assert_refused(&mut cluster.command(writer, path), why);
     }
     for reader in READERS {
-        let said = ends(&mut stage.command(reader, path), 0);
+        let said = ends(&mut cluster.command(reader, path), 0);
         assert!(
             said.contains("warning") && said.contains(why),
             "{reader}: {said}"
         );
     }
-    ends(&mut stage.command("mkfs --if-missing", path), 0);
+    ends(&mut cluster.command("mkfs --if-missing", path), 0);
     assert!(contents(path) == before, "it was written");
 }
 
 /// Returns the volume as another machine sees it: the same bytes, and no trace of its nodes in the kernel.
-fn from_afar(stage: &Stage) -> PathBuf {
-    let copy = stage.volume.with_file_name("copy");
-    fs::copy(&stage.volume, &copy).expect("a copy");
+fn from_afar(cluster: &Cluster) -> PathBuf {
+    let copy = cluster.volume().with_file_name("copy");
+    fs::copy(cluster.volume(), &copy).expect("a copy");
     copy
 }
 
 #[test]
 fn on_the_same_machine_writers_are_refused_until_the_last_node_is_gone() {
-    let Some(stage) = Stage::new() else { return };
-    let link = stage.volume.with_file_name("link");
-    fs::hard_link(&stage.volume, &link).expect("a link");
-    let process = Running::node(&mut stage.command("run --volume", &stage.volume));
-    assert_left_alone(&stage, &link, HERE);
-    let node = stage.node("library");
+    let Some(cluster) = new_cluster() else { return };
+    let link = cluster.volume().with_file_name("link");
+    fs::hard_link(cluster.volume(), &link).expect("a link");
+    let process = start_node(&mut cluster.command("run --volume", &cluster.volume()));
+    assert_left_alone(&cluster, &link, HERE);
+    let node = cluster.node("library", Ordered);
     let clone = node.clone();
     node.stop().expect("stopped");
-    let mut replay = stage.command("replay --no-cluster-check", &link);
+    let mut replay = cluster.command("replay --no-cluster-check", &link);
     assert_refused(&mut replay, HERE);
     drop(process);
     assert_eq!(ends(&mut replay, 0), "");
@@ -80,17 +82,17 @@ fn on_the_same_machine_writers_are_refused_until_the_last_node_is_gone() {
 
 #[test]
 fn elsewhere_the_lock_servers_tell() {
-    let Some(stage) = Stage::new() else { return };
-    let node = stage.node("faraway");
-    let copy = from_afar(&stage);
-    assert_left_alone(&stage, &copy, "faraway");
+    let Some(cluster) = new_cluster() else { return };
+    let node = cluster.node("faraway", Ordered);
+    let copy = from_afar(&cluster);
+    assert_left_alone(&cluster, &copy, "faraway");
     node.stop().expect("stopped");
-    assert_eq!(ends(&mut stage.command("replay", &copy), 0), "");
+    assert_eq!(ends(&mut cluster.command("replay", &copy), 0), "");
 
     let run = "run --name renamed --lockspace another --volume";
-    let _node = Running::node(&mut stage.command(run, &stage.volume));
-    let copy = from_afar(&stage);
-    assert_refused(&mut stage.command("replay", &copy), "renamed");
+    let _node = start_node(&mut cluster.command(run, &cluster.volume()));
+    let copy = from_afar(&cluster);
+    assert_refused(&mut cluster.command("replay", &copy), "renamed");
 
     // A port that is ours, and at which nobody listens.
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
@@ -99,29 +101,29 @@ fn elsewhere_the_lock_servers_tell() {
         "replay --endpoints {}",
         socket.local_addr().expect("a port")
     );
-    let said = ends(&mut stage.command(&replay, &copy), 0);
+    let said = ends(&mut cluster.command(&replay, &copy), 0);
     assert!(said.contains("without knowing"), "{said}");
 }
 
 #[test]
 fn nobody_mounts_or_writes_while_a_command_writes() {
-    let Some(stage) = Stage::new() else { return };
+    let Some(cluster) = new_cluster() else { return };
     let [mut run, mut replay] =
-        ["run --volume", "replay"].map(|words| stage.command(words, &stage.volume));
-    let here = Device::open(&stage.volume, Access::Write).expect("the volume");
+        ["run --volume", "replay"].map(|words| cluster.command(words, &cluster.volume()));
+    let here = Device::open(&cluster.volume(), Access::Write).expect("the volume");
     assert_refused(&mut run, "is writing it");
     assert_refused(&mut replay, "is writing it");
 
-    let elsewhere = stage.client(writer_name(here.superblock()));
+    let elsewhere = cluster.client(&writer_name(here.superblock()));
     drop(here);
     assert_refused(&mut run, "is writing it");
     assert_refused(&mut replay, "written by offline-");
-    stage.runtime.block_on(elsewhere.close());
+    cluster.block_on(elsewhere.close());
 
-    let demo = Usage::begin(&stage.volume, Use::Demo).expect("unused");
+    let demo = Usage::begin(&cluster.volume(), Use::Demo).expect("unused");
     assert_refused(&mut run, "demo is using it");
     drop(demo);
-    Running::node(&mut run);
+    start_node(&mut run);
 }
 
 struct Loop(PathBuf);
@@ -151,14 +153,14 @@ impl Drop for Loop {
 
 #[test]
 fn every_path_to_the_same_blocks_counts() {
-    let Some(stage) = Stage::new() else { return };
-    let first = Loop::over(&stage.volume, "0");
+    let Some(cluster) = new_cluster() else { return };
+    let first = Loop::over(&cluster.volume(), "0");
     if !has("loop", first.as_ref()) {
         return;
     }
     let first = first.expect("a loop device");
-    let [second, part, other_part] =
-        ["0", "1M", "24M"].map(|offset| Loop::over(&stage.volume, offset).expect("a loop device"));
+    let [second, part, other_part] = ["0", "1M", "24M"]
+        .map(|offset| Loop::over(&cluster.volume(), offset).expect("a loop device"));
     // A container has device files of its own.
     let devices = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let (twin, number) = (
@@ -167,9 +169,9 @@ fn every_path_to_the_same_blocks_counts() {
     );
     mknodat(CWD, &twin, FileType::BlockDevice, Mode::RWXU, number).expect("a device file");
 
-    let node = Running::node(&mut stage.command("run --volume", &first.0));
-    for path in [&stage.volume, &first.0, &second.0, &twin, &part.0] {
-        assert_refused(&mut stage.command("mkfs -O -J 8", path), HERE);
+    let node = start_node(&mut cluster.command("run --volume", &first.0));
+    for path in [&cluster.volume(), &first.0, &second.0, &twin, &part.0] {
+        assert_refused(&mut cluster.command("mkfs -O -J 8", path), HERE);
     }
     let mut contained = Command::new("unshare");
     contained.args(["--pid", "--fork", "--mount-proc", "--net"]);
@@ -182,7 +184,7 @@ fn every_path_to_the_same_blocks_counts() {
 
     let _mounted = Usage::begin(&part.0, Use::Mount).expect("unused");
     assert_eq!(
-        Usage::find(&stage.volume).expect("the whole"),
+        Usage::find(&cluster.volume()).expect("the whole"),
         Some(Use::Mount)
     );
     assert_eq!(Usage::find(&other_part.0).expect("a part"), None);

@@ -4,11 +4,12 @@ use std::fs::{self, File};
 use std::process::Command;
 use std::{env, iter};
 
+use fs_node::Policy::Ordered;
 use fs_node::{Protection, Share, UserBuf};
 use glockwork_testing::programs::program;
 use tests::cluster::has_userfaultfd;
 
-use super::stage::{INSIDE, Running, Stage, ends};
+use super::{INSIDE, ends, new_cluster, start_node};
 
 fn under_ulimit(limit: &str) -> Command {
     let mut shell = Command::new("sh");
@@ -18,12 +19,12 @@ fn under_ulimit(limit: &str) -> Command {
 
 #[test]
 fn the_soft_limit_is_raised() {
-    let Some(stage) = Stage::new() else { return };
+    let Some(cluster) = new_cluster() else { return };
     let mut command = under_ulimit("-n 900 && ulimit -Sn 100");
     command.arg(program("fs-node"));
-    command.args(["run", "--endpoints", &stage.endpoint(), "--volume"]);
-    let node = Running::node(command.arg(&stage.volume));
-    let limits = fs::read_to_string(format!("/proc/{}/limits", node.0.id())).expect("limits");
+    command.args(["run", "--endpoints", cluster.endpoint(), "--volume"]);
+    let node = start_node(command.arg(cluster.volume()));
+    let limits = fs::read_to_string(format!("/proc/{}/limits", node.id())).expect("limits");
     let files = limits
         .lines()
         .find_map(|line| line.strip_prefix("Max open files"));
@@ -35,7 +36,7 @@ fn the_soft_limit_is_raised() {
 
 #[test]
 fn empty_variables_are_not_set() {
-    let Some(stage) = Stage::new() else { return };
+    let Some(cluster) = new_cluster() else { return };
     let names = [
         "TLS_CA",
         "LOCKSPACE",
@@ -45,7 +46,11 @@ fn empty_variables_are_not_set() {
         "QUOTA",
     ];
     let empty = names.map(|name| (format!("GLOCKWORK_{name}"), ""));
-    Running::node(stage.command("run --volume", &stage.volume).envs(empty));
+    start_node(
+        cluster
+            .command("run --volume", &cluster.volume())
+            .envs(empty),
+    );
 }
 
 #[test]
@@ -70,8 +75,8 @@ fn use_more_files_than_the_limit() {
     tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .init();
-    let stage = Stage::new().expect("userfaultfd");
-    let nodes = ["one", "other"].map(|name| stage.node(name));
+    let cluster = new_cluster().expect("userfaultfd");
+    let nodes = ["one", "other"].map(|name| cluster.node(name, Ordered));
     let [one, other] = nodes.each_ref().map(|node| node.task("task"));
     let mapped_file = |number: u64| {
         let file = one
