@@ -5,6 +5,7 @@ use std::process::Command;
 
 use clap::Parser;
 use glockwork_testing::gfs2_utils;
+use glockwork_testing::needs::has_installed;
 use glockwork_volume::mkfs::{Mkfs, MkfsError, Report};
 use glockwork_volume::replay::{self, JournalState};
 use glockwork_volume::{Access, Device};
@@ -123,11 +124,11 @@ fn tunegfs2_knows_it() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("volume");
     mkfs(&path, "20m -t cluster:name").expect("a volume");
-    let Ok(output) = Command::new("tunegfs2").arg("-l").arg(&path).output() else {
-        // Loud, or a failure where it is required.
-        assert_eq!(gfs2_utils::verdict(&path), None);
+    if !has_installed("gfs2-utils", "tunegfs2") {
         return;
-    };
+    }
+    let output = Command::new("tunegfs2").arg("-l").arg(&path).output();
+    let output = output.expect("tunegfs2 runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{output:?}");
     assert!(

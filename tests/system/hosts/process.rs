@@ -61,7 +61,8 @@ fn no_file_fails_for_a_low_hard_limit() {
         let mut again = under_ulimit("-n 80");
         again.arg(env::current_exe().expect("this program"));
         again.env("GLOCKWORK_PROGRAMS", program("fs-node").with_file_name(""));
-        again.args(["no_file_fails_for_a_low_hard_limit", "--nocapture"]);
+        let test = "hosts::process::no_file_fails_for_a_low_hard_limit";
+        again.args(["--exact", test, "--nocapture"]);
         let log = ends(again.env(INSIDE, "1"), 0);
         assert_eq!(
             log.matches("open files are running out").count(),
