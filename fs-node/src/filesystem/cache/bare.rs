@@ -109,8 +109,7 @@ mod tests {
 
     #[test]
     fn every_mapping_shows_the_same_pages() {
-        if Userfaultfd::open().is_err() {
-            // The mapping tests report a missing userfaultfd.
+        if !glockwork_testing::needs::has("uffd", Userfaultfd::open()) {
             return;
         }
         let faults = BareFaults::start(2).expect("faults");
