@@ -2,9 +2,12 @@
 #
 #   docker build -f deploy/Dockerfile -t glockwork .
 #
-# deploy/image makes the same image of what a machine has, without any base.
+# docker compose up does that if the image is missing. deploy/image makes the image without any base.
 
-FROM rust:1-bookworm AS build
+ARG GLOCKWORK_RUST_IMAGE
+ARG GLOCKWORK_BASE_IMAGE
+
+FROM ${GLOCKWORK_RUST_IMAGE:-rust:1-bookworm} AS build
 WORKDIR /source
 COPY . .
 # Leaves out fs-node's feature demo: in the image, its demo and bench start the dlm-server beside it.
@@ -12,7 +15,7 @@ RUN cargo build --release --locked -p dlm-server -p dlm-client -p fs-node --bins
     --no-default-features --features dlm-client/default,fs-node/laboratory \
     && strip --strip-debug target/release/dlm-server target/release/dlm target/release/fs-node
 
-FROM debian:bookworm-slim
+FROM ${GLOCKWORK_BASE_IMAGE:-debian:bookworm-slim}
 # The lock servers run as this user, and their logs belong to it. The number is the same everywhere, so that a
 # volume can be moved. A node and the fence agent are root: /dev/userfaultfd, /dev/fuse and the engine's
 # socket belong to root.

@@ -1,9 +1,10 @@
-# Three lock servers, four filesystem nodes on one volume, and a fence agent. deploy/cluster brings it up, takes it
-# down and breaks it; this is what it brings up, for docker compose and for docker-compose 1.29 alike.
+# Three lock servers, four filesystem nodes on one volume, and a fence agent. Start them with deploy/cluster, or with
+# docker compose up in the repository's root, whose .env names this file. docker-compose 1.29 works too.
 #
 # Variables:
 #   GLOCKWORK_CLUSTER   what the cluster is called: the project, its containers and its network [glockwork]
-#   GLOCKWORK_IMAGE     the image of all programs; deploy/image makes it [glockwork]
+#   GLOCKWORK_IMAGE     the image of all programs; if it is missing, Compose builds it [glockwork]
+#   GLOCKWORK_RUST_IMAGE, GLOCKWORK_BASE_IMAGE   other base images for that build than those in the Dockerfile
 #   GLOCKWORK_NET       the first three numbers of the network's addresses [10.71.70]
 #   GLOCKWORK_PUBLISH   the first three numbers of the addresses at which its ports are published here [127.71.70]
 #   GLOCKWORK_VOLUME_SIZE, GLOCKWORK_JOURNALS   the volume and its nodes at most, where it is made [1g, 8]
@@ -17,6 +18,8 @@
 
 x-member: &member
   image: ${GLOCKWORK_IMAGE:-glockwork}
+  # A registry's image of this name would be a stranger's.
+  pull_policy: never
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
@@ -29,8 +32,14 @@ x-health: &health
   retries: 5
   start_period: 30s
 
+# Only mkfs builds the image, or Compose v2 would build it for each service. docker-compose 1.29 ignores pull_policy,
+# and pulls the image unless mkfs comes first.
+x-after-build: &after-build
+  depends_on:
+    mkfs: { condition: service_started }
+
 x-server: &server
-  <<: *member
+  <<: [*member, *after-build]
   user: "7170:7170"
   environment:
     DLM_SERVER_LISTEN: 0.0.0.0:7170
@@ -112,7 +121,7 @@ services:
 
   # Stops and starts the containers of dead nodes. It alone has the engine's socket, and only servers reach it.
   fence:
-    <<: *member
+    <<: [*member, *after-build]
     container_name: ${GLOCKWORK_CLUSTER:-glockwork}-fence
     user: "0:0"
     command: ["dlm", "fence", "agent", "--listen", "0.0.0.0:7179", "--insecure", "--others", "lease",
@@ -127,6 +136,10 @@ services:
   # Makes the volume where there is none, and ends.
   mkfs:
     <<: *member
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
+      args: [GLOCKWORK_RUST_IMAGE, GLOCKWORK_BASE_IMAGE]
     container_name: ${GLOCKWORK_CLUSTER:-glockwork}-mkfs
     user: "0:0"
     restart: "no"
