@@ -1,6 +1,6 @@
 //! Facts about a small simulated cluster, of those that docs/scale.md shows for all sizes.
 
-use tests::sim::scale::{About, Lost, Size, Workload, at_rest_and_work, loss};
+use tests::sim::scale::{About, Lost, Size, Workload, at_rest_and_work, cost, loss};
 
 const SEED: u64 = 7;
 
@@ -10,6 +10,36 @@ const SMALL: Size = Size {
 };
 
 const WORKLOADS: [Workload; 3] = [Workload::CACHED, Workload::OWN, Workload::SHARED];
+
+/// Returns the number in a column of the last row of docs/performance.md that starts with `row`.
+fn measured(row: &str, column: usize) -> f64 {
+    let mut lines = include_str!("../../docs/performance.md").lines();
+    let line = lines.rfind(|line| line.starts_with(row)).expect(row);
+    let cell = line.split('|').nth(column).expect(row);
+    let number = cell.split_whitespace().next().expect(row);
+    number.replace(',', "").parse().expect(row)
+}
+
+#[test]
+fn the_costs_are_within_a_tenth_of_the_measurements() {
+    // The page gives the CPU seconds of both ends for 10,000 pairs.
+    let pair_ns = |row| measured(row, 6) * 1e5;
+    let waited = pair_ns("| `waited` | the same") / 2.0;
+    let pipelined = pair_ns("| `pipelined` | one client") / 2.0;
+    let table = 2.0 * cost::TABLE_NS as f64;
+    let claim = measured("| a follower |", 4) * 1e6 / measured("| a follower |", 2);
+    for (name, cost_ns, measured_ns) in [
+        ("FRAME_NS", cost::FRAME_NS, (waited - pipelined) / 4.0),
+        ("MESSAGE_NS", cost::MESSAGE_NS, (pipelined - table) / 4.0),
+        ("CLAIM_NS", cost::CLAIM_NS, claim),
+        ("GLOCK_NS", cost::GLOCK_NS, pair_ns("| `cached` |")),
+    ] {
+        assert!(
+            (0.9..1.1).contains(&(cost_ns as f64 / measured_ns)),
+            "set {name} to about {measured_ns:.0}, and regenerate docs/scale.md"
+        );
+    }
+}
 
 #[test]
 fn the_same_seed_makes_the_same_numbers() {

@@ -1,9 +1,9 @@
 //! The cost model of the simulated cluster: every number that the results depend on, with its source.
 //!
-//! Processor times are for one core of the otherwise idle machine in docs/performance.md. There, a busy server spends
-//! 34.8 µs on a lock and unlock pair if 64 clients send one operation at a time (`dlm bench waited`: 0.348 s for
-//! 10,000), and 5.4 µs if many share a frame (`pipelined`: 0.054 s). A pair is four messages at the server. So each
-//! message costs [`MESSAGE_NS`], and each frame [`FRAME_NS`] more. Clients pay the same as servers.
+//! Processor times are for one core of the machine in docs/performance.md. There, client and server together spend
+//! 40.2 µs on a lock and unlock pair if 64 clients send one operation at a time (`dlm bench waited`: 0.402 s for
+//! 10,000), and 3.3 µs if many share a frame (`pipelined`: 0.033 s). The model charges each end half, as that page
+//! finds for `conc`. A pair is four messages at each end, and in `waited` four frames.
 //!
 //! An idle process also pays for being woken. The model omits that cost, because it arises only if there is time to
 //! spare.
@@ -12,24 +12,26 @@ use dlm_core::link::{FromServer, ToServer};
 
 use super::frame::{Frame, Message};
 
-/// A frame, at each end: gRPC, system calls, and the handoff to and from the loop.
-pub const FRAME_NS: u64 = 7_400;
+/// A frame, at each end: system calls, the link and the loop. It is a quarter of what `waited` costs an end more than
+/// `pipelined`.
+pub const FRAME_NS: u64 = 4_600;
 
-/// A message in a frame: its encoding, and keeping it until it is acknowledged.
-pub const MESSAGE_NS: u64 = 1_250;
+/// A message in a frame: its encoding, and keeping it until it is acknowledged. It is a quarter of what `pipelined`
+/// costs an end, without the lock table.
+pub const MESSAGE_NS: u64 = 350;
 
 /// An operation in the lock table: half of a pair of 236 ns (docs/performance.md, "The lock table").
 pub const TABLE_NS: u64 = 118;
 
 /// A lock claimed after the loss of its master, at each end: two processors that ran both ends reclaimed 33,195 locks
-/// in 37 ms (docs/performance.md, "Failover").
-pub const CLAIM_NS: u64 = 1_100;
+/// in 95 ms (docs/performance.md, "Failover").
+pub const CLAIM_NS: u64 = 2_900;
 
 /// A slot in a slot map, at each end: `scale --costs` measures it.
 pub const PLACE_NS: u64 = 130;
 
-/// A glock that a task takes: `cached` in docs/performance.md.
-pub const GLOCK_NS: u64 = 330;
+/// A glock that a task takes: `cached` in docs/performance.md does ten million a second.
+pub const GLOCK_NS: u64 = 100;
 
 /// A timer check that finds no work. It is nonzero so that time advances.
 pub const LOOK_NS: u64 = 500;

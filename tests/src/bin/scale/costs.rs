@@ -1,4 +1,4 @@
-//! The one cost that is written down nowhere else, measured: a slot in a slot map.
+//! Measures the cost of a slot in a slot map, which docs/performance.md lacks.
 
 use std::hint::black_box;
 use std::time::Instant;
