@@ -295,3 +295,16 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{PATTERN_BYTES_MAX, pattern};
+
+    #[test]
+    fn a_pattern_over_the_limit_is_an_invalid_argument() {
+        let bytes = [b'a'; PATTERN_BYTES_MAX + 1];
+        assert!(pattern(Some(&bytes[1..])).is_ok());
+        let refused = pattern(Some(&bytes)).expect_err("too long");
+        assert_eq!(refused.code(), tonic::Code::InvalidArgument);
+    }
+}

@@ -432,3 +432,49 @@ impl Desk {
 
 const NOT_FENCED: &str =
     "it is in use without fencing; stop its users, or allow that with --unfenced";
+
+#[cfg(test)]
+mod tests {
+    use dlm_core::Tick;
+    use dlm_socket::Kind;
+
+    use super::super::{Input, PARKED_US_MAX};
+    use super::*;
+
+    fn caller(process: usize, is_privileged: bool) -> Caller {
+        Caller {
+            process: u32::try_from(process).expect("a process id"),
+            is_privileged,
+            ..Caller::default()
+        }
+    }
+
+    #[test]
+    fn handles_are_limited_and_ordinary_users_get_half() {
+        let mut desk = Desk::default();
+        for (is_privileged, limit) in [(false, HANDLES_MAX / 2), (true, HANDLES_MAX)] {
+            for process in desk.handles.len() + 1..=limit {
+                assert!(desk.new_handle(1, &caller(process, is_privileged)).is_ok());
+            }
+            let refused = desk.new_handle(1, &caller(limit + 1, is_privileged));
+            assert_eq!(refused.err(), Some(Errno::NFILE));
+        }
+    }
+
+    #[test]
+    fn a_call_that_waits_for_a_session_times_out() {
+        let mut desk = Desk::default();
+        let call = Call {
+            kind: Kind::Create.into(),
+            name: b"disk".to_vec(),
+            ..Call::default()
+        };
+        desk.step(Tick(0), Input::Call(Box::new(call), caller(1, true)));
+        desk.step(Tick(PARKED_US_MAX - 1), Input::Clock);
+        assert!(desk.finish().0.replies.is_empty());
+        desk.step(Tick(PARKED_US_MAX), Input::Clock);
+        let replies = desk.finish().0.replies;
+        let errors = Vec::from_iter(replies.iter().map(|to| to.reply.errno));
+        assert_eq!(errors, [Errno::TIMEDOUT.raw_os_error()]);
+    }
+}
