@@ -1,4 +1,5 @@
-//! Runs `deploy/cluster smoke`, which starts a cluster in containers, injects faults and removes the cluster.
+//! Runs `deploy/cluster smoke`, which starts a cluster in containers, injects faults and removes the cluster. Also
+//! checks that Compose alone builds the image.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -34,6 +35,57 @@ fn a_cluster_in_containers_comes_up_is_broken_and_goes() {
     smoke.env_remove("GLOCKWORK_ENDPOINTS").process_group(0);
     let mut smoke = Ended(smoke.spawn().expect("deploy/cluster"));
     let status = smoke.within(LIMIT).expect("it ends in time");
+    assert!(status.success(), "{status}");
+}
+
+/// Has Compose create two containers without their image, and starts neither. The base images are a stand-in, in which
+/// cargo copies `true` and the other build tools are `true`. The variables only keep the names apart from other clusters.
+const BUILD: &str = r#"
+compose() { if docker compose version >/dev/null 2>&1; then docker compose "$@"; else docker-compose "$@"; fi; }
+tools=$0 name=glockwork-compose-$$
+export GLOCKWORK_CLUSTER=$name GLOCKWORK_IMAGE=$name GLOCKWORK_NET=10.99.$(($$ % 256))
+export GLOCKWORK_RUST_IMAGE=$name-base GLOCKWORK_BASE_IMAGE=$name-base
+clean() {
+    set +e
+    compose down --volumes
+    docker image prune --all --force --filter "label=$name"
+    docker rmi "$name-tools"
+}
+trap clean EXIT
+trap 'exit 1' TERM
+
+for tool in dlm-server dlm fs-node groupadd useradd install strip; do ln -s /bin/true "$tools/$tool"; done
+# mkdir fails if the build was given the host's target directory.
+echo 'mkdir target target/release && cd /usr/bin && cp dlm-server dlm fs-node "$OLDPWD/target/release"' >"$tools/cargo"
+chmod +x "$tools/cargo"
+set --
+for tool in cargo groupadd useradd install strip; do set -- "$@" --with "$tools/$tool"; done
+deploy/image --from "$tools" "$@" "$name-tools"
+# Every image of the build inherits the label.
+printf 'FROM %s-tools\nLABEL %s=""\n' "$name" "$name" | docker build --tag "$name-base" -
+
+# docker-compose 1.29 would wait for the servers' health before it creates a node.
+compose up --no-start dlm1 fence
+image=$(docker image inspect --format '{{.Id}}' "$name")
+test "$(docker inspect --format '{{.Image}}' "$name-dlm1" "$name-fence" | uniq)" = "$image"
+# deploy/cluster finds the volumes under these names.
+docker volume inspect "${name}_dlm1"
+"#;
+
+#[test]
+fn compose_alone_builds_a_missing_image() {
+    if !has_docker() {
+        return;
+    }
+    let tools = tempfile::tempdir().expect("a directory");
+    let mut script = Command::new("sh");
+    script
+        .args(["-ec", BUILD])
+        .arg(tools.path())
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+        .process_group(0);
+    let mut script = Ended(script.spawn().expect("a shell"));
+    let status = script.within(LIMIT).expect("it ends in time");
     assert!(status.success(), "{status}");
 }
 
