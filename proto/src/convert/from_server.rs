@@ -31,7 +31,7 @@ pub fn from_server_frame(frame: wire::FromServerFrame) -> Result<FromServerFrame
             .keep_alive_wanted
             .then_some(FromServer::KeepAliveWanted),
     );
-    let glocks_query = frame.glocks_query.as_ref().map(super::glocks::query);
+    let glocks_query = frame.glocks_query.as_ref().map(super::glocks::glocks_query);
     Ok(FromServerFrame {
         messages,
         holders_query: frame.holders_query.map(|query| QueryId(query.query)),

@@ -24,7 +24,7 @@ pub fn glocks_page(page: wire::GlocksPage) -> Result<GlocksPage, WireError> {
     })
 }
 
-pub(super) fn query(wire: &wire::GlocksQuery) -> Result<GlocksQuery, WireError> {
+pub(super) fn glocks_query(wire: &wire::GlocksQuery) -> Result<GlocksQuery, WireError> {
     Ok(GlocksQuery {
         query: QueryId(wire.query),
         lockspace: LockspaceId(wire.lockspace),
@@ -36,7 +36,7 @@ pub(super) fn query(wire: &wire::GlocksQuery) -> Result<GlocksQuery, WireError> 
     })
 }
 
-pub(super) fn report(wire: wire::GlocksReport) -> Result<GlocksReport, WireError> {
+pub(super) fn glocks_report(wire: wire::GlocksReport) -> Result<GlocksReport, WireError> {
     Ok(GlocksReport {
         query: QueryId(wire.query),
         glocks: glocks(wire.glocks)?,

@@ -10,7 +10,7 @@ use crate::limits::REPORT_ENTRIES_MAX;
 use crate::name::Name;
 use crate::wire;
 
-pub(super) fn report(wire: wire::HoldersReport) -> Result<HoldersReport, WireError> {
+pub(super) fn holders_report(wire: wire::HoldersReport) -> Result<HoldersReport, WireError> {
     let holders: usize = wire.glocks.iter().map(|glock| glock.holders.len()).sum();
     let count = wire.tasks.len() + wire.glocks.len() + holders;
     if count > REPORT_ENTRIES_MAX {
@@ -23,19 +23,23 @@ pub(super) fn report(wire: wire::HoldersReport) -> Result<HoldersReport, WireErr
         tasks: tasks
             .map(|task| Ok((Owner(task.owner), Name::new(task.name)?)))
             .collect::<Result<_, _>>()?,
-        glocks: glocks.map(glock).collect::<Result<_, _>>()?,
+        glocks: glocks.map(glock_holders).collect::<Result<_, _>>()?,
     })
 }
 
-fn glock(wire: wire::GlockHolders) -> Result<GlockReport, WireError> {
+fn glock_holders(wire: wire::GlockHolders) -> Result<GlockReport, WireError> {
     Ok(GlockReport {
         lockspace: LockspaceId(wire.lockspace),
         name: resource_name(&wire.name)?,
-        holders: wire.holders.iter().map(holder).collect::<Result<_, _>>()?,
+        holders: wire
+            .holders
+            .iter()
+            .map(local_holder)
+            .collect::<Result<_, _>>()?,
     })
 }
 
-fn holder(wire: &wire::LocalHolder) -> Result<HolderReport, WireError> {
+fn local_holder(wire: &wire::LocalHolder) -> Result<HolderReport, WireError> {
     Ok(HolderReport {
         serial: wire.serial,
         owner: Owner(wire.owner),

@@ -12,7 +12,7 @@ use prost::bytes::Bytes;
 
 use super::claims::claim;
 use super::fields::{nonce, slot_id};
-use super::holders::report;
+use super::holders::holders_report;
 use super::mode;
 use crate::error::WireError;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
@@ -52,8 +52,8 @@ pub fn to_server_frame(frame: wire::ToServerFrame) -> Result<ToServerFrame, Wire
     messages.extend(acknowledge.map(|sequence| ToServer::Acknowledge { sequence }));
     Ok(ToServerFrame {
         messages,
-        holders: frame.holders.map(report).transpose()?,
-        glocks: frame.glocks.map(super::glocks::report).transpose()?,
+        holders: frame.holders.map(holders_report).transpose()?,
+        glocks: frame.glocks.map(super::glocks::glocks_report).transpose()?,
         traces: frame.traces.iter().map(trace).collect::<Result<_, _>>()?,
     })
 }
@@ -162,7 +162,7 @@ fn request(wire: &wire::Request) -> Result<InVain<OperationKind>, WireError> {
 
 fn convert(wire: wire::Convert) -> Result<InVain<OperationKind>, WireError> {
     let mode = mode(wire.mode)?;
-    Ok(value(wire.value).map(|value| OperationKind::Convert {
+    Ok(given_value(wire.value).map(|value| OperationKind::Convert {
         lock: LockId(wire.lock),
         mode,
         flags: RequestFlags::from_bits_retain(wire.flags),
@@ -175,12 +175,12 @@ fn unlock(wire: wire::Unlock) -> InVain<OperationKind> {
     Ok(OperationKind::Unlock {
         lock: LockId(wire.lock),
         flags: RequestFlags::from_bits_retain(wire.flags),
-        value: value(wire.value)?,
+        value: given_value(wire.value)?,
         quiet: wire.quiet,
     })
 }
 
-fn value(bytes: Option<Bytes>) -> InVain<Option<ValueBlock>> {
+fn given_value(bytes: Option<Bytes>) -> InVain<Option<ValueBlock>> {
     bytes.map(|bytes| ValueBlock::new(&bytes)).transpose()
 }
 

@@ -26,7 +26,7 @@ pub fn from_server_frame(frame: FromServerFrame) -> wire::FromServerFrame {
         holders_query: frame
             .holders_query
             .map(|query| wire::HoldersQuery { query: query.0 }),
-        glocks_query: frame.glocks_query.as_ref().map(super::glocks::query),
+        glocks_query: frame.glocks_query.as_ref().map(super::glocks::glocks_query),
         keep_alive_wanted: false,
     };
     for message in frame.messages {

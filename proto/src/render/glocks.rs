@@ -17,7 +17,7 @@ pub fn glocks_page(page: &GlocksPage) -> wire::GlocksPage {
     }
 }
 
-pub(super) fn query(query: &GlocksQuery) -> wire::GlocksQuery {
+pub(super) fn glocks_query(query: &GlocksQuery) -> wire::GlocksQuery {
     let after = query.after.as_ref();
     wire::GlocksQuery {
         query: query.query.0,
@@ -27,7 +27,7 @@ pub(super) fn query(query: &GlocksQuery) -> wire::GlocksQuery {
     }
 }
 
-pub(super) fn report(report: &GlocksReport) -> wire::GlocksReport {
+pub(super) fn glocks_report(report: &GlocksReport) -> wire::GlocksReport {
     wire::GlocksReport {
         query: report.query.0,
         glocks: report.glocks.iter().map(glock).collect(),

@@ -8,7 +8,7 @@ use crate::holders::HoldersReport;
 use crate::limits::REPORT_ENTRIES_MAX;
 use crate::wire;
 
-pub(super) fn report(report: &HoldersReport) -> wire::HoldersReport {
+pub(super) fn holders_report(report: &HoldersReport) -> wire::HoldersReport {
     let mut left = REPORT_ENTRIES_MAX;
     let mut fits = |entries: usize| match left.checked_sub(entries) {
         Some(rest) => {

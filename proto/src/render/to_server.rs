@@ -7,7 +7,7 @@ use prost::bytes::Bytes;
 use super::claims::claim;
 use super::enums;
 use super::fields::nonce;
-use super::holders::report;
+use super::holders::holders_report;
 use super::value_bytes;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::link::ToServerFrame;
@@ -29,8 +29,8 @@ pub fn to_server_frame(frame: ToServerFrame) -> wire::ToServerFrame {
         hello: None,
         items: Vec::with_capacity(frame.messages.len()),
         acknowledge: None,
-        holders: frame.holders.as_ref().map(report),
-        glocks: frame.glocks.as_ref().map(super::glocks::report),
+        holders: frame.holders.as_ref().map(holders_report),
+        glocks: frame.glocks.as_ref().map(super::glocks::glocks_report),
         traces: frame.traces.into_iter().map(trace).collect(),
     };
     for message in frame.messages {

@@ -51,7 +51,7 @@ pub fn save(
     for (name, data) in files::of_run(run, scenario) {
         unfinished.write(Path::new(&name), &data)?;
     }
-    unfinished.finish(&names::of_run(run))
+    unfinished.finish(&names::run_name(run))
 }
 
 /// Writes runs that differ in their policy into one new directory in `parent`, and returns its path. Each run gets a
@@ -68,7 +68,7 @@ pub fn save_comparison(
         return Err(DirectoryError::Nothing);
     };
     let unfinished = Unfinished::begin(parent)?;
-    let parts = names::of_parts(runs);
+    let parts = names::part_names(runs);
     for (run, part) in runs.iter().zip(&parts) {
         for (name, data) in files::of_run(run, scenario) {
             unfinished.write(&Path::new(part).join(name), &data)?;
@@ -77,7 +77,7 @@ pub fn save_comparison(
     for (name, data) in files::of_comparison(runs, &parts) {
         unfinished.write(Path::new(&name), &data)?;
     }
-    unfinished.finish(&names::of_comparison(first))
+    unfinished.finish(&names::comparison_name(first))
 }
 
 /// Writes a run of the user's program like [`save`].

@@ -6,12 +6,12 @@ use crate::config::Config;
 use crate::run::Run;
 
 /// Returns a name like `20261201-053000-ordered-cross-seed1`.
-pub(super) fn of_run(run: &Run) -> String {
+pub(super) fn run_name(run: &Run) -> String {
     named(&run.config, run.config.policy.name())
 }
 
 /// Returns a name like `20261201-053000-compare-cross-seed1`.
-pub(super) fn of_comparison(first: &Run) -> String {
+pub(super) fn comparison_name(first: &Run) -> String {
     named(&first.config, "compare")
 }
 
@@ -25,7 +25,7 @@ fn named(config: &Config, what: &str) -> String {
 }
 
 /// Returns the subdirectory name of each run: its policy, plus a number if an earlier run has the same policy.
-pub(super) fn of_parts(runs: &[Run]) -> Vec<String> {
+pub(super) fn part_names(runs: &[Run]) -> Vec<String> {
     let mut parts: Vec<String> = Vec::new();
     for run in runs {
         let name = run.config.policy.name();

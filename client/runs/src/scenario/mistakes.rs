@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use toml::Spanned;
 
-use super::{Mistake, Scenario, ScenarioError};
+use super::{Mistake, ScenarioError};
 
 /// What has been found, and the text in which it was.
 pub(super) struct Mistakes<'t> {
@@ -47,9 +47,9 @@ impl<'t> Mistakes<'t> {
         }
     }
 
-    pub(super) fn into_result(self, scenario: Scenario) -> Result<Scenario, ScenarioError> {
+    pub(super) fn into_result<T>(self, value: T) -> Result<T, ScenarioError> {
         ScenarioError::of(self.shown, self.found)?;
-        Ok(scenario)
+        Ok(value)
     }
 
     /// What `read` makes of a text that is there; what it cannot read is a mistake.
