@@ -4,12 +4,9 @@
 //! well-formed but invalid operation, such as one whose resource name is too long, becomes
 //! [`Unreadable`](dlm_core::link::ToServer::Unreadable): the server refuses that operation and the stream goes on.
 
-mod caches;
 mod call;
-mod claims;
 mod cluster;
 mod cluster_state;
-mod coverage;
 mod enums;
 mod events;
 mod fault_injection;
@@ -17,19 +14,15 @@ mod fence;
 mod fields;
 mod founding;
 mod from_server;
-mod glocks;
 mod graph;
-mod holders;
 mod listing;
 mod node;
 mod peer;
 mod peer_image;
-mod quota;
-mod slot_map;
+mod reports;
 mod to_server;
 mod workload;
 
-pub use caches::caches_reply;
 pub use call::{
     call, call_add_server, call_answer, call_confirm_fence, call_evict, call_goodbye, call_join,
     call_keep_alive, call_leave_lockspace, call_map, call_open_lockspace, call_remove_server,
@@ -39,7 +32,6 @@ pub use cluster::{
     command, join, join_reply, keepalive_reply, map_reply, open_lockspace_reply, plain_reply,
 };
 pub use cluster_state::{parts, snapshot};
-pub use coverage::coverage;
 pub use enums::{mode, mode_or_none, queue, reason, role, status};
 pub use events::{event_kind, events, history};
 pub use fault_injection::{active_faults, faults_missed, heal_faults, inject_fault};
@@ -47,11 +39,10 @@ pub use fence::{fence_answer, fence_order};
 pub use fields::{lockspace_options, resource_name, value};
 pub use founding::introduction;
 pub use from_server::from_server_frame;
-pub use glocks::glocks_page;
-pub use graph::graph_resources;
+pub use graph::{coverage, graph_resources};
 pub use listing::{locks_page, lockspaces};
-pub use node::{node_status, policy, store_failure};
+pub use node::{node_status, policy, quota_limits, quotas, store_failure};
 pub use peer::{peer_frame, peer_welcome};
-pub use quota::{quota_limits, quotas};
+pub use reports::{caches_reply, glocks_page};
 pub use to_server::to_server_frame;
 pub use workload::{ledgers, workload, workload_errors, workload_report};

@@ -1,7 +1,6 @@
 //! Types for a filesystem node's gRPC service: its status, and the workloads that it runs on request.
 
 mod latencies;
-mod quota;
 mod tally;
 mod workload;
 
@@ -10,7 +9,6 @@ use std::fmt;
 use dlm_core::SessionId;
 
 pub use latencies::Latencies;
-pub use quota::{QUOTAS_MAX, Quota, QuotaLimits, QuotaOwner, QuotaPage};
 pub use tally::{Errors, Tally};
 pub use workload::{
     Group, INTERVAL_US, LEDGER_PAGES_MAX, Legal, PART_PAGES_MAX, Policy, Progress, Report,
@@ -148,3 +146,34 @@ pub struct StoreFailure {
     /// The duration in microseconds. With `None`, the fault lasts until another replaces it.
     pub for_us: Option<u64>,
 }
+
+/// The maximum number of quotas in one reply.
+pub const QUOTAS_MAX: usize = 10_000;
+
+/// A user's or group's limits and usage, as far as one node knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Quota {
+    pub owner: QuotaOwner,
+    pub limits: QuotaLimits,
+    /// The bytes in use. Negative if space was freed that had never been counted.
+    pub bytes: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QuotaOwner {
+    /// A user, by number.
+    User(u32),
+    /// A group, by number.
+    Group(u32),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QuotaLimits {
+    /// The hard limit. `None` means unlimited.
+    pub bytes_max: Option<u64>,
+    /// The usage at which programs that support warnings should warn the owner. `None` means never.
+    pub bytes_warn: Option<u64>,
+}
+
+/// A page of quotas, and the start of the next page if there is one.
+pub type QuotaPage = (Vec<Quota>, Option<u64>);

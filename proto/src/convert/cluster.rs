@@ -9,8 +9,7 @@ use dlm_core::{Epoch, Incarnation, LockspaceId, LogIndex, ServerId, SessionId, S
 use prost::Message;
 
 use super::cluster_state::{death, fenced, role};
-use super::fields::{lockspace_name, nonce, options, slot_id, text};
-use super::slot_map::slot_map;
+use super::fields::{lockspace_name, nonce, options, slot_id, slot_map, text};
 use crate::cluster::{Alive, CallOutcome, Joined, Opened};
 use crate::error::WireError;
 use crate::wire;

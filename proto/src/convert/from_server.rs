@@ -6,8 +6,7 @@
 use dlm_core::link::{Done, Event, FromServer, StreamRefusal, Welcome};
 use dlm_core::{Epoch, Incarnation, LockId, OpId, Owner, StatusFlags, Token};
 
-use super::fields::slot_id;
-use super::slot_map::slot_map;
+use super::fields::{slot_id, slot_map};
 use super::{mode, mode_or_none, status, value};
 use crate::error::WireError;
 use crate::holders::QueryId;
@@ -31,7 +30,10 @@ pub fn from_server_frame(frame: wire::FromServerFrame) -> Result<FromServerFrame
             .keep_alive_wanted
             .then_some(FromServer::KeepAliveWanted),
     );
-    let glocks_query = frame.glocks_query.as_ref().map(super::glocks::glocks_query);
+    let glocks_query = frame
+        .glocks_query
+        .as_ref()
+        .map(super::reports::glocks_query);
     Ok(FromServerFrame {
         messages,
         holders_query: frame.holders_query.map(|query| QueryId(query.query)),

@@ -8,8 +8,7 @@ use dlm_core::{Epoch, Incarnation, LockspaceId, ServerId, SessionId, SlotId};
 use prost::Message;
 
 use super::cluster_state::{death, fenced, role};
-use super::fields::{nonce, options};
-use super::slot_map::slot_map;
+use super::fields::{nonce, options, slot_map};
 use crate::cluster::{Alive, CallOutcome, Joined, Opened};
 use crate::wire;
 use crate::wire::cluster_refusal::Why;

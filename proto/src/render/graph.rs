@@ -1,4 +1,4 @@
-//! Encodes the lock graph, with session and lockspace names resolved.
+//! Encodes the lock graph, with session and lockspace names resolved, and how much of the cluster a view covers.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use dlm_core::deadlock::{Edge, Graph, HolderReport, LockView, NodeReport, Resour
 use dlm_core::{Epoch, LockspaceId, Owner, ResourceName, SessionId, Tick};
 use prost::bytes::Bytes;
 
-use super::{coverage, enums};
+use super::enums;
 use crate::coverage::Coverage;
 use crate::name::Name;
 use crate::wire;
@@ -221,6 +221,21 @@ fn graph_edge(edge: &Edge, behind: &Behind<'_>, names: &Names) -> wire::GraphEdg
         role: enums::role(edge.role).into(),
         pins: edge.pins,
         waited_us: edge.waited_us,
+    }
+}
+
+/// What a view lacks.
+#[must_use]
+pub fn coverage(coverage: Coverage) -> wire::Coverage {
+    let unreachable = coverage.unreachable.into_iter();
+    let unreachable = unreachable.map(|(server, one)| wire::Unreachable {
+        server: server.0,
+        endpoint: one.endpoint.unwrap_or_default(),
+        why: one.why,
+    });
+    wire::Coverage {
+        slots: coverage.slots.iter().map(|slot| slot.number()).collect(),
+        unreachable: unreachable.collect(),
     }
 }
 

@@ -1,6 +1,8 @@
-//! Encodes a node's status, and requests to a node.
+//! Encodes a node's status and quotas, and requests to a node.
 
-use crate::node::{NodeStatus, Policy, StoreFailure, StoreFault, WorkloadPhase};
+use crate::node::{
+    NodeStatus, Policy, QuotaLimits, QuotaOwner, QuotaPage, StoreFailure, StoreFault, WorkloadPhase,
+};
 use crate::wire;
 
 #[must_use]
@@ -72,4 +74,42 @@ fn store_fault(fault: StoreFault) -> (i32, u64) {
         StoreFault::Fail => (wire::StoreFault::Fail, 0),
     };
     (kind.into(), us)
+}
+
+/// Some of a node's quotas.
+#[must_use]
+pub fn quotas((quotas, next): QuotaPage) -> wire::QuotasReply {
+    let quotas = quotas.into_iter().map(|quota| {
+        let (id, is_group) = owner(quota.owner);
+        wire::Quota {
+            id,
+            is_group,
+            bytes_max: quota.limits.bytes_max,
+            bytes_warn: quota.limits.bytes_warn,
+            bytes: quota.bytes,
+        }
+    });
+    wire::QuotasReply {
+        quotas: quotas.collect(),
+        next,
+    }
+}
+
+/// Says what somebody is to have at most.
+#[must_use]
+pub const fn quota_limits(of: QuotaOwner, limits: QuotaLimits) -> wire::SetQuotaRequest {
+    let (id, is_group) = owner(of);
+    wire::SetQuotaRequest {
+        id,
+        is_group,
+        bytes_max: limits.bytes_max,
+        bytes_warn: limits.bytes_warn,
+    }
+}
+
+const fn owner(owner: QuotaOwner) -> (u32, bool) {
+    match owner {
+        QuotaOwner::User(id) => (id, false),
+        QuotaOwner::Group(id) => (id, true),
+    }
 }

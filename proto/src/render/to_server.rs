@@ -1,14 +1,13 @@
 //! The fallback encoder for frames that a session sends to a server. `frames/to_server.rs` encodes the common ones.
 
 use dlm_core::link::{EverywhereKind, Hello, OperationKind, ToServer};
+use dlm_core::recovery::{Claim, KnownValue, Stands};
 use dlm_core::{OpId, ValueBlock};
 use prost::bytes::Bytes;
 
-use super::claims::claim;
-use super::enums;
 use super::fields::nonce;
-use super::holders::holders_report;
-use super::value_bytes;
+use super::reports::holders_report;
+use super::{enums, value_bytes};
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::link::ToServerFrame;
 use crate::trace::TraceContext;
@@ -30,7 +29,7 @@ pub fn to_server_frame(frame: ToServerFrame) -> wire::ToServerFrame {
         items: Vec::with_capacity(frame.messages.len()),
         acknowledge: None,
         holders: frame.holders.as_ref().map(holders_report),
-        glocks: frame.glocks.as_ref().map(super::glocks::glocks_report),
+        glocks: frame.glocks.as_ref().map(super::reports::glocks_report),
         traces: frame.traces.into_iter().map(trace).collect(),
     };
     for message in frame.messages {
@@ -184,5 +183,63 @@ fn everywhere(op: OpId, kind: EverywhereKind) -> wire::EverywhereOperation {
     wire::EverywhereOperation {
         op: op.0,
         kind: Some(kind),
+    }
+}
+
+fn claim(claim: Claim) -> wire::Claim {
+    wire::Claim {
+        lock: claim.lock.0,
+        lockspace: claim.lockspace.0,
+        name: Bytes::copy_from_slice(claim.name.as_bytes()),
+        owner: claim.owner.0,
+        flags: claim.flags.bits(),
+        stands: Some(stands(claim.stands)),
+        granted: enums::mode_or_none(claim.granted).into(),
+        token: claim.token.0,
+        orphan: claim.orphan,
+        uses_values: claim.uses_values,
+        value_sequence: claim.value_sequence,
+        value: claim.value.as_ref().map(known_value),
+    }
+}
+
+fn stands(stands: Stands) -> wire::claim::Stands {
+    match stands {
+        Stands::Granted { mode, unanswered } => wire::claim::Stands::Held(wire::ClaimHeld {
+            mode: enums::mode(mode).into(),
+            unanswered: unanswered.map(|op| op.0),
+        }),
+        Stands::Converting {
+            held,
+            wanted,
+            op,
+            serial,
+            given,
+        } => wire::claim::Stands::Converting(wire::ClaimConverting {
+            held: enums::mode(held).into(),
+            wanted: enums::mode(wanted).into(),
+            op: op.0,
+            serial,
+            given: given.as_ref().map(value_bytes),
+        }),
+        Stands::Waiting { wanted, op, serial } => {
+            wire::claim::Stands::Waiting(wire::ClaimWaiting {
+                wanted: enums::mode(wanted).into(),
+                op: op.0,
+                serial,
+            })
+        }
+        Stands::Unlocked { op, ends } => wire::claim::Stands::Unlocked(wire::ClaimUnlocked {
+            op: op.0,
+            ends: ends.map(|op| op.0),
+        }),
+    }
+}
+
+fn known_value(value: &KnownValue) -> wire::KnownValue {
+    wire::KnownValue {
+        sequence: value.sequence,
+        bytes: value_bytes(&value.bytes),
+        valid: value.valid,
     }
 }

@@ -1,0 +1,201 @@
+//! Decodes what sessions report about themselves (glocks, holders and cache counters), and the replies that pass it on.
+
+use dlm_core::deadlock::{GlockReport, HolderReport};
+use dlm_core::{LockspaceId, Owner, SessionId};
+
+use super::{mode, mode_or_none, resource_name, role};
+use crate::caches::{Cache, CacheCounters, Caches, SessionCache};
+use crate::error::WireError;
+use crate::glocks::{Glock, GlockHolder, GlocksPage, GlocksQuery, GlocksReport, ObjectLines};
+use crate::holders::{HoldersReport, QueryId};
+use crate::limits::{CACHES_PER_REPORT_MAX, GLOCKS_PER_PAGE_MAX, REPORT_ENTRIES_MAX};
+use crate::name::Name;
+use crate::wire;
+
+/// A page of a dump.
+///
+/// # Errors
+/// As a report.
+pub fn glocks_page(page: wire::GlocksPage) -> Result<GlocksPage, WireError> {
+    Ok(GlocksPage {
+        lockspace: page.lockspace,
+        session: SessionId(page.session),
+        session_name: page.session_name,
+        glocks: glocks(page.glocks)?,
+        silent: page.silent,
+    })
+}
+
+pub(super) fn glocks_query(wire: &wire::GlocksQuery) -> Result<GlocksQuery, WireError> {
+    Ok(GlocksQuery {
+        query: QueryId(wire.query),
+        lockspace: LockspaceId(wire.lockspace),
+        after: match &wire.after[..] {
+            [] => None,
+            after => Some(resource_name(after)?),
+        },
+        caches: wire.caches,
+    })
+}
+
+pub(super) fn glocks_report(wire: wire::GlocksReport) -> Result<GlocksReport, WireError> {
+    Ok(GlocksReport {
+        query: QueryId(wire.query),
+        glocks: glocks(wire.glocks)?,
+        more: wire.more,
+        caches: caches(wire.caches)?,
+    })
+}
+
+fn glocks(wire: Vec<wire::Glock>) -> Result<Vec<Glock>, WireError> {
+    let count = wire.iter().map(|glock| 1 + glock.holders.len()).sum();
+    if count > GLOCKS_PER_PAGE_MAX {
+        return Err(WireError::GlocksTooMany { count });
+    }
+    wire.into_iter().map(glock).collect()
+}
+
+fn glock(wire: wire::Glock) -> Result<Glock, WireError> {
+    let holders = wire.holders.into_iter();
+    Ok(Glock {
+        name: resource_name(&wire.name)?,
+        state: mode(wire.state)?,
+        target: mode(wire.target)?,
+        demanded: mode_or_none(wire.demanded)?,
+        demanded_us: wire.demanded_us,
+        flags: wire.flags,
+        references: wire.references,
+        hold_ms: wire.hold_ms,
+        holders: holders.map(holder).collect::<Result<_, _>>()?,
+        holders_left_out: wire.holders_left_out,
+        object: ObjectLines::lossy(&wire.object),
+    })
+}
+
+fn holder(wire: wire::GlockHolder) -> Result<GlockHolder, WireError> {
+    let task = (!wire.task.is_empty()).then_some(wire.task);
+    Ok(GlockHolder {
+        state: mode(wire.state)?,
+        flags: wire.flags,
+        granted: wire.granted,
+        owner: Owner(wire.owner),
+        task: task.map(Name::new).transpose()?,
+        age_us: wire.age_us,
+    })
+}
+
+pub(super) fn holders_report(wire: wire::HoldersReport) -> Result<HoldersReport, WireError> {
+    let holders: usize = wire.glocks.iter().map(|glock| glock.holders.len()).sum();
+    let count = wire.tasks.len() + wire.glocks.len() + holders;
+    if count > REPORT_ENTRIES_MAX {
+        return Err(WireError::ReportTooLong { count });
+    }
+    let tasks = wire.tasks.into_iter();
+    let glocks = wire.glocks.into_iter();
+    Ok(HoldersReport {
+        query: QueryId(wire.query),
+        tasks: tasks
+            .map(|task| Ok((Owner(task.owner), Name::new(task.name)?)))
+            .collect::<Result<_, _>>()?,
+        glocks: glocks.map(glock_holders).collect::<Result<_, _>>()?,
+    })
+}
+
+fn glock_holders(wire: wire::GlockHolders) -> Result<GlockReport, WireError> {
+    Ok(GlockReport {
+        lockspace: LockspaceId(wire.lockspace),
+        name: resource_name(&wire.name)?,
+        holders: wire
+            .holders
+            .iter()
+            .map(local_holder)
+            .collect::<Result<_, _>>()?,
+    })
+}
+
+fn local_holder(wire: &wire::LocalHolder) -> Result<HolderReport, WireError> {
+    Ok(HolderReport {
+        serial: wire.serial,
+        owner: Owner(wire.owner),
+        mode: mode(wire.mode)?,
+        granted: wire.granted,
+        role: role(wire.role)?,
+        pins: wire.pins,
+        age_us: wire.age_us,
+    })
+}
+
+/// The caches of a cluster.
+#[must_use]
+pub fn caches_reply(wire: wire::CachesReply) -> Caches {
+    let caches = wire.caches.into_iter().map(|one| SessionCache {
+        session: SessionId(one.session),
+        session_name: one.session_name,
+        lockspace: one.lockspace,
+        counters: counters(one.counters),
+    });
+    let silent = wire.silent.into_iter();
+    Caches {
+        caches: caches.collect(),
+        silent: silent
+            .map(|one| (SessionId(one.session), one.name))
+            .collect(),
+    }
+}
+
+pub(super) fn caches(wire: Vec<wire::Cache>) -> Result<Vec<Cache>, WireError> {
+    let count = wire.len();
+    if count > CACHES_PER_REPORT_MAX {
+        return Err(WireError::CachesTooMany { count });
+    }
+    let caches = wire.into_iter().map(|one| Cache {
+        lockspace: LockspaceId(one.lockspace),
+        counters: counters(one.counters),
+    });
+    Ok(caches.collect())
+}
+
+fn counters(wire: Option<wire::CacheCounters>) -> CacheCounters {
+    let wire = wire.unwrap_or_default();
+    CacheCounters {
+        glocks: wire.glocks,
+        requests: wire.requests,
+        hits: wire.hits,
+        demotions: wire.demotions,
+        callbacks: wire.callbacks,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::render;
+
+    #[test]
+    fn caches_come_back_as_they_were() {
+        let all = Caches {
+            caches: vec![SessionCache {
+                session: SessionId(3),
+                session_name: "node1".into(),
+                lockspace: "volume".into(),
+                counters: CacheCounters {
+                    glocks: 1,
+                    requests: 2,
+                    hits: 3,
+                    demotions: 4,
+                    callbacks: 5,
+                },
+            }],
+            silent: vec![(SessionId(4), "node2".into())],
+        };
+        assert_eq!(caches_reply(render::caches_reply(all.clone())), all);
+    }
+
+    #[test]
+    fn a_session_has_so_many_lockspaces_and_no_more() {
+        let many = |count| vec![wire::Cache::default(); count];
+        assert!(caches(many(CACHES_PER_REPORT_MAX)).is_ok());
+        let count = CACHES_PER_REPORT_MAX + 1;
+        assert_eq!(caches(many(count)), Err(WireError::CachesTooMany { count }));
+    }
+}

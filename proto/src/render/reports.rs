@@ -1,0 +1,158 @@
+//! Encodes what sessions report about themselves (glocks, holders and cache counters), and the replies that pass it on.
+
+use dlm_core::deadlock::{GlockReport, HolderReport};
+use prost::bytes::Bytes;
+
+use super::enums;
+use crate::caches::{Cache, CacheCounters, Caches};
+use crate::glocks::{Glock, GlockHolder, GlocksPage, GlocksQuery, GlocksReport};
+use crate::holders::HoldersReport;
+use crate::limits::REPORT_ENTRIES_MAX;
+use crate::wire;
+
+#[must_use]
+pub fn glocks_page(page: &GlocksPage) -> wire::GlocksPage {
+    wire::GlocksPage {
+        lockspace: page.lockspace.clone(),
+        session: page.session.0,
+        session_name: page.session_name.clone(),
+        glocks: page.glocks.iter().map(glock).collect(),
+        silent: page.silent,
+    }
+}
+
+pub(super) fn glocks_query(query: &GlocksQuery) -> wire::GlocksQuery {
+    let after = query.after.as_ref();
+    wire::GlocksQuery {
+        query: query.query.0,
+        lockspace: query.lockspace.0,
+        after: after.map_or_else(Bytes::new, |name| Bytes::copy_from_slice(name.as_bytes())),
+        caches: query.caches,
+    }
+}
+
+pub(super) fn glocks_report(report: &GlocksReport) -> wire::GlocksReport {
+    wire::GlocksReport {
+        query: report.query.0,
+        glocks: report.glocks.iter().map(glock).collect(),
+        more: report.more,
+        caches: report.caches.iter().map(cache).collect(),
+    }
+}
+
+fn glock(glock: &Glock) -> wire::Glock {
+    let object = glock.object.as_ref();
+    wire::Glock {
+        name: Bytes::copy_from_slice(glock.name.as_bytes()),
+        state: enums::mode(glock.state).into(),
+        target: enums::mode(glock.target).into(),
+        demanded: enums::mode_or_none(glock.demanded).into(),
+        demanded_us: glock.demanded_us,
+        flags: glock.flags,
+        references: glock.references,
+        hold_ms: glock.hold_ms,
+        holders: glock.holders.iter().map(holder).collect(),
+        holders_left_out: glock.holders_left_out,
+        object: object.map_or_else(String::new, |lines| lines.as_str().into()),
+    }
+}
+
+fn holder(holder: &GlockHolder) -> wire::GlockHolder {
+    let task = holder.task.as_ref();
+    wire::GlockHolder {
+        state: enums::mode(holder.state).into(),
+        flags: holder.flags,
+        granted: holder.granted,
+        owner: holder.owner.0,
+        task: task.map_or_else(String::new, |name| name.as_str().into()),
+        age_us: holder.age_us,
+    }
+}
+
+pub(super) fn holders_report(report: &HoldersReport) -> wire::HoldersReport {
+    let mut left = REPORT_ENTRIES_MAX;
+    let mut fits = |entries: usize| match left.checked_sub(entries) {
+        Some(rest) => {
+            left = rest;
+            true
+        }
+        None => false,
+    };
+    wire::HoldersReport {
+        query: report.query.0,
+        glocks: report
+            .glocks
+            .iter()
+            .take_while(|glock| fits(1 + glock.holders.len()))
+            .map(glock_holders)
+            .collect(),
+        // The glocks get the space first, because a task without a name can still be shown by its number.
+        tasks: report
+            .tasks
+            .iter()
+            .take_while(|_| fits(1))
+            .map(|(owner, name)| wire::TaskName {
+                owner: owner.0,
+                name: name.as_str().into(),
+            })
+            .collect(),
+    }
+}
+
+fn glock_holders(glock: &GlockReport) -> wire::GlockHolders {
+    wire::GlockHolders {
+        lockspace: glock.lockspace.0,
+        name: Bytes::copy_from_slice(glock.name.as_bytes()),
+        holders: glock.holders.iter().map(local_holder).collect(),
+    }
+}
+
+fn local_holder(holder: &HolderReport) -> wire::LocalHolder {
+    wire::LocalHolder {
+        serial: holder.serial,
+        owner: holder.owner.0,
+        mode: enums::mode(holder.mode).into(),
+        granted: holder.granted,
+        role: enums::role(holder.role).into(),
+        pins: holder.pins,
+        age_us: holder.age_us,
+    }
+}
+
+/// The caches of a cluster.
+#[must_use]
+pub fn caches_reply(all: Caches) -> wire::CachesReply {
+    let caches = all.caches.into_iter().map(|one| wire::SessionCache {
+        session: one.session.0,
+        session_name: one.session_name,
+        lockspace: one.lockspace,
+        counters: Some(counters(&one.counters)),
+    });
+    let silent = all.silent.into_iter();
+    wire::CachesReply {
+        caches: caches.collect(),
+        silent: silent
+            .map(|(session, name)| wire::SilentSession {
+                session: session.0,
+                name,
+            })
+            .collect(),
+    }
+}
+
+pub(super) fn cache(cache: &Cache) -> wire::Cache {
+    wire::Cache {
+        lockspace: cache.lockspace.0,
+        counters: Some(counters(&cache.counters)),
+    }
+}
+
+const fn counters(counters: &CacheCounters) -> wire::CacheCounters {
+    wire::CacheCounters {
+        glocks: counters.glocks,
+        requests: counters.requests,
+        hits: counters.hits,
+        demotions: counters.demotions,
+        callbacks: counters.callbacks,
+    }
+}
