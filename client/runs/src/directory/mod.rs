@@ -22,20 +22,22 @@
 mod error;
 mod files;
 mod load;
-mod names;
 #[cfg(test)]
 mod tests;
-mod unfinished;
 
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-pub use error::DirectoryError;
-pub use load::{load, load_exec};
+use time::OffsetDateTime;
 
+use crate::config::Config;
 use crate::exec::ExecRun;
 use crate::run::Run;
 use crate::scenario::Scenario;
-use unfinished::Unfinished;
+
+pub use error::DirectoryError;
+pub use load::{load, load_exec};
 
 /// Writes a run into a new directory in `parent`, and returns its path. Creates `parent` if it is missing. `scenario`
 /// is the scenario that drove the run.
@@ -51,7 +53,7 @@ pub fn save(
     for (name, data) in files::of_run(run, scenario) {
         unfinished.write(Path::new(&name), &data)?;
     }
-    unfinished.finish(&names::run_name(run))
+    unfinished.finish(&run_name(run))
 }
 
 /// Writes runs that differ in their policy into one new directory in `parent`, and returns its path. Each run gets a
@@ -68,7 +70,7 @@ pub fn save_comparison(
         return Err(DirectoryError::Nothing);
     };
     let unfinished = Unfinished::begin(parent)?;
-    let parts = names::part_names(runs);
+    let parts = part_names(runs);
     for (run, part) in runs.iter().zip(&parts) {
         for (name, data) in files::of_run(run, scenario) {
             unfinished.write(&Path::new(part).join(name), &data)?;
@@ -77,7 +79,7 @@ pub fn save_comparison(
     for (name, data) in files::of_comparison(runs, &parts) {
         unfinished.write(Path::new(&name), &data)?;
     }
-    unfinished.finish(&names::comparison_name(first))
+    unfinished.finish(&comparison_name(first))
 }
 
 /// Writes a run of the user's program like [`save`].
@@ -93,5 +95,137 @@ pub fn save_exec(
     for (name, data) in files::of_exec(run, scenario) {
         unfinished.write(Path::new(&name), &data)?;
     }
-    unfinished.finish(&format!("{}-exec", names::stamp(run.began_unix_s)))
+    unfinished.finish(&format!("{}-exec", stamp(run.began_unix_s)))
+}
+
+/// Returns a name like `20261201-053000-ordered-cross-seed1`.
+fn run_name(run: &Run) -> String {
+    named(&run.config, run.config.policy.name())
+}
+
+/// Returns a name like `20261201-053000-compare-cross-seed1`.
+fn comparison_name(first: &Run) -> String {
+    named(&first.config, "compare")
+}
+
+fn named(config: &Config, what: &str) -> String {
+    format!(
+        "{}-{what}-{}-seed{}",
+        stamp(config.began_unix_s),
+        config.group,
+        config.seed
+    )
+}
+
+/// Returns the subdirectory name of each run: its policy, plus a number if an earlier run has the same policy.
+fn part_names(runs: &[Run]) -> Vec<String> {
+    let mut parts: Vec<String> = Vec::new();
+    for run in runs {
+        let name = run.config.policy.name();
+        let taken = |part: &String| parts.contains(part);
+        let numbered = (2..).map(|number| format!("{name}-{number}"));
+        let free = std::iter::once(name.to_owned())
+            .chain(numbered)
+            .find(|part| !taken(part));
+        parts.extend(free);
+    }
+    parts
+}
+
+fn stamp(unix_s: u64) -> String {
+    let date = i64::try_from(unix_s)
+        .ok()
+        .and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());
+    // Treat a time that is out of range like a clock that was never set.
+    let date = date.unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let (hour, minute, second) = date.to_hms();
+    let (year, month, day) = (date.year(), u8::from(date.month()), date.day());
+    format!("{year:04}{month:02}{day:02}-{hour:02}{minute:02}{second:02}")
+}
+
+/// The most directories of one name.
+const SAME_NAME_MAX: u32 = 1_000;
+
+/// A directory that is not what it will be. Dropped, it is gone.
+struct Unfinished<'p> {
+    parent: &'p Path,
+    path: PathBuf,
+}
+
+impl<'p> Unfinished<'p> {
+    fn begin(parent: &'p Path) -> Result<Self, DirectoryError> {
+        fs::create_dir_all(parent).map_err(|why| cannot(parent, why))?;
+        let name = |number: u32| format!(".unfinished-{}-{number}", std::process::id());
+        for number in 0..SAME_NAME_MAX {
+            let path = parent.join(name(number));
+            match fs::create_dir(&path) {
+                Ok(()) => return Ok(Self { parent, path }),
+                // Of another thread, or of a process that had this number and was killed.
+                Err(why) if why.kind() == ErrorKind::AlreadyExists => {}
+                Err(why) => return Err(cannot(&path, why)),
+            }
+        }
+        Err(taken(parent.join(name(0))))
+    }
+
+    /// Writes a file, and the directories in which it is, down to the disk.
+    fn write(&self, name: &Path, data: &[u8]) -> Result<(), DirectoryError> {
+        let path = self.path.join(name);
+        let write = || -> io::Result<()> {
+            if let Some(parent) = path.parent() {
+                fs::create_dir_all(parent)?;
+            }
+            let mut file = File::create_new(&path)?;
+            file.write_all(data)?;
+            file.sync_all()
+        };
+        write().map_err(|why| cannot(&path, why))
+    }
+
+    /// Gives it its name, with a number where that exists, and says what it is called now.
+    fn finish(self, name: &str) -> Result<PathBuf, DirectoryError> {
+        let first = self.parent.join(name);
+        for number in 1..=SAME_NAME_MAX {
+            let path = match number {
+                1 => first.clone(),
+                number => self.parent.join(format!("{name}-{number}")),
+            };
+            // A directory takes the place of an empty one only; ours never are.
+            match fs::rename(&self.path, &path) {
+                Ok(()) => {
+                    // It is there; that it is after a power cut is not worth an error.
+                    let _ = File::open(self.parent).and_then(|parent| parent.sync_all());
+                    return Ok(path);
+                }
+                Err(why) if is_taken(&why) => {}
+                Err(why) => return Err(cannot(&path, why)),
+            }
+        }
+        Err(taken(first))
+    }
+}
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        // Finished, it is not there any more.
+        let _ = fs::remove_dir_all(&self.path);
+    }
+}
+
+/// Whether something of that name is there, be it a directory or not.
+fn is_taken(why: &io::Error) -> bool {
+    matches!(
+        why.kind(),
+        ErrorKind::AlreadyExists | ErrorKind::DirectoryNotEmpty | ErrorKind::NotADirectory
+    )
+}
+
+fn taken(path: PathBuf) -> DirectoryError {
+    let most = SAME_NAME_MAX;
+    DirectoryError::Taken { path, most }
+}
+
+fn cannot(path: &Path, why: io::Error) -> DirectoryError {
+    let path = path.to_owned();
+    DirectoryError::Write { path, why }
 }

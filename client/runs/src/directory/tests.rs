@@ -112,10 +112,7 @@ fn what_cannot_be_read_is_named() {
             "{text}: {said}"
         );
     }
-    fs::File::create(&document)
-        .unwrap()
-        .set_len(1 << 40)
-        .unwrap();
+    File::create(&document).unwrap().set_len(1 << 40).unwrap();
     assert!(said(dir.path()).contains("has 1099511627776 bytes"));
     fs::remove_file(&document).unwrap();
     for part in ["..", "a/b", "/etc", ""] {

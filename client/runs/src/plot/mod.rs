@@ -9,7 +9,6 @@ mod lane;
 mod latency;
 mod over_time;
 mod raster;
-mod rows;
 mod style;
 #[cfg(test)]
 mod tests;

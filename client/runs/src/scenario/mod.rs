@@ -42,14 +42,11 @@
 mod check;
 mod error;
 mod file;
-mod mistakes;
-mod order;
 mod target;
 #[cfg(test)]
 mod tests;
 mod units;
 mod verb;
-mod write;
 
 pub use error::{Mistake, ScenarioError};
 pub use target::Target;
