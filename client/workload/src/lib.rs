@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `arguments.rs`, `command.rs` | the command, shared by `dlm` and `fs-node` |
 //! | `coordinator.rs` | one run, from finding the nodes to the verdict |
-//! | `exec.rs`, `program.rs` | a run of the user's own program, and one start of it |
+//! | `exec.rs` | a run of the user's own program |
 //! | `shared.rs` | the state that a run's tasks share |
 //! | `follow.rs` | following one node, across restarts |
 //! | `deadlock.rs` | detecting and interrupting deadlocks |
@@ -26,7 +26,6 @@ mod error;
 mod exec;
 mod follow;
 mod injector;
-mod program;
 mod shared;
 
 pub use arguments::WorkloadArguments;
