@@ -27,7 +27,9 @@ pub enum WireError {
     )]
     HelloNotAlone,
     /// An operation's trace context is invalid.
-    #[error("the trace of an operation is not 16 bytes and a span that are not 0; leave it out")]
+    #[error(
+        "the trace of an operation needs a nonzero 16-byte ID and a nonzero span; correct it or leave it out"
+    )]
     Trace,
     /// A Hello after the first frame.
     #[error("a second hello on one stream; open another stream for another session")]
@@ -116,13 +118,13 @@ pub enum WireError {
         value: i32,
     },
     /// A reported glock's name is not a valid glock name.
-    #[error("\"{name}\" is no glock's name; the session that reports it is broken")]
+    #[error("\"{name}\" is not a glock's name; the session that reports it is broken")]
     GlockName {
         /// The name, escaped.
         name: String,
     },
     /// A reported glock's mode corresponds to no glock state.
-    #[error("no glock is ever in {mode}; the session that reports it is broken")]
+    #[error("a glock cannot be in {mode}; the session that reports it is broken")]
     GlockState { mode: &'static str },
     /// A cycle with an edge index out of range.
     #[error("a cycle names edge {index} of {edges}; the server's reply contradicts itself")]
@@ -158,17 +160,17 @@ pub enum WireError {
         max: u64,
     },
     /// A histogram bucket is invalid or repeated.
-    #[error("a histogram with a bucket {bucket} out of turn; the sender is broken")]
+    #[error("a histogram with a bucket {bucket} out of order; the sender is broken")]
     Latencies { bucket: u32 },
     /// A workload ledger is inconsistent or exceeds a limit.
-    #[error("the ledger of task {task} on node {node} makes no sense; the sender is broken")]
+    #[error("the ledger of task {task} on node {node} is inconsistent; the sender is broken")]
     Ledger {
         /// The node's index.
         node: u32,
         task: u32,
     },
     /// A log entry or snapshot does not parse. Only servers write these, so the bytes were corrupted.
-    #[error("bytes that are no {what}; the disk or the sender is broken")]
+    #[error("cannot decode the {what}; the disk or the sender is broken")]
     Bytes { what: &'static str },
     /// A nonce is not 16 bytes long.
     #[error("a nonce has {bytes} bytes; choose 16 at random")]
@@ -177,13 +179,15 @@ pub enum WireError {
     #[error("{what} has {bytes} bytes; it has 16")]
     IdentityLength { what: &'static str, bytes: usize },
     /// A range of protocol versions is empty.
-    #[error("versions from {min} to {max} are none; name the oldest and the newest that you speak")]
+    #[error(
+        "the range of versions from {min} to {max} is empty; name the oldest and the newest that you speak"
+    )]
     VersionRange { min: u32, max: u32 },
     /// A frame of too many messages between servers.
     #[error("a frame of {count} messages; send at most {PEER_MESSAGES_MAX} in one")]
     PeerMessagesTooMany { count: usize },
     /// A chunk of a lock table has too many entries.
-    #[error("a piece of {count} entries of a table; send at most {IMAGE_ENTRIES_MAX} in one")]
+    #[error("a chunk of {count} entries of a table; send at most {IMAGE_ENTRIES_MAX} in one")]
     ImageTooLong { count: usize },
     /// A set of flags does not fit into its byte.
     #[error("{what} of {bits:#x}; there are eight of them")]
@@ -204,6 +208,6 @@ pub enum WireError {
     #[error("a message without {what}; set it")]
     Missing { what: &'static str },
     /// A snapshot violates an invariant of the cluster state.
-    #[error("a snapshot of a state that cannot be: {violation}")]
+    #[error("a snapshot of an invalid state: {violation}")]
     State { violation: Violation },
 }

@@ -51,7 +51,7 @@ pub enum SettingsError {
     },
     /// An I/O size that is not a whole number of pages.
     #[error(
-        "an io of {bytes} bytes is not whole pages: give a multiple of {PAGE_BYTES}, such as 32k"
+        "an io of {bytes} bytes is not a whole number of pages: give a multiple of {PAGE_BYTES}, such as 32k"
     )]
     Pages { bytes: u64 },
     /// Files that are too small, or too large.

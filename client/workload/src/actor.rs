@@ -73,7 +73,7 @@ impl Actor {
             if let Err(why) = self.injector.act(verb, &who, handle).await {
                 self.shared
                     .display
-                    .print(&format!("{who} is left as it is: {undo}: {why}"));
+                    .print(&format!("cannot undo the fault of {who}: {undo}: {why}"));
             }
         }
     }
@@ -132,9 +132,7 @@ impl Actor {
                     .servers
                     .keys()
                     .find(|&&number| number != leader);
-                vec![Who::Server(
-                    *follower.ok_or("there is no server beside the leader")?,
-                )]
+                vec![Who::Server(*follower.ok_or("the cluster has no follower")?)]
             }
         })
     }
@@ -149,7 +147,7 @@ impl Actor {
                 return Ok(leader);
             }
             if Instant::now() >= until {
-                return Err("no server says who leads".into());
+                return Err("no server knows of a leader".into());
             }
             sleep(LOOK_EVERY).await;
         }
@@ -196,7 +194,7 @@ impl Actor {
             if Instant::now() >= until {
                 let most = WELL_MAX.as_secs();
                 return Err(format!(
-                    "{who} is not well {most} s after it was started again"
+                    "{who} has not recovered {most} s after its restart"
                 ));
             }
         }

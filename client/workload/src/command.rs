@@ -94,7 +94,7 @@ impl Signals {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
-        display.print("ending; once more ends it at once");
+        display.print("stopping; interrupt again to exit at once");
     }
 }
 

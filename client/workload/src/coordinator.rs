@@ -263,7 +263,7 @@ async fn wait_until_idle(shared: &Shared) {
 
 /// Has each node read what another one wrote.
 async fn verify(shared: &Arc<Shared>) {
-    shared.display.show("reading what was written");
+    shared.display.show("verifying the written data");
     let (handles, ledgers) = {
         let mut state = shared.state();
         (state.handles.clone(), std::mem::take(&mut state.ledgers))
@@ -294,11 +294,13 @@ async fn verify(shared: &Arc<Shared>) {
                 }
             }
             Err(error) => {
-                let why =
-                    error.map_or_else(|| "nobody is there".to_owned(), |error| error.to_string());
+                let why = error.map_or_else(
+                    || "no node is available".to_owned(),
+                    |error| error.to_string(),
+                );
                 shared
                     .display
-                    .print(&format!("what was written cannot be read: {why}"));
+                    .print(&format!("cannot read back the written data: {why}"));
                 all = None;
             }
         }

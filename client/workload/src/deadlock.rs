@@ -50,7 +50,7 @@ pub(crate) async fn stop(shared: &Shared, interrupt: bool) {
     let handles = shared.state().handles.clone();
     for (handle, _) in handles {
         if let Err(error) = handle.stop(shared.run, interrupt).await {
-            tracing::debug!(target: "dlm_client::workload::deadlock", %error, "not stopped");
+            tracing::debug!(target: "dlm_client::workload::deadlock", %error, "cannot stop a node's workload");
         }
     }
 }

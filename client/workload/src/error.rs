@@ -34,7 +34,7 @@ pub enum WorkloadError {
     #[error(transparent)]
     Node(#[from] NodeCallError),
     /// An action of the scenario failed.
-    #[error("{what} cannot be done: {why}")]
+    #[error("{what} failed: {why}")]
     Action { what: String, why: String },
     /// A run cannot be saved or loaded.
     #[error(transparent)]

@@ -178,7 +178,7 @@ impl Follower {
                 state.handles[self.index] = (handle, node.session);
             }
             Err(error) => {
-                tracing::debug!(target: "dlm_client::workload::follow", %error, "it does not go on with it yet");
+                tracing::debug!(target: "dlm_client::workload::follow", %error, "the node cannot resume the workload yet");
                 return false;
             }
         }

@@ -27,7 +27,7 @@ impl Control {
         match shlex::split(text) {
             Some(words) if !words.is_empty() => Ok(Self(words)),
             _ => Err(WorkloadError::Usage(format!(
-                "--control: `{text}` is no command"
+                "--control: `{text}` is not a command"
             ))),
         }
     }
@@ -59,7 +59,7 @@ impl Control {
             return Ok(());
         }
         let said = String::from_utf8_lossy(&output.stderr);
-        let last = said.lines().last().unwrap_or("it said nothing");
+        let last = said.lines().last().unwrap_or("no error output");
         Err(format!("{} {verb} {name}: {last}", self.0.join(" ")))
     }
 }
@@ -79,7 +79,7 @@ impl Injector {
             Verb::Kill | Verb::Restart | Verb::RestartRolling | Verb::Pause | Verb::Resume
         );
         if of_processes && self.control.is_none() {
-            return Err("it takes a command with power over processes; give --control, such as --control deploy/cluster"
+            return Err("this action needs a command that controls processes; give --control, such as --control deploy/cluster"
                 .into());
         }
         Ok(())
@@ -203,7 +203,7 @@ impl Injector {
 }
 
 async fn store(handle: Option<NodeHandle>, fault: StoreFault) -> Result<(), String> {
-    let handle = handle.ok_or("it is no node")?;
+    let handle = handle.ok_or("the target is not a node")?;
     let failure = StoreFailure {
         fault,
         for_us: None,

@@ -213,7 +213,7 @@ impl Dialer {
         let secured = handshake.into_fallible().await;
         let secured = secured.map_err(|(error, plain)| why(&error, &plain, Protocol::Tls))?;
         if is_link && secured.get_ref().1.alpn_protocol() != Some(LINK_ALPN) {
-            return Err("it offers no plain link".into());
+            return Err("it does not support the plain link".into());
         }
         Ok(Socket::new(Box::new(secured), ()))
     }

@@ -95,7 +95,7 @@ impl fmt::Display for Blocked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoLeader => f.write_str(
-                "everything that all servers agree on waits for a leader: start more servers, or mend the \
+                "changes to the cluster wait for a leader: start more servers, or repair the \
                  network between them",
             ),
             Self::NoLease { server, slots } => write!(
@@ -144,7 +144,7 @@ impl fmt::Display for Blocked {
                 slots,
             } => write!(
                 f,
-                "{lockspace} is closed in {} until {session} is fenced: nobody knows what it held there",
+                "{lockspace} is closed in {} until {session} is fenced: its locks there are unknown",
                 these(*slots)
             ),
         }

@@ -150,12 +150,14 @@ pub enum Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::TryFailed => "somebody else holds the glock; release what you hold, or wait",
+            Self::TryFailed => {
+                "another task or node holds the glock; release what you hold, or wait"
+            }
             Self::Interrupted => "the wait was interrupted",
             Self::Lost => "the session with the lock manager is over; join again",
             Self::Io => "the object could not be read in",
-            Self::Recursion => "the task holds or waits for this glock already",
-            Self::Unlocked => "a glock is not held in state UN; ask for SH, DF or EX",
+            Self::Recursion => "the task already holds or waits for this glock",
+            Self::Unlocked => "a glock cannot be held in state UN; ask for SH, DF or EX",
             Self::QueueLength => "too many holders queue on this glock; try again later",
             Self::Refused(refusal) => refusal.advice(),
         })

@@ -202,7 +202,7 @@ impl fmt::Display for Failure {
         match self {
             Self::NotJoined => f.write_str("the session has not begun yet; wait until it has"),
             Self::Operations => f.write_str(
-                "the session has as many operations in progress as it may; wait for some",
+                "the session has too many operations in progress; wait for some to complete",
             ),
             Self::Over => f.write_str("the session is over; join again"),
             Self::Refused(why) => why.fmt(f),
@@ -231,9 +231,9 @@ impl fmt::Display for Loss {
             Self::Lease => f.write_str("the lease ran out; look for a stopped machine or network"),
             Self::Dead => f.write_str("the cluster declared the session dead; see its log"),
             Self::Join(why) => write!(f, "the cluster refused it: {why}"),
-            Self::Numbers => {
-                f.write_str("a server and the client count differently; this is a bug, report it")
-            }
+            Self::Numbers => f.write_str(
+                "a server and the client disagree on sequence numbers; this is a bug, report it",
+            ),
         }
     }
 }

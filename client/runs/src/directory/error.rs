@@ -13,7 +13,7 @@ use crate::run::FORMAT;
 pub enum DirectoryError {
     #[error("there are no runs to compare")]
     Nothing,
-    #[error("cannot write {path}: {why}; make room, or name another directory for runs")]
+    #[error("cannot write {path}: {why}; free some space, or choose another directory for runs")]
     Write { path: PathBuf, why: io::Error },
     /// There are too many directories of that name.
     #[error("{path} exists, and so do {path}-2 and all up to {path}-{most}; move some of them away", path = path.display())]
@@ -34,12 +34,12 @@ pub enum DirectoryError {
     NoRun { path: PathBuf },
     /// The document is too large to be a run.
     #[error(
-        "{path} has {bytes} bytes, and no run has more than {DOCUMENT_BYTES_MAX}: it is something else, or damaged"
+        "{path} has {bytes} bytes, but a run has at most {DOCUMENT_BYTES_MAX}: it is damaged or not a run"
     )]
     Large { path: PathBuf, bytes: u64 },
     /// A newer version of the program wrote the document.
     #[error(
-        "{path} has format {format}, and this program reads those up to {FORMAT}: use a newer one"
+        "{path} has format {format}, and this program reads formats up to {FORMAT}: use a newer version"
     )]
     Newer { path: PathBuf, format: u64 },
     /// The document is malformed.

@@ -102,7 +102,7 @@ fn what_cannot_be_read_is_named() {
         ("{\"format\":1}", "missing field `verdict`"),
         (
             "{\"format\":2}",
-            "has format 2, and this program reads those up to 1: use a newer one",
+            "has format 2, and this program reads formats up to 1: use a newer version",
         ),
     ] {
         fs::write(&document, text).unwrap();
@@ -134,7 +134,7 @@ fn what_cannot_be_written_leaves_nothing() {
     assert!(
         error
             .to_string()
-            .contains("name another directory for runs"),
+            .contains("choose another directory for runs"),
         "{error}"
     );
     fs::write(dir.path().join("20261201-053000-ordered-cross-seed1"), "").unwrap();

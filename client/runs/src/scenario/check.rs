@@ -150,7 +150,7 @@ fn expected(expected: &Expected, mistakes: &mut Mistakes<'_>) -> (Expect, Bounds
             "clean" => Ok(Expect::Clean),
             "deadlock" => Ok(Expect::Deadlock),
             _ => Err(format!(
-                "a verdict that is expected is clean or deadlock, not `{text}`"
+                "the expected verdict must be clean or deadlock, not `{text}`"
             )),
         }
     });
@@ -179,14 +179,11 @@ fn action(timed: &Timed, actions: &mut Vec<Action>, mistakes: &mut Mistakes<'_>)
     let undoes = Vec::new();
     let undone_by = verb.undone_by();
     if let Some(span) = timed.lasts.as_ref().filter(|_| undone_by.is_none()) {
-        let text = format!("`{verb}` lasts no time: leave `for` out");
+        let text = format!("`{verb}` has no duration: leave `for` out");
         mistakes.add(&span.span(), text);
     }
     if let Some(span) = timed.lasts.as_ref().filter(|_| lasts_us == Some(0)) {
-        mistakes.add(
-            &span.span(),
-            "it has to last some time: give `for` more than 0".into(),
-        );
+        mistakes.add(&span.span(), "`for` must be more than 0".into());
         return;
     }
     if let (Some(verb), Some(lasts_us)) = (undone_by, lasts_us) {
@@ -211,12 +208,12 @@ fn action(timed: &Timed, actions: &mut Vec<Action>, mistakes: &mut Mistakes<'_>)
 fn unfit(verb: Verb, target: &Target) -> Option<String> {
     if verb.is_of_nodes() && !target.is_of_nodes() {
         return Some(format!(
-            "`{verb}` is of nodes, and {target} has no volume: give a node's name or nodes"
+            "`{verb}` applies to nodes, and {target} has no volume: give a node's name or nodes"
         ));
     }
     if verb == Verb::RestartRolling && !matches!(target, Target::Nodes | Target::Servers) {
         return Some(format!(
-            "`{verb}` is of several of a kind: give nodes or servers instead of {target}"
+            "`{verb}` applies to a group: give nodes or servers instead of {target}"
         ));
     }
     None
@@ -251,7 +248,7 @@ fn verb(timed: &Timed, mistakes: &mut Mistakes<'_>) -> Option<Verb> {
         "release-store" => Verb::ReleaseStore,
         _ => {
             let known = Verb::NAMES.join(", ");
-            let text = format!("there is nothing called `{name}` to do; there are {known}");
+            let text = format!("unknown action `{name}`; use one of {known}");
             mistakes.add(&timed.verb.span(), text);
             return None;
         }
@@ -310,8 +307,7 @@ fn order(mut actions: Vec<Action>, mistakes: &mut Mistakes<'_>) -> Vec<Action> {
         open.retain(|one| !action.undoes.contains(one));
         if let Some(needed) = action.verb.needs().filter(|_| action.undoes.is_empty()) {
             let text = format!(
-                "{} {} at {}: there was no {needed} of it before that is not over; leave it out, or name whom it was \
-                 done to",
+                "{} {} at {}: there is no active {needed} to undo; remove the action, or correct its target",
                 action.verb,
                 action.target,
                 units::shown(action.at_us)
@@ -323,7 +319,7 @@ fn order(mut actions: Vec<Action>, mistakes: &mut Mistakes<'_>) -> Vec<Action> {
         }
         if let Some(&twice) = open.iter().find(|&&one| is_same(action, &before[one])) {
             let text = format!(
-                "{} {} at {}: that was done at {} and is not over; undo it before",
+                "{} {} at {}: the same fault is still active since {}; undo it first",
                 action.verb,
                 action.target,
                 units::shown(action.at_us),

@@ -127,7 +127,7 @@ fn what_is_wrong_is_said_with_its_line() {
         ),
         (
             "[workload]\nio = \"5k\"",
-            "a.toml:2: an io of 5120 bytes is not whole pages",
+            "a.toml:2: an io of 5120 bytes is not a whole number of pages",
         ),
         (
             "[workload]\npolicy = \"fast\"",
@@ -135,7 +135,7 @@ fn what_is_wrong_is_said_with_its_line() {
         ),
         (
             "[expect]\nverdict = \"good\"",
-            "a.toml:2: a verdict that is expected is clean or deadlock",
+            "a.toml:2: the expected verdict must be clean or deadlock",
         ),
         ("[expect]\nstall = 3", "a.toml:2: invalid type"),
     ] {
@@ -148,7 +148,7 @@ fn what_is_wrong_is_said_with_its_line() {
 const WRONG: [(&str, &str); 19] = [
     (
         "do = \"burn\", target = \"node1\"",
-        "there is nothing called `burn` to do; there are cut, slow",
+        "unknown action `burn`; use one of cut, slow",
     ),
     ("do = \"cut\"", "missing field `target`"),
     ("do = \"cut\", target = \"server0\"", "there is no server 0"),
@@ -178,11 +178,11 @@ const WRONG: [(&str, &str); 19] = [
     ),
     (
         "do = \"cut\", target = \"node1\", for = \"0s\"",
-        "it has to last some time",
+        "`for` must be more than 0",
     ),
     (
         "do = \"restart\", target = \"node1\", for = \"1s\"",
-        "`restart` lasts no time",
+        "`restart` has no duration",
     ),
     (
         "do = \"stall-store\", target = \"leader\"",
@@ -198,15 +198,15 @@ const WRONG: [(&str, &str); 19] = [
     ),
     (
         "do = \"heal\", target = \"node1\"",
-        "there was no cut or slow of it before",
+        "there is no active cut or slow to undo",
     ),
     (
         "do = \"resume\", target = \"node1\"",
-        "there was no pause of it before",
+        "there is no active pause to undo",
     ),
     (
         "do = \"release-store\", target = \"node1\"",
-        "there was no stall-store, slow-store or fail-store",
+        "there is no active stall-store, slow-store or fail-store",
     ),
     (
         "do = \"cut\", target = \"node1\", for = \"29s\"",
@@ -249,7 +249,7 @@ fn what_depends_on_the_order_is_looked_at() {
         "do = \"kill\", target = \"node1\"",
     );
     assert!(
-        said.starts_with("a.toml:3: kill node1 at 2s: that was done at 1s"),
+        said.starts_with("a.toml:3: kill node1 at 2s: the same fault is still active since 1s"),
         "{said}"
     );
     let said = two(

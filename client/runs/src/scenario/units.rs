@@ -4,8 +4,9 @@ use glockwork_views::duration::{UNITS, parse_us};
 
 /// Reads `500ms`, `5s`, `2m` or `1h` as microseconds; the number may have a fraction.
 pub(super) fn time(text: &str) -> Result<u64, String> {
-    let wrong =
-        || format!("`{text}` is no time: give a number with a unit, such as 500ms, 5s or 2m");
+    let wrong = || {
+        format!("`{text}` is not a duration: give a number with a unit, such as 500ms, 5s or 2m")
+    };
     parse_us(text).ok_or_else(wrong)
 }
 
@@ -31,7 +32,7 @@ pub(super) fn bytes(text: &str) -> Result<u64, String> {
     let number: Option<u64> = number.parse().ok().filter(|_| plain);
     number
         .and_then(|number| number.checked_mul(1 << shift))
-        .ok_or_else(|| format!("`{text}` is no number of bytes: give one such as 32k or 1m"))
+        .ok_or_else(|| format!("`{text}` is not a size: give one such as 32k or 1m"))
 }
 
 /// Formats a size so that [`bytes()`] reads it back exactly.

@@ -29,7 +29,7 @@ pub enum TlsWhy {
     #[error("cannot read the file: {0}")]
     Read(std::io::Error),
     /// The file is not valid PEM.
-    #[error("the file is not PEM that can be used: {}", pem_cause(.0))]
+    #[error("the file is not PEM, or is damaged: {}", pem_cause(.0))]
     Pem(pem::Error),
     /// The file has no PEM section of the required kind.
     #[error("the file has no {0} in PEM: no -----BEGIN line announces one; name the right file")]
@@ -52,8 +52,8 @@ pub enum TlsWhy {
     },
     /// The other servers would reject the certificate.
     #[error(
-        "the other servers would refuse the certificate {as_what}: {why}; it has to come from an \
-         authority of the file of authorities, for clients and servers, and name the host that is advertised"
+        "the other servers would refuse the certificate {as_what}: {why}; it must be issued by a \
+         trusted authority, for both client and server use, and name the advertised host"
     )]
     Refused {
         /// The role in which it would be rejected.
