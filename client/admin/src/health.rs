@@ -11,8 +11,8 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 /// The health service gives no reason, so this text lists all that our programs can have.
-const NOT_YET: &str = "not yet, or no longer (a lock server has not found its cluster yet or is stopping, \
-                       a fence agent cannot reach its engine); its log says more";
+const NOT_YET: &str = "it is not ready (a lock server has not found its cluster yet or is stopping, a fence agent cannot reach its \
+     engine); see its log";
 
 /// Why a health check failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -37,7 +37,7 @@ pub enum HealthError {
         within: Duration,
     },
     /// The program does not provide the service.
-    #[error("{at} has no service \"{service}\"; leave --service away to ask about all of them")]
+    #[error("{at} has no service \"{service}\"; omit --service to check all services")]
     NoService {
         /// The address that was checked.
         at: String,

@@ -256,5 +256,5 @@ fn unanswered(failures: &[(String, Status)]) -> String {
     } else {
         "give the agent or node --endpoints (GLOCKWORK_ENDPOINTS) that it reaches"
     };
-    format!("no lock server tells who may give orders; {advice}; asked {tried}")
+    format!("no lock server answered the access check; {advice}; asked {tried}")
 }

@@ -123,16 +123,16 @@ fn status(errno: i32) -> Status {
         Errno::TIMEDOUT => {
             Status::unavailable("no lock server has answered the agent; see dlm status")
         }
-        Errno::DEADLK => Status::aborted(
-            "the request was chosen to break a deadlock; give back other locks first",
-        ),
+        Errno::DEADLK => {
+            Status::aborted("the request was chosen to break a deadlock; release other locks first")
+        }
         Errno::STALE => Status::aborted("the lock is lost: the agent has no lock with this ticket"),
         Errno::NOTCONN | Errno::NOENT => lost(),
         Errno::ACCESS | Errno::PERM => Status::permission_denied(
             "this user may not use the lockspace; start the agent with --allow USER=LOCKSPACE, or see its log",
         ),
         Errno::INVAL => Status::invalid_argument(
-            "the lockspace needs a name of 1 to 64 bytes that is no volume's, and the value must fit its value blocks",
+            "the lockspace needs a name of 1 to 64 bytes that no volume uses, and the value must fit its value blocks",
         ),
         errno => Status::resource_exhausted(format!(
             "the agent has reached a limit ({errno}); see its log"

@@ -595,6 +595,6 @@ fn refusal(errno: Errno) -> Reply {
     }
 }
 
-const UNGUARDED: &str = "NOT SAFE FOR SHARED STORAGE: if this machine loses its session, nothing here stops its writing, \
-    and its locks stay until the cluster's fence command or dlm fence confirm vouches for it; start the agent with \
-    --watchdog or --stop-command, unless that fence command powers this machine off";
+const UNGUARDED: &str = "NOT SAFE FOR SHARED STORAGE: if this machine loses its session, nothing here stops its writing, and its locks \
+     stay until the cluster's fence command or dlm fence confirm reports it fenced; start the agent with --watchdog \
+     or --stop-command, unless that fence command powers this machine off";

@@ -84,7 +84,7 @@ fn examine(path: &Path, is_trial: bool) -> Result<Option<PathBuf>, AgentError> {
     let why = if !found.file_type().is_char_device()
         || !class.is_ok_and(|class| class.ends_with("watchdog"))
     {
-        "it is no device of /sys/class/watchdog, so it cannot reset this machine; run modprobe softdog"
+        "it is not listed in /sys/class/watchdog, so it cannot reset this machine; run modprobe softdog"
     } else if says("nowayout", "1\n") {
         "it cannot be stopped; load its driver with nowayout=0"
     } else if says("identity", "Software Watchdog\n") && softdog_only_logs() {
@@ -121,7 +121,7 @@ fn flaw(options: u32, seconds: c_int) -> Option<String> {
     } else if options & MAGIC_CLOSE == 0 {
         "it stops if the agent dies, and then cannot reset this machine".to_owned()
     } else if !(1..=WATCHDOG_SECONDS.cast_signed()).contains(&seconds) {
-        format!("it does not take a timeout of {WATCHDOG_SECONDS} s, so its reset may come late")
+        format!("it does not accept a timeout of {WATCHDOG_SECONDS} s, so its reset may come late")
     } else {
         return None;
     };

@@ -98,7 +98,7 @@ impl Cluster {
         // Server IDs start at 1.
         let place = leader.and_then(|number| usize::try_from(number).ok()?.checked_sub(1));
         let leader = place.and_then(|place| self.processes.get_mut(place));
-        let unknown = || BenchError::Io(io::Error::other("its servers know of no leader"));
+        let unknown = || BenchError::Io(io::Error::other("its servers have no leader"));
         end(leader.ok_or_else(unknown)?);
         Ok(())
     }

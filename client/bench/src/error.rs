@@ -8,9 +8,9 @@ use dlm_locks::{ConnectError, LockError};
 /// Why the benchmark has no result. A failure of another lock service is not an error: that service is left out.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    #[error("the benchmark cannot go on: {0}")]
+    #[error("the benchmark failed: {0}")]
     Io(#[from] io::Error),
-    #[error("{what} needs servers of the benchmark's own; give --start 3")]
+    #[error("{what} needs servers that the benchmark starts itself; add --start 3")]
     NeedsServers { what: String },
     #[error("cannot run {program:?}: {source}")]
     NotStarted { program: String, source: io::Error },

@@ -225,7 +225,9 @@ impl Bench {
             eprintln!("memory, {}", peer.service);
             match peer.hold(LOCKS).await {
                 Ok(bytes) => self.report.add_memory(&peer.service, bytes),
-                Err(error) => eprintln!("{} is left out of it: {error}", peer.service),
+                Err(error) => {
+                    eprintln!("{} is left out of this measurement: {error}", peer.service)
+                }
             }
         }
         Ok(())
@@ -252,7 +254,9 @@ impl Bench {
             eprintln!("failover, {}", peer.service);
             match peer.fail_over(KILLED_AFTER, LASTS).await {
                 Ok(tally) => self.report.add_failover(&peer.service, tally.longest()),
-                Err(error) => eprintln!("{} is left out of it: {error}", peer.service),
+                Err(error) => {
+                    eprintln!("{} is left out of this measurement: {error}", peer.service)
+                }
             }
         }
         Ok(())

@@ -176,7 +176,7 @@ pub(crate) async fn call(to: &Connection, call: Call) -> Result<CallAnswer, Call
         Kind::Replayed(request) => answered(client.replayed(request).await, convert::plain_reply),
         Kind::Map(request) => answered(client.map(request).await, convert::map_reply),
         Kind::Evict(_) | Kind::ConfirmFence(_) | Kind::AddServer(_) | Kind::RemoveServer(_) => Err(
-            CallFailure::Failed("the call is none of a session's".to_owned()),
+            CallFailure::Failed("the call is not a session call".to_owned()),
         ),
     }
 }

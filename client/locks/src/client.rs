@@ -224,7 +224,7 @@ impl Client {
             // The goodbye may stand behind a million unlocks, and a program that exits without it is fenced.
             let before = std::mem::replace(&mut sent, self.counters().operations_sent);
             if sent - before < crate::limits::STEPS_AT_ONCE_MAX as u64 {
-                tracing::debug!(target: "dlm_client::connect", "the cluster did not hear of the end in time");
+                tracing::debug!(target: "dlm_client::connect", "the cluster did not confirm the session's end in time");
                 break;
             }
         }

@@ -468,7 +468,7 @@ impl Driver {
             if let Some(joining) = self.joining.take() {
                 joining.given_up();
             }
-            self.fail("the cluster did not let it in".to_owned());
+            self.fail("the cluster did not admit it".to_owned());
         }
         // A session that has failed must not send a goodbye.
         if self.is_over() || self.end_announced {

@@ -119,10 +119,10 @@ fn parse(endpoint: &str) -> Result<Endpoint, ConnectError> {
         Some(("https", _)) => {
             return Err(refuse(
                 endpoint,
-                "TLS comes with an authority's certificate, not with https",
+                "TLS is enabled by a CA certificate, not by https",
             ));
         }
-        Some((scheme, _)) => return Err(refuse(endpoint, format!("{scheme} is not spoken here"))),
+        Some((scheme, _)) => return Err(refuse(endpoint, format!("{scheme} is not supported"))),
     };
     let authority = authority.strip_suffix('/').unwrap_or(authority);
     let has_port = authority.rsplit_once(':').is_some_and(|(host, port)| {

@@ -18,7 +18,7 @@ const DENIAL: &str = "the certificate of ";
 #[derive(Clone, Debug, Error)]
 pub enum ConnectError {
     /// An endpoint is not a valid address.
-    #[error("\"{endpoint}\" is no endpoint ({why}); give one as 127.0.0.1:7170")]
+    #[error("\"{endpoint}\" is not a valid endpoint ({why}); write it like 127.0.0.1:7170")]
     Endpoint {
         /// The endpoint as it was given.
         endpoint: String,
@@ -27,7 +27,7 @@ pub enum ConnectError {
     },
     /// There are too many endpoints.
     #[error(
-        "{count} endpoints are too many; {ENDPOINTS_MAX} or fewer do, whoever answers knows the others"
+        "{count} endpoints are too many; give at most {ENDPOINTS_MAX}, since any server knows the others"
     )]
     Endpoints {
         /// How many were given.
@@ -40,14 +40,14 @@ pub enum ConnectError {
     #[error(
         "{}{why}{}",
         if why.starts_with(DENIAL) { "" } else { "TLS is not possible: " },
-        advice(why, "; give files in PEM that can be read")
+        advice(why, "; give readable PEM files")
     )]
     Tls {
         /// The defect, or the server's denial.
         why: String,
     },
     /// The operating system refused a resource that a session needs.
-    #[error("the system does not give what a session needs: {why}; raise the limit on open files")]
+    #[error("cannot get the system resources for a session: {why}; raise the limit on open files")]
     System {
         /// The system's error message.
         why: String,
@@ -63,7 +63,7 @@ pub enum ConnectError {
     },
     /// A server can be reached, but none admitted the client in time.
     #[error(
-        "no lock server let us in within {} s: {tried}; are most of the servers down, or overloaded?",
+        "no lock server admitted the session within {} s: {tried}; are most of the servers down, or overloaded?",
         CONNECT_MAX.as_secs()
     )]
     Silent {
@@ -129,12 +129,11 @@ pub struct SessionLost {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LockError {
     /// A try would have had to wait.
-    #[error("somebody else holds the lock in the way; try again later, or wait for it")]
+    #[error("another holder has a conflicting lock; try again later, or wait for it")]
     TryFailed,
     /// The request was ended to break a deadlock. A new lock is not held; a conversion keeps its old mode.
     #[error(
-        "others wait for what this session holds, and it for them, so this wait was ended; let go of \
-         what is held, and ask again"
+        "the request was cancelled to break a deadlock; release the locks that you hold, and try again"
     )]
     Deadlock,
     /// The lock was released because its lockspace was left or its task has ended.
@@ -158,7 +157,7 @@ pub enum LockError {
     #[error("the lockspace has glocks that were not released; release all of them first")]
     GlocksInUse,
     /// The server refused the operation.
-    #[error("the lock server refused it: {0}")]
+    #[error("the lock server refused the request: {0}")]
     Refused(Refusal),
     /// The lockspace's name is invalid.
     #[error("the lockspace's name is invalid: {0}")]
@@ -168,17 +167,18 @@ pub enum LockError {
     #[error("{}", not_opened(.0))]
     LockspaceRefused(CommandRefusal),
     /// The cluster refused the report of a replayed journal.
-    #[error("the replay is not taken: {0}; leave that journal alone")]
+    #[error("the cluster refused the replay report: {0}; do not touch that journal")]
     ReplayRefused(CommandRefusal),
     /// [`OPERATIONS_QUEUED_MAX`] operations are waiting to be sent.
     #[error(
-        "{OPERATIONS_QUEUED_MAX} operations queue for the session already; this process has no time for them, try again later"
+        "{OPERATIONS_QUEUED_MAX} operations are already queued for the session; this process is overloaded, try \
+         again later"
     )]
     QueueFull,
     /// [`OPERATIONS_IN_FLIGHT_MAX`] operations are unanswered, including those that wait for locks.
     #[error(
-        "{OPERATIONS_IN_FLIGHT_MAX} operations of this session wait for their answers already; let some \
-         of them end, or drop them"
+        "{OPERATIONS_IN_FLIGHT_MAX} operations of this session are already waiting for answers; wait for some of \
+         them, or drop them"
     )]
     InFlight,
     /// A limit of this client is reached.
@@ -196,7 +196,7 @@ pub enum LockError {
 
 fn not_opened(why: &CommandRefusal) -> String {
     if *why != CommandRefusal::NotYours {
-        return format!("the lockspace is not opened or left: {why}");
+        return format!("cannot open or leave the lockspace: {why}");
     }
     "the certificate may not open this lockspace; it needs a rule [[access]] in the servers' files with the lockspace \
      in `lockspaces` and, to be fenced there, the session's name in `sessions`".into()

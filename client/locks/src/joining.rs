@@ -59,7 +59,9 @@ impl Joining {
                 match other {
                     Err(_) => "it did not answer in time".to_owned(),
                     Ok(CallAnswer::NotLeader(None)) => "it knows of no leader".to_owned(),
-                    Ok(CallAnswer::NotLeader(Some(leader))) => format!("{leader} leads, it says"),
+                    Ok(CallAnswer::NotLeader(Some(leader))) => {
+                        format!("it names {leader} as the leader")
+                    }
                     Ok(CallAnswer::Refused(why)) => why.to_string(),
                     Ok(_) => return,
                 }

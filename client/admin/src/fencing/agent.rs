@@ -67,21 +67,21 @@ pub enum FenceError {
     Engine(#[from] EngineError),
     /// No container is labelled with the session's name.
     #[error(
-        "no container has the label {NODE_LABEL}={name}; see that it is down and say dlm fence confirm, or let the \
-         lease be enough with --others lease"
+        "no container has the label {NODE_LABEL}={name}; make sure that the node is down and run dlm fence confirm, \
+         or rely on the lease with --others lease"
     )]
     NoContainer {
         /// The session's name.
         name: String,
     },
     /// Too many orders are queued.
-    #[error("{ORDERS_MAX} sessions wait for their fence already; ask again later")]
+    #[error("{ORDERS_MAX} sessions are already waiting to be fenced; try again later")]
     Busy,
     /// The agent is shutting down.
-    #[error("the fence agent stops; ask again when it runs")]
+    #[error("the fence agent is stopping; try again when it is back")]
     Stops,
     /// A killed process did not exit in time.
-    #[error("container {container} was killed and runs on for {} s; look at its host", GONE_MAX.as_secs())]
+    #[error("container {container} was killed but still runs after {} s; check its host", GONE_MAX.as_secs())]
     RunsOn {
         /// The container's name.
         container: String,
@@ -266,8 +266,8 @@ impl Agent {
     async fn start(&self, containers: Vec<Container>) {
         for Container { id, name, .. } in containers {
             let said = match self.engine.start(&id).await {
-                Ok(()) => format!("container {name} is started again"),
-                Err(error) => format!("container {name} is not started again: {error}"),
+                Ok(()) => format!("container {name} was restarted"),
+                Err(error) => format!("cannot restart container {name}: {error}"),
             };
             (self.config.tell)(&said);
         }

@@ -41,7 +41,7 @@ pub enum AskError {
         why: String,
     },
     /// The reply is malformed.
-    #[error("the fence agent's answer means nothing: {why}; is it newer?")]
+    #[error("cannot decode the fence agent's answer: {why}; is the agent a newer version?")]
     Answer {
         /// The decoding error.
         why: WireError,

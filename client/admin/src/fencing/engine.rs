@@ -48,9 +48,7 @@ pub enum EngineError {
         why: String,
     },
     /// The response is malformed.
-    #[error(
-        "the container engine's answer means nothing: {why}; is it another version of the API?"
-    )]
+    #[error("cannot decode the container engine's answer: {why}; does it use another API version?")]
     Answer {
         /// The decoding error.
         why: String,

@@ -32,12 +32,10 @@ pub enum AgentServiceError {
         source: io::Error,
     },
     /// The TLS configuration is incomplete.
-    #[error(
-        "the agent cannot be reached over TLS: {0}; it takes --tls-ca, --tls-cert and --tls-key"
-    )]
+    #[error("cannot set up TLS for the agent: {0}; check --tls-ca, --tls-cert and --tls-key")]
     Tls(String),
     /// The gRPC server failed.
-    #[error("nobody can ask any more: {0}")]
+    #[error("the fence agent's listener failed: {0}; restart the agent")]
     Broken(String),
 }
 

@@ -103,7 +103,8 @@ where
                 return Err(InspectError::Refused { endpoint, why });
             }
             CallOutcome::Leader(_) if Instant::now() >= until => {
-                let why = "no server leads; start more of them, or mend the network".into();
+                let why =
+                    "the cluster has no leader; start more servers, or check the network".into();
                 return Err(InspectError::Refused { endpoint, why });
             }
             CallOutcome::Leader(Some(leader)) => there = at(servers, leader.as_str()),

@@ -37,7 +37,7 @@ pub enum InspectError {
         endpoint: String,
     },
     /// The peer does not support the request. It is another program or an older server.
-    #[error("what listens at {endpoint} is no lock server of this version ({why}); upgrade it")]
+    #[error("the program at {endpoint} is not a lock server of this version ({why}); upgrade it")]
     Unknown {
         /// The server's address.
         endpoint: String,
@@ -61,7 +61,9 @@ pub enum InspectError {
         why: String,
     },
     /// The reply is malformed.
-    #[error("the answer of the lock server at {endpoint} means nothing: {why}; is it newer?")]
+    #[error(
+        "cannot decode the answer of the lock server at {endpoint}: {why}; is it a newer version?"
+    )]
     Answer {
         /// The server's address.
         endpoint: String,

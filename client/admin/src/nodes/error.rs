@@ -9,13 +9,13 @@ use tonic::Status;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OrderError {
     /// Another run is in progress.
-    #[error("it is busy with run {run}; stop that, or wait for its end")]
+    #[error("the node is busy with run {run}; stop that run, or wait until it ends")]
     Busy {
         /// The id of that run.
         run: u64,
     },
     /// The run has not been prepared.
-    #[error("it has no run {run}; prepare it first")]
+    #[error("the node has no run {run}; prepare it first")]
     NoRun {
         /// The requested run's id.
         run: u64,
@@ -27,10 +27,10 @@ pub enum OrderError {
     #[error("{0}")]
     Failed(String),
     /// The node was started without quotas.
-    #[error("it was started with --quota off; start it with --quota account, or on")]
+    #[error("the node was started with --quota off; start it with --quota account or --quota on")]
     NoQuotas,
     /// The node was started without `--allow-faults`.
-    #[error("it was started without --allow-faults, and does not fail on request")]
+    #[error("the node was started without --allow-faults, so it refuses injected faults")]
     NotAllowed,
 }
 
@@ -60,11 +60,9 @@ pub enum NodeServiceError {
         source: io::Error,
     },
     /// The TLS configuration is incomplete.
-    #[error(
-        "the node cannot be reached over TLS: {0}; it takes --tls-ca, --tls-cert and --tls-key"
-    )]
+    #[error("cannot set up TLS for the node: {0}; check --tls-ca, --tls-cert and --tls-key")]
     Tls(String),
     /// The gRPC server failed.
-    #[error("nobody can give orders any more: {0}")]
+    #[error("the node's listener for orders failed: {0}; restart the node")]
     Broken(String),
 }

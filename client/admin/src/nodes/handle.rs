@@ -55,7 +55,7 @@ pub enum NodeCallError {
         why: String,
     },
     /// The reply is malformed.
-    #[error("the answer of {node} means nothing: {why}; is it newer?")]
+    #[error("cannot decode the answer of {node}: {why}; is it a newer version?")]
     Answer {
         /// The node's name.
         node: String,

@@ -85,7 +85,7 @@ impl Daemons {
         let log = fs::read(self.log(number)).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let last = log.lines().rev().find(|line| !line.trim().is_empty());
-        last.unwrap_or("it ended without a word").to_owned()
+        last.unwrap_or("it exited without output").to_owned()
     }
 
     /// Sends SIGKILL to one server.

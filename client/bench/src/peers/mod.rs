@@ -111,7 +111,7 @@ pub(crate) fn installed(kinds: &[Kind]) -> Vec<Installed> {
         }));
     }
     if all.is_empty() && !kinds.is_empty() {
-        eprintln!("no other lock service is installed, so there is nothing beside glockwork");
+        eprintln!("no other lock service is installed, so only glockwork is measured");
     }
     all
 }
@@ -236,7 +236,7 @@ impl Peer {
                 Clients::Zookeeper(all) => all[0].hold(locks).await,
             }
         };
-        let late = || io::Error::other("it does not grant them in time");
+        let late = || io::Error::other("the service did not grant the locks in time");
         timeout(HELD_MAX, held).await.map_err(|_| late())??;
         Ok(self.memory().await?.saturating_sub(before))
     }
@@ -272,7 +272,7 @@ impl Peer {
             self.daemons.kill(self.leader);
         };
         let both = async { tokio::join!(work, killed) };
-        let late = || io::Error::other("its clients find no server that serves");
+        let late = || io::Error::other("its clients find no working server");
         let (tally, ()) = timeout(lasts + LATE_MAX, both).await.map_err(|_| late())?;
         tally
     }

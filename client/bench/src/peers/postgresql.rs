@@ -131,7 +131,7 @@ fn owner() -> io::Result<Option<(u32, u32)>> {
     };
     let owner = numbers("postgres").or_else(|| numbers("nobody"));
     owner.map(Some).ok_or_else(|| {
-        io::Error::other("it is not for root, and there is neither a user postgres nor nobody")
+        io::Error::other("PostgreSQL does not run as root, and neither the user postgres nor the user nobody exists")
     })
 }
 

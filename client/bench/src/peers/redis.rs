@@ -130,14 +130,14 @@ impl InOrder for Client {
         self.answered += 1;
         match self.answer().await? {
             b"+OK" => Ok((name, self.answered)),
-            _ => Err(io::Error::other("somebody else has the lock")),
+            _ => Err(io::Error::other("another client holds the lock")),
         }
     }
 
     async fn unlocked(&mut self) -> io::Result<()> {
         match self.answer().await? {
             b":1" => Ok(()),
-            _ => Err(io::Error::other("the lock ran out while it was held")),
+            _ => Err(io::Error::other("the lock expired while it was held")),
         }
     }
 

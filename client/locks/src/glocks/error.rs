@@ -13,10 +13,10 @@ use crate::session::NoRoom;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum GlockError {
     /// A try request would have had to wait.
-    #[error("somebody else holds the glock; release what you hold, or wait for it")]
+    #[error("another holder has the glock; release what you hold, or wait for it")]
     TryFailed,
     /// The glock was not granted within the given time.
-    #[error("the glock was not to be had in time; release what you hold, and try again")]
+    #[error("the glock was not granted in time; release what you hold, and try again")]
     TimedOut,
     /// This holder cannot set the glock's value.
     #[error(
@@ -42,10 +42,10 @@ pub enum GlockError {
         owner: Owner,
     },
     /// The requested state was UN.
-    #[error("a glock is not held in state UN; ask for SH, DF or EX")]
+    #[error("a glock cannot be held in state UN; ask for SH, DF or EX")]
     Unlocked,
     /// The object could not be read in.
-    #[error("the object could not be read in: {0}")]
+    #[error("cannot load the glock's object: {0}")]
     Io(String),
     /// A limit of this client is reached.
     #[error("there are {max} {what} already; release some, or try again later")]
@@ -56,10 +56,10 @@ pub enum GlockError {
         max: usize,
     },
     /// The server did not accept the request.
-    #[error("the lock server refused it: {0}")]
+    #[error("the lock server refused the request: {0}")]
     Refused(Refusal),
     /// [`super::Glocks::release_all`] was called.
-    #[error("the glocks were all released; make a new table of them")]
+    #[error("the glocks were all released; create a new glock table")]
     Closed,
 }
 

@@ -174,7 +174,7 @@ impl Cli {
         match &self.tls_ca {
             Some(ca) => Ok(servers.with_tls(Tls::read(ca, identity)?)),
             None if identity.is_none() => Ok(servers),
-            None => usage("--tls-cert takes --tls-ca, by which the servers are known"),
+            None => usage("--tls-cert needs --tls-ca to verify the servers"),
         }
     }
 }

@@ -30,8 +30,8 @@ pub(crate) enum CommandError {
     #[error(transparent)]
     Agent(#[from] AgentDoorError),
     #[error(
-        "others can reach {listen}, and in plain text whoever does can have nodes stopped; set up TLS with \
-         --tls-ca, --tls-cert and --tls-key, or allow it with --insecure"
+        "others can reach {listen}, and without TLS any of them can fence nodes; set up TLS with --tls-ca, \
+         --tls-cert and --tls-key, or allow it with --insecure"
     )]
     PlainAgent { listen: SocketAddr },
     #[error(transparent)]
@@ -48,23 +48,27 @@ pub(crate) enum CommandError {
     File { path: PathBuf, source: io::Error },
     #[error("cannot write {}: {source}; name another directory with --tree", path.display())]
     Tree { path: PathBuf, source: io::Error },
-    #[error("no lockspace \"{name}\" is open; dlm lockspaces lists those that are")]
+    #[error("no lockspace \"{name}\" is open; dlm lockspaces lists the open ones")]
     NoLockspace { name: String },
     #[error("no lockspace is open, so there is nothing to write")]
     NoLockspaces,
-    #[error("a file is of one lockspace, and these are open: {names}; name one with --lockspace")]
+    #[error(
+        "a dump file covers one lockspace, but several are open: {names}; name one with --lockspace"
+    )]
     SeveralLockspaces { names: String },
-    #[error("there is no session \"{wanted}\"; dlm status lists those that there are")]
+    #[error("there is no session \"{wanted}\"; dlm status lists the sessions")]
     NoSession { wanted: String },
-    #[error("\"{wanted}\" fits several sessions: {sessions}; give the number of one")]
+    #[error("\"{wanted}\" matches several sessions: {sessions}; give the number of one")]
     SeveralSessions { wanted: String, sessions: String },
-    #[error("there is no command \"{name}\"; dlm --help lists those that there are")]
+    #[error("there is no command \"{name}\"; dlm --help lists the commands")]
     NoCommand { name: String },
     #[error("{why}")]
     SeveralVolumes { why: String },
-    #[error("not every server took it: {servers}; send it again, or dlm fault heal")]
+    #[error(
+        "not every server applied the change: {servers}; repeat the command, or run dlm fault heal"
+    )]
     FaultMissed { servers: String },
-    #[error("there is no node \"{wanted}\"; there are: {there}")]
+    #[error("there is no node \"{wanted}\"; known nodes: {there}")]
     NoNode { wanted: String, there: String },
     #[error(transparent)]
     Node(#[from] NodeCallError),
@@ -90,8 +94,8 @@ pub(crate) enum CommandError {
     #[error("the lock \"{name}\" is held by others; try again later, or wait longer")]
     NotAvailable { name: String },
     #[error(
-        "the lock \"{name}\" could not be had within {limit:?}: no lock server at {servers} served the \
-         request; try again later, or see with dlm status whether most of the servers are up"
+        "the lock \"{name}\" could not be acquired within {limit:?}: no lock server at {servers} served the request; \
+         try again later, or check with dlm status whether most of the servers are up"
     )]
     NotAnswered {
         name: String,
@@ -101,24 +105,22 @@ pub(crate) enum CommandError {
     #[error("the lock's name is empty; give a name, or set the variable that was to hold it")]
     EmptyName,
     #[error(
-        "the lock was lost, and what ran under it was ended: the session with the lock server at \
-         {servers} is over: {why}"
+        "the lock was lost, and the command was stopped: the session with the lock server at {servers} is over: {why}"
     )]
     Lost { servers: String, why: String },
     #[error(
-        "dlm was stopped for so long that the lock may have been lost, and what ran under it was ended; \
-         do not suspend it"
+        "dlm was stopped for so long that the lock may have been lost, and the command was stopped; do not suspend it"
     )]
     Silent,
     #[error(
-        "the lock was about to be lost, and what ran under it was ended: the session with the lock server \
-         at {servers} could not be renewed; look for a network or servers that are down"
+        "the lock was about to be lost, and the command was stopped: the session with the lock server at {servers} \
+         could not be renewed; check the network and the servers"
     )]
     NotRenewed { servers: String },
-    #[error("cannot run {program:?}: {source}; name a program that can be run")]
+    #[error("cannot run {program:?}: {source}; name an executable program")]
     NotStarted { program: String, source: io::Error },
     #[error(
-        "cannot start the watchdog of the command: {0}; is /proc there, and room for a process?"
+        "cannot start the watchdog of the command: {0}; check that /proc is mounted, and the limit on processes"
     )]
     Watchdog(io::Error),
     #[error(
@@ -184,13 +186,13 @@ mod tests {
         let (what, program) = ("memory".into(), "dlm-server".into());
         let source = io::ErrorKind::NotFound.into();
         for (error, end, status) in [
-            (BenchError::NeedsServers { what }, "give --start 3", 2),
+            (BenchError::NeedsServers { what }, "add --start 3", 2),
             (
                 BenchError::NotStarted { program, source },
-                "name a program that can be run",
+                "name an executable program",
                 1,
             ),
-            (io::Error::other("why").into(), "cannot go on: why", 1),
+            (io::Error::other("why").into(), "failed: why", 1),
         ] {
             let error = CommandError::from(error);
             assert!(error.to_string().ends_with(end), "{error}");

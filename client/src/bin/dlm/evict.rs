@@ -22,8 +22,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &EvictArguments) -> Result
     inspect::evict(servers, session.session).await?;
     let (name, number) = (&session.name, session.session);
     let said = format!(
-        "{name} ({number}) is dead. What it holds stays until it is fenced; dlm status says what that waits \
-         for.\n"
+        "{name} ({number}) is dead. Its locks stay until it is fenced; dlm status shows the progress.\n"
     );
     output::write(None, &said)
 }

@@ -142,11 +142,11 @@ fn link(text: &str) -> Result<Link, String> {
         to: member(to)?,
     };
     if link.from == link.to {
-        return Err("give two members that differ".into());
+        return Err("give two different members".into());
     }
     let is_server = |member: &Member| matches!(member, Member::Server(_));
     if !is_server(&link.from) && !is_server(&link.to) {
-        return Err("sessions do not talk to each other; one of the two is a server".into());
+        return Err("sessions do not talk to each other; one of the two must be a server".into());
     }
     Ok(link)
 }

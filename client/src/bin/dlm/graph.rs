@@ -98,7 +98,7 @@ impl PartialGraph {
 
 fn complain(complaints: &[String]) {
     for complaint in complaints {
-        warning::say(format_args!("not all is shown: {complaint}"));
+        warning::say(format_args!("the output is incomplete: {complaint}"));
     }
 }
 
@@ -126,7 +126,7 @@ pub(crate) async fn run(
     let picture = matches!(arguments.format(), Format::Dot | Format::Svg);
     if picture && arguments.output.is_none() {
         return Err(CommandError::Usage(
-            "pictures one after another are no picture; with --watch name a file with --output",
+            "--watch cannot write a series of images to standard output; name a file with --output",
         ));
     }
     until_interrupted(arguments.watch(servers, every)).await

@@ -136,14 +136,10 @@ fn text(object: &Object, history: &History, read: SystemTime) -> String {
     let (server, slot, epoch) = (history.server.0, history.slot.number(), history.epoch.0);
     let mut text = format!("{object}: slot {slot}, epoch {epoch}, at server {server}\n");
     if history.dropped > 0 {
-        let _ = writeln!(
-            text,
-            "{} events before these are forgotten",
-            history.dropped
-        );
+        let _ = writeln!(text, "{} earlier events were discarded", history.dropped);
     }
     if history.events.is_empty() {
-        text.push_str("Nothing is remembered of it.\n");
+        text.push_str("No events are recorded.\n");
         return text;
     }
     let _ = writeln!(text, "{}", events::HEADER);

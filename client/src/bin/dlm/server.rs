@@ -81,8 +81,8 @@ pub(crate) async fn run(
         }) => {
             inspect::add_server(servers, *server, peer_endpoint).await?;
             let said = format!(
-                "Server {server} is added; it gets the log, a vote and its share of the slots. dlm status \
-                 shows how far it is.\n"
+                "Server {server} is added; it gets the log, a vote and its share of the slots. dlm status shows the \
+                 progress.\n"
             );
             output::write(None, &said)
         }

@@ -13,6 +13,6 @@ pub(crate) fn say(what: impl Display) {
 /// Prints one warning for each gap in a view's coverage.
 pub(crate) fn incomplete(coverage: &Coverage) {
     for complaint in coverage.complaints() {
-        say(format_args!("not all is shown: {complaint}"));
+        say(format_args!("the output is incomplete: {complaint}"));
     }
 }

@@ -104,21 +104,21 @@ fn write_lines(news: &News, now: SystemTime, to: &mut String) -> std::fmt::Resul
     let heard = match news {
         News::Heard(heard) => heard,
         News::Lost { endpoint, why } => {
-            return writeln!(to, "* {endpoint} is not heard any more: {why}");
+            return writeln!(to, "* lost the connection to {endpoint}: {why}");
         }
         News::Back { endpoint, after } => {
             let away = time(microseconds(*after));
             return writeln!(
                 to,
-                "* {endpoint} is heard; what happened in {away} was missed"
+                "* connected to {endpoint}; the events of the last {away} were missed"
             );
         }
     };
     for complaint in heard.coverage.iter().flat_map(Coverage::complaints) {
-        writeln!(to, "* not all is heard: {complaint}")?;
+        writeln!(to, "* some events are missing: {complaint}")?;
     }
     if heard.coverage.as_ref().is_some_and(Coverage::is_whole) {
-        writeln!(to, "* all servers are heard")?;
+        writeln!(to, "* all servers are reporting")?;
     }
     for event in &heard.events {
         writeln!(to, "{}", events::line(event, now))?;

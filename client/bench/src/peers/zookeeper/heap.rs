@@ -27,7 +27,7 @@ pub(in crate::peers) async fn live_heap(process: u32, log: &Path) -> io::Result<
         }
         sleep(Duration::from_millis(20)).await;
     }
-    Err(io::Error::other("it does not say what it keeps"))
+    Err(io::Error::other("ZooKeeper does not report its heap size"))
 }
 
 /// Parses the bytes from the histogram's last line: `Total`, objects, bytes.

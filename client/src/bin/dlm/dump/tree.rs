@@ -165,8 +165,7 @@ pub(super) fn write_glocks(page: &NodeGlocks, to: &mut String) {
     if page.silent {
         let (name, number, lockspace) = (&page.session_name, page.session, &page.lockspace);
         warning::say(format_args!(
-            "{name} (session {number}) does not say what glocks it has in {lockspace}; \
-             is it stopped, or older?"
+            "{name} (session {number}) did not report its glocks in {lockspace}; is it stopped, or an older version?"
         ));
     }
 }

@@ -57,6 +57,6 @@ async fn confirm(servers: &Servers, arguments: &ConfirmArguments) -> Result<(), 
     let session = purge::find(&arguments.node, &status.sessions)?;
     inspect::confirm_fence(servers, session.session).await?;
     let (name, number) = (&session.name, session.session);
-    let said = format!("{name} ({number}) is fenced, and its locks are given away.\n");
+    let said = format!("{name} ({number}) is fenced, and its locks are released.\n");
     output::write(None, &said)
 }

@@ -79,7 +79,7 @@ impl Caller {
             tokio::select! {
                 signal = self.signals.next() => match signal {
                     // Nobody would renew the session.
-                    Signal::TSTP => warning::say("without a terminal dlm lock is not suspended; it goes on"),
+                    Signal::TSTP => warning::say("dlm lock cannot be suspended without a terminal; it keeps running"),
                     signal => return Order::Signal(signal),
                 },
                 order = order_of(&mut self.front) => return order,

@@ -102,7 +102,7 @@ async fn hold(
         CommandOutcome::Lost => {
             let why = match guard.unlock().await {
                 Err(error) => reason(&error),
-                Ok(()) => "it is not known why".into(),
+                Ok(()) => "the reason is unknown".into(),
             };
             let servers = servers.to_string();
             Err(CommandError::Lost { servers, why })

@@ -147,7 +147,7 @@ impl Model {
         match feed {
             Feed::News(News::Heard(heard)) => self.hear(now_us, heard),
             Feed::News(News::Lost { endpoint, why }) => {
-                self.not_heard = Some(format!("{endpoint} is not heard any more: {why}"));
+                self.not_heard = Some(format!("lost the connection to {endpoint}: {why}"));
             }
             Feed::News(News::Back { .. }) => self.not_heard = None,
             Feed::NotHeard(why) => self.not_heard = Some(why),

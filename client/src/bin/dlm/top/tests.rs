@@ -221,7 +221,7 @@ fn what_is_missing_is_said() {
     model.learn(now, Feed::NotLooked("nobody answers".into()));
     let text = shown(&model, now);
     assert!(
-        text.contains("10.0.0.1:7170 is not heard any more: it stopped"),
+        text.contains("lost the connection to 10.0.0.1:7170: it stopped"),
         "{text}"
     );
     assert!(

@@ -232,7 +232,7 @@ fn micros(time: Duration) -> u64 {
 }
 
 fn unknown() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "a message that means nothing")
+    io::Error::new(io::ErrorKind::InvalidData, "an invalid message")
 }
 
 /// Sends the command's standard input, with the first order.

@@ -49,7 +49,7 @@ pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let _ = rustix::thread::set_name(c"dlm-watchdog");
     let group = arguments.next().and_then(|group| terminal::pid(&group));
     let (Some(group), Some(program)) = (group, arguments.next()) else {
-        eprintln!("{NAME}: this is a part of dlm lock, and not to be started by itself");
+        eprintln!("{NAME}: this is a part of dlm lock; do not start it directly");
         return ExitCode::from(2);
     };
     let mut command = Command::new(program);
