@@ -45,8 +45,8 @@ pub enum Access {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AccessError {
     #[error(
-        "the certificate of {name:?} gives no access to lockspace {lockspace:?}; \
-         a rule [[access]] with lockspaces = [{lockspace:?}] in the servers' files can"
+        "the certificate of {name:?} gives no access to lockspace {lockspace:?}; it needs a rule [[access]] with \
+         lockspaces = [{lockspace:?}] in the servers' files"
     )]
     Lockspace {
         /// The name in the certificate.
@@ -55,8 +55,8 @@ pub enum AccessError {
     },
     /// The action needs operator rights.
     #[error(
-        "the certificate of {name:?} does not allow to {what}; \
-         a rule [[access]] with admin = true in the servers' files can"
+        "the certificate of {name:?} may not {what}; it needs a rule [[access]] with admin = true in the servers' \
+         files"
     )]
     Operator {
         /// The name in the certificate.
@@ -66,8 +66,8 @@ pub enum AccessError {
     },
     /// Only servers may make this call.
     #[error(
-        "the certificate of {name:?} is not that of a server of the cluster; \
-         its name has to be among `servers` in the servers' files"
+        "the certificate of {name:?} is not that of a server of the cluster; its name must be among `servers` in the \
+         servers' files"
     )]
     Server {
         /// The name in the certificate.
@@ -75,7 +75,7 @@ pub enum AccessError {
     },
     /// The certificate is missing or cannot be parsed.
     #[error(
-        "the connection has no certificate that can be read; connect with one of the authority"
+        "the connection has no readable certificate; connect with one that the cluster's CA issued"
     )]
     NoCertificate,
 }

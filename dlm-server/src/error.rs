@@ -20,21 +20,21 @@ use crate::storage::StorageError;
 #[derive(Debug, Error)]
 pub enum EngineError {
     /// A write that must be durable has failed.
-    #[error("the server stops, since it cannot keep what it agrees to: {0}")]
+    #[error("the server is stopping because it cannot write its state to disk: {0}")]
     Disk(#[from] StorageError),
 }
 
 /// The loop has ended because the server is stopping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the lock server is stopping; ask another one, or again when it is back")]
+#[error("the lock server is stopping; try another one, or try again when it is back")]
 pub(crate) struct Stopping;
 
 /// Why the server failed to start, or stopped serving.
 #[derive(Debug, Error)]
 pub enum ServeError {
     #[error(
-        "cannot listen on {addr}: another program listens there, a lock server perhaps; \
-         stop it, or give another address with --listen"
+        "cannot listen on {addr}: another program listens there, perhaps a lock server; stop it, or give another \
+         address with --listen"
     )]
     AddressInUse { addr: SocketAddr },
     /// The address is not local, or binding it is not permitted.
@@ -55,7 +55,7 @@ pub enum ServeError {
     #[error("cannot start the server's runtime: {0}; raise the limits on threads and open files")]
     Runtime(io::Error),
     /// An invariant was violated. Continuing could give two sessions the same lock.
-    #[error("the server found itself broken (the log says how) and stopped; start it again")]
+    #[error("the server stopped after an internal error (see the log); start it again")]
     Broken,
     /// The data directory is another server's.
     #[error(
@@ -98,7 +98,7 @@ impl ServeError {
 pub(crate) enum LinkError {
     #[error(transparent)]
     Wire(#[from] WireError),
-    #[error("a frame is longer than {FRAME_BYTES_MAX} bytes; send what it says in several")]
+    #[error("a frame is longer than {FRAME_BYTES_MAX} bytes; split it into several frames")]
     FrameTooLong,
     #[error("a frame does not parse as glockwork.v1.ToServerFrame ({0})")]
     FrameGarbled(String),
@@ -138,18 +138,22 @@ impl From<LinkError> for Status {
 /// Why an inspection or administration request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LookError {
-    #[error("no lockspace \"{0}\" is open; ask for the status to see those that are")]
+    #[error("no lockspace \"{0}\" is open; dlm status lists the existing ones")]
     NoSuchLockspace(String),
-    #[error("there is no session {0}; ask for the status to see those that are")]
+    #[error("there is no session {0}; dlm status lists the existing ones")]
     NoSuchSession(u64),
     /// The session's locks are released when it is fenced.
-    #[error("session {0} is dead; its locks go when it is fenced, which dlm status shows")]
+    #[error(
+        "session {0} is dead; its locks are released when it is fenced, which dlm status shows"
+    )]
     SessionDead(u64),
     /// Too many concurrent inspection requests.
-    #[error("too many are looking at this server at once; ask another one, or again in a moment")]
+    #[error("this server is handling too many queries; try another one, or try again in a moment")]
     Looks,
     /// Too many concurrent watches.
-    #[error("{WATCHES_MAX} watch this server already; ask another one, or end one of those")]
+    #[error(
+        "this server already has {WATCHES_MAX} watchers; try another server, or stop a watcher"
+    )]
     Watches,
     /// The resource's slot has no master, or the queried server is not its master.
     #[error("slot {slot} of the resource is not served there now; ask again in a moment")]
@@ -172,7 +176,7 @@ pub enum LookError {
     Wire(#[from] WireError),
     #[error("the lock server is stopping; ask again when it is back")]
     Stopping,
-    #[error("the server has not found its cluster yet; ask another one, or again later")]
+    #[error("the server has not found its cluster yet; try another one, or try again later")]
     Starting,
 }
 

@@ -120,9 +120,9 @@ fn force_single(arguments: &ForceSingle) -> ExitCode {
     let dir = &arguments.data;
     if !arguments.yes {
         eprintln!(
-            "dlm-server: this makes another cluster of {}, may lose what the old one agreed on, and cannot be \
-             undone; see that no other server of it runs or ever will with its old storage, wait for a session's \
-             lease, and say it again with --yes",
+            "dlm-server: this makes a new cluster from {}, may lose committed changes, and cannot be undone; make \
+             sure that no other server of the old cluster runs or ever will with its old storage, wait for one \
+             session lease, and repeat the command with --yes",
             dir.display()
         );
         return ExitCode::from(USAGE);

@@ -147,7 +147,7 @@ pub(crate) fn check_among_servers(
     let host = certified_host(endpoint.as_str());
     let as_what = format!("of a server at {host}");
     let name = ServerName::try_from(host).map_err(|_| {
-        let why = rustls::Error::General("that is no name of a host".into());
+        let why = rustls::Error::General("the host name is invalid".into());
         refused(as_what.clone(), why)
     })?;
     let as_server =

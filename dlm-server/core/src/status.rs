@@ -69,17 +69,17 @@ impl Refusal {
         match self {
             Self::NameLength => "a resource name has at most 64 bytes",
             Self::ValueLength => "the value is longer than the lockspace's value blocks",
-            Self::Flags => "these flags do not go together or not with this operation",
+            Self::Flags => "these flags conflict with each other or with this operation",
             Self::LockIdInUse => "the lock id is in use in this session; choose another",
             Self::NoSuchLock => "this session has no lock of that id",
             Self::NoSuchOrphan => "this session has no orphan of that name",
             Self::OrphanMode => "the orphan of that name is held in another mode; ask for that one",
             Self::NoSuchLockspace => "open the lockspace in this session first",
             Self::Busy => "the lock has an operation in progress; wait for its answer or cancel it",
-            Self::AlreadyCancelled => "the lock was cancelled before; nothing of it waits",
-            Self::LocksPerSession => "the session has as many locks as it may; unlock some",
+            Self::AlreadyCancelled => "the lock was already cancelled, and has no waiting request",
+            Self::LocksPerSession => "the session has reached its limit of locks; unlock some",
             Self::QueueLength => "too many locks queue on this resource; try again later",
-            Self::Resources => "the server holds as many resources as it may; try again later",
+            Self::Resources => "the server has reached its limit of resources; try again later",
             Self::NoSuchSession => "the session is not known to the server; join again",
         }
     }

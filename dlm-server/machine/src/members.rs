@@ -69,7 +69,7 @@ pub enum MemberChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ChangeRefusal {
     /// The number 0 is reserved for "no server".
-    #[error("0 is not a server's number; count servers from 1")]
+    #[error("0 is not a valid server number; numbers start at 1")]
     Zero,
     #[error("the server is a member already; remove it first if its storage is new")]
     Member,
@@ -83,7 +83,7 @@ pub enum ChangeRefusal {
     )]
     Full,
     /// Without a voter the cluster could commit nothing.
-    #[error("it is the last server with a vote; give another one a vote first")]
+    #[error("the server is the last voter; give another one a vote first")]
     LastVoter,
 }
 

@@ -103,7 +103,7 @@ impl<T> Reader<T> {
             }
             if self.room.is_wanted() {
                 return Err(Status::resource_exhausted(
-                    "the listing was not read while others waited for its place; ask again, and write it to a file",
+                    "the listing was not read while other queries waited; try again, and write it to a file",
                 ));
             }
         }

@@ -62,7 +62,10 @@ pub async fn break_once<L: Look>(look: &L) -> Result<Option<usize>, LookError> {
             let (more, one) = break_in(look, &lockspace).await?;
             ended += more;
             if one.left_out == LeftOut::Unsearched {
-                warn!(lockspace, "too many locks wait to search all for deadlocks");
+                warn!(
+                    lockspace,
+                    "too many locks are waiting for a complete deadlock search"
+                );
             }
         }
     }

@@ -51,7 +51,7 @@ impl ClusterService {
         let call = pin!(self.context.call_as(caller, asked));
         let answered = timeout(CALL_WAIT_MAX, self.turns.pace(call)).await;
         let answer = answered.map_err(|_| {
-            Status::unavailable("no majority of the servers decides; start more of them")
+            Status::unavailable("no majority of the servers is available; start more of them")
         })??;
         Answer::try_from(answer).map_err(|error| Status::internal(error.to_string()))
     }

@@ -198,8 +198,8 @@ impl ServiceContext {
         match &*self.stage() {
             Stage::Running(running) => Ok(running.clone()),
             _ => Err(Status::unavailable(
-                "the server has not found its cluster yet, and its log says what it waits for; ask another \
-                 one, or again later",
+                "the server has not found its cluster yet, and its log says what it waits for; try another one, or \
+                 try again later",
             )),
         }
     }

@@ -30,7 +30,7 @@ impl PeerService {
     fn greet(&self, running: &Running, hello: &PeerHello) -> Result<PeerWelcome, Status> {
         if hello.cluster != running.identity.cluster.0 {
             return Err(Status::failed_precondition(format!(
-                "server {} belongs to cluster {:032x}, and you to {:032x}; correct the address",
+                "server {} belongs to cluster {:032x}, and the caller to {:032x}; correct the address",
                 self.context.server.0, running.identity.cluster.0, hello.cluster
             )));
         }

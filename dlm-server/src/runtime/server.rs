@@ -95,7 +95,7 @@ impl Server {
         let failed = |source| ServeError::listen(settings.listen, source);
         let addr = listener.local_addr().map_err(failed)?;
         if !addr.ip().is_loopback() && settings.tls.is_none() {
-            warn!(%addr, "clients are not authenticated: whoever reaches this address gets locks");
+            warn!(%addr, "clients are not authenticated: anyone who reaches this address can take locks");
         }
         aside::start().map_err(ServeError::Runtime)?;
         let mut vital = Vital::default();

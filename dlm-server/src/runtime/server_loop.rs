@@ -343,7 +343,7 @@ impl ServerLoop {
         if self.sessions.len() >= STREAMS_MAX {
             outbox.put(|queue| {
                 queue.fail(tonic::Status::resource_exhausted(
-                    "the server has as many streams as it may; try another one, or again later",
+                    "the server has reached its limit of streams; try another one, or again later",
                 ));
             });
             return outbox.end();

@@ -44,8 +44,8 @@ impl Standing {
         } else if *self.warn_at.get_or_insert_with(|| now.plus(FIRST_US)) <= now {
             self.warn_at = Some(now.plus(AGAIN_US));
             warn!(
-                "this server hears no leader and serves nothing; see that most servers run, that `peer` has \
-                 their addresses, and that they reach this one at {endpoint}"
+                "this server has no contact with a leader and serves nothing; check that most servers run, that \
+                 `peer` has their addresses, and that they reach this one at {endpoint}"
             );
         }
     }

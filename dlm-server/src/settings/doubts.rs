@@ -13,19 +13,19 @@ pub(super) fn of_settings(settings: &Settings, given: &Layer) -> Vec<String> {
     let mut doubts: Vec<(Key, String)> = Vec::new();
     for directive in idle_directives(&settings.log) {
         let text =
-            format!("\"{directive}\" is no level and no part of the program, and has no effect");
+            format!("\"{directive}\" is neither a log level nor a module, and has no effect");
         doubts.push((Key::Log, text));
     }
     if let Some(data) = settings.data.as_ref().and_then(|data| data.to_str())
         && (data.starts_with(['~', '"', '\'']) || data.contains('$') || data.trim() != data)
     {
         let text = format!(
-            "the directory is called {data:?} to the letter, since no shell reads it; write its full path"
+            "the directory is literally named {data:?}, since no shell expands it; write its full path"
         );
         doubts.push((Key::Data, text));
     }
     if settings.fence.is_some() && settings.data.is_none() {
-        let text = "a server without --data can forget at a restart whom it has to fence; give it a directory";
+        let text = "a server without --data can forget at a restart which sessions it must fence; give it a directory";
         doubts.push((Key::FenceCommand, text.into()));
     }
     if listens_elsewhere(settings, given) {
@@ -39,7 +39,7 @@ pub(super) fn of_settings(settings: &Settings, given: &Layer) -> Vec<String> {
     if !settings.join && listed < settings.peers.len() && settings.peers.len().is_multiple_of(2) {
         let (id, all) = (settings.server.0, settings.peers.len());
         let text = format!(
-            "server {id} is not in `peer`, so the cluster has {all} servers; correct the number, or say --join"
+            "server {id} is not in `peer`, so the cluster has {all} servers; correct the number, or add --join"
         );
         doubts.push((Key::Id, text));
     }
@@ -92,8 +92,14 @@ mod tests {
     fn each_near_miss_gets_one_line() {
         assert_eq!(doubts("log = 'warning'\ndata = '/var/lib/x'"), [""; 0]);
         for (text, begins) in [
-            ("log = 'info,debgu'", "a.toml:1: \"debgu\" is no level"),
-            ("data = '~/dlm'", "a.toml:1: the directory is called"),
+            (
+                "log = 'info,debgu'",
+                "a.toml:1: \"debgu\" is neither a log level",
+            ),
+            (
+                "data = '~/dlm'",
+                "a.toml:1: the directory is literally named",
+            ),
             (
                 "fence-command = 'true'",
                 "a.toml:1: a server without --data",

@@ -111,7 +111,7 @@ impl Reader<'_> {
             self.found.servers = patterns(name, value)?;
             self.found.servers_at = Some(self.source(at));
         } else if name == ACCESS {
-            let no_array = "a rule of access is a table that begins with a line [[access]]";
+            let no_array = "an access rule must be a table that begins with a line [[access]]";
             for rule in value.as_array().ok_or(no_array)?.iter() {
                 let result = self.rule(rule.get_ref(), rule.span().start);
                 self.record(rule.span().start, result);
@@ -131,7 +131,7 @@ impl Reader<'_> {
     fn rule(&mut self, value: &DeValue<'_>, at: usize) -> Result<(), String> {
         let DeValue::Table(table) = value else {
             let is = value.type_str();
-            return Err(format!("a rule of access is a table, and not of type {is}"));
+            return Err(format!("an access rule must be a table, not of type {is}"));
         };
         let mut rule = Rule {
             name: Pattern::new(""),
@@ -148,7 +148,7 @@ impl Reader<'_> {
         if table.keys().any(|name| name.get_ref() == "name") {
             return Ok(());
         }
-        Err("the rule has no `name`, that of a certificate; `name = \"*\"` is for all".into())
+        Err("the rule has no `name`; give a certificate's name, or `name = \"*\"` for all".into())
     }
 }
 
@@ -187,12 +187,17 @@ fn strings(name: &str, kind: Kind, value: &DeValue<'_>) -> Result<Vec<String>, S
         _ => None,
     };
     let wanted = match kind {
-        Kind::Text => "a text in quotes",
+        Kind::Text => "a quoted string",
         Kind::Number => "a number",
         Kind::Switch => "true or false",
-        Kind::List => "a list of texts, such as [\"a\", \"b\"]",
+        Kind::List => "a list of strings, such as [\"a\", \"b\"]",
     };
-    strings.ok_or_else(|| format!("`{name}` is {wanted}, and not of type {}", value.type_str()))
+    strings.ok_or_else(|| {
+        format!(
+            "`{name}` must be {wanted}, not of type {}",
+            value.type_str()
+        )
+    })
 }
 
 fn patterns(name: &str, value: &DeValue<'_>) -> Result<Vec<Pattern>, String> {
@@ -205,12 +210,12 @@ fn sessions_max(value: &DeValue<'_>) -> Result<usize, String> {
         .as_integer()
         .and_then(|max| usize::from_str_radix(max.as_str(), max.radix()).ok())
         .filter(|max| (1..=SESSIONS_MAX).contains(max))
-        .ok_or_else(|| format!("`sessions-max` is a number from 1 to {SESSIONS_MAX}"))
+        .ok_or_else(|| format!("`sessions-max` must be a number from 1 to {SESSIONS_MAX}"))
 }
 
 fn unknown(what: &str, name: &str, meant: Option<&str>, page: &str) -> String {
     match meant {
-        Some(meant) => format!("there is no {what} `{name}`; perhaps `{meant}` is meant"),
+        Some(meant) => format!("there is no {what} `{name}`; did you mean `{meant}`?"),
         None => format!("there is no {what} `{name}`; {page} lists all"),
     }
 }
@@ -260,7 +265,7 @@ mod tests {
             let found = mistakes(&format!("[[access]]\nname = 'a'\nsessions-max = {max}"));
             assert_eq!(
                 found,
-                ["a.toml:3: `sessions-max` is a number from 1 to 4096"]
+                ["a.toml:3: `sessions-max` must be a number from 1 to 4096"]
             );
         }
     }
@@ -271,13 +276,13 @@ mod tests {
             "id = \"3\"\nlistn = \"x\"\njoin = 1\npeer = \"1=a:1\"\n[[access]]\nnam = \"x\"\nadmin = 0\n",
         );
         let expected = [
-            "a.toml:1: `id` is a number",
-            "a.toml:2: there is no setting `listn`; perhaps `listen` is meant",
-            "a.toml:3: `join` is true or false",
-            "a.toml:4: `peer` is a list",
+            "a.toml:1: `id` must be a number",
+            "a.toml:2: there is no setting `listn`; did you mean `listen`?",
+            "a.toml:3: `join` must be true or false",
+            "a.toml:4: `peer` must be a list",
             "a.toml:5: the rule has no `name`",
-            "a.toml:6: there is no part of a rule `nam`; perhaps `name` is meant",
-            "a.toml:7: `admin` is true or false",
+            "a.toml:6: there is no part of a rule `nam`; did you mean `name`?",
+            "a.toml:7: `admin` must be true or false",
         ];
         assert_eq!(found.len(), expected.len(), "{found:#?}");
         for text in expected {

@@ -78,7 +78,7 @@ pub(crate) fn misspelt(environment: &Environment) -> Vec<String> {
         let rests = known.iter().map(|one| &one[ENVIRONMENT_PREFIX.len()..]);
         if let Some(meant) = nearest(rest, rests) {
             notes.push(format!(
-                "nothing reads {name}; perhaps {ENVIRONMENT_PREFIX}{meant} is meant"
+                "{name} is not a setting; did you mean {ENVIRONMENT_PREFIX}{meant}?"
             ));
         }
     }

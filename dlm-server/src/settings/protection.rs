@@ -15,7 +15,7 @@ const TLS_KEYS: [Key; 3] = [Key::TlsCert, Key::TlsKey, Key::TlsCa];
 impl Resolver {
     pub(super) fn tls(&mut self) -> Option<Tls> {
         let [cert, key, ca] = TLS_KEYS.map(|key| self.take(key, value::path));
-        let missing = "TLS takes a certificate, its key and the authorities; give this one too";
+        let missing = "TLS needs a certificate, its key and the CA certificates; set this one too";
         for key in TLS_KEYS {
             if self.has_tls() && !self.is_given(key) {
                 self.wrong(key, missing);
@@ -69,7 +69,7 @@ impl Resolver {
 
     pub(super) fn plain_text(&mut self, listen: Option<SocketAddr>, insecure: bool) {
         if self.has_tls() && insecure {
-            let text = "it allows plain text, and TLS is set up; leave one of them out";
+            let text = "this setting allows plain text, but TLS is set up; remove one of them";
             self.wrong(Key::Insecure, text);
         }
         let Some(listen) = listen.filter(|listen| !listen.ip().to_canonical().is_loopback()) else {
@@ -77,8 +77,8 @@ impl Resolver {
         };
         if !self.has_tls() && !insecure {
             let text = format!(
-                "others can reach {listen}, and in plain text whoever does may do everything; set up TLS \
-                 with --tls-cert, --tls-key and --tls-ca, or allow it with --insecure"
+                "others can reach {listen}, and without TLS any of them has full access; set up TLS with --tls-cert, \
+                 --tls-key and --tls-ca, or allow it with --insecure"
             );
             self.wrong(Key::Listen, text);
         }
@@ -88,15 +88,15 @@ impl Resolver {
         let (rules, sources): (Vec<_>, Vec<_>) = contents.rules.into_iter().unzip();
         if !self.has_tls() {
             for at in sources.into_iter().chain(contents.servers_at) {
-                let text = "it says what certificates allow, and without TLS nobody shows one; set up TLS \
-                            with --tls-cert, --tls-key and --tls-ca, or leave it out";
+                let text = "this setting applies to certificates, which need TLS; set up TLS with --tls-cert, --tls-key and \
+                     --tls-ca, or remove it";
                 self.wrong_at(at, text);
             }
             return Access::Everything;
         }
         if rules.is_empty() && self.is_given(Key::TlsCa) {
-            let text = "with TLS everybody may do what rules [[access]] in the file (--config) say, and \
-                        there is none; docs/dlm-server.toml has examples";
+            let text = "with TLS, clients need a rule [[access]] in the file (--config), and there is none; \
+                 docs/dlm-server.toml has examples";
             self.wrong(Key::TlsCa, text);
         }
         let servers = contents.servers;

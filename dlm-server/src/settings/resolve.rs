@@ -176,8 +176,7 @@ impl Resolver {
         }
         let (server, mut peers) = (server?, peers?);
         if all.join && peers.keys().all(|peer| *peer == server) {
-            let text =
-                "to join a cluster is to know a server of it; name one with --peer N=HOST:PORT";
+            let text = "joining a cluster needs the address of one of its servers; name one with --peer N=HOST:PORT";
             self.wrong(Key::Join, text);
         }
         if self.is_given(Key::Advertise) && advertise.is_none() {
@@ -225,8 +224,8 @@ impl Resolver {
         }
         let different: BTreeSet<&Endpoint> = peers.values().collect();
         if different.len() < peers.len() {
-            let text = "two servers are at the same address (this one is where --advertise or --listen \
-                        says); each has one of its own";
+            let text = "two servers are at the same address (this one is where --advertise or --listen says); give each its \
+                 own";
             self.wrong(Key::Peer, text);
         }
     }
@@ -254,14 +253,14 @@ impl Resolver {
         }
         if listen.ip().to_canonical().is_unspecified() {
             let text = format!(
-                "{listen} stands for all addresses of this machine, and others need one; say with \
-                 --advertise HOST:PORT where they find it"
+                "{listen} stands for all addresses of this machine, but others need a specific one; give it with \
+                 --advertise HOST:PORT"
             );
             self.wrong(Key::Listen, text);
             return None;
         }
         if listen.port() == 0 && !peers.is_empty() {
-            let text = "the others cannot know which port is free; name one, or say --advertise";
+            let text = "other servers cannot know a random port; name a port, or give --advertise";
             self.wrong(Key::Listen, text);
             return None;
         }
@@ -271,7 +270,7 @@ impl Resolver {
     fn fence(&mut self) -> Option<FenceCommand> {
         let seconds = self.take(Key::FenceSeconds, value::fence_seconds);
         if self.is_given(Key::FenceSeconds) && !self.is_given(Key::FenceCommand) {
-            let text = "there is no command that could take so long; give one with --fence-command";
+            let text = "this time limit needs a fence command; give one with --fence-command";
             self.wrong(Key::FenceSeconds, text);
         }
         let (program, args) = self.take(Key::FenceCommand, value::command)?;
@@ -301,7 +300,7 @@ impl Resolver {
                 Err((rule, longer_ms)) => {
                     let remedy = longer_ms.map_or_else(
                         || "shorten it, or lengthen the other lease".into(),
-                        |longer_ms| format!("{longer_ms} is the shortest that does"),
+                        |longer_ms| format!("{longer_ms} is the minimum"),
                     );
                     let text = format!("{lease_ms} ms does not fit, since {rule}; {remedy}");
                     self.wrong(key, text);

@@ -239,12 +239,12 @@ fn fences_and_leases() {
     refused_for(
         &["--session-lease-ms=1000"],
         "--session-lease-ms",
-        "is the shortest that does",
+        "is the minimum",
     );
     refused_for(
         &["--server-lease-ms=10"],
         "--server-lease-ms",
-        "is the shortest that does",
+        "is the minimum",
     );
     refused_for(
         &["--server-lease-ms=60000"],
@@ -257,7 +257,7 @@ fn fences_and_leases() {
 fn rules_without_tls_are_refused() {
     let files = Files::new();
     let file = files.write("a.toml", "\n[[access]]\nname = \"*\"\n");
-    refused_for(&["--config", &file], &format!("{file}:2"), "without TLS");
+    refused_for(&["--config", &file], &format!("{file}:2"), "need TLS");
 }
 
 /// The printed settings are a valid file that yields the same settings.

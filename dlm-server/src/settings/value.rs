@@ -42,7 +42,7 @@ pub(super) fn server(text: &str) -> Result<ServerId, String> {
     match text.parse() {
         Ok(number @ 1..) => Ok(ServerId(number)),
         _ => Err(format!(
-            "\"{text}\" is not a server's number; they begin with 1"
+            "\"{text}\" is not a valid server number; numbers start at 1"
         )),
     }
 }
@@ -69,17 +69,19 @@ pub(super) fn endpoint(text: &str) -> Result<Endpoint, String> {
             Some(IpAddr::V6(inner))
         }
         None if host.contains(':') => {
-            return Err(wrong(&"an IPv6 address stands in brackets"));
+            return Err(wrong(&"an IPv6 address must be in brackets"));
         }
         None => host.parse().ok(),
     };
     let is_of_name = |each: char| each.is_ascii_alphanumeric() || "-._".contains(each);
     if address.is_none() && (host.is_empty() || !host.chars().all(is_of_name)) {
-        return Err(wrong(&"a host has letters, digits, dots and hyphens"));
+        return Err(wrong(
+            &"a host may have only letters, digits, dots and hyphens",
+        ));
     }
     if address.is_some_and(|address| address.is_unspecified()) {
         return Err(format!(
-            "nobody can connect to {text}; write the address that others see"
+            "clients cannot connect to {text}; give the address at which they reach this server"
         ));
     }
     Endpoint::new(text).map_err(|why| wrong(&why))
@@ -126,7 +128,7 @@ pub(super) fn log_format(text: &str) -> Result<LogFormat, String> {
 /// Parses the URL of a trace collector, which must use plain HTTP/2.
 pub(super) fn collector(text: &str) -> Result<String, String> {
     let rest = text.strip_prefix("http://").ok_or_else(|| {
-        format!("\"{text}\" is no collector's address; write http://HOST:PORT, such as http://127.0.0.1:4317")
+        format!("\"{text}\" is not a collector's address; write http://HOST:PORT, such as http://127.0.0.1:4317")
     })?;
     endpoint(rest.strip_suffix('/').unwrap_or(rest))?;
     Ok(text.into())
@@ -134,7 +136,7 @@ pub(super) fn collector(text: &str) -> Result<String, String> {
 
 pub(super) fn path(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() {
-        return Err("no file has an empty name".into());
+        return Err("the path is empty".into());
     }
     Ok(text.into())
 }
@@ -144,7 +146,7 @@ pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
     let path = path(text)?;
     if path.exists() && !path.is_dir() {
         return Err(format!(
-            "{text} is not a directory; name one, or one that is to be made"
+            "{text} is not a directory; name a directory, or a path where one can be created"
         ));
     }
     Ok(path)
@@ -156,11 +158,11 @@ pub(super) fn command(text: &str) -> Result<(PathBuf, Vec<String>), String> {
     if text.ends_with(HIDDEN) {
         return Err("--check has left out the command's arguments; write them again".into());
     }
-    let words = shlex::split(text)
-        .ok_or("the command does not end: a quote or a backslash is left open")?;
+    let words =
+        shlex::split(text).ok_or("the command has an unclosed quote or a trailing backslash")?;
     let mut words = words.into_iter();
     let program = words.next().map(PathBuf::from);
-    let program = program.ok_or("there is no program in it; write PROGRAM ARG...")?;
+    let program = program.ok_or("the command is empty; write PROGRAM ARG...")?;
     let found = if program.components().count() > 1 {
         is_program(&program)
     } else {
@@ -175,7 +177,7 @@ pub(super) fn command(text: &str) -> Result<(PathBuf, Vec<String>), String> {
             None => program.into_owned(),
         };
         return Err(format!(
-            "there is no program {shown} that may be executed; write its path"
+            "there is no executable program {shown}; give its path"
         ));
     }
     Ok((program, words.collect()))

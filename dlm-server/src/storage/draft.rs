@@ -42,7 +42,7 @@ impl Draft {
         server: ServerId,
         random: [u8; 16],
     ) -> Result<Self, StorageError> {
-        let failed = |source| StorageError::io(format!("cannot make {}", dir.display()), source);
+        let failed = |source| StorageError::io(format!("cannot create {}", dir.display()), source);
         fs::create_dir_all(dir).map_err(failed)?;
         match Self::load(dir)? {
             Some(draft) if draft.server == server && !dir.join(identity::FILE).exists() => {
@@ -85,7 +85,7 @@ impl Draft {
         let draft = str::from_utf8(&bytes).ok().and_then(parse);
         let draft = draft.filter(|draft| draft.render().as_bytes() == bytes);
         draft.map(Some).ok_or_else(|| {
-            let what = "its lines are not as they were written".to_owned();
+            let what = "its contents have changed".to_owned();
             StorageError::Identity { file, what }
         })
     }

@@ -92,7 +92,7 @@ impl EngineStorage {
         sizes: Sizes,
         files: Files,
     ) -> Result<(), StorageError> {
-        let failed = |source| StorageError::io(format!("cannot make {}", dir.display()), source);
+        let failed = |source| StorageError::io(format!("cannot create {}", dir.display()), source);
         fs::create_dir_all(dir).map_err(failed)?;
         let server_identity = identity.server_identity;
         let draft = Draft {
@@ -153,7 +153,7 @@ impl EngineStorage {
         if record.identity != identity.server_identity.0 {
             return Err(StorageError::Mixed {
                 dir: dir.to_owned(),
-                what: "the log is another identity's".to_owned(),
+                what: "the log belongs to another server identity".to_owned(),
             });
         }
         if record.batches < marked {

@@ -256,7 +256,7 @@ fn read(file: &File, path: &Path) -> Result<Option<Line>, StorageError> {
         return Ok(None);
     }
     let line = Line::parse(&String::from_utf8_lossy(&bytes));
-    let damaged = "it is damaged (if you remove it, fencing tokens begin anew)";
+    let damaged = "it is damaged (if you remove it, fencing tokens start over)";
     line.map(Some)
         .ok_or_else(|| failed(path)(io::Error::other(damaged)))
 }

@@ -75,7 +75,7 @@ impl Mark {
             Some(batches) => Ok((mark, batches)),
             None => Err(StorageError::Corrupt {
                 dir: dir.to_owned(),
-                what: "no place of its mark is readable".to_owned(),
+                what: "no copy of its mark is readable".to_owned(),
             }),
         }
     }

@@ -32,9 +32,9 @@ pub(super) enum PageError {
     Refused(#[from] Status),
     #[error(transparent)]
     Look(#[from] LookError),
-    #[error("an answer means nothing: {0}; are the servers of different versions?")]
+    #[error("cannot decode an answer: {0}; are the servers of different versions?")]
     Wire(#[from] WireError),
-    #[error("{0} is not a text in UTF-8")]
+    #[error("{0} is not valid UTF-8")]
     NotText(&'static str),
     #[error("the server's loop did not answer within {} s", HEALTH_WAIT_MAX.as_secs())]
     Stuck,

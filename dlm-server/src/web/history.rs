@@ -98,7 +98,7 @@ pub(super) fn of_resource(object: &Object, seen: Result<History, PageError>) -> 
     let events: Vec<Dated> = history.events.into_iter().map(Dated::now).collect();
     let mut html = events_table(&title, events.iter());
     if history.dropped > 0 {
-        let text = format!("{} events before them are forgotten", history.dropped);
+        let text = format!("{} earlier events were discarded", history.dropped);
         html.push_str(&paragraph("note", &text));
     }
     html

@@ -65,7 +65,7 @@ type Reply = Result<Response, PageError>;
 pub(super) fn router<L: Look>(site: Site<L>) -> Router {
     let file = |kind, text: &'static str| get(move || ready(content(kind, text)));
     let not_found = |hint: &'static str| move || ready(line(StatusCode::NOT_FOUND, hint));
-    let paths = "there is /, /history, /graph.svg, /graph.json, /status.json, /events, /health and /metrics";
+    let paths = "the pages are /, /history, /graph.svg, /graph.json, /status.json, /events, /health and /metrics";
     let pages = match &site {
         Site::Metrics(_) => Router::new().fallback(not_found("the metrics are at /metrics")),
         Site::Whole(whole) => Router::new()

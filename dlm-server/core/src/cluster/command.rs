@@ -237,14 +237,14 @@ impl fmt::Display for CommandRefusal {
         f.write_str(match self {
             Self::Applied => "the entry was applied before",
             Self::NoSuchServer => "no such server in the cluster; add it first",
-            Self::NotRunning => "no such server runs and may take slots",
-            Self::Servers => "the cluster has as many servers as it may; remove one",
+            Self::NotRunning => "that server is not running, or may not take slots",
+            Self::Servers => "the cluster has reached its limit of servers; remove one",
             Self::NoSuchSession => "no such session (any more); join again",
             Self::SessionDead => "the session is dead; join again with another nonce",
-            Self::SessionLives => "the session lives; evict it first",
+            Self::SessionLives => "the session is alive; evict it first",
             Self::Fenced => "the session is fenced already",
-            Self::Sessions => "the cluster has as many sessions as it may; end one or try later",
-            Self::NotYours => "that session joined with another nonce, or as somebody else; speak for your own",
+            Self::Sessions => "the cluster has reached its limit of sessions; end one or try later",
+            Self::NotYours => "that session joined with another nonce, or with another identity; use your own session",
             Self::Versions { min, max } => {
                 return write!(
                     f,
@@ -252,11 +252,11 @@ impl fmt::Display for CommandRefusal {
                      upgrade the older side"
                 );
             }
-            Self::ReplayOwed => "the session was named to replay a journal; do that first",
-            Self::NoSuchReplay => "the session was not named for that replay",
+            Self::ReplayOwed => "the session was assigned to replay a journal; do that first",
+            Self::NoSuchReplay => "the session was not assigned that replay",
             Self::LockspaceNotOpen => "the session has not opened that lockspace",
-            Self::Lockspaces => "the cluster has as many lockspaces as it may; leave one",
-            Self::LockspacesOfSession => "the session has as many lockspaces as it may; leave one",
+            Self::Lockspaces => "the cluster has reached its limit of lockspaces; leave one",
+            Self::LockspacesOfSession => "the session has reached its limit of lockspaces; leave one",
             Self::Options(options) => {
                 return write!(
                     f,
@@ -270,13 +270,13 @@ impl fmt::Display for CommandRefusal {
             }
             Self::Epoch { now } => return write!(f, "the slot is in epoch {} by now", now.0),
             Self::NotServing => "the slot is recovering or moving; try again later",
-            Self::SlotThere => "the slot is there already",
-            Self::Moves => "as many slots move as may; try again later",
-            Self::Exhausted => "the numbers of this kind have run out; set up another cluster",
+            Self::SlotThere => "the slot is already on that server",
+            Self::Moves => "too many slots are moving; try again later",
+            Self::Exhausted => "the cluster has run out of ids of this kind; set up another cluster",
             Self::OtherStorage => {
-                "the cluster knows that server with another storage; remove it first, or take another number"
+                "the cluster knows that server with different storage; remove it first, or use another number"
             }
-            Self::LastServer => "no other server with a vote stays; add another one first",
+            Self::LastServer => "no other voting server would remain; add another one first",
             Self::Leaving => "the server is being removed; add it when it is gone",
         })
     }

@@ -45,9 +45,9 @@ impl fmt::Display for TextRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Length { bytes, bytes_max } => {
-                write!(f, "a text of {bytes} bytes; give one of 1 to {bytes_max}")
+                write!(f, "the text has {bytes} bytes; give 1 to {bytes_max}")
             }
-            Self::Character => f.write_str("a text with a control character; leave it out"),
+            Self::Character => f.write_str("the text has a control character; remove it"),
         }
     }
 }

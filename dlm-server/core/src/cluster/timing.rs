@@ -191,22 +191,22 @@ impl Timing {
 
     const fn broken_by_servers(&self) -> Option<&'static str> {
         if self.tick_us == 0 || self.heartbeat_us < self.tick_us {
-            return Some("a heartbeat is one tick or more, and a tick more than nothing");
+            return Some("a heartbeat must be at least one tick, and a tick more than 0");
         }
         // A heartbeat that is lost, or late by a tick or two, must not depose the leader.
         if self.election_us_min < 3 * self.heartbeat_us {
-            return Some("an election waits for three heartbeats or more");
+            return Some("an election must wait for at least three heartbeats");
         }
         if self.election_us_max < self.election_us_min + 10 * self.tick_us {
-            return Some("elections are spread over ten ticks or more, or votes are split");
+            return Some("elections must be spread over at least ten ticks to avoid split votes");
         }
         // The server may notice the deadline one tick late, and then needs time to send the replies in progress.
         if self.server_margin_us < 2 * self.tick_us {
-            return Some("a server's margin is two ticks or more");
+            return Some("a server's margin must be at least two ticks");
         }
         let held_us = held_us(self.server_lease_us, self.server_margin_us);
         if held_us < 3 * self.server_renewal_us + ROUND_US || self.server_renewal_us == 0 {
-            return Some("a server can miss two renewals and keep its lease");
+            return Some("a server's lease must survive two missed renewals");
         }
         None
     }
@@ -218,16 +218,18 @@ impl Timing {
         let silence_us =
             self.keepalive_us + self.election_us() + self.election_us_max + 2 * self.call_us_max;
         if held_us < silence_us || self.keepalive_us == 0 {
-            return Some("a session outlives an election with split votes");
+            return Some("a session must outlive an election with split votes");
         }
         if held_us < self.failover_of_leader_us() + self.keepalive_us {
-            return Some("a session outlives the failure of a server");
+            return Some("a session must outlive the failure of a server");
         }
         if self.reassert_us_max < self.session_lease_us + self.keepalive_us {
-            return Some("a session has its lease and a keepalive's time to say what it holds");
+            return Some(
+                "a session must have its lease plus one keepalive interval to reassert its locks",
+            );
         }
         if self.reconnect_us_min == 0 || self.reconnect_us_max < self.reconnect_us_min {
-            return Some("the time before a new stream grows from something");
+            return Some("the minimum reconnect delay must be above 0 and at most the maximum");
         }
         None
     }

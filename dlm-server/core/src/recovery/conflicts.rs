@@ -63,9 +63,9 @@ pub enum EvictReason {
 impl fmt::Display for EvictReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoAnswer => f.write_str("it did not say which locks it has"),
+            Self::NoAnswer => f.write_str("it did not reassert its locks"),
             Self::Fault { lock, fault } => {
-                write!(f, "its claim of lock {} makes no sense: {fault:?}", lock.0)
+                write!(f, "its claim of lock {} is invalid: {fault:?}", lock.0)
             }
             Self::Excluded {
                 lockspace,

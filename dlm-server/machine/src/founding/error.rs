@@ -13,7 +13,7 @@ use crate::storage::ClusterId;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FoundingError {
     /// The number 0 is reserved for "no server".
-    #[error("0 is not a server's number; count servers from 1, in --id and --peer")]
+    #[error("0 is not a valid server number; numbers start at 1, in --id and --peer")]
     Zero,
     /// There would be too many voters.
     #[error(
@@ -26,8 +26,7 @@ pub enum FoundingError {
     NobodyToJoin,
     /// Another server answers at an address.
     #[error(
-        "at the address of server {} answers server {}; look at the --peer addresses, and at the --id \
-         of that server", asked.0, says.0
+        "the address of server {} belongs to server {}; check the --peer addresses, and the --id of that server", asked.0, says.0
     )]
     WrongServer {
         asked: ServerId,
@@ -50,14 +49,14 @@ pub enum FoundingError {
     },
     /// A peer presents a storage identity that it had already replaced.
     #[error(
-        "server {} was heard of with one storage, then with another, and now with the first again; see \
-         that it runs once, and start this server again", server.0
+        "server {} alternates between two data directories; make sure that only one instance of it runs, and restart \
+         this server", server.0
     )]
     StorageBack { server: ServerId },
     /// Two peers belong to different clusters.
     #[error(
-        "server {} belongs to cluster {:032x} and server {} to cluster {:032x}; look at the --peer \
-         addresses, and stop the servers of one cluster", first.0.0, first.1.0, second.0.0, second.1.0
+        "server {} belongs to cluster {:032x} and server {} to cluster {:032x}; check the --peer addresses, and stop \
+         the servers of one cluster", first.0.0, first.1.0, second.0.0, second.1.0
     )]
     TwoClusters {
         first: (ServerId, ClusterId),
@@ -65,9 +64,9 @@ pub enum FoundingError {
     },
     /// This server was a member, and its disk is empty.
     #[error(
-        "the cluster of server {} knows server {n} with another storage: this disk was wiped or \
-         replaced, and it cannot come back under its old number; run `dlm server remove {n}`, then \
-         `dlm server add M ADDR` with a new number M, and start this server as --id M with --join",
+        "the cluster of server {} knows server {n} with different storage: this disk was wiped or replaced, and it \
+         cannot come back under its old number; run `dlm server remove {n}`, then `dlm server add M ADDR` with a new \
+         number M, and start this server as --id M with --join",
         by.0, n = server.0
     )]
     Wiped {
@@ -116,13 +115,13 @@ impl fmt::Display for Waiting {
             }
             Self::Agreed(servers) => write!(
                 f,
-                "waiting for server {} to have heard from all others",
+                "waiting for server {} to reach all its peers",
                 List(servers)
             ),
             Self::Rest { cluster, missing } => write!(
                 f,
-                "waiting to hear from server {}; this server is a member of cluster {:032x}, and \
-                 starts without them with --join",
+                "waiting to hear from server {}; this server is a member of cluster {:032x}, and --join starts it \
+                 without waiting",
                 List(missing),
                 cluster.0
             ),

@@ -132,12 +132,12 @@ pub enum OrderRefusal {
     #[error("the server has no lease now and may not serve; try again in a second")]
     NoLease,
     /// This server does not serve the slot in that epoch.
-    #[error("the server does not serve that slot in that epoch; ask where it is")]
+    #[error("the server does not serve that slot in that epoch; look up the slot's master")]
     NotMaster,
     #[error("there is no such session (any more)")]
     NoSuchSession,
     /// Its orphans go when the session is purged.
-    #[error("the session is dead; its locks go when it is fenced")]
+    #[error("the session is dead; its locks are released when it is fenced")]
     SessionDead,
     #[error("there is no such lockspace (any more)")]
     NoSuchLockspace,

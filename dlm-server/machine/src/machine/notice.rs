@@ -17,14 +17,14 @@ impl fmt::Display for Notice {
             ),
             Self::Lost { incarnation } => write!(
                 f,
-                "the cluster gave this server up (incarnation {}): the slots it had are recovered \
-                 elsewhere, and it begins again; look at its load, network and disk",
+                "the cluster gave this server up (incarnation {}): other servers recover its slots, and it rejoins; \
+                 check its load, network and disk",
                 incarnation.0
             ),
             Self::Leads { term } => write!(f, "this server leads the cluster in term {term}"),
             Self::LeaseRanOut => f.write_str(
-                "this server's lease ran out: it serves no locks until the leader renews it; \
-                 look at the servers' load, network and disks",
+                "this server's lease ran out: it serves no locks until the leader renews it; check the servers' \
+                 load, network and disks",
             ),
             Self::Restored { index } => write!(
                 f,
@@ -38,8 +38,8 @@ impl fmt::Display for Notice {
             ),
             Self::FenceFailed { session, failures } => write!(
                 f,
-                "fencing session {} failed ({failures} so far): its locks stay blocked, and it is \
-                 tried again; look at the fence command",
+                "fencing session {} failed ({failures} so far): its locks stay blocked, and fencing is retried; \
+                 check the fence command",
                 session.0
             ),
             Self::Evicts { session, slot, why } => {
@@ -47,8 +47,8 @@ impl fmt::Display for Notice {
             }
             Self::ImageBroken { slot, epoch } => write!(
                 f,
-                "the table of slot {slot} did not arrive whole for epoch {}: it is put together again \
-                 from what its clients hold",
+                "the table of slot {slot} arrived incomplete for epoch {}: this server rebuilds it from its clients' \
+                 locks",
                 epoch.0
             ),
             Self::Removed { said_by: None } => f.write_str(
@@ -58,12 +58,12 @@ impl fmt::Display for Notice {
                 said_by: Some(by),
             } => write!(
                 f,
-                "server {} says that this one was removed from its cluster: see `dlm server list`; where that is \
-                 so, it may be stopped for good",
+                "server {} says that this one was removed from its cluster: see `dlm server list`; if so, it may be \
+                 stopped for good",
                 by.0
             ),
             Self::MessageRefused { from, why } => {
-                write!(f, "a message of server {} was not read: {why}", from.0)
+                write!(f, "dropped a message from server {}: {why}", from.0)
             }
         }
     }
@@ -106,14 +106,14 @@ mod tests {
                     slot,
                     why: EvictReason::NoAnswer,
                 },
-                "evicting session 7 from slot 13: it did not say which locks it has",
+                "evicting session 7 from slot 13: it did not reassert its locks",
             ),
             (
                 Notice::MessageRefused {
                     from: ServerId(2),
                     why: MessageRefusal::Cluster,
                 },
-                "a message of server 2 was not read: the message is another cluster's; look at the \
+                "dropped a message from server 2: the message is from another cluster; check the \
                  servers' peer addresses",
             ),
             (

@@ -92,7 +92,7 @@ pub enum Dropped {
         leader: Option<ServerId>,
     },
     /// Too many entries or bytes are uncommitted.
-    #[error("too much waits to be committed; propose it again later")]
+    #[error("too many entries are waiting to be committed; propose it again later")]
     Full,
     /// The proposal is empty or too long.
     #[error("an entry has 1 to {PROPOSAL_BYTES_MAX} bytes")]
@@ -112,7 +112,7 @@ pub enum Dropped {
     #[error("another leader took over before it was committed")]
     Overwritten,
     /// A snapshot replaced its entry. Only the state shows whether it was applied.
-    #[error("a snapshot took the place of its entry")]
+    #[error("a snapshot replaced its entry")]
     Unknown,
 }
 
@@ -123,15 +123,15 @@ pub enum MessageRefusal {
     Length,
     #[error("the message does not parse; is the server's program another version?")]
     Garbled,
-    #[error("the message is another cluster's; look at the servers' peer addresses")]
+    #[error("the message is from another cluster; check the servers' peer addresses")]
     Cluster,
     /// The message is addressed to another server, or to this server's previous storage.
     #[error("the message was meant for another server, or for another storage of this one")]
     Recipient,
     /// The sender's number is wrong, or its storage identity differs from that member's.
     #[error(
-        "the sender's storage is not the member's that it wants to be; \
-         remove the member, and let the server join as a new one"
+        "the sender's storage does not match the member that it claims to be; remove the member, and let the server \
+         join as a new one"
     )]
     Sender,
     #[error("the message is of a kind that servers do not send")]

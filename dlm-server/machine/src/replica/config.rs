@@ -104,11 +104,11 @@ const _: () = {
 pub enum ReplicaError {
     /// The configuration is inconsistent.
     #[error(
-        "the replica's times make no sense: an election must take longer than a heartbeat, and neither \
-         they nor the distance of snapshots may be 0"
+        "the replica's timing is invalid: an election must take longer than a heartbeat, and neither they nor the \
+         snapshot interval may be 0"
     )]
     Config,
     /// `raft` rejected the configuration or the stored log.
-    #[error("the log cannot be taken up: {0}")]
+    #[error("cannot load the log: {0}")]
     Raft(String),
 }

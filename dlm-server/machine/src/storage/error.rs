@@ -7,8 +7,8 @@ use dlm_core::ServerId;
 use thiserror::Error;
 
 /// The remedy for a server that has lost acknowledged writes.
-const REJOIN: &str = "this server must not go on as the member it was: remove it from the cluster, and \
-    let it join as a new member with an empty directory";
+const REJOIN: &str = "this server must not continue as the same member: remove it from the cluster, and let it join as a new member \
+     with an empty directory";
 
 #[derive(Debug, Error)]
 pub enum StorageError {
@@ -19,7 +19,7 @@ pub enum StorageError {
     )]
     NotCreated { dir: PathBuf },
     /// The directory is not empty.
-    #[error("{dir} is not empty; a server's storage is created in an empty directory")]
+    #[error("{dir} is not empty; a new server needs an empty directory")]
     Exists { dir: PathBuf },
     /// The directory holds another server's draft.
     #[error(
@@ -52,7 +52,7 @@ pub enum StorageError {
     #[error("the files in {dir} do not belong together ({what}); {REJOIN}")]
     Mixed { dir: PathBuf, what: String },
     /// Another process has the storage open.
-    #[error("another process has {dir} open, a lock server perhaps; stop it first")]
+    #[error("another process has {dir} open, perhaps a lock server; stop it first")]
     Open { dir: PathBuf },
     /// Acknowledged writes are lost.
     #[error(
@@ -73,7 +73,7 @@ pub enum StorageError {
     #[error("no space is left in {dir}; make room and start the server again")]
     Full { dir: PathBuf },
     /// The disk failed.
-    #[error("{what}: {source}; look after the disk and start the server again")]
+    #[error("{what}: {source}; check the disk and start the server again")]
     Io {
         /// The operation and the file.
         what: String,
@@ -81,7 +81,7 @@ pub enum StorageError {
     },
     /// A write failed earlier.
     #[error(
-        "a write to {dir} failed before, and nothing is written after that; start the server again"
+        "a write to {dir} failed earlier, so the server refuses further writes; start the server again"
     )]
     Poisoned { dir: PathBuf },
 }

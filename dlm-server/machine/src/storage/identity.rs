@@ -122,7 +122,7 @@ impl Identity {
         }
         let identity = parse(&text).filter(|identity| identity.render() == text);
         identity.ok_or_else(|| {
-            let what = "its lines are not as they were written".to_owned();
+            let what = "its contents have changed".to_owned();
             StorageError::Identity { file, what }
         })
     }

@@ -136,7 +136,7 @@ fn tls_takes_all_three_rules_and_no_plain_text() {
         "TLS is set up",
     );
     let two = [tls[0].as_str(), &tls[2], &config];
-    refused_for(&two, "tls-key (not set)", "give this one too");
+    refused_for(&two, "tls-key (not set)", "set this one too");
 }
 
 #[test]
