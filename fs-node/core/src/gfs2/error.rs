@@ -156,24 +156,22 @@ impl fmt::Display for Error {
                 return write!(f, "the volume is damaged; run fsck.gfs2 on it: {corrupt}");
             }
             Self::Needs(_) => "a glock is needed first",
-            Self::NotFound => "there is nothing of that name",
-            Self::Exists => "there is something of that name already",
-            Self::NotDirectory => "it is no directory",
+            Self::NotFound => "no such file or directory",
+            Self::Exists => "the name already exists",
+            Self::NotDirectory => "it is not a directory",
             Self::IsDirectory => "it is a directory",
-            Self::NotEmpty => "the directory has entries",
+            Self::NotEmpty => "the directory is not empty",
             Self::NameTooLong => "the name or the link's target is too long",
             Self::NoSpace => "the volume is full",
-            Self::QuotaExceeded => {
-                "its user or its group would have more blocks than its quota allows"
-            }
-            Self::TooLarge => "it would be larger than the volume's format allows",
-            Self::TooManyLinks => "it has as many links as there can be",
-            Self::Invalid => "it makes no sense, or this volume's format cannot do it",
+            Self::QuotaExceeded => "the user's or the group's quota would be exceeded",
+            Self::TooLarge => "the file would be larger than the volume's format allows",
+            Self::TooManyLinks => "the inode has too many links",
+            Self::Invalid => "the request is invalid, or this volume's format does not support it",
             Self::NoAttribute => "there is no attribute of that name",
             Self::OutOfRange => "the attribute's name or value is too long for this volume",
             Self::NotSupported => "this volume has no attributes of that class",
-            Self::NotPermitted => "the inode is immutable or can only grow",
-            Self::Busy => "the filesystem needs it where it is",
+            Self::NotPermitted => "the inode is immutable or append-only",
+            Self::Busy => "the inode is in use by the filesystem",
         })
     }
 }

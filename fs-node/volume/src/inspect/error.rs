@@ -20,7 +20,7 @@ pub enum InspectError {
         source: Error,
     },
     /// The requested number is not an inode's.
-    #[error("{volume}: {number} is no inode's number: {why}", volume = volume.display())]
+    #[error("{volume}: {number} is not an inode number: {why}", volume = volume.display())]
     NoInode {
         volume: PathBuf,
         number: u64,

@@ -164,7 +164,10 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
             }
         };
         let document = Document::new(group, &header, &counted);
-        let said = format!("it says {} free, {} dinodes", header.free, header.dinodes);
+        let said = format!(
+            "its header says {} free, {} dinodes",
+            header.free, header.dinodes
+        );
         if json {
             write!(out, "{comma}{}", serde_json::to_string(&document)?)?;
         } else {
@@ -191,7 +194,7 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
         }
         if !document.matches {
             damaged.push(format!(
-                "resource group {}: {said}, which is not so",
+                "resource group {}: {said}, but its bitmap differs",
                 group.address
             ));
         }

@@ -97,7 +97,9 @@ impl<'a> View<'a> {
                     why,
                 };
                 if !self.blocks.contains(number) {
-                    return Err(none("files have no such block".into()));
+                    return Err(none(
+                        "the block is outside the filesystem's data area".into(),
+                    ));
                 }
                 self.inode(number).map_err(|source| match source {
                     Error::Corrupt(corrupt) => none(corrupt.to_string()),

@@ -14,10 +14,10 @@ pub enum MkfsError {
     #[error("{path}: {source}", path = path.display())]
     Format { path: PathBuf, source: FormatError },
     /// No size was given, and the file is missing or empty.
-    #[error("{path}: say how large it is to be, such as 1g after its name", path = path.display())]
+    #[error("{path}: give a size after the name, such as 1g", path = path.display())]
     NoSize { path: PathBuf },
     /// The file or device is smaller than the requested size.
-    #[error("{path}: it has {bytes} bytes, which is less than that; leave the size out for all of it", path = path.display())]
+    #[error("{path}: it has only {bytes} bytes, less than the given size; omit the size to use all of it", path = path.display())]
     Small { path: PathBuf, bytes: u64 },
     /// The file or device already contains data.
     #[error("{path}: there is {what} on it; add -O to overwrite it", path = path.display())]
@@ -29,12 +29,12 @@ pub enum MkfsError {
     #[error("{path}: this is neither a file nor a block device", path = path.display())]
     Kind { path: PathBuf },
     /// The block size is smaller than the device's sector size.
-    #[error("{path}: the device has sectors of {sector} bytes; give it blocks that are not smaller", path = path.display())]
+    #[error("{path}: the device has sectors of {sector} bytes; use a block size of at least that", path = path.display())]
     Sector { path: PathBuf, sector: u64 },
     /// The system's random number source failed.
-    #[error("there is no random number for the UUID, give one with -U: {0}")]
+    #[error("cannot generate a random UUID: {0}; give one with -U")]
     Random(io::Error),
     /// The volume was created, but the report could not be written.
-    #[error("the volume was made, and what it is like cannot be written: {0}")]
+    #[error("the volume was created, but its summary cannot be written: {0}")]
     Output(#[from] io::Error),
 }

@@ -32,16 +32,22 @@ impl FromStr for Extended {
         let choice = || match value {
             "0" => Ok(false),
             "1" => Ok(true),
-            _ => Err(format!("{key} is 0 or 1")),
+            _ => Err(format!("{key} must be 0 or 1")),
         };
         Ok(match key {
-            "format" => Self::Format(value.parse().map_err(|_| "format is a number".to_owned())?),
+            "format" => Self::Format(
+                value
+                    .parse()
+                    .map_err(|_| "format must be a number".to_owned())?,
+            ),
             "sunit" => Self::StripeUnit(bytes()?),
             "swidth" => Self::StripeWidth(bytes()?),
             "align" => Self::Align(choice()?),
             "root_inherit_jdata" => Self::JournaledData(choice()?),
             _ => {
-                return Err("there are format, sunit, swidth, align and root_inherit_jdata".into());
+                return Err(
+                    "the options are format, sunit, swidth, align and root_inherit_jdata".into(),
+                );
             }
         })
     }

@@ -81,7 +81,7 @@ pub struct Mkfs {
 fn geometry(text: &str) -> Result<Geometry, String> {
     let bytes = text.parse().ok();
     let geometry = bytes.and_then(Geometry::new);
-    geometry.ok_or_else(|| "a block has 512, 1024, 2048 or 4096 bytes".into())
+    geometry.ok_or_else(|| "a block must have 512, 1024, 2048 or 4096 bytes".into())
 }
 
 impl Mkfs {

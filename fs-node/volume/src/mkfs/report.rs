@@ -81,7 +81,7 @@ impl Report {
     pub(super) fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
         let Some(new) = &self.new else {
             let device = self.device.display();
-            return writeln!(out, "{device}: there is a gfs2 volume, and it stays");
+            return writeln!(out, "{device}: kept the existing gfs2 volume");
         };
         fact(out, "volume", self.device.display())?;
         fact(out, "format", format_args!("gfs2, {}", self.format))?;

@@ -28,7 +28,8 @@ impl FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let what = "a size is a number of blocks, or one of bytes with k, m, g or t, such as 64m";
+        let what =
+            "a size is a number of blocks, or a number of bytes with k, m, g or t, such as 64m";
         let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
         let number: u64 = digits.parse().map_err(|_| what.to_owned())?;
         let shift = match text[digits.len()..].to_ascii_lowercase().as_str() {
@@ -42,7 +43,7 @@ impl FromStr for Size {
         let bytes = number
             .checked_mul(1 << shift)
             .filter(|&bytes| bytes <= i64::MAX as u64);
-        let bytes = bytes.ok_or("a volume has less than 8 EiB")?;
+        let bytes = bytes.ok_or("a volume must be smaller than 8 EiB")?;
         Ok(Self::Bytes(bytes))
     }
 }

@@ -132,7 +132,7 @@ impl Target {
         if let Some(topology) = self.topology {
             if !topology.is_aligned {
                 notes.push(
-                    "the device is not aligned to what lies under it, and will be slow".into(),
+                    "the device is not aligned to its underlying storage, and will be slow".into(),
                 );
             } else if topology.physical > self.geometry.block_bytes() as u64 {
                 notes.push(format!(

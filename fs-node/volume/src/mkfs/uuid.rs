@@ -35,7 +35,7 @@ impl FromStr for Uuid {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let what = "a UUID is like 1b4e28ba-2fa1-11d2-883f-b9a761bde3fb";
+        let what = "a UUID looks like 1b4e28ba-2fa1-11d2-883f-b9a761bde3fb";
         let digits: String = text.chars().filter(|&letter| letter != '-').collect();
         let number = u128::from_str_radix(&digits, 16).map_err(|_| what)?;
         let uuid = Self(number.to_be_bytes());

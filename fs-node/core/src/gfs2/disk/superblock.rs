@@ -61,17 +61,18 @@ impl core::fmt::Display for SuperblockError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::None => {
-                f.write_str("there is no gfs2 on it; make one with `fs-node mkfs`, or run fsck.gfs2 if there was one")
+                f.write_str("there is no gfs2 filesystem on it; make one with `fs-node mkfs`, or run fsck.gfs2 if there was \
+                     one")
             }
             Self::Format { name, value } => write!(
                 f,
-                "{name} is {value}, a format that is not known here (volumes of {FORMAT_MIN} and {FORMAT_MAX} are)"
+                "{name} is {value}, an unsupported format (volume formats {FORMAT_MIN} and {FORMAT_MAX} are supported)"
             ),
             Self::BlockSize(bytes) => write!(
                 f,
                 "its blocks have {bytes} bytes; 512, 1024, 2048 and 4096 can be used"
             ),
-            Self::Text(name) => write!(f, "{name} in its superblock is no text"),
+            Self::Text(name) => write!(f, "{name} in its superblock is not valid text"),
         }
     }
 }

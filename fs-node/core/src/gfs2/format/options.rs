@@ -235,26 +235,27 @@ impl fmt::Display for FormatError {
                 mib,
                 min,
                 max,
-            } => write!(f, "{what} has {min} to {max} MiB, and not {mib}"),
+            } => write!(f, "{what} must have {min} to {max} MiB, not {mib}"),
             Self::Journals(count) => {
-                write!(f, "a volume has 1 to {JOURNALS_MAX} journals, and not {count}")
+                write!(f, "a volume must have 1 to {JOURNALS_MAX} journals, not {count}")
             }
             Self::TooSmall { journals, mib } => write!(
                 f,
-                "{journals} journals of that size want a volume of {mib} MiB or more; give it fewer or smaller ones"
+                "{journals} journals of that size need a volume of {mib} MiB or more; give it fewer or smaller ones"
             ),
-            Self::Full => f.write_str("there is no room for the system's files; make it larger"),
+            Self::Full => f.write_str("there is no room for the system files; make the volume larger"),
             Self::Format(format) => write!(
                 f,
-                "there is no format {format}; {FORMAT_MIN} and {FORMAT_MAX} there are"
+                "there is no format {format}; use {FORMAT_MIN} or {FORMAT_MAX}"
             ),
-            Self::Protocol => f.write_str("the lock protocol is lock_dlm or lock_nolock"),
+            Self::Protocol => f.write_str("the lock protocol must be lock_dlm or lock_nolock"),
             Self::LockTable(flaw) => write!(f, "the lock table {flaw}"),
             Self::Groups => f.write_str(
-                "it would have more than a million resource groups; make these larger",
+                "the volume would have more than a million resource groups; make them larger",
             ),
             Self::Stripe => f.write_str(
-                "a stripe's unit and width are whole blocks, the width is some times the unit, and fits into a resource group",
+                "the stripe unit and width must be whole blocks, and the width must be a multiple of the unit and \
+                 fit into a resource group",
             ),
         }
     }
@@ -263,15 +264,17 @@ impl fmt::Display for FormatError {
 impl fmt::Display for LockTableFlaw {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Missing => f.write_str("has to be given with lock_dlm, as CLUSTER:FILESYSTEM"),
+            Self::Missing => f.write_str("is required with lock_dlm, as CLUSTER:FILESYSTEM"),
             Self::Character(letter) => write!(
                 f,
-                "has letters, digits, - and _ on both sides of a colon, and no {letter:?}"
+                "may have only letters, digits, - and _ on both sides of the colon, not {letter:?}"
             ),
-            Self::Parts => f.write_str("is CLUSTER:FILESYSTEM, with one colon between two names"),
+            Self::Parts => {
+                f.write_str("must be CLUSTER:FILESYSTEM, with one colon between two names")
+            }
             Self::Length => write!(
                 f,
-                "has at most {CLUSTER_BYTES_MAX} bytes before the colon and {FILESYSTEM_BYTES_MAX} after it"
+                "may have at most {CLUSTER_BYTES_MAX} bytes before the colon and {FILESYSTEM_BYTES_MAX} after it"
             ),
         }
     }

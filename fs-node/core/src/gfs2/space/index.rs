@@ -34,16 +34,16 @@ impl fmt::Display for IndexError {
         match self {
             Self::Length(bytes) => write!(
                 f,
-                "the index of resource groups has {bytes} bytes, which is no whole number of entries; run fsck.gfs2"
+                "the index of resource groups has {bytes} bytes, which is not a whole number of entries; run fsck.gfs2"
             ),
             Self::Entry(at) => write!(
                 f,
-                "entry {at} of the index of resource groups cannot be; run fsck.gfs2"
+                "entry {at} of the index of resource groups is invalid; run fsck.gfs2"
             ),
             Self::Cut { blocks, entry } => write!(
                 f,
                 "the device has {blocks} blocks and is smaller than the filesystem: entry {entry} of the index of \
-                 resource groups goes on behind them; give the device its size back"
+                 resource groups extends past its end; restore the device's size"
             ),
         }
     }
