@@ -10,12 +10,11 @@ use hyper::client::conn::http1;
 use hyper::header::HOST;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use prost_types::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
-
-use super::instant;
 
 /// The time limit for each request.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -162,7 +161,7 @@ impl Engine {
             name: name.trim_start_matches('/').to_owned(),
             // The engine reports a restarting container as running, although it has no process.
             runs: state.pid > 0 || (state.running && !state.restarting),
-            started: instant::parse(&state.started_at),
+            started: parse_timestamp(&state.started_at),
         }))
     }
 
@@ -248,5 +247,30 @@ impl EngineResponse {
         serde_json::from_slice(&self.body).map_err(|error| EngineError::Answer {
             why: error.to_string(),
         })
+    }
+}
+
+/// Parses `2026-12-01T04:09:00.123456789Z`. Returns `None` for malformed text and for the engine's value for "never".
+fn parse_timestamp(text: &str) -> Option<SystemTime> {
+    let at: Timestamp = text.parse().ok()?;
+    let at = SystemTime::try_from(at).ok()?;
+    (at > SystemTime::UNIX_EPOCH).then_some(at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_engines_write() {
+        let at = SystemTime::UNIX_EPOCH + Duration::new(1_796_098_140, 123_456_789);
+        assert_eq!(parse_timestamp("2026-12-01T04:09:00.123456789Z"), Some(at));
+        assert_eq!(
+            parse_timestamp("2026-12-01T05:09:00.123456789+01:00"),
+            Some(at)
+        );
+        for none in ["0001-01-01T00:00:00Z", "", "yesterday"] {
+            assert_eq!(parse_timestamp(none), None, "{none}");
+        }
     }
 }

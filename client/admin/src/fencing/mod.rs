@@ -7,7 +7,6 @@
 mod agent;
 mod ask;
 mod engine;
-mod instant;
 mod service;
 
 pub use agent::{Action, Agent, AgentConfig, FenceError, Others};
