@@ -5,7 +5,6 @@
 //! and may do everything. That is meant for loopback, or for a network that the operator trusts (`--insecure`).
 
 mod grants;
-mod looking;
 pub(crate) mod owners;
 mod rule;
 mod session_names;

@@ -21,7 +21,6 @@
 //! | `standing.rs` | warnings if the server takes no part in its cluster |
 //! | `counting.rs` | metrics |
 //! | `following.rs`, `spans.rs` | metrics, logs and spans of locks, read from the history |
-//! | `force.rs` | recovery from a lost majority |
 
 pub(crate) mod batching;
 mod channel;
@@ -32,7 +31,6 @@ mod crowding;
 mod dial;
 mod disk;
 mod following;
-mod force;
 mod found;
 mod handle;
 mod http;
@@ -47,7 +45,7 @@ mod standing;
 
 pub use crate::error::EngineError;
 pub use cluster::Cluster;
-pub use force::force_single;
+pub use found::force_single;
 pub use server::Server;
 
 pub(crate) use crate::error::Stopping;

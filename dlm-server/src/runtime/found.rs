@@ -1,4 +1,5 @@
-//! Determines a server's cluster: reads it from the disk, or founds or joins one.
+//! Determines a server's cluster: reads it from the disk, founds or joins one, or forces a new one after a lost
+//! majority.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,6 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use dlm_core::ServerId;
+use dlm_core::cluster::Command;
+use glockwork_proto::render;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
@@ -18,7 +21,9 @@ use crate::founding::{Decision, Founder, FoundingError, Plan, Waiting};
 use crate::members::Members;
 use crate::rpc::ServiceContext;
 use crate::settings::Settings;
-use crate::storage::{Draft, EngineStorage, Founding, Identity};
+use crate::storage::{
+    ClusterId, Draft, EngineStorage, Forced, Founding, Identity, StorageError, force_single_member,
+};
 
 /// The pause between rounds of introductions. An incoming introduction ends it early.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
@@ -141,4 +146,15 @@ async fn ask_all(
         }
     }
     Ok(all)
+}
+
+/// Makes the storage of a stopped server that of a new cluster, of itself alone: see [`force_single_member`].
+/// When the server starts again all sessions are over, and every number goes on far beyond what the lost
+/// servers may have used.
+///
+/// # Errors
+/// As [`force_single_member`].
+pub fn force_single(dir: &Path) -> Result<Forced, StorageError> {
+    let cluster = ClusterId(random::number());
+    force_single_member(dir, cluster, render::command(&Command::ForceNewEpochs))
 }

@@ -44,7 +44,6 @@ mod masters;
 mod membership;
 mod message;
 mod moves;
-mod nonces;
 mod notice;
 mod operator;
 mod pace;
@@ -86,7 +85,6 @@ use coordinator::{Coordinator, Renewal};
 use lease::Lease;
 use masters::Masters;
 use membership::Asked;
-use nonces::Nonces;
 use proposals::PendingProposals;
 use streams::Streams;
 
@@ -433,5 +431,25 @@ impl ServerMachine {
             self.live = of;
         }
         lives
+    }
+}
+
+/// Nonces for the later incarnations of a process. The start is random, so each is as random as the first.
+#[derive(Debug)]
+struct Nonces {
+    nonce: u128,
+    seed: u64,
+}
+
+impl Nonces {
+    const fn new(nonce: u128, seed: u64) -> Self {
+        Self { nonce, seed }
+    }
+
+    /// Returns the next nonce. They never repeat, because each adds an odd number to the previous one.
+    const fn next(&mut self) -> u128 {
+        let step = ((self.seed as u128) << 64) | 1;
+        self.nonce = self.nonce.wrapping_add(step);
+        self.nonce
     }
 }
