@@ -205,3 +205,12 @@ impl Blocks for Transaction<'_> {
         self.source.read(number, under)
     }
 }
+
+/// Whether a bounded step was the last one, in work that takes several transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Progress {
+    /// Commit this step and call again.
+    More,
+    Done,
+}
