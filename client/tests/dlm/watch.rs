@@ -172,7 +172,7 @@ async fn people_get_a_line_for_each_event_under_a_header() {
             .expect("a line")
     };
     assert!(next().await.starts_with("TIME (UTC)"));
-    assert_eq!(next().await, "* all servers are heard");
+    assert_eq!(next().await, "* all servers are reporting");
     let client = join(&endpoint, "backup").await;
     let jobs = client.lockspace("jobs").await.expect("it opens");
     let _guard = jobs.lock("nightly", Mode::Ex).await.expect("it is free");

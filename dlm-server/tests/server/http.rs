@@ -97,7 +97,11 @@ async fn it_has_what_a_browser_and_a_program_want() {
 async fn what_it_has_not_and_what_it_does_not_do() {
     let (server, at) = with_page().await;
     for (request, answer, has) in [
-        ("GET /no HTTP/1.1\r\nHost: a\r\n\r\n", "404", "there is /,"),
+        (
+            "GET /no HTTP/1.1\r\nHost: a\r\n\r\n",
+            "404",
+            "the pages are /,",
+        ),
         (
             "GET /graph.json?lockspace=none HTTP/1.1\r\nHost: a\r\n\r\n",
             "404",
@@ -106,7 +110,7 @@ async fn what_it_has_not_and_what_it_does_not_do() {
         (
             "GET /graph.svg?lockspace=%ff HTTP/1.1\r\nHost: a\r\n\r\n",
             "400",
-            "lockspace is not a text in UTF-8",
+            "lockspace is not valid UTF-8",
         ),
         (
             "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n",

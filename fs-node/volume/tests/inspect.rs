@@ -199,12 +199,17 @@ fn an_inode_is_found_by_its_path_and_by_its_number() {
     };
     let name = image.display();
     let error = refused(Which::Path("/xattr/none".into()));
-    let wanted = format!("{name}: /xattr/none: there is nothing of that name");
+    let wanted = format!("{name}: /xattr/none: no such file or directory");
     assert_eq!(error, wanted);
     let error = refused(Which::Path("/xattr/small/a".into()));
-    assert_eq!(error, format!("{name}: /xattr/small/a: it is no directory"));
+    assert_eq!(
+        error,
+        format!("{name}: /xattr/small/a: it is not a directory")
+    );
     let error = refused(Which::Number(128));
-    let wanted = format!("{name}: 128 is no inode's number: files have no such block");
+    let wanted = format!(
+        "{name}: 128 is not an inode number: the block is outside the filesystem's data area"
+    );
     assert_eq!(error, wanted);
 }
 
@@ -228,7 +233,7 @@ fn an_unknown_volume_format_is_refused_with_the_reason() {
         (24, 1803u32, "sb_fs_format is 1803"),
         (28, 1901, "sb_multihost_format is 1901"),
         (36, 8192, "8192 bytes"),
-        (0, 0, "there is no gfs2 on it"),
+        (0, 0, "there is no gfs2 filesystem on it"),
     ] {
         let at = SUPERBLOCK_OFFSET as usize + offset;
         let before = image[at..at + 4].to_vec();
@@ -242,7 +247,7 @@ fn an_unknown_volume_format_is_refused_with_the_reason() {
     assert!(
         failed(&path, None, false)
             .1
-            .contains("there is no gfs2 on it")
+            .contains("there is no gfs2 filesystem on it")
     );
 }
 

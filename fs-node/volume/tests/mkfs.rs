@@ -37,7 +37,7 @@ fn a_file_becomes_a_volume() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("shared.img");
     let missing = mkfs(&path, "").expect_err("nobody said how large");
-    assert!(missing.to_string().ends_with("such as 1g after its name"));
+    assert!(missing.to_string().ends_with("after the name, such as 1g"));
     assert!(!path.exists(), "what fails makes nothing");
 
     let text = mkfs(
@@ -94,20 +94,23 @@ fn what_cannot_be_is_said_in_one_line() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("volume");
     for (arguments, complaint) in [
-        ("8m", "want a volume of 16 MiB or more"),
-        ("64m -J 7", "a journal has 8 to 1024 MiB, and not 7"),
+        ("8m", "need a volume of 16 MiB or more"),
+        ("64m -J 7", "a journal must have 8 to 1024 MiB, not 7"),
         (
             "64m -j 5 -J 8",
-            "5 journals of that size want a volume of 80 MiB",
+            "5 journals of that size need a volume of 80 MiB",
         ),
-        ("64m -r 31", "a resource group has 32 to 2048 MiB"),
+        ("64m -r 31", "a resource group must have 32 to 2048 MiB"),
         (
             "64m -p lock_gulm",
-            "the lock protocol is lock_dlm or lock_nolock",
+            "the lock protocol must be lock_dlm or lock_nolock",
         ),
-        ("64m -t cluster", "the lock table is CLUSTER:FILESYSTEM"),
+        (
+            "64m -t cluster",
+            "the lock table must be CLUSTER:FILESYSTEM",
+        ),
         ("64m -o format=1803", "there is no format 1803"),
-        ("64m -o sunit=65536", "a stripe's unit and width"),
+        ("64m -o sunit=65536", "the stripe unit and width"),
     ] {
         let error = mkfs(&path, arguments).expect_err(arguments).to_string();
         assert!(error.contains(complaint), "{arguments}: {error}");

@@ -246,7 +246,8 @@ impl Servers {
         let output = self.dlm(&self.endpoint(at), &arguments).await;
         let output = output.expect("faults are never held up");
         let said = String::from_utf8_lossy(&output.stderr);
-        let expected = output.status.success() || (!all_take_it && said.contains("took it"));
+        let expected =
+            output.status.success() || (!all_take_it && said.contains("applied the change"));
         assert!(expected, "{arguments:?}: {said}");
     }
 

@@ -100,7 +100,7 @@ async fn no_count_is_lost_while_agents_and_servers_are_killed() {
     let mut locks = String::new();
     until("the listing is complete", async || {
         locks = run(&mut stage.dlm("locks")).await;
-        !locks.contains("not all is shown")
+        !locks.contains("the output is incomplete")
     })
     .await;
     assert_eq!(

@@ -15,9 +15,12 @@ async fn a_server_is_not_healthy_until_it_has_found_its_cluster() {
     let mut first = site.start(&member(1, &all));
     says(&mut first, "INFO").await;
     let health = format!("dlm health {}", all[0]);
-    site.fails(&health, "not yet").await;
-    site.fails(&format!("{health} --service glockwork.v1.Link"), "not yet")
-        .await;
+    site.fails(&health, "not ready").await;
+    site.fails(
+        &format!("{health} --service glockwork.v1.Link"),
+        "not ready",
+    )
+    .await;
     let _second = site.start(&member(2, &all));
     site.succeeds(&health).await;
 }

@@ -168,7 +168,7 @@ async fn an_agent_obeys_a_lone_server_and_nobody_if_it_cannot_ask() {
     };
     // The order gets as far as the engine.
     let (no_server, _agent) = call(&at, "none.sock").await;
-    call(&no_server, "no lock server tells").await;
+    call(&no_server, "no lock server answered the access check").await;
     let [nobody] = free("127.0.71.1");
     let (_, mut agent) = call(&nobody, "GLOCKWORK_ENDPOINTS").await;
     says(&mut agent, "GLOCKWORK_ENDPOINTS").await;

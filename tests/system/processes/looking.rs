@@ -205,7 +205,7 @@ async fn one_server_loses_no_session_and_stalled_readers_keep_nobody_out() {
                 .contains("mine")
         );
         while let Err(why) = crowd.dlm("locks --waiting").await {
-            assert!(why.contains("too many are looking"), "{why}");
+            assert!(why.contains("too many queries"), "{why}");
         }
     };
     alone(LIMIT, "one server", body).await;
