@@ -168,12 +168,9 @@ fn every_circle_is_defended() {
 fn a_circle_is_found_through_a_re_export() {
     let files = [
         ("x/src/lib.rs", "pub use a::A; pub use c::C;"),
-        ("x/src/a.rs", "use super::b::{B, Other};"),
-        (
-            "x/src/b/mod.rs",
-            "struct B(crate::tidy::A, crate::tidy::C);",
-        ),
-        ("x/src/c.rs", "mod tests { use crate::tidy::A; }"),
+        ("x/src/a.rs", "use crate::b::{B, Other};"),
+        ("x/src/b/mod.rs", "struct B(crate::A, crate::C);"),
+        ("x/src/c.rs", "mod tests { use crate::A; }"),
     ];
     let found = circles(files.map(|(file, text)| (file.into(), text.into())));
     assert_eq!(Vec::from_iter(found), [["x/src/a.rs", "x/src/b/mod.rs"]]);
