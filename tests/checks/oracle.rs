@@ -11,7 +11,7 @@ mod model;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::{Input, Limits, Output, RequestFlags, Tick};
-use glockwork_testing::effort::is_long;
+use glockwork_testing::effort::pick;
 use model::table::Model;
 use tests::oracle::desk::{Desk, LOCKSPACE, Locks, SESSION};
 use tests::oracle::random::{Random, scenario};
@@ -49,41 +49,41 @@ impl Locks for Slow {
     }
 }
 
-fn assert_all_pass<K: Kernel>(fresh: impl Fn() -> K) {
-    let mut passed = 0;
+/// Replays every `stride`th recorded scenario.
+fn assert_pass<K: Kernel>(stride: usize, fresh: impl Fn() -> K) {
+    let mut recorded = 0;
     for path in recordings() {
         let scenarios = read(&path).expect("a recording");
+        recorded += scenarios.len();
+        let scenarios = Vec::from_iter(scenarios.into_iter().step_by(stride));
         let outcome = replay(&scenarios, &fresh);
         let first = outcome.disagreements.first();
         assert_eq!(first.map(ToString::to_string), None, "{}", path.display());
-        passed += outcome.passed;
+        assert_eq!(outcome.passed, scenarios.len());
     }
-    assert_eq!(passed, 1903, "all recordings are there");
+    assert_eq!(recorded, 1903, "all recordings are there");
 }
 
 #[test]
 fn the_table_answers_as_the_kernel_did() {
-    assert_all_pass(Table::desk);
+    assert_pass(1, Table::desk);
 }
 
 #[test]
 fn so_does_the_model() {
-    assert_all_pass(Slow::desk);
+    assert_pass(1, Slow::desk);
 }
 
 #[test]
 fn a_server_answers_as_the_kernel_did() {
     let server = Server::start().expect("a server");
-    assert_all_pass(|| server.desk());
+    assert_pass(pick(20, 1, 1), || server.desk());
 }
 
-/// Returns the seeds to try: `normally` of them by default, or only the one to replay.
+/// Returns the seeds to try: `normally` of them in a thorough run, or those to replay.
 fn seeds(normally: u64) -> std::ops::Range<u64> {
-    if let Ok(seed) = std::env::var("GLOCKWORK_SEED") {
-        let seed: u64 = seed.parse().expect("GLOCKWORK_SEED is a number");
-        return seed..seed + 1;
-    }
-    0..if is_long() { normally * 100 } else { normally }
+    glockwork_testing::seeds::given()
+        .unwrap_or_else(|| 0..pick(normally / 10, normally, normally * 100))
 }
 
 /// Asserts that both lock managers return the same result for each step.

@@ -19,7 +19,7 @@ use fs_core::gfs2::journal::{self, Journal, Replay};
 use fs_core::gfs2::space::Index;
 use fs_core::gfs2::{Block, Blocks, Corrupt, Error, System, directory, file, inode};
 use glock_core::GlockName;
-use glockwork_testing::effort::is_long;
+use glockwork_testing::effort::pick;
 use glockwork_testing::recorded;
 use glockwork_testing::seeds;
 use glockwork_volume::inspect::{Inspect, InspectError, Part, View, Which};
@@ -333,7 +333,7 @@ fn read(volume: &Damaged<'_>, number: u64, random: &mut SmallRng) {
 }
 
 fn seeds() -> Range<u64> {
-    let count = if is_long() { 20_000 } else { 300 };
+    let count = pick(60, 300, 20_000);
     seeds::given().unwrap_or(0..count)
 }
 

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
+use glockwork_testing::effort::sample;
 use glockwork_testing::recorded;
 use glockwork_volume::inspect::{Inspect, Part, Which};
 use serde_json::Value;
@@ -88,7 +89,7 @@ fn a_clean_volume_is_shown_as_the_kernel_shows_it() {
 
 #[test]
 fn a_dirty_volume_is_shown_as_the_kernel_shows_it_after_its_replay() {
-    for volume in recorded::DIRTY {
+    for volume in sample(recorded::DIRTY) {
         shows_what_the_kernel_shows(volume, "dirty");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use glockwork_testing::effort::sample;
 use glockwork_testing::{gfs2_utils, recorded};
 use glockwork_volume::ReportError;
 use glockwork_volume::inspect::{Inspect, Part};
@@ -38,7 +39,7 @@ fn inspect(path: &Path) -> serde_json::Value {
 
 #[test]
 fn quotas_are_right_when_they_were_counted() {
-    for volume in recorded::CLEAN.into_iter().chain(recorded::DIRTY) {
+    for volume in sample(recorded::CLEAN.into_iter().chain(recorded::DIRTY)) {
         let directory = recorded::directory();
         let path = directory.path().join("image");
         recorded::write(&recorded::image(volume), &path);

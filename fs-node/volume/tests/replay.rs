@@ -5,6 +5,7 @@ use std::path::Path;
 use fs_core::gfs2::journal::Journal;
 use fs_core::gfs2::{Blocks, System};
 use glock_core::GlockName;
+use glockwork_testing::effort::sample;
 use glockwork_testing::{gfs2_utils, recorded};
 use glockwork_volume::replay::{JournalState, Overlay, Replay, Report, look};
 use glockwork_volume::{Access, Device};
@@ -101,7 +102,7 @@ fn replays_as_the_kernel(volume: &str) {
 
 #[test]
 fn journals_are_replayed_as_the_kernel_replays_them() {
-    for volume in recorded::DIRTY {
+    for volume in sample(recorded::DIRTY) {
         replays_as_the_kernel(volume);
     }
 }

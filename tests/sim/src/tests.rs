@@ -5,3 +5,8 @@
 mod cluster;
 mod links;
 mod log;
+
+/// Returns whether a run has enough seeds to meet every kind of fault.
+fn reaches_everything() -> bool {
+    glockwork_testing::effort::is_thorough() && std::env::var_os(crate::report::SEED).is_none()
+}

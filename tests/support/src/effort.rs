@@ -33,6 +33,11 @@ pub fn pick<T>(quick: T, thorough: T, long: T) -> T {
     }
 }
 
+/// Returns all cases in a thorough run, and a fifth of them in a quick one.
+pub fn sample<T>(cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+    cases.into_iter().step_by(pick(5, 1, 1))
+}
+
 /// Configures a property test for `thorough` cases: a quarter of them in a quick run, twenty times as many in a long one.
 #[must_use]
 pub fn cases(thorough: u32) -> Config {

@@ -9,7 +9,7 @@ use fs_core::gfs2::journal::{self, FragileDisk, Journal, Log, Store};
 use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Block, Blocks, Changes, Error, Progress, Transaction, file, inode};
 use glock_core::GlockName;
-use glockwork_testing::effort::is_long;
+use glockwork_testing::effort::pick;
 use glockwork_testing::seeds;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -284,7 +284,7 @@ impl Node {
 
 #[test]
 fn a_crash_leaves_files_in_a_consistent_state() {
-    let count = if is_long() { SEEDS * 100 } else { SEEDS };
+    let count = pick(SEEDS / 4, SEEDS, SEEDS * 100);
     seeds::run_while(count, "-p fs-core files::crash", |seed| {
         let size = BLOCK_SIZES[seed as usize % BLOCK_SIZES.len()];
         let Some(volume) = Volume::make(size) else {

@@ -9,13 +9,13 @@ mod operation;
 mod sizes;
 mod tokens;
 
-use glockwork_testing::effort::is_long;
+use glockwork_testing::effort::pick;
 use glockwork_testing::seeds::run_while;
 use node::Node;
 
 /// Runs so many seeds, until one says that there is no use; or the one that is asked for.
 fn seeds(count: u64, test: &str, run: impl Fn(u64) -> bool) {
-    let count = if is_long() { count * 100 } else { count };
+    let count = pick(count / 4, count, count * 100);
     run_while(count, &format!("-p fs-core {test}"), run);
 }
 

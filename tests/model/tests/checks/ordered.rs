@@ -4,7 +4,7 @@ use fs_core::direct_io::{Access, Direction, Policy};
 use glockwork_model::catalogue::CATALOGUE;
 use glockwork_model::setup::{Order, Plan, Setup, Work};
 use glockwork_model::world::World;
-use glockwork_testing::effort::is_long;
+use glockwork_testing::effort::{is_long, is_thorough, pick};
 
 use crate::families::{
     choices, choices_beside, double, everything_with_two, long_with_two, short_with_two, single,
@@ -42,11 +42,8 @@ fn assert_ends(world: &World) {
 #[test]
 fn every_world_of_the_catalogue_is_clean() {
     for entry in &CATALOGUE {
-        for nodes in 1..=if entry.name == "fan" && !is_long() {
-            2
-        } else {
-            3
-        } {
+        let nodes_max = pick(2, if entry.name == "fan" { 2 } else { 3 }, 3);
+        for nodes in 1..=nodes_max {
             assert_ends(&World::new((entry.make)(ORDERED, nodes)));
         }
     }
@@ -117,7 +114,9 @@ fn any_three_tasks_on_three_files_end() {
     let mut works = single(3);
     works.retain(|work| is_long() || reads_crosswise(work));
     choices((ORDERED, 1, 3), &works, 3, assert_ends);
-    choices((ORDERED, 3, 3), &works, 3, assert_ends);
+    if is_thorough() {
+        choices((ORDERED, 3, 3), &works, 3, assert_ends);
+    }
     if is_long() {
         choices((ORDERED, 2, 3), &works, 3, assert_ends);
     }

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use glockwork_testing::effort::is_long;
+use glockwork_testing::effort::{is_long, pick};
 
+use super::reaches_everything;
 use crate::cluster::{Course, CoveragePoint, Covered, Outcome, Scenario, Taste, run};
 use crate::faults::Coverage;
-use crate::report::{Report, SEED, attempt, seeds};
+use crate::report::{Report, attempt, seeds};
 
 const CALM: &str = "tests::cluster::where_nothing_goes_wrong_nobody_is_lost";
 const LOST: &str = "tests::cluster::nothing_is_lost";
@@ -21,7 +22,7 @@ const JOURNALS: &str =
 const SAME: &str = "tests::cluster::the_same_seed_makes_the_same_run";
 const ONCE: &str = "tests::cluster::what_found_something_once_is_well";
 
-/// The number of seeds in a normal test run, and in a long one.
+/// The number of seeds in a thorough run, and in a long one.
 const SEEDS: u64 = 250;
 const SEEDS_LONG: u64 = 10_000;
 
@@ -72,8 +73,7 @@ fn all(seeds: std::ops::Range<u64>, scenario: Scenario, test: &'static str) -> V
 
 #[test]
 fn nothing_is_lost() {
-    let seeds = seeds(if is_long() { SEEDS_LONG } else { SEEDS });
-    let some = std::env::var_os(SEED).is_some();
+    let seeds = seeds(pick(12, SEEDS, SEEDS_LONG));
     let (mut faults, mut covered, mut answered) = (Coverage::default(), Covered::default(), 0);
     for outcome in all(seeds.clone(), Scenario::default(), LOST) {
         faults.add(&outcome.coverage);
@@ -81,7 +81,7 @@ fn nothing_is_lost() {
         answered += outcome.answered;
     }
     println!("answered {answered}; {covered}; {faults}");
-    if !some {
+    if reaches_everything() {
         assert_eq!(faults.missing(), [], "every kind of fault took part");
         assert_eq!(covered.missing(), [], "there was too little of this");
         assert!(answered > 200 * seeds.count() as u64, "{answered}");
@@ -152,7 +152,7 @@ fn no_lock_is_given_away_before_its_dead_holders_journal_is_replayed() {
         taste: Some(Taste::Journals),
         ..Scenario::default()
     };
-    let seeds = seeds(if is_long() { SEEDS_LONG / 10 } else { 30 });
+    let seeds = seeds(pick(8, 30, SEEDS_LONG / 10));
     let outcomes = all(seeds, scenario, JOURNALS);
     let replayed: usize = outcomes.iter().map(|outcome| outcome.replayed).sum();
     assert!(replayed > outcomes.len(), "{replayed} journals");

@@ -1,8 +1,10 @@
 //! Replicas of the log, and clients that join and leave, under faults of all kinds.
 
+use glockwork_testing::effort::pick;
+
 use crate::faults::Coverage;
 use crate::log::{Outcome, run};
-use crate::report::{Report, SEED, attempt, seeds};
+use crate::report::{Report, attempt, seeds};
 
 /// A seed takes about 50 ms in a debug build.
 const SEEDS: u64 = 200;
@@ -18,8 +20,7 @@ fn good(seed: u64) -> Outcome {
 #[test]
 fn replicas_agree_and_clients_are_answered() {
     let (mut coverage, mut answered, mut broken, mut held) = (Coverage::default(), 0, 0, 0);
-    let seeds = seeds(SEEDS);
-    let some = std::env::var_os(SEED).is_some();
+    let seeds = seeds(pick(20, SEEDS, SEEDS));
     for seed in seeds {
         let outcome = good(seed);
         coverage.add(&outcome.coverage);
@@ -28,7 +29,7 @@ fn replicas_agree_and_clients_are_answered() {
         held += outcome.traffic.held;
     }
     println!("answered {answered}, streams broken {broken}, messages held {held}; {coverage}");
-    if !some {
+    if super::reaches_everything() {
         assert_eq!(coverage.missing(), [], "every kind of fault took part");
         assert!(answered > 20 * SEEDS && broken > SEEDS / 4 && held > SEEDS);
         assert!(coverage.died_of_disk > 0);

@@ -1,6 +1,6 @@
 //! A large session ends, or is recovered and moved, while the servers list all locks. Steps cost simulated time.
 
-use glockwork_testing::effort::is_long;
+use glockwork_testing::effort::pick;
 
 use super::{all, seeds};
 use crate::cluster::{Course, CoveragePoint, Sabotage, Scenario, run};
@@ -17,7 +17,7 @@ fn scenario(sabotage: Option<Sabotage>) -> Scenario {
 
 #[test]
 fn no_lease_is_lost() {
-    for outcome in all(seeds(if is_long() { 60 } else { 3 }), scenario(None), KEPT) {
+    for outcome in all(seeds(pick(1, 3, 60)), scenario(None), KEPT) {
         assert_eq!(outcome.covered.count(CoveragePoint::Hoarded), 1);
         assert!(outcome.covered.count(CoveragePoint::Listed) > 0);
     }

@@ -1,9 +1,9 @@
 //! Disks that fail or hang, and servers that move.
 
 use dlm_server::machine::ServerMachine;
-use glockwork_testing::effort::is_long;
+use glockwork_testing::effort::pick;
 
-use super::{SEED, SEEDS_LONG, all, seeds};
+use super::{SEEDS_LONG, all, reaches_everything, seeds};
 use crate::cluster::{Course, CoveragePoint, Part, Scenario, Tally, world};
 use crate::{Fault, Kind, ProcessId, World};
 
@@ -18,11 +18,7 @@ fn nothing_is_lost() {
         course: Some(Course::Machines),
         ..Scenario::default()
     };
-    let outcomes = all(
-        seeds(if is_long() { SEEDS_LONG / 10 } else { 40 }),
-        scenario,
-        LOST,
-    );
+    let outcomes = all(seeds(pick(8, 40, SEEDS_LONG / 10)), scenario, LOST);
     for kind in [
         Kind::DiskFails,
         Kind::DiskBreaks,
@@ -32,7 +28,7 @@ fn nothing_is_lost() {
         let took_part = outcomes
             .iter()
             .any(|run| run.coverage.faults.contains_key(&kind));
-        assert!(took_part || std::env::var_os(SEED).is_some(), "{kind:?}");
+        assert!(took_part || !reaches_everything(), "{kind:?}");
     }
 }
 
