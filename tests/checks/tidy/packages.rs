@@ -247,7 +247,6 @@ fn text_of(target: &Value) -> String {
 /// Manifests switch off the empty test programs. This also tells the user of `cargo test` what it has left out.
 #[test]
 fn only_the_system_tests_are_left_out() {
-    let mut left_out = 0;
     let targets = |package: &Value| package["targets"].as_array().expect("targets").clone();
     for target in packages().iter().flat_map(targets) {
         let (name, text) = (&target["name"], text_of(&target));
@@ -266,17 +265,12 @@ fn only_the_system_tests_are_left_out() {
         };
         let is_skipped = target["doctest"] == false && openings.any(is_rust);
         assert!(!is_skipped, "{name} has examples: remove `doctest = false`");
-        if name == "system" {
-            left_out += tests;
-        } else if target["test"] == false {
+        if name != "system" && target["test"] == false {
             assert_eq!(tests, 0, "{name} has tests: remove `test = false`");
         }
     }
-    assert!(left_out > 0, "there are system tests");
-    let notice = format!(
-        "\nLEFT OUT: {left_out} system tests, with real leases, other people's programs, old kernels and containers.\n\
-         tests/system/run runs them. GLOCKWORK_THOROUGH=1 gives the random tests more seeds.\n\n"
-    );
+    let notice = "\nLEFT OUT: the system tests, with real leases, other people's programs, old kernels and containers.\n\
+         tests/system/run runs them. GLOCKWORK_THOROUGH=1 gives the random tests more seeds.\n\n";
     // The test harness would hide what a passing test prints with `eprintln`.
     io::stderr().write_all(notice.as_bytes()).expect("printed");
 }

@@ -17,7 +17,7 @@ const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
 const SECONDS: u64 = 40;
 
 /// What a stage runs, if busybox has none or takes other options.
-const TOOLS: [&str; 4] = ["fsck.gfs2", "sh", "timeout", "umount"];
+const TOOLS: [&str; 5] = ["mkfs.gfs2", "fsck.gfs2", "sh", "timeout", "umount"];
 
 #[test]
 fn two_mounts_pass_on_an_old_kernel() {
