@@ -72,7 +72,7 @@ pub fn installed(name: &str) -> Result<PathBuf, String> {
 pub fn has_gfs2_utils() -> bool {
     has(
         "gfs2-utils",
-        installed("mkfs.gfs2").and(installed("fsck.gfs2")),
+        installed("mkfs.gfs2").and_then(|_| installed("fsck.gfs2")),
     )
 }
 
