@@ -181,11 +181,8 @@ pub(super) fn show(view: &View<'_>, json: bool, out: &mut dyn Write) -> Result<(
                 ..
             } = document;
             let picture = counted.picture();
-            let mark = if document.matches {
-                String::new()
-            } else {
-                format!("  ! {said}")
-            };
+            let mark = (!document.matches).then(|| format!("  ! {said}"));
+            let mark = mark.unwrap_or_default();
             writeln!(
                 out,
                 "{address:>place$}  {data_blocks:>wide$}  {free:>wide$}  {used:>wide$}  \
