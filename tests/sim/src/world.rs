@@ -520,13 +520,13 @@ impl<P: Process> World<P> {
         if self.loud {
             println!("{now:>12} {:>3} hears {input:?}", id.0);
         }
-        let text = format_args!("{now} {}", id.0);
+        let (id, trace) = (id.0, &mut self.trace);
         match input {
-            Input::Datagram { from, .. } => self.trace.add(format_args!("{text} from {}", from.0)),
+            Input::Datagram { from, .. } => trace.add(format_args!("{now} {id} from {}", from.0)),
             Input::Opened { stream, .. } | Input::Message { stream, .. } => {
-                self.trace.add(format_args!("{text} over {stream:?}"));
+                trace.add(format_args!("{now} {id} over {stream:?}"));
             }
-            other => self.trace.add(format_args!("{text} {other:?}")),
+            other => trace.add(format_args!("{now} {id} {other:?}")),
         }
     }
 

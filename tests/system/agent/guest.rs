@@ -79,7 +79,7 @@ async fn console(settings: &str, case: &str) -> Option<String> {
         command.env("GLOCKWORK_OLD_KERNEL", &kernel);
         command
     };
-    let ours = ["dlm", "dlm-server"].map(|name| program(name));
+    let ours = ["dlm", "dlm-server"].map(program);
     let stop = repository("deploy/systemd/glockwork-stop-volumes");
     let others = ["busybox", "lvm", "lvmlockd", "lvmlockctl", "dmsetup", "sh"];
     run(shell(COPY).args(ours).args(others).arg(stop)).await;

@@ -134,7 +134,7 @@ impl Opened {
             })
         };
         let mut opened = None;
-        let what = format_args!("open {name}{}", if writes { " to write" } else { "" });
+        let what = format!("open {name}{}", if writes { " to write" } else { "" });
         program.call(what, || open().map(|it| opened = Some(it)))?;
         Ok(opened.expect("it is open"))
     }
@@ -193,7 +193,7 @@ impl Opened {
     /// Writes all the bytes. The ways that append ignore `at`.
     pub(super) fn put(&self, by: &Program, way: Put, at: usize, bytes: &[u8]) -> Checked {
         let (range, first) = (at..at + bytes.len(), &bytes[..bytes.len().min(8)]);
-        let what = format_args!("put by {way:?} {range:?} {first:02x?}");
+        let what = format!("put by {way:?} {range:?} {first:02x?}");
         match by.call(what, || self.write(way, at, bytes))? {
             count if count == bytes.len() => Ok(()),
             count => Err(format!("{way:?} wrote {count} of {} bytes", bytes.len())),
