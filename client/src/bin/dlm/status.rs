@@ -127,7 +127,7 @@ fn write_cluster(text: &mut String, cluster: &ClusterStatus) -> std::fmt::Result
     let (count, applied) = (cluster.servers.len(), cluster.applied);
     let leads = match cluster.leader {
         Some(leader) => format!("server {leader} leads"),
-        None => "no leader".into(),
+        None => "nobody leads".into(),
     };
     let servers = if count == 1 { "server" } else { "servers" };
     writeln!(
@@ -204,7 +204,7 @@ fn write_blocked(text: &mut String, cluster: &ClusterStatus) -> std::fmt::Result
     if cluster.blocked.is_empty() {
         return Ok(());
     }
-    writeln!(text, "\nblocked:")?;
+    writeln!(text, "\nwhat does not go on:")?;
     for blocked in &cluster.blocked {
         writeln!(text, "  {blocked}")?;
     }
@@ -350,7 +350,7 @@ SERVER  ROLE   STATE  ADDRESS         UP   LEASE  LAG  SLOTS  BUSY  SESSIONS  LO
      1  voter  leads  10.0.0.1:7170  2 h  310 ms    -     86     2         1      5        1  1.2.3
      2  voter  down   10.0.0.2:7170    -  310 ms    0     86     -         -      -        -  -
 
-blocked:
+what does not go on:
   2 slots wait for node1 (4) to say what it holds; it is evicted if it does not
 
 SESSION  NAME   STATE  LOCKS  WAITING  MESSAGES
