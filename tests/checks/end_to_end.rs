@@ -1,5 +1,6 @@
 //! The programs from end to end, as a user starts them. The leases are long enough for a busy machine.
 
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -58,14 +59,21 @@ impl Holder {
 
 /// Checks that a second holder waits for the first, and then gets a larger token.
 async fn hand_over(servers: &Servers, first: Holder, asked: usize) {
+    let is_released = Cell::new(false);
     let release = async {
         let is_waited_for = |status: Value| status["waiting"] == 1;
         while !servers.status(asked).await.is_some_and(is_waited_for) {
             sleep(Duration::from_millis(50)).await;
         }
+        is_released.set(true);
         first.finish().await
     };
-    let (first, second) = tokio::join!(release, Holder::start(servers));
+    let take = async {
+        let second = Holder::start(servers).await;
+        assert!(is_released.get(), "two commands hold the lock");
+        second
+    };
+    let (first, second) = tokio::join!(release, take);
     assert!(second.finish().await > first);
 }
 
