@@ -1,5 +1,7 @@
 //! Decoded requests to a fence agent, and its replies.
 
+use std::fmt;
+
 use dlm_core::SessionId;
 
 use crate::name::Name;
@@ -27,6 +29,20 @@ pub struct FenceAnswer {
     pub outcome: FenceOutcome,
     /// The containers labelled with the session's name.
     pub containers: Vec<String>,
+}
+
+/// Describes the outcome, for the agent's log and for `dlm fence call`.
+impl fmt::Display for FenceAnswer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let containers = self.containers.join(", ");
+        match self.outcome {
+            FenceOutcome::Killed => write!(f, "{containers} was killed"),
+            FenceOutcome::Down => write!(f, "{containers} does not run"),
+            FenceOutcome::Earlier if containers.is_empty() => f.write_str("it was fenced earlier"),
+            FenceOutcome::Earlier => write!(f, "{containers} was started after it had joined"),
+            FenceOutcome::Lease => f.write_str("it has no container, and its lease is over"),
+        }
+    }
 }
 
 /// Why a session can no longer write.

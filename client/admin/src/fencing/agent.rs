@@ -136,10 +136,7 @@ impl Agent {
         let outcome = self.carry_out(order, joined).await;
         let (session, name) = (order.session.0, order.name.as_str());
         let said = match &outcome {
-            Ok(answer) => format!(
-                "session {session} of {name} is fenced: {}",
-                OutcomeText(answer)
-            ),
+            Ok(answer) => format!("session {session} of {name} is fenced: {answer}"),
             Err(error) => format!("session {session} of {name} is not fenced: {error}"),
         };
         (self.config.tell)(&said);
@@ -288,20 +285,4 @@ fn remember(fenced: &mut Fenced, key: (u128, String), session: SessionId) {
         fenced.pop_first();
     }
     fenced.insert(key, session);
-}
-
-/// Formats a fence's outcome for the log.
-struct OutcomeText<'a>(&'a FenceAnswer);
-
-impl fmt::Display for OutcomeText<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let containers = self.0.containers.join(", ");
-        match self.0.outcome {
-            FenceOutcome::Killed => write!(f, "{containers} was killed"),
-            FenceOutcome::Down => write!(f, "{containers} does not run"),
-            FenceOutcome::Earlier if containers.is_empty() => f.write_str("it was fenced earlier"),
-            FenceOutcome::Earlier => write!(f, "{containers} was started after it had joined"),
-            FenceOutcome::Lease => f.write_str("it has no container, and its lease is over"),
-        }
-    }
 }

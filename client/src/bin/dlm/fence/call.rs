@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use dlm_admin::fencing::{self, FenceAnswer, FenceOrder, FenceOutcome};
+use dlm_admin::fencing::{self, FenceOrder};
 use dlm_admin::nodes::Name;
 use dlm_locks::{Servers, SessionId};
 
@@ -85,22 +85,6 @@ pub(super) async fn run(servers: &Servers, arguments: &CallArguments) -> Result<
         lease_left_us: arguments.lease_left_ms.map(|ms| ms.saturating_mul(1000)),
     };
     let answer = fencing::ask(&agent, &order, arguments.timeout).await?;
-    output::write(None, &said(arguments.name.as_str(), &answer))
-}
-
-fn said(name: &str, answer: &FenceAnswer) -> String {
-    let containers = answer.containers.join(", ");
-    match answer.outcome {
-        FenceOutcome::Killed => format!("{name} is fenced: {containers} was killed.\n"),
-        FenceOutcome::Down => format!("{name} is fenced: {containers} does not run.\n"),
-        FenceOutcome::Earlier if containers.is_empty() => {
-            format!("{name} is fenced: it was fenced earlier.\n")
-        }
-        FenceOutcome::Earlier => {
-            format!("{name} is fenced: {containers} was started after it had joined.\n")
-        }
-        FenceOutcome::Lease => {
-            format!("{name} is fenced: it has no container, and its lease is over.\n")
-        }
-    }
+    let name = &arguments.name;
+    output::write(None, &format!("{name} is fenced: {answer}.\n"))
 }
