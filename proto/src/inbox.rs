@@ -62,7 +62,7 @@ impl<Q> Inbox<Q> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::Wake;
@@ -70,7 +70,13 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Woken(AtomicUsize);
+    pub(crate) struct Woken(AtomicUsize);
+
+    impl Woken {
+        pub(crate) fn times(&self) -> usize {
+            self.0.load(Ordering::Relaxed)
+        }
+    }
 
     impl Wake for Woken {
         fn wake(self: Arc<Self>) {
@@ -95,10 +101,10 @@ mod tests {
         }
         inbox.put(|queue| queue.push(2));
         inbox.put(|queue| queue.push(3));
-        assert_eq!(woken.0.load(Ordering::Relaxed), 1);
+        assert_eq!(woken.times(), 1);
         assert_eq!(inbox.take(std::mem::take), [2, 3]);
         assert!(inbox.poll_take(&mut context, Vec::pop).is_pending());
         inbox.put(|queue| queue.push(4));
-        assert_eq!(woken.0.load(Ordering::Relaxed), 2);
+        assert_eq!(woken.times(), 2);
     }
 }

@@ -182,10 +182,10 @@ impl<S> Drop for Running<'_, S> {
 mod tests {
     use std::pin::pin;
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering};
-    use std::task::{Wake, Waker};
+    use std::task::Waker;
 
     use super::*;
+    use crate::inbox::tests::Woken;
 
     type Cell = LoopCell<Vec<u32>, u32, 1>;
 
@@ -194,14 +194,6 @@ mod tests {
     impl Queues for Vec<u32> {
         fn is_empty(&self) -> bool {
             self.as_slice().is_empty()
-        }
-    }
-
-    struct Woken(AtomicBool);
-
-    impl Wake for Woken {
-        fn wake(self: Arc<Self>) {
-            self.0.store(true, Ordering::Relaxed);
         }
     }
 
@@ -236,16 +228,16 @@ mod tests {
     fn the_state_can_wake_the_loop_yield_or_decline() {
         let cell = Cell::new([1]);
         let _running = cell.start(Box::new(0));
-        let woken = Arc::new(Woken(false.into()));
+        let woken = Arc::<Woken>::default();
         let waker = Waker::from(Arc::clone(&woken));
         let taken = cell.poll_take(&mut Context::from_waker(&waker), Vec::pop);
         assert!(taken.is_pending());
         let offer = |result| poll(cell.run_or_send(0, 7, move |_, _| result, Vec::push));
         assert_eq!(offer(Inline::Done), SENT);
         assert!(offer(Inline::Yield).is_pending());
-        assert!(!woken.0.load(Ordering::Relaxed));
+        assert_eq!(woken.times(), 0);
         assert_eq!(offer(Inline::Wake), SENT);
-        assert!(woken.0.load(Ordering::Relaxed));
+        assert!(woken.times() > 0);
         assert_eq!(offer(Inline::Queue(7)), SENT);
         assert_eq!(cell.close(), [7]);
     }

@@ -74,13 +74,7 @@ impl<Q: Queue> Outbox<Q> {
 
     /// Wakes the stream for what was put along, where that has waited for long enough.
     pub fn wake_for(&self, has_waited: impl FnOnce(&mut Q) -> bool) {
-        let mut state = self.lock();
-        let stream = match has_waited(&mut state.queue) {
-            true => state.stream.take(),
-            false => None,
-        };
-        drop(state);
-        wake(stream);
+        self.put_along(|queue| ((), has_waited(queue)));
     }
 
     /// Ends the stream after what is queued.
@@ -159,10 +153,9 @@ impl<Q: Queue> Drop for OutboxStream<Q> {
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
-    use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::task::Wake;
 
     use super::*;
+    use crate::inbox::tests::Woken;
 
     #[derive(Default)]
     struct Numbers(Vec<u32>);
@@ -173,15 +166,6 @@ mod tests {
         fn take(&mut self) -> Option<Vec<u32>> {
             let all = std::mem::take(&mut self.0);
             (!all.is_empty()).then_some(all)
-        }
-    }
-
-    #[derive(Default)]
-    struct Woken(AtomicUsize);
-
-    impl Wake for Woken {
-        fn wake(self: Arc<Self>) {
-            self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -202,12 +186,12 @@ mod tests {
         assert_eq!(next(&mut stream, &woken), Poll::Pending);
         outbox.put_along(|queue| (queue.0.push(3), false));
         outbox.wake_for(|queue| queue.0.is_empty());
-        assert_eq!(woken.0.load(Ordering::Relaxed), 0, "it can wait");
+        assert_eq!(woken.times(), 0, "it can wait");
         outbox.wake_for(|queue| !queue.0.is_empty());
-        assert_eq!(woken.0.load(Ordering::Relaxed), 1);
+        assert_eq!(woken.times(), 1);
         outbox.put(|queue| queue.0.push(4));
         outbox.end();
-        assert_eq!(woken.0.load(Ordering::Relaxed), 1, "it is awake");
+        assert_eq!(woken.times(), 1, "it is awake");
         assert_eq!(next(&mut stream, &woken), Poll::Ready(Some(vec![3, 4])));
         assert_eq!(next(&mut stream, &woken), Poll::Ready(None));
     }
@@ -221,7 +205,7 @@ mod tests {
         let mut ended = pin!(outbox.ended());
         assert!(ended.as_mut().poll(&mut context).is_pending());
         drop(stream);
-        assert_eq!(woken.0.load(Ordering::Relaxed), 1);
+        assert_eq!(woken.times(), 1);
         assert!(ended.poll(&mut context).is_ready());
     }
 }

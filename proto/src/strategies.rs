@@ -155,3 +155,14 @@ fn glocks_query() -> impl Strategy<Value = GlocksQuery> {
         caches,
     })
 }
+
+/// Overwrites bytes. A position beyond the end wraps around.
+pub(crate) fn damaged(mut bytes: Vec<u8>, damage: &[(usize, u8)]) -> Vec<u8> {
+    let len = bytes.len().max(1);
+    for &(at, byte) in damage {
+        if let Some(place) = bytes.get_mut(at % len) {
+            *place = byte;
+        }
+    }
+    bytes
+}

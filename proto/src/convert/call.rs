@@ -7,7 +7,7 @@ use dlm_core::{LockspaceId, SessionId};
 use super::cluster::{
     join, join_reply, keepalive_reply, map_reply, open_lockspace_reply, plain_reply,
 };
-use super::fields::{lockspace_name, nonce, options, text};
+use super::fields::{lockspace_name, nonce, options, required, text};
 use super::founding::{identity, server};
 use crate::error::WireError;
 use crate::wire;
@@ -150,8 +150,7 @@ pub const fn call_map(_: wire::MapRequest) -> Call {
 pub fn call(wire: wire::CallAsked) -> Result<Call, WireError> {
     use wire::call_asked::Kind;
 
-    let what = "a call";
-    Ok(match wire.kind.ok_or(WireError::Missing { what })? {
+    Ok(match required("a call", wire.kind)? {
         Kind::Join(one) => call_join(one)?,
         Kind::KeepAlive(one) => call_keep_alive(one)?,
         Kind::Goodbye(one) => call_goodbye(one)?,
@@ -170,8 +169,7 @@ pub fn call(wire: wire::CallAsked) -> Result<Call, WireError> {
 pub fn call_answer(wire: wire::CallAnswered) -> Result<CallAnswer, WireError> {
     use wire::call_answered::Kind;
 
-    let what = "an answer";
-    Ok(match wire.kind.ok_or(WireError::Missing { what })? {
+    Ok(match required("an answer", wire.kind)? {
         Kind::Join(reply) => join_reply(reply)?.into(),
         Kind::KeepAlive(reply) => keepalive_reply(reply)?.into(),
         Kind::OpenLockspace(reply) => open_lockspace_reply(reply)?.into(),

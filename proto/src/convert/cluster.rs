@@ -9,7 +9,9 @@ use dlm_core::{Epoch, Incarnation, LockspaceId, LogIndex, ServerId, SessionId, S
 use prost::Message;
 
 use super::cluster_state::{death, fenced, role};
-use super::fields::{lockspace_name, nonce, options, slot_id, slot_map, text};
+use super::fields::{
+    all, lockspace_name, nonce, options, required, slot_id, slot_map, text, unknown,
+};
 use crate::cluster::{Alive, CallOutcome, Joined, Opened};
 use crate::error::WireError;
 use crate::wire;
@@ -17,10 +19,6 @@ use crate::wire::cluster_refusal::Why;
 use crate::wire::log_entry;
 
 fn refusal(wire: wire::ClusterRefusal) -> Result<CommandRefusal, WireError> {
-    let unknown = WireError::Enumeration {
-        what: "cluster refusal",
-        value: wire.why,
-    };
     Ok(match Why::try_from(wire.why) {
         Ok(Why::Applied) => CommandRefusal::Applied,
         Ok(Why::NoSuchServer) => CommandRefusal::NoSuchServer,
@@ -52,7 +50,7 @@ fn refusal(wire: wire::ClusterRefusal) -> Result<CommandRefusal, WireError> {
         Ok(Why::OtherStorage) => CommandRefusal::OtherStorage,
         Ok(Why::LastServer) => CommandRefusal::LastServer,
         Ok(Why::Leaving) => CommandRefusal::Leaving,
-        Ok(Why::Unspecified) | Err(_) => return Err(unknown),
+        Ok(Why::Unspecified) | Err(_) => return Err(unknown("cluster refusal", wire.why)),
     })
 }
 
@@ -110,10 +108,9 @@ pub fn join_reply(wire: wire::JoinReply) -> Result<CallOutcome<Joined>, WireErro
 /// Decodes the reply to a keepalive.
 pub fn keepalive_reply(wire: wire::KeepAliveReply) -> Result<CallOutcome<Alive>, WireError> {
     answer(wire.head, || {
-        let replays = wire.replays.into_iter().map(replay_order);
         Ok(Alive {
             map_index: LogIndex(wire.map_index),
-            replays: replays.collect::<Result<_, _>>()?,
+            replays: all(wire.replays, replay_order)?,
         })
     })
 }
@@ -183,49 +180,62 @@ pub fn command(bytes: &[u8]) -> Result<Command, WireError> {
 
     let what = "entry of the log";
     let entry = wire::LogEntry::decode(bytes).map_err(|_| WireError::Bytes { what })?;
-    Ok(
-        match entry
-            .command
-            .ok_or(WireError::Missing { what: "a command" })?
-        {
-            Wire::ServerAdded(one) => Command::ServerAdded {
-                server: ServerId(one.server),
-                peer_endpoint: text("a server's address", one.peer_endpoint)?,
-                role: role(one.role)?,
-            },
-            Wire::ServerRemoved(server) => Command::ServerRemoved {
-                server: ServerId(server),
-            },
-            Wire::ServerStarted(one) => Command::ServerStarted(started(one)?),
-            Wire::ServerLost(incarnation) => Command::ServerLost {
-                incarnation: Incarnation(incarnation),
-            },
-            Wire::Join(one) => Command::Join(join(one)?),
-            Wire::Goodbye(session) => Command::Goodbye {
-                session: SessionId(session),
-            },
-            Wire::Expire(one) => Command::Expire {
-                session: SessionId(one.session),
-                why: death(one.why)?,
-            },
-            Wire::FenceResult(one) => Command::FenceResult {
-                session: SessionId(one.session),
-                outcome: fence_outcome(one)?,
-            },
-            Wire::Replayed(one) => Command::Replayed(replay(one)),
-            Wire::ReplayerFailed(one) => Command::ReplayerFailed(replay(one)),
-            Wire::OpenLockspace(one) => Command::OpenLockspace {
-                session: SessionId(one.session),
-                name: lockspace_name(one.name)?,
-                options: one.options.map(options).transpose()?,
-            },
-            Wire::LeaveLockspace(one) => Command::LeaveLockspace {
-                session: SessionId(one.session),
-                lockspace: LockspaceId(one.lockspace),
-            },
-            slots => of_slots(slots)?,
+    Ok(match required("a command", entry.command)? {
+        Wire::ServerAdded(one) => Command::ServerAdded {
+            server: ServerId(one.server),
+            peer_endpoint: text("a server's address", one.peer_endpoint)?,
+            role: role(one.role)?,
         },
-    )
+        Wire::ServerRemoved(server) => Command::ServerRemoved {
+            server: ServerId(server),
+        },
+        Wire::ServerStarted(one) => Command::ServerStarted(started(one)?),
+        Wire::ServerLost(incarnation) => Command::ServerLost {
+            incarnation: Incarnation(incarnation),
+        },
+        Wire::Join(one) => Command::Join(join(one)?),
+        Wire::Goodbye(session) => Command::Goodbye {
+            session: SessionId(session),
+        },
+        Wire::Expire(one) => Command::Expire {
+            session: SessionId(one.session),
+            why: death(one.why)?,
+        },
+        Wire::FenceResult(one) => Command::FenceResult {
+            session: SessionId(one.session),
+            outcome: fence_outcome(one)?,
+        },
+        Wire::Replayed(one) => Command::Replayed(replay(one)),
+        Wire::ReplayerFailed(one) => Command::ReplayerFailed(replay(one)),
+        Wire::OpenLockspace(one) => Command::OpenLockspace {
+            session: SessionId(one.session),
+            name: lockspace_name(one.name)?,
+            options: one.options.map(options).transpose()?,
+        },
+        Wire::LeaveLockspace(one) => Command::LeaveLockspace {
+            session: SessionId(one.session),
+            lockspace: LockspaceId(one.lockspace),
+        },
+        Wire::MoveSlot(one) => Command::MoveSlot {
+            slot: slot_id(one.slot)?,
+            epoch: Epoch(one.epoch),
+            to: ServerId(required("a server", one.to)?),
+        },
+        Wire::Serving(one) => {
+            let (by, slots) = serving(one)?;
+            Command::Serving { by, slots }
+        }
+        Wire::RecoverSlot(one) => Command::RecoverSlot {
+            slot: slot_id(one.slot)?,
+            epoch: Epoch(one.epoch),
+            to: one.to.map(ServerId),
+        },
+        Wire::SlotEpochExhausted(one) => Command::SlotEpochExhausted {
+            slot: slot_id(one.slot)?,
+            epoch: Epoch(one.epoch),
+        },
+        Wire::ForceNewEpochs(_) => Command::ForceNewEpochs,
+    })
 }
 
 pub(super) fn started(wire: wire::ServerStartedCommand) -> Result<ServerStarted, WireError> {
@@ -245,35 +255,7 @@ pub(super) fn serving(
     wire: wire::ServingCommand,
 ) -> Result<(Incarnation, Vec<(SlotId, Epoch)>), WireError> {
     let pair = |one: wire::SlotCommand| Ok((slot_id(one.slot)?, Epoch(one.epoch)));
-    let slots: Result<_, WireError> = wire.slots.into_iter().map(pair).collect();
-    Ok((Incarnation(wire.by), slots?))
-}
-
-fn of_slots(wire: log_entry::Command) -> Result<Command, WireError> {
-    use log_entry::Command as Wire;
-
-    Ok(match wire {
-        Wire::MoveSlot(one) => Command::MoveSlot {
-            slot: slot_id(one.slot)?,
-            epoch: Epoch(one.epoch),
-            to: ServerId(one.to.ok_or(WireError::Missing { what: "a server" })?),
-        },
-        Wire::Serving(one) => {
-            let (by, slots) = serving(one)?;
-            Command::Serving { by, slots }
-        }
-        Wire::RecoverSlot(one) => Command::RecoverSlot {
-            slot: slot_id(one.slot)?,
-            epoch: Epoch(one.epoch),
-            to: one.to.map(ServerId),
-        },
-        Wire::SlotEpochExhausted(one) => Command::SlotEpochExhausted {
-            slot: slot_id(one.slot)?,
-            epoch: Epoch(one.epoch),
-        },
-        Wire::ForceNewEpochs(_) => Command::ForceNewEpochs,
-        _ => return Err(WireError::Missing { what: "a command" }),
-    })
+    Ok((Incarnation(wire.by), all(wire.slots, pair)?))
 }
 
 #[cfg(test)]

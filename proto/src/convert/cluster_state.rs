@@ -1,7 +1,5 @@
 //! Decodes the cluster's state from a snapshot.
 
-use std::collections::BTreeMap;
-
 use dlm_core::cluster::{
     ClusterState, Death, EndedLockspace, Fence, Fenced, Life, Lockspace, LockspaceNumbers, Master,
     Origin, Parts, Phase, Process, Role, Server, Session, Slot, Versions,
@@ -9,22 +7,20 @@ use dlm_core::cluster::{
 use dlm_core::{Epoch, Incarnation, LockspaceBase, LockspaceId, LogIndex, ServerId, SessionId};
 use prost::Message;
 
-use super::fields::{lockspace_name, nonce, options, text};
+use super::fields::{all, lockspace_name, nonce, options, required, text, unknown};
 use crate::error::WireError;
 use crate::wire;
 
 pub(super) fn role(value: i32) -> Result<Role, WireError> {
-    let what = "server's role";
     match wire::ServerRole::try_from(value) {
         Ok(wire::ServerRole::Learner) => Ok(Role::Learner),
         Ok(wire::ServerRole::Voter) => Ok(Role::Voter),
         Ok(wire::ServerRole::Leaving) => Ok(Role::Leaving),
-        Ok(wire::ServerRole::Unspecified) | Err(_) => Err(WireError::Enumeration { what, value }),
+        Ok(wire::ServerRole::Unspecified) | Err(_) => Err(unknown("server's role", value)),
     }
 }
 
 pub(super) fn death(value: i32) -> Result<Death, WireError> {
-    let what = "cause of a death";
     Ok(match wire::DeathCause::try_from(value) {
         Ok(wire::DeathCause::LeaseRanOut) => Death::LeaseRanOut,
         Ok(wire::DeathCause::Evicted) => Death::Evicted,
@@ -35,21 +31,20 @@ pub(super) fn death(value: i32) -> Result<Death, WireError> {
         Ok(wire::DeathCause::Attested) => Death::Attested,
         Ok(wire::DeathCause::Forced) => Death::Forced,
         Ok(wire::DeathCause::Unspecified) | Err(_) => {
-            return Err(WireError::Enumeration { what, value });
+            return Err(unknown("cause of a death", value));
         }
     })
 }
 
 /// Decodes how a session was fenced. Returns `None` if it was not.
 pub(super) fn fenced(value: i32) -> Result<Option<Fenced>, WireError> {
-    let what = "fence";
     Ok(match wire::FencedBy::try_from(value) {
         Ok(wire::FencedBy::Unspecified) => None,
         Ok(wire::FencedBy::Command) => Some(Fenced::Command),
         Ok(wire::FencedBy::Lease) => Some(Fenced::Lease),
         Ok(wire::FencedBy::Operator) => Some(Fenced::Operator),
         Ok(wire::FencedBy::Attested) => Some(Fenced::Attested),
-        Err(_) => return Err(WireError::Enumeration { what, value }),
+        Err(_) => return Err(unknown("fence", value)),
     })
 }
 
@@ -149,8 +144,7 @@ fn ended(wire: wire::EndedLockspaceState) -> Result<(LockspaceBase, EndedLockspa
 }
 
 fn lockspace_numbers(wire: Option<wire::LockspaceNumbers>) -> Result<LockspaceNumbers, WireError> {
-    let what = "the lockspaces' numbers";
-    let wire = wire.ok_or(WireError::Missing { what })?;
+    let wire = required("the lockspaces' numbers", wire)?;
     let generation = |one: wire::LockspaceGeneration| Ok((lockspace_base(one.base)?, one.next));
     Ok(LockspaceNumbers {
         base_next: lockspace_base(wire.base_next)?,
@@ -158,13 +152,6 @@ fn lockspace_numbers(wire: Option<wire::LockspaceNumbers>) -> Result<LockspaceNu
         generations: all(wire.generations, generation)?,
         ended: all(wire.ended, ended)?,
     })
-}
-
-fn all<W, K: Ord, V>(
-    wire: Vec<W>,
-    one: impl Fn(W) -> Result<(K, V), WireError>,
-) -> Result<BTreeMap<K, V>, WireError> {
-    wire.into_iter().map(one).collect()
 }
 
 /// Decodes the parts of a state, without checking that they are consistent.

@@ -3,6 +3,7 @@
 use dlm_core::deadlock::{Queue, Reason, Role};
 use dlm_core::{Mode, Refusal, Status};
 
+use super::fields::unknown;
 use crate::error::WireError;
 use crate::wire;
 
@@ -30,12 +31,7 @@ pub fn mode_or_none(value: i32) -> Result<Option<Mode>, WireError> {
         Ok(wire::Mode::Pr) => Some(Mode::Pr),
         Ok(wire::Mode::Pw) => Some(Mode::Pw),
         Ok(wire::Mode::Ex) => Some(Mode::Ex),
-        Err(_) => {
-            return Err(WireError::Enumeration {
-                what: "mode",
-                value,
-            });
-        }
+        Err(_) => return Err(unknown("mode", value)),
     })
 }
 
@@ -44,10 +40,6 @@ pub fn mode_or_none(value: i32) -> Result<Option<Mode>, WireError> {
 /// # Errors
 /// [`WireError::Enumeration`].
 pub fn status(status: i32, refusal_value: i32) -> Result<Status, WireError> {
-    let unknown = WireError::Enumeration {
-        what: "status",
-        value: status,
-    };
     Ok(match wire::Status::try_from(status) {
         Ok(wire::Status::Granted) => Status::Granted,
         Ok(wire::Status::TryFailed) => Status::TryFailed,
@@ -58,15 +50,11 @@ pub fn status(status: i32, refusal_value: i32) -> Result<Status, WireError> {
         Ok(wire::Status::CancelDone) => Status::CancelDone,
         Ok(wire::Status::Adopted) => Status::Adopted,
         Ok(wire::Status::Refused) => Status::Refused(refusal(refusal_value)?),
-        Ok(wire::Status::Unspecified) | Err(_) => return Err(unknown),
+        Ok(wire::Status::Unspecified) | Err(_) => return Err(unknown("status", status)),
     })
 }
 
 fn refusal(value: i32) -> Result<Refusal, WireError> {
-    let unknown = WireError::Enumeration {
-        what: "refusal",
-        value,
-    };
     Ok(match wire::Refusal::try_from(value) {
         Ok(wire::Refusal::NameLength) => Refusal::NameLength,
         Ok(wire::Refusal::Flags) => Refusal::Flags,
@@ -82,7 +70,7 @@ fn refusal(value: i32) -> Result<Refusal, WireError> {
         Ok(wire::Refusal::NoSuchOrphan) => Refusal::NoSuchOrphan,
         Ok(wire::Refusal::OrphanMode) => Refusal::OrphanMode,
         Ok(wire::Refusal::AlreadyCancelled) => Refusal::AlreadyCancelled,
-        Ok(wire::Refusal::Unspecified) | Err(_) => return Err(unknown),
+        Ok(wire::Refusal::Unspecified) | Err(_) => return Err(unknown("refusal", value)),
     })
 }
 
@@ -95,10 +83,7 @@ pub fn role(value: i32) -> Result<Role, WireError> {
         Ok(wire::Role::Operation) => Ok(Role::Operation),
         Ok(wire::Role::Pin) => Ok(Role::Pin),
         Ok(wire::Role::Fault) => Ok(Role::Fault),
-        Ok(wire::Role::Unspecified) | Err(_) => Err(WireError::Enumeration {
-            what: "role",
-            value,
-        }),
+        Ok(wire::Role::Unspecified) | Err(_) => Err(unknown("role", value)),
     }
 }
 
@@ -111,10 +96,7 @@ pub fn queue(value: i32) -> Result<Queue, WireError> {
         Ok(wire::LockQueue::Granted) => Ok(Queue::Granted),
         Ok(wire::LockQueue::Converting) => Ok(Queue::Converting),
         Ok(wire::LockQueue::Waiting) => Ok(Queue::Waiting),
-        Ok(wire::LockQueue::Unspecified) | Err(_) => Err(WireError::Enumeration {
-            what: "queue",
-            value,
-        }),
+        Ok(wire::LockQueue::Unspecified) | Err(_) => Err(unknown("queue", value)),
     }
 }
 
@@ -126,10 +108,7 @@ pub fn reason(value: i32) -> Result<Reason, WireError> {
     match wire::Reason::try_from(value) {
         Ok(wire::Reason::Holds) => Ok(Reason::Holds),
         Ok(wire::Reason::Queued) => Ok(Reason::Queued),
-        Ok(wire::Reason::Unspecified) | Err(_) => Err(WireError::Enumeration {
-            what: "reason",
-            value,
-        }),
+        Ok(wire::Reason::Unspecified) | Err(_) => Err(unknown("reason", value)),
     }
 }
 

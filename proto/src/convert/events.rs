@@ -1,7 +1,8 @@
 //! What a client reads of a server's journal.
 
-use dlm_core::{Epoch, LockId, Owner, ServerId, SessionId, SlotId, Status, Token};
+use dlm_core::{Epoch, LockId, Owner, ServerId, SessionId, Status, Token};
 
+use super::fields::{slot_id, unknown};
 use super::{mode_or_none, resource_name, status};
 use crate::error::WireError;
 use crate::events::{Event, EventKind, History};
@@ -27,7 +28,7 @@ pub fn history(wire: wire::HistoryReply) -> Result<History, WireError> {
     Ok(History {
         events: events(wire.events)?,
         server: ServerId(wire.server),
-        slot: slot(wire.slot)?,
+        slot: slot_id(wire.slot)?,
         epoch: Epoch(wire.epoch),
         dropped: wire.dropped,
         resources: wire.resources,
@@ -52,15 +53,8 @@ pub fn event_kind(value: i32) -> Result<EventKind, WireError> {
         Ok(Wire::Denied) => EventKind::Denied,
         Ok(Wire::Recovered) => EventKind::Recovered,
         Ok(Wire::Moved) => EventKind::Moved,
-        Ok(Wire::Unspecified) | Err(_) => {
-            let what = "kind of event";
-            return Err(WireError::Enumeration { what, value });
-        }
+        Ok(Wire::Unspecified) | Err(_) => return Err(unknown("kind of event", value)),
     })
-}
-
-fn slot(number: u32) -> Result<SlotId, WireError> {
-    SlotId::new(number).ok_or(WireError::Slot { number })
 }
 
 fn event(kind: EventKind, wire: wire::Event) -> Result<Event, WireError> {
@@ -85,7 +79,7 @@ fn event(kind: EventKind, wire: wire::Event) -> Result<Event, WireError> {
         status: why(wire.status, wire.refusal)?,
         by,
         ended: wire.ended,
-        slot: slot(wire.slot)?,
+        slot: slot_id(wire.slot)?,
         epoch: Epoch(wire.epoch),
     })
 }
@@ -99,7 +93,7 @@ fn why(value: i32, refusal: i32) -> Result<Option<Status>, WireError> {
 
 #[cfg(test)]
 mod tests {
-    use dlm_core::{Mode, Refusal, ResourceName};
+    use dlm_core::{Mode, Refusal, ResourceName, SlotId};
 
     use super::*;
     use crate::render;

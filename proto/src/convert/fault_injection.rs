@@ -2,6 +2,7 @@
 
 use dlm_core::ServerId;
 
+use super::fields::{required, unknown};
 use crate::error::WireError;
 use crate::fault_injection::{
     ActiveFault, FAULT_DELAY_US_MAX, Fault, Healing, Injection, Member, Missed,
@@ -86,9 +87,8 @@ fn link(
 }
 
 fn member(wire: Option<wire::FaultMember>) -> Result<Member, WireError> {
-    let what = "both ends of the link";
     let member = wire.and_then(|wire| wire.member);
-    match member.ok_or(WireError::Missing { what })? {
+    match required("both ends of the link", member)? {
         fault_member::Member::Server(0) => Err(WireError::FaultServer),
         fault_member::Member::Server(number) => Ok(Member::Server(ServerId(number))),
         fault_member::Member::Session(name) => Ok(Member::Session(Name::new(name)?)),
@@ -103,10 +103,7 @@ fn fault(kind: i32, us: u64) -> Result<Fault, WireError> {
         Ok(FaultKind::Stall) => Ok(Fault::Stall),
         Ok(FaultKind::Delay) if us <= FAULT_DELAY_US_MAX => Ok(Fault::Delay { us }),
         Ok(FaultKind::Delay) => Err(WireError::FaultDelay { us }),
-        Ok(FaultKind::Unspecified) | Err(_) => Err(WireError::Enumeration {
-            what: "kind of fault",
-            value: kind,
-        }),
+        Ok(FaultKind::Unspecified) | Err(_) => Err(unknown("kind of fault", kind)),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use dlm_core::SessionId;
 
+use super::fields::unknown;
 use super::founding::identity;
 use crate::error::WireError;
 use crate::fence::{FENCE_CONTAINERS_MAX, FenceAnswer, FenceOrder, FenceOutcome};
@@ -39,10 +40,7 @@ pub fn fence_answer(wire: wire::FenceReply) -> Result<FenceAnswer, WireError> {
         Ok(wire::FenceOutcome::Earlier) => FenceOutcome::Earlier,
         Ok(wire::FenceOutcome::Lease) => FenceOutcome::Lease,
         Ok(wire::FenceOutcome::Unspecified) | Err(_) => {
-            return Err(WireError::Enumeration {
-                what: "outcome of a fence",
-                value: wire.outcome,
-            });
+            return Err(unknown("outcome of a fence", wire.outcome));
         }
     };
     let mut containers = wire.containers;

@@ -46,6 +46,23 @@ pub fn lockspace_options(wire: wire::LockspaceOptions) -> Result<LockspaceOption
     })
 }
 
+/// Builds the error for a number that the enumeration `what` does not have.
+pub(super) const fn unknown(what: &'static str, value: i32) -> WireError {
+    WireError::Enumeration { what, value }
+}
+
+pub(super) fn required<T>(what: &'static str, field: Option<T>) -> Result<T, WireError> {
+    field.ok_or(WireError::Missing { what })
+}
+
+/// Decodes each element of a repeated field.
+pub(super) fn all<W, T, C: FromIterator<T>>(
+    wire: Vec<W>,
+    one: impl FnMut(W) -> Result<T, WireError>,
+) -> Result<C, WireError> {
+    wire.into_iter().map(one).collect()
+}
+
 pub(super) fn nonce(bytes: &[u8]) -> Result<u128, WireError> {
     let taken: Result<[u8; 16], _> = bytes.try_into();
     let bytes = bytes.len();
@@ -90,8 +107,7 @@ pub(super) fn slot_map(wire: wire::SlotMap) -> Result<SlotMap, WireError> {
             endpoint: text("a server's address", one.endpoint)?,
         })
     };
-    let servers = wire.servers.into_iter().map(server);
-    let servers: Vec<MasterPlace> = servers.collect::<Result<_, _>>()?;
+    let servers: Vec<MasterPlace> = all(wire.servers, server)?;
     let slots = wire.slots.iter().map(|one| place(one, &servers));
     Ok(SlotMap {
         index: LogIndex(wire.index),

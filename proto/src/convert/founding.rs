@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use dlm_core::ServerId;
 
+use super::fields::{all, unknown};
 use crate::error::WireError;
 use crate::founding::{Introduction, Standing};
 use crate::wire;
@@ -39,13 +40,9 @@ pub fn introduction(wire: wire::Introduction) -> Result<Introduction, WireError>
         Ok(wire::Standing::Stranger) => Some(Standing::Stranger),
         Ok(wire::Standing::OtherStorage) => Some(Standing::OtherStorage),
         Ok(wire::Standing::Member) => Some(Standing::Member),
-        Err(_) => {
-            let (what, value) = ("a standing", wire.you);
-            return Err(WireError::Enumeration { what, value });
-        }
+        Err(_) => return Err(unknown("a standing", wire.you)),
     };
-    let founders = wire.founders.into_iter().map(founder);
-    let founders: BTreeMap<_, _> = founders.collect::<Result<_, _>>()?;
+    let founders: BTreeMap<_, _> = all(wire.founders, founder)?;
     Ok(Introduction {
         server: server(wire.server)?,
         identity: identity("a server's identity", &wire.identity)?,

@@ -6,7 +6,8 @@
 use dlm_core::link::{Done, Event, FromServer, StreamRefusal, Welcome};
 use dlm_core::{Epoch, Incarnation, LockId, OpId, Owner, StatusFlags, Token};
 
-use super::fields::{slot_id, slot_map};
+use super::fields::{required, slot_id, slot_map, unknown};
+use super::reports::glocks_query;
 use super::{mode, mode_or_none, status, value};
 use crate::error::WireError;
 use crate::holders::QueryId;
@@ -30,24 +31,19 @@ pub fn from_server_frame(frame: wire::FromServerFrame) -> Result<FromServerFrame
             .keep_alive_wanted
             .then_some(FromServer::KeepAliveWanted),
     );
-    let glocks_query = frame
-        .glocks_query
-        .as_ref()
-        .map(super::reports::glocks_query);
     Ok(FromServerFrame {
         messages,
         holders_query: frame.holders_query.map(|query| QueryId(query.query)),
-        glocks_query: glocks_query.transpose()?,
+        glocks_query: frame.glocks_query.as_ref().map(glocks_query).transpose()?,
     })
 }
 
 fn welcome(wire: wire::StreamWelcome) -> Result<Welcome, WireError> {
-    let what = "a slot map";
     Ok(Welcome {
         version: wire.version,
         incarnation: Incarnation(wire.incarnation),
         last_number: wire.last_number,
-        map: slot_map(wire.map.ok_or(WireError::Missing { what })?)?,
+        map: slot_map(required("a slot map", wire.map)?)?,
     })
 }
 
@@ -124,7 +120,6 @@ fn done(wire: &wire::Done) -> Result<Done, WireError> {
 }
 
 fn stream_refusal(value: i32) -> Result<StreamRefusal, WireError> {
-    let what = "reason to end a stream";
     Ok(match wire::StreamRefusal::try_from(value) {
         Ok(wire::StreamRefusal::SessionUnknown) => StreamRefusal::SessionUnknown,
         Ok(wire::StreamRefusal::SessionDead) => StreamRefusal::SessionDead,
@@ -134,7 +129,7 @@ fn stream_refusal(value: i32) -> Result<StreamRefusal, WireError> {
         Ok(wire::StreamRefusal::Full) => StreamRefusal::Full,
         Ok(wire::StreamRefusal::OtherSlot) => StreamRefusal::OtherSlot,
         Ok(wire::StreamRefusal::Unspecified) | Err(_) => {
-            return Err(WireError::Enumeration { what, value });
+            return Err(unknown("reason to end a stream", value));
         }
     })
 }

@@ -1,10 +1,9 @@
 //! Decodes a server's part of the lock graph, and how much of the cluster a view covers.
 
 use dlm_core::deadlock::{LockView, ResourceView};
-use dlm_core::{
-    Epoch, LockId, LockspaceId, Owner, RequestFlags, ServerId, SessionId, SlotId, Tick,
-};
+use dlm_core::{Epoch, LockId, LockspaceId, Owner, RequestFlags, ServerId, SessionId, Tick};
 
+use super::fields::{all, slot_id};
 use super::{mode_or_none, queue, resource_name};
 use crate::coverage::{Coverage, Unreachable};
 use crate::error::WireError;
@@ -19,16 +18,14 @@ pub fn graph_resources(
     now: Tick,
     resources: Vec<wire::GraphResource>,
 ) -> Result<Vec<(Epoch, ResourceView)>, WireError> {
-    let resources = resources.into_iter();
-    resources.map(|one| resource(now, one)).collect()
+    all(resources, |one| resource(now, one))
 }
 
 fn resource(now: Tick, wire: wire::GraphResource) -> Result<(Epoch, ResourceView), WireError> {
-    let locks = wire.locks.into_iter().map(|one| lock(now, &one));
     let resource = ResourceView {
         lockspace: LockspaceId(wire.lockspace_id),
         name: resource_name(&wire.name)?,
-        locks: locks.collect::<Result<_, _>>()?,
+        locks: all(wire.locks, |one| lock(now, &one))?,
     };
     Ok((Epoch(wire.epoch), resource))
 }
@@ -53,20 +50,21 @@ fn lock(now: Tick, wire: &wire::GraphLock) -> Result<LockView, WireError> {
 /// [`WireError::Slot`].
 pub fn coverage(wire: Option<wire::Coverage>) -> Result<Coverage, WireError> {
     let wire = wire.unwrap_or_default();
-    let slot = |number| SlotId::new(number).ok_or(WireError::Slot { number });
     let unreachable = wire.unreachable.into_iter().map(|one| {
         let endpoint = Some(one.endpoint).filter(|endpoint| !endpoint.is_empty());
         let why = one.why;
         (ServerId(one.server), Unreachable { endpoint, why })
     });
     Ok(Coverage {
-        slots: wire.slots.into_iter().map(slot).collect::<Result<_, _>>()?,
+        slots: all(wire.slots, slot_id)?,
         unreachable: unreachable.collect(),
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use dlm_core::SlotId;
+
     use super::*;
     use crate::render;
 

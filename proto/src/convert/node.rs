@@ -2,6 +2,7 @@
 
 use dlm_core::SessionId;
 
+use super::fields::unknown;
 use crate::error::WireError;
 use crate::name::Name;
 use crate::node::{
@@ -46,10 +47,7 @@ pub fn policy(value: i32) -> Result<Policy, WireError> {
         Ok(Wire::Nofault) => Ok(Policy::Nofault),
         Ok(Wire::TryCycle) => Ok(Policy::TryCycle),
         Ok(Wire::Ordered) => Ok(Policy::Ordered),
-        Ok(Wire::Unspecified) | Err(_) => Err(WireError::Enumeration {
-            what: "policy",
-            value,
-        }),
+        Ok(Wire::Unspecified) | Err(_) => Err(unknown("policy", value)),
     }
 }
 
@@ -60,10 +58,7 @@ fn phase(value: i32) -> Result<WorkloadPhase, WireError> {
         Ok(Wire::Prepared) => Ok(WorkloadPhase::Prepared),
         Ok(Wire::Running) => Ok(WorkloadPhase::Running),
         Ok(Wire::Ended) => Ok(WorkloadPhase::Ended),
-        Ok(Wire::Unspecified) | Err(_) => Err(WireError::Enumeration {
-            what: "phase of a workload",
-            value,
-        }),
+        Ok(Wire::Unspecified) | Err(_) => Err(unknown("phase of a workload", value)),
     }
 }
 
@@ -86,10 +81,7 @@ fn store_fault(value: i32, us: u64) -> Result<StoreFault, WireError> {
         Ok(Wire::Fail) => Ok(StoreFault::Fail),
         Ok(Wire::Delay) if us <= STORE_DELAY_US_MAX => Ok(StoreFault::Delay { us }),
         Ok(Wire::Delay) => Err(WireError::StoreDelay { us }),
-        Ok(Wire::Unspecified) | Err(_) => Err(WireError::Enumeration {
-            what: "fault of a store",
-            value,
-        }),
+        Ok(Wire::Unspecified) | Err(_) => Err(unknown("fault of a store", value)),
     }
 }
 

@@ -8,7 +8,7 @@ use dlm_core::{Epoch, Incarnation, LogIndex, SessionId, Tick};
 use super::call::{call, call_answer, versions};
 use super::cluster::{serving, started};
 use super::cluster_state::death;
-use super::fields::{slot_id, text};
+use super::fields::{all, required, slot_id, text};
 use super::founding::{identity, server};
 use super::peer_image::image;
 use crate::error::WireError;
@@ -31,11 +31,7 @@ pub fn peer_frame(frame: wire::PeerFrame) -> Result<PeerFrame, WireError> {
     }
     Ok(PeerFrame {
         hello: frame.hello.map(hello).transpose()?,
-        messages: frame
-            .items
-            .into_iter()
-            .map(message)
-            .collect::<Result<_, _>>()?,
+        messages: all(frame.items, message)?,
     })
 }
 
@@ -67,7 +63,7 @@ pub fn peer_welcome(wire: &wire::PeerWelcome) -> Result<PeerWelcome, WireError> 
 fn message(wire: wire::PeerItem) -> Result<PeerMessage, WireError> {
     use wire::peer_item::Kind;
 
-    Ok(match set("a kind that we know", wire.kind)? {
+    Ok(match required("a kind that we know", wire.kind)? {
         Kind::Raft(bytes) => PeerMessage::Raft(bytes.into()),
         Kind::Renew(lease) => PeerMessage::Renew {
             incarnation: Incarnation(lease.incarnation),
@@ -80,11 +76,11 @@ fn message(wire: wire::PeerItem) -> Result<PeerMessage, WireError> {
         },
         Kind::Relay(relay) => PeerMessage::Relay {
             call: CallId(relay.call),
-            asked: call(set("a call", relay.asked)?)?,
+            asked: call(required("a call", relay.asked)?)?,
         },
         Kind::Relayed(relayed) => PeerMessage::Relayed {
             call: CallId(relayed.call),
-            answer: call_answer(set("an answer", relayed.answer)?)?,
+            answer: call_answer(required("an answer", relayed.answer)?)?,
         },
         Kind::Propose(proposed) => PeerMessage::Propose(proposal(proposed)?),
         Kind::ImageWanted(wanted) => PeerMessage::ImageWanted {
@@ -96,14 +92,10 @@ fn message(wire: wire::PeerItem) -> Result<PeerMessage, WireError> {
     })
 }
 
-fn set<T>(what: &'static str, part: Option<T>) -> Result<T, WireError> {
-    part.ok_or(WireError::Missing { what })
-}
-
 fn proposal(wire: wire::Proposed) -> Result<Proposal, WireError> {
     use wire::proposed::Kind;
 
-    Ok(match set("a proposal", wire.kind)? {
+    Ok(match required("a proposal", wire.kind)? {
         Kind::Started(one) => Proposal::Started(of_a_server(started(one)?)?),
         Kind::Serving(one) => {
             let (by, slots) = serving(one)?;

@@ -9,7 +9,7 @@ use dlm_core::{
     ValueBlock,
 };
 
-use super::fields::slot_id;
+use super::fields::{all, required, slot_id};
 use super::from_server::event;
 use super::{mode, mode_or_none, queue, resource_name, value};
 use crate::error::WireError;
@@ -33,13 +33,6 @@ pub(super) fn image(wire: wire::SlotImage) -> Result<PeerMessage, WireError> {
     })
 }
 
-fn all<W, T>(
-    wire: Vec<W>,
-    one: impl FnMut(W) -> Result<T, WireError>,
-) -> Result<Vec<T>, WireError> {
-    wire.into_iter().map(one).collect()
-}
-
 fn start(wire: wire::ImageStart) -> ImageStart {
     let streams = wire.streams.into_iter().map(|part| StreamPart {
         session: SessionId(part.session),
@@ -58,8 +51,7 @@ fn start(wire: wire::ImageStart) -> ImageStart {
 fn entry(wire: wire::ImageEntry) -> Result<ImageEntry, WireError> {
     use wire::image_entry::Kind;
 
-    let what = "an entry of a table";
-    Ok(match wire.kind.ok_or(WireError::Missing { what })? {
+    Ok(match required("an entry of a table", wire.kind)? {
         Kind::Resource(one) => ImageEntry::Resource(resource(&one)?),
         Kind::Lock(one) => ImageEntry::Lock(lock(&one)?),
         Kind::Order(one) => ImageEntry::Order(SessionId(one.session), LockId(one.lock)),
@@ -118,8 +110,7 @@ fn ledger(wire: wire::HandedLedger) -> Result<HandedLedger, WireError> {
 
 fn handed(wire: wire::HandedSession) -> Result<HandedSession, WireError> {
     let answer = |one: wire::HandedAnswer| {
-        let what = "an event";
-        let answer = one.event.ok_or(WireError::Missing { what })?;
+        let answer = required("an event", one.event)?;
         Ok((OpId(one.op), event(answer.kind)?))
     };
     let waiting = wire.waiting.into_iter();

@@ -3,6 +3,7 @@
 use dlm_core::deadlock::{GlockReport, HolderReport};
 use dlm_core::{LockspaceId, Owner, SessionId};
 
+use super::fields::all;
 use super::{mode, mode_or_none, resource_name, role};
 use crate::caches::{Cache, CacheCounters, Caches, SessionCache};
 use crate::error::WireError;
@@ -56,7 +57,6 @@ fn glocks(wire: Vec<wire::Glock>) -> Result<Vec<Glock>, WireError> {
 }
 
 fn glock(wire: wire::Glock) -> Result<Glock, WireError> {
-    let holders = wire.holders.into_iter();
     Ok(Glock {
         name: resource_name(&wire.name)?,
         state: mode(wire.state)?,
@@ -66,7 +66,7 @@ fn glock(wire: wire::Glock) -> Result<Glock, WireError> {
         flags: wire.flags,
         references: wire.references,
         hold_ms: wire.hold_ms,
-        holders: holders.map(holder).collect::<Result<_, _>>()?,
+        holders: all(wire.holders, holder)?,
         holders_left_out: wire.holders_left_out,
         object: ObjectLines::lossy(&wire.object),
     })
@@ -90,14 +90,11 @@ pub(super) fn holders_report(wire: wire::HoldersReport) -> Result<HoldersReport,
     if count > REPORT_ENTRIES_MAX {
         return Err(WireError::ReportTooLong { count });
     }
-    let tasks = wire.tasks.into_iter();
-    let glocks = wire.glocks.into_iter();
+    let task = |task: wire::TaskName| Ok((Owner(task.owner), Name::new(task.name)?));
     Ok(HoldersReport {
         query: QueryId(wire.query),
-        tasks: tasks
-            .map(|task| Ok((Owner(task.owner), Name::new(task.name)?)))
-            .collect::<Result<_, _>>()?,
-        glocks: glocks.map(glock_holders).collect::<Result<_, _>>()?,
+        tasks: all(wire.tasks, task)?,
+        glocks: all(wire.glocks, glock_holders)?,
     })
 }
 
@@ -105,15 +102,11 @@ fn glock_holders(wire: wire::GlockHolders) -> Result<GlockReport, WireError> {
     Ok(GlockReport {
         lockspace: LockspaceId(wire.lockspace),
         name: resource_name(&wire.name)?,
-        holders: wire
-            .holders
-            .iter()
-            .map(local_holder)
-            .collect::<Result<_, _>>()?,
+        holders: all(wire.holders, local_holder)?,
     })
 }
 
-fn local_holder(wire: &wire::LocalHolder) -> Result<HolderReport, WireError> {
+fn local_holder(wire: wire::LocalHolder) -> Result<HolderReport, WireError> {
     Ok(HolderReport {
         serial: wire.serial,
         owner: Owner(wire.owner),

@@ -11,8 +11,8 @@ use dlm_core::{
 };
 use prost::bytes::Bytes;
 
-use super::fields::{nonce, slot_id};
-use super::reports::holders_report;
+use super::fields::{all, nonce, required, slot_id};
+use super::reports::{glocks_report, holders_report};
 use super::{mode, mode_or_none, resource_name, value};
 use crate::error::WireError;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
@@ -53,10 +53,7 @@ pub fn to_server_frame(frame: wire::ToServerFrame) -> Result<ToServerFrame, Wire
     Ok(ToServerFrame {
         messages,
         holders: frame.holders.map(holders_report).transpose()?,
-        glocks: frame
-            .glocks
-            .map(super::reports::glocks_report)
-            .transpose()?,
+        glocks: frame.glocks.map(glocks_report).transpose()?,
         traces: frame.traces.iter().map(trace).collect::<Result<_, _>>()?,
     })
 }
@@ -105,11 +102,7 @@ fn item(wire: wire::ToServerItem) -> Result<ToServer, WireError> {
             number,
             slot: slot_id(wire.slot)?,
             epoch: Epoch(wire.epoch),
-            claims: wire
-                .claims
-                .into_iter()
-                .map(claim)
-                .collect::<Result<_, _>>()?,
+            claims: all(wire.claims, claim)?,
             done: wire.done,
         }),
     }
@@ -205,14 +198,13 @@ fn everywhere(wire: &wire::everywhere_operation::Kind) -> EverywhereKind {
 }
 
 fn claim(wire: wire::Claim) -> Result<Claim, WireError> {
-    let what = "where a claimed lock stands";
     Ok(Claim {
         lock: LockId(wire.lock),
         lockspace: LockspaceId(wire.lockspace),
         name: resource_name(&wire.name)?,
         owner: Owner(wire.owner),
         flags: RequestFlags::from_bits_retain(wire.flags),
-        stands: stands(&wire.stands.ok_or(WireError::Missing { what })?)?,
+        stands: stands(&required("where a claimed lock stands", wire.stands)?)?,
         granted: mode_or_none(wire.granted)?,
         token: Token(wire.token),
         orphan: wire.orphan,

@@ -1,5 +1,6 @@
 //! Decodes workloads and their results.
 
+use super::fields::{required, unknown};
 use super::node::policy;
 use crate::error::WireError;
 use crate::node::{
@@ -25,12 +26,7 @@ pub fn workload(wire: &wire::Workload) -> Result<Workload, WireError> {
         Ok(Wire::Tree) => Group::Tree,
         Ok(Wire::Unlinked) => Group::Unlinked,
         Ok(Wire::Everything) => Group::Everything,
-        Ok(Wire::Unspecified) | Err(_) => {
-            return Err(WireError::Enumeration {
-                what: "workload",
-                value: wire.group,
-            });
-        }
+        Ok(Wire::Unspecified) | Err(_) => return Err(unknown("workload", wire.group)),
     };
     let nodes = within("nodes", wire.nodes, 1, WORKLOAD_NODES_MAX)?;
     let io_pages = within("pages in one I/O", wire.io_pages, 1, WORKLOAD_PAGES_MAX)?;
@@ -80,18 +76,16 @@ fn within(what: &'static str, value: u32, min: usize, max: usize) -> Result<usiz
 /// # Errors
 /// [`WireError::Missing`], [`WireError::Latencies`], [`WireError::Ledger`].
 pub fn workload_report(wire: wire::WorkloadReport) -> Result<Report, WireError> {
-    let what = "a report";
-    match wire.report.ok_or(WireError::Missing { what })? {
+    match required("a report", wire.report)? {
         workload_report::Report::Progress(progress) => Ok(Report::Progress(Progress {
             first: progress.first,
             ops: progress.ops,
             elapsed_us: progress.elapsed_us,
         })),
         workload_report::Report::Result(result) => {
-            let what = "a tally";
             let witness = result.witness.unwrap_or_default();
             Ok(Report::Ended(Box::new(WorkloadResult {
-                tally: tally(result.tally.ok_or(WireError::Missing { what })?)?,
+                tally: tally(required("a tally", result.tally)?)?,
                 ledgers: ledgers(result.ledgers)?,
                 stall_us: result.stall_us,
                 stall_at_us: result.stall_at_us,

@@ -23,13 +23,8 @@ fn written(frame: impl Frame) -> Vec<u8> {
     bytes
 }
 
-fn damaged(mut bytes: Vec<u8>, damage: &[(usize, u8)], keep: prop::sample::Index) -> Vec<u8> {
-    for (at, byte) in damage {
-        let len = bytes.len().max(1);
-        if let Some(place) = bytes.get_mut(at % len) {
-            *place = *byte;
-        }
-    }
+fn damaged(bytes: Vec<u8>, damage: &[(usize, u8)], keep: prop::sample::Index) -> Vec<u8> {
+    let mut bytes = strategies::damaged(bytes, damage);
     bytes.truncate(keep.index(2 * bytes.len() + 1));
     bytes
 }

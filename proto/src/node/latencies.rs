@@ -105,14 +105,8 @@ impl Latencies {
     pub fn percentile(&self, percent: f64) -> u64 {
         let total = self.count();
         let rank = ((percent / 100.0 * total as f64).ceil() as u64).clamp(1, total.max(1));
-        let mut seen = 0;
-        for (&bucket, &count) in &self.counts {
-            seen += count;
-            if seen >= rank {
-                return upper(bucket).min(self.max);
-            }
-        }
-        0
+        let reached = self.cumulative().find(|&(_, seen)| seen >= rank);
+        reached.map_or(0, |(value, _)| value)
     }
 }
 

@@ -4,7 +4,7 @@ use dlm_core::cluster::{
     Attest, Command, CommandRefusal, FenceOutcome, Join, NamedReplay, ReplayOrder, ServerStarted,
 };
 use dlm_core::link::SlotMap;
-use dlm_core::{Epoch, Incarnation, LockspaceId, ServerId, SessionId, SlotId};
+use dlm_core::{Epoch, Incarnation, ServerId, SessionId, SlotId};
 use prost::Message;
 
 use super::cluster_state::{death, fenced, role};
@@ -196,52 +196,6 @@ pub fn command(command: &Command) -> Vec<u8> {
     use log_entry::Command as Wire;
 
     let wire = match command {
-        Command::ServerAdded { .. }
-        | Command::ServerRemoved { .. }
-        | Command::ServerStarted(_)
-        | Command::ServerLost { .. } => of_servers(command),
-        Command::Join(one) => Some(Wire::Join(join(one))),
-        Command::Goodbye { session } => Some(Wire::Goodbye(session.0)),
-        Command::Expire { session, why } => Some(Wire::Expire(wire::ExpireCommand {
-            session: session.0,
-            why: death(*why).into(),
-        })),
-        Command::FenceResult { session, outcome } => {
-            Some(Wire::FenceResult(fence_result(*session, outcome)))
-        }
-        Command::Replayed(one) => Some(Wire::Replayed(replay(*one))),
-        Command::ReplayerFailed(one) => Some(Wire::ReplayerFailed(replay(*one))),
-        Command::OpenLockspace {
-            session,
-            name,
-            options: wanted,
-        } => Some(Wire::OpenLockspace(wire::OpenLockspaceRequest {
-            session: session.0,
-            name: name.as_str().to_owned(),
-            options: wanted.map(options),
-            ..wire::OpenLockspaceRequest::default()
-        })),
-        &Command::LeaveLockspace {
-            session,
-            lockspace: LockspaceId(lockspace),
-        } => Some(Wire::LeaveLockspace(wire::LeaveLockspaceRequest {
-            session: session.0,
-            lockspace,
-            ..wire::LeaveLockspaceRequest::default()
-        })),
-        Command::MoveSlot { .. }
-        | Command::Serving { .. }
-        | Command::RecoverSlot { .. }
-        | Command::SlotEpochExhausted { .. }
-        | Command::ForceNewEpochs => of_slots(command),
-    };
-    wire::LogEntry { command: wire }.encode_to_vec()
-}
-
-fn of_servers(command: &Command) -> Option<log_entry::Command> {
-    use log_entry::Command as Wire;
-
-    Some(match command {
         Command::ServerAdded {
             server,
             peer_endpoint,
@@ -254,8 +208,44 @@ fn of_servers(command: &Command) -> Option<log_entry::Command> {
         Command::ServerRemoved { server } => Wire::ServerRemoved(server.0),
         Command::ServerStarted(one) => Wire::ServerStarted(started(one)),
         Command::ServerLost { incarnation } => Wire::ServerLost(incarnation.0),
-        _ => return None,
-    })
+        Command::Join(one) => Wire::Join(join(one)),
+        Command::Goodbye { session } => Wire::Goodbye(session.0),
+        Command::Expire { session, why } => Wire::Expire(wire::ExpireCommand {
+            session: session.0,
+            why: death(*why).into(),
+        }),
+        Command::FenceResult { session, outcome } => {
+            Wire::FenceResult(fence_result(*session, outcome))
+        }
+        Command::Replayed(one) => Wire::Replayed(replay(*one)),
+        Command::ReplayerFailed(one) => Wire::ReplayerFailed(replay(*one)),
+        Command::OpenLockspace {
+            session,
+            name,
+            options: wanted,
+        } => Wire::OpenLockspace(wire::OpenLockspaceRequest {
+            session: session.0,
+            name: name.as_str().to_owned(),
+            options: wanted.map(options),
+            ..wire::OpenLockspaceRequest::default()
+        }),
+        Command::LeaveLockspace { session, lockspace } => {
+            Wire::LeaveLockspace(wire::LeaveLockspaceRequest {
+                session: session.0,
+                lockspace: lockspace.0,
+                ..wire::LeaveLockspaceRequest::default()
+            })
+        }
+        &Command::MoveSlot { slot, epoch, to } => Wire::MoveSlot(on_slot(slot, epoch, Some(to))),
+        Command::Serving { by, slots } => Wire::Serving(serving(*by, slots)),
+        &Command::RecoverSlot { slot, epoch, to } => Wire::RecoverSlot(on_slot(slot, epoch, to)),
+        &Command::SlotEpochExhausted { slot, epoch } => {
+            Wire::SlotEpochExhausted(on_slot(slot, epoch, None))
+        }
+        Command::ForceNewEpochs => Wire::ForceNewEpochs(wire::ForceNewEpochsCommand {}),
+    };
+    let command = Some(wire);
+    wire::LogEntry { command }.encode_to_vec()
 }
 
 pub(super) fn started(started: &ServerStarted) -> wire::ServerStartedCommand {
@@ -276,19 +266,4 @@ pub(super) fn serving(by: Incarnation, slots: &[(SlotId, Epoch)]) -> wire::Servi
         by: by.0,
         slots: slots.collect(),
     }
-}
-
-fn of_slots(command: &Command) -> Option<log_entry::Command> {
-    use log_entry::Command as Wire;
-
-    Some(match command {
-        &Command::MoveSlot { slot, epoch, to } => Wire::MoveSlot(on_slot(slot, epoch, Some(to))),
-        Command::Serving { by, slots } => Wire::Serving(serving(*by, slots)),
-        &Command::RecoverSlot { slot, epoch, to } => Wire::RecoverSlot(on_slot(slot, epoch, to)),
-        &Command::SlotEpochExhausted { slot, epoch } => {
-            Wire::SlotEpochExhausted(on_slot(slot, epoch, None))
-        }
-        Command::ForceNewEpochs => Wire::ForceNewEpochs(wire::ForceNewEpochsCommand {}),
-        _ => return None,
-    })
 }

@@ -4,6 +4,7 @@ use dlm_core::link::{Done, Event, FromServer, StreamRefusal, Welcome};
 
 use super::enums;
 use super::fields::slot_map;
+use super::reports::glocks_query;
 use super::value_bytes;
 use crate::limits::OPERATIONS_PER_FRAME_MAX;
 use crate::link::FromServerFrame;
@@ -26,10 +27,7 @@ pub fn from_server_frame(frame: FromServerFrame) -> wire::FromServerFrame {
         holders_query: frame
             .holders_query
             .map(|query| wire::HoldersQuery { query: query.0 }),
-        glocks_query: frame
-            .glocks_query
-            .as_ref()
-            .map(super::reports::glocks_query),
+        glocks_query: frame.glocks_query.as_ref().map(glocks_query),
         keep_alive_wanted: false,
     };
     for message in frame.messages {

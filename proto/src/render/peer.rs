@@ -1,13 +1,15 @@
-//! Encodes the messages between servers.
+//! Encodes the messages between servers, and their introductions.
 
 use dlm_core::peer::{PeerMessage, Proposal};
 use dlm_core::{Incarnation, Tick};
+use prost::bytes::Bytes;
 
 use super::call::{call, call_answer};
 use super::cluster::{on_slot, serving, started};
 use super::cluster_state::death;
 use super::fields::nonce;
 use super::peer_image::image;
+use crate::founding::{Introduction, Standing};
 use crate::limits::PEER_MESSAGES_MAX;
 use crate::peer::{PeerFrame, PeerHello, PeerWelcome};
 use crate::wire;
@@ -113,4 +115,33 @@ fn proposal(proposal: Proposal) -> wire::Proposed {
         Proposal::Recover { slot, epoch } => Kind::Recover(on_slot(slot, epoch, None)),
     };
     wire::Proposed { kind: Some(kind) }
+}
+
+/// Encodes the random number that identifies a server's storage.
+#[must_use]
+pub fn identity(identity: u128) -> Bytes {
+    nonce(identity)
+}
+
+#[must_use]
+pub fn introduction(of: &Introduction) -> wire::Introduction {
+    let you = match of.you {
+        None => wire::Standing::Unspecified,
+        Some(Standing::Stranger) => wire::Standing::Stranger,
+        Some(Standing::OtherStorage) => wire::Standing::OtherStorage,
+        Some(Standing::Member) => wire::Standing::Member,
+    };
+    let founders = of.founders.iter().flatten();
+    wire::Introduction {
+        server: of.server.0,
+        identity: nonce(of.identity),
+        cluster: of.cluster.map(nonce),
+        you: you.into(),
+        founders: founders
+            .map(|(server, identity)| wire::Founder {
+                server: server.0,
+                identity: identity.map(nonce),
+            })
+            .collect(),
+    }
 }

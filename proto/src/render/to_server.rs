@@ -1,8 +1,8 @@
 //! The fallback encoder for frames that a session sends to a server. `frames/to_server.rs` encodes the common ones.
 
+use dlm_core::OpId;
 use dlm_core::link::{EverywhereKind, Hello, OperationKind, ToServer};
 use dlm_core::recovery::{Claim, KnownValue, Stands};
-use dlm_core::{OpId, ValueBlock};
 use prost::bytes::Bytes;
 
 use super::fields::nonce;
@@ -134,31 +134,27 @@ fn operation(kind: OperationKind) -> wire::slot_operation::Kind {
             mode,
             flags,
             owner,
-            value: given,
+            value,
         } => Kind::Convert(wire::Convert {
             lock: lock.0,
             mode: enums::mode(mode).into(),
             flags: flags.bits(),
             owner: owner.0,
-            value: value(given.as_ref()),
+            value: value.as_ref().map(value_bytes),
         }),
         OperationKind::Unlock {
             lock,
             flags,
-            value: given,
+            value,
             quiet,
         } => Kind::Unlock(wire::Unlock {
             lock: lock.0,
             flags: flags.bits(),
-            value: value(given.as_ref()),
+            value: value.as_ref().map(value_bytes),
             quiet,
         }),
         OperationKind::Cancel { lock } => Kind::Cancel(wire::Cancel { lock: lock.0 }),
     }
-}
-
-fn value(value: Option<&ValueBlock>) -> Option<Bytes> {
-    value.map(value_bytes)
 }
 
 fn everywhere(op: OpId, kind: EverywhereKind) -> wire::EverywhereOperation {

@@ -12,8 +12,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
-use crate::convert;
-use crate::render;
+use crate::{convert, render, strategies};
 
 fn label<const BYTES_MAX: usize>() -> impl Strategy<Value = Text<BYTES_MAX>> {
     any::<String>().prop_map(|text| Text::lossy(&text))
@@ -174,13 +173,8 @@ proptest! {
         one in any_command(),
         damage in vec((any::<usize>(), any::<u8>()), 1..6),
     ) {
-        let mut bytes = render::command(&one);
-        let len = bytes.len().max(1);
-        for (at, byte) in damage {
-            if let Some(place) = bytes.get_mut(at % len) {
-                *place = byte;
-            }
-        }
+        let bytes = render::command(&one);
+        let bytes = strategies::damaged(bytes, &damage);
         if let Ok(other) = command(&bytes) {
             prop_assert_eq!(command(&render::command(&other)), Ok(other));
         }

@@ -17,13 +17,8 @@ proptest! {
         frame in strategies::link::from_server_frame(),
         damage in proptest::collection::vec((any::<usize>(), any::<u8>()), 1..6),
     ) {
-        let mut bytes = render::from_server_frame(frame).encode_to_vec();
-        for (at, byte) in damage {
-            let len = bytes.len().max(1);
-            if let Some(place) = bytes.get_mut(at % len) {
-                *place = byte;
-            }
-        }
+        let bytes = render::from_server_frame(frame).encode_to_vec();
+        let bytes = strategies::damaged(bytes, &damage);
         if let Ok(decoded) = wire::FromServerFrame::decode(&bytes[..])
             && let Ok(parsed) = from_server_frame(decoded)
         {

@@ -39,13 +39,8 @@ proptest! {
         damage in proptest::collection::vec((any::<usize>(), any::<u8>()), 1..6),
         keep in any::<proptest::sample::Index>(),
     ) {
-        let mut bytes = render::peer_frame(frame).encode_to_vec();
-        for (at, byte) in damage {
-            let len = bytes.len().max(1);
-            if let Some(place) = bytes.get_mut(at % len) {
-                *place = byte;
-            }
-        }
+        let bytes = render::peer_frame(frame).encode_to_vec();
+        let mut bytes = strategies::damaged(bytes, &damage);
         read_again(&bytes)?;
         bytes.truncate(keep.index(bytes.len() + 1));
         read_again(&bytes)?;
