@@ -1,11 +1,20 @@
-//! The cluster's status: servers, sessions, slots and blocked work.
+//! A cluster's status, and an operator's changes to it. Any server may be contacted; the leader decides.
+
+use std::time::Duration;
 
 use dlm_locks::Servers;
-use glockwork_proto::wire;
+use glockwork_proto::cluster::CallOutcome;
 use glockwork_proto::wire::cluster_client::ClusterClient;
+use glockwork_proto::{convert, wire};
 use glockwork_views::ClusterStatus;
+use tokio::time::{Instant, sleep};
+use tonic::transport::Channel;
+use tonic::{Response, Status};
 
-use super::{InspectError, answer, channel, unreadable};
+use super::{ANSWER_WAIT_MAX, InspectError, answer, channel, unreadable};
+
+/// The pause before a retry if the contacted server knows of no leader.
+const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 /// Fetches the cluster's status from any of its servers.
 ///
@@ -30,4 +39,114 @@ async fn status(servers: &Servers) -> Result<(String, wire::ClusterStatusReply),
     let asking = client.status(wire::ClusterStatusRequest::default());
     let reply = answer(&endpoint, asking).await?;
     Ok((endpoint, reply))
+}
+
+/// Declares a session dead. It keeps its locks until it is fenced.
+///
+/// # Errors
+/// [`InspectError`].
+pub async fn evict(servers: &Servers, session: u64) -> Result<(), InspectError> {
+    decide(servers, |mut client| async move {
+        client.evict(wire::EvictRequest { session }).await
+    })
+    .await
+}
+
+/// Confirms that a dead session can no longer write, in place of its fence. **If that is untrue, two nodes may write
+/// to the same place at once.**
+///
+/// # Errors
+/// [`InspectError`].
+pub async fn confirm_fence(servers: &Servers, session: u64) -> Result<(), InspectError> {
+    decide(servers, |mut client| async move {
+        let request = wire::ConfirmFenceRequest { session };
+        client.confirm_fence(request).await
+    })
+    .await
+}
+
+/// Adds the server at `peer_endpoint`, which must have been started with `--join`. Returns once the change is
+/// committed. The change completes later, when the new server has received the log.
+///
+/// # Errors
+/// [`InspectError`].
+pub async fn add_server(
+    servers: &Servers,
+    server: u64,
+    peer_endpoint: &str,
+) -> Result<(), InspectError> {
+    decide(servers, |mut client| {
+        let request = wire::AddServerRequest {
+            server,
+            peer_endpoint: peer_endpoint.to_owned(),
+            ..wire::AddServerRequest::default()
+        };
+        async move { client.add_server(request).await }
+    })
+    .await
+}
+
+/// Removes a server. Returns once the change is committed. The change completes later, when the server's slots have
+/// moved to the others.
+///
+/// # Errors
+/// [`InspectError`].
+pub async fn remove_server(servers: &Servers, server: u64) -> Result<(), InspectError> {
+    decide(servers, |mut client| async move {
+        let request = wire::RemoveServerRequest { server };
+        client.remove_server(request).await
+    })
+    .await
+}
+
+/// Retries a request until the leader has replied.
+async fn decide<F>(
+    servers: &Servers,
+    ask: impl Fn(ClusterClient<Channel>) -> F,
+) -> Result<(), InspectError>
+where
+    F: Future<Output = Result<Response<wire::PlainReply>, Status>>,
+{
+    let until = Instant::now() + ANSWER_WAIT_MAX;
+    let mut there = servers.clone();
+    loop {
+        // The named leader may be gone. In that case the other servers know its successor.
+        let reached = match channel(&there).await {
+            Err(_) if Instant::now() < until => {
+                there = servers.clone();
+                sleep(ASK_AGAIN).await;
+                continue;
+            }
+            reached => reached,
+        };
+        let (endpoint, channel) = reached?;
+        let reply = answer(&endpoint, ask(ClusterClient::new(channel))).await?;
+        let reply = convert::plain_reply(reply).map_err(|why| unreadable(&endpoint, why))?;
+        match reply {
+            CallOutcome::Done(()) => return Ok(()),
+            CallOutcome::Refused(why) => {
+                let why = why.to_string();
+                return Err(InspectError::Refused { endpoint, why });
+            }
+            CallOutcome::Leader(_) if Instant::now() >= until => {
+                let why =
+                    "the cluster has no leader; start more servers, or check the network".into();
+                return Err(InspectError::Refused { endpoint, why });
+            }
+            CallOutcome::Leader(Some(leader)) => there = at(servers, leader.as_str()),
+            CallOutcome::Leader(None) => {
+                there = servers.clone();
+                sleep(ASK_AGAIN).await;
+            }
+        }
+    }
+}
+
+/// Addresses `endpoint` with the connection settings of `servers`.
+fn at(servers: &Servers, endpoint: &str) -> Servers {
+    match (Servers::parse(endpoint), servers.tls()) {
+        (Ok(one), Some(tls)) => one.with_tls(tls.clone()),
+        (Ok(one), None) => one,
+        (Err(_), _) => servers.clone(),
+    }
 }

@@ -7,8 +7,6 @@ pub mod dump;
 mod glocks;
 mod locks;
 mod lockspaces;
-mod operate;
-mod programs;
 mod request;
 mod watch;
 
@@ -18,7 +16,7 @@ use serde::Serialize;
 use tonic::metadata::MetadataValue;
 
 pub use caches::{Cache, Caches, SilentSession, caches};
-pub use cluster::{cluster, has_fence_command};
+pub use cluster::{add_server, cluster, confirm_fence, evict, has_fence_command, remove_server};
 pub use dlm_core::deadlock::Queue;
 pub use glocks::{Glocks, NodeGlock, NodeGlocks, glocks};
 pub use glockwork_views::{
@@ -29,8 +27,6 @@ pub use locks::{ListedLock, Lock, Locks, Resource, locks, search};
 pub use lockspaces::{
     LockspaceSession, LockspaceStatus, Purged, lockspaces, lockspaces_seen, purge,
 };
-pub use operate::{add_server, confirm_fence, evict, remove_server};
-pub use programs::{Program, programs};
 pub use request::{ANSWER_WAIT_MAX, InspectError};
 pub use watch::{Heard, Missed, News, WATCH_SILENCE_MAX, Watch, WatchFilter, history, watch};
 
@@ -162,4 +158,31 @@ pub async fn status(servers: &Servers) -> Result<ServerStatus, InspectError> {
         leader: reply.leader,
         coverage,
     })
+}
+
+/// A program that has a lockspace open.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Program {
+    /// The session of its machine's agent.
+    pub session: u64,
+    /// The owner of its locks.
+    pub owner: u64,
+    /// Its name and process id, such as `lvmlockd[812]`.
+    pub name: String,
+}
+
+/// Lists the programs of those `sessions` that are agents and answer in time.
+///
+/// # Errors
+/// [`InspectError`].
+pub async fn programs(servers: &Servers, sessions: Vec<u64>) -> Result<Vec<Program>, InspectError> {
+    let (endpoint, mut client) = connect(servers).await?;
+    let asking = client.programs(wire::ProgramsRequest { sessions });
+    let programs = answer(&endpoint, asking).await?.programs.into_iter();
+    let programs = programs.map(|one| Program {
+        session: one.session,
+        owner: one.owner,
+        name: one.name,
+    });
+    Ok(programs.collect())
 }

@@ -22,15 +22,8 @@ pub(super) fn write_locks(seen: &ViewedResource<'_>, to: &mut String) -> fmt::Re
     let name = &seen.resource.object.name;
     let (length, name) = (name.as_bytes().len(), dotted(name));
     for lock in &seen.resource.locks {
-        let (id, node, remote) = (id(lock), seen.view.node(lock), seen.view.remote(lock));
-        let (owner, flags, internal) = (lock.owner, lock.flags.bits(), internal(seen, lock));
-        let (granted, requested) = (number(lock.granted), number(lock.requested));
-        let (status, age) = (status(lock.queue), lock.age_us);
-        writeln!(
-            to,
-            "{id:x} {node} {remote:x} {owner} 0 {flags:x} {internal:x} {status} {granted} {requested} \
-             {age} 0 {length} \"{name}\""
-        )?;
+        write_lock(seen, lock, to)?;
+        writeln!(to, " {} 0 {length} \"{name}\"", lock.age_us)?;
     }
     Ok(())
 }
@@ -56,20 +49,11 @@ pub(super) fn write_all(seen: &ViewedResource<'_>, to: &mut String) -> fmt::Resu
         write_bytes(value, to)?;
     }
     for lock in &resource.locks {
-        let (id, node, remote) = (id(lock), seen.view.node(lock), seen.view.remote(lock));
-        let (owner, flags, internal) = (lock.owner, lock.flags.bits(), internal(seen, lock));
-        let (granted, requested) = (number(lock.granted), number(lock.requested));
-        let (status, told, waits) = (
-            status(lock.queue),
-            number(lock.told),
-            seen.view.wait_type(lock),
-        );
+        to.push_str("lkb ");
+        write_lock(seen, lock, to)?;
+        let (told, waits) = (number(lock.told), seen.view.wait_type(lock));
         let since_ns = seen.uptime_us.saturating_sub(lock.age_us) * 1000;
-        writeln!(
-            to,
-            "lkb {id:x} {node} {remote:x} {owner} 0 {flags:x} {internal:x} {status} {granted} {requested} \
-             {told} 0 {waits} 0 {since_ns} 0"
-        )?;
+        writeln!(to, " {told} 0 {waits} 0 {since_ns} 0")?;
     }
     Ok(())
 }
@@ -84,6 +68,18 @@ pub(super) fn write_waiters(seen: &ViewedResource<'_>, to: &mut String) -> fmt::
         }
     }
     Ok(())
+}
+
+/// Writes the fields with which a lock's row begins in both files.
+fn write_lock(seen: &ViewedResource<'_>, lock: &Lock, to: &mut String) -> fmt::Result {
+    let (id, node, remote) = (id(lock), seen.view.node(lock), seen.view.remote(lock));
+    let (owner, flags, internal) = (lock.owner, lock.flags.bits(), internal(seen, lock));
+    let status = status(lock.queue);
+    let (granted, requested) = (number(lock.granted), number(lock.requested));
+    write!(
+        to,
+        "{id:x} {node} {remote:x} {owner} 0 {flags:x} {internal:x} {status} {granted} {requested}"
+    )
 }
 
 fn internal(seen: &ViewedResource<'_>, lock: &Lock) -> u32 {
