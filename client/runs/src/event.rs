@@ -144,11 +144,8 @@ impl Event {
         text: impl Into<String>,
     ) -> Self {
         Self {
-            at_us,
-            kind,
             nodes: vec![node.into()],
-            servers: Vec::new(),
-            text: text.into(),
+            ..Self::of_all(at_us, kind, text)
         }
     }
 
@@ -156,11 +153,8 @@ impl Event {
     #[must_use]
     pub fn of_server(at_us: u64, kind: EventKind, server: u64, text: impl Into<String>) -> Self {
         Self {
-            at_us,
-            kind,
-            nodes: Vec::new(),
             servers: vec![server],
-            text: text.into(),
+            ..Self::of_all(at_us, kind, text)
         }
     }
 

@@ -1,5 +1,7 @@
 //! Formats numbers, durations and lists for reports and plots.
 
+use crate::config::Config;
+
 /// Formats `1 operation` or `2 operations`.
 pub(crate) fn counted(count: u64, noun: &str) -> String {
     if count == 1 {
@@ -68,9 +70,30 @@ fn three_digits(value: f64) -> String {
     }
 }
 
-/// Formats ` of 4096 KiB`, or nothing if there is no size.
-pub(crate) fn of_bytes(bytes: Option<u64>) -> String {
-    bytes.map_or_else(String::new, |bytes| format!(" of {} KiB", bytes / 1024))
+/// Describes a run's nodes, tasks, files and I/O.
+pub(crate) fn workload(config: &Config) -> String {
+    let file_size = config
+        .file_bytes
+        .map(|bytes| format!(" of {} KiB", bytes / 1024));
+    format!(
+        "{} of {}, {} files{}, I/O of {} KiB, {} % reads, seed {}",
+        counted(config.nodes.len() as u64, "node"),
+        counted(config.tasks as u64, "task"),
+        config.files,
+        file_size.unwrap_or_default(),
+        config.io_bytes / 1024,
+        config.reads_percent,
+        config.seed
+    )
+}
+
+/// Truncates a text to `most` characters, the last of which is then an ellipsis.
+pub(crate) fn clipped(text: &str, most: usize) -> String {
+    if text.chars().count() <= most {
+        return text.into();
+    }
+    let kept: String = text.chars().take(most - 1).collect();
+    kept + "…"
 }
 
 #[cfg(test)]

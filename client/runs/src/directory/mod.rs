@@ -53,7 +53,7 @@ pub fn save(
     for (name, data) in files::of_run(run, scenario) {
         unfinished.write(Path::new(&name), &data)?;
     }
-    unfinished.finish(&run_name(run))
+    unfinished.finish(&named(&run.config, run.config.policy.name()))
 }
 
 /// Writes runs that differ in their policy into one new directory in `parent`, and returns its path. Each run gets a
@@ -79,7 +79,7 @@ pub fn save_comparison(
     for (name, data) in files::of_comparison(runs, &parts) {
         unfinished.write(Path::new(&name), &data)?;
     }
-    unfinished.finish(&comparison_name(first))
+    unfinished.finish(&named(&first.config, "compare"))
 }
 
 /// Writes a run of the user's program like [`save`].
@@ -99,15 +99,6 @@ pub fn save_exec(
 }
 
 /// Returns a name like `20261201-053000-ordered-cross-seed1`.
-fn run_name(run: &Run) -> String {
-    named(&run.config, run.config.policy.name())
-}
-
-/// Returns a name like `20261201-053000-compare-cross-seed1`.
-fn comparison_name(first: &Run) -> String {
-    named(&first.config, "compare")
-}
-
 fn named(config: &Config, what: &str) -> String {
     format!(
         "{}-{what}-{}-seed{}",

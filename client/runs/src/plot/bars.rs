@@ -2,7 +2,7 @@
 
 use super::axis::Axis;
 use super::canvas::{Canvas, Drawing, Point, Text};
-use super::frame::{HEAD, MARGIN, WIDTH, fitting, head, what, what_one, widest};
+use super::frame::{HEAD, MARGIN, WIDTH, fitting, head, what_all, what_one, widest};
 use super::style::{AXIS, INK, Look, NOTHING, PALE_INK, SMALL, TEXT, width};
 use crate::humanize::short;
 use crate::run::Run;
@@ -101,9 +101,7 @@ pub(super) fn of_runs(runs: &[Run]) -> Drawing {
             cells: runs.iter().map(shares).collect(),
         },
     ];
-    let below = runs
-        .first()
-        .map_or_else(String::new, |run| what(&run.config));
+    let below = what_all(runs);
     draw(
         "What each policy did, and what it cost",
         &below,

@@ -1,11 +1,11 @@
 //! A canvas with fractional pixel coordinates, which plotters lacks.
 
 use plotters::backend::DrawingBackend;
-use plotters::prelude::{Color, IntoFont, RGBAColor, RGBColor, SVGBackend, ShapeStyle};
+use plotters::prelude::{Color, IntoFont, RGBColor, SVGBackend, ShapeStyle};
 use plotters::style::FontStyle;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
-use super::style::{PAPER, TEXT};
+use super::style::{Look, PAPER, TEXT};
 
 /// SVG units per pixel.
 const PARTS: f64 = 16.;
@@ -129,6 +129,14 @@ impl Canvas {
         self.path(vec![from, to], color, width);
     }
 
+    /// Draws a series' line, solid or dashed.
+    pub(super) fn series(&mut self, points: Vec<Point>, look: Look, width: f64) {
+        match look.dash {
+            None => self.path(points, look.color, width),
+            Some(dash) => self.dashes(&points, look.color, width, dash),
+        }
+    }
+
     /// Draws a dashed line with dashes of length `on` and gaps of length `off`.
     pub(super) fn dashes(
         &mut self,
@@ -192,7 +200,7 @@ impl Canvas {
         {
             let mut backend = SVGBackend::with_string(&mut svg, size);
             let all = (size.0 as i32, size.1 as i32);
-            drawn(backend.draw_rect((0, 0), all, &fill(PAPER, 1.), true));
+            drawn(backend.draw_rect((0, 0), all, &PAPER.mix(1.), true));
             for shape in &self.shapes {
                 draw(&mut backend, shape);
             }
@@ -215,7 +223,7 @@ impl Canvas {
 fn draw(backend: &mut SVGBackend<'_>, shape: &Shape) {
     match shape {
         Shape::Area(points, color, alpha) => {
-            drawn(backend.fill_polygon(points.iter().copied().map(place), &fill(*color, *alpha)));
+            drawn(backend.fill_polygon(points.iter().copied().map(place), &color.mix(*alpha)));
         }
         Shape::Path(points, color, width) => {
             let style = ShapeStyle {
@@ -242,10 +250,6 @@ fn draw(backend: &mut SVGBackend<'_>, shape: &Shape) {
             drawn(backend.draw_text(&legal(&text.text), &style, place(*at)));
         }
     }
-}
-
-fn fill(color: RGBColor, alpha: f64) -> RGBAColor {
-    color.mix(alpha)
 }
 
 /// Unwraps a result of plotters: drawing into a string cannot fail.

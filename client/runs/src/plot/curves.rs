@@ -58,12 +58,8 @@ impl Curves {
             let places: Vec<_> = places.collect();
             let y = top + 8. + at as f64 * LEGEND_LINE;
             let swatch = vec![(right + 20., y), (right + 46., y)];
-            for line in [places.clone(), swatch] {
-                match look.dash {
-                    None => canvas.path(line, look.color, 2.),
-                    Some(dash) => canvas.dashes(&line, look.color, 2., dash),
-                }
-            }
+            canvas.series(places.clone(), look, 2.);
+            canvas.series(swatch, look, 2.);
             for place in places {
                 canvas.dot(place, 3., look.color, 1.);
             }

@@ -4,7 +4,7 @@ use super::axis::Axis;
 use super::canvas::{Canvas, Text};
 use super::style::{AXIS, GRID, INK, PALE_INK, SMALL, TITLE, width};
 use crate::config::Config;
-use crate::humanize::{counted, of_bytes};
+use crate::humanize::workload;
 use crate::run::Run;
 
 /// The width of every picture.
@@ -21,19 +21,14 @@ pub(super) fn head(canvas: &mut Canvas, title: &str, below: &str) {
     canvas.text((MARGIN, 45.), Text::new(below, PALE_INK));
 }
 
-/// Describes the workload without its policy. A comparison passes its first run's configuration.
-pub(super) fn what(config: &Config) -> String {
-    let tasks = counted(config.tasks as u64, "task");
-    format!(
-        "{}: {} of {tasks}, {} files{}, I/O of {} KiB, {} % reads, seed {}",
-        config.group,
-        counted(config.nodes.len() as u64, "node"),
-        config.files,
-        of_bytes(config.file_bytes),
-        config.io_bytes / 1024,
-        config.reads_percent,
-        config.seed
-    )
+/// Describes the workload that the runs of a comparison share.
+pub(super) fn what_all(runs: &[Run]) -> String {
+    let first = runs.first();
+    first.map_or_else(String::new, |run| what(&run.config))
+}
+
+fn what(config: &Config) -> String {
+    format!("{}: {}", config.group, workload(config))
 }
 
 /// Describes the workload with its policy.

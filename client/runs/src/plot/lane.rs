@@ -2,6 +2,7 @@
 
 use super::style::{SMALL, width};
 use crate::event::{Event, EventKind};
+use crate::humanize::clipped;
 
 /// The height of a line of labels.
 pub(super) const LINE: f64 = 15.;
@@ -9,6 +10,8 @@ pub(super) const LINE: f64 = 15.;
 const LINES_MAX: usize = 8;
 /// The gap between a label and its event's line, and between labels.
 const GAP: f64 = 4.;
+/// The longest label that is readable in a plot.
+const CHARACTERS_MAX: usize = 36;
 
 /// A positioned label.
 #[derive(Clone, Debug, PartialEq)]
@@ -94,17 +97,7 @@ pub(super) fn label(event: &Event) -> String {
         (kind, "") => kind.name().to_owned(),
         (kind, whom) => format!("{kind} {whom}"),
     };
-    shortened(&text)
-}
-
-/// Truncates a label to a length that is readable in a plot.
-fn shortened(text: &str) -> String {
-    const CHARACTERS_MAX: usize = 36;
-    if text.chars().count() <= CHARACTERS_MAX {
-        return text.to_owned();
-    }
-    let kept: String = text.chars().take(CHARACTERS_MAX - 1).collect();
-    format!("{kept}…")
+    clipped(&text, CHARACTERS_MAX)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::axis::Axis;
 use super::canvas::{Canvas, Drawing, Point, Text};
-use super::frame::{HEAD, MARGIN, WIDTH, across, fitting, head, horizontal, what, what_one};
+use super::frame::{HEAD, MARGIN, WIDTH, across, fitting, head, horizontal, what_all, what_one};
 use super::style::{GRID, INK, Look, PALE_INK, SMALL, TEXT};
 use crate::humanize::span;
 use crate::run::Run;
@@ -59,9 +59,7 @@ pub(super) fn of_runs(runs: &[Run]) -> Drawing {
         summary: &run.total,
     });
     let curves: Vec<Curve<'_>> = curves.collect();
-    let below = runs
-        .first()
-        .map_or_else(String::new, |run| what(&run.config));
+    let below = what_all(runs);
     draw(&curves, "Latency of operations, by policy", &below)
 }
 
@@ -102,10 +100,7 @@ fn draw(curves: &[Curve<'_>], title: &str, below: &str) -> Drawing {
         if let Some(&slowest) = line.last() {
             canvas.dot(slowest, 3.5, curve.look.color, 1.);
         }
-        match curve.look.dash {
-            None => canvas.path(line, curve.look.color, curve.width),
-            Some(dash) => canvas.dashes(&line, curve.look.color, curve.width, dash),
-        }
+        canvas.series(line, curve.look, curve.width);
     }
     for (number, curve) in curves.iter().enumerate() {
         legend(
@@ -123,11 +118,7 @@ fn draw(curves: &[Curve<'_>], title: &str, below: &str) -> Drawing {
 }
 
 fn legend(canvas: &mut Canvas, curve: &Curve<'_>, (x, y): Point) {
-    let swatch = [(x, y), (x + 26., y)];
-    match curve.look.dash {
-        None => canvas.path(swatch.to_vec(), curve.look.color, curve.width + 0.5),
-        Some(dash) => canvas.dashes(&swatch, curve.look.color, curve.width + 0.5, dash),
-    }
+    canvas.series(vec![(x, y), (x + 26., y)], curve.look, curve.width + 0.5);
     let name = fitting(&curve.name, TEXT, LEGEND - 60.);
     canvas.text((x + 34., y), Text::new(name, INK));
     let summary = curve.summary;

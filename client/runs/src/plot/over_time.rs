@@ -3,7 +3,7 @@
 use super::axis::{Axis, round_up};
 use super::canvas::{Canvas, Drawing, Point, Text};
 use super::frame::{
-    HEAD, MARGIN, WIDTH, across, fitting, head, horizontal, number, what, what_one, widest,
+    HEAD, MARGIN, WIDTH, across, fitting, head, horizontal, number, what_all, what_one, widest,
 };
 use super::lane::{LINE, Lane};
 use super::style::{AXIS, HARM, INK, Look, NOTHING, PALE_INK, PAPER, SMALL, TEXT, of_event, width};
@@ -57,9 +57,7 @@ pub(super) fn of_runs(runs: &[Run]) -> Drawing {
     let events: Vec<Event> = done(events).cloned().collect();
     let elapsed_us = runs.iter().map(|run| run.elapsed_us).max();
     let title = "Operations per second of all nodes, by policy";
-    let below = runs
-        .first()
-        .map_or_else(String::new, |run| what(&run.config));
+    let below = what_all(runs);
     Plot::new(&rows, &events, elapsed_us.unwrap_or_default()).draw(title, &below)
 }
 

@@ -1,8 +1,8 @@
 //! The report's sections on events, recoveries and deadlocks.
 
-use super::table::{Table, cut, push};
+use super::table::{Table, cut};
 use crate::event::Event;
-use crate::humanize::{at, counted, listed, ms};
+use crate::humanize::{at, clipped, counted, listed, ms};
 use crate::recovery::Recovery;
 use crate::run::Run;
 
@@ -38,23 +38,12 @@ pub(super) fn list(events: &[Event], dropped: u64, document: &str) -> String {
     }
     let untold = events.len().saturating_sub(TOLD_MAX) as u64 + dropped;
     if untold > 0 {
-        push(
-            &mut text,
-            format_args!(
-                "  and {} that are in {document}\n",
-                counted(untold, "event")
-            ),
+        text += &format!(
+            "  and {} that are in {document}\n",
+            counted(untold, "event")
         );
     }
     text
-}
-
-fn clipped(text: &str, most: usize) -> String {
-    if text.chars().count() <= most {
-        return text.into();
-    }
-    let kept: String = text.chars().take(most - 1).collect();
-    kept + "…"
 }
 
 /// Formats a table with a row for each fault and each node that was targeted or paused.
@@ -120,7 +109,7 @@ pub(super) fn deadlock(run: &Run) -> String {
         at(found.at_us)
     );
     for edge in &found.edges {
-        push(&mut text, format_args!("  {edge}\n"));
+        text += &format!("  {edge}\n");
     }
     text
 }

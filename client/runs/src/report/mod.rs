@@ -7,12 +7,12 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use table::{Table, cut, push};
+use table::{Table, cut};
 use time::OffsetDateTime;
 
 use crate::config::Config;
 use crate::exec::ExecRun;
-use crate::humanize::{at, counted, ms, of_bytes, short};
+use crate::humanize::{at, counted, ms, short, workload};
 use crate::run::Run;
 use crate::summary::Summary;
 
@@ -53,12 +53,9 @@ pub fn run(run: &Run) -> String {
     let config = &run.config;
     let mut text = format!("{} under {}", config.group, config.policy);
     if let Some(scenario) = &config.scenario {
-        push(&mut text, format_args!(", scenario {scenario}"));
+        text += &format!(", scenario {scenario}");
     }
-    push(
-        &mut text,
-        format_args!("\n{}\n\n", details(config, run.elapsed_us)),
-    );
+    text += &format!("\n{}\n\n", details(config, run.elapsed_us));
     let (mut done, mut cost) = (Table::new(&DONE), Table::new(&COST));
     for node in &run.nodes {
         let name = cut(&node.name);
@@ -82,10 +79,7 @@ pub fn run(run: &Run) -> String {
         run.data_errors(),
     ));
     cost.row(cost_cells("all", &run.total, turns));
-    push(
-        &mut text,
-        format_args!("{}\n{}", done.render(true), cost.render(true)),
-    );
+    text += &format!("{}\n{}", done.render(true), cost.render(true));
     text.push_str(&events::happened(run));
     text.push_str(&events::deadlock(run));
     text.push('\n');
@@ -108,10 +102,7 @@ pub fn comparison(runs: &[Run]) -> String {
         config.group,
         counted(runs.len() as u64, "run")
     );
-    push(
-        &mut text,
-        format_args!("{}\n\n", details(config, longest_us.unwrap_or_default())),
-    );
+    text += &format!("{}\n\n", details(config, longest_us.unwrap_or_default()));
     let (mut done, mut cost) = (Table::new(&DONE), Table::new(&COST));
     let names = names(runs);
     for (run, name) in runs.iter().zip(&names) {
@@ -125,10 +116,7 @@ pub fn comparison(runs: &[Run]) -> String {
         ));
         cost.row(cost_cells(name, &run.total, turns));
     }
-    push(
-        &mut text,
-        format_args!("{}\n{}\n", done.render(false), cost.render(false)),
-    );
+    text += &format!("{}\n{}\n", done.render(false), cost.render(false));
     for (run, name) in runs.iter().zip(&names) {
         for sentence in sentences::compared(run) {
             text.push_str(&wrapped(&format!("{name}: {sentence}")));
@@ -157,14 +145,8 @@ fn names(runs: &[Run]) -> Vec<String> {
 
 fn details(config: &Config, elapsed_us: u64) -> String {
     format!(
-        "{} of {}, {} files{}, I/O of {} KiB, {} % reads, seed {}\nbegan {}, ran {} of {} s, {}, version {}",
-        counted(config.nodes.len() as u64, "node"),
-        counted(config.tasks as u64, "task"),
-        config.files,
-        of_bytes(config.file_bytes),
-        config.io_bytes / 1024,
-        config.reads_percent,
-        config.seed,
+        "{}\nbegan {}, ran {} of {} s, {}, version {}",
+        workload(config),
         began(config.began_unix_s),
         at(elapsed_us).trim_end_matches(" s"),
         config.seconds,
@@ -270,7 +252,7 @@ pub fn exec(run: &ExecRun) -> String {
 pub(crate) fn exec_with_lines(run: &ExecRun, lines_max: usize) -> String {
     let mut text = format!("$ {}\n", run.command);
     if let Some(scenario) = &run.scenario {
-        push(&mut text, format_args!("scenario {scenario}\n"));
+        text += &format!("scenario {scenario}\n");
     }
     for attempt in &run.attempts {
         let (from, to) = (at(attempt.from_us), at(attempt.to_us));
@@ -280,22 +262,19 @@ pub(crate) fn exec_with_lines(run: &ExecRun, lines_max: usize) -> String {
             ""
         };
         let (node, ending) = (&attempt.node, attempt.ending());
-        push(
-            &mut text,
-            format_args!("\n{node}, {from} to {to}: {ending}{lost}\n"),
-        );
+        text += &format!("\n{node}, {from} to {to}: {ending}{lost}\n");
         let skipped = attempt.output.lines().count().saturating_sub(lines_max);
         if skipped > 0 || attempt.output_dropped_bytes > 0 {
             text.push_str("  …\n");
         }
         for line in attempt.output.lines().skip(skipped) {
-            push(&mut text, format_args!("  {line}\n"));
+            text += &format!("  {line}\n");
         }
     }
     text += &events::list(&run.events, 0, "exec.json");
     text.push('\n');
     for finding in &run.findings {
-        push(&mut text, format_args!("{finding}\n"));
+        text += &format!("{finding}\n");
     }
     if run.clean {
         return text + "The program exited with 0 unless a fault ended it. The run was clean.\n";

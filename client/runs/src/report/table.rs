@@ -82,7 +82,3 @@ pub(super) fn cut(name: &str) -> String {
     let tail: String = name.chars().skip(characters - half + 1).collect();
     format!("{head}…{tail}")
 }
-
-pub(super) fn push(text: &mut String, what: std::fmt::Arguments<'_>) {
-    text.write_fmt(what).expect("writing to a string");
-}

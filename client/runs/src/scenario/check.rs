@@ -1,11 +1,11 @@
 //! Reads a scenario file, and reports all its mistakes at once.
 
-use std::ops::Range;
 use std::path::Path;
 
 use glockwork_proto::fault_injection::FAULT_DELAY_US_MAX;
 use glockwork_proto::node::STORE_DELAY_US_MAX;
 use glockwork_proto::text_file::{self, NOT_UTF8, Unreadable};
+use toml::Spanned;
 
 use super::error::Mistakes;
 use super::file::{self, Expected, File, Timed, Workload};
@@ -91,45 +91,26 @@ fn settings(workload: &Workload, mistakes: &mut Mistakes<'_>) -> Settings {
         ..Settings::default()
     };
     // Check each setting separately, so that an error gets the right line number.
-    let mut one = |at: Range<usize>, setting: Settings| match setting.check() {
-        Ok(()) => all = all.or(&setting),
-        Err(error) => mistakes.add(&at, error.to_string()),
+    let mut number = |given: &Option<Spanned<u64>>, set: fn(&mut Settings, u64)| {
+        let Some(given) = given else { return };
+        let mut setting = Settings::default();
+        set(&mut setting, *given.get_ref());
+        match setting.check() {
+            Ok(()) => all = all.or(&setting),
+            Err(error) => mistakes.add(&given.span(), error.to_string()),
+        }
     };
-    let large = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-    if let Some(seconds) = &workload.seconds {
-        let setting = Settings {
-            seconds: Some(*seconds.get_ref()),
-            ..Settings::default()
-        };
-        one(seconds.span(), setting);
-    }
-    if let Some(tasks) = &workload.tasks {
-        let setting = Settings {
-            tasks: Some(large(*tasks.get_ref())),
-            ..Settings::default()
-        };
-        one(tasks.span(), setting);
-    }
-    if let Some(files) = &workload.files {
-        let setting = Settings {
-            files: Some(large(*files.get_ref())),
-            ..Settings::default()
-        };
-        one(files.span(), setting);
-    }
-    if let Some(percent) = &workload.reads_percent {
-        let reads_percent = Some(u8::try_from(*percent.get_ref()).unwrap_or(u8::MAX));
-        one(
-            percent.span(),
-            Settings {
-                reads_percent,
-                ..Settings::default()
-            },
-        );
-    }
-    if let Some(seed) = &workload.seed {
-        all.seed = Some(*seed.get_ref());
-    }
+    number(&workload.seconds, |to, seconds| to.seconds = Some(seconds));
+    number(&workload.tasks, |to, tasks| {
+        to.tasks = Some(tasks.try_into().unwrap_or(usize::MAX));
+    });
+    number(&workload.files, |to, files| {
+        to.files = Some(files.try_into().unwrap_or(usize::MAX));
+    });
+    number(&workload.reads_percent, |to, percent| {
+        to.reads_percent = Some(percent.try_into().unwrap_or(u8::MAX));
+    });
+    all.seed = workload.seed.as_ref().map(|seed| *seed.get_ref());
     let io_bytes = mistakes.read(workload.io.as_ref(), |text| {
         let io_bytes = Some(units::bytes(text)?);
         let setting = Settings {
