@@ -22,12 +22,7 @@ pub(crate) async fn run(
     // A signal drops this future, which kills the servers that the benchmark has started.
     let ended = until_interrupted(async {
         let document = measure(servers, arguments, open).await?;
-        let text = if arguments.json {
-            output::json(&document)
-        } else {
-            Tables(&document).to_string()
-        };
-        output::write(None, &text)
+        output::report(arguments.json, &document, || Tables(&document).to_string())
     })
     .await;
     if arguments.start.is_none() {

@@ -51,19 +51,15 @@ pub(crate) async fn run(
     arguments: &CachesArguments,
 ) -> Result<(), CommandError> {
     let all = inspect::caches(servers).await?;
-    let rendered = if arguments.json {
-        let listed = |cache| Listed {
-            cache,
-            hit_rate: Cache::hit_rate(cache),
-        };
-        output::json(&Document {
-            caches: all.caches.iter().map(listed).collect(),
-            silent: &all.silent,
-        })
-    } else {
-        text(&all)
+    let listed = |cache| Listed {
+        cache,
+        hit_rate: Cache::hit_rate(cache),
     };
-    output::write(None, &rendered)
+    let document = Document {
+        caches: all.caches.iter().map(listed).collect(),
+        silent: &all.silent,
+    };
+    output::report(arguments.json, &document, || text(&all))
 }
 
 fn text(all: &Caches) -> String {

@@ -1,4 +1,4 @@
-//! Durations on the command line.
+//! Durations on the command line and in messages.
 
 use std::time::Duration;
 
@@ -11,6 +11,11 @@ pub(crate) struct NoDuration;
 /// Parses `500ms`, `5s`, `2m` or `1h`. The number may have a fraction.
 pub(crate) fn parse(text: &str) -> Result<Duration, NoDuration> {
     glockwork_views::duration::parse(text).ok_or(NoDuration)
+}
+
+/// Converts to microseconds, saturating.
+pub(crate) fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

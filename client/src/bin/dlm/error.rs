@@ -90,7 +90,7 @@ pub(crate) enum CommandError {
     #[error(transparent)]
     Connect(ConnectError),
     #[error(transparent)]
-    Lock(LockError),
+    Lock(#[from] LockError),
     #[error("the lock \"{name}\" is held by others; try again later, or wait longer")]
     NotAvailable { name: String },
     #[error(
@@ -147,12 +147,6 @@ impl From<ConnectError> for CommandError {
             ConnectError::Unreachable { tried } => Self::Unreachable { tried },
             error => Self::Connect(error),
         }
-    }
-}
-
-impl From<LockError> for CommandError {
-    fn from(error: LockError) -> Self {
-        Self::Lock(error)
     }
 }
 

@@ -1,5 +1,6 @@
 //! `dlm fault`: injects, lists and heals network faults.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -166,11 +167,6 @@ struct Done {
     missed: Vec<Missed>,
 }
 
-#[derive(Serialize)]
-struct Listed {
-    faults: Vec<ActiveFault>,
-}
-
 pub(crate) async fn run(servers: &Servers, arguments: &FaultArguments) -> Result<(), CommandError> {
     let inject = async |link: &Link, fault: Fault, options: &OptionArguments| {
         let injection = FaultOptions {
@@ -201,12 +197,8 @@ pub(crate) async fn run(servers: &Servers, arguments: &FaultArguments) -> Result
         }
         Action::List(ListArguments { json }) => {
             let faults = fault_injection::list(servers).await?;
-            let rendered = if *json {
-                output::json(&Listed { faults })
-            } else {
-                text(&faults)
-            };
-            output::write(None, &rendered)
+            let document = BTreeMap::from([("faults", &faults)]);
+            output::report(*json, &document, || text(&faults))
         }
         Action::Heal(HealArguments { link, json }) => {
             let pair = link.clone().map(|link| (link.from, link.to));
@@ -226,12 +218,7 @@ fn done(json: bool, said: String, missed: Vec<Missed>) -> Result<(), CommandErro
         .iter()
         .map(|missed| format!("{} ({})", missed.server, missed.why));
     let names: Vec<String> = names.collect();
-    let rendered = if json {
-        output::json(&Done { missed })
-    } else {
-        said
-    };
-    output::write(None, &rendered)?;
+    output::report(json, &Done { missed }, || said)?;
     if names.is_empty() {
         return Ok(());
     }

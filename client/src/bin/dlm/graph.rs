@@ -165,13 +165,12 @@ impl GraphArguments {
 
     async fn look(&self, servers: &Servers) -> Result<PartialGraph, CommandError> {
         let (graph, left_out) = self.ask(servers).await?;
-        let longer = self.waits_longer_than.map(|time| time.as_micros());
         let filter = GraphFilter {
             lockspace: None,
             resource: self.resource.clone(),
             node: self.node.clone(),
             cycles_only: self.cycles_only,
-            waits_longer_than_us: longer.map(|us| u64::try_from(us).unwrap_or(u64::MAX)),
+            waits_longer_than_us: self.waits_longer_than.map(duration::micros),
         };
         let graph = filter.apply(graph);
         Ok(PartialGraph { graph, left_out })

@@ -1,6 +1,5 @@
 //! `dlm history`.
 
-use std::ffi::OsString;
 use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::time::SystemTime;
@@ -61,15 +60,6 @@ impl clap::builder::TypedValueParser for Named {
             return Err(error.with_cmd(command));
         }
         Ok(Candidates(names))
-    }
-
-    fn parse(
-        &self,
-        command: &clap::Command,
-        argument: Option<&clap::Arg>,
-        value: OsString,
-    ) -> Result<Candidates, clap::Error> {
-        self.parse_ref(command, argument, &value)
     }
 }
 

@@ -25,12 +25,8 @@ pub(crate) async fn run(
     arguments: &LockspacesArguments,
 ) -> Result<(), CommandError> {
     let (lockspaces, coverage) = inspect::lockspaces_seen(servers).await?;
-    let rendered = if arguments.json {
-        output::json(&BTreeMap::from([("lockspaces", lockspaces)]))
-    } else {
-        text(&lockspaces)
-    };
-    output::write(None, &rendered)?;
+    let document = BTreeMap::from([("lockspaces", &lockspaces)]);
+    output::report(arguments.json, &document, || text(&lockspaces))?;
     warning::incomplete(&coverage);
     Ok(())
 }

@@ -17,6 +17,15 @@ pub(crate) fn write(to: Option<&Path>, text: &str) -> Result<(), CommandError> {
     output.finish()
 }
 
+/// Prints `document` with `--json`, and `text` otherwise.
+pub(crate) fn report(
+    is_json: bool,
+    document: &impl Serialize,
+    text: impl FnOnce() -> String,
+) -> Result<(), CommandError> {
+    write(None, &if is_json { json(document) } else { text() })
+}
+
 /// Writes like [`write()`], but atomically: a reader of the file sees all of the old text or all of the new.
 pub(crate) fn replace(path: &Path, text: &str) -> Result<(), CommandError> {
     let text = &*visible(text);

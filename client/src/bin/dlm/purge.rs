@@ -52,12 +52,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &PurgeArguments) -> Result
         owner,
         locks: gone.locks,
     };
-    let rendered = if arguments.json {
-        output::json(&purged)
-    } else {
-        text(&purged)
-    };
-    output::write(None, &rendered)?;
+    output::report(arguments.json, &purged, || text(&purged))?;
     warning::incomplete(&gone.coverage);
     Ok(())
 }

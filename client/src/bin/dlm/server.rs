@@ -96,12 +96,8 @@ pub(crate) async fn run(
         }
         ServerCommand::List(ListArguments { json }) => {
             let cluster = inspect::cluster(servers).await?;
-            let rendered = if *json {
-                output::json(&BTreeMap::from([("servers", &cluster.servers)]))
-            } else {
-                list(&cluster)
-            };
-            output::write(None, &rendered)
+            let document = BTreeMap::from([("servers", &cluster.servers)]);
+            output::report(*json, &document, || list(&cluster))
         }
     }
 }

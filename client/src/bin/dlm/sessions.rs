@@ -37,12 +37,8 @@ pub(crate) async fn run(
     let cluster = inspect::cluster(servers).await?;
     let status = inspect::status(servers).await?;
     let sessions = join(cluster.sessions, &status.sessions);
-    let rendered = if arguments.json {
-        output::json(&BTreeMap::from([("sessions", sessions)]))
-    } else {
-        text(&sessions)
-    };
-    output::write(None, &rendered)?;
+    let document = BTreeMap::from([("sessions", &sessions)]);
+    output::report(arguments.json, &document, || text(&sessions))?;
     warning::incomplete(&status.coverage);
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use clap::Args;
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
@@ -12,6 +12,7 @@ use dlm_admin::inspect::{self, Coverage, Heard, News, WatchFilter};
 use dlm_locks::Servers;
 use serde::Serialize;
 
+use crate::duration::micros;
 use crate::error::CommandError;
 use crate::output::Output;
 use crate::signals::until_interrupted;
@@ -107,7 +108,7 @@ fn write_lines(news: &News, now: SystemTime, to: &mut String) -> std::fmt::Resul
             return writeln!(to, "* lost the connection to {endpoint}: {why}");
         }
         News::Back { endpoint, after } => {
-            let away = time(microseconds(*after));
+            let away = time(micros(*after));
             return writeln!(
                 to,
                 "* connected to {endpoint}; the events of the last {away} were missed"
@@ -167,7 +168,7 @@ fn write_documents(news: &News, now: SystemTime, to: &mut String) {
         News::Lost { endpoint, why } => write(Line::Lost { endpoint, why }),
         News::Back { endpoint, after } => write(Line::Back {
             endpoint,
-            missed_us: microseconds(*after),
+            missed_us: micros(*after),
         }),
         News::Heard(Heard {
             events,
@@ -189,8 +190,4 @@ fn write_documents(news: &News, now: SystemTime, to: &mut String) {
             }
         }
     }
-}
-
-fn microseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

@@ -1,7 +1,5 @@
 //! Streams a whole dump as one JSON document.
 
-use std::collections::VecDeque;
-
 use dlm_admin::inspect::{self, LockspaceStatus};
 use dlm_locks::Servers;
 
@@ -20,10 +18,9 @@ pub(super) async fn write(
 ) -> Result<(), CommandError> {
     let lockspaces = inspect::lockspaces(servers).await?;
     let wanted = |each: &LockspaceStatus| lockspace.is_none_or(|name| name == each.name);
-    let mut lockspaces: VecDeque<_> = lockspaces.into_iter().filter(wanted).collect();
     let mut text = "{\"lockspaces\": [".to_owned();
     let mut elements = Elements::begin();
-    while let Some(each) = lockspaces.pop_front() {
+    for each in lockspaces.into_iter().filter(wanted) {
         elements.push(&each, &mut text);
     }
     elements.end(&mut text);

@@ -244,11 +244,13 @@ pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<
         } => {
             let fault = match what {
                 Store::Stall => StoreFault::Stall,
-                Store::Slow => StoreFault::Delay { us: us(*delay) },
+                Store::Slow => StoreFault::Delay {
+                    us: duration::micros(*delay),
+                },
                 Store::Fail => StoreFault::Fail,
                 Store::Works => StoreFault::None,
             };
-            let for_us = lasts.map(us);
+            let for_us = lasts.map(duration::micros);
             let failure = StoreFailure { fault, for_us };
             handle(servers, &found, node)?.fail_store(failure).await?;
             let lasts = lasts.map_or_else(String::new, |lasts| format!(", for {lasts:?}"));
@@ -259,10 +261,6 @@ pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<
         }
     };
     output::write(None, &said)
-}
-
-fn us(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 fn handle(servers: &Servers, found: &[FoundNode], name: &str) -> Result<NodeHandle, CommandError> {

@@ -36,7 +36,11 @@ fn model(graph: GraphSnapshot) -> (Model, u64) {
 }
 
 fn drawn(model: &Model, now_us: u64) -> Buffer {
-    let mut terminal = Terminal::new(TestBackend::new(110, 36)).expect("a screen");
+    drawn_on(TestBackend::new(110, 36), model, now_us)
+}
+
+fn drawn_on(screen: TestBackend, model: &Model, now_us: u64) -> Buffer {
+    let mut terminal = Terminal::new(screen).expect("a screen");
     let drawn = terminal.draw(|to| {
         let area = to.area();
         draw::screen(model, now_us, area, to.buffer_mut());
@@ -251,12 +255,7 @@ fn any_size_can_be_drawn() {
     for detail in [None, Some(inode(0x102ab))] {
         model.view.detail = detail;
         for (width, height) in [(1, 1), (10, 3), (40, 5), (500, 200)] {
-            let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("a screen");
-            let drawn = terminal.draw(|to| {
-                let area = to.area();
-                draw::screen(&model, now, area, to.buffer_mut());
-            });
-            drawn.expect("it can be drawn");
+            drawn_on(TestBackend::new(width, height), &model, now);
         }
     }
 }

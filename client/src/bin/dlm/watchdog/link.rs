@@ -16,6 +16,8 @@ use rustix::net::{
 use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::duration::micros;
+
 const MESSAGE_BYTES: usize = 17;
 
 /// An encoded message.
@@ -213,22 +215,12 @@ fn number(letter: u8, number: i32) -> Message {
 }
 
 fn parts(message: Message) -> (u8, [u64; 2]) {
-    let mut numbers = [0; 2];
-    for (number, bytes) in numbers.iter_mut().zip(message[1..].chunks_exact(8)) {
-        *number = bytes
-            .iter()
-            .rev()
-            .fold(0, |sum, &byte| sum << 8 | u64::from(byte));
-    }
-    (message[0], numbers)
+    let number = |at: usize| u64::from_le_bytes(message[at..at + 8].try_into().expect("8 bytes"));
+    (message[0], [number(1), number(9)])
 }
 
 fn signed([number, _]: [u64; 2]) -> Option<i32> {
     i32::try_from(number.cast_signed()).ok()
-}
-
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 fn unknown() -> io::Error {
