@@ -7,7 +7,7 @@ mod server;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use dlm_client::{Client, ConnectOptions, Lockspace, Mode, Servers};
+use dlm_client::{Client, ConnectError, ConnectOptions, Lockspace, Mode, Servers};
 use dlm_server::embedded::Server;
 use glockwork_testing::wait::PATIENCE;
 use tokio::time::{sleep, timeout};
@@ -19,11 +19,20 @@ async fn serve() -> (Server, String) {
     (server, endpoint)
 }
 
+async fn connect(servers: Servers, name: &str) -> Result<Client, ConnectError> {
+    let name = name.into();
+    Client::connect(ConnectOptions { servers, name }).await
+}
+
 async fn join(endpoint: &str, name: &str) -> Client {
-    let (servers, name) = (Servers::parse(endpoint).unwrap(), name.into());
-    Client::connect(ConnectOptions { servers, name })
-        .await
-        .unwrap()
+    let servers = Servers::parse(endpoint).unwrap();
+    connect(servers, name).await.unwrap()
+}
+
+/// Opens a lockspace in a new session.
+async fn open(endpoint: &str, name: &str, lockspace: &str) -> Lockspace {
+    let client = join(endpoint, name).await;
+    client.lockspace(lockspace).await.unwrap()
 }
 
 async fn within<T>(what: impl Future<Output = T>) -> T {

@@ -3,12 +3,11 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use dlm_client::{Mode, Servers, Status, StatusFlags, Token};
+use dlm_client::{Client, ConnectError, Mode, Servers, Status, StatusFlags, Token};
 use dlm_core::cluster::{CommandRefusal, Endpoint};
 use dlm_core::link::{
     Done, Event, EverywhereKind, FromServer, MasterPlace, OperationKind, PlaceOrigin, SlotMap,
@@ -22,16 +21,22 @@ use glockwork_proto::wire::link_server::{Link, LinkServer};
 use glockwork_proto::{convert, render, wire};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
-use tokio_stream::{Stream, StreamExt};
 use tonic::transport::{Server, ServerTlsConfig};
 use tonic::{Request, Response, Status as RpcStatus, Streaming};
+
+use crate::within;
 
 /// The lease that it gives where a test does not say: longer than a busy machine keeps a keepalive waiting.
 const LEASE_US: u64 = 10_000_000;
 
 const JOINED: LogIndex = LogIndex(5);
 const EPOCH: Epoch = Epoch(1);
+
+pub(crate) async fn connect(servers: Servers) -> Result<Client, ConnectError> {
+    within(crate::connect(servers, "node1")).await
+}
 
 /// What a test can see and change.
 pub(crate) struct Script {
@@ -315,7 +320,8 @@ impl Cluster for Serves {
     }
 }
 
-type Frames = Pin<Box<dyn Stream<Item = Result<wire::FromServerFrame, RpcStatus>> + Send>>;
+type Frame = Result<wire::FromServerFrame, RpcStatus>;
+type Frames = ReceiverStream<Frame>;
 
 #[tonic::async_trait]
 impl Link for Serves {
@@ -325,11 +331,9 @@ impl Link for Serves {
         let (sender, frames) = mpsc::channel(4);
         let script = Arc::clone(&self.0);
         tokio::spawn(async move { serve(script, request.into_inner(), sender).await });
-        Ok(Response::new(Box::pin(ReceiverStream::new(frames))))
+        Ok(Response::new(ReceiverStream::new(frames)))
     }
 }
-
-type Frame = Result<wire::FromServerFrame, RpcStatus>;
 
 async fn serve(
     script: Arc<Script>,
@@ -356,11 +360,9 @@ async fn serve(
                     map: script.map(),
                 }));
             } else {
-                script
-                    .heard
-                    .lock()
-                    .unwrap()
-                    .extend(name_of(&message).map(String::from));
+                if let Some(name) = name_of(&message) {
+                    script.hears(name.into());
+                }
                 says.extend(script.takes(message));
             }
         }

@@ -4,19 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dlm_client::{
-    Client, CommandRefusal, ConnectError, ConnectOptions, LockError, Lockspace, Mode, Servers,
-    SessionId,
-};
+use dlm_client::{CommandRefusal, ConnectError, LockError, Lockspace, Mode, Servers, SessionId};
 use glockwork_testing::net::free_address;
 
-use super::scripted::Script;
+use super::scripted::{Script, connect};
 use crate::{assert_operations_share_frames, eventually, within};
-
-async fn connect(servers: Servers) -> Result<Client, ConnectError> {
-    let name = "node1".to_owned();
-    within(Client::connect(ConnectOptions { servers, name })).await
-}
 
 async fn lockspace(script: &Arc<Script>) -> Lockspace {
     let client = connect(script.servers()).await.unwrap();

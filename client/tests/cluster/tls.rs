@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use dlm_client::{Client, ConnectError, ConnectOptions, Mode, Servers, Tls};
+use dlm_client::{ConnectError, Mode, Tls};
 use tonic::transport::{Certificate, Identity, ServerTlsConfig};
 
-use super::scripted::Script;
+use super::scripted::{Script, connect};
 use crate::within;
 
 const CA: &str = "\
@@ -89,11 +89,6 @@ async fn cluster() -> Arc<Script> {
         .identity(Identity::from_pem(SERVER, SERVER_KEY))
         .client_ca_root(Certificate::from_pem(CA));
     Script::start_with(Some(tls)).await
-}
-
-async fn connect(servers: Servers) -> Result<Client, ConnectError> {
-    let name = "node1".to_owned();
-    within(Client::connect(ConnectOptions { servers, name })).await
 }
 
 #[tokio::test]

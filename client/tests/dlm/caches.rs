@@ -1,17 +1,12 @@
 //! `dlm caches`: what nodes count of their glocks.
 
-use dlm_client::{Role, State};
+use dlm_client::State;
 use glockwork_testing::wait::PATIENCE;
 use serde_json::Value;
 
 use super::node::Node;
-use super::stage::succeeds;
+use super::stage::{document, succeeds};
 use crate::{join, serve};
-
-async fn listed(endpoint: &str) -> Value {
-    let text = succeeds(endpoint, &["caches", "--json"]).await;
-    serde_json::from_str(&text).expect("a document")
-}
 
 #[tokio::test]
 async fn what_was_granted_without_a_message_counts_as_a_hit() {
@@ -24,17 +19,9 @@ async fn what_was_granted_without_a_message_counts_as_a_hit() {
     let b = Node::join(&endpoint, "node2").await;
     let raw = join(&endpoint, "backup").await;
     for _ in 0..4 {
-        drop(
-            a.lock(1, State::Ex, Role::Operation)
-                .await
-                .expect("it is free"),
-        );
+        drop(a.hold(1, State::Ex).await);
     }
-    drop(
-        a.lock(2, State::Sh, Role::Operation)
-            .await
-            .expect("it is free"),
-    );
+    drop(a.hold(2, State::Sh).await);
     let text = succeeds(&endpoint, &["caches"]).await;
     let rows: Vec<Vec<&str>> = text
         .lines()
@@ -46,11 +33,8 @@ async fn what_was_granted_without_a_message_counts_as_a_hit() {
     assert_eq!(rows[2][1..5], ["node2", "volume", "0", "0"]);
 
     // The other one takes it away.
-    let held = b
-        .lock(1, State::Ex, Role::Operation)
-        .await
-        .expect("it comes");
-    let all = listed(&endpoint).await;
+    let held = b.hold(1, State::Ex).await;
+    let all = document(&endpoint, &["caches", "--json"]).await;
     let first = &all["caches"][0];
     assert_eq!(
         (&first["callbacks"], &first["demotions"]),
@@ -67,15 +51,11 @@ async fn a_node_that_is_gone_is_not_listed() {
     let (_server, endpoint) = serve().await;
     let a = Node::join(&endpoint, "node1").await;
     let b = Node::join(&endpoint, "node2").await;
-    drop(
-        a.lock(1, State::Ex, Role::Operation)
-            .await
-            .expect("it is free"),
-    );
+    drop(a.hold(1, State::Ex).await);
     b.leave().await;
     let before = std::time::Instant::now();
     loop {
-        let all = listed(&endpoint).await;
+        let all = document(&endpoint, &["caches", "--json"]).await;
         let caches = all["caches"].as_array().expect("a list").len();
         if caches == 1 && all["silent"].as_array().is_some_and(Vec::is_empty) {
             return;

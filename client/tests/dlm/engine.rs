@@ -91,6 +91,11 @@ impl FakeEngine {
         std::fs::remove_file(self.socket()).unwrap();
     }
 
+    pub(crate) fn kills_and_starts(&self, node: &str) -> (usize, usize) {
+        let fake = self.of(node);
+        (fake.kills, fake.starts)
+    }
+
     pub(crate) fn of(&self, node: &str) -> Fake {
         let containers = self.containers.lock().unwrap();
         let mut found = containers.values().filter(|fake| fake.node == node);

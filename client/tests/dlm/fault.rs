@@ -6,14 +6,13 @@ use dlm_client::Mode;
 use glockwork_testing::wait::PATIENCE;
 use tokio::time::timeout;
 
-use super::stage::{fails, run, serve_allowing_faults, succeeds};
-use crate::{join, serve};
+use super::stage::{document, fails, run, serve_allowing_faults, succeeds};
+use crate::{join, open, serve};
 
 #[tokio::test]
 async fn a_session_that_is_cut_off_waits_and_goes_on_when_it_is_healed() {
     let (_server, endpoint) = serve_allowing_faults().await;
-    let client = join(&endpoint, "node1").await;
-    let lockspace = client.lockspace("jobs").await.unwrap();
+    let lockspace = open(&endpoint, "node1", "jobs").await;
     let cut = ["fault", "partition", "1,node1"];
     assert_eq!(
         succeeds(&endpoint, &cut).await,
@@ -49,11 +48,9 @@ async fn what_is_said_of_faults() {
         "client -> 1: 50ms late, for 3600s.\n"
     );
     let stalled = ["fault", "stall", "1,node1", "--json"];
-    let said = succeeds(&endpoint, &stalled).await;
-    let said: serde_json::Value = serde_json::from_str(&said).unwrap();
+    let said = document(&endpoint, &stalled).await;
     assert_eq!(said, serde_json::json!({"missed": []}));
-    let listed = succeeds(&endpoint, &["fault", "list", "--json"]).await;
-    let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
+    let listed = document(&endpoint, &["fault", "list", "--json"]).await;
     let faults = listed["faults"].as_array().unwrap();
     assert_eq!(faults.len(), 3, "{listed}");
     let delay = faults

@@ -1,6 +1,5 @@
 //! `dlm fence agent` and `dlm fence call` against a container engine that is made up, and `dlm health`.
 
-use std::process::Stdio;
 use std::time::Duration;
 
 use glockwork_testing::wait::PATIENCE;
@@ -12,7 +11,7 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use super::engine::{Fake, FakeEngine, Run};
-use super::stage::{dlm, run};
+use super::stage::{dlm, run, spawn};
 use crate::{eventually, serve};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -34,7 +33,7 @@ impl Agent {
         let socket = engine.socket();
         let fixed = ["fence", "agent", "--listen", "127.0.0.1:0", "--engine"];
         let arguments = [&fixed[..], &[socket.to_str().unwrap()], options].concat();
-        let mut child = dlm("127.0.0.1:1", &arguments).spawn().unwrap();
+        let mut child = spawn("127.0.0.1:1", &arguments);
         let mut said = BufReader::new(child.stderr.take().unwrap()).lines();
         let first = said.next_line().await.unwrap().unwrap();
         let address = first.rsplit(' ').next().unwrap().to_owned();
@@ -47,31 +46,23 @@ impl Agent {
     }
 
     fn call(&self, session: &str, name: &str, environment: &[(&str, &str)]) -> Command {
-        let mut command = dlm(
-            "127.0.0.1:1",
-            &["fence", "call", &self.address, session, name],
-        );
+        let arguments = ["fence", "call", &self.address, session, name];
+        let mut command = dlm("127.0.0.1:1", &arguments);
         command.envs(environment.iter().copied());
         command
     }
 
     async fn fences(&self, session: &str, name: &str, environment: &[(&str, &str)]) -> String {
-        let output = self
-            .call(session, name, environment)
-            .output()
-            .await
-            .unwrap();
+        let mut call = self.call(session, name, environment);
+        let output = call.output().await.unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(0), "{said}");
         String::from_utf8(output.stdout).unwrap()
     }
 
     async fn refuses(&self, session: &str, name: &str, environment: &[(&str, &str)]) -> String {
-        let output = self
-            .call(session, name, environment)
-            .output()
-            .await
-            .unwrap();
+        let mut call = self.call(session, name, environment);
+        let output = call.output().await.unwrap();
         assert_eq!(output.status.code(), Some(1));
         let said = String::from_utf8(output.stderr).unwrap();
         assert_eq!(said.lines().count(), 1, "{said}");
@@ -110,10 +101,7 @@ async fn a_node_that_came_back_by_itself_is_not_stopped_for_its_former_session()
         said,
         "node1 is fenced: one-node1 was started after it had joined.\n"
     );
-    assert_eq!(
-        (engine.of("node1").kills, engine.of("node1").starts),
-        (0, 0)
-    );
+    assert_eq!(engine.kills_and_starts("node1"), (0, 0));
     // Of whom nothing is known it is believed that it runs.
     agent.fences("7", "node1", &[]).await;
     assert_eq!(engine.of("node1").kills, 1);
@@ -130,20 +118,14 @@ async fn what_does_not_run_is_not_started() {
         let agent = Agent::start(&engine, &[]).await;
         let said = agent.fences("7", "node1", &OLD).await;
         assert_eq!(said, "node1 is fenced: one-node1 does not run.\n");
-        assert_eq!(
-            (engine.of("node1").kills, engine.of("node1").starts),
-            (0, 0)
-        );
+        assert_eq!(engine.kills_and_starts("node1"), (0, 0));
     }
     let engine = FakeEngine::start([Fake::up("node1", HOUR)]);
     let agent = Agent::start(&engine, &["--action", "off"]).await;
     agent.fences("7", "node1", &OLD).await;
     // The next order begins when everything of the one before has ended.
     agent.fences("7", "node1", &OLD).await;
-    assert_eq!(
-        (engine.of("node1").kills, engine.of("node1").starts),
-        (1, 0)
-    );
+    assert_eq!(engine.kills_and_starts("node1"), (1, 0));
 }
 
 #[tokio::test]
@@ -189,11 +171,8 @@ async fn a_fence_that_fails_says_why_and_one_nobody_waits_for_is_carried_out() {
     engine.stop();
     let said = agent.refuses("9", "node2", &OLD).await;
     assert!(said.contains("engine.sock"), "{said}");
-    let gone = dlm(
-        "127.0.0.1:1",
-        &["fence", "call", "127.0.0.1:1", "7", "node1"],
-    );
-    let said = { gone }.output().await.unwrap();
+    let gone = ["fence", "call", "127.0.0.1:1", "7", "node1"];
+    let said = run("127.0.0.1:1", &gone).await;
     assert_eq!(said.status.code(), Some(1));
 }
 
@@ -222,11 +201,7 @@ async fn an_agent_is_as_well_as_its_engine() {
         }
     }
     let open = ["fence", "agent", "--listen", "0.0.0.0:0"];
-    let output = dlm("127.0.0.1:1", &open)
-        .stderr(Stdio::piped())
-        .output()
-        .await
-        .unwrap();
+    let output = run("127.0.0.1:1", &open).await;
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("--insecure"));
 }

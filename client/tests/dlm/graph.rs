@@ -1,6 +1,5 @@
 //! `dlm graph` and `dlm status`: what they say, and how they exit.
 
-use std::io::Read;
 use std::time::{Duration, Instant};
 
 use dlm_client::glocks::GlockError;
@@ -8,8 +7,8 @@ use dlm_client::{Mode, Role, State, graph, inspect};
 use tokio::time::sleep;
 
 use super::node::Node;
-use super::stage::{dlm, fails, run, servers, succeeds};
-use crate::{join, serve};
+use super::stage::{document, fails, run, servers, succeeds, survives_its_reader};
+use crate::{open, serve};
 
 /// Direct I/O on each node, into a mapping of the file that the other does direct I/O on: what this
 /// project is about. Seen through everything there is, from the nodes' reports to the command.
@@ -18,8 +17,8 @@ async fn the_deadlock_of_two_direct_ios_is_shown_down_to_the_task() {
     let (_server, endpoint) = serve().await;
     let a = Node::join(&endpoint, "node1").await;
     let b = Node::join(&endpoint, "node2").await;
-    let a_target = a.lock(1, State::Df, Role::Operation).await.unwrap();
-    let b_target = b.lock(2, State::Df, Role::Operation).await.unwrap();
+    let a_target = a.hold(1, State::Df).await;
+    let b_target = b.hold(2, State::Df).await;
     b_target.set_role(Role::Pin);
     b_target
         .pins()
@@ -73,13 +72,11 @@ async fn the_deadlock_of_two_direct_ios_is_shown_down_to_the_task() {
 #[tokio::test]
 async fn the_status_names_the_sessions() {
     let (_server, endpoint) = serve().await;
-    let client = join(&endpoint, "backup").await;
-    let lockspace = client.lockspace("jobs").await.unwrap();
+    let lockspace = open(&endpoint, "backup", "jobs").await;
     let _guard = lockspace.lock("nightly", Mode::Ex).await.unwrap();
     let text = succeeds(&endpoint, &["status"]).await;
     assert!(text.contains("backup") && text.contains("jobs"), "{text}");
-    let json = succeeds(&endpoint, &["status", "--json"]).await;
-    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    let json = document(&endpoint, &["status", "--json"]).await;
     assert_eq!(json["sessions"][0]["locks"], 1);
     assert_eq!(json["lockspaces"][0], "jobs");
     let graph = succeeds(&endpoint, &["graph", "--lockspace", "jobs"]).await;
@@ -142,26 +139,12 @@ async fn a_picture_goes_to_the_file_that_is_named() {
 #[tokio::test]
 async fn a_reader_that_has_seen_enough_is_no_failure() {
     let (_server, endpoint) = serve().await;
-    let client = join(&endpoint, "backup").await;
-    let lockspace = client.lockspace("jobs").await.unwrap();
+    let lockspace = open(&endpoint, "backup", "jobs").await;
     let mut guards = Vec::new();
     for number in 0..2000 {
         let name = format!("job {number}");
         guards.push(lockspace.lock(&name, Mode::Pr).await.unwrap());
     }
     // Far more than a pipe holds, so that the program is still writing when nobody reads any more.
-    let (mut reading, writing) = std::io::pipe().unwrap();
-    let mut child = dlm(&endpoint, &["graph", "--json"])
-        .stdout(writing)
-        .spawn()
-        .unwrap();
-    let read = tokio::task::spawn_blocking(move || reading.read_exact(&mut [0; 10]));
-    read.await.unwrap().unwrap();
-    let status = child.wait().await.unwrap();
-    let mut said = String::new();
-    let mut stderr = child.stderr.take().unwrap();
-    tokio::io::AsyncReadExt::read_to_string(&mut stderr, &mut said)
-        .await
-        .unwrap();
-    assert_eq!((status.code(), &said[..]), (Some(0), ""));
+    survives_its_reader(&endpoint, &["graph", "--json"]).await;
 }

@@ -6,10 +6,9 @@ use std::time::Instant;
 use dlm_client::Mode;
 use glockwork_testing::wait::PATIENCE;
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::timeout;
 
-use super::stage::{dlm, run, succeeds};
+use super::stage::{lines_of, next_line, run, spawn, succeeds};
 use crate::{eventually, join, serve};
 
 /// Somebody who holds, somebody who waits for it, and somebody with something else.
@@ -103,7 +102,7 @@ async fn a_file_is_kept_up_to_date() {
     let arguments = [
         "graph", "--format", "svg", "--output", name, "--watch", "0.1",
     ];
-    let mut child = dlm(&scene.endpoint, &arguments).spawn().expect("it starts");
+    let mut child = spawn(&scene.endpoint, &arguments);
     let shows = |text: &str| fs::read_to_string(&file).is_ok_and(|svg| svg.contains(text));
     eventually("the wait is drawn", || shows("waiter")).await;
     scene.waiting.abort();
@@ -118,13 +117,11 @@ async fn a_file_is_kept_up_to_date() {
 async fn on_a_pipe_one_comes_after_the_other() {
     let scene = Scene::new().await;
     let arguments = ["graph", "--watch", "0.1"];
-    let mut child = dlm(&scene.endpoint, &arguments).spawn().expect("it starts");
-    let stdout = child.stdout.take().expect("it is piped");
-    let mut lines = BufReader::new(stdout).lines();
+    let mut child = spawn(&scene.endpoint, &arguments);
+    let mut lines = lines_of(&mut child);
     let mut graphs = 0;
     while graphs < 3 {
-        let line = timeout(PATIENCE, lines.next_line()).await.expect("in time");
-        let line = line.expect("it can be read").expect("it goes on");
+        let line = next_line(&mut lines).await;
         assert!(!line.contains('\u{1b}'), "{line}");
         graphs += usize::from(line == "no deadlock");
     }

@@ -1,11 +1,11 @@
 //! `dlm history`: what happened to a resource last.
 
-use dlm_client::{Mode, Role, State};
+use dlm_client::{Mode, State};
 use serde_json::Value;
 
 use super::node::Node;
 use super::stage::{fails, run, succeeds};
-use crate::{join, serve};
+use crate::{open, serve};
 
 fn kinds(history: &str) -> Vec<Value> {
     let document: Value = serde_json::from_str(history).expect("a document");
@@ -17,8 +17,7 @@ fn kinds(history: &str) -> Vec<Value> {
 #[tokio::test]
 async fn what_happened_to_a_resource_is_told_in_order() {
     let (_server, endpoint) = serve().await;
-    let client = join(&endpoint, "backup").await;
-    let jobs = client.lockspace("jobs").await.expect("it opens");
+    let jobs = open(&endpoint, "backup", "jobs").await;
     let mut guard = jobs.lock("nightly", Mode::Ex).await.expect("it is free");
     guard.convert(Mode::Pr).await.expect("it goes down");
     drop(guard);
@@ -50,17 +49,13 @@ async fn what_happened_to_a_resource_is_told_in_order() {
 async fn glocks_go_by_the_names_that_listings_show() {
     let (_server, endpoint) = serve().await;
     let node = Node::join(&endpoint, "node1").await;
-    let _held = node
-        .lock(0x2a, State::Ex, Role::Operation)
-        .await
-        .expect("it is free");
+    let _held = node.hold(0x2a, State::Ex).await;
     for name in ["inode 0x2a", "2/2a", "       2              2a"] {
         let document = succeeds(&endpoint, &["history", "volume", name, "--json"]).await;
         assert_eq!(kinds(&document), ["granted"], "{name}");
     }
     // What only looks like a glock is found where the glock has no history.
-    let client = join(&endpoint, "backup").await;
-    let volume = client.lockspace("volume").await.expect("it opens");
+    let volume = open(&endpoint, "backup", "volume").await;
     let _odd = volume.lock("2/2b", Mode::Pr).await.expect("it is free");
     let text = succeeds(&endpoint, &["history", "volume", "2/2b"]).await;
     assert!(text.starts_with("volume \"2/2b\": "), "{text}");
@@ -71,8 +66,7 @@ async fn what_there_is_not_is_said() {
     let (_server, endpoint) = serve().await;
     let said = fails(&endpoint, &["history", "nowhere", "nightly"]).await;
     assert!(said.contains("nowhere"), "{said}");
-    let client = join(&endpoint, "backup").await;
-    let _jobs = client.lockspace("jobs").await.expect("it opens");
+    let _jobs = open(&endpoint, "backup", "jobs").await;
     let text = succeeds(&endpoint, &["history", "jobs", "nightly"]).await;
     assert!(!text.contains("granted"), "{text}");
     let long = "a".repeat(65);

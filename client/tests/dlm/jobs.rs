@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::stage::{comes_to, is_alive, is_stopped, servers};
 use super::terminal::Terminal;
-use crate::{eventually, join, serve};
+use crate::{eventually, open, serve};
 
 const CTRL_C: &str = "\u{3}";
 const CTRL_D: &str = "\u{4}";
@@ -147,8 +147,7 @@ async fn stop_acts_on_job_and_command_whichever_gets_it() {
 #[tokio::test]
 async fn a_job_that_is_stopped_while_it_waits_is_in_nobodys_way() {
     let mut shell = Shell::start().await;
-    let holder = join(&shell.endpoint, "holder").await;
-    let lockspace = holder.lockspace("default").await.unwrap();
+    let lockspace = open(&shell.endpoint, "holder", "default").await;
     let _held = lockspace.lock("a", dlm_client::Mode::Ex).await.unwrap();
     shell.terminal.types("$dlm lock a -- true\n");
     comes_to(&shell.endpoint, 2, 1).await;

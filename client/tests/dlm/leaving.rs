@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use dlm_client::inspect;
 use rustix::process::{Signal, kill_process};
 
-use super::stage::{Held, comes_to, dlm, pid_of, run, servers, succeeds};
+use super::stage::{Held, comes_to, pid_of, run, servers, spawn, succeeds};
 use crate::serve;
 
 #[tokio::test]
@@ -19,9 +19,7 @@ async fn a_waiter_that_is_ended_has_left_when_it_exits() {
         Signal::QUIT,
         Signal::ALARM,
     ] {
-        let mut waiter = dlm(&endpoint, &["lock", "job", "--", "true"])
-            .spawn()
-            .unwrap();
+        let mut waiter = spawn(&endpoint, &["lock", "job", "--", "true"]);
         comes_to(&endpoint, 2, 1).await;
         kill_process(pid_of(&waiter), signal).unwrap();
         assert_eq!(
@@ -37,9 +35,7 @@ async fn a_waiter_that_is_ended_has_left_when_it_exits() {
 #[tokio::test]
 async fn a_benchmark_leaves_no_session() {
     let (_server, endpoint) = serve().await;
-    let mut bench = dlm(&endpoint, &["bench", "conc", "--clients", "3"])
-        .spawn()
-        .unwrap();
+    let mut bench = spawn(&endpoint, &["bench", "conc", "--clients", "3"]);
     comes_to(&endpoint, 3, 0).await;
     kill_process(pid_of(&bench), Signal::INT).unwrap();
     assert_eq!(bench.wait().await.unwrap().code(), Some(130));
@@ -83,7 +79,7 @@ async fn a_timeout_outlasts_the_session_that_waited() {
     let (server, endpoint) = serve().await;
     let _held = Held::start(&endpoint, &["lock", "job", "--"]).await;
     let arguments = ["lock", "job", "--timeout=6s", "--", "true"];
-    let waiter = dlm(&endpoint, &arguments).spawn().unwrap();
+    let waiter = spawn(&endpoint, &arguments);
     comes_to(&endpoint, 2, 1).await;
     server.stop().await;
     let output = waiter.wait_with_output().await.unwrap();

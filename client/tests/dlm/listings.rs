@@ -1,19 +1,13 @@
 //! `dlm locks`, `dlm lockspaces`, `dlm purge`, and what is made of the command line itself.
 
-use std::io::Read;
-
 use dlm_client::{Mode, RequestFlags};
 use glockwork_testing::wait::PATIENCE;
 use serde_json::Value;
 use tokio::time::timeout;
 
 use super::session::Session;
-use super::stage::{dlm, fails, run, succeeds};
-use crate::{join, serve};
-
-fn json(text: &str) -> Value {
-    serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
-}
+use super::stage::{document, fails, run, succeeds, survives_its_reader};
+use crate::{join, open, serve};
 
 /// The line of a listing that ends so, without its time.
 fn line<'a>(text: &'a str, end: &str) -> Vec<&'a str> {
@@ -30,12 +24,11 @@ async fn every_lock_is_listed_whatever_it_is_called() {
         "There are no locks.\n"
     );
     assert_eq!(
-        json(&succeeds(&endpoint, &["locks", "--json"]).await)["locks"],
+        document(&endpoint, &["locks", "--json"]).await["locks"],
         Value::Array(Vec::new())
     );
 
-    let client = join(&endpoint, "backup").await;
-    let jobs = client.lockspace("jobs").await.unwrap();
+    let jobs = open(&endpoint, "backup", "jobs").await;
     let _held = jobs.lock("nightly", Mode::Ex).await.unwrap();
     let _other = jobs.lock(b"a\n\xff", Mode::Cr).await.unwrap();
     let waiter = join(&endpoint, "waiter").await;
@@ -81,8 +74,8 @@ async fn every_lock_is_listed_whatever_it_is_called() {
     );
     let nothing = succeeds(&endpoint, &["locks", "--name", "b*"]).await;
     assert_eq!(nothing, "There are no such locks.\n");
-    let document = json(&succeeds(&endpoint, &["locks", "--json", "--name", "v"]).await);
-    let lock = &document["locks"][0];
+    let listed = document(&endpoint, &["locks", "--json", "--name", "v"]).await;
+    let lock = &listed["locks"][0];
     assert_eq!(
         (&lock["orphan"], &lock["value"]),
         (&true.into(), &format!("{:0<64}", "76616c7565").into())
@@ -101,8 +94,7 @@ async fn lockspaces_are_listed_with_their_options_and_sessions() {
         succeeds(&endpoint, &["lockspaces"]).await,
         "No lockspace is open.\n"
     );
-    let client = join(&endpoint, "backup").await;
-    let jobs = client.lockspace("jobs").await.unwrap();
+    let jobs = open(&endpoint, "backup", "jobs").await;
     let _held = jobs.lock("nightly", Mode::Ex).await.unwrap();
     let text = succeeds(&endpoint, &["lockspaces"]).await;
     let words: Vec<_> = text.lines().nth(1).unwrap().split_whitespace().collect();
@@ -112,9 +104,9 @@ async fn lockspaces_are_listed_with_their_options_and_sessions() {
             "1", "jobs", "32", "stay", "1", "1", "0", "0", "backup", "(1)"
         ]
     );
-    let document = json(&succeeds(&endpoint, &["lockspaces", "--json"]).await);
-    assert_eq!(document["lockspaces"][0]["sessions"][0]["name"], "backup");
-    assert_eq!(document["lockspaces"][0]["value_length"], 32);
+    let listed = document(&endpoint, &["lockspaces", "--json"]).await;
+    assert_eq!(listed["lockspaces"][0]["sessions"][0]["name"], "backup");
+    assert_eq!(listed["lockspaces"][0]["value_length"], 32);
 }
 
 #[tokio::test]
@@ -129,21 +121,7 @@ async fn purge_releases_only_the_named_sessions_orphans() {
     a.end_task(5).await;
     a.end_task(6).await;
     let number = a.number.to_string();
-    let purge = |session: &str, more: &[&str]| -> Vec<String> {
-        let arguments = ["purge", "--lockspace", "jobs", "--session", session];
-        arguments
-            .iter()
-            .chain(more)
-            .map(|&it| it.to_owned())
-            .collect()
-    };
-    let said = |arguments: Vec<String>| {
-        let endpoint = endpoint.clone();
-        async move {
-            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-            succeeds(&endpoint, &arguments).await
-        }
-    };
+    let purge = ["purge", "--lockspace", "jobs", "--session", &number];
     let wrong = fails(
         &endpoint,
         &["purge", "--lockspace", "jobs", "--session", "twin"],
@@ -158,17 +136,17 @@ async fn purge_releases_only_the_named_sessions_orphans() {
     .await;
     assert!(wrong.contains("\"nowhere\""), "{wrong}");
 
-    let one = said(purge(&number, &["--owner", "6"])).await;
+    let one = succeeds(&endpoint, &[&purge[..], &["--owner", "6"]].concat()).await;
     assert_eq!(
         one,
         format!("1 orphan of task 6 of twin ({number}) in jobs is gone.\n")
     );
-    let rest = json(&said(purge(&number, &["--json"])).await);
+    let rest = document(&endpoint, &[&purge[..], &["--json"]].concat()).await;
     assert_eq!(
         (&rest["locks"], &rest["session_name"]),
         (&2.into(), &"twin".into())
     );
-    let none = said(purge(&number, &[])).await;
+    let none = succeeds(&endpoint, &purge).await;
     assert_eq!(none, format!("twin ({number}) has no orphans in jobs.\n"));
 }
 
@@ -239,8 +217,7 @@ async fn without_a_server_or_with_wrong_words_every_command_says_so() {
 #[tokio::test]
 async fn a_reader_of_a_long_listing_may_go() {
     let (_server, endpoint) = serve().await;
-    let client = join(&endpoint, "backup").await;
-    let lockspace = client.lockspace("jobs").await.unwrap();
+    let lockspace = open(&endpoint, "backup", "jobs").await;
     let mut guards = Vec::new();
     // More than a page, and more than a pipe holds.
     for number in 0..3000 {
@@ -252,17 +229,7 @@ async fn a_reader_of_a_long_listing_may_go() {
         &["locks", "--json"],
         &["dump", "--file", "all"],
     ] {
-        let (mut reading, writing) = std::io::pipe().unwrap();
-        let mut child = dlm(&endpoint, arguments).stdout(writing).spawn().unwrap();
-        let read = tokio::task::spawn_blocking(move || reading.read_exact(&mut [0; 10]));
-        read.await.unwrap().unwrap();
-        let status = child.wait().await.unwrap();
-        let mut said = String::new();
-        let mut stderr = child.stderr.take().unwrap();
-        tokio::io::AsyncReadExt::read_to_string(&mut stderr, &mut said)
-            .await
-            .unwrap();
-        assert_eq!((status.code(), &said[..]), (Some(0), ""), "{arguments:?}");
+        survives_its_reader(&endpoint, arguments).await;
     }
     let all = succeeds(&endpoint, &["locks"]).await;
     assert_eq!(all.lines().count(), 1 + 3000);

@@ -7,14 +7,13 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::stage::{Held, dlm, fails, run, servers, succeeds};
-use crate::{join, serve};
+use super::stage::{Held, dlm, fails, run, servers, spawn, succeeds};
+use crate::{open, serve};
 
 #[tokio::test]
 async fn the_lock_is_held_while_the_command_runs() {
     let (_server, endpoint) = serve().await;
-    let client = join(&endpoint, "other").await;
-    let lockspace = client.lockspace("default").await.unwrap();
+    let lockspace = open(&endpoint, "other", "default").await;
 
     let held = Held::start(&endpoint, &["lock", "nightly", "--"]).await;
     let refused = lockspace.try_lock("nightly", Mode::Cr).await;
@@ -24,9 +23,7 @@ async fn the_lock_is_held_while_the_command_runs() {
     let guard = lockspace.try_lock("nightly", Mode::Ex).await.unwrap();
 
     // And the other way round.
-    let mut waiting = dlm(&endpoint, &["lock", "nightly", "--", "echo", "mine"])
-        .spawn()
-        .unwrap();
+    let mut waiting = spawn(&endpoint, &["lock", "nightly", "--", "echo", "mine"]);
     while inspect::status(&servers(&endpoint)).await.unwrap().waiting == 0 {
         sleep(Duration::from_millis(10)).await;
     }
@@ -109,8 +106,7 @@ async fn the_command_is_told_what_it_holds_and_its_token_grows() {
 #[tokio::test]
 async fn the_command_is_told_the_value_and_whether_it_is_valid() {
     let (_server, endpoint) = serve().await;
-    let client = join(&endpoint, "other").await;
-    let lockspace = client.lockspace("default").await.unwrap();
+    let lockspace = open(&endpoint, "other", "default").await;
     let script = "echo ${GLOCKWORK_VALUE-none} ${GLOCKWORK_VALUE_VALID-none}";
     let command = ["lock", "job", "--mode", "PR", "--", "sh", "-c", script];
     // What is in the environment already is no value.

@@ -2,8 +2,8 @@
 
 use dlm_client::{Mode, ResourceName, names};
 
-use super::stage::{comes_to, dlm, run, succeeds};
-use crate::{join, serve};
+use super::stage::{comes_to, dlm, run, spawn, succeeds};
+use crate::{open, serve};
 
 #[tokio::test]
 async fn an_empty_name_is_refused_and_an_empty_variable_is_not_set() {
@@ -47,15 +47,9 @@ fn only_what_is_visible_is_shown_as_text_and_all_is_read_back() {
 async fn every_view_shows_text_and_takes_both_spellings() {
     let (name, spelled) = ("日büro", r"\xe6\x97\xa5b\xc3\xbcro");
     let (_server, endpoint) = serve().await;
-    let lockspace = join(&endpoint, "holder")
-        .await
-        .lockspace("default")
-        .await
-        .unwrap();
+    let lockspace = open(&endpoint, "holder", "default").await;
     let _held = lockspace.lock(name, Mode::Ex).await.unwrap();
-    let _waiter = dlm(&endpoint, &["lock", name, "--", "true"])
-        .spawn()
-        .unwrap();
+    let _waiter = spawn(&endpoint, &["lock", name, "--", "true"]);
     comes_to(&endpoint, 2, 1).await;
     for view in [
         &["locks", "--name", "?b?ro"][..],
@@ -79,11 +73,10 @@ async fn every_view_shows_text_and_takes_both_spellings() {
 async fn no_view_prints_a_mark_that_turns_text_round() {
     let (session, space, name) = ("no\u{202e}de", "vo\u{2067}l", "jo\u{202e}b");
     let (_server, endpoint) = serve().await;
-    let client = join(&endpoint, session).await;
-    let lockspace = client.lockspace(space).await.unwrap();
+    let lockspace = open(&endpoint, session, space).await;
     let _held = lockspace.lock(name, Mode::Ex).await.unwrap();
     let lock = ["lock", "--lockspace", space, name, "--", "true"];
-    let _waiter = dlm(&endpoint, &lock).spawn().unwrap();
+    let _waiter = spawn(&endpoint, &lock);
     comes_to(&endpoint, 2, 1).await;
     for view in [
         &["locks"][..],

@@ -42,6 +42,11 @@ impl Node {
         self.client.close().await;
     }
 
+    /// Takes an inode's glock for an operation.
+    pub(crate) async fn hold(&self, inode: u64, state: State) -> Holder {
+        self.lock(inode, state, Role::Operation).await.unwrap()
+    }
+
     pub(crate) async fn lock(
         &self,
         inode: u64,

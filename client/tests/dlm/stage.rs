@@ -1,6 +1,7 @@
 //! Helpers that start a server and run `dlm` against it.
 
 use std::fs;
+use std::io::Read;
 use std::net::SocketAddr;
 use std::process::{ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -9,9 +10,12 @@ use dlm_client::{Servers, inspect};
 use dlm_server::embedded::{Server, Settings};
 use glockwork_testing::wait::PATIENCE;
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::sleep;
+
+use crate::within;
 
 pub(crate) fn dlm(endpoint: &str, arguments: &[&str]) -> Command {
     // Do not inherit the test's signal dispositions or its terminal. A shell's background job ignores SIGINT, and so
@@ -28,6 +32,10 @@ pub(crate) fn dlm(endpoint: &str, arguments: &[&str]) -> Command {
     command
 }
 
+pub(crate) fn spawn(endpoint: &str, arguments: &[&str]) -> Child {
+    dlm(endpoint, arguments).spawn().unwrap()
+}
+
 pub(crate) async fn run(endpoint: &str, arguments: &[&str]) -> Output {
     dlm(endpoint, arguments).output().await.unwrap()
 }
@@ -37,6 +45,27 @@ pub(crate) async fn succeeds(endpoint: &str, arguments: &[&str]) -> String {
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{said}");
     String::from_utf8(output.stdout).unwrap()
+}
+
+/// Works like [`succeeds`], and parses the output as JSON.
+pub(crate) async fn document(endpoint: &str, arguments: &[&str]) -> Value {
+    let text = succeeds(endpoint, arguments).await;
+    serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
+}
+
+/// Closes the output of `dlm` after its first bytes, and asserts that it exits with 0 and no message.
+pub(crate) async fn survives_its_reader(endpoint: &str, arguments: &[&str]) {
+    let (mut reading, writing) = std::io::pipe().unwrap();
+    let child = dlm(endpoint, arguments).stdout(writing).spawn().unwrap();
+    let read = tokio::task::spawn_blocking(move || reading.read_exact(&mut [0; 10]));
+    read.await.unwrap().unwrap();
+    let output = child.wait_with_output().await.unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(
+        (output.status.code(), &*said),
+        (Some(0), ""),
+        "{arguments:?}"
+    );
 }
 
 /// Asserts that `dlm` exits with 1 and prints only one line, to standard error. Returns that line.
@@ -51,16 +80,13 @@ pub(crate) async fn fails(endpoint: &str, arguments: &[&str]) -> String {
 
 pub(crate) async fn serve_allowing_faults() -> (Server, String) {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let server = Server::start_with(&allowing_faults(any)).await.unwrap();
+    let settings = Settings {
+        faults: true,
+        ..Settings::alone(any)
+    };
+    let server = Server::start_with(&settings).await.unwrap();
     let endpoint = server.addr().to_string();
     (server, endpoint)
-}
-
-fn allowing_faults(listen: SocketAddr) -> Settings {
-    Settings {
-        faults: true,
-        ..Settings::alone(listen)
-    }
 }
 
 pub(crate) fn servers(endpoint: &str) -> Servers {
@@ -78,6 +104,14 @@ pub(crate) async fn comes_to(endpoint: &str, sessions: usize, waiting: u64) {
         assert!(before.elapsed() < PATIENCE, "{status:?}");
         sleep(Duration::from_millis(10)).await;
     }
+}
+
+pub(crate) fn lines_of(child: &mut Child) -> Lines<BufReader<ChildStdout>> {
+    BufReader::new(child.stdout.take().expect("it is piped")).lines()
+}
+
+pub(crate) async fn next_line(lines: &mut Lines<BufReader<ChildStdout>>) -> String {
+    within(lines.next_line()).await.unwrap().expect("a line")
 }
 
 pub(crate) fn pid_of(child: &Child) -> Pid {

@@ -15,14 +15,8 @@ use crate::serve;
 async fn during_a_deadlock<T>(endpoint: &str, look: impl Future<Output = T>) -> T {
     let a = Node::join(endpoint, "node1").await;
     let b = Node::join(endpoint, "node2").await;
-    let a_held = a
-        .lock(1, State::Df, Role::Operation)
-        .await
-        .expect("it is free");
-    let b_held = b
-        .lock(2, State::Df, Role::Operation)
-        .await
-        .expect("it is free");
+    let a_held = a.hold(1, State::Df).await;
+    let b_held = b.hold(2, State::Df).await;
     let looking = async {
         let looked = look.await;
         for each in [&a, &b] {

@@ -2,16 +2,14 @@
 
 use dlm_client::glocks::GlockError;
 use dlm_client::{Mode, Role, State};
-use glockwork_testing::wait::PATIENCE;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::io::{BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
-use tokio::time::timeout;
 
 use super::node::Node;
-use super::stage::dlm;
-use crate::{join, serve};
+use super::stage::{lines_of, next_line, pid_of, spawn};
+use crate::{join, open, serve};
 
 /// A `dlm watch` that runs.
 struct Watching {
@@ -23,9 +21,8 @@ impl Watching {
     /// Returns when it hears all servers.
     async fn start(endpoint: &str, arguments: &[&str]) -> Self {
         let arguments = [&["watch", "--json"], arguments].concat();
-        let mut child = dlm(endpoint, &arguments).spawn().expect("it starts");
-        let stdout = child.stdout.take().expect("it is piped");
-        let lines = BufReader::new(stdout).lines();
+        let mut child = spawn(endpoint, &arguments);
+        let lines = lines_of(&mut child);
         let mut watching = Self { child, lines };
         let first = watching.next().await;
         assert_eq!(
@@ -36,9 +33,7 @@ impl Watching {
     }
 
     async fn next(&mut self) -> Value {
-        let line = timeout(PATIENCE, self.lines.next_line()).await;
-        let line = line.expect("in time").expect("it can be read");
-        let line = line.expect("it says something");
+        let line = next_line(&mut self.lines).await;
         serde_json::from_str(&line).expect("a document")
     }
 
@@ -53,9 +48,7 @@ impl Watching {
     }
 
     async fn interrupt(mut self) -> Option<i32> {
-        let id = self.child.id().expect("it was not waited for");
-        let pid = Pid::from_raw(i32::try_from(id).expect("a number")).expect("not 0");
-        kill_process(pid, Signal::INT).expect("it runs");
+        kill_process(pid_of(&self.child), Signal::INT).expect("it runs");
         self.child.wait().await.expect("it ends").code()
     }
 }
@@ -103,14 +96,8 @@ async fn a_deadlock_is_told_when_it_appears_and_when_it_goes() {
     let a = Node::join(&endpoint, "node1").await;
     let b = Node::join(&endpoint, "node2").await;
     let mut watching = Watching::start(&endpoint, &["--kind", "moved"]).await;
-    let a_held = a
-        .lock(1, State::Df, Role::Operation)
-        .await
-        .expect("it is free");
-    let b_held = b
-        .lock(2, State::Df, Role::Operation)
-        .await
-        .expect("it is free");
+    let a_held = a.hold(1, State::Df).await;
+    let b_held = b.hold(2, State::Df).await;
     let show = async {
         let deadlock = watching.next_of("deadlock").await;
         // One that begins to watch now is told, too.
@@ -145,8 +132,7 @@ async fn where_a_server_is_lost_it_goes_on_with_another() {
     first.stop().await;
     assert_eq!(watching.next_of("lost").await["endpoint"], endpoint[..]);
     assert_eq!(watching.next_of("back").await["endpoint"], other[..]);
-    let client = join(&other, "backup").await;
-    let jobs = client.lockspace("jobs").await.expect("it opens");
+    let jobs = open(&other, "backup", "jobs").await;
     let _guard = jobs.lock("nightly", Mode::Ex).await.expect("it is free");
     loop {
         let event = watching.next_of("event").await;
@@ -160,23 +146,13 @@ async fn where_a_server_is_lost_it_goes_on_with_another() {
 #[tokio::test]
 async fn people_get_a_line_for_each_event_under_a_header() {
     let (_server, endpoint) = serve().await;
-    let mut child = dlm(&endpoint, &["watch", "--kind", "granted"])
-        .spawn()
-        .expect("it starts");
-    let stdout = child.stdout.take().expect("it is piped");
-    let mut lines = BufReader::new(stdout).lines();
-    let mut next = async || {
-        let line = timeout(PATIENCE, lines.next_line()).await;
-        line.expect("in time")
-            .expect("it can be read")
-            .expect("a line")
-    };
-    assert!(next().await.starts_with("TIME (UTC)"));
-    assert_eq!(next().await, "* all servers are reporting");
-    let client = join(&endpoint, "backup").await;
-    let jobs = client.lockspace("jobs").await.expect("it opens");
+    let mut child = spawn(&endpoint, &["watch", "--kind", "granted"]);
+    let mut lines = lines_of(&mut child);
+    assert!(next_line(&mut lines).await.starts_with("TIME (UTC)"));
+    assert_eq!(next_line(&mut lines).await, "* all servers are reporting");
+    let jobs = open(&endpoint, "backup", "jobs").await;
     let _guard = jobs.lock("nightly", Mode::Ex).await.expect("it is free");
-    let line = next().await;
+    let line = next_line(&mut lines).await;
     let words: Vec<&str> = line.split_whitespace().collect();
     assert_eq!(
         words[1..],

@@ -6,8 +6,10 @@ use dlm_client::{Mode, inspect};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use super::stage::{Held, is_alive, is_stopped, run, serve_allowing_faults, servers, succeeds};
-use crate::{eventually, join, serve};
+use super::stage::{
+    Held, document, is_alive, is_stopped, run, serve_allowing_faults, servers, succeeds,
+};
+use crate::{eventually, open, serve};
 
 const LOCK: [&str; 3] = ["lock", "nightly", "--"];
 
@@ -45,11 +47,9 @@ async fn whoever_gets_the_lock_next_finds_nothing_of_the_command() {
     let (_server, endpoint) = serve_allowing_faults().await;
     let held = Held::start_deaf(&endpoint, &LOCK).await;
     let pids = held.pids();
-    let listed = succeeds(&endpoint, &["sessions", "--json"]).await;
-    let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
+    let listed = document(&endpoint, &["sessions", "--json"]).await;
     let name = listed["sessions"][0]["name"].as_str().unwrap();
-    let client = join(&endpoint, "next").await;
-    let lockspace = client.lockspace("default").await.unwrap();
+    let lockspace = open(&endpoint, "next", "default").await;
     succeeds(&endpoint, &["fault", "partition", &format!("1,{name}")]).await;
     let _next = lockspace.lock("nightly", Mode::Ex).await.unwrap();
     for &pid in &pids[2..] {
@@ -69,8 +69,7 @@ async fn a_dlm_that_is_killed_takes_the_command_with_it() {
     for pid in pids {
         eventually("it ends", || !is_alive(pid)).await;
     }
-    let client = join(&endpoint, "other").await;
-    let lockspace = client.lockspace("default").await.unwrap();
+    let lockspace = open(&endpoint, "other", "default").await;
     lockspace.lock("nightly", Mode::Ex).await.unwrap();
 }
 

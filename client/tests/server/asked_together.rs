@@ -5,14 +5,11 @@ use std::time::Duration;
 use dlm_client::glocks::{GlockError, Holder, HolderRequest};
 use dlm_client::{GlockName, State};
 
-use super::stage::{Node, PLAIN, request, server};
+use super::stage::{Node, inode, two_nodes};
 use crate::within;
 
 const fn ex(number: u64) -> HolderRequest {
-    HolderRequest {
-        name: GlockName::inode(number),
-        ..request(State::Ex, PLAIN)
-    }
+    inode(number, State::Ex)
 }
 
 async fn together(node: &Node, numbers: [u64; 3], ms: u64) -> Result<Vec<Holder>, GlockError> {
@@ -24,11 +21,7 @@ async fn together(node: &Node, numbers: [u64; 3], ms: u64) -> Result<Vec<Holder>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_together_acquires_all_glocks_or_none() {
-    let server = server().await;
-    let (a, b) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
+    let (_server, a, b) = two_nodes().await;
     let held = b.glocks.lock_async(ex(2)).await.unwrap();
     let late = together(&a, [1, 2, 3], 20).await;
     assert_eq!(late.unwrap_err(), GlockError::TimedOut);
@@ -57,11 +50,7 @@ async fn lock_together_acquires_all_glocks_or_none() {
 /// Each has what the other wants, whoever comes first: both give up, and whoever tries alone has both.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_timeout_breaks_a_deadlock_between_two_nodes() {
-    let server = server().await;
-    let (a, b) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
+    let (_server, a, b) = two_nodes().await;
     let (of_a, of_b) = (
         a.glocks.lock_async(ex(1)).await.unwrap(),
         b.glocks.lock_async(ex(2)).await.unwrap(),

@@ -5,8 +5,8 @@ use std::task::Poll;
 
 use dlm_client::{Access, CacheHooks, LockError, Lockspace, Mode};
 
-use super::stage::{lockspace, server};
-use crate::within;
+use super::stage::{lockspace, server, two_sessions};
+use crate::{eventually, within};
 
 type Calls = Arc<Mutex<Vec<&'static str>>>;
 
@@ -30,8 +30,7 @@ async fn free(other: &Lockspace, name: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cached_lock_needs_no_messages_and_is_demoted_on_demand() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (_server, a, b) = two_sessions().await;
     let (hooks, calls) = hooks();
     let name = "any name of up to 64 bytes, this one of 46 too";
     let mine = a.cached_with(name, hooks).unwrap();
@@ -60,12 +59,7 @@ async fn a_cached_lock_needs_no_messages_and_is_demoted_on_demand() {
     let raw = within(b.lock(name, Mode::Ex)).await.unwrap();
     assert_eq!(taken(&calls), ["forget"]);
     // The grant may be here before the answer that it was given up for.
-    within(async {
-        while mine.cached().is_some() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually("it is given up", || mine.cached().is_none()).await;
     assert_eq!(
         theirs.cached(),
         None,
@@ -76,8 +70,7 @@ async fn a_cached_lock_needs_no_messages_and_is_demoted_on_demand() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_is_waited_for_and_a_dropped_wait_leaves_nothing() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (_server, a, b) = two_sessions().await;
     let mine = a.cached("x").unwrap();
     let held = mine.lock(Access::Exclusive).await.unwrap();
     let theirs = b.cached("x").unwrap();
@@ -97,8 +90,7 @@ async fn a_holder_is_waited_for_and_a_dropped_wait_leaves_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_is_given_back_when_nobody_can_use_it_any_more() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (_server, a, b) = two_sessions().await;
     let (hooks, calls) = hooks();
     let mine = a.cached_with("x", hooks).unwrap();
     let held = mine.lock(Access::Exclusive).await.unwrap();
@@ -113,12 +105,7 @@ async fn it_is_given_back_when_nobody_can_use_it_any_more() {
     free(&b, "x").await;
     assert_eq!(taken(&calls), ["write back", "forget"]);
     // Its closures are dropped when the server's answer has come.
-    within(async {
-        while Arc::strong_count(&calls) > 1 {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually("the hooks are dropped", || Arc::strong_count(&calls) == 1).await;
     // One that was never used leaves nothing either.
     let (hooks, unused) = self::hooks();
     drop(a.cached_with("y", hooks).unwrap());
@@ -127,8 +114,7 @@ async fn it_is_given_back_when_nobody_can_use_it_any_more() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaving_the_lockspace_writes_back_first() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (server, a, b) = two_sessions().await;
     let (hooks, calls) = hooks();
     let mine = a.cached_with("x", hooks).unwrap();
     drop(mine.lock(Access::Exclusive).await.unwrap());
@@ -144,10 +130,7 @@ async fn leaving_the_lockspace_writes_back_first() {
     drop(node.lock(dlm_client::State::Ex).await.unwrap());
     let space = node.client.lockspace("volume").await.unwrap();
     assert_eq!(space.clone().leave().await, Err(LockError::GlocksInUse));
-    let glocks = node.glocks.clone();
-    within(tokio::task::spawn_blocking(move || glocks.release_all()))
-        .await
-        .unwrap();
+    node.release_all().await;
     assert_eq!(within(space.leave()).await, Ok(0));
 }
 
@@ -163,12 +146,7 @@ async fn session_loss_drops_cached_data_without_write_back() {
     assert!(matches!(error, LockError::SessionLost(_)), "{error}");
     assert!(held.is_lost());
     drop(held);
-    within(async {
-        while calls.lock().unwrap().is_empty() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually("a hook is called", || !calls.lock().unwrap().is_empty()).await;
     assert_eq!(taken(&calls), ["forget"]);
     let error = a.cached([0; 65]).err();
     assert!(matches!(error, Some(LockError::Refused(_))));

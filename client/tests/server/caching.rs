@@ -5,8 +5,8 @@ use std::time::Duration;
 use dlm_client::glocks::{GlockConfig, GlockError};
 use dlm_client::{GlockName, HoldTime, HolderFlags, Owner, Release, Role, State};
 
-use super::stage::{Hooks, Node, PLAIN, request, server};
-use crate::within;
+use super::stage::{Hooks, Node, PLAIN, inode, request, server, two_nodes};
+use crate::{eventually, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cached_glock_costs_no_message() {
@@ -33,11 +33,7 @@ async fn a_cached_glock_costs_no_message() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hooks_run_in_order_before_the_other_node_is_granted() {
-    let server = server().await;
-    let (a, b) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
+    let (_server, a, b) = two_nodes().await;
     drop(a.lock(State::Ex).await.unwrap());
     assert_eq!(a.hooks.take(), ["instantiate"]);
 
@@ -68,20 +64,12 @@ async fn hooks_run_in_order_before_the_other_node_is_granted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn releasing_all_writes_back_and_unlocks() {
-    let server = server().await;
-    let (a, b) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
+    let (_server, a, b) = two_nodes().await;
     for number in 1..50 {
-        let name = GlockName::inode(number);
-        a.glocks.lock_async(of(name)).await.unwrap();
+        a.glocks.lock_async(inode(number, State::Ex)).await.unwrap();
     }
     a.hooks.take();
-    let glocks = a.glocks.clone();
-    within(tokio::task::spawn_blocking(move || glocks.release_all()))
-        .await
-        .unwrap();
+    a.release_all().await;
     let calls = a.hooks.take();
     assert_eq!(calls.iter().filter(|call| *call == "sync").count(), 49);
     assert_eq!(
@@ -91,7 +79,7 @@ async fn releasing_all_writes_back_and_unlocks() {
     assert_eq!(a.glocks.dump(), "");
     let before = a.client.counters().callbacks_received;
     for number in 1..50 {
-        let mut request = of(GlockName::inode(number));
+        let mut request = inode(number, State::Ex);
         request.flags = HolderFlags::TRY;
         b.glocks
             .lock_async(request)
@@ -100,13 +88,6 @@ async fn releasing_all_writes_back_and_unlocks() {
     }
     assert_eq!(a.client.counters().callbacks_received, before);
     assert_eq!(a.lock(State::Sh).await.unwrap_err(), GlockError::Closed);
-}
-
-fn of(name: GlockName) -> dlm_client::glocks::HolderRequest {
-    dlm_client::glocks::HolderRequest {
-        name,
-        ..request(State::Ex, PLAIN)
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,7 +151,7 @@ async fn glock_limits_and_misuse_return_named_errors() {
         node.lock(State::Un).await.unwrap_err(),
         GlockError::Unlocked
     );
-    let errors = (0..1000).map(|number| node.glocks.lock_async(of(GlockName::inode(number))));
+    let errors = (0..1000).map(|number| node.glocks.lock_async(inode(number, State::Ex)));
     let mut full = None;
     for each in errors {
         full = full.or(each.await.err());
@@ -188,7 +169,7 @@ async fn glock_limits_and_misuse_return_named_errors() {
     );
 
     let owner = node.glocks.task("twice");
-    let mut request = of(GlockName::inode(0));
+    let mut request = inode(0, State::Ex);
     request.owner = owner;
     let _held = node.glocks.lock_async(request).await.unwrap();
     let error = node.glocks.lock_async(request).await.unwrap_err();
@@ -230,19 +211,15 @@ async fn new_glocks_push_out_the_least_recently_used_and_never_a_held_one() {
     let server = server().await;
     let node = Node::start(&server, "a").await;
     node.glocks.shrink_above(256);
-    let lock = |number| node.glocks.lock_async(of(GlockName::inode(number)));
+    let lock = |number| node.glocks.lock_async(inode(number, State::Ex));
     let _held = lock(1).await.unwrap();
     for number in 3..2000 {
         drop(lock(2).await.unwrap());
         drop(lock(number).await.unwrap());
     }
     assert_eq!(node.glocks.counters().cached, 1996, "glock 2 never left");
-    within(async {
-        while node.glocks.cached(GlockName::inode(3)) != State::Un {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
+    let is_gone = || node.glocks.cached(GlockName::inode(3)) == State::Un;
+    eventually("glock 3 is pushed out", is_gone).await;
     let left = node.glocks.dump().matches("G: ").count();
     assert!(left < 1000, "{left}");
     assert_eq!(node.glocks.cached(GlockName::inode(1)), State::Ex);

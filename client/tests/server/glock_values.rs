@@ -5,7 +5,9 @@ use dlm_client::{ClusterOptions, GlockName, GlockType, GlockValue, LockspaceOpti
 use dlm_client::{State, ValueLength};
 use tokio::runtime::Runtime;
 
-use super::stage::{FILE, Hooks, Node, PLAIN, client, fence, lockspace_of, request, server};
+use super::stage::{
+    FILE, Hooks, Node, PLAIN, client, fence, lockspace_of, request, server, two_nodes,
+};
 use crate::within;
 
 const fn value(byte: u8) -> GlockValue {
@@ -27,11 +29,7 @@ async fn read(node: &Node) -> GlockValue {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_glock_value_set_on_one_node_is_read_on_another() {
-    let server = server().await;
-    let (a, b) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
+    let (_server, a, b) = two_nodes().await;
     assert_eq!(read(&a).await, GlockValue::UNSET);
     set(&a, 1).await;
     assert_eq!(read(&b).await, value(1));
@@ -46,18 +44,11 @@ async fn a_glock_value_set_on_one_node_is_read_on_another() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn release_all_preserves_glock_values() {
-    let server = server().await;
-    let (a, b) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
+    let (_server, a, b) = two_nodes().await;
     // A value stays as long as anybody has the lock, in whatever mode.
     assert_eq!(read(&b).await, GlockValue::UNSET);
     set(&a, 1).await;
-    let glocks = a.glocks.clone();
-    within(tokio::task::spawn_blocking(move || glocks.release_all()))
-        .await
-        .unwrap();
+    a.release_all().await;
     assert_eq!(read(&b).await, value(1));
 }
 

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use dlm_client::glocks::{Glocks, HolderRequest};
 use dlm_client::inspect::{self, NodeGlocks};
-use dlm_client::{GlockName, Role, State};
+use dlm_client::{GlockName, State};
 use dlm_server::embedded::Server;
 use glockwork_proto::GLOCKS_PER_PAGE_MAX;
 
-use super::stage::{Node, PLAIN, client, lockspace, request, server, servers};
+use super::stage::{Node, client, inode, lockspace, server, servers, two_nodes};
 use crate::within;
 
 /// Repeats the dump until every session answers. On a busy machine a session can miss the server's time limit.
@@ -31,18 +31,12 @@ async fn pages(server: &Server, session: Option<u64>) -> Vec<NodeGlocks> {
 
 /// Leaves a glock cached, without a holder.
 async fn cache(glocks: &Glocks, number: u64) {
-    let request = HolderRequest {
-        name: GlockName::inode(number),
-        ..request(State::Sh, PLAIN)
-    };
-    drop(glocks.lock_async(request).await.unwrap());
+    drop(glocks.lock_async(inode(number, State::Sh)).await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn paging_lists_every_glock_of_every_node_once() {
-    let server = server().await;
-    let a = Node::start(&server, "a").await;
-    let b = Node::start(&server, "b").await;
+    let (server, a, b) = two_nodes().await;
     let _without_glocks = lockspace(&server, "c").await;
     let _without_a_lockspace = client(&server, "d").await;
     let count = GLOCKS_PER_PAGE_MAX as u64 + 10;
@@ -52,9 +46,7 @@ async fn paging_lists_every_glock_of_every_node_once() {
     let owner = b.glocks.task("writer");
     let held = HolderRequest {
         owner,
-        role: Role::Operation,
-        name: GlockName::inode(count),
-        ..request(State::Ex, PLAIN)
+        ..inode(count, State::Ex)
     };
     let _held = b.glocks.lock_async(held).await.unwrap();
 

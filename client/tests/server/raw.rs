@@ -5,7 +5,7 @@ use std::time::Duration;
 use dlm_client::{LockError, Lockspace, Mode, Refusal, RequestFlags};
 use tokio_stream::StreamExt;
 
-use super::stage::{lockspace, server};
+use super::stage::{lockspace, server, two_sessions};
 use crate::{assert_operations_share_frames, within};
 
 /// Returns when the server has read everything that this session sent before.
@@ -21,8 +21,7 @@ async fn barrier(lockspace: &Lockspace) {
 
 #[tokio::test]
 async fn an_exclusive_lock_excludes_until_it_is_dropped() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (_server, a, b) = two_sessions().await;
     let first = a.lock("x", Mode::Ex).await.unwrap();
     assert_eq!(first.mode(), Mode::Ex);
     assert_eq!(
@@ -42,8 +41,7 @@ async fn an_exclusive_lock_excludes_until_it_is_dropped() {
 
 #[tokio::test]
 async fn the_holder_hears_who_wants_it() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (server, a, b) = two_sessions().await;
     let mut held = a.lock("x", Mode::Ex).await.unwrap();
     let waits = tokio::spawn(async move { b.lock("x", Mode::Pr).await });
     assert_eq!(within(held.blocked()).await, Some(Mode::Pr));
@@ -63,8 +61,7 @@ async fn the_holder_hears_who_wants_it() {
 
 #[tokio::test]
 async fn two_upgrades_that_wait_for_each_other_are_told() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (_server, a, b) = two_sessions().await;
     let mut first = a.lock("x", Mode::Pr).await.unwrap();
     let mut second = b.lock("x", Mode::Pr).await.unwrap();
     let waits = tokio::spawn(async move { first.convert(Mode::Ex).await.map(|()| first) });
@@ -81,8 +78,7 @@ async fn two_upgrades_that_wait_for_each_other_are_told() {
 
 #[tokio::test]
 async fn a_dropped_request_leaves_no_lock_behind() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (server, a, b) = two_sessions().await;
     let mut held = a.lock("x", Mode::Ex).await.unwrap();
     {
         let waits = b.lock("x", Mode::Ex);
@@ -118,8 +114,7 @@ async fn a_dropped_request_leaves_no_lock_behind() {
 
 #[tokio::test]
 async fn a_dropped_conversion_keeps_the_lock_usable() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (_server, a, b) = two_sessions().await;
     let mut mine = a.lock("x", Mode::Pr).await.unwrap();
     let mut other = b.lock("x", Mode::Pr).await.unwrap();
     {

@@ -1,20 +1,17 @@
 //! The ends of a session, and the ways into one that fail.
 
 use dlm_client::glocks::{GlockConfig, GlockError};
-use dlm_client::{Client, ConnectError, ConnectOptions, LockError, Mode, Servers, State};
+use dlm_client::{ConnectError, LockError, Mode, Servers, State};
 use glockwork_testing::net::free_address;
 
-use super::stage::{FILE, Hooks, Node, client, lockspace, request, server};
-use crate::within;
+use super::stage::{FILE, Hooks, Node, client, lockspace, request, server, two_nodes};
+use crate::{connect, within};
 
 #[tokio::test]
 async fn a_server_that_is_not_there_is_named_in_one_line() {
     let free = free_address();
-    let options = ConnectOptions {
-        servers: Servers::parse(&free).unwrap(),
-        name: "a".into(),
-    };
-    let error = Client::connect(options).await.err().unwrap();
+    let servers = Servers::parse(&free).unwrap();
+    let error = connect(servers.clone(), "a").await.err().unwrap();
     assert!(
         matches!(error, ConnectError::Unreachable { .. }),
         "{error:?}"
@@ -26,14 +23,8 @@ async fn a_server_that_is_not_there_is_named_in_one_line() {
     );
     assert_eq!(text.lines().count(), 1);
 
-    let options = ConnectOptions {
-        servers: Servers::parse(&free).unwrap(),
-        name: String::new(),
-    };
-    assert!(matches!(
-        Client::connect(options).await.err(),
-        Some(ConnectError::Name(_))
-    ));
+    let nameless = connect(servers, "").await;
+    assert!(matches!(nameless, Err(ConnectError::Name(_))));
 }
 
 #[tokio::test]
@@ -121,10 +112,7 @@ async fn glocks_that_lose_their_session_drop_the_cache_unwritten() {
     ));
     assert!(node.hooks.take().is_empty(), "not while it is held");
     drop(held);
-    let glocks = node.glocks.clone();
-    within(tokio::task::spawn_blocking(move || glocks.release_all()))
-        .await
-        .unwrap();
+    node.release_all().await;
     assert_eq!(node.hooks.take(), ["invalidate UN"]);
     assert_eq!(node.glocks.cached(FILE), State::Un);
 }
@@ -148,11 +136,7 @@ async fn a_hook_that_panics_ends_the_session() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plain_thread_is_told_too() {
-    let server = server().await;
-    let (holds, waits) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
+    let (_server, holds, waits) = two_nodes().await;
     let _held = holds.lock(State::Ex).await.unwrap();
     let glocks = waits.glocks.clone();
     let request = request(State::Ex, dlm_client::HolderFlags::empty());

@@ -10,18 +10,15 @@ use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::{self, GraphRequest};
 use tonic::transport::Endpoint;
 
-use super::stage::{Node, PLAIN, request, server};
-use crate::within;
+use super::stage::{Node, PLAIN, request, two_nodes};
+use crate::{eventually, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_count_together() {
     const ROUNDS: u64 = 100;
     const TASKS: u64 = 2;
-    let server = server().await;
-    let nodes = [
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    ];
+    let (_server, a, b) = two_nodes().await;
+    let nodes = [a, b];
     // Read and written in two steps: without exclusion, counts are lost.
     let count = Arc::new(AtomicU64::new(0));
     let mut threads = Vec::new();
@@ -57,11 +54,7 @@ async fn two_nodes_count_together() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn direct_io_and_sharing_exclude_each_other() {
-    let server = server().await;
-    let (a, b) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
+    let (_server, a, b) = two_nodes().await;
     let shared = a.lock(State::Sh).await.unwrap();
     drop(within(b.lock(State::Sh)).await.unwrap());
     let tried = b.lock_with(State::Df, HolderFlags::TRY).await;
@@ -81,11 +74,7 @@ async fn direct_io_and_sharing_exclude_each_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_try_with_a_callback_gets_it_soon_if_nobody_uses_it() {
-    let server = server().await;
-    let (a, b) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
+    let (_server, a, b) = two_nodes().await;
     drop(a.lock(State::Ex).await.unwrap());
     let silent = b.lock_with(State::Ex, HolderFlags::TRY).await;
     assert_eq!(silent.unwrap_err(), GlockError::TryFailed);
@@ -105,11 +94,7 @@ async fn a_try_with_a_callback_gets_it_soon_if_nobody_uses_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupt_ends_waits_and_takes_their_requests_back() {
-    let server = server().await;
-    let (a, b) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
+    let (server, a, b) = two_nodes().await;
     let held = a.lock(State::Ex).await.unwrap();
     let glocks = b.glocks.clone();
     let thread = std::thread::spawn(move || glocks.lock(request(State::Ex, PLAIN)).map(drop));
@@ -129,11 +114,7 @@ async fn an_interrupt_ends_waits_and_takes_their_requests_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_wait_leaves_the_queue() {
-    let server = server().await;
-    let (a, b) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
+    let (_server, a, b) = two_nodes().await;
     let held = a.lock(State::Ex).await.unwrap();
     {
         let wants = b.lock(State::Ex);
@@ -145,23 +126,14 @@ async fn a_dropped_wait_leaves_the_queue() {
     }
     // If the wait outlasted a newcomer's time limit, the glock stays cached with a lock in NL.
     let is_idle = |line: &str| line.starts_with("G:  s:UN") && line.contains(" t:UN");
-    within(async {
-        while !b.glocks.dump().lines().all(is_idle) {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    eventually("nobody waits", || b.glocks.dump().lines().all(is_idle)).await;
     drop(held);
     drop(within(b.lock(State::Ex)).await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lock_graph_sees_the_tasks_behind_a_glock() {
-    let server = server().await;
-    let (a, b) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
+    let (server, a, b) = two_nodes().await;
     let task = |node: &Node, name: &str, role| HolderRequest {
         owner: node.glocks.task(name),
         role,
@@ -207,11 +179,8 @@ async fn the_lock_graph_sees_the_tasks_behind_a_glock() {
 /// first new lock: who comes for the first time must not stand behind them for ever.
 #[tokio::test(flavor = "multi_thread")]
 async fn conversions_do_not_starve_a_new_request() {
-    let server = server().await;
-    let nodes = [
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    ];
+    let (server, a, b) = two_nodes().await;
+    let nodes = [a, b];
     let is_over = Arc::new(AtomicBool::new(false));
     let mut threads = Vec::new();
     // Two tasks each, so that somebody waits on both nodes at every moment.

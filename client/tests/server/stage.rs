@@ -4,13 +4,13 @@ use std::sync::{Arc, Mutex};
 
 use dlm_client::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest, Objects};
 use dlm_client::{
-    Client, ClusterOptions, ConnectOptions, GlockName, HolderFlags, Lockspace, Owner, Role,
-    Servers, SessionId, State, inspect,
+    Client, ClusterOptions, GlockName, HolderFlags, Lockspace, Owner, Role, Servers, SessionId,
+    State, inspect,
 };
 use dlm_server::embedded::Server;
 use tokio::runtime::Runtime;
 
-use crate::{eventually, join, serve};
+use crate::{connect, eventually, join, open, serve, within};
 
 pub(crate) const FILE: GlockName = GlockName::inode(0x102ab);
 pub(crate) const PLAIN: HolderFlags = HolderFlags::empty();
@@ -28,11 +28,22 @@ pub(crate) async fn client(server: &Server, name: &str) -> Client {
 }
 
 pub(crate) async fn lockspace(server: &Server, name: &str) -> Lockspace {
-    client(server, name)
-        .await
-        .lockspace("volume")
-        .await
-        .unwrap()
+    open(&server.addr().to_string(), name, "volume").await
+}
+
+/// Starts a server, and opens one lockspace in the sessions `a` and `b`.
+pub(crate) async fn two_sessions() -> (Server, Lockspace, Lockspace) {
+    let server = server().await;
+    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    (server, a, b)
+}
+
+/// Starts a server and the nodes `a` and `b`.
+pub(crate) async fn two_nodes() -> (Server, Node, Node) {
+    let server = server().await;
+    let a = Node::start(&server, "a").await;
+    let b = Node::start(&server, "b").await;
+    (server, a, b)
 }
 
 /// A client that dies when the runtime does: nobody says goodbye for it.
@@ -44,9 +55,7 @@ pub(crate) async fn lockspace_of(
 ) -> Lockspace {
     let servers = servers(server);
     let connects = runtime.spawn(async move {
-        let name = name.into();
-        let client = Client::connect(ConnectOptions { servers, name }).await;
-        let client = client.unwrap();
+        let client = connect(servers, name).await.unwrap();
         client.lockspace_with("volume", options).await.unwrap()
     });
     connects.await.unwrap()
@@ -102,6 +111,12 @@ impl Node {
         self.glocks.lock_async(request(state, flags)).await
     }
 
+    pub(crate) async fn release_all(&self) {
+        let glocks = self.glocks.clone();
+        let releasing = tokio::task::spawn_blocking(move || glocks.release_all());
+        within(releasing).await.unwrap();
+    }
+
     /// Waits until the glock's line of the dump has this in it.
     pub(crate) async fn shows(&self, text: &str) {
         eventually(text, || self.glocks.dump().contains(text)).await;
@@ -115,6 +130,14 @@ pub(crate) const fn request(state: State, flags: HolderFlags) -> HolderRequest {
         flags,
         owner: Owner(0),
         role: Role::Operation,
+    }
+}
+
+/// Builds a plain request for another inode than [`FILE`].
+pub(crate) const fn inode(number: u64, state: State) -> HolderRequest {
+    HolderRequest {
+        name: GlockName::inode(number),
+        ..request(state, PLAIN)
     }
 }
 

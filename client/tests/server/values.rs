@@ -3,7 +3,7 @@
 use dlm_client::{CommandRefusal, LockError, LockspaceOptions, Mode, Owner, Refusal};
 use dlm_client::{RequestFlags, StatusFlags, Value, ValueBlock, ValueLength};
 
-use super::stage::{client, lockspace, server};
+use super::stage::{client, server, two_sessions};
 use crate::within;
 
 const PLAIN: RequestFlags = RequestFlags::empty();
@@ -16,8 +16,7 @@ fn valid(text: &[u8]) -> Option<Value> {
 
 #[tokio::test]
 async fn a_value_is_stored_read_and_marked() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (_server, a, b) = two_sessions().await;
     let mut held = a.lock_with_value("x", Mode::Ex).await.unwrap();
     assert_eq!(held.value(), None, "none was stored");
     held.convert_storing(Mode::Ex, b"one").await.unwrap();
@@ -58,8 +57,7 @@ async fn a_value_is_stored_read_and_marked() {
 
 #[tokio::test]
 async fn a_writer_that_is_lost_leaves_a_value_that_is_not_valid() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (_server, a, b) = two_sessions().await;
     let _keeps = b.lock("x", Mode::Nl).await.unwrap();
     let mut held = a.lock("x", Mode::Ex).await.unwrap();
     held.convert_storing(Mode::Ex, b"one").await.unwrap();
@@ -103,8 +101,7 @@ async fn a_lockspace_keeps_its_creators_options() {
 
 #[tokio::test]
 async fn leaving_a_lockspace_is_told_to_those_who_hold_and_wait() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (_server, a, b) = two_sessions().await;
     let elsewhere = a.client().lockspace("elsewhere").await.unwrap();
     let stays = elsewhere.lock("x", Mode::Ex).await.unwrap();
     let mut other = b.lock("x", Mode::Ex).await.unwrap();
@@ -132,8 +129,7 @@ async fn leaving_a_lockspace_is_told_to_those_who_hold_and_wait() {
 
 #[tokio::test]
 async fn a_task_that_ends_leaves_its_persistent_locks_as_orphans() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (_server, a, b) = two_sessions().await;
     let (task, other) = (a.client().task("mount"), a.client().task("other"));
     assert_ne!(task.owner(), other.owner());
     let persistent = RequestFlags::PERSISTENT;
@@ -177,8 +173,7 @@ async fn a_task_that_ends_leaves_its_persistent_locks_as_orphans() {
 
 #[tokio::test]
 async fn a_dropped_adoption_and_a_dropped_storing_leave_nothing_under_way() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (_server, a, b) = two_sessions().await;
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     let task = a.client().task("mount");
     let persistent = RequestFlags::PERSISTENT;
@@ -212,8 +207,7 @@ async fn a_dropped_adoption_and_a_dropped_storing_leave_nothing_under_way() {
 
 #[tokio::test]
 async fn a_grant_says_which_mode_it_is() {
-    let server = server().await;
-    let (a, b) = (lockspace(&server, "a").await, lockspace(&server, "b").await);
+    let (_server, a, b) = two_sessions().await;
     let _other = b.lock("x", Mode::Pr).await.unwrap();
     let held = a
         .request("x", Mode::Ex, RequestFlags::ALTPR, Owner(0))

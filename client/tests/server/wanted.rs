@@ -8,8 +8,8 @@ use std::time::Duration;
 use dlm_client::glocks::{GlockError, HolderRequest};
 use dlm_client::{GlockName, GlockType, HolderFlags, State};
 
-use super::stage::{FILE, Node, PLAIN, request, server};
-use crate::within;
+use super::stage::{FILE, Node, PLAIN, request, two_nodes};
+use crate::{eventually, within};
 
 const IOPEN: GlockName = GlockName {
     kind: GlockType::Iopen,
@@ -21,15 +21,6 @@ const fn iopen(state: State, flags: HolderFlags) -> HolderRequest {
         name: IOPEN,
         ..request(state, flags)
     }
-}
-
-async fn two() -> (dlm_server::embedded::Server, Node, Node) {
-    let server = server().await;
-    let (a, b) = (
-        Node::start(&server, "a").await,
-        Node::start(&server, "b").await,
-    );
-    (server, a, b)
 }
 
 /// A wait that takes a thread, and would take an hour.
@@ -44,7 +35,7 @@ fn waits(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_iopen_holder_is_notified_of_a_pending_delete() {
-    let (_server, a, b) = two().await;
+    let (_server, a, b) = two_nodes().await;
     let open = a.glocks.lock_async(iopen(State::Sh, PLAIN)).await.unwrap();
     let tries = iopen(State::Ex, HolderFlags::TRY_1CB);
     let tried = b.glocks.lock_async(tries).await;
@@ -62,7 +53,7 @@ async fn an_iopen_holder_is_notified_of_a_pending_delete() {
 /// Who goes on using the file pokes the inode's glock: the deleter waits no longer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleter_is_interrupted_if_the_file_stays_open() {
-    let (_server, a, b) = two().await;
+    let (_server, a, b) = two_nodes().await;
     let open = a.glocks.lock_async(iopen(State::Sh, PLAIN)).await.unwrap();
     let inode = b.lock(State::Ex).await.unwrap();
     let deletes = waits(&b, iopen(State::Ex, HolderFlags::NOCACHE));
@@ -86,7 +77,7 @@ async fn a_deleter_is_interrupted_if_the_file_stays_open() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_any_and_skip_flags_use_the_cached_state_without_instantiating() {
-    let (_server, a, b) = two().await;
+    let (_server, a, b) = two_nodes().await;
     drop(a.lock_with(State::Df, HolderFlags::SKIP).await.unwrap());
     assert!(a.hooks.take().is_empty());
     let before = a.glocks.counters().messages;
@@ -100,10 +91,5 @@ async fn the_any_and_skip_flags_use_the_cached_state_without_instantiating() {
     drop(within(b.lock(State::Ex)).await.unwrap());
     a.hooks.is_wanted(FILE, State::Un).await;
     // The other one has it before this one hears that it is gone.
-    let gone = async {
-        while a.glocks.cached(FILE) != State::Un {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    within(gone).await;
+    eventually("it is gone", || a.glocks.cached(FILE) == State::Un).await;
 }

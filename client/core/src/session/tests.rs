@@ -14,6 +14,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use dlm_core::cluster::{Endpoint, Name, Timing, Versions};
+use dlm_core::recovery::Claim;
 use dlm_core::{Epoch, Incarnation, LockId, LockspaceId, LogIndex, Mode, OpId, Owner};
 use dlm_core::{RequestFlags, ResourceName, ServerId, SessionId, SlotId, Status};
 use dlm_core::{StatusFlags, Tick, Token};
@@ -75,17 +76,30 @@ pub(super) const fn unlock(lock: u64) -> OperationKind {
     }
 }
 
-pub(super) fn granted(op: u64, lock: u64, mode: Mode, token: u64) -> Event {
+pub(super) fn done(op: u64, lock: u64, status: Status, mode: Option<Mode>, token: u64) -> Event {
     Event::Done(Done {
         op: OpId(op),
         lock: LockId(lock),
-        status: Status::Granted,
-        mode: Some(mode),
+        status,
+        mode,
         token: Token(token),
         flags: StatusFlags::empty(),
         value: None,
         value_sequence: 0,
     })
+}
+
+pub(super) fn granted(op: u64, lock: u64, mode: Mode, token: u64) -> Event {
+    done(op, lock, Status::Granted, Some(mode), token)
+}
+
+pub(super) fn joined() -> CallAnswer {
+    CallAnswer::Joined {
+        session: SessionId(5),
+        joined: LogIndex(10),
+        version: 1,
+        lease_us: Timing::DEFAULT.session_lease_us,
+    }
 }
 
 pub(super) fn open_space(ticket: u64) -> Input {
@@ -188,13 +202,7 @@ impl Stage {
 
     pub(super) fn joined(&mut self) -> &mut Self {
         let (call, _) = self.call(|call| matches!(call, Call::Join { .. }));
-        let answer = CallAnswer::Joined {
-            session: SessionId(5),
-            joined: LogIndex(10),
-            version: 1,
-            lease_us: Timing::DEFAULT.session_lease_us,
-        };
-        self.answer(call, answer)
+        self.answer(call, joined())
     }
 
     /// Joined, with all slots at server 1.
@@ -261,6 +269,18 @@ impl Stage {
     pub(super) fn operate(&mut self, ticket: u64, kind: OperationKind) -> &mut Self {
         let ticket = Ticket(ticket);
         self.input(Input::Operate { ticket, kind })
+    }
+
+    /// Requests a lock on "a", which server 1 grants. Lock, operation and ticket have the same number.
+    pub(super) fn hold(&mut self, lock: u64, mode: Mode, flags: RequestFlags) {
+        self.operate(lock, request(lock, "a", mode, flags));
+        self.event(1, ("a", 1), granted(lock, lock, mode, 9));
+    }
+
+    /// Builds the claims for the slot of "a".
+    pub(super) fn claims(&mut self) -> Vec<Claim> {
+        let slot = SlotId::of(SPACE, &name("a"));
+        self.session.claims_of(slot, &mut Vec::new())
     }
 
     /// Everything that was just sent, acknowledgements left out.

@@ -102,7 +102,7 @@ fn act(world: &mut World, action: Action) {
         Action::Hook { node } => _ = world.return_hook(node),
         Action::Advance { micros } => world.advance(micros),
         Action::Keep { node } => world.keep(node),
-        Action::Demote { node, glock } => world.input(node, glock, Input::Demote),
+        Action::Demote { node, glock } => world.step(node, glock, Input::Demote),
         Action::Settle => settle(world),
     }
 }
@@ -155,7 +155,7 @@ fn run(actions: Vec<Action>) {
     }
     for node in 0..NODES {
         for glock in 0..GLOCKS {
-            world.input(node, glock, Input::Free);
+            world.step(node, glock, Input::Free);
         }
     }
     world.settle();

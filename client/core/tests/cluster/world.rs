@@ -141,46 +141,28 @@ impl World {
         };
         self.tasks.insert(id, task);
         let (holder, owner) = (HolderId(id), Owner(id));
-        self.step(
-            node,
-            glock,
-            Input::Enqueue {
-                holder,
-                state,
-                flags,
-                owner,
-            },
-        );
+        let input = Input::Enqueue {
+            holder,
+            state,
+            flags,
+            owner,
+        };
+        self.step(node, glock, input);
     }
 
     pub(crate) fn release(&mut self, id: u64, release: Release) {
         let task = self.tasks.get_mut(&id).unwrap();
         task.fate = Fate::Gone;
         let Task { node, glock, .. } = *task;
-        self.step(
-            node,
-            glock,
-            Input::Dequeue {
-                holder: HolderId(id),
-                release,
-            },
-        );
+        let holder = HolderId(id);
+        self.step(node, glock, Input::Dequeue { holder, release });
     }
 
     pub(crate) fn interrupt(&mut self, id: u64) {
         let Task { node, glock, .. } = self.tasks[&id];
-        self.step(
-            node,
-            glock,
-            Input::CancelWait {
-                holder: HolderId(id),
-            },
-        );
+        let holder = HolderId(id);
+        self.step(node, glock, Input::CancelWait { holder });
         assert_eq!(self.tasks[&id].fate, Fate::Failed(Failure::Interrupted));
-    }
-
-    pub(crate) fn input(&mut self, node: usize, glock: usize, input: Input) {
-        self.step(node, glock, input);
     }
 
     /// Tasks that wait, or hold.
@@ -313,7 +295,7 @@ impl World {
         panic!("the nodes go round in circles");
     }
 
-    fn step(&mut self, node: usize, glock: usize, input: Input) {
+    pub(crate) fn step(&mut self, node: usize, glock: usize, input: Input) {
         let mut out = Vec::new();
         self.nodes[node].glocks[glock].step(self.now, input, &mut out);
         invariants::check(&self.nodes[node].glocks[glock]).unwrap();
@@ -458,17 +440,17 @@ impl World {
         }
     }
 
-    /// The cached state of a glock on a node.
     /// An operation has all that the node has, and needs that together.
     pub(crate) fn keep(&mut self, node: usize) {
         let until = self.nodes[node].glocks.iter();
         let until = until.map(|glock| glock.useful_until(self.now)).min();
         let until = until.expect("there are glocks");
         for glock in 0..GLOCKS {
-            self.input(node, glock, Input::Keep { until });
+            self.step(node, glock, Input::Keep { until });
         }
     }
 
+    /// Returns the cached state of a glock on a node.
     pub(crate) fn state(&self, node: usize, glock: usize) -> State {
         self.nodes[node].glocks[glock].state()
     }

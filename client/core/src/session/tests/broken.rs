@@ -5,8 +5,7 @@ use super::*;
 /// A session with one lock held and one operation under way.
 fn busy() -> Session {
     let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", Mode::Ex, RequestFlags::empty()));
-    stage.event(1, ("a", 1), granted(1, 1, Mode::Ex, 9));
+    stage.hold(1, Mode::Ex, RequestFlags::empty());
     stage.operate(2, request(2, "b", Mode::Ex, RequestFlags::empty()));
     stage.session
 }

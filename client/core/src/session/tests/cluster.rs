@@ -7,7 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::super::link::Hello;
 use super::*;
-use dlm_core::recovery::{Claim, Stands};
+use dlm_core::recovery::Stands;
 
 pub(super) type Server = u64;
 
@@ -412,16 +412,7 @@ impl Cluster {
     /// A master that does not know yet that it is none answers what it likes.
     fn stale(&mut self, server: Server, at: (SlotId, Epoch), op: OpId, lock: LockId) {
         self.next_token += 1;
-        let event = Event::Done(Done {
-            op,
-            lock,
-            status: Status::Granted,
-            mode: Some(Mode::Ex),
-            token: Token(self.next_token),
-            flags: StatusFlags::empty(),
-            value: None,
-            value_sequence: 0,
-        });
+        let event = granted(op.0, lock.0, Mode::Ex, self.next_token);
         self.emit(server, at.0, at.1, event);
     }
 
@@ -445,18 +436,8 @@ impl Cluster {
         let held = self.tables[&slot].locks.get(&lock);
         let mode = held.and_then(|held| held.granted);
         self.next_token += 1;
-        let token = Token(if mode.is_some() { self.next_token } else { 0 });
-        let event = Event::Done(Done {
-            op,
-            lock,
-            status,
-            mode,
-            token,
-            flags: StatusFlags::empty(),
-            value: None,
-            value_sequence: 0,
-        });
-        self.answer(server, slot, event);
+        let token = if mode.is_some() { self.next_token } else { 0 };
+        self.answer(server, slot, done(op.0, lock.0, status, mode, token));
     }
 
     fn operation(&mut self, server: Server, op: OpId, slot: SlotId, kind: OperationKind) {

@@ -4,11 +4,6 @@ use super::super::link::EverywhereKind;
 use super::*;
 use dlm_core::recovery::Stands;
 
-fn held(stage: &mut Stage, op: u64, resource: &str, flags: RequestFlags) {
-    stage.operate(op, request(op, resource, Mode::Ex, flags));
-    stage.event(1, (resource, 1), granted(op, op, Mode::Ex, 9));
-}
-
 fn owner_ends(stage: &mut Stage, ticket: u64) {
     let (ticket, owner) = (Ticket(ticket), Owner(1));
     let kind = EverywhereKind::OwnerEnded { owner };
@@ -31,8 +26,7 @@ fn everywhere(stage: &Stage) -> usize {
 #[test]
 fn leaving_a_lockspace_asks_the_masters_and_then_the_cluster() {
     let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", Mode::Ex, RequestFlags::empty()));
-    stage.event(1, ("a", 1), granted(1, 1, Mode::Ex, 9));
+    stage.hold(1, Mode::Ex, RequestFlags::empty());
     let (ticket, kind) = (
         Ticket(2),
         EverywhereKind::LeaveLockspace { lockspace: SPACE },
@@ -70,7 +64,7 @@ fn a_lockspace_that_was_left_before_is_left() {
 #[test]
 fn a_slot_that_moves_meanwhile_gets_it_from_its_new_master() {
     let mut stage = Stage::ready();
-    held(&mut stage, 1, "a", RequestFlags::empty());
+    stage.hold(1, Mode::Ex, RequestFlags::empty());
     owner_ends(&mut stage, 2);
     assert_eq!(everywhere(&stage), 1);
     stage.receive(
@@ -94,11 +88,10 @@ fn a_slot_that_moves_meanwhile_gets_it_from_its_new_master() {
 #[test]
 fn what_it_may_have_taken_is_not_claimed_as_held() {
     let mut stage = Stage::ready();
-    held(&mut stage, 1, "a", RequestFlags::empty());
-    held(&mut stage, 2, "a", RequestFlags::PERSISTENT);
+    stage.hold(1, Mode::Ex, RequestFlags::empty());
+    stage.hold(2, Mode::Ex, RequestFlags::PERSISTENT);
     owner_ends(&mut stage, 3);
-    let slot = SlotId::of(SPACE, &name("a"));
-    let claims = stage.session.claims_of(slot, &mut Vec::new());
+    let claims = stage.claims();
     let stands: Vec<Stands> = claims.into_iter().map(|claim| claim.stands).collect();
     let (op, ends) = (OpId(3), None);
     let (mode, unanswered) = (Mode::Ex, None);
@@ -112,7 +105,7 @@ fn what_it_may_have_taken_is_not_claimed_as_held() {
 #[test]
 fn orphans_stay_until_they_are_purged_or_adopted() {
     let mut stage = Stage::ready();
-    held(&mut stage, 1, "a", RequestFlags::PERSISTENT);
+    stage.hold(1, Mode::Ex, RequestFlags::PERSISTENT);
     owner_ends(&mut stage, 2);
     let (lock, owner) = (LockId(1), Owner(1));
     stage.event(1, ("a", 1), Event::Orphaned { lock, owner });
@@ -123,11 +116,7 @@ fn orphans_stay_until_they_are_purged_or_adopted() {
     let slot = SlotId::of(SPACE, &name("a"));
     assert!(stage.session.clone().claims_of(slot, &mut Vec::new())[0].orphan);
     stage.operate(3, request(7, "a", Mode::Ex, RequestFlags::ORPHAN));
-    let Event::Done(mut done) = granted(3, 1, Mode::Ex, 9) else {
-        unreachable!("it is one");
-    };
-    done.status = Status::Adopted;
-    stage.event(1, ("a", 1), Event::Done(done));
+    stage.event(1, ("a", 1), done(3, 1, Status::Adopted, Some(Mode::Ex), 9));
     assert_eq!(stage.statuses(), vec![(3, Status::Adopted)]);
     assert_eq!(stage.session.counts(), (1, 0));
     assert!(!stage.session.claims_of(slot, &mut Vec::new())[0].orphan);

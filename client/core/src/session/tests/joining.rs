@@ -83,12 +83,7 @@ impl Leader {
             }
             Call::Join { .. } => {
                 self.expires.get_or_insert(expires);
-                CallAnswer::Joined {
-                    session: SessionId(5),
-                    joined: LogIndex(10),
-                    version: 1,
-                    lease_us: Timing::DEFAULT.session_lease_us,
-                }
+                joined()
             }
             Call::KeepAlive { .. } => {
                 self.expires = Some(expires);

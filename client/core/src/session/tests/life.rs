@@ -83,21 +83,13 @@ fn a_lease_that_expired_during_a_stop_overrides_a_late_grant() {
 #[test]
 fn a_refusal_without_a_slot_completes_the_pending_operation() {
     let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", Mode::Ex, RequestFlags::empty()));
-    stage.event(1, ("a", 1), granted(1, 1, Mode::Ex, 9));
+    stage.hold(1, Mode::Ex, RequestFlags::empty());
     stage.operate(2, convert(1, Mode::Nl, RequestFlags::empty()));
-    let Event::Done(done) = granted(2, 1, Mode::Ex, 0) else {
-        panic!("an answer");
-    };
     let why = Refusal::ValueLength;
     let message = FromServer::Event {
         sequence: 2,
         slot: None,
-        event: Event::Done(Done {
-            status: Status::Refused(why),
-            mode: None,
-            ..done
-        }),
+        event: done(2, 1, Status::Refused(why), None, 0),
     };
     stage.receive(StreamId(1), message);
     assert_eq!(stage.statuses(), vec![(2, Status::Refused(why))]);
@@ -188,7 +180,6 @@ fn a_server_that_counts_further_is_somebody_elses() {
 
 #[test]
 fn what_cannot_be_is_refused_here() {
-    use dlm_core::Refusal;
     let mut stage = Stage::ready();
     let none = RequestFlags::empty();
     stage.operate(1, request(1, "a", Mode::Ex, none));
@@ -221,8 +212,7 @@ fn an_answer_to_something_else_is_none() {
 #[test]
 fn events_are_acknowledged_together() {
     let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", Mode::Ex, RequestFlags::empty()));
-    stage.event(1, ("a", 1), granted(1, 1, Mode::Ex, 9));
+    stage.hold(1, Mode::Ex, RequestFlags::empty());
     let sequence = 1;
     let message = ToServer::Acknowledge { sequence };
     let stream = StreamId(1);

@@ -108,12 +108,7 @@ impl World {
         let (call, request, sent) = self.calls.swap_remove(at);
         let answer = match request {
             _ if fails => CallAnswer::Failed,
-            Call::Join { .. } => CallAnswer::Joined {
-                session: SessionId(5),
-                joined: LogIndex(10),
-                version: 1,
-                lease_us: Timing::DEFAULT.session_lease_us,
-            },
+            Call::Join { .. } => joined(),
             Call::KeepAlive { .. } => alive(self.cluster.whole_map().index.0),
             Call::Map => CallAnswer::Map(self.cluster.whole_map()),
             Call::OpenLockspace { .. } => opened(),

@@ -1,7 +1,7 @@
 //! Slot moves, with and without the lock table.
 
 use super::*;
-use dlm_core::recovery::{Claim, Stands};
+use dlm_core::recovery::Stands;
 
 const NONE: RequestFlags = RequestFlags::empty();
 
@@ -65,8 +65,7 @@ fn take_all(stage: &mut Stage) -> Vec<ToServer> {
 /// and the `Weakened` outputs.
 fn claimed(mode: Mode, kind: OperationKind) -> (Vec<Claim>, Vec<u64>, Vec<Output>) {
     let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", mode, NONE));
-    stage.event(1, ("a", 1), granted(1, 1, mode, 9));
+    stage.hold(1, mode, NONE);
     stage.operate(2, kind);
     moves(&mut stage, PlaceOrigin::Lost);
     let all = take_all(&mut stage);
@@ -181,14 +180,12 @@ fn a_value_stored_by_a_down_conversion_is_claimed_in_every_recovery() {
         value: Some(value.clone()),
     };
     let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", Mode::Ex, NONE));
-    stage.event(1, ("a", 1), granted(1, 1, Mode::Ex, 9));
+    stage.hold(1, Mode::Ex, NONE);
     stage.operate(2, kind);
     moves(&mut stage, PlaceOrigin::Lost);
     take_all(&mut stage);
     for _ in 0..2 {
-        let slot = SlotId::of(SPACE, &name("a"));
-        let claim = stage.session.claims_of(slot, &mut Vec::new()).remove(0);
+        let claim = stage.claims().remove(0);
         assert_eq!(claim.value_sequence, 1);
         let known = claim.value.expect("what it stored");
         let filled = value.clone().fitted(ValueLength::default());
@@ -213,15 +210,11 @@ fn value_claimed(
         value: value(text),
     };
     let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", Mode::Ex, asked));
-    stage.event(1, ("a", 1), granted(1, 1, Mode::Ex, 9));
+    stage.hold(1, Mode::Ex, asked);
     let mut op = 2;
     if let Some((flags, status)) = converted {
         stage.operate(op, convert(1, Mode::Ex, flags));
-        let Event::Done(done) = granted(op, 1, Mode::Ex, 9) else {
-            unreachable!("it is one");
-        };
-        stage.event(1, ("a", 1), Event::Done(Done { status, ..done }));
+        stage.event(1, ("a", 1), done(op, 1, status, Some(Mode::Ex), 9));
         op += 1;
     }
     if let Some(flags) = down {
@@ -236,8 +229,7 @@ fn value_claimed(
     };
     stage.operate(op, unlock);
     moves(&mut stage, PlaceOrigin::Lost);
-    let slot = SlotId::of(SPACE, &name("a"));
-    let claim = stage.session.claims_of(slot, &mut Vec::new()).remove(0);
+    let claim = stage.claims().remove(0);
     assert!(matches!(claim.stands, Stands::Unlocked { .. }));
     let known = claim.value.map(|known| {
         assert_eq!(known.sequence, claim.value_sequence);
@@ -313,25 +305,12 @@ fn a_planned_move_resends_operations_with_the_same_id() {
 #[test]
 fn a_try_that_fails_says_what_is_left_of_the_lock() {
     let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", Mode::Pr, NONE));
-    stage.event(1, ("a", 1), granted(1, 1, Mode::Pr, 9));
+    stage.hold(1, Mode::Pr, NONE);
     stage.operate(2, convert(1, Mode::Cw, RequestFlags::NOQUEUE));
     moves(&mut stage, PlaceOrigin::Lost);
     take_all(&mut stage);
-    let Event::Done(done) = granted(2, 1, Mode::Cw, 0) else {
-        unreachable!("it is one");
-    };
     let status = Status::TryFailed;
-    let mode = None;
-    stage.event(
-        2,
-        ("a", 2),
-        Event::Done(Done {
-            status,
-            mode,
-            ..done
-        }),
-    );
+    stage.event(2, ("a", 2), done(2, 1, status, None, 0));
     let Some((2, Answer::Lock(completion))) = stage.answers().pop() else {
         panic!("no answer in {:?}", stage.out);
     };
@@ -345,16 +324,11 @@ fn a_try_that_fails_says_what_is_left_of_the_lock() {
 #[test]
 fn a_cancel_is_remembered() {
     let mut stage = Stage::ready();
-    stage.operate(1, request(1, "a", Mode::Pr, NONE));
-    stage.event(1, ("a", 1), granted(1, 1, Mode::Pr, 9));
+    stage.hold(1, Mode::Pr, NONE);
     stage.operate(2, OperationKind::Cancel { lock: LockId(1) });
-    let Event::Done(done) = granted(2, 1, Mode::Pr, 9) else {
-        unreachable!("it is one");
-    };
     let status = Status::NothingToCancel;
-    stage.event(1, ("a", 1), Event::Done(Done { status, ..done }));
-    let slot = SlotId::of(SPACE, &name("a"));
-    let claim = stage.session.claims_of(slot, &mut Vec::new()).remove(0);
+    stage.event(1, ("a", 1), done(2, 1, status, Some(Mode::Pr), 9));
+    let claim = stage.claims().remove(0);
     assert_eq!(claim.flags, RequestFlags::CANCEL);
 }
 
@@ -364,8 +338,7 @@ fn an_orphan_that_was_purged_is_not_claimed() {
     let mut stage = Stage::ready();
     let (owner, persistent) = (Owner(1), RequestFlags::PERSISTENT);
     for lock in 1..=3 {
-        stage.operate(lock, request(lock, "a", Mode::Pr, persistent));
-        stage.event(1, ("a", 1), granted(lock, lock, Mode::Pr, 9));
+        stage.hold(lock, Mode::Pr, persistent);
     }
     for lock in [1, 2].map(LockId) {
         stage.event(1, ("a", 1), Event::Orphaned { lock, owner });
@@ -374,24 +347,14 @@ fn an_orphan_that_was_purged_is_not_claimed() {
     for lock in [1, 2].map(LockId) {
         stage.event(1, ("a", 1), Event::OrphanPurged { lock });
     }
-    let Event::Done(done) = granted(4, 2, Mode::Pr, 0) else {
-        unreachable!("it is one");
-    };
     let status = Status::Refused(dlm_core::Refusal::NoSuchLock);
-    let mode = None;
-    let done = Done {
-        status,
-        mode,
-        ..done
-    };
-    stage.event(1, ("a", 1), Event::Done(done));
+    stage.event(1, ("a", 1), done(4, 2, status, None, 0));
     assert_eq!(stage.statuses(), vec![(4, status)]);
     // After a move, the purge event is repeated and the earlier `Orphaned` event arrives late.
     let lock = LockId(1);
     stage.event(1, ("a", 1), Event::OrphanPurged { lock });
     stage.event(1, ("a", 1), Event::Orphaned { lock, owner });
-    let slot = SlotId::of(SPACE, &name("a"));
-    let claims = stage.session.claims_of(slot, &mut Vec::new());
+    let claims = stage.claims();
     let claimed: Vec<LockId> = claims.iter().map(|claim| claim.lock).collect();
     assert_eq!(claimed, [LockId(3)]);
 }
