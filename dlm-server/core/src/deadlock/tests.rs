@@ -6,7 +6,8 @@ mod sessions;
 mod victim;
 
 use super::*;
-use crate::ids::{LockId, Owner};
+use crate::ids::{LockId, OpId, Owner};
+use crate::{Input, Limits, LockTable};
 use alloc::string::ToString;
 use alloc::{format, vec};
 
@@ -91,6 +92,17 @@ fn node(session: u64, glocks: Vec<GlockReport>) -> NodeReport {
         tasks: Vec::new(),
         glocks,
     }
+}
+
+/// Returns a table in which sessions 1 to `count` have the lockspace open.
+fn table_of(count: u64) -> LockTable {
+    let (mut table, lockspace) = (LockTable::new(Limits::DEFAULT, 1), LOCKSPACE);
+    for session in (1..=count).map(SessionId) {
+        table.step(Tick(0), Input::SessionStarted { session }, &mut Vec::new());
+        let open = Input::OpenLockspace { session, lockspace };
+        table.step(Tick(0), open, &mut Vec::new());
+    }
+    table
 }
 
 /// The edges as `1.2>3.4 r Holds`: task 2 of session 1 waits for task 4 of session 3 on `r`.

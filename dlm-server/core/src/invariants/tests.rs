@@ -19,32 +19,29 @@ const LOCKSPACE: LockspaceId = LockspaceId(7);
 /// Returns a table with locks 1, 2, … on one resource, requested in these modes.
 fn table(modes: &[Mode]) -> LockTable {
     let mut table = LockTable::new(Limits::DEFAULT, 1);
-    let mut out = Vec::new();
-    table.step(
-        Tick(0),
-        Input::SessionStarted { session: SESSION },
-        &mut out,
-    );
-    let open = Input::OpenLockspace {
-        session: SESSION,
-        lockspace: LOCKSPACE,
-    };
-    table.step(Tick(0), open, &mut out);
+    let (session, lockspace) = (SESSION, LOCKSPACE);
+    table.step(Tick(0), Input::SessionStarted { session }, &mut Vec::new());
+    let open = Input::OpenLockspace { session, lockspace };
+    table.step(Tick(0), open, &mut Vec::new());
     for (number, &mode) in (1..).zip(modes) {
-        let request = Input::Request {
-            session: SESSION,
-            op: OpId(number),
-            lockspace: LOCKSPACE,
-            lock: LockId(number),
-            name: ResourceName::new(b"r").expect("a name"),
-            mode,
-            flags: RequestFlags::empty(),
-            owner: Owner(0),
-        };
-        table.step(Tick(number), request, &mut out);
+        request(&mut table, number, mode);
     }
     assert_eq!(check(&table), Ok(()));
     table
+}
+
+fn request(table: &mut LockTable, number: u64, mode: Mode) {
+    let request = Input::Request {
+        session: SESSION,
+        op: OpId(number),
+        lockspace: LOCKSPACE,
+        lock: LockId(number),
+        name: ResourceName::new(b"r").expect("a name"),
+        mode,
+        flags: RequestFlags::empty(),
+        owner: Owner(0),
+    };
+    table.step(Tick(number), request, &mut Vec::new());
 }
 
 /// Works like `table`, then starts a conversion of lock 1 to `mode`.
@@ -220,17 +217,7 @@ fn what_is_broken_ends_the_step_that_sees_it() {
     let held = &mut resource(&mut table).held;
     held.remove(Mode::Pr);
     held.add(Mode::Ex);
-    let request = Input::Request {
-        session: SESSION,
-        op: OpId(100),
-        lockspace: LOCKSPACE,
-        lock: LockId(100),
-        name: ResourceName::new(b"r").expect("a name"),
-        mode: Mode::Nl,
-        flags: RequestFlags::empty(),
-        owner: Owner(0),
-    };
-    table.step(Tick(100), request, &mut Vec::new());
+    request(&mut table, 100, Mode::Nl);
 }
 
 #[test]

@@ -8,76 +8,27 @@ use proptest::prelude::*;
 /// A step before it gets its operation's number.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
-    Request {
-        session: u64,
-        lockspace: u32,
-        lock: u64,
-        name: u8,
-        mode: Mode,
-        flags: F,
-        owner: u64,
-    },
-    Convert {
-        session: u64,
-        lock: u64,
-        mode: Mode,
-        flags: F,
-        owner: u64,
-        value: Option<Vec<u8>>,
-    },
-    Unlock {
-        session: u64,
-        lock: u64,
-        flags: F,
-        value: Option<Vec<u8>>,
-    },
-    Cancel {
-        session: u64,
-        lock: u64,
-    },
+    Input(Input),
     EndWait {
-        session: u64,
-        lock: u64,
+        session: SessionId,
+        lock: LockId,
         /// Not the wait that is, but the one before.
         stale: bool,
     },
-    EndOwner {
-        session: u64,
-        owner: u64,
-    },
-    Purge {
-        session: u64,
-        owner: Option<u64>,
-    },
-    End {
-        session: u64,
-    },
-    Start {
-        session: u64,
-    },
-    Open {
-        session: u64,
-        lockspace: u32,
-    },
-    Leave {
-        session: u64,
-        lockspace: u32,
-    },
-    Configure {
-        lockspace: u32,
-        options: LockspaceOptions,
-    },
 }
+
+/// Stands for an operation's number until [`input`] sets it.
+const UNNUMBERED: OpId = OpId(0);
 
 /// Two sessions with a lockspace.
 pub(crate) fn setup(options: LockspaceOptions) -> Vec<Op> {
-    let lockspace = 1;
-    let mut ops = vec![Op::Configure { lockspace, options }];
-    for session in 0..2 {
-        ops.push(Op::Start { session });
-        ops.push(Op::Open { session, lockspace });
+    let lockspace = LockspaceId(1);
+    let mut inputs = vec![Input::ConfigureLockspace { lockspace, options }];
+    for session in (0..2).map(SessionId) {
+        inputs.push(Input::SessionStarted { session });
+        inputs.push(Input::OpenLockspace { session, lockspace });
     }
-    ops
+    inputs.into_iter().map(Op::Input).collect()
 }
 
 /// Each flag with its own chance, in percent; they shrink to none.
@@ -144,166 +95,126 @@ const OF_UNLOCK: &[(F, u32)] = &[
     (F::NOQUEUE, 2),
 ];
 
-/// One operation.
-pub(crate) fn op() -> impl Strategy<Value = Op> {
-    let (session, lock, owner) = (0..2_u64, 0..9_u64, 0..3_u64);
-    let mode = (0..6_u8).prop_map(|number| Mode::from_number(number).expect("six modes"));
-    // One lockspace is open in every session, the other one has to be opened.
-    let lockspace = prop_oneof![19 => Just(1_u32), 1 => Just(2)];
-    let value = prop_oneof![
+fn session() -> impl Strategy<Value = SessionId> {
+    (0..2_u64).prop_map(SessionId)
+}
+
+fn lock() -> impl Strategy<Value = (SessionId, LockId)> {
+    (session(), (0..9_u64).prop_map(LockId))
+}
+
+fn owner() -> impl Strategy<Value = Owner> {
+    (0..3_u64).prop_map(Owner)
+}
+
+fn mode() -> impl Strategy<Value = Mode> {
+    (0..6_u8).prop_map(|number| Mode::from_number(number).expect("six modes"))
+}
+
+/// One lockspace is open in every session, the other one has to be opened.
+fn lockspace() -> impl Strategy<Value = LockspaceId> {
+    prop_oneof![19 => Just(1_u32), 1 => Just(2)].prop_map(LockspaceId)
+}
+
+fn value() -> impl Strategy<Value = Option<ValueBlock>> {
+    let bytes = prop_oneof![
         2 => Just(None),
         6 => proptest::collection::vec(0..4_u8, 0..=8).prop_map(Some),
         // Too long for the first lockspace.
         1 => Just(Some(vec![1; 9])),
     ];
-    let name = prop_oneof![6 => Just(0_u8), 2 => Just(1), 1 => Just(2)];
-    let lock_of = (session.clone(), lock);
-    let request = (
-        lock_of.clone(),
-        lockspace.clone(),
-        name,
-        mode.clone(),
-        flags(OF_REQUEST),
-        owner.clone(),
-    );
-    let convert = (
-        lock_of.clone(),
-        mode,
-        flags(OF_CONVERT),
-        owner.clone(),
-        value.clone(),
-    );
-    prop_oneof![
-        90 => request.prop_map(|((session, lock), lockspace, name, mode, flags, owner)| {
-            Op::Request { session, lockspace, lock, name, mode, flags, owner }
-        }),
-        60 => convert.prop_map(|((session, lock), mode, flags, owner, value)| {
-            Op::Convert { session, lock, mode, flags, owner, value }
-        }),
-        20 => (lock_of.clone(), flags(OF_UNLOCK), value).prop_map(|((session, lock), flags, value)| {
-            Op::Unlock { session, lock, flags, value }
-        }),
-        16 => lock_of.clone().prop_map(|(session, lock)| Op::Cancel { session, lock }),
-        6 => (lock_of, proptest::bool::weighted(0.2))
-            .prop_map(|((session, lock), stale)| Op::EndWait { session, lock, stale }),
-        4 => (session.clone(), owner.clone())
-            .prop_map(|(session, owner)| Op::EndOwner { session, owner }),
-        1 => (session.clone(), proptest::option::of(owner))
-            .prop_map(|(session, owner)| Op::Purge { session, owner }),
-        1 => session.clone().prop_map(|session| Op::End { session }),
-        1 => (session.clone(), lockspace.clone())
-            .prop_map(|(session, lockspace)| Op::Leave { session, lockspace }),
-        // What has ended or left comes back soon, or nothing would happen most of the time.
-        12 => session.clone().prop_map(|session| Op::Start { session }),
-        16 => (session, lockspace).prop_map(|(session, lockspace)| Op::Open { session, lockspace }),
-    ]
+    bytes.prop_map(|bytes| Some(ValueBlock::new(&bytes?).expect("it is short")))
 }
 
-/// The input for the table, and for the model.
-pub(crate) fn input(op: &Op, number: u64, table: &LockTable) -> (Input, Input) {
-    let id = OpId(number);
-    let block = |bytes: &Option<Vec<u8>>| {
-        let bytes = bytes.as_deref();
-        bytes.map(|bytes| ValueBlock::new(bytes).expect("it is short"))
-    };
-    let input = match *op {
-        Op::Request {
+fn request() -> impl Strategy<Value = Input> {
+    let length = prop_oneof![6 => Just(0_usize), 2 => Just(30), 1 => Just(60)];
+    let name = length.prop_map(|length| ResourceName::new(&vec![b'a'; length]).expect("a name"));
+    let parts = (
+        lock(),
+        lockspace(),
+        name,
+        mode(),
+        flags(OF_REQUEST),
+        owner(),
+    );
+    parts.prop_map(
+        |((session, lock), lockspace, name, mode, flags, owner)| Input::Request {
             session,
+            op: UNNUMBERED,
             lockspace,
             lock,
             name,
             mode,
             flags,
             owner,
-        } => Input::Request {
-            session: SessionId(session),
-            op: id,
-            lockspace: LockspaceId(lockspace),
-            lock: LockId(lock),
-            name: ResourceName::new(&vec![b'a'; usize::from(name) * 30]).expect("a name"),
-            mode,
-            flags,
-            owner: Owner(owner),
         },
-        Op::Convert {
+    )
+}
+
+fn convert() -> impl Strategy<Value = Input> {
+    let parts = (lock(), mode(), flags(OF_CONVERT), owner(), value());
+    parts.prop_map(
+        |((session, lock), mode, flags, owner, value)| Input::Convert {
             session,
+            op: UNNUMBERED,
             lock,
             mode,
             flags,
             owner,
-            ref value,
-        } => Input::Convert {
-            session: SessionId(session),
-            op: id,
-            lock: LockId(lock),
-            mode,
-            flags,
-            owner: Owner(owner),
-            value: block(value),
+            value,
         },
-        Op::Unlock {
-            session,
-            lock,
-            flags,
-            ref value,
-        } => Input::Unlock {
-            session: SessionId(session),
-            op: id,
-            lock: LockId(lock),
-            flags,
-            value: block(value),
-        },
-        Op::Cancel { session, lock } => Input::Cancel {
-            session: SessionId(session),
-            op: id,
-            lock: LockId(lock),
-        },
+    )
+}
+
+/// One operation.
+pub(crate) fn op() -> impl Strategy<Value = Op> {
+    let op = UNNUMBERED;
+    prop_oneof![
+        90 => request().prop_map(Op::Input),
+        60 => convert().prop_map(Op::Input),
+        20 => (lock(), flags(OF_UNLOCK), value()).prop_map(move |((session, lock), flags, value)| {
+            Op::Input(Input::Unlock { session, op, lock, flags, value })
+        }),
+        16 => lock().prop_map(move |(session, lock)| Op::Input(Input::Cancel { session, op, lock })),
+        6 => (lock(), proptest::bool::weighted(0.2))
+            .prop_map(|((session, lock), stale)| Op::EndWait { session, lock, stale }),
+        4 => (session(), owner())
+            .prop_map(move |(session, owner)| Op::Input(Input::OwnerEnded { session, op, owner })),
+        1 => (session(), proptest::option::of(owner())).prop_map(move |(session, owner)| {
+            Op::Input(Input::PurgeOrphans { session, op, lockspace: LockspaceId(1), owner })
+        }),
+        1 => session().prop_map(|session| Op::Input(Input::SessionEnded { session })),
+        1 => (session(), lockspace()).prop_map(move |(session, lockspace)| {
+            Op::Input(Input::LeaveLockspace { session, op, lockspace })
+        }),
+        // What has ended or left comes back soon, or nothing would happen most of the time.
+        12 => session().prop_map(|session| Op::Input(Input::SessionStarted { session })),
+        16 => (session(), lockspace())
+            .prop_map(|(session, lockspace)| Op::Input(Input::OpenLockspace { session, lockspace })),
+    ]
+}
+
+/// The input for the table, and for the model.
+pub(crate) fn input(op: &Op, number: u64, table: &LockTable) -> (Input, Input) {
+    let mut input = match *op {
+        Op::Input(ref input) => input.clone(),
         Op::EndWait {
             session,
             lock,
             stale,
-        } => {
-            return end_wait((SessionId(session), LockId(lock)), stale, table);
-        }
-        ref other => of_sessions(other, id),
+        } => return end_wait((session, lock), stale, table),
     };
-    (input.clone(), input)
-}
-
-fn of_sessions(op: &Op, id: OpId) -> Input {
-    match *op {
-        Op::EndOwner { session, owner } => Input::OwnerEnded {
-            session: SessionId(session),
-            op: id,
-            owner: Owner(owner),
-        },
-        Op::Purge { session, owner } => Input::PurgeOrphans {
-            session: SessionId(session),
-            op: id,
-            lockspace: LockspaceId(1),
-            owner: owner.map(Owner),
-        },
-        Op::End { session } => Input::SessionEnded {
-            session: SessionId(session),
-        },
-        Op::Start { session } => Input::SessionStarted {
-            session: SessionId(session),
-        },
-        Op::Open { session, lockspace } => Input::OpenLockspace {
-            session: SessionId(session),
-            lockspace: LockspaceId(lockspace),
-        },
-        Op::Leave { session, lockspace } => Input::LeaveLockspace {
-            session: SessionId(session),
-            op: id,
-            lockspace: LockspaceId(lockspace),
-        },
-        Op::Configure { lockspace, options } => Input::ConfigureLockspace {
-            lockspace: LockspaceId(lockspace),
-            options,
-        },
-        _ => unreachable!("an operation on a lock"),
+    if let Input::Request { op, .. }
+    | Input::Convert { op, .. }
+    | Input::Unlock { op, .. }
+    | Input::Cancel { op, .. }
+    | Input::OwnerEnded { op, .. }
+    | Input::PurgeOrphans { op, .. }
+    | Input::LeaveLockspace { op, .. } = &mut input
+    {
+        *op = OpId(number);
     }
+    (input.clone(), input)
 }
 
 /// The end of a wait: with its serial for the table; the model is told whether it stands.

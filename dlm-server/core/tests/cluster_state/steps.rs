@@ -48,10 +48,38 @@ pub(crate) fn endpoint(server: ServerId) -> Endpoint {
     Endpoint::lossy(&format!("10.0.0.{}:7170", server.0))
 }
 
+const V1: Versions = Versions { min: 1, max: 1 };
+
+fn added(server: ServerId, role: Role) -> Command {
+    Command::ServerAdded {
+        server,
+        peer_endpoint: endpoint(server),
+        role,
+    }
+}
+
+fn started(server: ServerId, nonce: u128, versions: Versions) -> Command {
+    Command::ServerStarted(ServerStarted {
+        server,
+        nonce,
+        endpoint: endpoint(server),
+        peer_endpoint: endpoint(server),
+        versions,
+    })
+}
+
+fn join(nonce: u128, versions: Versions, attests: Option<Attest>) -> Command {
+    Command::Join(Join {
+        nonce,
+        name: Name::lossy("node"),
+        versions,
+        attests,
+    })
+}
+
 fn versions() -> impl Strategy<Value = Versions> {
-    let common = Just(Versions { min: 1, max: 1 });
     prop_oneof![
-        8 => common,
+        8 => Just(V1),
         1 => (0_u32..3, 0_u32..4).prop_map(|(min, max)| Versions { min, max }),
     ]
 }
@@ -59,21 +87,10 @@ fn versions() -> impl Strategy<Value = Versions> {
 fn of_servers() -> impl Strategy<Value = Command> {
     let role = select(&[Role::Learner, Role::Voter, Role::Voter, Role::Leaving][..]);
     prop_oneof![
-        3 => (server(), role).prop_map(|(server, role)| Command::ServerAdded {
-            server,
-            peer_endpoint: endpoint(server),
-            role,
-        }),
+        3 => (server(), role).prop_map(|(server, role)| added(server, role)),
         1 => server().prop_map(|server| Command::ServerRemoved { server }),
-        6 => (server(), 0_u128..4, versions()).prop_map(|(server, nonce, versions)| {
-            Command::ServerStarted(ServerStarted {
-                server,
-                nonce,
-                endpoint: endpoint(server),
-                peer_endpoint: endpoint(server),
-                versions,
-            })
-        }),
+        6 => (server(), 0_u128..4, versions())
+            .prop_map(|(server, nonce, versions)| started(server, nonce, versions)),
         1 => (0_u64..40).prop_map(|number| Command::ServerLost {
             incarnation: Incarnation(number),
         }),
@@ -94,28 +111,10 @@ fn options(kind: u8) -> ClusterOptions {
 pub(crate) fn setup() -> Vec<Step> {
     let mut steps = Vec::new();
     for server in (1..3).map(ServerId) {
-        let peer_endpoint = endpoint(server);
-        let role = Role::Voter;
-        steps.push(Command::ServerAdded {
-            server,
-            peer_endpoint,
-            role,
-        });
-        steps.push(Command::ServerStarted(ServerStarted {
-            server,
-            nonce: 100,
-            endpoint: endpoint(server),
-            peer_endpoint: endpoint(server),
-            versions: Versions { min: 1, max: 1 },
-        }));
+        steps.extend([added(server, Role::Voter), started(server, 100, V1)]);
     }
     for number in 1..5 {
-        steps.push(Command::Join(Join {
-            nonce: 100 + u128::from(number),
-            name: Name::lossy("node"),
-            versions: Versions { min: 1, max: 1 },
-            attests: None,
-        }));
+        steps.push(join(100 + u128::from(number), V1, None));
         let session = SessionId(number);
         steps.extend((0..3).map(|kind| Command::OpenLockspace {
             session,
@@ -132,12 +131,7 @@ pub(crate) fn setup() -> Vec<Step> {
 fn of_sessions() -> impl Strategy<Value = Command> {
     let opened = (0_u8..3, option::weighted(0.9, 0_u8..24));
     prop_oneof![
-        4 => (0_u128..8, versions()).prop_map(|(nonce, versions)| Command::Join(Join {
-            nonce,
-            name: Name::lossy("node"),
-            versions,
-            attests: None,
-        })),
+        4 => (0_u128..8, versions()).prop_map(|(nonce, versions)| join(nonce, versions, None)),
         6 => (session(), opened).prop_map(|(session, (number, kind))| Command::OpenLockspace {
             session,
             name: Name::lossy(&format!("lockspace {number}")),
@@ -200,15 +194,10 @@ fn on_slot(state: &ClusterState, slot: u8, to: ServerId, what: u8) -> Command {
     let epoch = state.slot(slot).epoch;
     match what {
         0 => Command::MoveSlot { slot, epoch, to },
-        1 => Command::RecoverSlot {
+        1 | 2 => Command::RecoverSlot {
             slot,
             epoch,
-            to: Some(to),
-        },
-        2 => Command::RecoverSlot {
-            slot,
-            epoch,
-            to: None,
+            to: (what == 1).then_some(to),
         },
         3 => Command::SlotEpochExhausted { slot, epoch },
         _ => Command::MoveSlot {
@@ -262,12 +251,7 @@ pub(crate) fn commands(step: &Step, state: &ClusterState) -> Vec<Command> {
                 session,
                 nonce: known.nonce,
             });
-            vec![Command::Join(Join {
-                nonce,
-                name: Name::lossy("node"),
-                versions: Versions { min: 1, max: 1 },
-                attests,
-            })]
+            vec![join(nonce, V1, attests)]
         }
     }
 }

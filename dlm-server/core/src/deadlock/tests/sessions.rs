@@ -1,11 +1,6 @@
 //! Sessions that do not report: their locks are all there is.
 
 use super::*;
-use crate::flags::RequestFlags;
-use crate::ids::OpId;
-use crate::limits::Limits;
-use crate::message::Input;
-use crate::table::LockTable;
 
 const EX: Mode = Mode::Ex;
 const PR: Mode = Mode::Pr;
@@ -49,19 +44,7 @@ fn who_is_dead_is_waited_for_and_waits_for_nobody() {
 
 #[test]
 fn the_tables_own_view_shows_it() {
-    let mut table = LockTable::new(Limits::DEFAULT, 1);
-    let mut out = Vec::new();
-    for session in [SessionId(1), SessionId(2)] {
-        table.step(Tick(0), Input::SessionStarted { session }, &mut out);
-        table.step(
-            Tick(0),
-            Input::OpenLockspace {
-                session,
-                lockspace: LOCKSPACE,
-            },
-            &mut out,
-        );
-    }
+    let mut table = table_of(2);
     for (number, (session, on)) in (1..).zip([(1, "a"), (2, "b"), (1, "b"), (2, "a")]) {
         let request = Input::Request {
             session: SessionId(session),
@@ -73,18 +56,12 @@ fn the_tables_own_view_shows_it() {
             flags: RequestFlags::empty(),
             owner: Owner(9),
         };
-        table.step(Tick(number), request, &mut out);
+        table.step(Tick(number), request, &mut Vec::new());
     }
     let graph = build_at(Tick(10), &table.view(Some(LOCKSPACE)), &[]);
     assert_eq!(cycles(&graph), [["1.9>2.9 b Holds", "2.9>1.9 a Holds"]]);
-    assert_eq!(
-        graph
-            .edges
-            .iter()
-            .map(|edge| edge.waited_us)
-            .collect::<Vec<_>>(),
-        [7, 6]
-    );
+    let waited: Vec<_> = graph.edges.iter().map(|edge| edge.waited_us).collect();
+    assert_eq!(waited, [7, 6]);
     assert_eq!(
         build(&table.view(Some(LockspaceId(2))), &[]),
         Graph::default()

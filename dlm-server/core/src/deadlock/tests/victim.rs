@@ -2,31 +2,18 @@
 
 use super::*;
 use crate::deadlock::{Victim, victim};
-use crate::flags::RequestFlags;
-use crate::ids::OpId;
-use crate::{Input, Limits, LockTable, Output, Status};
+use crate::{Output, Status};
 
 /// A table in which sessions 1, 2, … each hold the resource of their own number, and wait for the next
 /// one's, asked for with these flags, session 1 first.
 fn ring(flags: &[RequestFlags]) -> LockTable {
-    let mut table = LockTable::new(Limits::DEFAULT, 1);
-    let sessions = || 1..=flags.len() as u64;
-    for number in sessions() {
-        let session = SessionId(number);
-        table.step(Tick(0), Input::SessionStarted { session }, &mut Vec::new());
-        let lockspace = LOCKSPACE;
-        let open = Input::OpenLockspace { session, lockspace };
-        table.step(Tick(0), open, &mut Vec::new());
-        request(
-            &mut table,
-            Tick(number),
-            number,
-            number,
-            RequestFlags::empty(),
-        );
+    let count = flags.len() as u64;
+    let (mut table, none) = (table_of(count), RequestFlags::empty());
+    for number in 1..=count {
+        request(&mut table, Tick(number), number, number, none);
     }
-    for (number, &flags) in sessions().zip(flags) {
-        let next = number % (sessions().count() as u64) + 1;
+    for (number, &flags) in (1..).zip(flags) {
+        let next = number % count + 1;
         request(&mut table, Tick(100 + number), number, next, flags);
     }
     table
@@ -47,6 +34,14 @@ fn request(table: &mut LockTable, now: Tick, session: u64, on: u64, flags: Reque
     table.step(now, request, &mut Vec::new());
 }
 
+fn end_wait(victim: Victim) -> Input {
+    Input::EndWait {
+        session: victim.session,
+        lock: victim.lock,
+        serial: victim.serial,
+    }
+}
+
 /// The victims of all cycles that the table shows.
 fn victims(table: &LockTable) -> Vec<Option<Victim>> {
     let view = table.view(None);
@@ -62,18 +57,8 @@ fn the_youngest_waiter_gives_way_and_the_others_go_on() {
         panic!("{:?}", victims(&table));
     };
     assert_eq!((victim.session, victim.lock), (SessionId(3), LockId(1)));
-    let Victim {
-        session,
-        lock,
-        serial,
-    } = victim;
-    let end = Input::EndWait {
-        session,
-        lock,
-        serial,
-    };
     let mut out = Vec::new();
-    table.step(Tick(200), end.clone(), &mut out);
+    table.step(Tick(200), end_wait(victim), &mut out);
     let [Output::Done { status, mode, .. }] = out[..] else {
         panic!("{out:?}");
     };
@@ -81,7 +66,7 @@ fn the_youngest_waiter_gives_way_and_the_others_go_on() {
     assert_eq!(victims(&table), []);
 
     out.clear();
-    table.step(Tick(201), end, &mut out);
+    table.step(Tick(201), end_wait(victim), &mut out);
     assert_eq!(out, [], "that wait is over");
 }
 
@@ -91,22 +76,12 @@ fn a_stale_victim_does_not_end_a_later_wait() {
     let [Some(old)] = victims(&table)[..] else {
         panic!("{:?}", victims(&table));
     };
-    let Victim {
-        session,
-        lock,
-        serial,
-    } = old;
-    let op = OpId(500);
+    let (session, op, lock) = (old.session, OpId(500), old.lock);
     let cancel = Input::Cancel { session, op, lock };
     table.step(Tick(200), cancel, &mut Vec::new());
     request(&mut table, Tick(201), 2, 1, RequestFlags::empty());
-    let end = Input::EndWait {
-        session,
-        lock,
-        serial,
-    };
     let mut out = Vec::new();
-    table.step(Tick(202), end, &mut out);
+    table.step(Tick(202), end_wait(old), &mut out);
     assert_eq!(out, []);
     assert_eq!(victims(&table).len(), 1, "it still is a deadlock");
 }
@@ -123,33 +98,13 @@ fn a_nodlckwt_waiter_is_never_the_victim() {
 
 #[test]
 fn tasks_that_wait_for_each_other_on_their_own_node_are_its_own_matter() {
-    let reports = |name: &str| GlockReport {
-        lockspace: LOCKSPACE,
-        name: super::name(name),
-        holders: Vec::new(),
-    };
-    let holder = |serial, owner, granted| HolderReport {
-        serial,
-        owner: Owner(owner),
-        mode: Mode::Ex,
-        granted,
-        role: Role::Operation,
-        pins: 0,
-        age_us: 1,
-    };
-    let mut report = NodeReport {
-        session: SessionId(1),
-        tasks: Vec::new(),
-        glocks: ["a", "b"].map(reports).into(),
-    };
-    report.glocks[0].holders = vec![holder(1, 1, true), holder(2, 2, false)];
-    report.glocks[1].holders = vec![holder(3, 2, true), holder(4, 1, false)];
-    let resources = ["a", "b"].map(|text| ResourceView {
-        lockspace: LOCKSPACE,
-        name: name(text),
-        locks: vec![held(1, 0, Mode::Ex)],
-    });
-    let graph = build(&resources, &[report]);
+    let holder = |serial, owner, granted| holder(serial, owner, Mode::Ex, granted);
+    let glocks = vec![
+        glock("a", vec![holder(1, 1, true), holder(2, 2, false)]),
+        glock("b", vec![holder(3, 2, true), holder(4, 1, false)]),
+    ];
+    let resources = ["a", "b"].map(|text| resource(text, vec![held(1, 0, Mode::Ex)]));
+    let graph = build(&resources, &[node(1, glocks)]);
     assert_eq!(graph.cycles.len(), 1);
     assert_eq!(victim(&resources, &graph, &graph.cycles[0]), None);
 }
