@@ -94,57 +94,17 @@ impl Ages {
 
 #[cfg(test)]
 mod tests {
-    use dlm_core::LogIndex;
-    use dlm_core::cluster::{Command, Join, Name, Versions};
-
     use super::*;
+    use crate::machine::tests;
 
     const TIMING: Timing = Timing::DEFAULT;
     const LEASE_US: u64 = TIMING.session_lease_us;
 
     /// Makes a state with one session, and declares it dead if `dead` is set.
     fn state(dead: Option<Death>) -> (ClusterState, SessionId) {
-        let mut state = ClusterState::new();
-        let versions = Versions { min: 1, max: 1 };
-        let endpoint = dlm_core::cluster::Endpoint::new("here").expect("an address");
-        let server = dlm_core::ServerId(1);
-        let begin = [
-            Command::ServerAdded {
-                server,
-                peer_endpoint: endpoint.clone(),
-                role: dlm_core::cluster::Role::Voter,
-            },
-            Command::ServerStarted(dlm_core::cluster::ServerStarted {
-                server,
-                nonce: 1,
-                endpoint: endpoint.clone(),
-                peer_endpoint: endpoint,
-                versions,
-            }),
-            Command::Join(Join {
-                nonce: 2,
-                name: Name::new("node1").expect("a name"),
-                versions,
-                attests: None,
-            }),
-        ];
-        for (at, command) in (1..).zip(begin) {
-            state.apply(LogIndex(at), command, &mut Vec::new());
-        }
-        let session = *state.sessions().keys().next().expect("it joined");
+        let (mut state, session) = (tests::state(), SessionId(1));
         if let Some(why) = dead {
-            let name = Name::new("locks").expect("a name");
-            let open = Command::OpenLockspace {
-                session,
-                name,
-                options: None,
-            };
-            state.apply(LogIndex(4), open, &mut Vec::new());
-            state.apply(
-                LogIndex(5),
-                Command::Expire { session, why },
-                &mut Vec::new(),
-            );
+            tests::expire(&mut state, session, why);
         }
         (state, session)
     }

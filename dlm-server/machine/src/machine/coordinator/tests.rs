@@ -1,45 +1,17 @@
 //! The leader's duties, with a scripted clock.
 
-use dlm_core::LogIndex;
-use dlm_core::cluster::{Endpoint, Join, Name, Role, ServerStarted, Versions};
-
 use super::*;
+use crate::machine::tests::{expire, join, state};
 
 const TIMING: Timing = Timing::DEFAULT;
 const GAP_US_MAX: u64 = (SLEEP_TICKS_MAX + 1) * TIMING.tick_us;
 const SESSION: SessionId = SessionId(1);
 const PROCESS: Incarnation = Incarnation(2);
 
-fn state() -> ClusterState {
-    let server = dlm_core::ServerId(1);
-    let endpoint = Endpoint::new("here").expect("an address");
-    let versions = Versions { min: 1, max: 1 };
-    let commands = [
-        Command::ServerAdded {
-            server,
-            peer_endpoint: endpoint.clone(),
-            role: Role::Voter,
-        },
-        Command::ServerStarted(ServerStarted {
-            server,
-            nonce: 1,
-            endpoint: endpoint.clone(),
-            peer_endpoint: endpoint,
-            versions,
-        }),
-        Command::Join(Join {
-            nonce: 2,
-            name: Name::new("client").expect("a name"),
-            versions,
-            attests: None,
-        }),
-    ];
-    let mut state = ClusterState::new();
-    for (at, command) in (1..).zip(commands) {
-        state.apply(LogIndex(at), command, &mut Vec::new());
-    }
-    state
-}
+const SERVER_RENEWAL: Renewal<()> = Renewal::Server {
+    incarnation: PROCESS,
+    reply: (),
+};
 
 /// Ticks until `until`, and returns the resulting duties.
 fn run(coordinator: &mut Coordinator<()>, from: u64, until: u64) -> Vec<Duty<()>> {
@@ -62,21 +34,21 @@ fn is_expire(duty: &Duty<()>) -> bool {
     matches!(duty, Duty::Propose(Command::Expire { session, .. }) if *session == SESSION)
 }
 
+fn is_lost(duty: &Duty<()>) -> bool {
+    matches!(duty, Duty::Propose(Command::ServerLost { .. }))
+}
+
 #[test]
 fn a_renewal_is_acknowledged_by_the_round_that_began_after_it() {
     let mut coordinator = Coordinator::new(TIMING, false);
-    let renewal = Renewal::Server {
-        incarnation: PROCESS,
-        reply: (),
-    };
     assert_eq!(run(&mut coordinator, 0, 0), []);
-    coordinator.renew(Tick(1), renewal);
+    coordinator.renew(Tick(1), SERVER_RENEWAL);
     let round = Context(10_000);
     assert_eq!(run(&mut coordinator, 10_000, 10_000), [Duty::Round(round)]);
-    coordinator.renew(Tick(10_500), renewal);
+    coordinator.renew(Tick(10_500), SERVER_RENEWAL);
     let mut duties = Vec::new();
     coordinator.round_over(Tick(11_000), round, &state(), &mut duties);
-    assert_eq!(duties, [Duty::Acknowledge(renewal)]);
+    assert_eq!(duties, [Duty::Acknowledge(SERVER_RENEWAL)]);
     // The second one came after that round began, and waits for the next one.
     assert_eq!(coordinator.waiting(), 1);
     coordinator.round_over(Tick(12_000), round, &state(), &mut duties);
@@ -85,13 +57,9 @@ fn a_renewal_is_acknowledged_by_the_round_that_began_after_it() {
 
 #[test]
 fn a_round_waits_for_a_heartbeat_unless_a_server_asks_for_the_first_time_or_again() {
-    let server = Renewal::Server {
-        incarnation: PROCESS,
-        reply: (),
-    };
     let mut coordinator = Coordinator::new(TIMING, false);
     run(&mut coordinator, 0, 0);
-    coordinator.renew(Tick(1), server);
+    coordinator.renew(Tick(1), SERVER_RENEWAL);
     let mut last = 10_000;
     assert_eq!(run(&mut coordinator, last, last).len(), 1);
     type Cause = fn(&mut Coordinator<()>, Tick, Renewal<()>);
@@ -101,10 +69,10 @@ fn a_round_waits_for_a_heartbeat_unless_a_server_asks_for_the_first_time_or_agai
         (|_, _, _| {}, TIMING.server_renewal_us),
     ];
     for (cause, after_us) in causes {
-        coordinator.renew(Tick(last + 1), server);
+        coordinator.renew(Tick(last + 1), SERVER_RENEWAL);
         coordinator.renew(Tick(last + 1), renewal());
         assert_eq!(run(&mut coordinator, last + 10_000, last + 30_000), []);
-        cause(&mut coordinator, Tick(last + 30_001), server);
+        cause(&mut coordinator, Tick(last + 30_001), SERVER_RENEWAL);
         let duties = run(&mut coordinator, last + 40_000, last + after_us);
         last += after_us;
         assert_eq!(duties, [Duty::Round(Context(last))]);
@@ -145,11 +113,6 @@ fn a_leaders_pause_does_not_count_against_leases() {
 #[test]
 fn the_previous_leader_gets_the_rest_of_its_lease_unless_it_asks_for_more() {
     let (lease_us, grace_us) = (TIMING.server_lease_us, TIMING.heartbeat_us);
-    let renewal = Renewal::Server {
-        incarnation: PROCESS,
-        reply: (),
-    };
-    let lost = |duty: &Duty<()>| matches!(duty, Duty::Propose(Command::ServerLost { .. }));
     for (quiet_us, asks, left_us) in [
         (0, false, lease_us),
         (250_000, false, lease_us - 250_000),
@@ -159,13 +122,13 @@ fn the_previous_leader_gets_the_rest_of_its_lease_unless_it_asks_for_more() {
         let mut coordinator = Coordinator::new(TIMING, false);
         coordinator.suspect(PROCESS, quiet_us);
         if asks {
-            coordinator.renew(Tick(0), renewal);
+            coordinator.renew(Tick(0), SERVER_RENEWAL);
         }
-        assert!(!run(&mut coordinator, 0, left_us).iter().any(lost));
+        assert!(!run(&mut coordinator, 0, left_us).iter().any(is_lost));
         let next = left_us + TIMING.tick_us;
-        assert!(run(&mut coordinator, next, next).iter().any(lost));
-        coordinator.renew(Tick(next), renewal);
-        assert!(coordinator.ran_out(Tick(next), &renewal));
+        assert!(run(&mut coordinator, next, next).iter().any(is_lost));
+        coordinator.renew(Tick(next), SERVER_RENEWAL);
+        assert!(coordinator.ran_out(Tick(next), &SERVER_RENEWAL));
     }
 }
 
@@ -173,16 +136,8 @@ fn the_previous_leader_gets_the_rest_of_its_lease_unless_it_asks_for_more() {
 #[test]
 fn a_fence_command_that_succeeded_is_not_run_again() {
     let mut state = state();
-    let mut apply = |at, command| state.apply(LogIndex(at), command, &mut Vec::new());
-    let name = Name::new("locks").expect("a name");
-    let (session, options, why) = (SESSION, None, Death::Evicted);
-    let open = Command::OpenLockspace {
-        session,
-        name,
-        options,
-    };
-    apply(4, open);
-    apply(5, Command::Expire { session, why });
+    let session = SESSION;
+    expire(&mut state, session, Death::Evicted);
     let mut coordinator: Coordinator<()> = Coordinator::new(TIMING, true);
     let mut duties = Vec::new();
     coordinator.tick(Tick(0), Context(0), &state, &mut duties);
@@ -206,25 +161,8 @@ fn a_fence_command_that_succeeded_is_not_run_again() {
 fn few_fence_commands_run_at_once_and_those_that_fail_hold_up_no_other() {
     let mut state = state();
     for number in 2..=1000 {
-        let (session, name) = (SessionId(number), Name::lossy("many"));
-        let join = Join {
-            nonce: u128::from(number) + 1,
-            name: name.clone(),
-            versions: Versions { min: 1, max: 1 },
-            attests: None,
-        };
-        let (options, why) = (None, Death::Evicted);
-        for command in [
-            Command::Join(join),
-            Command::OpenLockspace {
-                session,
-                name,
-                options,
-            },
-            Command::Expire { session, why },
-        ] {
-            state.apply(LogIndex(state.applied().0 + 1), command, &mut Vec::new());
-        }
+        join(&mut state, u128::from(number) + 1);
+        expire(&mut state, SessionId(number), Death::Evicted);
     }
     let mut coordinator: Coordinator<()> = Coordinator::new(TIMING, true);
     let mut tried = BTreeSet::new();
@@ -253,15 +191,8 @@ fn a_leader_that_hardly_runs_does_not_give_itself_up() {
         let mut duties = Vec::new();
         coordinator.tick(now, Context(look), &state(), &mut duties);
         coordinator.round_over(now, Context(look), &state(), &mut duties);
-        let lost = |duty: &Duty<()>| matches!(duty, Duty::Propose(Command::ServerLost { .. }));
-        assert!(!duties.iter().any(lost), "look {look}");
-        coordinator.renew(
-            now,
-            Renewal::Server {
-                incarnation: PROCESS,
-                reply: (),
-            },
-        );
+        assert!(!duties.iter().any(is_lost), "look {look}");
+        coordinator.renew(now, SERVER_RENEWAL);
     }
 }
 

@@ -111,12 +111,32 @@ impl Client {
         self.wanted.push((CallId(0), call, Tick(0)));
     }
 
+    /// Queues the call that opens a lockspace.
+    pub(super) fn open(&mut self, name: Name, options: Option<ClusterOptions>) {
+        self.ask(Call::OpenLockspace {
+            session: self.session().expect("it joined"),
+            nonce: self.nonce,
+            name,
+            options,
+        });
+    }
+
     fn op(&mut self) -> OpId {
         self.ops += 1;
         OpId(self.ops)
     }
 
     pub(super) fn lock(&mut self, lock: u64, text: &str, mode: Mode) -> OpId {
+        self.lock_with(lock, text, mode, RequestFlags::empty())
+    }
+
+    pub(super) fn lock_with(
+        &mut self,
+        lock: u64,
+        text: &str,
+        mode: Mode,
+        flags: RequestFlags,
+    ) -> OpId {
         let lock = LockId(lock);
         let op = self.op();
         let kind = OperationKind::Request {
@@ -124,7 +144,7 @@ impl Client {
             lock,
             name: name(text),
             mode,
-            flags: RequestFlags::empty(),
+            flags,
             owner: Owner(0),
         };
         let lock_of = Lock {
@@ -149,12 +169,7 @@ impl Client {
     }
 
     pub(super) fn try_lock(&mut self, lock: u64, text: &str, mode: Mode) -> OpId {
-        let op = self.lock(lock, text, mode);
-        let known = self.locks.get_mut(&LockId(lock)).expect("a lock");
-        if let Some((_, OperationKind::Request { flags, .. })) = &mut known.pending {
-            *flags = RequestFlags::NOQUEUE;
-        }
-        op
+        self.lock_with(lock, text, mode, RequestFlags::NOQUEUE)
     }
 
     pub(super) fn convert(&mut self, lock: u64, mode: Mode) -> OpId {
@@ -184,14 +199,17 @@ impl Client {
         self.begin(lock, kind)
     }
 
-    /// Sends a bulk operation to every server that has slots.
-    pub(super) fn everywhere(&mut self, kind: BulkOperation, world: &mut World) -> Vec<OpId> {
+    /// Sends every server that has slots an operation, which `message` builds from its number on the stream and its id.
+    fn send_to_all(
+        &mut self,
+        message: impl Fn(u64, OpId) -> ToServer,
+        world: &mut World,
+    ) -> Vec<OpId> {
         let servers: Vec<usize> = self.links.keys().copied().collect();
         let mut ops = Vec::new();
         for server in servers {
             let op = self.op();
-            let message = |number| ToServer::Everywhere { number, op, kind };
-            self.send(server, message, world);
+            self.send(server, |number| message(number, op), world);
             ops.push(op);
         }
         ops
@@ -199,20 +217,13 @@ impl Client {
 
     /// Sends an unreadable operation on an unknown lock over every stream.
     pub(super) fn unreadable(&mut self, why: Refusal, world: &mut World) -> Vec<OpId> {
-        let servers: Vec<usize> = self.links.keys().copied().collect();
-        let mut ops = Vec::new();
-        for server in servers {
-            let op = self.op();
-            let message = |number| ToServer::Unreadable {
-                number,
-                op,
-                lock: UNREADABLE,
-                why,
-            };
-            self.send(server, message, world);
-            ops.push(op);
-        }
-        ops
+        let message = |number, op| ToServer::Unreadable {
+            number,
+            op,
+            lock: UNREADABLE,
+            why,
+        };
+        self.send_to_all(message, world)
     }
 
     pub(super) fn answer(&self, op: OpId) -> Option<&Done> {
@@ -257,8 +268,8 @@ impl Client {
             }
             self.calls += 1;
             let id = CallId(((self.number as u64 + 1) << 32) | self.calls);
-            world.call(self.number, id, self.target, call.clone());
             let call = call.clone();
+            world.call(self.number, id, self.target, call.clone());
             self.wanted[at] = (id, call, world.now.plus(CALL_US));
         }
     }
@@ -601,19 +612,36 @@ impl World {
     pub(super) fn open_space(&mut self, clients: usize, options: ClusterOptions) {
         for _ in 0..clients {
             let client = self.client();
-            let session = self.clients[client].session().expect("it joined");
             let space = Name::new("space").expect("a name");
-            let nonce = self.clients[client].nonce;
-            self.clients[client].ask(Call::OpenLockspace {
-                session,
-                nonce,
-                name: space.clone(),
-                options: Some(options),
-            });
+            self.clients[client].open(space.clone(), Some(options));
             self.until("the lockspace opens", |world| {
                 world.clients[client].spaces.get(&space) == Some(&SPACE)
             });
         }
+    }
+
+    /// Requests a lock, and runs until it is granted.
+    pub(super) fn hold(&mut self, client: usize, lock: u64, text: &str, mode: Mode) -> OpId {
+        let op = self.clients[client].lock(lock, text, mode);
+        self.until_status(client, op, Status::Granted);
+        op
+    }
+
+    /// Unlocks, and runs until that is confirmed.
+    pub(super) fn release(&mut self, client: usize, lock: u64) {
+        let op = self.clients[client].unlock(lock);
+        self.until_status(client, op, Status::Unlocked);
+    }
+
+    /// Ends a task of the first client, and runs until all servers have answered. Returns the number of answers.
+    pub(super) fn end_owner(&mut self, owner: Owner) -> usize {
+        let kind = BulkOperation::OwnerEnded { owner };
+        let message = |number, op| ToServer::Everywhere { number, op, kind };
+        let ops = self.with_client(0, |client, world| client.send_to_all(message, world));
+        self.until("all servers have answered", |world| {
+            world.clients[0].purged.len() == ops.len()
+        });
+        ops.len()
     }
 
     pub(super) fn until_status(&mut self, client: usize, op: OpId, status: Status) {

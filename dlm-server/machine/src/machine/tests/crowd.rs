@@ -3,7 +3,7 @@
 use dlm_core::call::{Call, CallAnswer, CallId};
 use dlm_core::cluster::limits::SESSIONS_MAX;
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Name, Timing, Versions};
-use dlm_core::{LogIndex, Mode, SessionId, Status};
+use dlm_core::{LogIndex, Mode, SessionId};
 
 use super::super::{Input, Notice};
 use super::world::World;
@@ -82,8 +82,7 @@ fn a_join_costs_no_other_session_a_map_and_no_master_a_record() {
     assert_eq!(ask(&mut world, [join(1 << 20)].into_iter()), [full]);
     let joined = world.machine(0).state().sessions()[&SessionId(2)].joined;
     assert_eq!(map_index(&mut world), joined);
-    let op = world.clients[0].lock(1, "one", Mode::Ex);
-    world.until_status(0, op, Status::Granted);
+    world.hold(0, 1, "one", Mode::Ex);
     let applied = world.machine(0).state().applied();
     world.kill(world.follower());
     world.run(1_000_000);
@@ -118,6 +117,5 @@ fn thousands_that_die_with_the_leader_are_purged_a_few_in_each_tick() {
             .iter()
             .any(|(_, one)| matches!(one, Notice::Lost { .. }))
     );
-    let op = world.clients[0].lock(1, "one", Mode::Ex);
-    world.until_status(0, op, Status::Granted);
+    world.hold(0, 1, "one", Mode::Ex);
 }

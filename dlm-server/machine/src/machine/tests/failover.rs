@@ -15,8 +15,7 @@ pub(super) fn queue_up(world: &mut World) -> Vec<[OpId; 3]> {
     let mut ops = Vec::new();
     for lock in 0..LOCKS {
         let text = format!("r{lock}");
-        let held = world.clients[0].lock(lock, &text, Mode::Ex);
-        world.until_status(0, held, Status::Granted);
+        let held = world.hold(0, lock, &text, Mode::Ex);
         let mut waits = [held; 3];
         for client in [1, 2] {
             waits[client] = world.clients[client].lock(lock, &text, Mode::Ex);
@@ -37,14 +36,12 @@ pub(super) fn pass_on(world: &mut World, ops: &[[OpId; 3]]) {
         let tokens =
             |world: &World, client: usize| world.clients[client].locks[&LockId(lock)].token;
         let first_token = tokens(world, 0);
-        let gone = world.clients[0].unlock(lock);
-        world.until_status(0, gone, Status::Unlocked);
+        world.release(0, lock);
         world.until_status(1, *second, Status::Granted);
         world.run(20_000);
         assert_eq!(world.clients[2].status(*third), None, "it was behind");
         assert!(tokens(world, 1) > first_token);
-        let gone = world.clients[1].unlock(lock);
-        world.until_status(1, gone, Status::Unlocked);
+        world.release(1, lock);
         world.until_status(2, *third, Status::Granted);
         assert!(tokens(world, 2) > first_token);
     }
@@ -63,15 +60,13 @@ fn slots_of_a_killed_master_are_recovered_elsewhere_and_waiters_keep_their_order
                 .filter(|slot| world.master_of(*slot) == victim)
                 .collect();
             assert!(!its.is_empty());
-            let another = "another";
             let killed = world.now;
             world.kill(victim);
             world.settle();
             println!("served again {} us after the kill", world.now.since(killed));
             assert!(world.now.since(killed) < 3_000_000);
             assert!(its.iter().all(|slot| world.master_of(*slot) != victim));
-            let op = world.clients[0].lock(1000, another, Mode::Pr);
-            world.until_status(0, op, Status::Granted);
+            world.hold(0, 1000, "another", Mode::Pr);
             pass_on(&mut world, &ops);
             // The server comes back, and gets its share again.
             world.start(victim);

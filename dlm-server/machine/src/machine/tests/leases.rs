@@ -23,13 +23,10 @@ fn a_server_that_is_cut_off_serves_nothing_after_its_lease() {
         let mut world = World::with_clients(seed, 1, ClusterOptions::default());
         let cut = world.follower();
         let text = name_at(&world, cut);
-        let held = world.clients[0].lock(1, &text, Mode::Pr);
-        world.until_status(0, held, Status::Granted);
+        world.hold(0, 1, &text, Mode::Pr);
         let before = world.now;
         world.cut(cut);
-        world.until("its lease runs out", |world| {
-            !world.machine(cut).holds_lease(world.now)
-        });
+        world.until_lease_ends(cut);
         let timing = Timing::DEFAULT;
         assert!(world.now.since(before) <= timing.server_lease_us);
         let leader = world.leader().expect("a leader");
@@ -55,8 +52,7 @@ fn a_server_that_is_cut_off_serves_nothing_after_its_lease() {
             *server == cut && matches!(notice, Notice::Lost { .. })
         };
         assert!(world.notices.iter().any(lost), "it begins again");
-        let gone = world.clients[0].unlock(1);
-        world.until_status(0, gone, Status::Unlocked);
+        world.release(0, 1);
     });
 }
 
@@ -74,9 +70,7 @@ fn a_deposed_leader_renews_nothing() {
         let nonce = world.clients[0].nonce;
         let (call, asked) = (CallId(7), Call::KeepAlive { session, nonce });
         world.input(deposed, Input::Call { call, asked });
-        world.until("its lease runs out", |world| {
-            !world.machine(deposed).holds_lease(world.now)
-        });
+        world.until_lease_ends(deposed);
         assert!(world.now.since(before) <= Timing::DEFAULT.server_lease_us);
         world.until("another one leads and has given its slots away", |world| {
             world.leader().is_some_and(|leader| {
@@ -99,19 +93,12 @@ fn a_server_that_missed_so_much_that_it_gets_a_snapshot_begins_again() {
     seeds(|seed| {
         let mut world = World::with_clients(seed, 1, ClusterOptions::default());
         let text = name_at(&world, world.follower());
-        let held = world.clients[0].lock(1, &text, Mode::Ex);
-        world.until_status(0, held, Status::Granted);
+        world.hold(0, 1, &text, Mode::Ex);
         let cut = world.follower();
         world.cut(cut);
-        let session = world.clients[0].session().expect("it joined");
-        let nonce = world.clients[0].nonce;
         for number in 0..60 {
-            world.clients[0].ask(Call::OpenLockspace {
-                session,
-                nonce,
-                name: Name::new(format!("other{number}")).expect("a name"),
-                options: None,
-            });
+            let name = Name::new(format!("other{number}")).expect("a name");
+            world.clients[0].open(name, None);
         }
         world.until("all are open", |world| world.clients[0].spaces.len() == 61);
         world.until("it is lost", |world| {
@@ -134,8 +121,7 @@ fn a_server_that_missed_so_much_that_it_gets_a_snapshot_begins_again() {
             restored.is_some() && restored < lost && lost < again,
             "{its:?}"
         );
-        let gone = world.clients[0].unlock(1);
-        world.until_status(0, gone, Status::Unlocked);
+        world.release(0, 1);
     });
 }
 

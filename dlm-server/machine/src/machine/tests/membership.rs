@@ -47,7 +47,7 @@ const GONE: (Option<Role>, Option<bool>) = (None, None);
 
 impl World {
     /// Returns the leader's machine, if there is a leader.
-    fn led(&self) -> Option<&ServerMachine> {
+    pub(super) fn led(&self) -> Option<&ServerMachine> {
         self.leader().map(|leader| self.machine(leader))
     }
 
@@ -421,8 +421,7 @@ fn replies_missed_before_a_move_are_resent_after_it() {
         let mut waits = Vec::new();
         for lock in 0..LOCKS {
             let text = format!("m{lock}");
-            let held = world.clients[0].lock(lock, &text, Mode::Ex);
-            world.until_status(0, held, Status::Granted);
+            world.hold(0, lock, &text, Mode::Ex);
             waits.push(world.clients[1].lock(lock, &text, Mode::Pr));
             world.until("the holder is asked", |world| {
                 world.clients[0].blocked.len() as u64 == lock + 1
@@ -467,8 +466,7 @@ fn replies_missed_before_a_move_are_resent_after_it() {
         for lock in LOCKS / 2..LOCKS {
             let wait = waits[lock as usize];
             assert_eq!(world.clients[1].status(wait), None);
-            let op = world.clients[0].unlock(lock);
-            world.until_status(0, op, Status::Unlocked);
+            world.release(0, lock);
             world.until_status(1, wait, Status::Granted);
         }
         assert_eq!(world.clients[1].locks.len() as u64, LOCKS);

@@ -11,6 +11,60 @@ mod operator;
 mod sessions;
 mod world;
 
+use dlm_core::cluster::{
+    ClusterState, Command, Death, Endpoint, Join, Name, Role, ServerStarted, Versions,
+};
+use dlm_core::{LogIndex, ServerId, SessionId};
+
+const VERSIONS: Versions = Versions { min: 1, max: 1 };
+
+fn apply(state: &mut ClusterState, command: Command) {
+    state.apply(LogIndex(state.applied().0 + 1), command, &mut Vec::new());
+}
+
+/// Returns a state with one running server, whose incarnation is 2, and with session 1, whose nonce is 2.
+pub(super) fn state() -> ClusterState {
+    let (server, endpoint) = (ServerId(1), Endpoint::lossy("here"));
+    let added = Command::ServerAdded {
+        server,
+        peer_endpoint: endpoint.clone(),
+        role: Role::Voter,
+    };
+    let started = ServerStarted {
+        server,
+        nonce: 1,
+        endpoint: endpoint.clone(),
+        peer_endpoint: endpoint,
+        versions: VERSIONS,
+    };
+    let mut state = ClusterState::new();
+    apply(&mut state, added);
+    apply(&mut state, Command::ServerStarted(started));
+    join(&mut state, 2);
+    state
+}
+
+pub(super) fn join(state: &mut ClusterState, nonce: u128) {
+    let join = Join {
+        nonce,
+        name: Name::lossy("client"),
+        versions: VERSIONS,
+        attests: None,
+    };
+    apply(state, Command::Join(join));
+}
+
+/// Opens a lockspace for a session, so that it needs a fence, and declares it dead.
+pub(super) fn expire(state: &mut ClusterState, session: SessionId, why: Death) {
+    let open = Command::OpenLockspace {
+        session,
+        name: Name::lossy("locks"),
+        options: None,
+    };
+    apply(state, open);
+    apply(state, Command::Expire { session, why });
+}
+
 /// Runs a script for some seeds.
 fn seeds(script: impl Fn(u64)) {
     let one = std::env::var("GLOCKWORK_SEED").ok();

@@ -2,7 +2,6 @@
 
 use dlm_core::cluster::ClusterOptions;
 use dlm_core::deadlock::{self, LockView, Victim};
-use dlm_core::link::{BulkOperation, OperationKind};
 use dlm_core::{Epoch, LockId, LockspaceId, Mode, Owner, RequestFlags, SessionId, SlotId, Status};
 
 use super::super::{Input, OrderId, OrderRefusal, Ordered};
@@ -60,8 +59,7 @@ impl World {
 fn deadlock(seed: u64) -> (World, Victim, SlotId, dlm_core::OpId) {
     let mut world = World::with_clients(seed, 2, ClusterOptions::default());
     for (client, own) in [(0, "a"), (1, "b")] {
-        let op = world.clients[client].lock(1, own, Mode::Ex);
-        world.until_status(client, op, Status::Granted);
+        world.hold(client, 1, own, Mode::Ex);
     }
     let mut ops = Vec::new();
     for (client, other) in [(0, "b"), (1, "a")] {
@@ -109,8 +107,7 @@ fn a_wait_ends_at_the_master_of_its_slot_and_only_once() {
         let outcome = world.end_wait(server, (slot, epoch), victim);
         assert_eq!(outcome, Ordered::NoSuchWait);
         // The other client is granted once the victim unlocks.
-        let unlocked = world.clients[client].unlock(1);
-        world.until_status(client, unlocked, Status::Unlocked);
+        world.release(client, 1);
         world.until("the other one is granted", |world| {
             let lock = &world.clients[1 - client].locks[&LockId(2)];
             lock.held == Some(Mode::Ex)
@@ -124,9 +121,7 @@ fn a_server_without_a_lease_refuses_to_end_waits_or_purge() {
         let (mut world, victim, slot, op) = deadlock(seed);
         let (server, epoch) = (world.master_of(slot), world.epoch_of(slot));
         world.cut(server);
-        world.until("its lease runs out", |world| {
-            !world.machine(server).holds_lease(world.now)
-        });
+        world.until_lease_ends(server);
         let no_lease = Ordered::Refused(OrderRefusal::NoLease);
         assert_eq!(world.end_wait(server, (slot, epoch), victim), no_lease);
         let session = victim.session;
@@ -142,13 +137,8 @@ fn orphans_go_in_all_slots_and_waiters_are_granted() {
     seeds(|seed| {
         let mut world = World::with_clients(seed, 2, ClusterOptions::default());
         for lock in 0..LOCKS {
-            let op = world.clients[0].lock(lock, &format!("r{lock}"), Mode::Ex);
-            let known = world.clients[0].locks.get_mut(&LockId(lock));
-            if let Some((_, OperationKind::Request { flags, .. })) =
-                &mut known.expect("a lock").pending
-            {
-                *flags = RequestFlags::PERSISTENT;
-            }
+            let text = format!("r{lock}");
+            let op = world.clients[0].lock_with(lock, &text, Mode::Ex, RequestFlags::PERSISTENT);
             world.until_status(0, op, Status::Granted);
         }
         let session = world.clients[0].session().expect("it joined");
@@ -160,13 +150,7 @@ fn orphans_go_in_all_slots_and_waiters_are_granted() {
             );
         }
         let owner = Owner(0);
-        let mut ops = Vec::new();
-        world.with_client(0, |client, world| {
-            ops = client.everywhere(BulkOperation::OwnerEnded { owner }, world);
-        });
-        world.until("all servers have answered", |world| {
-            world.clients[0].purged.len() == ops.len()
-        });
+        let answers = world.end_owner(owner);
         let waits: Vec<_> = (0..LOCKS)
             .map(|lock| world.clients[1].lock(lock, &format!("r{lock}"), Mode::Pr))
             .collect();
@@ -198,7 +182,7 @@ fn orphans_go_in_all_slots_and_waiters_are_granted() {
             world.until_status(1, wait, Status::Granted);
         }
         // The session got no reply to the operator's purge, but knows which locks it lost.
-        assert_eq!(world.clients[0].purged.len(), ops.len());
+        assert_eq!(world.clients[0].purged.len(), answers);
         world.until("the session has heard of it", |world| {
             world.clients[0].lost_orphans.len() as u64 == LOCKS
         });

@@ -2,15 +2,14 @@
 
 use dlm_core::call::Call;
 use dlm_core::cluster::{ClusterOptions, CommandRefusal, Death, Name, NamedReplay, ReplayOrder};
-use dlm_core::link::{BulkOperation, StreamRefusal};
-use dlm_core::{Mode, Owner, Refusal, Status};
+use dlm_core::link::StreamRefusal;
+use dlm_core::{Mode, Owner, Refusal, SlotId, Status};
 
 use super::super::Notice;
 use super::client::{SPACE, name};
 use super::leases::name_at;
 use super::seeds;
 use super::world::World;
-use dlm_core::SlotId;
 
 /// A server that lags behind the log keeps serving while its lease holds.
 #[test]
@@ -24,15 +23,8 @@ fn a_lagging_server_does_not_refuse_a_newly_opened_lockspace() {
         let behind = world.follower();
         let text = name_at(&world, behind);
         world.cut(behind);
-        let session = world.clients[opens].session().expect("it joined");
-        let nonce = world.clients[opens].nonce;
         let space = Name::new("space").expect("a name");
-        world.clients[opens].ask(Call::OpenLockspace {
-            session,
-            nonce,
-            name: space.clone(),
-            options: None,
-        });
+        world.clients[opens].open(space.clone(), None);
         world.until("the lockspace opens", |world| {
             world.clients[opens].spaces.contains_key(&space)
         });
@@ -57,8 +49,7 @@ fn locks_are_served_by_the_masters_of_their_slots() {
         for lock in 0..24 {
             let text = format!("r{lock}");
             masters.insert(world.master_of(SlotId::of(SPACE, &name(&text))));
-            let op = world.clients[0].lock(lock, &text, Mode::Pr);
-            world.until_status(0, op, Status::Granted);
+            world.hold(0, lock, &text, Mode::Pr);
             let op = world.clients[1].lock(lock, &text, Mode::Ex);
             world.until("the holder is asked", |world| {
                 world.clients[0].blocked.len() as u64 == lock + 1
@@ -70,19 +61,11 @@ fn locks_are_served_by_the_masters_of_their_slots() {
             let up = world.clients[0].convert(lock, Mode::Pr);
             let tried = world.clients[0].try_lock(100 + lock, &text, Mode::Ex);
             world.until_status(0, tried, Status::TryFailed);
-            let gone = world.clients[1].unlock(lock);
-            world.until_status(1, gone, Status::Unlocked);
+            world.release(1, lock);
             world.until_status(0, up, Status::Granted);
         }
         assert_eq!(masters.len(), 3, "all three serve");
-        let owner = Owner(0);
-        let mut ops = Vec::new();
-        world.with_client(0, |client, world| {
-            ops = client.everywhere(BulkOperation::OwnerEnded { owner }, world);
-        });
-        world.until("all servers have answered", |world| {
-            world.clients[0].purged.len() == ops.len()
-        });
+        world.end_owner(Owner(0));
         let purged = world.clients[0].purged.iter();
         assert_eq!(purged.map(|(_, locks)| locks).sum::<u32>(), 24);
     });
@@ -93,15 +76,12 @@ fn locks_are_served_by_the_masters_of_their_slots() {
 fn what_could_not_be_read_is_refused_under_its_number_and_the_stream_goes_on() {
     seeds(|seed| {
         let mut world = World::with_clients(seed, 1, ClusterOptions::default());
-        let held = world.clients[0].lock(1, "a", Mode::Ex);
-        world.until_status(0, held, Status::Granted);
-        let mut ops = Vec::new();
-        world.with_client(0, |client, world| {
-            ops = client.unreadable(Refusal::NameLength, world);
-        });
+        world.hold(0, 1, "a", Mode::Ex);
+        let why = Refusal::NameLength;
+        let ops = world.with_client(0, |client, world| client.unreadable(why, world));
         assert!(!ops.is_empty());
         for op in ops {
-            world.until_status(0, op, Status::Refused(Refusal::NameLength));
+            world.until_status(0, op, Status::Refused(why));
         }
         let down = world.clients[0].convert(1, Mode::Nl);
         world.until_status(0, down, Status::Granted);
@@ -113,8 +93,7 @@ fn what_could_not_be_read_is_refused_under_its_number_and_the_stream_goes_on() {
 fn a_goodbye_leaves_nothing_behind() {
     seeds(|seed| {
         let mut world = World::with_clients(seed, 2, ClusterOptions::default());
-        let held = world.clients[0].lock(1, "a", Mode::Ex);
-        world.until_status(0, held, Status::Granted);
+        world.hold(0, 1, "a", Mode::Ex);
         let waits = world.clients[1].lock(1, "a", Mode::Ex);
         world.until("the holder is asked", |world| {
             !world.clients[0].blocked.is_empty()
@@ -125,13 +104,8 @@ fn a_goodbye_leaves_nothing_behind() {
         world.until_status(1, waits, Status::Granted);
         assert_eq!(world.clients[0].done, 1);
         let leader = world.leader().expect("a leader");
-        assert!(
-            !world
-                .machine(leader)
-                .state()
-                .sessions()
-                .contains_key(&session)
-        );
+        let sessions = world.machine(leader).state().sessions();
+        assert!(!sessions.contains_key(&session));
         world.clients[0].ask(Call::KeepAlive { session, nonce });
         world.until("it is told", |world| !world.clients[0].refusals.is_empty());
         let refusal = &world.clients[0].refusals[0];
@@ -152,8 +126,7 @@ fn a_session_that_expires_is_fenced_and_purged_and_its_waiters_are_granted() {
             }
             world.settle();
             world.open_space(2, options);
-            let held = world.clients[0].lock(1, "a", Mode::Ex);
-            world.until_status(0, held, Status::Granted);
+            world.hold(0, 1, "a", Mode::Ex);
             let waits = world.clients[1].lock(1, "a", Mode::Ex);
             world.until("the holder is asked", |world| {
                 !world.clients[0].blocked.is_empty()
@@ -188,8 +161,7 @@ fn a_fenced_lockspace_without_a_fence_command_waits_for_an_operator() {
             ..ClusterOptions::default()
         };
         let mut world = World::with_clients(seed, 2, options);
-        let held = world.clients[0].lock(1, "a", Mode::Ex);
-        world.until_status(0, held, Status::Granted);
+        world.hold(0, 1, "a", Mode::Ex);
         let waits = world.clients[1].lock(1, "a", Mode::Ex);
         let session = world.clients[0].session().expect("it joined");
         world.clients[0].silent = true;
@@ -211,17 +183,13 @@ fn the_replayer_is_notified_promptly_and_locks_wait_for_the_replay() {
             ..ClusterOptions::default()
         };
         let mut world = World::with_clients(seed, 3, options);
-        let held = world.clients[0].lock(1, "a", Mode::Ex);
-        world.until_status(0, held, Status::Granted);
+        world.hold(0, 1, "a", Mode::Ex);
         let waits = world.clients[2].lock(1, "a", Mode::Ex);
         let dead = world.clients[0].session().expect("it joined");
         world.clients[0].silent = true;
         world.until("the session is fenced", |world| {
-            let leader = world.leader();
-            leader.is_some_and(|leader| {
-                let state = world.machine(leader).state();
-                state.replays_wanted().next().is_some()
-            })
+            let led = world.led();
+            led.is_some_and(|led| led.state().replays_wanted().next().is_some())
         });
         let fenced = world.now;
         world.until("the survivor hears of it", |world| {
@@ -265,8 +233,7 @@ fn the_replayer_is_notified_promptly_and_locks_wait_for_the_replay() {
 fn a_session_whose_fence_fails_stays_dead() {
     seeds(|seed| {
         let mut world = World::with_failing_fence(seed, 2);
-        let held = world.clients[0].lock(1, "a", Mode::Ex);
-        world.until_status(0, held, Status::Granted);
+        world.hold(0, 1, "a", Mode::Ex);
         let waits = world.clients[1].lock(1, "a", Mode::Ex);
         let session = world.clients[0].session().expect("it joined");
         world.clients[0].silent = true;
@@ -294,12 +261,9 @@ fn a_session_whose_fence_fails_stays_dead() {
 #[test]
 fn only_the_reply_to_a_quiet_unlock_is_lazy() {
     seeds(|seed| {
-        let mut world = World::new(seed, &[0, 1, 2]);
-        world.settle();
-        world.open_space(2, ClusterOptions::default());
+        let mut world = World::with_clients(seed, 2, ClusterOptions::default());
         for (client, text) in [(0, "wanted"), (1, "other")] {
-            let held = world.clients[client].lock(1, text, Mode::Ex);
-            world.until_status(client, held, Status::Granted);
+            world.hold(client, 1, text, Mode::Ex);
         }
         let waits = world.clients[1].lock(2, "wanted", Mode::Ex);
         world.until("the holder gets a callback", |world| {
@@ -308,8 +272,7 @@ fn only_the_reply_to_a_quiet_unlock_is_lazy() {
         let quiet = world.clients[0].unlock_as(1, true);
         assert_eq!(quiet, waits, "only the session tells the replies apart");
         world.until_status(1, waits, Status::Granted);
-        let awaited = world.clients[1].unlock(2);
-        world.until_status(1, awaited, Status::Unlocked);
+        world.release(1, 2);
         assert_eq!(world.lazy, [quiet]);
     });
 }

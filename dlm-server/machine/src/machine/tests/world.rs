@@ -10,7 +10,7 @@ use dlm_core::{Limits, ServerId, SessionId, SlotId, Tick};
 
 use super::client::Client;
 use crate::machine::{
-    Input, MachineConfig, Notice, OrderId, Ordered, Output, PeerMessage, ServerMachine, StreamId,
+    Input, MachineConfig, Notice, OrderId, Ordered, Output, ServerMachine, StreamId,
 };
 use crate::members::{Member, Members, ServerIdentity};
 use crate::replica::{Config, Replica, Role};
@@ -47,29 +47,20 @@ enum Due {
         server: usize,
         life: u64,
     },
-    Peer {
-        from: usize,
+    /// A message or a call, for whichever process the server has by then.
+    Input {
         to: usize,
-        message: PeerMessage,
-    },
-    Call {
-        client: usize,
-        call: CallId,
-        to: usize,
-        asked: Call,
+        input: Input,
     },
     Answered {
         client: usize,
         call: CallId,
         answer: CallAnswer,
     },
-    Open {
-        stream: StreamId,
-        hello: Hello,
-    },
+    /// An input for the process that the stream was opened to.
     ToServer {
         stream: StreamId,
-        message: ToServer,
+        input: Input,
     },
     ToClient {
         stream: StreamId,
@@ -104,7 +95,8 @@ pub(super) struct World {
     /// The percentage of messages between servers that are lost.
     pub(super) loss: u64,
     wires: BTreeMap<StreamId, Wire>,
-    calls: BTreeMap<CallId, (usize, u64)>,
+    /// The client that made each call.
+    calls: BTreeMap<CallId, usize>,
     /// Clients that receive nothing over their streams.
     pub(super) deaf: BTreeSet<usize>,
     /// Whether a fence command is configured.
@@ -324,6 +316,12 @@ impl World {
         }
     }
 
+    pub(super) fn until_lease_ends(&mut self, server: usize) {
+        self.until("its lease runs out", |world| {
+            !world.machine(server).holds_lease(world.now)
+        });
+    }
+
     /// Runs until a leader knows all servers that run, and every slot is served, evenly.
     pub(super) fn settle(&mut self) {
         self.until("the cluster settles", |world| {
@@ -375,37 +373,16 @@ impl World {
                 let number = write.number;
                 self.input(server, Input::Persisted { number });
             }
-            Due::Peer { from, to, message } if self.servers[to].life.is_some() => {
-                let from = identity(from).server;
-                let message = Box::new(message);
-                self.input(to, Input::Peer { from, message });
-            }
-            Due::Call {
-                client,
-                call,
-                to,
-                asked,
-            } if self.servers[to].life.is_some() => {
-                self.calls.insert(call, (client, self.servers[to].lives));
-                self.input(to, Input::Call { call, asked });
-            }
+            Due::Input { to, input } if self.servers[to].life.is_some() => self.input(to, input),
             Due::Answered {
                 client,
                 call,
                 answer,
             } => self.with_client(client, |one, world| one.answered(call, answer, world)),
-            Due::Open { stream, hello } => {
-                let wire = &self.wires[&stream];
-                let (server, life) = (wire.server, wire.life);
+            Due::ToServer { stream, input } => {
+                let Wire { server, life, .. } = self.wires[&stream];
                 if self.is(server, life) {
-                    self.input(server, Input::StreamOpened { stream, hello });
-                }
-            }
-            Due::ToServer { stream, message } => {
-                let wire = &self.wires[&stream];
-                let (server, life) = (wire.server, wire.life);
-                if self.is(server, life) {
-                    self.input(server, Input::StreamMessage { stream, message });
+                    self.input(server, input);
                 }
             }
             Due::ToClient { stream, message } => {
@@ -469,14 +446,14 @@ impl World {
                 let lost = self.chance(100) < self.loss;
                 if !lost && !self.cuts.contains(&(server, to)) {
                     let micros = 100 + self.chance(1_000);
-                    let from = server;
-                    let message = *message;
-                    self.later(micros, Due::Peer { from, to, message });
+                    let from = identity(server).server;
+                    let input = Input::Peer { from, message };
+                    self.later(micros, Due::Input { to, input });
                 }
             }
             Output::Answer { call, answer } => {
                 self.answers.push((call, answer.clone()));
-                if let Some((client, _)) = self.calls.remove(&call) {
+                if let Some(client) = self.calls.remove(&call) {
                     let micros = 100 + self.chance(1_000);
                     self.later(
                         micros,
@@ -537,23 +514,22 @@ impl World {
     }
 
     /// Lends a client to itself and the world.
-    pub(super) fn with_client(&mut self, client: usize, act: impl FnOnce(&mut Client, &mut Self)) {
+    pub(super) fn with_client<T>(
+        &mut self,
+        client: usize,
+        act: impl FnOnce(&mut Client, &mut Self) -> T,
+    ) -> T {
         let mut one = std::mem::take(&mut self.clients[client]);
-        act(&mut one, self);
+        let result = act(&mut one, self);
         self.clients[client] = one;
+        result
     }
 
     pub(super) fn call(&mut self, client: usize, call: CallId, to: usize, asked: Call) {
         let micros = 100 + self.chance(1_000);
-        self.later(
-            micros,
-            Due::Call {
-                client,
-                call,
-                to,
-                asked,
-            },
-        );
+        self.calls.insert(call, client);
+        let input = Input::Call { call, asked };
+        self.later(micros, Due::Input { to, input });
     }
 
     /// Opens a client's stream, if the server runs.
@@ -570,7 +546,8 @@ impl World {
             down: Tick(0),
         };
         self.wires.insert(stream, wire);
-        self.at(up, Due::Open { stream, hello });
+        let input = Input::StreamOpened { stream, hello };
+        self.at(up, Due::ToServer { stream, input });
         Some(stream)
     }
 
@@ -579,7 +556,8 @@ impl World {
         let wire = self.wires.get_mut(&stream).expect("a stream");
         let at = wire.up.max(self.now.plus(micros));
         wire.up = at;
-        self.at(at, Due::ToServer { stream, message });
+        let input = Input::StreamMessage { stream, message };
+        self.at(at, Due::ToServer { stream, input });
     }
 
     /// Returns how many masters in a phase a server has.
