@@ -51,6 +51,11 @@ async fn ask(to: tonic::transport::Endpoint) -> Result<(), Status> {
     asked.await.map(|_| ())
 }
 
+/// Asks the server at this address with a certificate.
+async fn ask_as(tls: &Tls, at: SocketAddr) -> Result<(), Status> {
+    ask(to_server(&endpoint(at), Some(tls)).unwrap()).await
+}
+
 fn endpoint(at: SocketAddr) -> Endpoint {
     Endpoint::new(format!("localhost:{}", at.port())).unwrap()
 }
@@ -60,9 +65,7 @@ async fn servers_know_each_other() {
     let authority = Authority::new();
     let tls = authority.tls("localhost");
     let (at, seen) = serve(&tls).await;
-    ask(to_server(&endpoint(at), Some(&tls)).unwrap())
-        .await
-        .unwrap();
+    ask_as(&tls, at).await.unwrap();
     let caller = seen.lock().unwrap().remove(0);
     assert_eq!(caller.server(), Ok(()));
     assert!(caller.lockspace("vol").is_err());
@@ -73,9 +76,7 @@ async fn a_client_is_who_its_certificate_says() {
     let authority = Authority::new();
     let (at, seen) = serve(&authority.tls("localhost")).await;
     let node = authority.tls("node7");
-    ask(to_server(&endpoint(at), Some(&node)).unwrap())
-        .await
-        .unwrap();
+    ask_as(&node, at).await.unwrap();
     let caller = seen.lock().unwrap().remove(0);
     assert_eq!(caller.lockspace("vol"), Ok(()));
     assert!(caller.server().is_err());
@@ -123,11 +124,7 @@ async fn a_server_of_another_name_or_authority_is_not_asked() {
         Authority::new().tls("localhost"),
     ] {
         let (at, seen) = serve(&tls).await;
-        assert!(
-            ask(to_server(&endpoint(at), Some(&client)).unwrap())
-                .await
-                .is_err()
-        );
+        assert!(ask_as(&client, at).await.is_err());
         assert_eq!(*seen.lock().unwrap(), []);
     }
 }

@@ -1,7 +1,7 @@
 //! Calls that mean nothing, and versions: who speaks an older protocol and a newer one as well is understood.
 
 use dlm_core::cluster::{ClusterOptions, CommandRefusal};
-use dlm_core::{LockspaceOptions, Mode, SessionId};
+use dlm_core::{LockspaceId, LockspaceOptions, Mode, SessionId};
 use glockwork_proto::cluster::Answer;
 use glockwork_proto::peer::{PeerFrame, PeerHello};
 use glockwork_proto::wire::cluster_client::ClusterClient;
@@ -11,15 +11,10 @@ use glockwork_proto::{VersionRange, convert, render, wire};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::raw::{Raw, VERSIONS, channel, connect, join_request, nonce, of_table, serve};
-
-/// A refused call says one line that has this in it.
-fn says<T: std::fmt::Debug>(reply: Result<T, Status>, code: Code, has: &str) {
-    let status = reply.unwrap_err();
-    let message = status.message();
-    assert_eq!(status.code(), code, "{status}");
-    assert!(message.contains(has) && !message.contains('\n'), "{status}");
-}
+use crate::raw::{
+    Raw, SessionCalls, VERSIONS, channel, connect, join_request, nonce, of_table, plain, says,
+    serve,
+};
 
 #[tokio::test]
 async fn who_joins_has_a_nonce_a_name_and_a_version() {
@@ -47,48 +42,19 @@ async fn who_joins_has_a_nonce_a_name_and_a_version() {
 #[tokio::test]
 async fn whoever_is_nobody_is_told_so() {
     let server = serve().await;
-    let mut client = ClusterClient::new(channel(&server).await);
+    let channel = channel(&server).await;
+    let mut client = ClusterClient::new(channel.clone());
     let session = 999;
+    let mut nobody = SessionCalls::new(&channel, SessionId(session), nonce());
     let refused = Answer::Refused(CommandRefusal::NoSuchSession);
-    let nonce = render::identity(nonce());
-    let request = wire::KeepAliveRequest {
-        session,
-        nonce: nonce.clone(),
-    };
-    let reply = client.keep_alive(request).await;
-    let reply = reply.unwrap().into_inner();
-    assert_eq!(
-        convert::keepalive_reply(reply).unwrap(),
-        refused_as(&refused)
-    );
-    let request = wire::GoodbyeRequest {
-        session,
-        nonce: nonce.clone(),
-    };
-    let reply = client.goodbye(request).await;
-    let reply = reply.unwrap().into_inner();
-    assert_eq!(convert::plain_reply(reply).unwrap(), refused);
+    assert_eq!(nobody.keep_alive().await, refused_as(&refused));
+    assert_eq!(nobody.goodbye().await, refused);
     let reply = client.evict(wire::EvictRequest { session }).await;
-    let reply = reply.unwrap().into_inner();
-    assert_eq!(convert::plain_reply(reply).unwrap(), refused);
+    assert_eq!(plain(reply), refused);
     let confirm = wire::ConfirmFenceRequest { session };
-    let reply = client.confirm_fence(confirm).await.unwrap().into_inner();
-    assert_eq!(convert::plain_reply(reply).unwrap(), refused);
-    let leave = wire::LeaveLockspaceRequest {
-        session,
-        nonce: nonce.clone(),
-        lockspace: 1,
-    };
-    let reply = client.leave_lockspace(leave).await.unwrap().into_inner();
-    assert_eq!(convert::plain_reply(reply).unwrap(), refused);
-    let replayed = wire::ReplayedRequest {
-        dead: session,
-        lockspace: 1,
-        by: session,
-        nonce,
-    };
-    let reply = client.replayed(replayed).await.unwrap().into_inner();
-    let answer = convert::plain_reply(reply).unwrap();
+    assert_eq!(plain(client.confirm_fence(confirm).await), refused);
+    assert_eq!(nobody.leave(LockspaceId(1)).await, refused);
+    let answer = nobody.replayed(session, LockspaceId(1)).await;
     assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
 }
 
@@ -98,45 +64,14 @@ async fn calls_with_a_session_id_but_the_wrong_nonce_are_refused() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     a.hold(1, "r", Mode::Ex).await;
-    let mut client = ClusterClient::new(channel(&server).await);
-    let (session, nonce) = (a.session.0, render::identity(nonce()));
+    let mut other = SessionCalls::new(&channel(&server).await, a.session, nonce());
     let refused = Answer::Refused(CommandRefusal::NotYours);
-    let request = wire::KeepAliveRequest {
-        session,
-        nonce: nonce.clone(),
-    };
-    let reply = client.keep_alive(request).await.unwrap().into_inner();
-    assert_eq!(
-        convert::keepalive_reply(reply).unwrap(),
-        refused_as(&refused)
-    );
-    let open = wire::OpenLockspaceRequest {
-        session,
-        nonce: nonce.clone(),
-        name: "other".into(),
-        options: None,
-    };
-    let reply = client.open_lockspace(open).await.unwrap().into_inner();
-    let answer = convert::open_lockspace_reply(reply).unwrap();
+    assert_eq!(other.keep_alive().await, refused_as(&refused));
+    let answer = other.open("other", None).await.unwrap();
     assert_eq!(answer, refused_as(&refused));
-    let leave = wire::LeaveLockspaceRequest {
-        session,
-        nonce: nonce.clone(),
-        lockspace: a.lockspace.0,
-    };
-    let reply = client.leave_lockspace(leave).await.unwrap().into_inner();
-    assert_eq!(convert::plain_reply(reply).unwrap(), refused);
-    let replayed = wire::ReplayedRequest {
-        dead: 1,
-        lockspace: a.lockspace.0,
-        by: session,
-        nonce: nonce.clone(),
-    };
-    let reply = client.replayed(replayed).await.unwrap().into_inner();
-    assert_eq!(convert::plain_reply(reply).unwrap(), refused);
-    let goodbye = wire::GoodbyeRequest { session, nonce };
-    let reply = client.goodbye(goodbye).await.unwrap().into_inner();
-    assert_eq!(convert::plain_reply(reply).unwrap(), refused);
+    assert_eq!(other.leave(a.lockspace).await, refused);
+    assert_eq!(other.replayed(1, a.lockspace).await, refused);
+    assert_eq!(other.goodbye().await, refused);
     let mut b = Raw::join(&server, "b").await;
     assert!(!b.could_get("r", Mode::Ex).await, "it is still held");
     a.goodbye().await;
@@ -153,26 +88,21 @@ fn refused_as<T>(answer: &Answer<()>) -> Answer<T> {
 async fn lockspaces_that_nobody_can_have() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
-    let asked = |name: &str, value_length| wire::OpenLockspaceRequest {
-        session: a.session.0,
-        nonce: render::identity(a.nonce),
-        name: name.into(),
-        options: Some(wire::ClusterOptions {
+    for (name, value_length, has) in [
+        ("", 32, "name"),
+        (&*"x".repeat(65), 32, "name"),
+        ("a\nb", 32, "name"),
+        ("a", 33, "value blocks of 33 bytes"),
+        ("a", 264, "value blocks of 264 bytes"),
+    ] {
+        let options = wire::ClusterOptions {
             locks: Some(wire::LockspaceOptions {
                 value_length,
                 ..wire::LockspaceOptions::default()
             }),
             ..wire::ClusterOptions::default()
-        }),
-    };
-    for (request, has) in [
-        (asked("", 32), "name"),
-        (asked(&"x".repeat(65), 32), "name"),
-        (asked("a\nb", 32), "name"),
-        (asked("a", 33), "value blocks of 33 bytes"),
-        (asked("a", 264), "value blocks of 264 bytes"),
-    ] {
-        let reply = a.calls.open_lockspace(request).await;
+        };
+        let reply = a.own().open(name, Some(options)).await;
         says(reply, Code::InvalidArgument, has);
     }
     let fenced = ClusterOptions {
@@ -213,8 +143,8 @@ async fn servers_that_are_none() {
         (7, CommandRefusal::NoSuchServer),
     ] {
         let request = wire::RemoveServerRequest { server: number };
-        let reply = client.remove_server(request).await.unwrap().into_inner();
-        assert_eq!(convert::plain_reply(reply).unwrap(), Answer::Refused(why));
+        let reply = client.remove_server(request).await;
+        assert_eq!(plain(reply), Answer::Refused(why));
     }
     let request = wire::RemoveServerRequest { server: 0 };
     let reply = client.remove_server(request).await;
@@ -323,12 +253,7 @@ async fn a_server_of_another_cluster_is_told_so() {
     let nobody = wire::PeerHello { server: 0, ..hello };
     let reply = peer.stream(greet(Some(nobody))).await;
     assert_eq!(reply.unwrap_err().code(), Code::InvalidArgument);
-    let session = SessionId(1);
-    let reply = ClusterClient::new(channel(&server).await)
-        .keep_alive(wire::KeepAliveRequest {
-            session: session.0,
-            nonce: render::identity(nonce()),
-        })
-        .await;
-    assert!(reply.is_ok(), "the others are served");
+    // The others are served.
+    let mut other = SessionCalls::new(&channel(&server).await, SessionId(1), nonce());
+    other.keep_alive().await;
 }

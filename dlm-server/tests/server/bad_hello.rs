@@ -26,29 +26,21 @@ async fn begins_with(made: impl FnOnce(&Raw) -> wire::ToServerFrame) -> Ended {
 
 #[tokio::test]
 async fn a_first_frame_that_is_no_hello() {
-    let status = begins_with(|_| wire::ToServerFrame::default())
-        .await
-        .status();
-    assert_eq!(status.code(), Code::InvalidArgument);
-    assert!(status.message().contains("no hello"), "{status}");
+    let empty = begins_with(|_| wire::ToServerFrame::default());
+    empty.await.says(Code::InvalidArgument, "no hello");
     let early = begins_with(|_| frame(vec![ToServer::Acknowledge { sequence: 0 }]));
-    let status = early.await.status();
-    assert!(status.message().contains("no hello"), "{status}");
+    early.await.says(Code::InvalidArgument, "no hello");
     let with_more = begins_with(|of| wire::ToServerFrame {
         acknowledge: Some(0),
         ..first_frame(of.next_hello())
     });
-    let status = with_more.await.status();
-    assert_eq!(status.code(), Code::InvalidArgument);
-    assert!(status.message().contains("hello alone"), "{status}");
+    with_more.await.says(Code::InvalidArgument, "hello alone");
     let short = begins_with(|of| {
         let mut first = first_frame(of.next_hello());
         first.hello.as_mut().unwrap().nonce = vec![1; 15].into();
         first
     });
-    let status = short.await.status();
-    assert_eq!(status.code(), Code::InvalidArgument);
-    assert!(status.message().contains("15 bytes"), "{status}");
+    short.await.says(Code::InvalidArgument, "15 bytes");
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use tonic::Code;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic_prost::ProstCodec;
 
-use crate::raw::{Ended, Raw, Told, channel, first_frame, frame, serve};
+use crate::raw::{Ended, Raw, Told, channel, first_frame, frame, resource, says, serve};
 
 type Item = wire::to_server_item::Kind;
 
@@ -34,8 +34,7 @@ async fn ends_stream(made: impl FnOnce(&mut Raw) -> wire::ToServerFrame) -> Ende
     let welcome = bad.link_again().await;
     assert_eq!(welcome.last_number, taken, "nothing of the frame was taken");
     bad.number = taken;
-    bad.unlock(1).await;
-    assert_eq!(bad.told().await, Told::Done(1, Status::Unlocked, None));
+    bad.release(1).await;
     assert!(good.could_get("r", Mode::Ex).await);
     ended
 }
@@ -86,18 +85,14 @@ async fn a_frame_that_is_too_long() {
         let request = wire::slot_operation::Kind::Request(request);
         items(bad, [operation(Some(request))])
     });
-    let status = ended.await.status();
-    assert_eq!(status.code(), Code::ResourceExhausted);
-    assert!(status.message().contains("4194304 bytes"), "{status}");
+    ended.await.says(Code::ResourceExhausted, "4194304 bytes");
 }
 
 #[tokio::test]
 async fn a_frame_of_too_many_items() {
     let many = OPERATIONS_PER_FRAME_MAX + 1;
     let ended = ends_stream(|bad| items(bad, vec![operation(cancel()); many]));
-    let status = ended.await.status();
-    assert_eq!(status.code(), Code::ResourceExhausted);
-    assert!(status.message().contains("2049 operations"), "{status}");
+    ended.await.says(Code::ResourceExhausted, "2049 operations");
 
     // Each claim counts as two.
     let ended = ends_stream(|bad| {
@@ -108,9 +103,7 @@ async fn a_frame_of_too_many_items() {
         };
         items(bad, [Some(Item::Claims(claims))])
     });
-    let status = ended.await.status();
-    assert_eq!(status.code(), Code::ResourceExhausted);
-    assert!(status.message().contains("2050 operations"), "{status}");
+    ended.await.says(Code::ResourceExhausted, "2050 operations");
 }
 
 #[tokio::test]
@@ -129,9 +122,7 @@ async fn a_report_that_is_too_long() {
             ..wire::ToServerFrame::default()
         }
     });
-    let status = ended.await.status();
-    assert_eq!(status.code(), Code::ResourceExhausted);
-    assert!(status.message().contains("32769 entries"), "{status}");
+    ended.await.says(Code::ResourceExhausted, "32769 entries");
 }
 
 #[tokio::test]
@@ -176,18 +167,15 @@ async fn items_that_mean_nothing() {
         (nowhere, "slot 256 of 256"),
         (standing_nowhere, "set it"),
     ] {
-        let status = ends_stream(|bad| items(bad, [item])).await.status();
-        assert_eq!(status.code(), Code::InvalidArgument, "{status}");
-        assert!(status.message().contains(has), "{status}");
+        let ended = ends_stream(|bad| items(bad, [item]));
+        ended.await.says(Code::InvalidArgument, has);
     }
 }
 
 #[tokio::test]
 async fn a_second_hello() {
     let ended = ends_stream(|bad| first_frame(bad.next_hello())).await;
-    let status = ended.status();
-    assert_eq!(status.code(), Code::InvalidArgument);
-    assert!(status.message().contains("second hello"), "{status}");
+    ended.says(Code::InvalidArgument, "second hello");
 }
 
 #[tokio::test]
@@ -204,24 +192,12 @@ async fn a_number_that_is_left_out() {
 async fn a_slot_that_is_not_the_resources() {
     let ended = ends_stream(|bad| {
         let kind = bad.request_for(2, "s", Mode::Ex);
-        let ToServer::Operation {
-            number,
-            op,
-            slot,
-            epoch,
-            kind,
-        } = bad.numbered(kind)
-        else {
+        let mut message = bad.numbered(kind);
+        let ToServer::Operation { slot, .. } = &mut message else {
             panic!("an operation");
         };
-        let slot = SlotId::new((slot.number() + 1) % 256).unwrap();
-        frame(vec![ToServer::Operation {
-            number,
-            op,
-            slot,
-            epoch,
-            kind,
-        }])
+        *slot = SlotId::new((slot.number() + 1) % 256).unwrap();
+        frame(vec![message])
     });
     assert_eq!(ended.await.refusal(), StreamRefusal::OtherSlot);
 }
@@ -238,10 +214,8 @@ async fn bytes_that_are_no_frame() {
     let codec = ProstCodec::<String, wire::FromServerFrame>::default();
     let request = tonic::Request::new(frames);
     let response = grpc.streaming(request, path, codec).await.unwrap();
-    let status = response.into_inner().message().await.unwrap_err();
-    assert_eq!(status.code(), Code::InvalidArgument);
-    assert!(status.message().contains("does not parse"), "{status}");
-    assert!(!status.message().contains('\n'), "{status}");
+    let reply = response.into_inner().message().await;
+    says(reply, Code::InvalidArgument, "does not parse");
     Raw::join(&server, "another").await;
 }
 
@@ -257,20 +231,13 @@ async fn what_is_asked_for_in_vain() {
     a.request(1, "r", Mode::Ex).await;
     let in_use = refused(1, Refusal::LockIdInUse, Some(Mode::Ex));
     assert_eq!(a.told().await, in_use);
-    a.send(OperationKind::Convert {
-        lock: LockId(1),
-        mode: Mode::Nl,
-        flags: RequestFlags::QUECVT,
-        owner: Owner(0),
-        value: None,
-    })
-    .await;
+    a.convert(1, Mode::Nl, RequestFlags::QUECVT).await;
     let flags = refused(1, Refusal::Flags, Some(Mode::Ex));
     assert_eq!(a.told().await, flags);
     let elsewhere = OperationKind::Request {
         lockspace: LockspaceId(77),
         lock: LockId(3),
-        name: crate::raw::resource("r"),
+        name: resource("r"),
         mode: Mode::Ex,
         flags: RequestFlags::empty(),
         owner: Owner(0),
@@ -304,8 +271,7 @@ async fn what_is_asked_for_in_vain() {
         assert_eq!((done.op.0, done.lock.0), (100, lock));
         assert_eq!(done.status, Status::Refused(refusal));
     }
-    a.unlock(1).await;
-    assert_eq!(a.told().await, Told::Done(1, Status::Unlocked, None));
+    a.release(1).await;
 }
 
 /// A claim for a slot that nobody lost, a lock of an epoch that never was, an event that was never sent.
@@ -319,7 +285,7 @@ async fn claims_and_epochs_out_of_nowhere() {
     let claim = Claim {
         lock: LockId(1),
         lockspace: a.lockspace,
-        name: crate::raw::resource("r"),
+        name: resource("r"),
         owner: Owner(0),
         flags: RequestFlags::empty(),
         stands: Stands::Granted {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dlm_core::ServerId;
-use dlm_core::cluster::Endpoint;
+use dlm_core::cluster::Timing;
 use dlm_server::error::ServeError;
 use dlm_server::founding::FoundingError;
 use dlm_server::runtime::{Cluster, Server};
@@ -13,54 +13,62 @@ use glockwork_proto::wire::cluster_client::ClusterClient;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use crate::counters::patient;
+use crate::raw::connect;
 
 /// Far longer than any step takes.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-async fn client(cluster: &Cluster, server: u64) -> ClusterClient<Channel> {
-    let at = format!("http://{}", cluster.addr(ServerId(server)));
-    let channel = Channel::from_shared(at).expect("an address");
-    ClusterClient::new(channel.connect().await.expect("connected"))
+/// Lengthens the timeouts, so that a busy machine causes no election and no lost lease.
+pub(crate) fn patient(settings: Settings) -> Settings {
+    let timing = Timing {
+        election_us_min: 2_000_000,
+        election_us_max: 3_000_000,
+        server_lease_us: 5_000_000,
+        session_lease_us: 60_000_000,
+        session_margin_us: 1_000_000,
+        reassert_us_max: 70_000_000,
+        ..Timing::DEFAULT
+    };
+    timing.check().expect("they fit together");
+    Settings { timing, ..settings }
 }
 
-async fn status(client: &mut ClusterClient<Channel>) -> wire::ClusterStatusReply {
+pub(crate) async fn client(cluster: &Cluster, server: u64) -> ClusterClient<Channel> {
+    ClusterClient::new(connect(cluster.addr(ServerId(server))).await)
+}
+
+pub(crate) async fn status(client: &mut ClusterClient<Channel>) -> wire::ClusterStatusReply {
     let request = wire::ClusterStatusRequest::default();
     client.status(request).await.expect("a status").into_inner()
 }
 
-/// Polls the status until the condition holds.
+/// Polls the status until the condition holds, and returns that status.
 async fn until(
     client: &mut ClusterClient<Channel>,
     so: impl Fn(&wire::ClusterStatusReply) -> bool,
-) {
+) -> wire::ClusterStatusReply {
     let asked = async {
         loop {
             let status = status(client).await;
             if so(&status) {
-                return;
+                return status;
             }
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(WAIT_MAX, asked).await.expect("it becomes so");
+    timeout(WAIT_MAX, asked).await.expect("it becomes so")
 }
 
-fn slot_of(slot: &wire::SlotState) -> u64 {
+pub(crate) fn master_of(slot: &wire::SlotState) -> u64 {
     slot.master.as_ref().map_or(0, |master| master.server)
 }
 
 /// Returns whether exactly these servers serve all slots.
 fn served_by(status: &wire::ClusterStatusReply, servers: &[u64]) -> bool {
-    let state = status.state.as_ref().expect("a state");
-    state.slots.len() == 256
-        && state
-            .slots
-            .iter()
-            .all(|slot| slot.serving && servers.contains(&slot_of(slot)))
-        && servers
-            .iter()
-            .all(|server| state.slots.iter().any(|slot| slot_of(slot) == *server))
+    let slots = &status.state.as_ref().expect("a state").slots;
+    let is_served = |slot: &wire::SlotState| slot.serving && servers.contains(&master_of(slot));
+    let serves = |server: &u64| slots.iter().any(|slot| master_of(slot) == *server);
+    slots.len() == 256 && slots.iter().all(is_served) && servers.iter().all(serves)
 }
 
 async fn join(client: &mut ClusterClient<Channel>, nonce: u8) -> wire::JoinReply {
@@ -161,20 +169,10 @@ async fn a_fourth_server_is_added_and_takes_its_share() {
     };
     let fourth = Server::start_with(&settings).await.expect("started");
     let mut first = client(&cluster, 1).await;
-    let leader = timeout(WAIT_MAX, async {
-        loop {
-            let leader = status(&mut first).await.leader;
-            if leader != 0 {
-                return leader;
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
-    });
-    let leader = leader.await.expect("a leader");
-    let endpoint = Endpoint::new(fourth.addr().to_string()).expect("an endpoint");
+    let leader = until(&mut first, |status| status.leader != 0).await.leader;
     let request = wire::AddServerRequest {
         server: 4,
-        peer_endpoint: endpoint.to_string(),
+        peer_endpoint: fourth.addr().to_string(),
         ..wire::AddServerRequest::default()
     };
     let reply = client(&cluster, leader).await.add_server(request).await;

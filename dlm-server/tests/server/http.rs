@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 
 use dlm_core::{Mode, Status};
 use dlm_server::embedded::{Server, Settings};
+use glockwork_testing::net::free_addresses;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::raw::{PATIENCE, Raw, Told};
+use crate::raw::{PATIENCE, Raw, Told, deadlock};
 
 const ANY: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 
@@ -43,16 +44,10 @@ fn body(reply: &str) -> &str {
 }
 
 /// Creates two sessions that wait for each other. Both are raw, so they report no tasks.
-async fn deadlock(server: &Server) -> [Raw; 2] {
+async fn deadlocked(server: &Server) -> [Raw; 2] {
     let mut a = Raw::join(server, "<b>a</b>").await;
     let mut b = Raw::join(server, "b").await;
-    a.hold(1, "left", Mode::Ex).await;
-    b.hold(1, "right", Mode::Ex).await;
-    a.request(2, "right", Mode::Ex).await;
-    a.queued(2).await;
-    assert_eq!(b.told().await, Told::Blocking(1, Mode::Ex));
-    b.request(2, "left", Mode::Ex).await;
-    b.queued(2).await;
+    deadlock(&mut a, &mut b).await;
     [a, b]
 }
 
@@ -138,7 +133,7 @@ async fn what_it_has_not_and_what_it_does_not_do() {
 #[tokio::test]
 async fn where_metrics_alone_are_wanted_there_is_no_page() {
     let settings = Settings {
-        metrics_listen: Some(free()),
+        metrics_listen: Some(free_addresses(1)[0]),
         ..Settings::alone(ANY.into())
     };
     let at = settings.metrics_listen.expect("given");
@@ -159,7 +154,7 @@ async fn where_metrics_alone_are_wanted_there_is_no_page() {
 #[tokio::test]
 async fn what_happened_to_a_resource_is_told() {
     let (server, at) = with_page().await;
-    let sessions = deadlock(&server).await;
+    let sessions = deadlocked(&server).await;
     let page = get(at, "/").await;
     let link = "href=\"history?lockspace=test&amp;name=left\"";
     assert!(body(&page).contains(link), "{page}");
@@ -227,10 +222,8 @@ async fn waits_denials_and_callbacks_are_counted() {
     b.request(1, "r", Mode::Ex).await;
     b.queued(1).await;
     assert_eq!(a.told().await, Told::Blocking(1, Mode::Ex));
-    a.unlock(1).await;
-    assert_eq!(a.told().await, Told::Done(1, Status::Unlocked, None));
-    let granted = Told::Done(1, Status::Granted, Some(Mode::Ex));
-    assert_eq!(b.told().await, granted);
+    a.release(1).await;
+    b.granted(1, Mode::Ex).await;
     assert!(!a.could_get("r", Mode::Pr).await);
     let text = get(at, "/metrics").await;
     for line in [
@@ -243,16 +236,10 @@ async fn waits_denials_and_callbacks_are_counted() {
     server.stop().await;
 }
 
-/// Returns an address that was free a moment ago.
-fn free() -> SocketAddr {
-    let taken = std::net::TcpListener::bind(SocketAddr::from(ANY)).unwrap();
-    taken.local_addr().unwrap()
-}
-
 #[tokio::test]
 async fn a_deadlock_is_shown_and_names_stay_names() {
     let (server, at) = with_page().await;
-    let sessions = deadlock(&server).await;
+    let sessions = deadlocked(&server).await;
     let page = get(at, "/").await;
     let page = body(&page);
     assert!(page.contains("Deadlock of 2 tasks"), "{page}");
@@ -298,7 +285,7 @@ async fn those_who_listen_are_told_what_changes() {
     listener.until("text/event-stream").await;
     listener.until("event: status").await;
     listener.until("No deadlock; 0 waits").await;
-    let [mut a, mut b] = deadlock(&server).await;
+    let [mut a, mut b] = deadlocked(&server).await;
     listener.until("Deadlock of 2 tasks").await;
     let mut late = Listener::new(at).await;
     late.until("Deadlock of 2 tasks").await;

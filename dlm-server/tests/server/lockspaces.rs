@@ -11,10 +11,10 @@ use glockwork_proto::cluster::Answer;
 use glockwork_proto::listing::LockedResource;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::lock_client::LockClient;
-use glockwork_proto::{convert, render, wire};
+use glockwork_proto::{convert, wire};
 use tonic::Code;
 
-use crate::raw::{Raw, Told, channel, of_table, serve};
+use crate::raw::{Raw, Told, channel, of_table, serve, two_sessions};
 
 const VALBLK: RequestFlags = RequestFlags::VALBLK;
 
@@ -25,16 +25,9 @@ fn options(value_length: usize, breaks_deadlocks: bool) -> LockspaceOptions {
     }
 }
 
-/// A request with flags, for a task.
-fn request(of: &Raw, lock: u64, mode: Mode, (flags, owner): (RequestFlags, u64)) -> OperationKind {
-    OperationKind::Request {
-        lockspace: of.lockspace,
-        lock: LockId(lock),
-        name: crate::raw::resource("r"),
-        mode,
-        flags,
-        owner: Owner(owner),
-    }
+/// Builds a request for `r` with flags, for a task.
+fn request(of: &Raw, lock: u64, mode: Mode, with: (RequestFlags, u64)) -> OperationKind {
+    of.request_with(lock, "r", mode, with)
 }
 
 fn unlock(lock: u64, flags: RequestFlags, value: &[u8]) -> OperationKind {
@@ -62,9 +55,7 @@ async fn listed(server: &Server, lockspace: &str) -> Vec<LockedResource> {
 
 #[tokio::test]
 async fn who_makes_a_lockspace_chooses_what_it_is_like() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let mut b = Raw::join(&server, "b").await;
+    let (_server, mut a, mut b) = two_sessions().await;
     let wide = of_table(options(64, false));
     assert_eq!(a.open("wide", Some(wide)).await, Ok(wide));
     assert_eq!(b.open("wide", None).await, Ok(wide));
@@ -91,21 +82,12 @@ async fn who_makes_a_lockspace_chooses_what_it_is_like() {
 
 #[tokio::test]
 async fn a_value_is_not_valid_after_its_writer_was_lost() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let mut b = Raw::join(&server, "b").await;
+    let (server, mut a, mut b) = two_sessions().await;
     b.hold(1, "r", Mode::Nl).await;
     a.send(request(&a, 1, Mode::Ex, (VALBLK, 0))).await;
     a.told().await;
     a.goodbye().await;
-    b.send(OperationKind::Convert {
-        lock: LockId(1),
-        mode: Mode::Pr,
-        flags: VALBLK,
-        owner: Owner(0),
-        value: None,
-    })
-    .await;
+    b.convert(1, Mode::Pr, VALBLK).await;
     let mut event = b.event().await;
     if matches!(event, Event::Queued { .. }) {
         event = b.event().await;
@@ -125,20 +107,12 @@ async fn leave(of: &mut Raw) -> (u32, Answer<()>) {
     of.send_everywhere(EverywhereKind::LeaveLockspace { lockspace })
         .await;
     let gone = of.purged().await;
-    let request = wire::LeaveLockspaceRequest {
-        session: of.session.0,
-        nonce: render::identity(of.nonce),
-        lockspace: lockspace.0,
-    };
-    let reply = of.calls.leave_lockspace(request).await.unwrap();
-    (gone, convert::plain_reply(reply.into_inner()).unwrap())
+    (gone, of.own().leave(lockspace).await)
 }
 
 #[tokio::test]
 async fn leaving_a_lockspace_takes_the_locks_along_and_the_last_one_ends_it() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let mut b = Raw::join(&server, "b").await;
+    let (_server, mut a, mut b) = two_sessions().await;
     let lockspace = a.lockspace;
     let persistent = RequestFlags::PERSISTENT;
     a.send(request(&a, 1, Mode::Ex, (persistent, 1))).await;
@@ -146,22 +120,12 @@ async fn leaving_a_lockspace_takes_the_locks_along_and_the_last_one_ends_it() {
     b.request(1, "r", Mode::Ex).await;
     assert_eq!(a.told().await, Told::Blocking(1, Mode::Ex));
     assert_eq!(leave(&mut a).await, (1, Answer::Done(())));
-    assert_eq!(
-        b.told().await,
-        Told::Done(1, Status::Granted, Some(Mode::Ex))
-    );
+    b.granted(1, Mode::Ex).await;
     a.request(2, "r", Mode::Nl).await;
     let refused = Status::Refused(Refusal::NoSuchLockspace);
     assert_eq!(a.told().await, Told::Done(2, refused, None));
     let not_open = Answer::Refused(CommandRefusal::LockspaceNotOpen);
-    let request = wire::LeaveLockspaceRequest {
-        session: a.session.0,
-        nonce: render::identity(a.nonce),
-        lockspace: lockspace.0,
-    };
-    let reply = a.calls.leave_lockspace(request).await.unwrap();
-    let again = convert::plain_reply(reply.into_inner()).unwrap();
-    assert_eq!(again, not_open);
+    assert_eq!(a.own().leave(lockspace).await, not_open);
 
     assert_eq!(leave(&mut b).await, (1, Answer::Done(())));
     let other = of_table(options(128, false));
@@ -172,18 +136,9 @@ async fn leaving_a_lockspace_takes_the_locks_along_and_the_last_one_ends_it() {
 /// The call alone takes them along, too: a client may be gone before it says more.
 #[tokio::test]
 async fn a_lockspace_that_is_left_by_the_call_alone() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let mut b = Raw::join(&server, "b").await;
+    let (_server, mut a, mut b) = two_sessions().await;
     a.hold(1, "r", Mode::Ex).await;
-    let request = wire::LeaveLockspaceRequest {
-        session: a.session.0,
-        nonce: render::identity(a.nonce),
-        lockspace: a.lockspace.0,
-    };
-    let reply = a.calls.leave_lockspace(request).await.unwrap();
-    let answer = convert::plain_reply(reply.into_inner()).unwrap();
-    assert_eq!(answer, Answer::Done(()));
+    assert_eq!(a.own().leave(a.lockspace).await, Answer::Done(()));
     assert!(b.could_get("r", Mode::Ex).await);
 }
 
@@ -228,17 +183,14 @@ async fn orphans_are_left_adopted_and_purged() {
     for lock in [2, 3].map(LockId) {
         assert_eq!(a.event().await, Event::OrphanPurged { lock });
     }
-    a.unlock(1).await;
-    assert_eq!(a.told().await, Told::Done(1, Status::Unlocked, None));
+    a.release(1).await;
     let nobody = client.purge(purge(999)).await.unwrap_err();
     assert_eq!(nobody.code(), Code::NotFound);
 }
 
 #[tokio::test]
 async fn orphans_go_with_their_session() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let mut b = Raw::join(&server, "b").await;
+    let (_server, mut a, mut b) = two_sessions().await;
     let persistent = RequestFlags::PERSISTENT;
     a.send(request(&a, 1, Mode::Ex, (persistent, 5))).await;
     a.told().await;
@@ -254,9 +206,7 @@ async fn orphans_go_with_their_session() {
 
 #[tokio::test]
 async fn a_listing_has_every_lock_and_lockspace() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let mut b = Raw::join(&server, "b").await;
+    let (server, mut a, mut b) = two_sessions().await;
     a.send(request(&a, 1, Mode::Ex, (VALBLK, 3))).await;
     a.told().await;
     b.request(4, "r", Mode::Cr).await;
@@ -296,9 +246,7 @@ async fn a_listing_has_every_lock_and_lockspace() {
 /// lockspace that wants it and not in the other.
 #[tokio::test]
 async fn a_deadlock_is_broken_where_the_lockspace_wants_it() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let mut b = Raw::join(&server, "b").await;
+    let (server, mut a, mut b) = two_sessions().await;
     for (first, breaks) in [(1, false), (11, true)] {
         let space = if breaks { "breaks" } else { "stands" };
         for raw in [&mut a, &mut b] {
@@ -316,10 +264,8 @@ async fn a_deadlock_is_broken_where_the_lockspace_wants_it() {
     // Neither says what stands behind its locks: the search does not wait for that for ever.
     let ended = Told::Done(12, Status::Deadlock, None);
     assert_eq!(b.told().await, ended, "the younger one");
-    b.unlock(11).await;
-    assert_eq!(b.told().await, Told::Done(11, Status::Unlocked, None));
-    let granted = Told::Done(12, Status::Granted, Some(Mode::Ex));
-    assert_eq!(a.told().await, granted);
+    b.release(11).await;
+    a.granted(12, Mode::Ex).await;
     let waits = listed(&server, "stands").await.into_iter();
     let waiting = waits
         .flat_map(|it| it.locks)

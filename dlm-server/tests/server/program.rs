@@ -23,6 +23,15 @@ fn program(arguments: &[&str]) -> Command {
     command
 }
 
+/// Starts a server, and returns it with the line in which it says that it serves.
+fn serving(arguments: &[&str]) -> (Killed, String) {
+    let mut server = Killed(program(arguments).spawn().unwrap());
+    let log = BufReader::new(server.0.stderr.as_mut().unwrap());
+    let mut lines = log.lines().map(Result::unwrap);
+    let line = lines.find(|line| line.contains("serving on"));
+    (server, line.expect("it says that it serves"))
+}
+
 #[test]
 fn a_usage_error_is_2_and_help_is_0() {
     let output = program(&["--listen", "here"]).output().unwrap();
@@ -99,13 +108,7 @@ async fn a_taken_port_is_1_and_one_line() {
 
 #[test]
 fn the_server_logs_its_address_and_stops_on_sigterm() {
-    let mut server = Killed(program(&["--listen", "127.0.0.1:0"]).spawn().unwrap());
-    let mut log = BufReader::new(server.0.stderr.take().unwrap());
-    let mut line = String::new();
-    while !line.contains("serving on") {
-        line.clear();
-        assert!(log.read_line(&mut line).unwrap() > 0, "it says so");
-    }
+    let (mut server, line) = serving(&["--listen", "127.0.0.1:0"]);
     let (_, addr) = line.trim_end().rsplit_once(' ').unwrap();
     let addr: SocketAddr = addr.parse().unwrap_or_else(|_| panic!("{line}"));
     TcpStream::connect(addr).unwrap();
@@ -152,12 +155,6 @@ fn one_of_three_goes_on_alone_when_it_is_told_to() {
     assert_eq!(code, Some(0), "{said}");
     assert!(said.contains("dlm server add"), "{said}");
     assert_ne!(cluster(data.path()), ClusterId(5));
-    let serve = ["--listen", "127.0.0.1:0", "--data", dir];
-    let mut server = Killed(program(&serve).spawn().unwrap());
-    let mut log = BufReader::new(server.0.stderr.take().unwrap());
-    let mut line = String::new();
-    while !line.contains("serving on") {
-        line.clear();
-        assert!(log.read_line(&mut line).unwrap() > 0, "it leads itself");
-    }
+    // It leads itself.
+    serving(&["--listen", "127.0.0.1:0", "--data", dir]);
 }

@@ -10,7 +10,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::{v1, v1alpha};
 
-use crate::raw::{Raw, Told, channel, serve};
+use crate::raw::{Raw, Told, channel, says, serve, two_sessions};
 
 const SERVICES: [&str; 8] = [
     "glockwork.v1.Link",
@@ -90,9 +90,7 @@ async fn reflection_speaks_the_older_version_too() {
 
 #[tokio::test]
 async fn the_status_counts_sessions_locks_and_waiters() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let mut b = Raw::join(&server, "b").await;
+    let (server, mut a, mut b) = two_sessions().await;
     a.hold(1, "r", Mode::Ex).await;
     b.request(1, "r", Mode::Ex).await;
     assert_eq!(a.told().await, Told::Blocking(1, Mode::Ex));
@@ -155,9 +153,7 @@ async fn graph(client: &mut InspectClient<tonic::transport::Channel>) -> wire::G
 /// The simplest deadlock: each of two sessions holds one lock and waits for the other's.
 #[tokio::test]
 async fn the_graph_finds_a_cycle_of_two_and_says_who_was_silent() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let mut b = Raw::join(&server, "b").await;
+    let (server, mut a, mut b) = two_sessions().await;
     let mut client = InspectClient::new(channel(&server).await);
     a.hold(1, "first", Mode::Ex).await;
     b.hold(1, "second", Mode::Ex).await;
@@ -228,9 +224,7 @@ async fn the_graph_of_one_lockspace_and_of_one_that_is_not() {
     let reply = ask("test").await.unwrap().into_inner();
     assert_eq!(reply.resources.len(), 1);
     assert_eq!(reply.resources[0].lockspace, "test");
-    let status = ask("other").await.unwrap_err();
-    assert_eq!(status.code(), Code::NotFound);
-    assert!(status.message().contains("other"), "{status}");
+    says(ask("other").await, Code::NotFound, "other");
 }
 
 /// A request to end a wait must identify the wait exactly; otherwise it has no effect.

@@ -13,7 +13,9 @@ use glockwork_proto::wire::inspect_client::InspectClient;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
-use crate::raw::{Ended, Link, PATIENCE, Raw, Told, channel, first_frame, frame, serve};
+use crate::raw::{
+    Ended, Link, PATIENCE, Raw, Told, channel, first_frame, frame, serve, two_sessions,
+};
 
 /// Polls until the named session's status satisfies `so`.
 async fn until(server: &Server, name: &str, so: impl Fn(&wire::SessionStatus) -> bool) {
@@ -33,9 +35,7 @@ async fn until(server: &Server, name: &str, so: impl Fn(&wire::SessionStatus) ->
 
 #[tokio::test]
 async fn a_lock_is_granted_waited_for_and_given_on() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let mut b = Raw::join(&server, "b").await;
+    let (server, mut a, mut b) = two_sessions().await;
     assert_ne!(a.session, b.session);
     assert_eq!(a.lockspace, b.lockspace);
 
@@ -43,19 +43,15 @@ async fn a_lock_is_granted_waited_for_and_given_on() {
     b.request(7, "r", Mode::Pr).await;
     b.queued(7).await;
     assert_eq!(a.told().await, Told::Blocking(1, Mode::Pr));
-    a.unlock(1).await;
-    assert_eq!(a.told().await, Told::Done(1, Status::Unlocked, None));
-    let granted = Told::Done(7, Status::Granted, Some(Mode::Pr));
-    assert_eq!(b.told().await, granted);
+    a.release(1).await;
+    b.granted(7, Mode::Pr).await;
     assert!(b.tokens[0] > a.tokens[0], "a later incompatible grant");
     server.stop().await;
 }
 
 #[tokio::test]
 async fn a_waiting_request_can_be_cancelled() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let mut b = Raw::join(&server, "b").await;
+    let (_server, mut a, mut b) = two_sessions().await;
     a.hold(1, "r", Mode::Ex).await;
     b.request(1, "r", Mode::Ex).await;
     b.cancel(1).await;
@@ -103,12 +99,10 @@ async fn an_answer_is_sent_again_until_it_is_acknowledged() {
         a.seen = 0;
         let welcome = a.link_again().await;
         assert_eq!(welcome.last_number, 1, "it was taken");
-        let granted = Told::Done(1, Status::Granted, Some(Mode::Ex));
-        assert_eq!(a.told().await, granted);
+        a.granted(1, Mode::Ex).await;
     }
     // The next stream's hello acknowledges the grant, but not the unlock's reply.
-    a.unlock(1).await;
-    assert_eq!(a.told().await, Told::Done(1, Status::Unlocked, None));
+    a.release(1).await;
     a.seen = 1;
     a.link_again().await;
     assert_eq!(a.told().await, Told::Done(1, Status::Unlocked, None));
@@ -172,15 +166,12 @@ async fn a_newer_stream_ends_the_older() {
     // The session still holds its lock.
     a.generation = hello.generation;
     a.link_again().await;
-    a.unlock(1).await;
-    assert_eq!(a.told().await, Told::Done(1, Status::Unlocked, None));
+    a.release(1).await;
 }
 
 #[tokio::test]
 async fn the_loss_of_a_stream_is_no_goodbye() {
-    let server = serve().await;
-    let mut a = Raw::join(&server, "a").await;
-    let mut b = Raw::join(&server, "b").await;
+    let (server, mut a, mut b) = two_sessions().await;
     a.hold(1, "r", Mode::Ex).await;
     // Drop the session's stream by replacing it with one that has no session.
     a.link = Link::open(&channel(&server).await, wire::ToServerFrame::default()).await;
@@ -192,8 +183,7 @@ async fn the_loss_of_a_stream_is_no_goodbye() {
     // Callbacks from the time without a stream are delivered too.
     assert_eq!(a.told().await, Told::Blocking(1, Mode::Ex));
     a.unlock(1).await;
-    let granted = Told::Done(1, Status::Granted, Some(Mode::Ex));
-    assert_eq!(b.told().await, granted);
+    b.granted(1, Mode::Ex).await;
 }
 
 #[tokio::test]
@@ -205,8 +195,7 @@ async fn a_goodbye_releases_at_once() {
     waiter.request(1, "r", Mode::Ex).await;
     assert_eq!(holder.told().await, Told::Blocking(1, Mode::Ex));
     holder.goodbye().await;
-    let granted = Told::Done(1, Status::Granted, Some(Mode::Ex));
-    assert_eq!(waiter.told().await, granted);
+    waiter.granted(1, Mode::Ex).await;
     let last = holder.link.ended().await;
     assert_eq!(last.refusal(), StreamRefusal::SessionUnknown);
     let mut again = Link::open(&channel(&server).await, first_frame(holder.next_hello())).await;
@@ -246,8 +235,7 @@ async fn who_does_not_renew_is_dead_after_its_lease() {
     waiter.request(1, "r", Mode::Ex).await;
     assert_eq!(holder.told().await, Told::Blocking(1, Mode::Ex));
     holder.falls_silent();
-    let granted = Told::Done(1, Status::Granted, Some(Mode::Ex));
-    assert_eq!(waiter.told().await, granted);
+    waiter.granted(1, Mode::Ex).await;
     let lease = Duration::from_micros(SHORT.session_lease_us);
     assert!(joins.elapsed() >= lease, "not before its lease was over");
     // Neither an open stream nor reading from it renews the lease.
@@ -272,8 +260,7 @@ async fn who_is_evicted_keeps_its_locks_until_its_lease_is_over() {
     assert_eq!(again.ended().await.refusal(), StreamRefusal::SessionDead);
     // The evicted session may still believe that it holds the lock.
     waiter.request(1, "r", Mode::Ex).await;
-    let granted = Told::Done(1, Status::Granted, Some(Mode::Ex));
-    assert_eq!(waiter.told().await, granted);
+    waiter.granted(1, Mode::Ex).await;
     let lease = Duration::from_micros(SHORT.session_lease_us);
     assert!(evicted.elapsed() >= lease);
 }
@@ -297,23 +284,18 @@ async fn who_acknowledges_nothing_is_stopped_and_loses_nothing() {
         }
     });
     let mut answered = 0;
-    let ended = loop {
-        match a.link.next().await.unwrap() {
-            Some(frame) => {
-                for message in frame.messages {
-                    answered += answers(&message, answered + 1);
-                    if let FromServer::Refused { why } = message {
-                        a.seen = answered;
-                        assert_eq!(why, StreamRefusal::Full);
-                    }
-                }
+    while let Some(frame) = a.link.next().await.unwrap() {
+        for message in frame.messages {
+            answered += answers(&message, answered + 1);
+            if let FromServer::Refused { why } = message {
+                a.seen = answered;
+                assert_eq!(why, StreamRefusal::Full);
             }
-            None => break answered,
         }
-    };
+    }
     sending.await.unwrap();
     // A server whose lease ran out meanwhile answers some of them later.
-    assert!(ended <= EVENTS_KEPT_MAX as u64, "so many are kept");
+    assert!(answered <= EVENTS_KEPT_MAX as u64, "so many are kept");
 
     let welcome = a.link_again().await;
     assert_eq!(
@@ -352,9 +334,7 @@ async fn a_server_that_stops_says_so() {
     let mut a = Raw::join(&server, "a").await;
     let addr = server.addr();
     server.stop().await;
-    let status = a.link.ended().await.status();
-    assert_eq!(status.code(), Code::Unavailable);
-    assert!(status.message().contains("stopping"), "{status}");
+    a.link.ended().await.says(Code::Unavailable, "stopping");
     // The port is free again.
     Server::start(addr).await.unwrap();
 }

@@ -15,14 +15,14 @@ use glockwork_proto::wire::founding_client::FoundingClient;
 use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::wire::lock_client::LockClient;
 use glockwork_proto::wire::peer_client::PeerClient;
-use glockwork_proto::{convert, render, wire};
+use glockwork_proto::{render, wire};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
 use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig};
 use tonic::{Code, Status};
 
-use crate::raw::{Link, PATIENCE, Raw, first_frame, hello, join_request, nonce};
+use crate::raw::{Link, PATIENCE, Raw, SessionCalls, first_frame, hello, join_request, nonce};
 
 /// A certificate authority, and the files that it issued.
 struct Authority {
@@ -75,13 +75,15 @@ fn access() -> Access {
     }
 }
 
-async fn serve(authority: &Authority) -> Server {
+/// Starts a server with a certificate from a new authority.
+async fn serve() -> (Authority, Server) {
+    let authority = Authority::new();
     let settings = Settings {
         tls: Some(authority.server(1)),
         access: access(),
         ..Settings::alone(([127, 0, 0, 1], 0).into())
     };
-    Server::start_with(&settings).await.unwrap()
+    (authority, Server::start_with(&settings).await.unwrap())
 }
 
 fn endpoint(at: SocketAddr) -> Endpoint {
@@ -107,8 +109,7 @@ fn denied<T: std::fmt::Debug>(reply: Result<T, Status>, has: &[&str]) {
 
 #[tokio::test]
 async fn without_a_certificate_nobody_gets_in() {
-    let authority = Authority::new();
-    let server = serve(&authority).await;
+    let (authority, server) = serve().await;
     let at = endpoint(server.addr());
     let joins = async |target: tonic::transport::Endpoint| {
         let mut client = ClusterClient::new(target.connect_lazy());
@@ -131,18 +132,11 @@ async fn without_a_certificate_nobody_gets_in() {
 
 #[tokio::test]
 async fn a_certificate_is_for_the_lockspaces_that_its_rules_name() {
-    let authority = Authority::new();
-    let server = serve(&authority).await;
+    let (authority, server) = serve().await;
     let node = connect(server.addr(), &authority.issue("node7", &[])).await;
     let mut a = Raw::join_over(&node, "a", "abc").await;
     a.hold(1, "r", Mode::Ex).await;
-    let open = |name: &str| wire::OpenLockspaceRequest {
-        session: a.session.0,
-        nonce: render::identity(a.nonce),
-        name: name.into(),
-        options: None,
-    };
-    let refused = a.calls.open_lockspace(open("b")).await;
+    let refused = a.own().open("b", None).await;
     denied(refused, &["\"node7\"", "\"b\"", "[[access]]"]);
     // The other calls that this certificate does not permit.
     let session = a.session.0;
@@ -180,33 +174,16 @@ async fn a_certificate_is_for_the_lockspaces_that_its_rules_name() {
 /// A session's id and nonce are useless to a client that lacks the session's certificate.
 #[tokio::test]
 async fn a_session_is_bound_to_the_certificate_that_joined() {
-    let authority = Authority::new();
-    let server = serve(&authority).await;
+    let (authority, server) = serve().await;
     let own = authority.issue("node7", &[]);
     let mut a = Raw::join_over(&connect(server.addr(), &own).await, "a", "abc").await;
     a.hold(1, "r", Mode::Ex).await;
     let other = connect(server.addr(), &authority.issue("node8", &[])).await;
-    let (session, nonce) = (a.session.0, render::identity(a.nonce));
-    let mut client = ClusterClient::new(other.clone());
-    let refused = |reply: wire::PlainReply| {
-        let answer = convert::plain_reply(reply).unwrap();
-        assert_eq!(answer, Answer::Refused(CommandRefusal::NotYours));
-    };
-    let request = wire::KeepAliveRequest {
-        session,
-        nonce: nonce.clone(),
-    };
-    let reply = client.keep_alive(request).await.unwrap().into_inner();
-    let answer = convert::keepalive_reply(reply).unwrap();
-    assert_eq!(answer, Answer::Refused(CommandRefusal::NotYours));
-    let leave = wire::LeaveLockspaceRequest {
-        session,
-        nonce: nonce.clone(),
-        lockspace: a.lockspace.0,
-    };
-    refused(client.leave_lockspace(leave).await.unwrap().into_inner());
-    let goodbye = wire::GoodbyeRequest { session, nonce };
-    refused(client.goodbye(goodbye).await.unwrap().into_inner());
+    let mut calls = SessionCalls::new(&other, a.session, a.nonce);
+    let why = CommandRefusal::NotYours;
+    assert_eq!(calls.keep_alive().await, Answer::Refused(why.clone()));
+    assert_eq!(calls.leave(a.lockspace).await, Answer::Refused(why.clone()));
+    assert_eq!(calls.goodbye().await, Answer::Refused(why));
     let first = first_frame(Hello {
         generation: 100,
         ..hello(a.session, a.nonce)
@@ -214,21 +191,16 @@ async fn a_session_is_bound_to_the_certificate_that_joined() {
     let ended = Link::open(&other, first).await.ended().await;
     assert_eq!(ended.refusal(), StreamRefusal::SessionUnknown);
     // A new connection with the session's own certificate is accepted.
-    let mut again = ClusterClient::new(connect(server.addr(), &own).await);
-    let request = wire::KeepAliveRequest {
-        session,
-        nonce: render::identity(a.nonce),
-    };
-    let reply = again.keep_alive(request).await.unwrap().into_inner();
-    let answer = convert::keepalive_reply(reply).unwrap();
+    let again = connect(server.addr(), &own).await;
+    let mut calls = SessionCalls::new(&again, a.session, a.nonce);
+    let answer = calls.keep_alive().await;
     assert!(matches!(answer, Answer::Done(_)), "{answer:?}");
     a.goodbye().await;
 }
 
 #[tokio::test]
 async fn an_operator_may_evict() {
-    let authority = Authority::new();
-    let server = serve(&authority).await;
+    let (authority, server) = serve().await;
     let node = connect(server.addr(), &authority.issue("node7", &[])).await;
     let a = Raw::join_over(&node, "a", "abc").await;
     let operator = connect(server.addr(), &authority.issue("operator", &[])).await;
@@ -240,8 +212,7 @@ async fn an_operator_may_evict() {
 
 #[tokio::test]
 async fn a_stranger_joins_nothing() {
-    let authority = Authority::new();
-    let server = serve(&authority).await;
+    let (authority, server) = serve().await;
     let stranger = connect(server.addr(), &authority.issue("stranger", &[])).await;
     let mut client = ClusterClient::new(stranger);
     let joined = client.join(join_request(nonce(), "a")).await;
@@ -250,8 +221,7 @@ async fn a_stranger_joins_nothing() {
 
 #[tokio::test]
 async fn a_client_is_no_server() {
-    let authority = Authority::new();
-    let server = serve(&authority).await;
+    let (authority, server) = serve().await;
     for name in ["node7", "operator", "dlm12"] {
         let channel = connect(server.addr(), &authority.issue(name, &[])).await;
         let hello = wire::PeerHello {

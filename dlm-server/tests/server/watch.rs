@@ -3,18 +3,18 @@
 use std::fmt;
 use std::time::Duration;
 
-use dlm_core::link::{EverywhereKind, OperationKind};
-use dlm_core::{Mode, Owner, ServerId, Status};
+use dlm_core::link::EverywhereKind;
+use dlm_core::{Mode, Owner, RequestFlags, ServerId};
 use dlm_server::embedded::Server;
 use dlm_server::runtime::Cluster;
-use glockwork_proto::wire;
 use glockwork_proto::wire::inspect_client::InspectClient;
+use glockwork_proto::{convert, wire};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 use wire::EventKind as Kind;
 
-use crate::raw::{Raw, Told, connect, serve};
+use crate::raw::{Raw, Told, connect, deadlock, serve};
 
 /// Far longer than a server takes to be found lost, and its slots to be served by others.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
@@ -72,7 +72,11 @@ impl Watcher {
     fn told(&self) -> Vec<(&str, Kind, Mode)> {
         let told = self.events.iter().filter(|event| event.session != 0);
         told.map(|event| {
-            let mode = event.mode().or_else_had(event.had());
+            let mode = match event.mode() {
+                wire::Mode::Unspecified => event.had(),
+                mode => mode,
+            };
+            let mode = convert::mode(mode.into()).expect("a mode");
             (event.session_name.as_str(), event.kind(), mode)
         })
         .collect()
@@ -91,18 +95,6 @@ impl fmt::Display for Watcher {
             )?;
         }
         write!(f, "missed {}, {:?}", self.missed, self.coverage)
-    }
-}
-
-/// A mode of the wire, or the other one where there is none.
-trait OrElse {
-    fn or_else_had(self, had: wire::Mode) -> Mode;
-}
-
-impl OrElse for wire::Mode {
-    fn or_else_had(self, had: wire::Mode) -> Mode {
-        let mode = if self == Self::Unspecified { had } else { self };
-        glockwork_proto::convert::mode(mode.into()).expect("a mode")
     }
 }
 
@@ -135,10 +127,8 @@ async fn every_step_of_a_lock_is_told_and_remembered() {
     b.request(1, "r", Mode::Pr).await;
     b.queued(1).await;
     assert_eq!(a.told().await, Told::Blocking(1, Mode::Pr));
-    a.unlock(1).await;
-    assert_eq!(a.told().await, Told::Done(1, Status::Unlocked, None));
-    let granted = Told::Done(1, Status::Granted, Some(Mode::Pr));
-    assert_eq!(b.told().await, granted);
+    a.release(1).await;
+    b.granted(1, Mode::Pr).await;
     assert!(!a.could_get("r", Mode::Ex).await);
     watcher.until(|it| it.told().len() == 6).await;
     assert_eq!(
@@ -180,13 +170,10 @@ async fn of_many_that_go_together_the_rest_is_missed_and_nothing_else_is() {
     let server = serve().await;
     let mut a = Raw::join(&server, "a").await;
     for lock in 1..=LOCKS + 1 {
-        let mut request = a.request_for(lock, "r", Mode::Cr);
-        if let OperationKind::Request { owner, .. } = &mut request {
-            *owner = Owner(if lock > LOCKS { 2 } else { 1 });
-        }
+        let owner = if lock > LOCKS { 2 } else { 1 };
+        let request = a.request_with(lock, "r", Mode::Cr, (RequestFlags::empty(), owner));
         a.send(request).await;
-        let granted = Told::Done(lock, Status::Granted, Some(Mode::Cr));
-        assert_eq!(a.told().await, granted);
+        a.granted(lock, Mode::Cr).await;
     }
     let mut watcher = watch(&server).await;
     // The others are not meant: nothing of them is told, or missed.
@@ -218,8 +205,7 @@ async fn only_what_is_asked_for_is_told() {
     let mut watcher = Watcher::new(connect(server.addr()).await, request).await;
     for (lock, name) in [(1, "other"), (2, "wanted1"), (3, "unwanted")] {
         a.hold(lock, name, Mode::Ex).await;
-        a.unlock(lock).await;
-        assert_eq!(a.told().await, Told::Done(lock, Status::Unlocked, None));
+        a.release(lock).await;
     }
     watcher.until(|it| !it.events.is_empty()).await;
     let told: Vec<&[u8]> = watcher.events.iter().map(|event| &event.name[..]).collect();
@@ -243,13 +229,7 @@ async fn a_deadlock_appears_and_goes() {
     let mut watcher = watch(&server).await;
     let mut a = Raw::join(&server, "a").await;
     let mut b = Raw::join(&server, "b").await;
-    a.hold(1, "left", Mode::Ex).await;
-    b.hold(1, "right", Mode::Ex).await;
-    a.request(2, "right", Mode::Ex).await;
-    a.queued(2).await;
-    assert_eq!(b.told().await, Told::Blocking(1, Mode::Ex));
-    b.request(2, "left", Mode::Ex).await;
-    b.queued(2).await;
+    deadlock(&mut a, &mut b).await;
     watcher.until(|it| it.appeared == 1).await;
     // Whoever comes later is told as well.
     let mut late = watch(&server).await;

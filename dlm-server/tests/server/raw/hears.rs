@@ -87,11 +87,22 @@ impl Raw {
         );
     }
 
+    /// Asserts that the next reply grants the lock in this mode.
+    pub(crate) async fn granted(&mut self, lock: u64, mode: Mode) {
+        let granted = Told::Done(lock, Status::Granted, Some(mode));
+        assert_eq!(self.told().await, granted);
+    }
+
     /// Requests a lock that is free.
     pub(crate) async fn hold(&mut self, lock: u64, name: &str, mode: Mode) {
         self.request(lock, name, mode).await;
-        let granted = Told::Done(lock, Status::Granted, Some(mode));
-        assert_eq!(self.told().await, granted);
+        self.granted(lock, mode).await;
+    }
+
+    /// Unlocks, and asserts that the next reply confirms it.
+    pub(crate) async fn release(&mut self, lock: u64) {
+        self.unlock(lock).await;
+        assert_eq!(self.told().await, Told::Done(lock, Status::Unlocked, None));
     }
 
     /// Waits for a question after glocks.

@@ -1,10 +1,12 @@
-//! A stream to a server, and the calls that are needed before there is one: frames in, frames out.
+//! A stream to a server, frame by frame, and the calls beside it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use dlm_core::link::{FromServer, StreamRefusal};
+use dlm_core::{LockspaceId, SessionId};
 use dlm_server::embedded::Server;
+use glockwork_proto::cluster::{Alive, Answer, Opened};
 use glockwork_proto::link::FromServerFrame;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::wire::link_client::LinkClient;
@@ -15,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 /// How often a session says that it lives.
 const KEEPALIVE: Duration = Duration::from_millis(500);
@@ -37,6 +39,84 @@ pub(crate) async fn connect(addr: SocketAddr) -> Channel {
     endpoint.connect().await.unwrap()
 }
 
+/// Asserts that a call failed with this code, and with one line that contains `has`.
+#[track_caller]
+pub(crate) fn says<T: std::fmt::Debug>(reply: Result<T, Status>, code: Code, has: &str) {
+    let status = reply.unwrap_err();
+    let message = status.message();
+    assert_eq!(status.code(), code, "{status}");
+    assert!(message.contains(has) && !message.contains('\n'), "{status}");
+}
+
+/// Returns the answer to a call that has no result.
+pub(crate) fn plain(reply: Result<Response<wire::PlainReply>, Status>) -> Answer<()> {
+    convert::plain_reply(reply.unwrap().into_inner()).unwrap()
+}
+
+/// Makes calls in a session's name, with a nonce that need not be the session's.
+pub(crate) struct SessionCalls {
+    client: ClusterClient<Channel>,
+    session: u64,
+    nonce: u128,
+}
+
+impl SessionCalls {
+    pub(crate) fn new(channel: &Channel, session: SessionId, nonce: u128) -> Self {
+        Self {
+            client: ClusterClient::new(channel.clone()),
+            session: session.0,
+            nonce,
+        }
+    }
+
+    pub(crate) async fn keep_alive(&mut self) -> Answer<Alive> {
+        let (session, nonce) = (self.session, render::identity(self.nonce));
+        let request = wire::KeepAliveRequest { session, nonce };
+        let reply = self.client.keep_alive(request).await.unwrap();
+        convert::keepalive_reply(reply.into_inner()).unwrap()
+    }
+
+    pub(crate) async fn open(
+        &mut self,
+        name: &str,
+        options: Option<wire::ClusterOptions>,
+    ) -> Result<Answer<Opened>, Status> {
+        let request = wire::OpenLockspaceRequest {
+            session: self.session,
+            nonce: render::identity(self.nonce),
+            name: name.into(),
+            options,
+        };
+        let reply = self.client.open_lockspace(request).await?;
+        Ok(convert::open_lockspace_reply(reply.into_inner()).unwrap())
+    }
+
+    pub(crate) async fn leave(&mut self, lockspace: LockspaceId) -> Answer<()> {
+        let request = wire::LeaveLockspaceRequest {
+            session: self.session,
+            nonce: render::identity(self.nonce),
+            lockspace: lockspace.0,
+        };
+        plain(self.client.leave_lockspace(request).await)
+    }
+
+    pub(crate) async fn replayed(&mut self, dead: u64, lockspace: LockspaceId) -> Answer<()> {
+        let request = wire::ReplayedRequest {
+            dead,
+            lockspace: lockspace.0,
+            by: self.session,
+            nonce: render::identity(self.nonce),
+        };
+        plain(self.client.replayed(request).await)
+    }
+
+    pub(crate) async fn goodbye(&mut self) -> Answer<()> {
+        let (session, nonce) = (self.session, render::identity(self.nonce));
+        let request = wire::GoodbyeRequest { session, nonce };
+        plain(self.client.goodbye(request).await)
+    }
+}
+
 /// How a server ended a stream.
 #[derive(Debug)]
 pub(crate) enum Ended {
@@ -49,14 +129,13 @@ pub(crate) enum Ended {
 }
 
 impl Ended {
-    /// The error, of one line.
-    pub(crate) fn status(self) -> Status {
+    /// Asserts that the stream ended with an error, as [`says`] does for a call.
+    #[track_caller]
+    pub(crate) fn says(self, code: Code, has: &str) {
         let Self::Status(status) = self else {
             panic!("the stream ends with an error: {self:?}");
         };
-        let message = status.message();
-        assert!(!message.is_empty() && !message.contains('\n'), "{message}");
-        status
+        says::<()>(Err(status), code, has);
     }
 
     /// The last word.

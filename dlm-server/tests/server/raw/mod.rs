@@ -1,11 +1,5 @@
 //! A client as raw as it gets: it joins by a call, opens streams as it likes, and says on them what it likes.
 
-#![allow(
-    dead_code,
-    unused_imports,
-    reason = "each test program uses a part of it"
-)]
-
 mod hears;
 mod link;
 mod says;
@@ -28,7 +22,8 @@ use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::{VersionRange, convert, render, wire};
 use tonic::transport::Channel;
 
-pub(crate) use link::{Ended, Link, PATIENCE, Renewing, channel, connect, serve};
+use link::Renewing;
+pub(crate) use link::{Ended, Link, PATIENCE, SessionCalls, channel, connect, plain, says, serve};
 
 /// What this build speaks.
 pub(crate) const VERSIONS: Versions = Versions {
@@ -176,20 +171,19 @@ impl Raw {
         welcome
     }
 
+    /// Returns a client for the session's own calls.
+    pub(crate) fn own(&self) -> SessionCalls {
+        SessionCalls::new(&self.channel, self.session, self.nonce)
+    }
+
     /// Opens a lockspace, and uses it from now on.
     pub(crate) async fn open(
         &mut self,
         name: &str,
         options: Option<ClusterOptions>,
     ) -> Result<ClusterOptions, CommandRefusal> {
-        let request = wire::OpenLockspaceRequest {
-            session: self.session.0,
-            nonce: render::identity(self.nonce),
-            name: name.into(),
-            options: options.map(render::cluster_options),
-        };
-        let reply = self.calls.open_lockspace(request).await.unwrap();
-        match convert::open_lockspace_reply(reply.into_inner()).unwrap() {
+        let options = options.map(render::cluster_options);
+        match self.own().open(name, options).await.unwrap() {
             Answer::Done(opened) => {
                 self.lockspace = opened.lockspace;
                 Ok(opened.options)
@@ -201,19 +195,32 @@ impl Raw {
 
     /// Ends it.
     pub(crate) async fn goodbye(&mut self) {
-        let request = wire::GoodbyeRequest {
-            session: self.session.0,
-            nonce: render::identity(self.nonce),
-        };
-        let reply = self.calls.goodbye(request).await;
-        let answer = convert::plain_reply(reply.unwrap().into_inner()).unwrap();
-        assert_eq!(answer, Answer::Done(()));
+        assert_eq!(self.own().goodbye().await, Answer::Done(()));
     }
 
     /// Does not renew its lease any more.
     pub(crate) fn falls_silent(&mut self) {
         self.renewing = None;
     }
+}
+
+/// Starts a server with the sessions `a` and `b`.
+pub(crate) async fn two_sessions() -> (Server, Raw, Raw) {
+    let server = serve().await;
+    let a = Raw::join(&server, "a").await;
+    let b = Raw::join(&server, "b").await;
+    (server, a, b)
+}
+
+/// Makes each session hold one resource and wait for the other's.
+pub(crate) async fn deadlock(a: &mut Raw, b: &mut Raw) {
+    a.hold(1, "left", Mode::Ex).await;
+    b.hold(1, "right", Mode::Ex).await;
+    a.request(2, "right", Mode::Ex).await;
+    a.queued(2).await;
+    assert_eq!(b.told().await, Told::Blocking(1, Mode::Ex));
+    b.request(2, "left", Mode::Ex).await;
+    b.queued(2).await;
 }
 
 /// The name of a resource.

@@ -57,15 +57,26 @@ impl Raw {
         self.link.send(frame).await;
     }
 
-    /// A request for lock `lock` on resource `name`.
+    /// Builds a request for lock `lock` on resource `name`.
     pub(crate) fn request_for(&self, lock: u64, name: &str, mode: Mode) -> OperationKind {
+        self.request_with(lock, name, mode, (RequestFlags::empty(), 0))
+    }
+
+    /// Builds a request with flags, for a task.
+    pub(crate) fn request_with(
+        &self,
+        lock: u64,
+        name: &str,
+        mode: Mode,
+        (flags, owner): (RequestFlags, u64),
+    ) -> OperationKind {
         OperationKind::Request {
             lockspace: self.lockspace,
             lock: LockId(lock),
             name: resource(name),
             mode,
-            flags: RequestFlags::empty(),
-            owner: Owner(0),
+            flags,
+            owner: Owner(owner),
         }
     }
 
@@ -77,35 +88,15 @@ impl Raw {
     /// Whether it would get the lock at once; it does not keep it.
     pub(crate) async fn could_get(&mut self, name: &str, mode: Mode) -> bool {
         const LOCK: u64 = u64::MAX;
-        let OperationKind::Request {
-            lockspace,
-            lock,
-            name,
-            owner,
-            ..
-        } = self.request_for(LOCK, name, mode)
-        else {
-            panic!("a request");
-        };
-        let flags = RequestFlags::NOQUEUE;
-        self.send(OperationKind::Request {
-            lockspace,
-            lock,
-            name,
-            mode,
-            flags,
-            owner,
-        })
-        .await;
+        let request = self.request_with(LOCK, name, mode, (RequestFlags::NOQUEUE, 0));
+        self.send(request).await;
         let Told::Done(LOCK, status, _) = self.told().await else {
             panic!("the answer to a try");
         };
         match status {
             Status::TryFailed => false,
             Status::Granted => {
-                self.unlock(LOCK).await;
-                let unlocked = Told::Done(LOCK, Status::Unlocked, None);
-                assert_eq!(self.told().await, unlocked);
+                self.release(LOCK).await;
                 true
             }
             other => panic!("{other:?}"),
@@ -123,6 +114,17 @@ impl Raw {
 
     pub(crate) async fn unlock(&mut self, lock: u64) {
         self.send(Self::unlock_of(lock)).await;
+    }
+
+    pub(crate) async fn convert(&mut self, lock: u64, mode: Mode, flags: RequestFlags) {
+        let convert = OperationKind::Convert {
+            lock: LockId(lock),
+            mode,
+            flags,
+            owner: Owner(0),
+            value: None,
+        };
+        self.send(convert).await;
     }
 
     pub(crate) async fn cancel(&mut self, lock: u64) {
