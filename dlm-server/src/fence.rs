@@ -105,7 +105,7 @@ impl FenceCommand {
                 () = time::sleep(self.time_limit) => None,
             }
         };
-        group.kill();
+        drop(group);
         let Some(ended) = ended else {
             // Reap the command to avoid a zombie. This is quick, because it was killed.
             let _ = child.wait().await;
@@ -153,24 +153,14 @@ impl FenceCommand {
 /// The command's process group, killed on drop.
 struct Group(Option<Pid>);
 
-impl Group {
+impl Drop for Group {
     /// Kills the group. This is safe even after the command was reaped: its pid stays reserved while the group has
     /// members, and after that it is reused only once pids wrap around.
-    fn kill(mut self) {
-        self.end();
-    }
-
-    fn end(&mut self) {
-        if let Some(group) = self.0.take() {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
             // This usually fails because the group is empty.
             let _ = kill_process_group(group, Signal::KILL);
         }
-    }
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        self.end();
     }
 }
 

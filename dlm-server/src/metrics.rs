@@ -7,18 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use dlm_core::Status;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::info::Info;
-use prometheus_client::registry::{Registry, Unit};
+use prometheus_client::registry::{Metric, Registry, Unit};
 
-mod locks;
-mod names;
-
-pub use locks::{Denials, LockMetrics, denial};
-use names::Names;
+/// Returns a denial's name for logs and metric labels.
+pub use glockwork_views::events::denial;
 
 /// The prefix of the metrics' names.
 const PREFIX: &str = "glockwork";
@@ -28,6 +27,12 @@ const RECOVERY_SECONDS: [f64; 10] = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5
 
 /// Histogram buckets for a step of the loop. The target is a few milliseconds, and 0.25 s costs the lease.
 const STEP_SECONDS: [f64; 8] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25];
+
+/// Histogram buckets for the wait for a grant. They range from the cost of a callback, through a page's write-back, to
+/// delays on a human scale.
+const WAIT_SECONDS: [f64; 14] = [
+    0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0,
+];
 
 /// All metrics. Clones share the values.
 #[derive(Clone, Debug)]
@@ -65,6 +70,28 @@ pub struct LogMetrics {
     /// How often this server's lease expired although the process was alive, so that its slots stalled or moved
     /// needlessly.
     pub false_failovers: Counter,
+}
+
+/// Metrics of lock operations in this server's slots.
+#[derive(Clone, Debug)]
+pub struct LockMetrics {
+    /// Requests for new locks.
+    pub requests: Counter,
+    pub conversions: Counter,
+    pub unlocks: Counter,
+    pub cancellations: Counter,
+    /// Operations on all locks of an owner or a lockspace.
+    pub everywhere: Counter,
+    /// Grants of requests and conversions.
+    pub grants: Counter,
+    /// The wait for each grant that was not immediate, in seconds.
+    pub waits: Histogram,
+    /// Denied requests and conversions.
+    pub denials: Denials,
+    /// Blocking callbacks, which notify a holder that its lock blocks a request.
+    pub callbacks: Counter,
+    /// Requests and conversions that are currently waiting.
+    pub waiting: Gauge,
 }
 
 #[derive(Clone, Debug)]
@@ -184,6 +211,55 @@ impl LogMetrics {
     }
 }
 
+impl LockMetrics {
+    fn new(names: &mut Names<'_>) -> Self {
+        let kinds = ["request", "convert", "unlock", "cancel", "everywhere"];
+        let operations = ("lock_operations", "Operations on locks");
+        let [requests, conversions, unlocks, cancellations, everywhere] =
+            names.each(operations, "kind", kinds);
+        Self {
+            requests,
+            conversions,
+            unlocks,
+            cancellations,
+            everywhere,
+            grants: names.counter("grants", "Requests and conversions granted"),
+            waits: names.seconds(
+                "grant_wait",
+                "How long requests and conversions had waited that were granted after a wait",
+                &WAIT_SECONDS,
+            ),
+            denials: Denials::new(names),
+            callbacks: names.counter(
+                "blocking_callbacks",
+                "Holders told that somebody wants what they hold",
+            ),
+            waiting: names.gauge("waiting", "Requests and conversions that wait now"),
+        }
+    }
+}
+
+/// Counts denied requests and conversions by reason.
+#[derive(Clone, Debug)]
+pub struct Denials(Family<Label, Counter>);
+
+impl Denials {
+    /// Registers the counters. The reasons that occur in normal operation are exported from the start, as zero.
+    fn new(names: &mut Names<'_>) -> Self {
+        let help = "Requests and conversions that got nothing";
+        let denials = Self(names.one("denials", help, Family::default()));
+        for status in [Status::TryFailed, Status::Deadlock] {
+            drop(denials.0.get_or_create(&[("reason", denial(status))]));
+        }
+        denials
+    }
+
+    /// Counts one denial. `reason` comes from [`denial`].
+    pub fn inc(&self, reason: &'static str) {
+        self.0.get_or_create(&[("reason", reason)]).inc();
+    }
+}
+
 impl SessionMetrics {
     fn new(names: &mut Names<'_>) -> Self {
         let sessions = ("sessions", "Sessions by what became of them");
@@ -235,6 +311,49 @@ impl HttpMetrics {
                 "Pages dropped because they did not read",
             ),
         }
+    }
+}
+
+type Label = [(&'static str, &'static str); 1];
+
+/// Registers metrics under their names.
+struct Names<'a>(&'a mut Registry);
+
+impl Names<'_> {
+    /// Registers a metric without labels.
+    fn one<M: Metric + Clone>(&mut self, name: &str, help: &str, metric: M) -> M {
+        self.0.register(name, help, metric.clone());
+        metric
+    }
+
+    fn counter(&mut self, name: &str, help: &str) -> Counter {
+        self.one(name, help, Counter::default())
+    }
+
+    /// Registers a histogram, and appends `_seconds` to its name.
+    fn seconds(&mut self, name: &str, help: &str, buckets: &[f64]) -> Histogram {
+        let histogram = Histogram::new(buckets.iter().copied());
+        self.0
+            .register_with_unit(name, help, Unit::Seconds, histogram.clone());
+        histogram
+    }
+
+    fn gauge(&mut self, name: &str, help: &str) -> Gauge {
+        self.one(name, help, Gauge::default())
+    }
+
+    /// Registers one metric for each value of a label.
+    fn each<M: Clone + Default, const N: usize>(
+        &mut self,
+        (name, help): (&str, &str),
+        label: &'static str,
+        values: [&'static str; N],
+    ) -> [M; N]
+    where
+        Family<Label, M>: Metric,
+    {
+        let family = self.one(name, help, Family::<Label, M>::default());
+        values.map(|value| family.get_or_create_owned(&[(label, value)]))
     }
 }
 

@@ -16,11 +16,10 @@
 
 mod arriving;
 mod caller;
-mod connector;
+mod connections;
 mod gated;
 mod late;
 mod link;
-mod listener;
 mod outgoing;
 mod table;
 #[cfg(test)]
@@ -36,9 +35,8 @@ use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
 pub use caller::{Caller, CallerLost};
-pub use connector::Connector;
+pub use connections::{Connector, Incoming};
 pub use gated::Gated;
-pub use listener::Incoming;
 pub use table::{FAULTS_MAX, FaultInput, FaultOutput, Faults, FaultsFull, Passage};
 
 use link::Link;

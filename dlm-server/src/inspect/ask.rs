@@ -1,10 +1,11 @@
 //! Sends a query to all other servers, or to all sessions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dlm_core::{ServerId, SessionId};
+use dlm_core::{Owner, ServerId, SessionId};
 use glockwork_proto::coverage::{Coverage, Unreachable};
+use glockwork_proto::holders::HoldersReport;
 use glockwork_proto::{convert, wire};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -55,6 +56,45 @@ where
         answers.extend(answer?.map(|answer| (session, answer)));
     }
     Ok(answers)
+}
+
+/// Asks the live sessions that are `wanted` which tasks use their locks. Returns the reports and the silent sessions.
+pub(super) async fn holders<L: Look>(
+    look: &L,
+    wanted: impl Fn(&SessionId) -> bool + Send + 'static,
+) -> Result<(BTreeMap<SessionId, HoldersReport>, Vec<SessionId>), LookError> {
+    let live = look.look(move |machine, _| -> Vec<SessionId> {
+        let sessions = machine.state().sessions().iter();
+        let live = sessions.filter(|(session, one)| one.is_live() && wanted(session));
+        live.map(|(&session, _)| session).collect()
+    });
+    let mut silent = live.await?;
+    let ask = |look: L, session| async move { look.holders(session).await };
+    let reports = sessions(look, &silent, ask).await?;
+    silent.retain(|session| !reports.contains_key(session));
+    Ok((reports, silent))
+}
+
+/// Returns the programs of those of the `wanted` sessions that are agents and answer in time.
+pub(super) async fn programs<L: Look>(
+    look: &L,
+    wanted: Vec<u64>,
+) -> Result<wire::ProgramsReply, LookError> {
+    let wanted = BTreeSet::from_iter(wanted);
+    let (reports, _) = holders(look, move |session| wanted.contains(&session.0)).await?;
+    let mut programs = Vec::new();
+    for (session, report) in reports {
+        let (agent, tasks): (Vec<_>, Vec<_>) =
+            (report.tasks.into_iter()).partition(|(owner, _)| *owner == Owner(0));
+        if !agent.is_empty() {
+            programs.extend(tasks.into_iter().map(|(owner, name)| wire::Program {
+                session: session.0,
+                owner: owner.0,
+                name: name.into(),
+            }));
+        }
+    }
+    Ok(wire::ProgramsReply { programs })
 }
 
 /// Another server, and the channel to it.
@@ -142,7 +182,7 @@ pub(super) async fn in_time<T>(
     }
 }
 
-fn late(waited: Duration) -> String {
+pub(super) fn late(waited: Duration) -> String {
     format!("it did not answer within {} s", waited.as_secs())
 }
 

@@ -15,7 +15,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::ask::{others, sessions};
+use super::ask::{holders, others};
 use super::{Look, pieces, summary};
 use crate::access::{Access, Caller};
 use crate::aside::compute;
@@ -183,7 +183,8 @@ pub(super) async fn sight<L: Look>(look: &L, scope: &Scope) -> Result<Sight, Loo
     let lockspaces = pieces::lockspaces(look, &scope.lockspace, &scope.caller).await?;
     let pattern = scope.pattern.as_deref();
     // Query the nodes first, so that the requests they report have reached the servers by the time of the snapshot.
-    let (mut reports, silent) = reports(look).await?;
+    let (reports, silent) = holders(look, |_| true).await?;
+    let mut reports: Vec<_> = reports.into_iter().filter_map(node_report).collect();
     let mut others = others(look, false).await?;
     let (theirs, ours) = tokio::join!(
         others.ask(|channel| ask(channel, scope.request())),
@@ -228,26 +229,9 @@ pub(super) async fn sight<L: Look>(look: &L, scope: &Scope) -> Result<Sight, Loo
     })
 }
 
-/// Asks every live session which tasks use its locks. Returns the reports and the silent sessions.
-async fn reports<L: Look>(look: &L) -> Result<(Vec<NodeReport>, Vec<SessionId>), LookError> {
-    let live = look.look(|machine, _| -> Vec<SessionId> {
-        let sessions = machine.state().sessions().iter();
-        let live = sessions.filter(|(_, one)| one.is_live());
-        live.map(|(&session, _)| session).collect()
-    });
-    let mut silent = live.await?;
-    let ask = |look: L, session| async move { look.holders(session).await };
-    let answers = sessions(look, &silent, ask).await?;
-    silent.retain(|session| !answers.contains_key(session));
-    let reports = answers
-        .into_iter()
-        .filter_map(|(session, report)| node_report(session, report));
-    Ok((reports.collect(), silent))
-}
-
 /// Returns `None` for an empty report, which a client without a glock registry sends. The graph then assumes one task
 /// per lock owner, instead of a node without holders.
-fn node_report(session: SessionId, report: HoldersReport) -> Option<NodeReport> {
+fn node_report((session, report): (SessionId, HoldersReport)) -> Option<NodeReport> {
     let reports = !report.tasks.is_empty() || !report.glocks.is_empty();
     reports.then(|| NodeReport {
         session,

@@ -30,7 +30,6 @@ mod history;
 mod locks;
 mod operate;
 mod pieces;
-mod programs;
 mod room;
 mod search;
 mod service;

@@ -27,11 +27,8 @@ pub async fn cluster_status<L: Look>(
     let mut others = others(look, request.local).await?;
     let asked = others.ask(|channel| {
         let mut client = wire::cluster_client::ClusterClient::new(channel);
-        async move {
-            client
-                .status(wire::ClusterStatusRequest { local: true })
-                .await
-        }
+        let request = wire::ClusterStatusRequest { local: true };
+        async move { client.status(request).await }
     });
     let mut theirs = asked.await;
     let awaited =

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use dlm_core::deadlock::Victim;
 use dlm_core::{Epoch, LockId, SessionId, SlotId};
+use glockwork_proto::wire::inspect_client::InspectClient;
 use glockwork_proto::{WireError, render, wire};
 use glockwork_views::graph::part::{LEFT_OUT_KEY, RESOURCE_KEY, SUMMARY_KEY};
 use prost::Message;
@@ -12,10 +13,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use super::ask::others;
+use super::ask::{others, programs};
 use super::cycles::Cycles;
 use super::graph::Scope;
-use super::programs;
 use super::room::{Reader, Rooms};
 use super::{Look, caches, glocks, graph, history, locks, pieces, watch};
 use crate::access::{Access, Caller};
@@ -143,10 +143,9 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         caller.look()?;
         let _place = self.rooms(&caller, local).short.enter().await?;
         let mut others = others(&self.look, local).await?;
-        let asked = others.ask(|channel| {
-            let mut client = wire::inspect_client::InspectClient::new(channel);
-            async move { client.status(wire::StatusRequest { local: true }).await }
-        });
+        let request = wire::StatusRequest { local: true };
+        let asked =
+            others.ask(|channel| async move { InspectClient::new(channel).status(request).await });
         let mut theirs = asked.await;
         let counts = pieces::count(&self.look).await?;
         let ours = self
@@ -198,13 +197,9 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         let _place = self.rooms(&caller, local).short.enter().await?;
         let mut others = others(&self.look, local).await?;
         let asked = others.ask(|channel| {
-            let client = wire::inspect_client::InspectClient::new(channel);
-            let mut client = client.max_decoding_message_size(GRAPH_BYTES_MAX);
-            async move {
-                client
-                    .lockspaces(wire::LockspacesRequest { local: true })
-                    .await
-            }
+            let mut client = InspectClient::new(channel).max_decoding_message_size(GRAPH_BYTES_MAX);
+            let request = wire::LockspacesRequest { local: true };
+            async move { client.lockspaces(request).await }
         });
         let mut theirs = asked.await;
         let counts = pieces::count(&self.look).await?;
@@ -237,7 +232,7 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         let (caller, request) = (self.caller(&request)?, request.into_inner());
         caller.look_at("")?;
         let _place = self.rooms(&caller, false).graphs.enter().await?;
-        let programs = programs::collect(&self.look, request.sessions).await?;
+        let programs = programs(&self.look, request.sessions).await?;
         Ok(Response::new(programs))
     }
 

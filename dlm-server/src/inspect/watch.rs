@@ -24,7 +24,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep, tim
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-pub(super) use filter::Filter;
+use filter::Filter;
 use others::{Heard, Others};
 use sum::Sum;
 

@@ -1,4 +1,4 @@
-//! The calls to the cluster.
+//! The calls to the cluster, and the one that purges orphans: the locks that ended tasks left behind.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,11 +15,10 @@ use glockwork_proto::{Name, WireError, convert, render, wire};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use super::context::{Running, ServiceContext};
+use super::context::{Running, ServiceContext, garbled};
 use crate::access::Caller;
-use crate::founding::Introduction;
 use crate::gate;
-use crate::inspect::cluster_status;
+use crate::inspect::{cluster_status, purge};
 use crate::members::ServerIdentity;
 use crate::runtime::introduce;
 
@@ -47,13 +46,22 @@ impl ClusterService {
     where
         Answer<T>: TryFrom<CallAnswer, Error = OtherCall>,
     {
-        let asked = asked.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let call = pin!(self.context.call_as(caller, asked));
+        let call = pin!(self.context.call_as(caller, asked.map_err(garbled)?));
         let answered = timeout(CALL_WAIT_MAX, self.turns.pace(call)).await;
         let answer = answered.map_err(|_| {
             Status::unavailable("no majority of the servers is available; start more of them")
         })??;
         Answer::try_from(answer).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Makes a call that has no result.
+    async fn plain_call(
+        &self,
+        caller: &Caller,
+        asked: Result<Call, WireError>,
+    ) -> Result<Response<wire::PlainReply>, Status> {
+        let answer = self.call(caller, asked).await?;
+        Ok(Response::new(render::plain_reply(answer)))
     }
 
     async fn heard<T>(&self, request: &Request<T>, session: u64) -> Result<(), Status> {
@@ -68,11 +76,8 @@ impl ClusterService {
         server: ServerId,
         endpoint: &Endpoint,
     ) -> Result<ServerIdentity, Status> {
-        let members =
-            |machine: &crate::machine::ServerMachine, _| machine.replica().members().clone();
-        let members = running.handle.look(members).await?;
         let nobody = ServerIdentity(0);
-        let ours = Introduction::of_member(running.identity, &members, (server, nobody));
+        let ours = running.introduction((server, nobody)).await?;
         let asked = introduce(ours, &self.context.channels, endpoint).await;
         let theirs = asked.map_err(|why| {
             Status::failed_precondition(format!(
@@ -135,9 +140,8 @@ impl wire::cluster_server::Cluster for ClusterService {
         let caller = self.context.member(&request)?;
         self.heard(&request, request.get_ref().session).await?;
         let asked = convert::call_keep_alive(request.into_inner());
-        Ok(Response::new(render::keepalive_reply(
-            self.call(&caller, asked).await?,
-        )))
+        let answer = self.call(&caller, asked).await?;
+        Ok(Response::new(render::keepalive_reply(answer)))
     }
 
     async fn goodbye(
@@ -147,9 +151,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         let caller = self.context.member(&request)?;
         self.heard(&request, request.get_ref().session).await?;
         let asked = convert::call_goodbye(request.into_inner());
-        Ok(Response::new(render::plain_reply(
-            self.call(&caller, asked).await?,
-        )))
+        self.plain_call(&caller, asked).await
     }
 
     async fn open_lockspace(
@@ -171,9 +173,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         let caller = self.context.member(&request)?;
         self.heard(&request, request.get_ref().session).await?;
         let asked = convert::call_leave_lockspace(request.into_inner());
-        Ok(Response::new(render::plain_reply(
-            self.call(&caller, asked).await?,
-        )))
+        self.plain_call(&caller, asked).await
     }
 
     async fn map(
@@ -206,7 +206,6 @@ impl wire::cluster_server::Cluster for ClusterService {
     ) -> Result<Response<wire::PlainReply>, Status> {
         let caller = self.context.caller(&request)?;
         caller.operator("add a server")?;
-        let garbled = |error: WireError| Status::invalid_argument(error.to_string());
         let mut request = request.into_inner();
         let at = convert::endpoint("a server's address", request.peer_endpoint.clone());
         let at = at.map_err(garbled)?;
@@ -215,9 +214,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         let identity = self.identity_of(&running, server, &at).await?;
         request.identity = render::identity(identity.0);
         let asked = convert::call_add_server(request);
-        Ok(Response::new(render::plain_reply(
-            self.call(&caller, asked).await?,
-        )))
+        self.plain_call(&caller, asked).await
     }
 
     async fn remove_server(
@@ -227,9 +224,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         let caller = self.context.caller(&request)?;
         caller.operator("remove a server")?;
         let asked = convert::call_remove_server(request.into_inner());
-        Ok(Response::new(render::plain_reply(
-            self.call(&caller, asked).await?,
-        )))
+        self.plain_call(&caller, asked).await
     }
 
     async fn evict(
@@ -239,9 +234,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         let caller = self.context.caller(&request)?;
         caller.operator("evict a session")?;
         let asked = Ok(convert::call_evict(request.into_inner()));
-        Ok(Response::new(render::plain_reply(
-            self.call(&caller, asked).await?,
-        )))
+        self.plain_call(&caller, asked).await
     }
 
     async fn replayed(
@@ -250,9 +243,7 @@ impl wire::cluster_server::Cluster for ClusterService {
     ) -> Result<Response<wire::PlainReply>, Status> {
         let caller = self.context.member(&request)?;
         let asked = convert::call_replayed(request.into_inner());
-        Ok(Response::new(render::plain_reply(
-            self.call(&caller, asked).await?,
-        )))
+        self.plain_call(&caller, asked).await
     }
 
     async fn confirm_fence(
@@ -262,8 +253,26 @@ impl wire::cluster_server::Cluster for ClusterService {
         let caller = self.context.caller(&request)?;
         caller.operator("confirm a fence")?;
         let asked = Ok(convert::call_confirm_fence(request.into_inner()));
-        Ok(Response::new(render::plain_reply(
-            self.call(&caller, asked).await?,
-        )))
+        self.plain_call(&caller, asked).await
+    }
+}
+
+/// `glockwork.v1.Lock`.
+#[derive(Debug)]
+pub(crate) struct LockService(pub(crate) Arc<ServiceContext>);
+
+#[tonic::async_trait]
+impl wire::lock_server::Lock for LockService {
+    async fn purge(
+        &self,
+        request: Request<wire::PurgeRequest>,
+    ) -> Result<Response<wire::PurgeReply>, Status> {
+        let (caller, request) = (self.0.caller(&request)?, request.into_inner());
+        // A `local` request comes from a server that has already checked the original caller.
+        match request.local {
+            true => caller.server()?,
+            false => caller.lockspace(&request.lockspace)?,
+        }
+        Ok(Response::new(purge(&self.0, request).await?))
     }
 }

@@ -3,17 +3,16 @@
 use std::sync::{Mutex, MutexGuard};
 
 use dlm_core::{ServerId, SessionId};
-use glockwork_proto::Name;
 use glockwork_proto::fault_injection::Member;
+use glockwork_proto::{Name, WireError};
 use tokio::sync::{Notify, watch};
-use tonic::codegen::http::Extensions;
 use tonic::{Request, Status};
 
 use crate::access::owners::Owners;
-use crate::access::{Access, AccessError, Caller};
+use crate::access::{Access, Caller};
 use crate::founding::{Decision, Founder, FoundingError, Introduction};
 use crate::gate;
-use crate::members::Members;
+use crate::members::{Members, ServerIdentity};
 use crate::metrics::Metrics;
 use crate::runtime::{Channels, Handle, Others, Stopping};
 use crate::storage::Identity;
@@ -57,6 +56,18 @@ pub(crate) struct Running {
     pub(crate) handle: Handle,
 }
 
+impl Running {
+    /// Builds this server's introduction to another server, from its current members.
+    pub(super) async fn introduction(
+        &self,
+        to: (ServerId, ServerIdentity),
+    ) -> Result<Introduction, Status> {
+        let handle = &self.handle;
+        let members = handle.look(|machine, _| machine.replica().members().clone());
+        Ok(Introduction::of_member(self.identity, &members.await?, to))
+    }
+}
+
 impl ServiceContext {
     pub(crate) fn new(server: ServerId, channels: Channels, access: Access) -> Self {
         Self {
@@ -73,7 +84,7 @@ impl ServiceContext {
 
     /// Returns the caller and its rights.
     pub(crate) fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
-        Ok(self.authorized(request.extensions())?)
+        Ok(self.access.authorized(request.extensions())?)
     }
 
     /// Returns the caller, if it may have a session.
@@ -81,11 +92,6 @@ impl ServiceContext {
         let caller = self.caller(request)?;
         caller.join()?;
         Ok(caller)
-    }
-
-    /// Identifies the caller from a request's extensions.
-    pub(crate) fn authorized(&self, extensions: &Extensions) -> Result<Caller, AccessError> {
-        self.access.authorized(extensions)
     }
 
     /// Ties a connection to the session that used it, so that the session's injected faults apply to the
@@ -173,25 +179,27 @@ impl ServiceContext {
         *self.stage() = Stage::Running(running);
     }
 
-    /// Handles another server's introduction. Returns the reply, or the running server that will give it.
-    pub(crate) fn greet(&self, said: &Introduction) -> Result<Greeting, Status> {
-        match &mut *self.stage() {
-            Stage::Starting | Stage::Failed => Err(Status::unavailable(
-                "the server is starting; ask again in a moment",
-            )),
+    /// Handles another server's introduction, and returns the reply.
+    pub(super) async fn greet(&self, said: Introduction) -> Result<Introduction, Status> {
+        let to = (said.server, said.identity);
+        let running = match &mut *self.stage() {
+            Stage::Starting | Stage::Failed => {
+                return Err(Status::unavailable(
+                    "the server is starting; ask again in a moment",
+                ));
+            }
             Stage::Founding(founder) => {
-                let heard = founder.hear(None, said.clone());
+                let heard = founder.hear(None, said);
                 self.heard.notify_one();
                 heard.map_err(|error| Status::failed_precondition(error.to_string()))?;
-                Ok(Greeting::Said(founder.introduction()))
+                return Ok(founder.introduction());
             }
             Stage::Founded(identity, members) => {
-                let to = (said.server, said.identity);
-                let ours = Introduction::of_member(*identity, members, to);
-                Ok(Greeting::Said(ours))
+                return Ok(Introduction::of_member(*identity, members, to));
             }
-            Stage::Running(running) => Ok(Greeting::By(running.clone())),
-        }
+            Stage::Running(running) => running.clone(),
+        };
+        running.introduction(to).await
     }
 
     pub(crate) fn running(&self) -> Result<Running, Status> {
@@ -221,11 +229,8 @@ impl ServiceContext {
     }
 }
 
-/// How a server answers an introduction.
-pub(crate) enum Greeting {
-    Said(Introduction),
-    /// The running server must build the reply from its current members.
-    By(Running),
+pub(super) fn garbled(error: WireError) -> Status {
+    Status::invalid_argument(error.to_string())
 }
 
 impl From<Stopping> for Status {

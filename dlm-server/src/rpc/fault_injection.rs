@@ -24,9 +24,7 @@ const PASS_ON_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// `glockwork.v1.Fault`.
 #[derive(Debug)]
-pub(crate) struct FaultService {
-    context: Arc<ServiceContext>,
-}
+pub(crate) struct FaultService(pub(crate) Arc<ServiceContext>);
 
 /// Why a fault is not injected.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -54,12 +52,8 @@ impl From<FaultError> for Status {
 }
 
 impl FaultService {
-    pub(crate) const fn new(context: Arc<ServiceContext>) -> Self {
-        Self { context }
-    }
-
     fn allowed(&self) -> Result<&Gates, FaultError> {
-        let gates = &self.context.channels.gates;
+        let gates = &self.0.channels.gates;
         gates
             .allowed()
             .then_some(gates)
@@ -68,7 +62,7 @@ impl FaultService {
 
     /// Checks the caller's right. For a forwarded request, the first server has checked the original caller.
     fn permitted<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        let caller = self.context.caller(request)?;
+        let caller = self.0.caller(request)?;
         let server = caller.server();
         server.or_else(|_| caller.operator("make faults"))?;
         Ok(())
@@ -79,8 +73,8 @@ impl FaultService {
         let Member::Server(server) = *member else {
             return Ok(());
         };
-        let mut servers = vec![self.context.server];
-        servers.extend(self.context.others.borrow().iter().map(|(other, _)| *other));
+        let mut servers = vec![self.0.server];
+        servers.extend(self.0.others.borrow().iter().map(|(other, _)| *other));
         if servers.contains(&server) {
             return Ok(());
         }
@@ -92,12 +86,12 @@ impl FaultService {
 
     /// Forwards an order to all other servers at once, and returns those that did not take it.
     async fn pass_on(&self, order: &Order) -> Vec<Missed> {
-        let others = self.context.others.borrow().clone();
+        let others = self.0.others.borrow().clone();
         let mut asking = JoinSet::new();
         for (server, endpoint) in others {
             let order = order.clone();
             // Over a connection of its own, without a gate.
-            let channels = self.context.channels.clone();
+            let channels = self.0.channels.clone();
             asking.spawn(async move {
                 let passed = timeout(PASS_ON_WAIT_MAX, order.give(&channels, &endpoint)).await;
                 let late = Err(format!("no answer in {} s", PASS_ON_WAIT_MAX.as_secs()));
@@ -165,7 +159,7 @@ impl wire::fault_server::Fault for FaultService {
         &self,
         request: Request<wire::ListFaultsRequest>,
     ) -> Result<Response<wire::ListFaultsReply>, Status> {
-        self.context.caller(&request)?.look()?;
+        self.0.caller(&request)?.look()?;
         let gates = self.allowed()?;
         Ok(Response::new(render::active_faults(&gates.list())))
     }

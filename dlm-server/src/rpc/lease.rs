@@ -13,7 +13,7 @@ use tokio_stream::wrappers::WatchStream;
 use tokio_stream::{Stream, StreamExt, once};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::context::ServiceContext;
+use super::context::{ServiceContext, garbled};
 use crate::gate;
 
 /// `glockwork.v1.Lease`.
@@ -59,8 +59,7 @@ impl wire::lease_server::Lease for LeaseService {
                 context
                     .heard_from(sender, SessionId(request.session))
                     .await?;
-                let asked = convert::call_keep_alive(request)
-                    .map_err(|error| Status::invalid_argument(error.to_string()))?;
+                let asked = convert::call_keep_alive(request).map_err(garbled)?;
                 let answer = Answer::try_from(context.call_as(caller, asked).await?);
                 let answer =
                     answer.map_err(|error: OtherCall| Status::internal(error.to_string()))?;

@@ -50,7 +50,7 @@ impl Look for Arc<ServiceContext> {
     }
 
     fn caller(&self, extensions: &Extensions) -> Result<Caller, AccessError> {
-        self.authorized(extensions)
+        self.access.authorized(extensions)
     }
 
     fn channel(&self, endpoint: &Endpoint) -> Result<Channel, String> {

@@ -1,37 +1,48 @@
-//! Accepts other servers' streams, and passes their messages to the loop.
+//! The services for other servers: introductions, by which they find their cluster, and their streams to the loop.
 
 use std::sync::Arc;
 
 use glockwork_proto::fault_injection::Member;
 use glockwork_proto::peer::{PeerHello, PeerWelcome};
-use glockwork_proto::{VersionRange, WireError, convert, render, wire};
+use glockwork_proto::{VersionRange, convert, render, wire};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
-use super::context::{Running, ServiceContext};
+use super::context::{Running, ServiceContext, garbled};
 use crate::gate;
 use crate::limits::HELLO_WAIT_MAX;
 use crate::runtime::{Handle, reason};
 
-/// `glockwork.v1.Peer`.
+/// `glockwork.v1.Founding`.
 #[derive(Debug)]
-pub(crate) struct PeerService {
-    context: Arc<ServiceContext>,
+pub(crate) struct FoundingService(pub(crate) Arc<ServiceContext>);
+
+#[tonic::async_trait]
+impl wire::founding_server::Founding for FoundingService {
+    async fn introduce(
+        &self,
+        request: Request<wire::Introduction>,
+    ) -> Result<Response<wire::Introduction>, Status> {
+        self.0.caller(&request)?.server()?;
+        let theirs = convert::introduction(request.into_inner()).map_err(garbled)?;
+        let ours = self.0.greet(theirs.into()).await?;
+        Ok(Response::new(render::introduction(&ours.into())))
+    }
 }
 
-impl PeerService {
-    pub(crate) const fn new(context: Arc<ServiceContext>) -> Self {
-        Self { context }
-    }
+/// `glockwork.v1.Peer`.
+#[derive(Debug)]
+pub(crate) struct PeerService(pub(crate) Arc<ServiceContext>);
 
+impl PeerService {
     fn greet(&self, running: &Running, hello: &PeerHello) -> Result<PeerWelcome, Status> {
         if hello.cluster != running.identity.cluster.0 {
             return Err(Status::failed_precondition(format!(
                 "server {} belongs to cluster {:032x}, and the caller to {:032x}; correct the address",
-                self.context.server.0, running.identity.cluster.0, hello.cluster
+                self.0.server.0, running.identity.cluster.0, hello.cluster
             )));
         }
         let version = VersionRange::OURS
@@ -40,7 +51,7 @@ impl PeerService {
                 Status::failed_precondition(format!(
                     "no common protocol version: server {} speaks {}, and server {} speaks {}; upgrade the \
                      older of the two",
-                    self.context.server.0,
+                    self.0.server.0,
                     VersionRange::OURS,
                     hello.server.0,
                     hello.versions
@@ -48,7 +59,7 @@ impl PeerService {
             })?;
         Ok(PeerWelcome {
             cluster: running.identity.cluster.0,
-            server: self.context.server,
+            server: self.0.server,
             identity: running.identity.server_identity.0,
             version,
         })
@@ -65,8 +76,8 @@ impl wire::peer_server::Peer for PeerService {
         &self,
         request: Request<Streaming<wire::PeerFrame>>,
     ) -> Result<Response<Replies>, Status> {
-        self.context.caller(&request)?.server()?;
-        let running = self.context.running()?;
+        self.0.caller(&request)?.server()?;
+        let running = self.0.running()?;
         let sender = gate::Caller::of(&request);
         let mut frames = request.into_inner();
         let first = timeout(HELLO_WAIT_MAX, frames.message()).await;
@@ -107,8 +118,4 @@ async fn read(
         handle.peer_messages(hello.server, frame.messages).await?;
     }
     Ok(())
-}
-
-fn garbled(error: WireError) -> Status {
-    Status::invalid_argument(error.to_string())
 }

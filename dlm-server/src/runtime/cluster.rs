@@ -126,10 +126,9 @@ impl Cluster {
     }
 
     /// Stops all servers.
-    pub async fn stop(mut self) {
-        let servers: Vec<ServerId> = self.servers.keys().copied().collect();
-        for server in servers {
-            self.stop_server(server).await;
+    pub async fn stop(self) {
+        for server in self.servers.into_values() {
+            server.stop().await;
         }
     }
 }

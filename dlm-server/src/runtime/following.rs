@@ -3,7 +3,6 @@
 //! The loop calls this after every step. With logging and tracing off, it costs a few additions per event.
 
 use dlm_core::link::RequestId;
-use dlm_core::{LockspaceId, SessionId};
 use glockwork_proto::events::EventKind;
 use opentelemetry::KeyValue;
 use tracing::{Level, debug, enabled};
@@ -12,7 +11,7 @@ use super::spans::Spans;
 use crate::history::Entry;
 use crate::machine::ServerMachine;
 use crate::metrics::{LockMetrics, denial};
-use crate::view;
+use crate::view::history::{lockspace_name, session_name};
 
 /// The log target of lock events, so that they can be enabled separately.
 const TARGET: &str = "dlm_server::locks";
@@ -80,9 +79,9 @@ fn log(machine: &ServerMachine, entry: &Entry) {
     });
     debug!(
         target: TARGET,
-        lockspace = lockspace(machine, entry.lockspace),
+        lockspace = lockspace_name(machine, entry.lockspace),
         resource = entry.name.to_string(),
-        node = session(machine, entry.session),
+        node = session_name(machine, entry.session),
         session = entry.session.0,
         lock = entry.lock.0,
         mode = entry.mode.map(|mode| mode.name()),
@@ -90,7 +89,7 @@ fn log(machine: &ServerMachine, entry: &Entry) {
         request = request.map(tracing::field::display),
         waited_us = entry.waited_us,
         reason = entry.status.map(denial),
-        wanted_by = entry.by.map(|by| session(machine, by)),
+        wanted_by = entry.by.map(|by| session_name(machine, by)),
         "{}",
         entry.kind.name(),
     );
@@ -111,9 +110,12 @@ fn tell(machine: &ServerMachine, entry: &Entry, spans: &mut Spans) {
 fn attributes(machine: &ServerMachine, entry: &Entry) -> Vec<KeyValue> {
     let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let mut attributes = vec![
-        KeyValue::new("glockwork.lockspace", lockspace(machine, entry.lockspace)),
+        KeyValue::new(
+            "glockwork.lockspace",
+            lockspace_name(machine, entry.lockspace),
+        ),
         KeyValue::new("glockwork.resource", entry.name.to_string()),
-        KeyValue::new("glockwork.node", session(machine, entry.session)),
+        KeyValue::new("glockwork.node", session_name(machine, entry.session)),
         KeyValue::new("glockwork.session", number(entry.session.0)),
         KeyValue::new("glockwork.token", number(entry.token.0)),
         KeyValue::new("glockwork.slot", i64::from(entry.slot.number())),
@@ -122,12 +124,4 @@ fn attributes(machine: &ServerMachine, entry: &Entry) -> Vec<KeyValue> {
         attributes.push(KeyValue::new("glockwork.mode", mode.name()));
     }
     attributes
-}
-
-fn session(machine: &ServerMachine, session: SessionId) -> String {
-    view::history::session_name(machine, session)
-}
-
-fn lockspace(machine: &ServerMachine, lockspace: LockspaceId) -> String {
-    view::history::lockspace_name(machine, lockspace)
 }

@@ -17,7 +17,7 @@ use super::channel::introduce;
 use super::disk::{Found, Medium};
 use super::{in_memory, random};
 use crate::error::ServeError;
-use crate::founding::{Decision, Founder, FoundingError, Plan, Waiting};
+use crate::founding::{Decision, Founder, FoundingError, Plan};
 use crate::members::Members;
 use crate::rpc::ServiceContext;
 use crate::settings::Settings;
@@ -87,17 +87,14 @@ async fn found(
                 info!("server {server} belongs to cluster {cluster:032x}");
                 return Ok(());
             }
-            Decision::Wait(waiting) => tell_once(&mut said, waiting),
+            Decision::Wait(waiting) if said.as_ref() != Some(&waiting) => {
+                info!("{waiting}");
+                said = Some(waiting);
+            }
+            Decision::Wait(_) => {}
         }
         // Retry as soon as a peer introduces itself, so that servers that start together need no pause.
         let _ = timeout(ASK_AGAIN, context.introduced()).await;
-    }
-}
-
-fn tell_once(said: &mut Option<Waiting>, waiting: Waiting) {
-    if said.as_ref() != Some(&waiting) {
-        info!("{waiting}");
-        *said = Some(waiting);
     }
 }
 

@@ -286,15 +286,14 @@ async fn router(
 ) -> (HealthReporter, Router) {
     let lease = LeaseServer::new(LeaseService::new(Arc::clone(context), running));
     let link = LinkServer::new(links).max_decoding_message_size(FRAME_BYTES_MAX);
-    let peer = PeerServer::new(PeerService::new(Arc::clone(context)))
+    let peer = PeerServer::new(PeerService(Arc::clone(context)))
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
     let cluster = ClusterServer::new(ClusterService::new(Arc::clone(context)));
-    let lock = LockServer::new(LockService::new(Arc::clone(context)));
+    let lock = LockServer::new(LockService(Arc::clone(context)));
     let inspect = InspectServer::new(InspectService::new(Arc::clone(context)));
-    let fault = FaultService::new(Arc::clone(context));
-    let fault = FaultServer::new(fault);
-    let founding = FoundingServer::new(FoundingService::new(Arc::clone(context)));
+    let fault = FaultServer::new(FaultService(Arc::clone(context)));
+    let founding = FoundingServer::new(FoundingService(Arc::clone(context)));
     let (health, health_service) = tonic_health::server::health_reporter();
     report(&health, ServingStatus::NotServing).await;
     let router = tonic::transport::Server::builder()
@@ -345,10 +344,9 @@ struct Life {
 impl Life {
     async fn live(
         mut self,
-        stopped: oneshot::Receiver<()>,
+        mut stopped: oneshot::Receiver<()>,
         mut vital: Vital,
     ) -> Result<(), ServeError> {
-        let mut stopped = stopped;
         let found = tokio::select! {
             found = super::found::storage(&self.settings, self.bound, &self.context) => found?,
             failure = vital.failure() => return Err(failure),

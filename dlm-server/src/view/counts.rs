@@ -125,7 +125,7 @@ pub fn status(machine: &ServerMachine, now: Tick, counts: &Counts) -> wire::Stat
         waiting: counts.waiting as u64,
         server: machine.server().0,
         leader: machine.leader().map_or(0, |leader| leader.0),
-        coverage: Some(coverage(counts)),
+        coverage: Some(render::coverage(coverage(counts))),
     }
 }
 
@@ -155,10 +155,9 @@ pub(crate) fn lockspaces_of(state: &ClusterState, counts: &Counts) -> wire::Lock
             orphans: known.orphans as u64,
         }
     });
-    let covered = Coverage::of(counts.slots.iter().copied());
-    render::lockspaces(listing.collect(), covered)
+    render::lockspaces(listing.collect(), coverage(counts))
 }
 
-fn coverage(counts: &Counts) -> wire::Coverage {
-    render::coverage(Coverage::of(counts.slots.iter().copied()))
+fn coverage(counts: &Counts) -> Coverage {
+    Coverage::of(counts.slots.iter().copied())
 }

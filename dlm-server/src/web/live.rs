@@ -215,21 +215,19 @@ fn event(name: &str, html: &str) -> Bytes {
 
 /// The last graph sent, and when.
 #[derive(Default)]
-struct SentGraph {
-    graph: Option<((GraphSnapshot, LeftOut), Instant)>,
-}
+struct SentGraph(Option<((GraphSnapshot, LeftOut), Instant)>);
 
 impl SentGraph {
     /// Returns whether the graph has changed or its waiting times are stale. If so, records it as sent.
     fn is_news(&mut self, graph: &GraphSnapshot, left_out: LeftOut) -> bool {
         let (timeless, now) = ((graph.without_times(), left_out), Instant::now());
-        if let Some((before, when)) = &self.graph {
+        if let Some((before, when)) = &self.0 {
             let is_old = !graph.edges.is_empty() && now - *when >= TIMES_ANEW_AFTER;
             if *before == timeless && !is_old {
                 return false;
             }
         }
-        self.graph = Some((timeless, now));
+        self.0 = Some((timeless, now));
         true
     }
 }

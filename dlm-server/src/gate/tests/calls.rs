@@ -57,7 +57,7 @@ impl Cluster {
             let context = ServiceContext::new(me, channels, Access::Everything);
             let others = numbered.filter(|(server, _)| *server != me).collect();
             context.others.send_replace(others);
-            let service = FaultServer::new(FaultService::new(Arc::new(context)));
+            let service = FaultServer::new(FaultService(Arc::new(context)));
             let incoming = gates[at].incoming(listener);
             let router = Server::builder().add_service(service);
             tokio::spawn(router.serve_with_incoming(incoming));

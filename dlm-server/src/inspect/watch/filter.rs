@@ -8,7 +8,7 @@ use glockwork_views::pattern::fits_object;
 
 /// The parts of a [`wire::WatchRequest`] that events have to fit.
 #[derive(Debug)]
-pub(in super::super) struct Filter {
+pub(super) struct Filter {
     lockspace: Option<String>,
     resource: Option<String>,
     session: Option<String>,
@@ -18,7 +18,7 @@ pub(in super::super) struct Filter {
 impl Filter {
     /// # Errors
     /// [`WireError::Enumeration`].
-    pub(in super::super) fn read(request: &wire::WatchRequest) -> Result<Self, WireError> {
+    pub(super) fn read(request: &wire::WatchRequest) -> Result<Self, WireError> {
         let given = |text: &String| (!text.is_empty()).then(|| text.clone());
         let kinds = request.kinds.iter();
         Ok(Self {
@@ -32,7 +32,7 @@ impl Filter {
     }
 
     /// Whether the watcher wants to hear of it. Events of slots are for whoever wants those of everything.
-    pub(in super::super) fn passes(&self, event: &Event) -> bool {
+    pub(super) fn passes(&self, event: &Event) -> bool {
         if !self.kinds.is_empty() && !self.kinds.contains(&event.kind) {
             return false;
         }

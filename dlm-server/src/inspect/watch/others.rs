@@ -101,12 +101,8 @@ impl<L: Look> Follower<L> {
                 Err(why) => why,
             };
             // The watcher may be gone by now.
-            if self
-                .heard
-                .send(Heard::Lost(self.server, why))
-                .await
-                .is_err()
-            {
+            let lost = Heard::Lost(self.server, why);
+            if self.heard.send(lost).await.is_err() {
                 return;
             }
             sleep(WATCH_PULSE).await;
@@ -138,15 +134,11 @@ impl<L: Look> Follower<L> {
         };
         loop {
             let message = timeout(WATCH_SILENCE_MAX, stream.message()).await;
-            let why: Result<wire::WatchReply, String> = match message {
-                Ok(Ok(Some(reply))) => Ok(reply),
-                Ok(Ok(None)) => Err("it stopped".to_owned()),
-                Ok(Err(status)) => Err(said(&status)),
-                Err(_) => Err("it says nothing any more".to_owned()),
-            };
-            let reply = match why {
-                Ok(reply) => reply,
-                Err(why) => return why,
+            let reply = match message {
+                Ok(Ok(Some(reply))) => reply,
+                Ok(Ok(None)) => return "it stopped".to_owned(),
+                Ok(Err(status)) => return said(&status),
+                Err(_) => return "it says nothing any more".to_owned(),
             };
             let heard = Heard::Said(self.server, reply);
             if self.heard.send(heard).await.is_err() {

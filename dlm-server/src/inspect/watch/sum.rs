@@ -7,6 +7,7 @@ use glockwork_proto::coverage::{Coverage, Unreachable};
 use glockwork_proto::{convert, wire};
 
 use crate::inspect::OTHERS_WAIT_MAX;
+use crate::inspect::ask::late;
 
 /// The coverage of each server that is watched.
 #[derive(Debug, Default)]
@@ -49,13 +50,9 @@ impl Sum {
     /// Those of which nothing is known did not answer.
     pub(super) fn late(&mut self, servers: &BTreeSet<ServerId>) {
         for &server in servers {
-            let late = || {
-                let seconds = OTHERS_WAIT_MAX.as_secs();
-                let why = format!("it did not answer within {seconds} s");
-                let endpoint = None;
-                Err(Unreachable { endpoint, why })
-            };
-            self.others.entry(server).or_insert_with(late);
+            let (endpoint, why) = (None, late(OTHERS_WAIT_MAX));
+            let late = Err(Unreachable { endpoint, why });
+            self.others.entry(server).or_insert(late);
         }
     }
 

@@ -1,13 +1,15 @@
-//! Outgoing connections through a gate.
+//! Puts dialled and accepted connections behind a gate.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use dlm_core::ServerId;
+use glockwork_net::{Listener, Port};
 use glockwork_proto::fault_injection::Member;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_stream::Stream;
 use tonic::codegen::Service;
 use tonic::transport::Uri;
 
@@ -21,12 +23,33 @@ pub struct Connector {
     to: ServerId,
 }
 
+/// A listener's connections, each behind a gate; for tonic's `serve_with_incoming`, with TLS or without.
+#[derive(Debug)]
+pub struct Incoming {
+    sockets: Listener,
+    gates: Gates,
+}
+
 impl Gates {
     /// Returns a connector for server `to`. The endpoint supplies the address.
     #[must_use]
     pub fn connector(&self, to: ServerId) -> Connector {
         let gates = self.clone();
         Connector { gates, to }
+    }
+
+    /// Returns the connections that `listener` accepts. [`Caller::is`](super::Caller::is) identifies each one's peer.
+    #[must_use]
+    pub fn incoming(&self, listener: TcpListener) -> Incoming {
+        let sockets = Listener::new(listener, Port::Locks);
+        let gates = self.clone();
+        Incoming { sockets, gates }
+    }
+
+    /// Puts an accepted socket behind a gate.
+    pub(crate) fn accepted(&self, socket: TcpStream) -> Gated<TcpStream> {
+        let remote = socket.peer_addr().ok();
+        Gated::new(socket, self.link(None), remote)
     }
 }
 
@@ -64,5 +87,14 @@ impl Service<Uri> for Connector {
             let port = uri.port_u16().unwrap_or(if secure { 443 } else { 80 });
             connector.dial(host, port).await.map(TokioIo::new)
         })
+    }
+}
+
+impl Stream for Incoming {
+    type Item = io::Result<Gated<TcpStream>>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = self.sockets.poll_accept(context);
+        next.map(|arrival| Some(Ok(self.gates.accepted(arrival.socket))))
     }
 }
