@@ -226,18 +226,6 @@ impl<P: Process> World<P> {
         self.now = until;
     }
 
-    /// Runs until `done` holds, checking after each event. Returns false if `micros` pass first.
-    pub fn run_until(&mut self, micros: u64, mut done: impl FnMut(&Self) -> bool) -> bool {
-        let until = self.now.plus(micros);
-        while !done(self) {
-            if !self.happen(until) {
-                self.now = until;
-                return false;
-            }
-        }
-        true
-    }
-
     /// Handles the next event. Returns false if none is due by `until`.
     fn happen(&mut self, until: Tick) -> bool {
         let Some(first) = self.due.first_entry() else {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use dlm_core::{Mode, RequestFlags};
 
-use super::{Entry, Fact, History, Lock, Resource, Ticket, Violation, Want};
+use super::{Fact, History, Lock, Resource, Ticket, Violation, Want};
 
 const PROPERTY: &str = "exclusion";
 
@@ -105,28 +105,11 @@ pub fn check(history: &History) -> Result<(), Violation> {
         let others = relied.entry(resource).or_default();
         others.remove(&lock);
         if let Some(mode) = book.0[&lock].relied() {
-            against(entry, resource, lock, mode, others)?;
+            if let Some((other, held)) = others.iter().find(|(_, held)| !mode.compatible(**held)) {
+                let text = format!("{lock:?} has {mode:?} while {other:?} has {held:?}");
+                return Err(Violation::new(PROPERTY, entry.at, Some(resource), text));
+            }
             others.insert(lock, mode);
-        }
-    }
-    Ok(())
-}
-
-fn against(
-    entry: &Entry,
-    resource: &Resource,
-    lock: Lock,
-    mode: Mode,
-    others: &BTreeMap<Lock, Mode>,
-) -> Result<(), Violation> {
-    for (other, held) in others {
-        if !mode.compatible(*held) {
-            return Err(Violation {
-                property: PROPERTY,
-                at: entry.at,
-                resource: Some(Box::new(resource.clone())),
-                text: format!("{lock:?} has {mode:?} while {other:?} has {held:?}"),
-            });
         }
     }
     Ok(())
@@ -158,12 +141,8 @@ mod tests {
             story.granted(1, Mode::Ex, 1);
             match how {
                 0 => drop(story.ask(1, Want::Unlock)),
-                1 => story.fact(Fact::Lost {
-                    client: Story::client(1),
-                }),
-                _ => story.fact(Fact::Died {
-                    client: Story::client(1),
-                }),
+                1 => story.lost(1),
+                _ => story.died(1),
             }
             story.granted(2, Mode::Ex, 2);
             assert_eq!(check(&story.history), Ok(()), "{how}");

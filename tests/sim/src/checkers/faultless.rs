@@ -13,12 +13,7 @@ pub fn check(history: &History) -> Result<(), Violation> {
             Fact::Miscounted { client } => format!("{client:?} and a server count differently"),
             _ => continue,
         };
-        return Err(Violation {
-            property: PROPERTY,
-            at: entry.at,
-            resource: None,
-            text,
-        });
+        return Err(Violation::new(PROPERTY, entry.at, None, text));
     }
     Ok(())
 }
@@ -27,6 +22,7 @@ pub fn check(history: &History) -> Result<(), Violation> {
 mod tests {
     use dlm_core::ServerId;
 
+    use super::super::ClientId;
     use super::super::tests::Story;
     use super::*;
 
@@ -35,7 +31,7 @@ mod tests {
         let mut story = Story::new();
         assert_eq!(check(&story.history), Ok(()));
         let mut counts = story.clone();
-        let client = Story::client(1);
+        let client = ClientId(1);
         counts.fact(Fact::Miscounted { client });
         assert!(check(&counts.history).is_err());
         let (server, why) = (ServerId(1), "two that exclude each other".to_owned());

@@ -48,9 +48,9 @@ fn waiters(history: &History) -> Result<(), Violation> {
     let Some(((client, ticket), (at, lock))) = open.into_iter().next() else {
         return Ok(());
     };
-    let resource = lock.and_then(|lock| history.resource(lock)).cloned();
+    let resource = lock.and_then(|lock| history.resource(lock));
     let text = format!("{client:?} asked {ticket:?} of {lock:?} and was never answered");
-    Err(violation(at, resource, text))
+    Err(Violation::new(PROPERTY, at, resource, text))
 }
 
 fn locks(history: &History) -> Result<(), Violation> {
@@ -73,14 +73,14 @@ fn locks(history: &History) -> Result<(), Violation> {
     }
     let Some(at) = read else { return Ok(()) };
     for (lock, known) in &book.0 {
-        let resource = history.resource(*lock).cloned();
+        let resource = history.resource(*lock);
         let there = tables.get(lock).and_then(|(mode, _)| *mode);
         if known.under_way.is_empty() && known.mode != there {
             let text = format!(
                 "{lock:?} has {:?}, and its master knows of {there:?}",
                 known.mode
             );
-            return Err(violation(at, resource, text));
+            return Err(Violation::new(PROPERTY, at, resource, text));
         }
     }
     let ghost = tables.iter().find(|(lock, _)| left.contains(&lock.client));
@@ -88,16 +88,7 @@ fn locks(history: &History) -> Result<(), Violation> {
         return Ok(());
     };
     let text = format!("{lock:?} is still there, and its session said goodbye");
-    Err(violation(at, Some((*resource).clone()), text))
-}
-
-fn violation(at: Tick, resource: Option<Resource>, text: String) -> Violation {
-    Violation {
-        property: PROPERTY,
-        at,
-        resource: resource.map(Box::new),
-        text,
-    }
+    Err(Violation::new(PROPERTY, at, Some(*resource), text))
 }
 
 #[cfg(test)]
@@ -112,11 +103,9 @@ mod tests {
         let mode = Mode::Ex;
         story.request(1, mode);
         assert!(check(&story.history).is_err());
-        story.fact(Fact::Lost {
-            client: Story::client(1),
-        });
+        story.lost(1);
         assert_eq!(check(&story.history), Ok(()));
-        let (client, ticket) = (Story::client(2), Ticket(1000));
+        let (client, ticket) = (ClientId(2), Ticket(1000));
         let what = "joins".to_owned();
         story.fact(Fact::Called {
             client,
@@ -167,7 +156,7 @@ mod tests {
         gave_back.end_without(1, unlock);
         let mut left = gave_back.clone();
         left.fact(Fact::Left {
-            client: Story::client(1),
+            client: ClientId(1),
         });
         for mut story in [gave_back, left] {
             let mut good = story.clone();

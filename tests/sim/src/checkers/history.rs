@@ -304,6 +304,23 @@ pub struct Violation {
     pub text: String,
 }
 
+impl Violation {
+    #[must_use]
+    pub fn new(
+        property: &'static str,
+        at: Tick,
+        resource: Option<&Resource>,
+        text: String,
+    ) -> Self {
+        Self {
+            property,
+            at,
+            resource: resource.cloned().map(Box::new),
+            text,
+        }
+    }
+}
+
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (property, text) = (self.property, &self.text);

@@ -37,14 +37,8 @@ pub fn check(history: &History) -> Result<(), Violation> {
                 token,
             } => {
                 let known = glocks.entry(resource).or_default();
-                known
-                    .holds((*client, *holder), *mode, *token)
-                    .map_err(|text| Violation {
-                        property: PROPERTY,
-                        at: entry.at,
-                        resource: Some(Box::new(resource.clone())),
-                        text,
-                    })?;
+                let held = known.holds((*client, *holder), *mode, *token);
+                held.map_err(|text| Violation::new(PROPERTY, entry.at, Some(resource), text))?;
             }
             Fact::LetGo { client, holder } => {
                 for known in glocks.values_mut() {
@@ -90,7 +84,7 @@ mod tests {
     fn holds(story: &mut Story, client: u64, holder: u64, mode: Mode, token: u64) {
         let resource = story.resource();
         story.fact(Fact::Holds {
-            client: Story::client(client),
+            client: ClientId(client),
             holder: Ticket(holder),
             resource,
             mode,
@@ -99,7 +93,7 @@ mod tests {
     }
 
     fn lets_go(story: &mut Story, client: u64, holder: u64) {
-        let client = Story::client(client);
+        let client = ClientId(client);
         let holder = Ticket(holder);
         story.fact(Fact::LetGo { client, holder });
     }
@@ -119,12 +113,8 @@ mod tests {
                 match ends {
                     0 => {}
                     1 => lets_go(&mut story, 1, 1),
-                    2 => story.fact(Fact::Lost {
-                        client: Story::client(1),
-                    }),
-                    _ => story.fact(Fact::Died {
-                        client: Story::client(1),
-                    }),
+                    2 => story.lost(1),
+                    _ => story.died(1),
                 }
                 holds(&mut story, 2, 1, second, 2);
                 assert_eq!(check(&story.history).is_ok(), good || ends > 0);

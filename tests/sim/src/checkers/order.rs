@@ -106,12 +106,9 @@ pub fn check(history: &History) -> Result<(), Violation> {
             let mut others = requests.iter();
             let overtook = others.find_map(|(other, request)| Some((other, overtakes(request)?)));
             if let Some((other, at)) = overtook {
-                return Err(Violation {
-                    property: PROPERTY,
-                    at: history.entries()[at].at,
-                    resource: Some(Box::new(resource.clone())),
-                    text: format!("{other:?} came after {lock:?} and was served before it"),
-                });
+                let at = history.entries()[at].at;
+                let text = format!("{other:?} came after {lock:?} and was served before it");
+                return Err(Violation::new(PROPERTY, at, Some(resource), text));
             }
         }
     }

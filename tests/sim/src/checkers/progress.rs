@@ -15,23 +15,15 @@ const PROPERTY: &str = "progress";
 /// # Errors
 /// Reports the first late or missing answer, or a run whose faults never ended.
 pub fn check(history: &History, until: Tick, bound_us: u64) -> Result<(), Violation> {
-    let violation = |at, lock: Option<Lock>, text| Violation {
-        property: PROPERTY,
-        at,
-        resource: lock
-            .and_then(|lock| history.resource(lock))
-            .cloned()
-            .map(Box::new),
-        text,
+    let violation = |at, lock: Option<Lock>, text| {
+        let resource = lock.and_then(|lock| history.resource(lock));
+        Violation::new(PROPERTY, at, resource, text)
     };
     let mut healed = history.entries().iter();
     let healed = healed.find(|entry| entry.fact == Fact::Healed);
     let Some(healed) = healed.map(|entry| entry.at) else {
-        return Err(violation(
-            until,
-            None,
-            "the run was never healed".to_owned(),
-        ));
+        let text = "the run was never healed".to_owned();
+        return Err(violation(until, None, text));
     };
     let due = |asked: Tick| asked.max(healed).plus(bound_us);
     let mut open = Open::new();
@@ -76,9 +68,7 @@ mod tests {
             let check = |story: &Story| check(&story.history, story.now, BOUND_US);
             assert_eq!(check(&story).is_ok(), good, "answered after {after_us}");
             assert_eq!(check(&waits).is_ok(), good, "not answered after {after_us}");
-            waits.fact(Fact::Died {
-                client: Story::client(1),
-            });
+            waits.died(1);
             assert_eq!(check(&waits), Ok(()), "nobody waits");
         }
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dlm_core::{LockspaceId, Mode, SessionId};
 
 use super::exclusion::Book;
-use super::{ClientId, Entry, Fact, History, Lock, Resource, Violation};
+use super::{ClientId, Fact, History, Lock, Resource, Violation};
 
 const PROPERTY: &str = "replays";
 
@@ -31,7 +31,7 @@ pub fn check(history: &History) -> Result<(), Violation> {
                 dead, lockspace, ..
             } if given.contains(&(*dead, *lockspace)) => {
                 let text = format!("the journal of session {} is wanted too late", dead.0);
-                return Err(violation(entry, None, text));
+                return Err(Violation::new(PROPERTY, entry.at, None, text));
             }
             // The session released all its locks.
             Fact::Left { .. } => {}
@@ -57,7 +57,7 @@ pub fn check(history: &History) -> Result<(), Violation> {
             let key = (sessions[&other.client], resource.lockspace);
             if !replayed.contains(&key) {
                 let text = format!("{lock:?} has {mode:?}, and nobody replayed {other:?}");
-                return Err(violation(entry, Some(resource), text));
+                return Err(Violation::new(PROPERTY, entry.at, Some(resource), text));
             }
             given.insert(key);
         }
@@ -87,15 +87,6 @@ fn leaves<'a>(
     }
 }
 
-fn violation(entry: &Entry, resource: Option<&Resource>, text: String) -> Violation {
-    Violation {
-        property: PROPERTY,
-        at: entry.at,
-        resource: resource.cloned().map(Box::new),
-        text,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::tests::Story;
@@ -106,14 +97,14 @@ mod tests {
     /// Builds a history in which session 1 dies holding EX. Session 2 replays its journal if `is_replayed`.
     fn story(is_replayed: bool) -> Story {
         let mut story = Story::new();
-        let client = Story::client(1);
+        let client = ClientId(1);
         story.fact(Fact::Joined {
             client,
             session: DEAD,
         });
         story.granted(1, Mode::Ex, 1);
         story.fact(Fact::Died { client });
-        let (client, lockspace) = (Story::client(2), story.resource().lockspace);
+        let (client, lockspace) = (ClientId(2), story.resource().lockspace);
         if is_replayed {
             story.fact(Fact::Replayed {
                 client,
@@ -137,7 +128,7 @@ mod tests {
     #[test]
     fn a_journal_that_is_wanted_when_its_locks_are_others_is_found() {
         let mut story = story(true);
-        let (client, lockspace) = (Story::client(4), story.resource().lockspace);
+        let (client, lockspace) = (ClientId(4), story.resource().lockspace);
         story.fact(Fact::ReplayWanted {
             client,
             dead: DEAD,

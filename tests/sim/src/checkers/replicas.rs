@@ -20,12 +20,8 @@ pub fn check(history: &History) -> Result<(), Violation> {
         };
         let (first, known) = states.entry(*index).or_insert((*server, *digest));
         if known != digest {
-            return Err(Violation {
-                property: PROPERTY,
-                at: entry.at,
-                resource: None,
-                text: format!("{server:?} and {first:?} differ after {index:?}"),
-            });
+            let text = format!("{server:?} and {first:?} differ after {index:?}");
+            return Err(Violation::new(PROPERTY, entry.at, None, text));
         }
     }
     Ok(())

@@ -22,13 +22,9 @@ impl Story {
         }
     }
 
-    pub(super) fn client(number: u64) -> ClientId {
-        ClientId(number)
-    }
-
     pub(super) fn lock(number: u64) -> Lock {
         Lock {
-            client: Self::client(number),
+            client: ClientId(number),
             lock: LockId(number),
         }
     }
@@ -43,6 +39,16 @@ impl Story {
     pub(super) fn fact(&mut self, fact: Fact) {
         self.now = self.now.plus(1);
         self.history.push(self.now, ProcessId(0), fact);
+    }
+
+    pub(super) fn lost(&mut self, number: u64) {
+        let client = ClientId(number);
+        self.fact(Fact::Lost { client });
+    }
+
+    pub(super) fn died(&mut self, number: u64) {
+        let client = ClientId(number);
+        self.fact(Fact::Died { client });
     }
 
     pub(super) fn recovered(&mut self, slot: u32, epoch: u32) {

@@ -44,16 +44,12 @@ pub fn check(history: &History) -> Result<(), Violation> {
         for ((other, held), token) in before.iter() {
             let grows = end.token > *token || !relied && end.token != *token;
             if other != lock && !mode.compatible(*held) && !grows {
-                return Err(Violation {
-                    property: PROPERTY,
-                    at: entry.at,
-                    resource: Some(Box::new(resource.clone())),
-                    text: format!(
-                        "{lock:?} has {mode:?} under {:?}, not larger than {token:?}, under which \
+                let text = format!(
+                    "{lock:?} has {mode:?} under {:?}, not larger than {token:?}, under which \
                          {other:?} had {held:?}",
-                        end.token
-                    ),
-                });
+                    end.token
+                );
+                return Err(Violation::new(PROPERTY, entry.at, Some(resource), text));
             }
         }
         let largest = before.entry((*lock, mode)).or_insert(end.token);

@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dlm_core::{Mode, RequestFlags, SlotId, Status, Tick};
+use dlm_core::{Mode, RequestFlags, SlotId, Status};
 
 use super::exclusion::Book;
 use super::{ClientId, End, Fact, History, Lock, Resource, Stored, Ticket, Violation, Want};
@@ -110,7 +110,7 @@ pub fn check(history: &History) -> Result<(), Violation> {
     for (place, entry) in history.entries().iter().enumerate() {
         let read = reader.before(place, &entry.fact);
         if let Some((resource, text)) = read {
-            return Err(violation(entry.at, resource, text));
+            return Err(Violation::new(PROPERTY, entry.at, Some(resource), text));
         }
         reader.book.take(&entry.fact);
         reader.after(place, &entry.fact);
@@ -167,15 +167,6 @@ impl Lives {
         });
         let purged = gone.map(|(client, _)| self.purged(*client));
         purged.max().unwrap_or(place).max(place)
-    }
-}
-
-fn violation(at: Tick, resource: &Resource, text: String) -> Violation {
-    Violation {
-        property: PROPERTY,
-        at,
-        resource: Some(Box::new(resource.clone())),
-        text,
     }
 }
 
@@ -441,9 +432,7 @@ mod tests {
         let mut died = stored();
         died.granted(3, Mode::Ex, 3);
         let mut read_only = died.clone();
-        died.fact(Fact::Died {
-            client: Story::client(3),
-        });
+        died.died(3);
         died.reads(4, Mode::Pr, Stored::NotValid);
         assert_eq!(check(&died.history), Ok(()));
         // The next store makes the value valid again.
@@ -522,7 +511,7 @@ mod tests {
     fn a_writer_that_waits_may_be_granted_after_its_death_until_it_is_purged() {
         let mut story = stored();
         story.granted(5, Mode::Ex, 5);
-        let (client, session) = (Story::client(3), SessionId(3));
+        let (client, session) = (ClientId(3), SessionId(3));
         story.fact(Fact::Joined { client, session });
         story.request(3, Mode::Ex);
         story.fact(Fact::Died { client });
@@ -543,9 +532,7 @@ mod tests {
     fn a_reader_that_dies_is_no_reason() {
         let mut story = stored();
         story.granted(3, Mode::Pr, 3);
-        story.fact(Fact::Died {
-            client: Story::client(3),
-        });
+        story.died(3);
         story.reads(4, Mode::Pr, Stored::NotValid);
         assert!(check(&story.history).is_err());
     }
@@ -577,7 +564,7 @@ mod tests {
         for (claims, before, good) in [(3, true, true), (3, false, false), (9, true, false)] {
             let mut story = stored();
             story.granted(3, Mode::Ex, 3);
-            let (client, slot) = (Story::client(claims), slot_of(&story));
+            let (client, slot) = (ClientId(claims), slot_of(&story));
             story.recovered(slot, 2);
             let claimed = Fact::Claimed { client, slot };
             if !before {

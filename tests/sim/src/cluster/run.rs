@@ -218,12 +218,9 @@ fn run_with(seed: u64, scenario: Scenario, borrowers: Option<&Rc<dyn Borrowers>>
     let covered = tally.counts(&world.history);
     let kept = match (course, borrowers) {
         (Course::Large, _) => leases(&world, &covered),
-        (_, Some(borrowers)) => borrowers.check().map_err(|text| Violation {
-            property: "loans",
-            at: world.now(),
-            resource: None,
-            text,
-        }),
+        (_, Some(borrowers)) => borrowers
+            .check()
+            .map_err(|text| Violation::new("loans", world.now(), None, text)),
         _ => Ok(()),
     };
     match kept.and_then(|()| check(&world, scenario.taste == Some(Taste::Journals))) {
@@ -268,15 +265,11 @@ fn leases(world: &World<Part>, covered: &Covered) -> Result<(), Violation> {
         .chain(paused);
     match losses.find(|&loss| covered.count(loss) > 0) {
         None => Ok(()),
-        Some(loss) => Err(Violation {
-            property: "leases",
-            at: world.now(),
-            resource: None,
-            text: format!(
-                "{loss:?}, {} times, and no fault explains it",
-                covered.count(loss)
-            ),
-        }),
+        Some(loss) => {
+            let times = covered.count(loss);
+            let text = format!("{loss:?}, {times} times, and no fault explains it");
+            Err(Violation::new("leases", world.now(), None, text))
+        }
     }
 }
 
@@ -296,14 +289,7 @@ fn clients(world: &World<Part>) -> impl Iterator<Item = &Client> {
 
 /// Checks that the servers end in the same state, all servers and sessions are live, and every slot is served.
 fn converged(world: &World<Part>) -> Result<(), Violation> {
-    let not = |text: String| {
-        Err(Violation {
-            property: "converged",
-            at: world.now(),
-            resource: None,
-            text,
-        })
-    };
+    let not = |text| Err(Violation::new("converged", world.now(), None, text));
     let states: Vec<&ClusterState> = servers(world).map(|server| server.node().state()).collect();
     if states.iter().any(|state| *state != states[0]) {
         return not("servers have other states at the end".to_owned());

@@ -159,10 +159,6 @@ fn same_states(world: &World<Part>) -> Result<(), Violation> {
     if !differ {
         return Ok(());
     }
-    Err(Violation {
-        property: "replicas",
-        at: world.now(),
-        resource: None,
-        text: "two servers that have applied the same entry differ at the end".to_owned(),
-    })
+    let text = "two servers that have applied the same entry differ at the end".to_owned();
+    Err(Violation::new("replicas", world.now(), None, text))
 }
