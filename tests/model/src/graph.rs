@@ -73,6 +73,16 @@ impl<A: Copy + Ord> Graph<A> {
         &self.edges[from..to]
     }
 
+    /// Returns the earliest state of the first component that no edge leaves.
+    pub(crate) fn trap(&self) -> Option<u32> {
+        let is_trap = |states: &&Vec<u32>| {
+            let mut edges = states.iter().flat_map(|&state| self.edges_of(state));
+            edges.all(|(_, to)| states.binary_search(to).is_ok())
+        };
+        let components = self.components(&vec![true; self.states()]);
+        components.iter().find(is_trap).map(|states| states[0])
+    }
+
     /// Returns the strongly connected components that contain an edge, among the states selected by `part`. Each is
     /// sorted, and they are ordered by their earliest state.
     pub(crate) fn components(&self, part: &[bool]) -> Vec<Vec<u32>> {

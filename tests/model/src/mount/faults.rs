@@ -72,16 +72,11 @@ pub(super) fn search<W: World>(masters: &Masters, start: W) -> Result<usize, Fou
         has_found: Cell::new(false),
     };
     let graph = Graph::explore(&search, STATES_MAX).expect("the scene is small");
-    let is_trap = |states: &&Vec<u32>| {
-        let mut edges = states.iter().flat_map(|&state| graph.edges_of(state));
-        edges.all(|(_, to)| states.binary_search(to).is_ok())
-    };
-    let components = graph.components(&vec![true; graph.states()]);
-    let Some(trap) = components.iter().find(is_trap) else {
+    let Some(trap) = graph.trap() else {
         return Ok(graph.states());
     };
     let (mut world, mut trace) = (search.start, String::new());
-    for action in graph.path_to(trap[0]).into_iter().flatten() {
+    for action in graph.path_to(trap).into_iter().flatten() {
         let _ = writeln!(trace, "{}", world.describe(action));
         world.act(masters, action).expect("it was possible");
     }

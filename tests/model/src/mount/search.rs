@@ -65,16 +65,11 @@ pub fn check(scene: &Scene) -> Result<usize, Counterexample> {
         found: Cell::new(None),
     };
     let graph = Graph::explore(&search, STATES_MAX).expect("the scene is small");
-    let is_trap = |states: &&Vec<u32>| {
-        let mut edges = states.iter().flat_map(|&state| graph.edges_of(state));
-        edges.all(|(_, to)| states.binary_search(to).is_ok())
-    };
-    let components = graph.components(&vec![true; graph.states()]);
-    match components.iter().find(is_trap) {
+    match graph.trap() {
         None => Ok(graph.states()),
         Some(trap) => Err(Counterexample {
             broken: search.found.get().unwrap_or(Broken::Livelock),
-            trace: search.trace(&graph.path_to(trap[0])),
+            trace: search.trace(&graph.path_to(trap)),
         }),
     }
 }
