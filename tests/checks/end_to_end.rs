@@ -11,7 +11,7 @@ use glockwork_testing::needs::{has, has_program};
 use glockwork_testing::programs::program;
 use serde_json::Value;
 use tests::cluster::has_userfaultfd;
-use tests::process::{Process, Servers, ServersOptions, within};
+use tests::process::{Process, Servers, within};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
@@ -20,12 +20,7 @@ const LIMIT: Duration = Duration::from_secs(600);
 
 async fn servers(count: usize) -> Servers {
     let leases = ["--server-lease-ms=3000", "--session-lease-ms=60000"];
-    Servers::start(ServersOptions {
-        count,
-        arguments: leases.map(String::from).into(),
-        ..ServersOptions::default()
-    })
-    .await
+    Servers::new(count, &leases).await
 }
 
 /// A `dlm lock` whose command runs until it is told to end.

@@ -10,15 +10,17 @@ mod client;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::rc::Rc;
 
 use client::Client;
 use dlm_core::recovery::{Begin, Config, Member, SlotInput, SlotMaster, SlotOutput, Standing};
 use dlm_core::{Epoch, Input, Limits, LockspaceOptions, Output, ResourceName, SessionId, SlotId};
 use dlm_core::{LockId, Tick, invariants};
+use glockwork_testing::repository;
 use tests::oracle::desk::{Desk, LOCKSPACE, Locks, SESSION};
-use tests::oracle::{Answer, Event, Kernel, Operation, Scenario, read};
+use tests::oracle::{ComparedReply, Event, Kernel, Operation, Scenario, read};
+
+const DATA: &str = "tests/data/kernel-dlm";
 
 const SURVIVOR: SessionId = SESSION;
 const DEAD: SessionId = SessionId(2);
@@ -220,8 +222,7 @@ impl Locks for Node {
 }
 
 fn recording(name: &str) -> Scenario {
-    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/kernel-dlm");
-    let scenarios = read(&data.join(name)).expect("a recording");
+    let scenarios = read(&repository(DATA).join(name)).expect("a recording");
     scenarios.into_iter().next().expect("one scenario")
 }
 
@@ -236,9 +237,9 @@ fn play(desk: &mut Desk<Node>, scenario: &Scenario, numbers: std::ops::RangeIncl
             } else {
                 step.events.clone()
             };
-            let expected = Answer::new(&step.ret, &expected).to_string();
+            let expected = ComparedReply::new(&step.ret, &expected).to_string();
             assert_eq!(
-                Answer::new(ret, &events).to_string(),
+                ComparedReply::new(ret, &events).to_string(),
                 expected,
                 "{}",
                 step.text
@@ -271,13 +272,12 @@ fn a_node_death_matches_the_kernels_recording() {
     let [node1, node2] = ["node_death.node1.jsonl", "node_death.node2.jsonl"].map(recording);
     play(&mut survivor, &node1, 1..=6);
     play(&mut dead, &node2, 1..=8);
-    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/kernel-dlm");
-    let text = std::fs::read_to_string(data.join("node_death.node2.scenarios.txt"));
+    let text = std::fs::read_to_string(repository(DATA).join("node_death.node2.scenarios.txt"));
     let text = text.expect("the list of what the node did");
     for line in text.lines().skip(1 + 8) {
         let operation = Operation::parse(line).expect("an operation");
         let (_, events) = dead.step(&operation);
-        let events = Answer::new("", &events).to_string();
+        let events = ComparedReply::new("", &events).to_string();
         assert!(events.contains("ast(0"), "granted at once: {line}{events}");
     }
     play(&mut survivor, &node1, 7..=19);
@@ -299,7 +299,7 @@ fn a_node_death_matches_the_kernels_recording() {
     let step = &node1.steps[19];
     assert_eq!((step.number, step.text.as_str()), (20, "wait 500"));
     let expected = kept(&step.events);
-    let events = Answer::new("0", &events).to_string();
-    assert_eq!(events, Answer::new("0", &expected).to_string());
+    let events = ComparedReply::new("0", &events).to_string();
+    assert_eq!(events, ComparedReply::new("0", &expected).to_string());
     play(&mut survivor, &node1, 21..=35);
 }

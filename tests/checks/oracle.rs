@@ -15,7 +15,9 @@ use glockwork_testing::effort::pick;
 use model::table::Model;
 use tests::oracle::desk::{Desk, LOCKSPACE, Locks, SESSION};
 use tests::oracle::random::{Random, scenario};
-use tests::oracle::{Answer, Kernel, Operation, Outcome, Server, Table, read, recordings, replay};
+use tests::oracle::{
+    ComparedReply, Kernel, Operation, Outcome, Server, Table, read, recordings, replay,
+};
 
 /// The model, as a backend for `Desk`.
 struct Slow {
@@ -92,8 +94,8 @@ fn assert_agree(seed: u64, lines: &[String], mut ours: impl Kernel, mut expected
         let operation = Operation::parse(line).expect("of the language");
         let (ours, expected) = (ours.step(&operation), expected.step(&operation));
         assert_eq!(
-            Answer::new(ours.0, &ours.1),
-            Answer::new(expected.0, &expected.1),
+            ComparedReply::new(ours.0, &ours.1),
+            ComparedReply::new(expected.0, &expected.1),
             "GLOCKWORK_SEED={seed}, step {step} of\n{}",
             lines.join("\n")
         );

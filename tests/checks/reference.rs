@@ -1,8 +1,8 @@
 //! Checks that the reference pages match the programs and the `.proto` files, and that their links resolve.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
+use glockwork_testing::repository;
 use tests::reference::{COMMAND, DIRECTORY, Page, difference, pages};
 
 fn made() -> Vec<Page> {
@@ -21,7 +21,6 @@ fn pages_are_what_would_be_written() {
 
 #[test]
 fn links_lead_somewhere() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     for page in made() {
         let anchors = anchors(&page);
         let links = page.text.match_indices("](");
@@ -31,8 +30,7 @@ fn links_lead_somewhere() {
             count += 1;
             let leads = match link.strip_prefix('#') {
                 Some(anchor) => anchors.contains(anchor),
-                None => root
-                    .join(DIRECTORY)
+                None => repository(DIRECTORY)
                     .join(link.split('#').next().unwrap_or(link))
                     .exists(),
             };

@@ -1,13 +1,19 @@
 //! A cluster in one process: a lock server and any number of nodes on one volume, over loopback.
 
+use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::Duration;
 
 use dlm_client::inspect::{self, ServerStatus};
 use dlm_client::{Client, ConnectOptions, HoldTime, Servers};
 use dlm_server::embedded::Server;
-use fs_node::{CACHE_PAGES_DEFAULT, Node, NodeConfig, NodeError, OnWithdraw, Policy, QuotaMode};
+use fs_node::{
+    CACHE_PAGES_DEFAULT, Mapping, Node, NodeConfig, OnWithdraw, Policy, Protection, QuotaMode,
+    Share, Task, UserBuf,
+};
 use glockwork_testing::needs::has;
 use glockwork_testing::programs::program;
 use tempfile::TempDir;
@@ -83,9 +89,7 @@ impl Cluster {
     /// Opens a session that belongs to no node.
     #[must_use]
     pub fn client(&self, name: &str) -> Client {
-        let (servers, name) = (self.servers(), name.to_owned());
-        let connecting = Client::connect(ConnectOptions { servers, name });
-        self.block_on(connecting).expect("a session")
+        self.block_on(connect(&self.endpoint, name))
     }
 
     /// Prepares `fs-node WORDS PATH`, with this cluster's lock server.
@@ -141,15 +145,7 @@ impl Cluster {
     /// If it does not start.
     #[must_use]
     pub fn node(&self, name: &str, policy: Policy) -> Node {
-        self.try_node(name, policy).expect("a node")
-    }
-
-    /// A node, or why not.
-    ///
-    /// # Errors
-    /// What starting it said.
-    pub fn try_node(&self, name: &str, policy: Policy) -> Result<Node, NodeError> {
-        Node::start(self.config(name, policy))
+        Node::start(self.config(name, policy)).expect("a node")
     }
 
     /// `count` nodes: `node1`, `node2`, …
@@ -187,9 +183,75 @@ impl Drop for Cluster {
     }
 }
 
-/// The lock graph as text, or why there is none.
+/// Opens a session with the servers at `endpoints`, such as `A,B,C`.
+pub async fn connect(endpoints: &str, name: &str) -> Client {
+    let (servers, name) = (servers(endpoints), name.to_owned());
+    let client = Client::connect(ConnectOptions { servers, name }).await;
+    client.expect("a session")
+}
+
+/// Stops the nodes, one after the other.
+#[track_caller]
+pub fn stop(nodes: impl IntoIterator<Item = Node>) {
+    for node in nodes {
+        node.stop().expect("stopping a node");
+    }
+}
+
+/// Maps the start of a file, for loads and stores.
 #[must_use]
-pub fn graph_text(endpoint: &str) -> String {
+#[track_caller]
+pub fn map(node: &Node, file: u64, bytes: usize, share: Share) -> Mapping {
+    let mapping = node.map(file, 0, bytes, share, Protection::ReadWrite);
+    mapping.expect("a mapping")
+}
+
+/// Reads through the page cache, and returns the number of bytes.
+#[track_caller]
+pub fn read_at(task: &Task, file: u64, offset: u64, buf: &mut [u8]) -> usize {
+    let read = task.read(file, offset, &[UserBuf::of(buf)]);
+    read.expect("read").bytes
+}
+
+/// Writes into the page cache, and returns the number of bytes.
+#[track_caller]
+pub fn write_at(task: &Task, file: u64, offset: u64, data: &mut [u8]) -> usize {
+    let written = task.write(file, offset, &[UserBuf::of(data)]);
+    written.expect("written").bytes
+}
+
+/// Ends the test's process if it is not dropped in time, and first shows who waits for whom.
+#[derive(Debug)]
+pub struct Watchdog {
+    _alive: Sender<()>,
+}
+
+impl Watchdog {
+    /// From now on, `limit` is left. `what` is what the test does, with the seed where it has one.
+    #[must_use]
+    pub fn start(endpoint: &str, what: impl Into<String>, limit: Duration) -> Self {
+        let (alive, gone) = channel();
+        let (endpoint, what) = (endpoint.to_owned(), what.into());
+        std::thread::spawn(move || watch(&gone, &endpoint, &what, limit));
+        Self { _alive: alive }
+    }
+}
+
+fn watch(gone: &Receiver<()>, endpoint: &str, what: &str, limit: Duration) {
+    if gone.recv_timeout(limit) != Err(RecvTimeoutError::Timeout) {
+        return;
+    }
+    let graph = graph_text(endpoint);
+    let mut stderr = std::io::stderr();
+    let _ = writeln!(
+        stderr,
+        "\n*** {what}: not done after {limit:?}. The lock graph:\n{graph}"
+    );
+    std::process::exit(101);
+}
+
+/// The lock graph as text, or why there is none.
+fn graph_text(endpoint: &str) -> String {
     let Ok(runtime) = Runtime::new() else {
         return "no runtime".to_owned();
     };

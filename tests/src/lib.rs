@@ -3,7 +3,6 @@
 pub mod browser;
 pub mod cluster;
 pub mod collector;
-pub mod deadline;
 pub mod fuzz;
 pub mod oracle;
 pub mod process;

@@ -70,11 +70,8 @@ pub fn make(path: &Path, files: u64, bytes: u64) {
 /// # Panics
 /// If it does not.
 pub fn make_empty(path: &Path, mib: u64, journals: u32) {
-    mkfs(
-        path,
-        mib,
-        &format!("-p lock_dlm -t test:test -J 8 -j {journals}"),
-    );
+    let options = format!("-p lock_dlm -t test:test -J 8 -j {journals}");
+    mkfs(path, mib, &options);
 }
 
 /// Counts what users and groups have on a volume that nobody has mounted, and holds their quotas against that.

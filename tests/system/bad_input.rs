@@ -31,16 +31,18 @@ fn refusal(arguments: &[&str], code: i32) -> String {
 fn volume(dir: &TempDir) -> String {
     let path = dir.path().join("volume").display().to_string();
     let output = fs_node(&["mkfs", &path, "32m", "-J", "8"]);
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "{output:?}");
     path
 }
 
 /// An address where nobody listens.
 const NOBODY: &str = "127.0.0.1:1";
+
+/// Returns the refusal to run a node on `volume`.
+fn run(volume: &str) -> String {
+    let run = ["run", "--name", "a", "--endpoint", NOBODY];
+    refusal(&[&run[..], &["--volume", volume]].concat(), 1)
+}
 
 #[test]
 fn usage_errors_exit_with_2() {
@@ -66,18 +68,7 @@ fn usage_errors_exit_with_2() {
 fn a_server_that_is_not_there() {
     let dir = tempfile::tempdir().expect("a directory");
     let volume = volume(&dir);
-    let text = refusal(
-        &[
-            "run",
-            "--volume",
-            &volume,
-            "--name",
-            "a",
-            "--endpoint",
-            NOBODY,
-        ],
-        1,
-    );
+    let text = run(&volume);
     assert!(
         text.contains(NOBODY) && text.contains("dlm-server"),
         "what, and what to do: {text}"
@@ -88,20 +79,6 @@ fn a_server_that_is_not_there() {
 fn volumes_that_are_none() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let run = |volume: &str| {
-        refusal(
-            &[
-                "run",
-                "--volume",
-                volume,
-                "--name",
-                "a",
-                "--endpoint",
-                NOBODY,
-            ],
-            1,
-        )
-    };
     let text = run(&path("missing"));
     assert!(text.contains("missing"), "{text}");
 

@@ -3,16 +3,14 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Output, Stdio};
-use std::time::Duration;
 
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::programs::program;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tests::process::{PATIENCE, within};
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Command;
-use tokio::time::sleep;
+use tests::process::{PATIENCE, until, within};
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::process::{Child, ChildStderr, Command};
 
 /// Arguments for a short measurement with JSON output.
 const SHORT: [&str; 4] = ["--clients=4", "--rounds=1", "--seconds=1", "--json"];
@@ -31,7 +29,7 @@ async fn bench(arguments: &[&str]) -> Output {
 }
 
 /// Asserts that the run succeeded, and parses its output.
-fn document(ran: &Output) -> Value {
+pub(crate) fn document(ran: &Output) -> Value {
     let said = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{said}");
     serde_json::from_slice(&ran.stdout).expect("a document")
@@ -174,30 +172,41 @@ async fn all_end(arguments: &[&str], processes: usize) {
         .spawn()
         .expect("dlm runs");
     let mut said = BufReader::new(running.stderr.take().expect("it is piped")).lines();
-    let began = async {
+    read_until(&mut said, "turn 1").await;
+    let code = end_with_children(&mut running, processes, Signal::TERM).await;
+    assert_eq!(code, Some(128 + 15));
+}
+
+/// Reads a benchmark's progress up to the first line that contains `words`.
+pub(crate) async fn read_until(said: &mut Lines<BufReader<ChildStderr>>, words: &str) {
+    let reading = async {
         while let Some(line) = said.next_line().await.expect("a line") {
-            if line.contains("turn 1") {
+            if line.contains(words) {
                 return;
             }
         }
-        panic!("it ended before it began");
+        panic!("it ended before it said {words:?}");
     };
-    within(PATIENCE, "its beginning", began).await;
+    within(PATIENCE, words, reading).await;
+}
+
+/// Sends a signal to a process that has `count` children, waits until all are gone, and returns its exit code.
+pub(crate) async fn end_with_children(
+    running: &mut Child,
+    count: usize,
+    signal: Signal,
+) -> Option<i32> {
     let id = running.id().expect("it runs");
     let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
     let children = children.expect("its children");
-    assert_eq!(children.split_whitespace().count(), processes, "{children}");
+    assert_eq!(children.split_whitespace().count(), count, "{children}");
     let pid = Pid::from_raw(id.cast_signed()).expect("a process");
-    kill_process(pid, Signal::TERM).expect("told to end");
+    kill_process(pid, signal).expect("told to end");
     let ended = within(PATIENCE, "its end", running.wait()).await;
-    assert_eq!(ended.expect("it ended").code(), Some(128 + 15));
-    let gone = async {
-        for child in children.split_whitespace() {
-            // A killed process stays in `/proc` until it is reaped.
-            while Path::new("/proc").join(child).exists() {
-                sleep(Duration::from_millis(10)).await;
-            }
-        }
-    };
-    within(PATIENCE, "the end of its servers", gone).await;
+    for child in children.split_whitespace() {
+        // A killed process stays in `/proc` until it is reaped.
+        let path = Path::new("/proc").join(child);
+        until("the end of its servers", async || !path.exists()).await;
+    }
+    ended.expect("it ended").code()
 }

@@ -1,15 +1,19 @@
 //! The demo as a person runs it: the real program, its processes, its one JSON document, Ctrl-C.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Lines};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, ChildStderr, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use glockwork_testing::programs::program;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 use tests::cluster::has_userfaultfd;
+
+use crate::bench::document;
 
 /// A demo with its temporary files in a directory of the test's own.
 fn demo(dir: &TempDir, arguments: &[&str]) -> Command {
@@ -30,12 +34,6 @@ fn run(dir: &TempDir, arguments: &[&str]) -> Output {
     let output = demo(dir, arguments).output().expect("the demo starts");
     assert_nothing_left(dir);
     output
-}
-
-fn json(output: &Output) -> Value {
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{}: {errors}", output.status);
-    serde_json::from_slice(&output.stdout).expect("one JSON document and nothing else")
 }
 
 /// No temporary file, and no process that was started with this test's directory.
@@ -83,7 +81,7 @@ fn ordered_ends_and_block_deadlocks() {
     }
     let dir = tempfile::tempdir().expect("a directory");
     let output = run(&dir, &["--json", "--seconds", "2", "--seed", "5"]);
-    let report = json(&output);
+    let report = document(&output);
     assert_eq!(report["seed"], 5);
     assert_eq!(report["nodes"], 3);
     for group in ["policies", "same_file"] {
@@ -112,12 +110,8 @@ fn ordered_ends_and_block_deadlocks() {
 fn check_block(block: &Value) {
     let cycle = block["cycle"].as_array().expect("a cycle");
     assert!(cycle.len() >= 2);
-    let distinct = |key: &str| {
-        let mut values: Vec<String> = cycle.iter().map(|edge| edge[key].to_string()).collect();
-        values.sort();
-        values.dedup();
-        values.len()
-    };
+    let distinct =
+        |key: &str| BTreeSet::from_iter(cycle.iter().map(|edge| edge[key].to_string())).len();
     assert!(
         distinct("resource") >= 2,
         "over at least two glocks: {cycle:?}"
@@ -158,11 +152,21 @@ fn two_nodes_and_five_work_as_well() {
             "--io-size",
             "8k",
         ];
-        let report = json(&run(&dir, &arguments));
+        let report = document(&run(&dir, &arguments));
         assert_eq!(report["policies"].as_array().map(Vec::len), Some(1));
         assert_eq!(report["policies"][0]["data_errors"], 0);
         assert_eq!(report["policies"][0]["fallbacks"], 0);
     }
+}
+
+/// Starts a long demo, and returns it with the rest of its progress once it has done operations.
+fn running(dir: &TempDir) -> (Child, Lines<BufReader<ChildStderr>>) {
+    let mut command = demo(dir, &["--seconds", "60", "--policy", "ordered"]);
+    command.stderr(Stdio::piped()).stdout(Stdio::null());
+    let mut child = command.spawn().expect("the demo starts");
+    let mut progress = BufReader::new(child.stderr.take().expect("piped")).lines();
+    assert!(progress.any(|line| line.is_ok_and(|line| line.contains("operations"))));
+    (child, progress)
 }
 
 #[test]
@@ -171,18 +175,8 @@ fn an_interrupt_leaves_nothing_behind() {
         return;
     }
     let dir = tempfile::tempdir().expect("a directory");
-    let mut child = demo(&dir, &["--seconds", "60", "--policy", "ordered"])
-        .stderr(Stdio::piped())
-        .stdout(Stdio::null())
-        .spawn()
-        .expect("the demo starts");
-    let mut progress = BufReader::new(child.stderr.take().expect("piped")).lines();
-    let running = progress.find(|line| line.as_ref().is_ok_and(|line| line.contains("operations")));
-    assert!(running.is_some(), "there is progress to see");
-    let interrupted = Command::new("kill")
-        .args(["-INT", &child.id().to_string()])
-        .status();
-    assert!(interrupted.is_ok_and(|status| status.success()));
+    let (mut child, progress) = running(&dir);
+    kill_process(Pid::from_child(&child), Signal::INT).expect("interrupted");
     std::thread::spawn(move || progress.for_each(drop));
     let status = child.wait().expect("it ends");
     assert_eq!(status.code(), Some(130), "as a shell tells an interrupt");
@@ -195,13 +189,7 @@ fn a_demo_that_is_killed_leaves_no_process() {
         return;
     }
     let dir = tempfile::tempdir().expect("a directory");
-    let mut child = demo(&dir, &["--seconds", "60", "--policy", "ordered"])
-        .stderr(Stdio::piped())
-        .stdout(Stdio::null())
-        .spawn()
-        .expect("the demo starts");
-    let mut progress = BufReader::new(child.stderr.take().expect("piped")).lines();
-    assert!(progress.any(|line| line.is_ok_and(|line| line.contains("operations"))));
+    let (mut child, _progress) = running(&dir);
     child.kill().expect("killed");
     child.wait().expect("it ends");
     let _ = fs::remove_dir_all(scratch(&dir));

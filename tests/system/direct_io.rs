@@ -8,9 +8,7 @@ use fs_node::gfs2::Error;
 use fs_node::{
     AlignedBuf, IoError, Mapping, Node, Outcome, Policy, Protection, Share, Task, UserBuf,
 };
-use tests::cluster::has_userfaultfd;
-use tests::cluster::{Cluster, file};
-use tests::deadline::Watchdog;
+use tests::cluster::{self, Cluster, Watchdog, file, has_userfaultfd};
 
 const FILE_BYTES: usize = 64 << 10;
 const PAGES: usize = FILE_BYTES / PAGE_BYTES;
@@ -19,8 +17,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const ENDING: [Policy; 3] = [Policy::Nofault, Policy::TryCycle, Policy::Ordered];
 
 fn map(node: &Node, inode: u64, share: Share) -> Mapping {
-    node.map(inode, 0, FILE_BYTES, share, Protection::ReadWrite)
-        .expect("a mapping")
+    cluster::map(node, inode, FILE_BYTES, share)
 }
 
 /// Runs `test` with a node under each policy of `policies`.
@@ -214,9 +211,7 @@ fn an_io_longer_than_a_chunk_and_a_record() {
     let _watchdog = Watchdog::start(cluster.endpoint(), "a long I/O", LIMIT);
     let node = cluster.node("node1", Policy::Ordered);
     let task = node.task("task");
-    let mapping = node
-        .map(file(2), 0, bytes, Share::Shared, Protection::ReadWrite)
-        .expect("a mapping");
+    let mapping = cluster::map(&node, file(2), bytes, Share::Shared);
     for page in 0..bytes / PAGE_BYTES {
         mapping.store_u64(page * PAGE_BYTES, page as u64);
     }

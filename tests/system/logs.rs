@@ -2,22 +2,15 @@
 
 use std::time::Duration;
 
-use dlm_client::{Client, ConnectOptions, LockError, Mode, Servers as Endpoints};
+use dlm_client::{LockError, Mode};
 use serde_json::Value;
-use tests::process::{PATIENCE, Servers, ServersOptions, within};
+use tests::cluster::connect;
+use tests::process::{PATIENCE, Servers, within};
 use tokio::time::sleep;
 
 /// A name with characters that need escaping.
 const NAME: &str = "nightly \"x\"\n";
 const RESOURCE: &str = "nightly \"x\"\\x0a";
-
-async fn client(servers: &Servers, name: &str) -> Client {
-    let options = ConnectOptions {
-        servers: Endpoints::parse(&servers.endpoint(1)).expect("an endpoint"),
-        name: name.into(),
-    };
-    Client::connect(options).await.expect("a session")
-}
 
 /// Parses each log line so far as JSON.
 fn lines(servers: &mut Servers) -> Vec<Value> {
@@ -43,18 +36,10 @@ async fn line(servers: &mut Servers, is: impl Fn(&Value) -> bool) -> Value {
 #[tokio::test]
 async fn a_line_names_lockspace_resource_node_session_token_and_request() {
     within(PATIENCE, "the log", async {
-        let mut servers = Servers::start(ServersOptions {
-            count: 1,
-            arguments: ["--log-format=json", "--log=info,dlm_server::locks=debug"]
-                .map(Into::into)
-                .to_vec(),
-            ..ServersOptions::default()
-        })
-        .await;
-        let (one, two) = (
-            client(&servers, "node1").await,
-            client(&servers, "node2").await,
-        );
+        let arguments = ["--log-format=json", "--log=info,dlm_server::locks=debug"];
+        let mut servers = Servers::new(1, &arguments).await;
+        let one = connect(&servers.endpoints(), "node1").await;
+        let two = connect(&servers.endpoints(), "node2").await;
         let jobs = one.lockspace("jobs").await.expect("a lockspace");
         let held = jobs.lock(NAME, Mode::Ex).await.expect("it is free");
         let others = two.lockspace("jobs").await.expect("a lockspace");
@@ -105,14 +90,9 @@ async fn a_text_log_quotes_names_and_has_no_password() {
             "--log=debug,h2=off",
             "--fence-command=true --password sesame",
         ];
-        let mut servers = Servers::start(ServersOptions {
-            count: 1,
-            arguments: arguments.map(Into::into).to_vec(),
-            ..ServersOptions::default()
-        })
-        .await;
+        let mut servers = Servers::new(1, &arguments).await;
         let name = "a\u{202e} token=7";
-        let holder = client(&servers, name).await;
+        let holder = connect(&servers.endpoints(), name).await;
         let jobs = holder.lockspace(name).await.expect("a lockspace");
         let _held = jobs
             .lock("b\" mode=NL", Mode::Ex)

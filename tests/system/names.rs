@@ -6,36 +6,19 @@ use std::time::Duration;
 
 use glockwork_proto::node::WorkloadPhase;
 use glockwork_testing::needs::has_gfs2_utils;
-use glockwork_testing::programs::program;
-use serde_json::Value;
 use tests::cluster::has_userfaultfd;
-use tests::process::{Nodes, PATIENCE, Servers, ServersOptions, within};
+use tests::process::{Nodes, PATIENCE, Servers, within};
 use tests::volume;
-use tokio::process::Command;
 use tokio::time::sleep;
 
+use crate::workload::{document, finished};
+
 const NODES: usize = 3;
-const MIB: usize = 256;
 
-fn workload(servers: &Servers, group: &str, seconds: &str) -> Command {
-    let mut command = Command::new(program("dlm"));
-    command
-        .args(["--endpoints", &servers.endpoints(), "workload"])
-        .args([
-            "--group",
-            group,
-            "--seconds",
-            seconds,
-            "--no-save",
-            "--json",
-        ])
-        .kill_on_drop(true);
-    command
-}
-
-fn document(output: &Output) -> Value {
-    let said = String::from_utf8_lossy(&output.stderr);
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {said}"))
+/// Runs a group of workloads for so many seconds.
+async fn run_group(servers: &Servers, group: &str, seconds: &str) -> Output {
+    let what = ["--group", group, "--seconds", seconds];
+    finished(servers, &[&what[..], &["--no-save", "--json"]].concat()).await
 }
 
 async fn end(nodes: &mut Nodes) {
@@ -56,12 +39,11 @@ async fn what_nodes_write_under_names_is_there_once_and_whole_and_nothing_is_lef
         return;
     }
     within(PATIENCE * 3, "the workloads", async {
-        let servers = Servers::start(ServersOptions::default()).await;
-        let mut nodes = Nodes::start(&servers, NODES, MIB, &[]).await;
+        let servers = Servers::new(3, &[]).await;
+        let mut nodes = Nodes::start(&servers, NODES, &[]).await;
         nodes.found(NODES, &[]).await;
         for group in ["append", "spool", "tree", "unlinked", "everything"] {
-            let mut command = workload(&servers, group, "1");
-            let output = command.output().await.expect("a program");
+            let output = run_group(&servers, group, "1").await;
             let run = document(&output);
             assert!(output.status.success(), "{group}: {}", run["verdict"]);
             assert!(
@@ -81,10 +63,9 @@ async fn killing_a_node_loses_no_change_that_others_have_seen() {
         return;
     }
     within(PATIENCE * 3, "the workload", async {
-        let servers = Servers::start(ServersOptions::default()).await;
-        let mut nodes = Nodes::start(&servers, NODES, MIB, &[]).await;
+        let servers = Servers::new(3, &[]).await;
+        let mut nodes = Nodes::start(&servers, NODES, &[]).await;
         let handles = nodes.handles(NODES).await;
-        let mut command = workload(&servers, "everything", "12");
         let killed = async {
             // If a node dies during the preparation, there is no run.
             for handle in &handles {
@@ -96,8 +77,8 @@ async fn killing_a_node_loses_no_change_that_others_have_seen() {
             nodes.process(2).kill().await;
             nodes.start_again(2);
         };
-        let (output, ()) = tokio::join!(command.output(), killed);
-        let run = document(&output.expect("a program"));
+        let (output, ()) = tokio::join!(run_group(&servers, "everything", "12"), killed);
+        let run = document(&output);
         assert_eq!(run["checked"]["count"], 0, "{}", run["checked"]);
         let errors = &run["total"]["data_errors"];
         assert_eq!(errors["count"], 0, "{errors}");

@@ -1,18 +1,17 @@
 //! `fs-node bench`, with everything of its own.
 
-use std::path::Path;
 use std::process::{Output, Stdio};
-use std::time::Duration;
 
 use glockwork_testing::programs::program;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 use tests::cluster::has_userfaultfd;
 use tests::process::{PATIENCE, within};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
-use tokio::time::sleep;
+
+use crate::bench::{document, end_with_children, read_until};
 
 /// The command, whose temporary files go where they can be looked for.
 fn bench(temporary: &TempDir, arguments: &[&str]) -> Command {
@@ -44,9 +43,7 @@ async fn everything_has_its_rows_and_nothing_is_left() {
     }
     let temporary = TempDir::new().expect("a directory");
     let ran = output(&temporary, &["--rounds=1", "--turn-ms=20", "--json"]).await;
-    let said = String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.success(), "{said}");
-    let document: Value = serde_json::from_slice(&ran.stdout).expect("a document");
+    let document = document(&ran);
     let rows = document["rows"].as_array().expect("rows");
     let text = |row: &Value, name: &str| row[name].as_str().expect("a text").to_owned();
     let names = rows
@@ -129,31 +126,10 @@ async fn a_signal_ends_everything() {
         let mut command = bench(&temporary, &arguments);
         let mut running = command.stderr(Stdio::piped()).spawn().expect("it runs");
         let mut said = BufReader::new(running.stderr.take().expect("it is piped")).lines();
-        let measures = async {
-            while let Some(line) = said.next_line().await.expect("a line") {
-                if line.contains("turn") {
-                    return;
-                }
-            }
-            panic!("it ended by itself");
-        };
-        within(PATIENCE, "a turn", measures).await;
+        read_until(&mut said, "turn").await;
         assert_eq!(left(&temporary).len(), 1, "the volume's directory");
-        let id = running.id().expect("it runs");
-        let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
-        let children = children.expect("its children");
-        assert_eq!(children.split_whitespace().count(), 1, "the lock server");
-        let pid = Pid::from_raw(id.cast_signed()).expect("a process");
-        kill_process(pid, signal).expect("told to end");
-        let ended = within(PATIENCE, "its end", running.wait()).await;
-        assert_eq!(ended.expect("it ended").code(), Some(130));
-        let gone = async {
-            // Killed, it is there until the system has cleared it away.
-            while Path::new("/proc").join(children.trim()).exists() {
-                sleep(Duration::from_millis(10)).await;
-            }
-        };
-        within(PATIENCE, "the end of its server", gone).await;
+        // Its one child is the lock server.
+        assert_eq!(end_with_children(&mut running, 1, signal).await, Some(130));
         assert_eq!(left(&temporary), Vec::<String>::new());
         let mut words = Vec::new();
         while let Some(line) = said.next_line().await.expect("a line") {

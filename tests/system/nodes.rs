@@ -3,20 +3,19 @@
 use std::time::Duration;
 
 use dlm_client::nodes::{
-    FoundNode, Group, Ledger, NodeHandle, Phase, Policy, Quota, QuotaLimits, QuotaOwner, Report,
+    FoundNode, Group, NodeHandle, Phase, Policy, Quota, QuotaLimits, QuotaOwner, Report,
     StoreFailure, StoreFault, Workload, WorkloadResult,
 };
 use tests::cluster::has_userfaultfd;
-use tests::process::{Nodes, PATIENCE, Servers, ServersOptions, within};
+use tests::process::{Nodes, PATIENCE, Servers, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 /// Files of a volume: four for the tasks, and the one for taking turns.
 const FILES: usize = 4;
-const MIB: usize = 256;
 
-const fn workload(run: u64, group: Group, policy: Policy, nodes: usize) -> Workload {
+pub(crate) const fn workload(run: u64, group: Group, policy: Policy, nodes: usize) -> Workload {
     Workload {
         run,
         group,
@@ -33,8 +32,21 @@ const fn workload(run: u64, group: Group, policy: Policy, nodes: usize) -> Workl
     }
 }
 
-/// Runs a workload and returns each node's result. Checks that the reported intervals add up to it.
-async fn run(nodes: &[NodeHandle], workload: Workload) -> Vec<WorkloadResult> {
+/// Runs `test` with three lock servers and `count` nodes, which get these arguments.
+async fn on_nodes(count: usize, arguments: &[&str], test: impl AsyncFnOnce(&Servers, &mut Nodes)) {
+    if !has_userfaultfd() {
+        return;
+    }
+    within(PATIENCE * 2, "the test", async {
+        let servers = Servers::new(3, &[]).await;
+        let mut nodes = Nodes::start(&servers, count, arguments).await;
+        test(&servers, &mut nodes).await;
+    })
+    .await;
+}
+
+/// Prepares a workload on every node, and then starts it.
+pub(crate) async fn start(nodes: &[NodeHandle], workload: Workload) {
     for (index, node) in nodes.iter().enumerate() {
         let found = node.prepare(&Workload { index, ..workload }).await;
         assert_eq!(found.expect("prepared").count, 0);
@@ -42,6 +54,11 @@ async fn run(nodes: &[NodeHandle], workload: Workload) -> Vec<WorkloadResult> {
     for node in nodes {
         node.start(workload.run, None).await.expect("started");
     }
+}
+
+/// Runs a workload and returns each node's result. Checks that the reported intervals add up to it.
+async fn run(nodes: &[NodeHandle], workload: Workload) -> Vec<WorkloadResult> {
+    start(nodes, workload).await;
     let mut results = Vec::new();
     for node in nodes {
         let mut reports = node.watch(workload.run, 0).await.expect("watched");
@@ -61,18 +78,9 @@ async fn run(nodes: &[NodeHandle], workload: Workload) -> Vec<WorkloadResult> {
     results
 }
 
-fn ledgers(results: &[WorkloadResult], of: usize) -> Vec<Ledger> {
-    results[of].ledgers.clone()
-}
-
 #[tokio::test]
 async fn nodes_run_every_workload_together_and_read_what_others_wrote() {
-    if !has_userfaultfd() {
-        return;
-    }
-    within(PATIENCE * 2, "the workloads", async {
-        let servers = Servers::start(ServersOptions::default()).await;
-        let mut nodes = Nodes::start(&servers, 3, MIB, &[]).await;
+    on_nodes(3, &[], async |_, nodes| {
         let handles = nodes.handles(3).await;
         let names: Vec<&str> = handles.iter().map(NodeHandle::name).collect();
         assert_eq!(names, ["node1", "node2", "node3"]);
@@ -92,10 +100,10 @@ async fn nodes_run_every_workload_together_and_read_what_others_wrote() {
                     assert_eq!(result.witness.violations.count, 0, "{:?}", result.witness);
                     assert!(result.witness.grants > 0);
                     let reader = &handles[(at + 1) % 3];
-                    let found = reader.verify(number, ledgers(&results, at)).await;
+                    let found = reader.verify(number, result.ledgers.clone()).await;
                     assert_eq!(found.expect("verified").count, 0, "{group} {policy}");
                     // Verification must fail for versions that were never written.
-                    let mut wrong = ledgers(&results, at);
+                    let mut wrong = result.ledgers.clone();
                     for page in wrong
                         .iter_mut()
                         .flat_map(|ledger| ledger.files.iter_mut().flatten())
@@ -117,25 +125,13 @@ async fn nodes_run_every_workload_together_and_read_what_others_wrote() {
 
 #[tokio::test]
 async fn a_deadlock_is_broken_up_from_outside() {
-    if !has_userfaultfd() {
-        return;
-    }
-    within(PATIENCE * 2, "the deadlock", async {
-        let servers = Servers::start(ServersOptions::default()).await;
-        let mut nodes = Nodes::start(&servers, 2, MIB, &[]).await;
+    on_nodes(2, &[], async |servers, nodes| {
         let handles = nodes.handles(2).await;
         let long = Workload {
             length_us: 600_000_000,
             ..workload(7, Group::Cross, Policy::Block, 2)
         };
-        for (index, node) in handles.iter().enumerate() {
-            node.prepare(&Workload { index, ..long })
-                .await
-                .expect("prepared");
-        }
-        for node in &handles {
-            node.start(7, None).await.expect("started");
-        }
+        start(&handles, long).await;
         let busy = handles[0].prepare(&long).await.unwrap_err().to_string();
         assert!(busy.contains("busy with run 7"), "{busy}");
         let asked = dlm_client::Servers::parse(&servers.endpoint(1)).expect("an endpoint");
@@ -161,12 +157,7 @@ async fn a_deadlock_is_broken_up_from_outside() {
 
 #[tokio::test]
 async fn a_node_that_is_killed_comes_back_under_its_name_when_it_is_fenced() {
-    if !has_userfaultfd() {
-        return;
-    }
-    within(PATIENCE * 2, "the return", async {
-        let servers = Servers::start(ServersOptions::default()).await;
-        let mut nodes = Nodes::start(&servers, 2, MIB, &["--allow-faults"]).await;
+    on_nodes(2, &["--allow-faults"], async |_, nodes| {
         let before: Vec<FoundNode> = nodes.found(2, &[]).await;
         nodes.process(2).kill().await;
         nodes.start_again(2);
@@ -189,12 +180,7 @@ async fn a_node_that_is_killed_comes_back_under_its_name_when_it_is_fenced() {
 
 #[tokio::test]
 async fn quotas_are_set_and_listed_from_outside() {
-    if !has_userfaultfd() {
-        return;
-    }
-    within(PATIENCE * 2, "the quotas", async {
-        let servers = Servers::start(ServersOptions::default()).await;
-        let mut nodes = Nodes::start(&servers, 2, MIB, &["--quota=on"]).await;
+    on_nodes(2, &["--quota=on"], async |_, nodes| {
         let handles = nodes.handles(2).await;
         let (user, group) = (QuotaOwner::User(0), QuotaOwner::Group(5));
         let limits = QuotaLimits {
@@ -221,8 +207,8 @@ async fn quotas_are_set_and_listed_from_outside() {
         }
 
         // A node without quota accounting refuses to list quotas.
-        let servers = Servers::start(ServersOptions::default()).await;
-        let mut nodes = Nodes::start(&servers, 1, MIB, &[]).await;
+        let servers = Servers::new(3, &[]).await;
+        let mut nodes = Nodes::start(&servers, 1, &[]).await;
         let refused = nodes.handles(1).await[0].quotas().await.unwrap_err();
         assert!(refused.to_string().contains("--quota"), "{refused}");
         assert!(nodes.process(1).terminate().await.success());
@@ -232,12 +218,7 @@ async fn quotas_are_set_and_listed_from_outside() {
 
 #[tokio::test]
 async fn storage_fails_as_it_is_told_to() {
-    if !has_userfaultfd() {
-        return;
-    }
-    within(PATIENCE * 2, "the faults", async {
-        let servers = Servers::start(ServersOptions::default()).await;
-        let mut nodes = Nodes::start(&servers, 2, MIB, &["--allow-faults"]).await;
+    on_nodes(2, &["--allow-faults"], async |_, nodes| {
         let handles = nodes.handles(2).await;
         let stall = |for_us| StoreFailure {
             fault: StoreFault::Stall,
@@ -247,14 +228,7 @@ async fn storage_fails_as_it_is_told_to() {
             length_us: 2_000_000,
             ..workload(1, Group::Cross, Policy::Ordered, 2)
         };
-        for (index, node) in handles.iter().enumerate() {
-            node.prepare(&Workload { index, ..long })
-                .await
-                .expect("prepared");
-        }
-        for node in &handles {
-            node.start(1, None).await.expect("started");
-        }
+        start(&handles, long).await;
         handles[0]
             .fail_store(stall(Some(800_000)))
             .await
@@ -303,12 +277,7 @@ async fn storage_fails_as_it_is_told_to() {
 
 #[tokio::test]
 async fn what_cannot_be_done_is_said() {
-    if !has_userfaultfd() {
-        return;
-    }
-    within(PATIENCE, "the refusals", async {
-        let servers = Servers::start(ServersOptions::default()).await;
-        let mut nodes = Nodes::start(&servers, 1, MIB, &[]).await;
+    on_nodes(1, &[], async |_, nodes| {
         let handle = nodes.handles(1).await.remove(0);
         let one = workload(3, Group::Cross, Policy::Ordered, 1);
         for (wrong, says) in [
@@ -351,12 +320,7 @@ async fn what_cannot_be_done_is_said() {
 
 #[tokio::test]
 async fn what_a_node_counts_is_documented_and_served() {
-    if !has_userfaultfd() {
-        return;
-    }
-    within(PATIENCE, "the metrics", async {
-        let servers = Servers::start(ServersOptions::default()).await;
-        let mut nodes = Nodes::start(&servers, 1, MIB, &["--http-listen", "127.0.0.1:0"]).await;
+    on_nodes(1, &["--http-listen", "127.0.0.1:0"], async |_, nodes| {
         nodes.found(1, &[]).await;
         let said = nodes.process(1).said();
         let at = said

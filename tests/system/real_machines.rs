@@ -4,23 +4,10 @@ use std::fs;
 use std::time::Duration;
 
 use glockwork_testing::needs::has_strace;
-use tests::process::{Process, Servers, ServersOptions, Stage, StageOptions, within};
+use tests::process::{Process, Servers, Stage, StageOptions, alone, until};
 use tokio::process::Command;
-use tokio::sync::Mutex;
-use tokio::time::sleep;
 
-/// Runs one cluster at a time: on a machine that is busy with all of them sessions may end of that.
-async fn alone(what: &str, body: impl Future<Output = ()>) {
-    static TURN: Mutex<()> = Mutex::const_new(());
-    let _turn = TURN.lock().await;
-    within(Duration::from_secs(180), what, body).await;
-}
-
-async fn until(mut is_so: impl FnMut() -> bool) {
-    while !is_so() {
-        sleep(Duration::from_millis(10)).await;
-    }
-}
+const LIMIT: Duration = Duration::from_secs(180);
 
 /// Tampers with a server's syncs until the result is dropped.
 async fn inject(servers: &mut Servers, server: usize, fault: &str) -> Process {
@@ -35,7 +22,7 @@ async fn inject(servers: &mut Servers, server: usize, fault: &str) -> Process {
         .arg("-p")
         .arg(&thread);
     let strace = Process::start("strace", &mut command, &servers.dir().join(thread)).unwrap();
-    until(|| strace.said().contains("attach")).await;
+    until("strace attaches", async || strace.said().contains("attach")).await;
     assert!(strace.said().contains("attached"), "{}", strace.said());
     strace
 }
@@ -68,7 +55,7 @@ async fn a_leader_whose_sync_fails_once_ends_and_names_its_disk() {
     if !has_strace() {
         return;
     }
-    alone("a failed sync", async {
+    alone(LIMIT, "a failed sync", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         // The first sync is the log's, the second the mark's.
         for fault in ["error=EIO:when=1", "error=EIO:when=2"] {
@@ -92,25 +79,16 @@ async fn a_server_whose_disk_hangs_gives_way_and_comes_back() {
     if !has_strace() {
         return;
     }
-    alone("a disk that hangs", async {
+    alone(LIMIT, "a disk that hangs", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         for leads in [true, false] {
-            let hung = if leads {
-                stage.leader().await
-            } else {
-                stage.follower().await
-            };
+            let hung = stage.server(leads).await;
             let strace = inject(&mut stage.servers, hung, "delay_enter=1000s").await;
             token(&stage.servers).await;
             stage.gone(hung).await;
             stage.all_granted_anew("while a disk hangs").await;
-            assert!(
-                stage
-                    .servers
-                    .process(hung)
-                    .said()
-                    .contains("does not keep up")
-            );
+            let said = stage.servers.process(hung).said();
+            assert!(said.contains("does not keep up"), "{said}");
             drop(strace);
             stage.even().await;
         }
@@ -121,7 +99,7 @@ async fn a_server_whose_disk_hangs_gives_way_and_comes_back() {
 
 #[tokio::test]
 async fn a_server_that_moves_is_found_and_counts_for_the_majority() {
-    alone("a server that moves", async {
+    alone(LIMIT, "a server that moves", async {
         let mut stage = Stage::start(StageOptions::default()).await;
         stage.servers.kill(2).await;
         stage.gone(2).await;
@@ -140,8 +118,8 @@ async fn a_server_that_moves_is_found_and_counts_for_the_majority() {
 
 #[tokio::test]
 async fn all_servers_move_at_once_and_serve() {
-    alone("all servers move", async {
-        let mut servers = Servers::start(ServersOptions::default()).await;
+    alone(LIMIT, "all servers move", async {
+        let mut servers = Servers::new(3, &[]).await;
         let before = token(&servers).await;
         for server in servers.numbers() {
             servers.kill(server).await;
@@ -157,12 +135,8 @@ async fn all_servers_move_at_once_and_serve() {
 #[tokio::test]
 async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients() {
     const WAITS: &str = "may still hold locks";
-    alone("a restart in memory", async {
-        let options = ServersOptions {
-            count: 1,
-            ..ServersOptions::default()
-        };
-        let mut servers = Servers::start(options).await;
+    alone(LIMIT, "a restart in memory", async {
+        let mut servers = Servers::new(1, &[]).await;
         let first = token(&servers).await;
         servers.kill(1).await;
         servers.restart(1);
@@ -187,13 +161,14 @@ async fn a_server_without_data_repeats_no_token_and_waits_for_its_former_clients
             "echo held; sleep 1000",
         ]);
         let holder = Process::start("holder", &mut command, &servers.dir().join("holder")).unwrap();
-        until(|| holder.said().contains("held")).await;
+        until("it holds the lock", async || holder.said().contains("held")).await;
         // It hears nothing of the restarts; its watchdog ends the command with the lease.
         holder.stop();
         for waits in 1..=2 {
             servers.kill(1).await;
             servers.restart(1);
-            until(|| servers.process(1).said().matches(WAITS).count() == waits).await;
+            let said_so = async || servers.process(1).said().matches(WAITS).count() == waits;
+            until(WAITS, said_so).await;
         }
         locked(&servers, &format!("flock --nonblock {file} true")).await;
         assert!(token(&servers).await > second + 1);

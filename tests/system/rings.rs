@@ -8,9 +8,7 @@ use dlm_client::graph::{Edge, GraphSnapshot, Holder, Lock, Task};
 use dlm_core::deadlock::Reason;
 use fs_core::direct_io::Direction;
 use fs_node::Policy;
-use tests::cluster::Cluster;
-use tests::cluster::has_userfaultfd;
-use tests::deadline::Watchdog;
+use tests::cluster::{Cluster, Watchdog, has_userfaultfd, stop};
 use tests::ring::{FILE_BYTES, Ring};
 
 /// Nodes and files: AB-BA on two nodes, then rings of 3 to 5 over two and more.
@@ -39,9 +37,7 @@ fn ends(policy: Policy) {
                 }
                 cycles += tally.sum.lock_cycles;
             }
-            members
-                .into_iter()
-                .for_each(|node| node.stop().expect("stopping a node"));
+            stop(members);
         }
     }
     if matches!(policy, Policy::Ordered | Policy::TryCycle) {
@@ -85,9 +81,7 @@ fn block_deadlocks_and_the_graph_shows_a_true_cycle() {
         assert!(interrupted >= 1, "somebody was waiting: {tallies:?}");
         members.iter().for_each(|node| node.interrupt(false));
         assert!(cluster.graph().cycles.is_empty(), "broken up");
-        members
-            .into_iter()
-            .for_each(|node| node.stop().expect("stopping a node"));
+        stop(members);
     }
 }
 

@@ -2,13 +2,13 @@
 //! checks that Compose alone builds the image.
 
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
 use std::process::{Child, Command};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use glockwork_testing::needs::has_docker;
 use glockwork_testing::programs::program;
+use glockwork_testing::repository;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tests::cluster::has_userfaultfd;
 
@@ -22,11 +22,8 @@ fn a_cluster_in_containers_comes_up_is_broken_and_goes() {
     if !has_docker() || !has_userfaultfd() {
         return;
     }
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("the workspace");
     let dlm = program("dlm");
-    let mut smoke = Command::new(root.join("deploy/cluster"));
+    let mut smoke = Command::new(repository("deploy/cluster"));
     smoke
         .arg("smoke")
         .arg("--from")
@@ -82,7 +79,7 @@ fn compose_alone_builds_a_missing_image() {
     script
         .args(["-ec", BUILD])
         .arg(tools.path())
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+        .current_dir(repository(""))
         .process_group(0);
     let mut script = Ended(script.spawn().expect("a shell"));
     let status = script.within(LIMIT).expect("it ends in time");
@@ -115,7 +112,7 @@ fn heal_restarts_only_a_member_that_waits_and_has_no_network_yet() {
         .status();
     assert!(written.expect("a shell").success());
     let path = std::env::var("PATH").expect("a path");
-    let healed = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/cluster"))
+    let healed = Command::new(repository("deploy/cluster"))
         .arg("heal")
         .env("PATH", format!("{}:{path}", programs.path().display()))
         .env("GLOCKWORK_CLUSTER", "made-up")
@@ -148,8 +145,7 @@ impl Ended {
 impl Drop for Ended {
     fn drop(&mut self) {
         if self.within(Duration::from_millis(1)).is_none() {
-            let id = i32::try_from(self.0.id()).expect("a process's number");
-            let _ = kill_process_group(Pid::from_raw(id).expect("a process"), Signal::TERM);
+            let _ = kill_process_group(Pid::from_child(&self.0), Signal::TERM);
             if self.within(CLEANING_MAX).is_none() {
                 let _ = self.0.kill();
             }

@@ -9,10 +9,12 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use glockwork_testing::effort::is_long;
+use glockwork_testing::gfs2_utils::mkfs;
 use glockwork_testing::needs::has_gfs2_utils;
+use glockwork_testing::seeds;
 use rustix::process::Signal;
 use tests::cluster::has_userfaultfd;
-use tests::process::{Process, Servers, ServersOptions, within};
+use tests::process::{Process, Servers, within};
 use tests::sim::Random;
 use tests::spool::{Board, Ledger, NODES, Said};
 use tests::volume;
@@ -50,24 +52,10 @@ struct Stage {
 impl Stage {
     async fn new(seed: u64) -> Self {
         // The lease is what each death costs.
-        let servers = Servers::start(ServersOptions {
-            count: 1,
-            arguments: vec!["--session-lease-ms=3000".to_owned()],
-            ..ServersOptions::default()
-        })
-        .await;
-        let volume = servers.dir().join("volume");
-        let file = std::fs::File::create(&volume).expect("a file");
-        file.set_len(MIB << 20).expect("a size");
+        let servers = Servers::new(1, &["--session-lease-ms=3000"]).await;
         // As many journals as nodes: who comes back gets his predecessor's.
-        let made = Command::new("mkfs.gfs2")
-            .args(["-O", "-q", "-K", "-p", "lock_dlm", "-t", "test:spool"])
-            .args(["-J", "8", "-j", &NODES.to_string()])
-            .arg(&volume)
-            .output()
-            .await;
-        let made = made.expect("mkfs.gfs2 runs");
-        assert!(made.status.success(), "{made:?}");
+        let options = format!("-p lock_dlm -t test:spool -J 8 -j {NODES}");
+        mkfs(&servers.dir().join("volume"), MIB, &options);
         Self {
             board: Board::open(&servers.dir().join("board")).expect("a board"),
             servers,
@@ -165,8 +153,7 @@ impl Stage {
     fn tend(&mut self) {
         for node in 0..self.children.len() {
             if self.children[node].is_lost {
-                let again = self.spawn(node, &[]);
-                self.children[node] = again;
+                self.children[node] = self.spawn(node, &[]);
             }
             let child = &mut self.children[node];
             if self.leaving && child.is_ready && !child.is_leaving {
@@ -186,26 +173,25 @@ impl Stage {
             .await;
     }
 
+    async fn restart(&mut self, victim: usize) {
+        self.board.turn(victim, false);
+        self.children[victim].process.kill().await;
+        self.hear();
+        self.children[victim] = self.spawn(victim, &[]);
+    }
+
     /// Kills one of them, and has it come back.
     async fn kill_one(&mut self) {
         sleep(Duration::from_millis(self.random.between(100, 1000))).await;
         let victim = self.random.below(NODES as u64) as usize;
         self.hear();
-        let before: u64 = self.replays_but(victim);
-        self.board.turn(victim, false);
-        self.children[victim].process.kill().await;
-        self.hear();
-        let again = self.spawn(victim, &[]);
-        self.children[victim] = again;
+        let before = replays_but(&self.children, victim);
+        self.restart(victim).await;
         if self.random.below(4) == 0 {
             // While it waits for its predecessor's journal, or just has it.
             sleep(Duration::from_millis(self.random.between(0, 5000))).await;
             self.hear();
-            self.board.turn(victim, false);
-            self.children[victim].process.kill().await;
-            self.hear();
-            let again = self.spawn(victim, &[]);
-            self.children[victim] = again;
+            self.restart(victim).await;
         }
         self.until("the node comes back", |all| all[victim].is_ready)
             .await;
@@ -230,10 +216,6 @@ impl Stage {
         self.hear();
         self.children.clear();
         self.mount().await;
-    }
-
-    fn replays_but(&self, victim: usize) -> u64 {
-        replays_but(&self.children, victim)
     }
 
     /// Has all nodes leave, and the volume judged.
@@ -303,11 +285,5 @@ async fn all_nodes_die_at_once_and_replay_for_each_other() {
 /// That of the environment, or any; printed.
 fn seed() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let any = now.expect("a clock").subsec_nanos();
-    let seed = match std::env::var("GLOCKWORK_SEED") {
-        Ok(seed) => seed.parse().expect("a number"),
-        Err(_) => any.into(),
-    };
-    println!("GLOCKWORK_SEED={seed}");
-    seed
+    seeds::one_or(now.expect("a clock").subsec_nanos().into())
 }

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use dlm_client::nodes::{Group, NodeHandle, Policy, Workload};
+use dlm_client::nodes::{Group, Policy, Workload};
 use opentelemetry_proto::tonic::trace::v1::Span;
 use tests::cluster::has_userfaultfd;
 use tests::collector::{Collector, text};
-use tests::process::{Nodes, PATIENCE, Servers, ServersOptions, within};
+use tests::process::{Nodes, PATIENCE, Servers, within};
 use tokio::time::sleep;
+
+use crate::nodes::{start, workload};
 
 #[tokio::test]
 async fn a_page_fault_is_an_ancestor_of_the_servers_grant() {
@@ -16,16 +18,17 @@ async fn a_page_fault_is_an_ancestor_of_the_servers_grant() {
     }
     within(PATIENCE * 2, "the trace", async {
         let collector = Collector::start().await;
-        let options = ServersOptions {
-            count: 1,
-            arguments: vec!["--otlp-endpoint".into(), collector.endpoint()],
-            ..ServersOptions::default()
-        };
-        let servers = Servers::start(options).await;
         let arguments = ["--otlp-endpoint", &collector.endpoint()];
-        let mut nodes = Nodes::start(&servers, 2, 256, &arguments).await;
+        let servers = Servers::new(1, &arguments).await;
+        let mut nodes = Nodes::start(&servers, 2, &arguments).await;
         let handles = nodes.handles(2).await;
-        run(&handles).await;
+        // The nodes begin to want each other's files.
+        let long = Workload {
+            io_pages: 8,
+            length_us: 100_000_000,
+            ..workload(1, Group::Cross, Policy::Ordered, 2)
+        };
+        start(&handles, long).await;
         let way = until(&collector, &mut nodes, |way| {
             way[0].events.iter().any(|event| event.name == "waits")
         })
@@ -65,29 +68,5 @@ async fn until(
             );
         }
         sleep(Duration::from_millis(100)).await;
-    }
-}
-
-/// The nodes begin to want each other's files.
-async fn run(nodes: &[NodeHandle]) {
-    for (index, node) in nodes.iter().enumerate() {
-        let workload = Workload {
-            run: 1,
-            group: Group::Cross,
-            policy: Policy::Ordered,
-            nodes: nodes.len(),
-            index,
-            tasks: 2,
-            files: 4,
-            io_pages: 8,
-            part_ios: 2,
-            seed: 1,
-            reads_percent: 50,
-            length_us: 100_000_000,
-        };
-        node.prepare(&workload).await.expect("prepared");
-    }
-    for node in nodes {
-        node.start(1, None).await.expect("started");
     }
 }

@@ -7,7 +7,6 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
@@ -15,6 +14,7 @@ use std::time::Duration;
 
 use glockwork_testing::needs::has_docker;
 use glockwork_testing::programs::program;
+use glockwork_testing::repository;
 use tests::cluster::has_userfaultfd;
 
 /// How long a command may take: an image is made, containers start, a scenario runs.
@@ -27,11 +27,8 @@ fn the_tutorial_is_true() {
     if !has_docker() || !has_userfaultfd() {
         return;
     }
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("the workspace");
-    let text = fs::read_to_string(root.join("docs/tutorial.md")).expect("the tutorial");
-    let mut shell = Shell::start(root);
+    let text = fs::read_to_string(repository("docs/tutorial.md")).expect("the tutorial");
+    let mut shell = Shell::start();
     for step in steps(&text) {
         let said = shell.run(&step.command);
         if let Err(missing) = contains(&said, &step.says) {
@@ -152,28 +149,22 @@ struct Shell {
 }
 
 impl Shell {
-    fn start(root: &Path) -> Self {
+    fn start() -> Self {
         let programs = program("dlm");
         let programs = programs.parent().expect("a directory").to_owned();
         let name = format!("glockwork-tutorial-{}", std::process::id());
         let number = std::process::id();
         let (a, b) = (100 + number / 256 % 100, number % 256);
+        let path = std::env::var("PATH").expect("a path");
         let mut command = Command::new("bash");
         command
-            .current_dir(root)
+            .current_dir(repository(""))
             .env_remove("GLOCKWORK_ENDPOINTS")
             .env("GLOCKWORK_CLUSTER", &name)
             .env("GLOCKWORK_IMAGE", &name)
             .env("GLOCKWORK_NET", format!("10.{a}.{b}"))
             .env("GLOCKWORK_PUBLISH", format!("127.{a}.{b}"))
-            .env(
-                "PATH",
-                format!(
-                    "{}:{}",
-                    programs.display(),
-                    std::env::var("PATH").expect("a path")
-                ),
-            )
+            .env("PATH", format!("{}:{path}", programs.display()))
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -182,13 +173,8 @@ impl Shell {
         let input = child.stdin.take().expect("it is piped");
         let lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
         let (sender, output) = channel();
-        thread::spawn(move || {
-            for line in lines.map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    return;
-                }
-            }
-        });
+        let mut lines = lines.map_while(Result::ok);
+        thread::spawn(move || lines.try_for_each(|line| sender.send(line)));
         let mut shell = Self {
             child,
             input,

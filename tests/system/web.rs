@@ -3,9 +3,10 @@
 
 use std::net::SocketAddr;
 
-use dlm_client::{Client, ConnectOptions, Lockspace, Mode, Servers};
+use dlm_client::{Client, Lockspace, Mode};
 use dlm_server::embedded::{Server, Settings};
 use tests::browser::Browser;
+use tests::cluster::connect;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
@@ -32,15 +33,11 @@ impl Stage {
         };
         let server = runtime.block_on(Server::start_with(&settings));
         let server = server.expect("a lock server");
-        let servers = Servers::parse(&server.addr().to_string()).expect("its address");
+        let endpoint = server.addr().to_string();
         let (mut clients, mut lockspaces) = (Vec::new(), Vec::new());
         for name in names {
-            let options = ConnectOptions {
-                servers: servers.clone(),
-                name: name.into(),
-            };
             runtime.block_on(async {
-                let client = Client::connect(options).await.expect("a session");
+                let client = connect(&endpoint, name).await;
                 lockspaces.push(client.lockspace("jobs").await.expect("a lockspace"));
                 clients.push(client);
             });

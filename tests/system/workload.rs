@@ -10,22 +10,22 @@ use std::time::Duration;
 use glockwork_testing::programs::program;
 use serde_json::Value;
 use tests::cluster::has_userfaultfd;
-use tests::process::{Nodes, PATIENCE, Process, Servers, ServersOptions, within};
+use tests::process::{Nodes, PATIENCE, Process, Servers, within};
 use tokio::process::Command;
 use tokio::time::sleep;
 
-/// Room for six files for three nodes, plus the file for taking turns.
-const MIB: usize = 256;
-
-async fn cluster(nodes: usize) -> (Servers, Nodes) {
-    let options = ServersOptions {
-        arguments: vec!["--allow-faults".into()],
-        ..ServersOptions::default()
-    };
-    let servers = Servers::start(options).await;
-    let mut started = Nodes::start(&servers, nodes, MIB, &["--allow-faults"]).await;
-    started.found(nodes, &[]).await;
-    (servers, started)
+/// Runs `test` with three lock servers and `count` nodes, all of which allow faults.
+async fn on_nodes(count: usize, test: impl AsyncFnOnce(&Servers, &mut Nodes)) {
+    if !has_userfaultfd() {
+        return;
+    }
+    within(PATIENCE * 3, "the test", async {
+        let servers = Servers::new(3, &["--allow-faults"]).await;
+        let mut nodes = Nodes::start(&servers, count, &["--allow-faults"]).await;
+        nodes.found(count, &[]).await;
+        test(&servers, &mut nodes).await;
+    })
+    .await;
 }
 
 fn workload(servers: &Servers, arguments: &[&str]) -> Command {
@@ -37,11 +37,16 @@ fn workload(servers: &Servers, arguments: &[&str]) -> Command {
     command
 }
 
+pub(crate) async fn finished(servers: &Servers, arguments: &[&str]) -> Output {
+    let output = workload(servers, arguments).output().await;
+    output.expect("a program")
+}
+
 fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-fn document(output: &Output) -> Value {
+pub(crate) fn document(output: &Output) -> Value {
     let text = &output.stdout;
     serde_json::from_slice(text).unwrap_or_else(|error| panic!("{error}: {}", stderr(output)))
 }
@@ -62,15 +67,11 @@ fn faults(run: &Value) -> &Vec<Value> {
 
 #[tokio::test]
 async fn a_run_is_printed_kept_and_read_again_and_policies_are_compared() {
-    if !has_userfaultfd() {
-        return;
-    }
-    within(PATIENCE * 2, "the runs", async {
-        let (servers, _nodes) = cluster(3).await;
+    on_nodes(3, async |servers, _| {
         let out = servers.dir().join("runs");
         let at = out.display().to_string();
         let one = ["--seconds", "1", "--group", "mixed", "--out", &at];
-        let output = workload(&servers, &one).output().await.expect("a program");
+        let output = finished(servers, &one).await;
         assert!(output.status.success(), "{}", stderr(&output));
         let report = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(report.contains("The run was clean"), "{report}");
@@ -98,10 +99,7 @@ async fn a_run_is_printed_kept_and_read_again_and_policies_are_compared() {
             assert!(kept.join(file).exists(), "{file}");
         }
         let again = ["report", &kept.display().to_string()];
-        let output = workload(&servers, &again)
-            .output()
-            .await
-            .expect("a program");
+        let output = finished(servers, &again).await;
         assert_eq!(String::from_utf8_lossy(&output.stdout), report);
 
         let both = [
@@ -111,7 +109,7 @@ async fn a_run_is_printed_kept_and_read_again_and_policies_are_compared() {
             "--no-save",
             "--json",
         ];
-        let output = workload(&servers, &both).output().await.expect("a program");
+        let output = finished(servers, &both).await;
         assert!(output.status.success(), "{}", stderr(&output));
         let runs = document(&output);
         let runs = runs["runs"]
@@ -130,11 +128,7 @@ async fn a_run_is_printed_kept_and_read_again_and_policies_are_compared() {
 #[tokio::test]
 async fn a_node_that_is_killed_goes_on_when_it_is_back_and_a_server_that_is_cut_off_is_missed_by_nobody()
  {
-    if !has_userfaultfd() {
-        return;
-    }
-    within(PATIENCE * 3, "the scenario", async {
-        let (servers, mut nodes) = cluster(3).await;
+    on_nodes(3, async |servers, nodes| {
         let control = Control::new(servers.dir());
         let scenario = servers.dir().join("broken.toml");
         let text = r#"
@@ -162,7 +156,7 @@ async fn a_node_that_is_killed_goes_on_when_it_is_back_and_a_server_that_is_cut_
             "--no-save",
             "--json",
         ];
-        let mut command = workload(&servers, &arguments);
+        let mut command = workload(servers, &arguments);
         let running = command.output();
         tokio::pin!(running);
         let output = loop {
@@ -174,7 +168,7 @@ async fn a_node_that_is_killed_goes_on_when_it_is_back_and_a_server_that_is_cut_
                     match (verb, number) {
                         ("kill", Some(number)) => nodes.process(number).kill().await,
                         ("restart", Some(number)) => nodes.start_again(number),
-                        ("partition", None) => cut_off(&servers, name).await,
+                        ("partition", None) => cut_off(servers, name).await,
                         ("heal", None) => servers.fault(1, &["heal"], true).await,
                         _ => panic!("{order}"),
                     }
@@ -201,18 +195,14 @@ async fn a_node_that_is_killed_goes_on_when_it_is_back_and_a_server_that_is_cut_
 
 #[tokio::test]
 async fn whoever_has_enough_of_it_leaves_nothing_broken() {
-    if !has_userfaultfd() {
-        return;
-    }
-    within(PATIENCE * 2, "the interrupt", async {
-        let (servers, _nodes) = cluster(2).await;
+    on_nodes(2, async |servers, _| {
         let scenario = servers.dir().join("stalled.toml");
         let text = "[workload]\nseconds = 60\n[[at]]\ntime = \"0s\"\ndo = \"stall-store\"\ntarget = \"node1\"\n\
                     [[at]]\ntime = \"100ms\"\ndo = \"slow\"\ntarget = \"node2\"\ndelay = \"1ms\"\n";
         fs::write(&scenario, text).unwrap();
         let scenario = scenario.display().to_string();
         let log = servers.dir().join("workload.log");
-        let mut command = workload(&servers, &["--scenario", &scenario, "--no-save"]);
+        let mut command = workload(servers, &["--scenario", &scenario, "--no-save"]);
         let mut process = Process::start("workload", &mut command, &log).expect("a program");
         while !process.said().contains("slow") {
             assert!(process.ended().is_none(), "{}", process.last_words());
@@ -227,7 +217,7 @@ async fn whoever_has_enough_of_it_leaves_nothing_broken() {
         let listed: Value = document(&list.output().await.expect("a program"));
         assert_eq!(listed["faults"].as_array().map(Vec::len), Some(0), "{listed}");
         let next = ["--seconds", "1", "--no-save"];
-        let output = workload(&servers, &next).output().await.expect("a program");
+        let output = finished(servers, &next).await;
         assert!(output.status.success(), "{}", stderr(&output));
     })
     .await;
@@ -239,12 +229,9 @@ async fn what_cannot_be_run_is_said_in_one_line() {
         return;
     }
     within(PATIENCE, "the refusals", async {
-        let servers = Servers::start(ServersOptions::default()).await;
+        let servers = Servers::new(3, &[]).await;
         let said = async |arguments: &[&str], code: i32| {
-            let output = workload(&servers, arguments)
-                .output()
-                .await
-                .expect("a program");
+            let output = finished(&servers, arguments).await;
             assert_eq!(
                 output.status.code(),
                 Some(code),
@@ -258,7 +245,7 @@ async fn what_cannot_be_run_is_said_in_one_line() {
             text.contains("fs-node run") && text.lines().count() == 1,
             "{text}"
         );
-        let mut nodes = Nodes::start(&servers, 2, MIB, &[]).await;
+        let mut nodes = Nodes::start(&servers, 2, &[]).await;
         nodes.found(2, &[]).await;
         let kill = servers.dir().join("kill.toml");
         fs::write(
@@ -292,16 +279,12 @@ async fn what_cannot_be_run_is_said_in_one_line() {
 
 #[tokio::test]
 async fn the_users_program_is_judged_by_its_exit_status_on_each_node() {
-    if !has_userfaultfd() {
-        return;
-    }
-    within(PATIENCE * 2, "the run", async {
-        let (servers, _nodes) = cluster(2).await;
+    on_nodes(2, async |servers, _| {
         let here = r#"sh -c 'shift; exec "$@"'"#;
         let program =
             "sleep 600 & seq 9999; echo $GLOCKWORK_NODE >&2; [ $GLOCKWORK_NODE = node1 ] || exit 7";
         let arguments = ["--control", here, "--exec", program, "--no-save", "--json"];
-        let output = workload(&servers, &arguments).output().await.unwrap();
+        let output = finished(servers, &arguments).await;
         assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
         let run = document(&output);
         assert_eq!(run["findings"].as_array().unwrap().len(), 1);

@@ -4,14 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-fn root() -> &'static Path {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
-    tests.parent().expect("the workspace")
-}
+use glockwork_testing::repository;
 
 /// Returns the text of all pages in `docs/`.
 fn manual() -> String {
-    let entries = fs::read_dir(root().join("docs")).expect("the manual");
+    let entries = fs::read_dir(repository("docs")).expect("the manual");
     let pages: Vec<String> = entries
         .map(|entry| entry.expect("an entry").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
@@ -66,14 +63,14 @@ fn every_test_that_the_document_names_exists() {
     let document = manual();
     let mut known = BTreeSet::new();
     for directory in ["client", "dlm-server", "fs-node", "proto", "tests"] {
-        functions(&root().join(directory), &mut known);
+        functions(&repository(directory), &mut known);
     }
     let names = named_tests(&document);
     assert!(names.len() > 100, "it has tables of tests: {}", names.len());
     for name in names {
         let is_path = name.contains('/') || name.ends_with(".rs");
         let exists = if is_path {
-            root().join(&name).exists()
+            repository(&name).exists()
         } else {
             known.contains(&name)
         };
@@ -85,7 +82,7 @@ fn every_test_that_the_document_names_exists() {
 fn every_test_of_this_directory_is_named_in_the_document() {
     let document = manual();
     let named: BTreeSet<String> = named_tests(&document).into_iter().collect();
-    for entry in fs::read_dir(root().join("tests/checks/semantics")).expect("this directory") {
+    for entry in fs::read_dir(repository("tests/checks/semantics")).expect("this directory") {
         let path = entry.expect("an entry").path();
         if path.ends_with("document.rs") {
             continue;

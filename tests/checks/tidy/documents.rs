@@ -2,13 +2,15 @@
 
 use std::path::Path;
 
-use super::{files, read, root, sources};
+use glockwork_testing::repository;
+
+use super::{files, read, sources};
 
 fn documents() -> Vec<String> {
     let mut all = ["docs", "deploy", "tests/data"]
         .map(|folder| files(folder, ".md"))
         .concat();
-    let top = root().read_dir().expect("the workspace");
+    let top = repository("").read_dir().expect("the workspace");
     let names = top.map(|entry| entry.expect("an entry").file_name().display().to_string());
     all.extend(names.filter(|name| name.ends_with(".md")));
     all
@@ -47,7 +49,7 @@ fn documents_link_to_what_exists() {
                     .to_string(),
             };
             let exists =
-                root().join(&target).exists() && (anchor.is_empty() || has_anchor(&target, anchor));
+                repository(&target).exists() && (anchor.is_empty() || has_anchor(&target, anchor));
             if !exists && !link.starts_with("http") {
                 broken.push(format!("{document} links to {link}"));
             }
@@ -73,7 +75,7 @@ fn messages_and_comments_name_pages_that_exist() {
         for word in read(&path).split(|c: char| !c.is_alphanumeric() && !"/.-".contains(c)) {
             let page = word.trim_end_matches('.');
             if page.starts_with("docs/") && page.ends_with(".md") {
-                assert!(root().join(page).exists(), "{path} names {page}");
+                assert!(repository(page).exists(), "{path} names {page}");
             }
         }
     }
@@ -91,7 +93,7 @@ fn the_architecture_names_code_that_exists() {
         }
         functions += usize::from(!function.is_empty());
         let defines = |next: &char| read(path).contains(&format!("fn {function}{next}"));
-        if !root().join(path).exists() || !(function.is_empty() || ['(', '<'].iter().any(defines)) {
+        if !repository(path).exists() || !(function.is_empty() || ['(', '<'].iter().any(defines)) {
             missing.push(code);
         }
     }

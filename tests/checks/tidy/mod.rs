@@ -5,7 +5,9 @@ mod documents;
 mod packages;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use glockwork_testing::repository;
 
 /// The files that may contain `unsafe`. All are at the boundary with the kernel or with C.
 const UNSAFE: &[&str] = &[
@@ -39,20 +41,13 @@ const BANNED_TEXT: [&str; 5] = ["TO\x44O", "FIX\x4dE", "XX\x58", "#[ig\x6eore", 
 
 const LINES_MAX: usize = 800;
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("the workspace")
-        .to_owned()
-}
-
 /// Lists the files below `folder` that end in `extension`, as paths from the root.
 fn files(folder: &str, extension: &str) -> Vec<String> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(root().join(folder)).expect("a folder") {
+    for entry in fs::read_dir(repository(folder)).expect("a folder") {
         let name = entry.expect("an entry").file_name();
         let path = format!("{folder}/{}", name.display());
-        if root().join(&path).is_dir() && name != "target" {
+        if repository(&path).is_dir() && name != "target" {
             found.extend(files(&path, extension));
         } else if path.ends_with(extension) {
             found.push(path);
@@ -70,7 +65,7 @@ fn sources() -> Vec<String> {
 }
 
 fn read(path: &str) -> String {
-    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+    fs::read_to_string(repository(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 #[test]

@@ -5,9 +5,10 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::Command;
 
+use glockwork_testing::repository;
 use serde_json::Value;
 
-use super::{read, root, sources};
+use super::{read, sources};
 
 /// The crates without clock, I/O, threads and randomness, and what they may import from elsewhere.
 const PURE: [&str; 3] = ["dlm-core", "glock-core", "fs-core"];
@@ -62,7 +63,7 @@ fn cargo(arguments: &str) -> String {
     let output = Command::new(env!("CARGO"))
         .args(arguments.split(' '))
         .arg("--offline")
-        .current_dir(root())
+        .current_dir(repository(""))
         .output()
         .expect("cargo runs");
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -230,7 +231,7 @@ fn tests_and_programs_share_their_dependencies() {
 /// Reads the sources of a target: its file, or all of its folder if that has its root.
 fn text_of(target: &Value) -> String {
     let file = Path::new(target["src_path"].as_str().expect("a path"));
-    let file = file.strip_prefix(root()).expect("one of ours");
+    let file = file.strip_prefix(repository("")).expect("one of ours");
     let folder = file.parent().expect("a folder");
     let is_root = file.ends_with("main.rs") || file.ends_with("lib.rs");
     let belongs = |path: &&String| match Path::new(path).strip_prefix(folder) {

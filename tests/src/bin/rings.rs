@@ -10,9 +10,9 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use fs_node::{Node, Policy, Protection, Share};
+use fs_node::{Node, Policy, Share};
 use serde_json::json;
-use tests::cluster::{Cluster, file};
+use tests::cluster::{Cluster, file, map, stop};
 
 /// Bytes of each file, and of each write: those that real gfs2 was measured with.
 const FILE_BYTES: usize = 1 << 20;
@@ -85,9 +85,7 @@ impl Turn {
         let nodes = cluster.nodes(2, policy);
         let alone = together(&nodes[..1], lasts);
         let ring = together(&nodes, lasts);
-        for node in nodes {
-            node.stop().expect("it leaves");
-        }
+        stop(nodes);
         Self {
             alone: alone[0],
             ring: [ring[0], ring[1]],
@@ -166,9 +164,7 @@ fn together(nodes: &[Node], lasts: Duration) -> Vec<Tally> {
 fn write(node: &Node, at: u64, stop: &AtomicBool) -> Tally {
     let (own, other) = (file(at + 1), file(2 - at));
     let task = node.task("writer");
-    let buffer = node
-        .map(other, 0, FILE_BYTES, Share::Shared, Protection::ReadWrite)
-        .expect("a mapping");
+    let buffer = map(node, other, FILE_BYTES, Share::Shared);
     let mut tally = Tally::default();
     for offset in (0..FILE_BYTES).step_by(WRITE_BYTES).cycle() {
         if stop.load(Ordering::Relaxed) {

@@ -10,10 +10,10 @@
 pub mod frames;
 pub mod operations;
 
-use std::path::Path;
 use std::{fs, io};
 
 use glockwork_sim::Random;
+use glockwork_testing::repository;
 
 /// The most bytes of an input that is made up here: what is longer finds nothing new and takes long.
 const INPUT_BYTES_MAX: u64 = 600;
@@ -23,9 +23,7 @@ const INPUT_BYTES_MAX: u64 = 600;
 /// # Errors
 /// Where the directory or a file cannot be read.
 pub fn corpus(target: &str) -> io::Result<Vec<Vec<u8>>> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("fuzz/corpus")
-        .join(target);
+    let directory = repository("tests/fuzz/corpus").join(target);
     let mut paths = Vec::new();
     for entry in fs::read_dir(directory)? {
         paths.push(entry?.path());

@@ -11,7 +11,8 @@ use super::recording::Scenario;
 use super::{Event, Kernel, What};
 
 /// A step whose answer differs from the recording.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{scenario}, step {step}: {operation}\n  expected: {expected}\n  got:      {got}")]
 pub struct Disagreement {
     pub scenario: String,
     pub step: u64,
@@ -20,22 +21,6 @@ pub struct Disagreement {
     pub expected: String,
     /// The answer in the replay.
     pub got: String,
-}
-
-impl fmt::Display for Disagreement {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            scenario,
-            step,
-            operation,
-            expected,
-            got,
-        } = self;
-        write!(
-            f,
-            "{scenario}, step {step}: {operation}\n  expected: {expected}\n  got:      {got}"
-        )
-    }
 }
 
 /// How the scenarios of a recording went.

@@ -9,12 +9,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use dlm_client::asts::{Ast, AstEvents, Asts, Ticket};
-use dlm_client::{Client, ConnectOptions, LockError, Lockspace, Servers, Value, ValueBlock};
+use dlm_client::{Client, LockError, Lockspace, Value, ValueBlock};
 use dlm_core::{Input, OpId, Output};
 use dlm_server::embedded;
 use tokio::runtime::{Builder, Runtime};
 
 use super::desk::{Desk, LOCKSPACE, Locks, SESSION};
+use crate::cluster::connect;
 
 /// A server on a free port of loopback, and the runtime that everything runs on.
 pub struct Server {
@@ -49,16 +50,10 @@ impl Server {
         let number = self.desks.get() + 1;
         self.desks.set(number);
         let name = format!("scenario {number}");
-        let servers = Servers::parse(&self.server.addr().to_string()).expect("an endpoint");
-        let (client, lockspace) = self.runtime.block_on(async {
-            let options = ConnectOptions {
-                servers,
-                name: name.clone(),
-            };
-            let client = Client::connect(options).await.expect(ANSWERS);
-            let lockspace = client.lockspace(&name).await.expect(ANSWERS);
-            (client, lockspace)
-        });
+        let endpoint = self.server.addr().to_string();
+        let client = self.runtime.block_on(connect(&endpoint, &name));
+        let lockspace = self.runtime.block_on(client.lockspace(&name));
+        let lockspace = lockspace.expect(ANSWERS);
         let (asts, events) = client.asts();
         Desk::new(Grpc {
             server: self,

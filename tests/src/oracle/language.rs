@@ -13,8 +13,6 @@
 //!
 //! A flag is the name of one of fs/dlm's, or `0x…` for bits, or `noast` for a null completion address.
 
-use std::fmt;
-
 use dlm_core::{Mode, RequestFlags};
 
 /// The arguments of a request, conversion or unlock.
@@ -68,16 +66,9 @@ pub enum Operation {
 }
 
 /// A syntax error in a line.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct ParseError(String);
-
-impl fmt::Display for ParseError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for ParseError {}
 
 impl Operation {
     /// Parses one line.

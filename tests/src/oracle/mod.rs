@@ -20,10 +20,10 @@ pub mod random;
 pub mod recording;
 pub mod table;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-#[doc(hidden)]
-pub use compare::ComparedReply as Answer;
+use glockwork_testing::repository;
+
 pub use compare::{ComparedReply, Disagreement, Outcome, replay};
 pub use grpc::Server;
 pub use language::Operation;
@@ -36,15 +36,11 @@ pub use table::Table;
 /// If their folder cannot be read.
 #[must_use]
 pub fn recordings() -> Vec<PathBuf> {
-    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/kernel-dlm");
+    let data = repository("tests/data/kernel-dlm");
     let files = data.read_dir().expect("the recordings");
     let files = files.map(|file| file.expect("a file").path());
     let is_recording = |path: &PathBuf| {
-        let name = path
-            .file_name()
-            .expect("a name")
-            .to_string_lossy()
-            .into_owned();
+        let name = path.file_name().expect("a name").to_string_lossy();
         name.ends_with(".jsonl") && !name.starts_with("node_death")
     };
     let mut recordings: Vec<PathBuf> = files.filter(is_recording).collect();

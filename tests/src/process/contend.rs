@@ -202,12 +202,10 @@ impl Contender {
             if let Some(pulse) = &mut pulse {
                 pulse.granted(&self.lock).expect("a grant's time");
             }
-            match &witness {
-                None => {}
-                Some(witness) => self.hold(witness, &guard).await,
+            if let Some(witness) = &witness {
+                self.hold(witness, &guard).await;
             }
-            let lost = guard.is_lost();
-            if !lost {
+            if !guard.is_lost() {
                 guard.unlock().await?;
             }
             if *self.stopped.borrow() {

@@ -30,6 +30,7 @@ pub use witness::Witness;
 
 use std::time::Duration;
 
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 /// Runs a test's body for `limit` at most. What the body owns is dropped either way, and its processes with it.
@@ -37,10 +38,16 @@ use tokio::time::{sleep, timeout};
 /// # Panics
 /// If it takes longer.
 pub async fn within<T>(limit: Duration, what: &str, body: impl Future<Output = T>) -> T {
-    match timeout(limit, body).await {
-        Ok(done) => done,
-        Err(_) => panic!("{what}: not done within {limit:?}"),
-    }
+    let done = timeout(limit, body).await;
+    done.unwrap_or_else(|_| panic!("{what}: not done within {limit:?}"))
+}
+
+/// Works like [`within`], for one loaded cluster at a time. All at once could overload the machine and make sessions
+/// expire.
+pub async fn alone<T>(limit: Duration, what: &str, body: impl Future<Output = T>) -> T {
+    static TURN: Mutex<()> = Mutex::const_new(());
+    let _turn = TURN.lock().await;
+    within(limit, what, body).await
 }
 
 /// Polls a condition without blocking the runtime.

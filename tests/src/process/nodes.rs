@@ -12,6 +12,9 @@ use super::{Process, Servers};
 /// The lockspace of a volume whose nodes are given none.
 const LOCKSPACE: &str = "glockwork";
 
+/// Room for six files for three nodes, plus the file for taking turns.
+const VOLUME_SIZE: &str = "256m";
+
 /// Some nodes, and the volume that they share.
 #[derive(Debug)]
 pub struct Nodes {
@@ -23,16 +26,16 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Starts so many, called `node1` and so on, on a volume of so many MiB; each with these further arguments.
+    /// Starts so many, called `node1` and so on, on a new volume; each with these further arguments.
     ///
     /// # Panics
     /// If one does not start.
-    pub async fn start(servers: &Servers, count: usize, mib: usize, arguments: &[&str]) -> Self {
+    pub async fn start(servers: &Servers, count: usize, arguments: &[&str]) -> Self {
         let volume = servers.dir().join("volume");
         let made = Command::new(program("fs-node"))
             .args(["mkfs", "-q", "-j", "6", "-J", "8", "-t", "test:glockwork"])
             .arg(&volume)
-            .arg(format!("{mib}m"))
+            .arg(VOLUME_SIZE)
             .status()
             .await
             .expect("a program");

@@ -32,11 +32,12 @@ pub struct ServersOptions {
     pub elsewhere: BTreeMap<usize, PathBuf>,
 }
 
-impl Default for ServersOptions {
-    fn default() -> Self {
+impl ServersOptions {
+    #[must_use]
+    pub fn new(count: usize, arguments: &[&str]) -> Self {
         Self {
-            count: 3,
-            arguments: Vec::new(),
+            count,
+            arguments: arguments.iter().copied().map(String::from).collect(),
             elsewhere: BTreeMap::new(),
         }
     }
@@ -54,6 +55,11 @@ pub struct Servers {
 }
 
 impl Servers {
+    /// Works like [`Self::start`], with the default data directories.
+    pub async fn new(count: usize, arguments: &[&str]) -> Self {
+        Self::start(ServersOptions::new(count, arguments)).await
+    }
+
     /// Starts the servers and waits until all are ready.
     ///
     /// # Panics

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use dlm_client::{Client, ConnectOptions, LockError, Mode};
+use dlm_client::{Client, LockError, Mode};
 use dlm_core::LockspaceId;
 use dlm_core::link::SlotMap;
 use tokio::task::JoinSet;
@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use super::contend::{LOCKSPACE, kept_name};
 use super::masters::{Masters, master_of, not_served};
 use super::{Contender, Contending, PATIENCE, Pulse, Servers, ServersOptions, Witness};
+use crate::cluster::connect;
 
 /// The polling interval.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
@@ -37,10 +38,7 @@ pub struct StageOptions {
 impl Default for StageOptions {
     fn default() -> Self {
         Self {
-            servers: ServersOptions {
-                arguments: vec!["--allow-faults".into()],
-                ..ServersOptions::default()
-            },
+            servers: ServersOptions::new(3, &["--allow-faults"]),
             contenders: 3,
             locks_per_server: 2,
             hold_ms: 5,
@@ -141,11 +139,7 @@ impl Stage {
     /// # Panics
     /// If the connection fails.
     pub async fn client(&self, name: &str) -> Client {
-        let servers = self.servers.endpoints();
-        let servers = dlm_client::Servers::parse(&servers).expect("addresses");
-        let name = name.to_owned();
-        let connecting = Client::connect(ConnectOptions { servers, name });
-        connecting.await.expect("a session")
+        connect(&self.servers.endpoints(), name).await
     }
 
     /// Returns the newest slot map that any server has.
@@ -216,6 +210,14 @@ impl Stage {
         let leader = self.leader().await;
         let mut others = self.servers.numbers().filter(|other| *other != leader);
         others.next().expect("several servers")
+    }
+
+    /// Returns the leader's number if `leads`, and otherwise a follower's.
+    pub async fn server(&mut self, leads: bool) -> usize {
+        match leads {
+            true => self.leader().await,
+            false => self.follower().await,
+        }
     }
 
     /// Waits until every slot is served.
@@ -326,13 +328,11 @@ impl Stage {
             contender.end().await;
             let said = contender.said();
             verdict.locks_lost += said.kept_lost;
-            match said.lost.first() {
-                None => verdict.lived += usize::from(said.closed),
-                Some(why) => {
-                    verdict
-                        .lost
-                        .insert(contender.name().to_owned(), why.clone());
-                }
+            if let Some(why) = said.lost.first() {
+                let name = contender.name().to_owned();
+                verdict.lost.insert(name, why.clone());
+            } else {
+                verdict.lived += usize::from(said.closed);
             }
         }
         match self.witness.judge() {

@@ -261,12 +261,7 @@ fn garbled(at: usize, text: &str) -> Violation {
 }
 
 fn violation(at: usize, text: String) -> Violation {
-    Violation {
-        property: "witness",
-        at: Tick(at as u64),
-        resource: None,
-        text,
-    }
+    Violation::new("witness", Tick(at as u64), None, text)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ mod schema;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 pub use self::page::{COMMAND, DIRECTORY, Page, ReferenceError};
 
@@ -88,9 +88,7 @@ fn strangers(pages: &[Page]) -> Result<BTreeSet<String>, ReferenceError> {
 }
 
 fn directory() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("..")
-        .join(DIRECTORY)
+    glockwork_testing::repository(DIRECTORY)
 }
 
 fn file_error(name: &str, source: io::Error) -> ReferenceError {

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use glockwork_testing::repository;
 use tokio::process::Command;
 
-use super::stage::{LONG_LEASE_MS, Stage, repository, run};
+use super::stage::{LONG_LEASE_MS, Stage, run};
 
 const SYMBOLS: &str = "dlm_close_lockspace dlm_create_lockspace dlm_dispatch dlm_get_fd dlm_kernel_version \
     dlm_library_version dlm_lock dlm_lock_wait dlm_ls_deadlock_cancel dlm_ls_get_fd dlm_ls_lock dlm_ls_lock_wait \
@@ -33,7 +34,7 @@ async fn answers(library: &str, flags: &str) -> Option<[Vec<String>; 2]> {
         .await?;
     let agent = stage.agent("one", &[]).await;
     let ours = run(&mut stage.program(&agent, program)).await;
-    let real = repository(&format!("tests/data/libdlm/conformance.{library}.txt"));
+    let real = repository(format!("tests/data/libdlm/conformance.{library}.txt"));
     Some([lines(&ours), lines(&fs::read_to_string(real).unwrap())])
 }
 

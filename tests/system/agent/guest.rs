@@ -10,10 +10,11 @@ use std::{env, fs};
 
 use glockwork_testing::needs::has_program;
 use glockwork_testing::programs::program;
+use glockwork_testing::repository;
 use tests::process::Process;
 use tokio::process::Command;
 
-use super::stage::{repository, run};
+use super::stage::run;
 
 const RUN_MAX: Duration = Duration::from_secs(900);
 

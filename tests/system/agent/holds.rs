@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::{env, fs};
 
 use glockwork_testing::needs::has_program;
+use glockwork_testing::repository;
 use rustix::process::Signal;
 use tests::process::{Process, until};
 use tokio::process::Command;
 
-use super::stage::{Agent, LONG_LEASE_MS, Stage, repository, run};
+use super::stage::{Agent, LONG_LEASE_MS, Stage, run};
 
 /// Long enough for an agent's restart on a busy machine.
 const LEASE_MS: u32 = 4000;
@@ -88,12 +89,7 @@ impl Worker {
 }
 
 async fn is_queued(stage: &Stage) {
-    until("a request waits", async || {
-        run(&mut stage.dlm("locks --waiting"))
-            .await
-            .contains("nightly")
-    })
-    .await;
+    stage.until_dlm_says("locks --waiting", "nightly").await;
 }
 
 /// Passes the lock between two machines while one part after the other fails.
@@ -135,8 +131,7 @@ async fn a_new_agent_keeps_the_old_ones_promise(stage: Stage, line: &[PathBuf]) 
     first.works_for(0.0).await;
     let second = Worker::start(&stage, &two, line, "second");
     is_queued(&stage).await;
-    one.process.kill().await;
-    one.start_again().await;
+    one.crash().await;
     first.loses_to(&second).await;
 }
 
@@ -172,8 +167,7 @@ async fn the_package_keeps_its_lock_through_a_restart_and_reports_a_loss() {
     let mut second = Worker::start(&stage, &two, &line, "second");
     is_queued(&stage).await;
     for agent in [&mut one, &mut two] {
-        agent.process.kill().await;
-        agent.start_again().await;
+        agent.crash().await;
     }
     first.works_for(f64::from(LEASE_MS) / 1000.0 + 0.5).await;
     assert_eq!(second.checks(), []);
@@ -184,17 +178,15 @@ async fn the_package_keeps_its_lock_through_a_restart_and_reports_a_loss() {
         "{said}"
     );
     second.0.kill().await;
-    until("a killed program's lock is free", async || {
-        run(&mut stage.dlm("locks")).await.contains("no locks")
-    })
-    .await;
+    // A killed program's lock becomes free.
+    stage.until_dlm_says("locks", "no locks").await;
 }
 
 #[tokio::test]
 async fn the_manual_has_the_examples_and_the_package_todays_messages() {
     let manual = fs::read_to_string(repository("docs/other-languages.md")).unwrap();
     let [python_example, go_example] = ["py", "go"]
-        .map(|end| fs::read_to_string(repository(&format!("client/examples/hold.{end}"))).unwrap());
+        .map(|end| fs::read_to_string(repository(format!("client/examples/hold.{end}"))).unwrap());
     assert!(manual.contains(&python_example));
     assert!(manual.contains(&go_example[go_example.find("func main").unwrap()..]));
     let Some(line) = python("") else { return };

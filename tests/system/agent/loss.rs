@@ -23,10 +23,8 @@ async fn a_machine_that_is_cut_off_stops_its_writing_and_keeps_its_locks_until_i
         "--stop-command",
         &command,
     ];
-    let (one, two) = (
-        stage.agent("one", &flags).await,
-        stage.agent("two", &[]).await,
-    );
+    let one = stage.agent("one", &flags).await;
+    let two = stage.agent("two", &[]).await;
     let [here, there] = [&one, &two].map(|agent| agent.open(Kind::Create, "disk").unwrap());
     let idle = one.open(Kind::Create, "idle").unwrap();
     let written = || fs::read_to_string(&watchdog).unwrap();
@@ -112,21 +110,15 @@ async fn a_machine_without_locks_needs_no_fence() {
     agent.process.kill().await;
     stage.until_dead("one").await;
     agent.start_again().await;
-    until("the new session has vouched for the old one", async || {
-        run(&mut stage.dlm("status"))
-            .await
-            .contains("1 live, 0 dead")
-    })
-    .await;
+    // The new session vouches for the old one.
+    stage.until_dlm_says("status", "1 live, 0 dead").await;
 }
 
 #[tokio::test]
 async fn libdlm_joins_no_lockspace_without_fencing_unless_it_may() {
     let stage = Stage::new(1, LONG_LEASE_MS).await;
-    let (lax, strict) = (
-        stage.agent("one", &["--unfenced", "cache*"]).await,
-        stage.agent("two", &[]).await,
-    );
+    let lax = stage.agent("one", &["--unfenced", "cache*"]).await;
+    let strict = stage.agent("two", &[]).await;
     lax.open(Kind::Create, "caches").unwrap();
     assert_eq!(
         strict.open(Kind::Create, "caches").err(),

@@ -184,8 +184,7 @@ async fn lvm_commands_work_while_lock_servers_are_killed() {
     assert!(refusal.contains("not stopped on other hosts"), "{refusal}");
     two.does(&stage, "vgchange --lockstop shared").await;
     // A new agent must not take its own session for another host.
-    one.agent.process.kill().await;
-    one.agent.start_again().await;
+    one.agent.crash().await;
     until("the group is removed", async || {
         one.tries(&stage, "vgremove shared").await.is_ok()
     })
@@ -199,10 +198,7 @@ async fn no_failure_lets_both_hosts_activate_a_volume() {
     };
     // lvmlockd is killed. Its lock stays as an orphan, which only an lvmlockd with a device mapper would adopt.
     one.lvmlockd.take().unwrap().kill().await;
-    until("the lock is an orphan", async || {
-        run(&mut stage.dlm("locks")).await.contains("orphan")
-    })
-    .await;
+    stage.until_dlm_says("locks", "orphan").await;
     two.is_kept_out(&stage).await;
     for lockspace in ["lvm_global", "lvm_shared"] {
         let mut leave = stage.dlm(&format!("agent leave --force {lockspace}"));

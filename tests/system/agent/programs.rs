@@ -164,10 +164,7 @@ async fn orphans_stay_until_they_are_adopted_or_purged() {
         .await
         .kill()
         .await;
-    until("it is an orphan", async || {
-        run(&mut stage.dlm("locks")).await.contains("orphan\n")
-    })
-    .await;
+    stage.until_dlm_says("locks", "orphan\n").await;
     assert_eq!(one.release("test", 0), Err(Errno::BUSY));
     run(&mut stage.dlm("purge --lockspace test --session one")).await;
     try_lock(&there, "left0").unwrap();
@@ -226,8 +223,7 @@ async fn events_that_fit_no_pipe_outlast_a_killed_agent() {
         };
         handle.call(call, &mut |_| {}, None).unwrap();
     }
-    agent.process.kill().await;
-    agent.start_again().await;
+    agent.crash().await;
     try_lock(&handle, "last").unwrap();
     let mut callbacks = Vec::new();
     until("all events have come", async || {
@@ -248,34 +244,18 @@ async fn other_users_need_a_lockspaces_permissions_or_an_allowance() {
     if !has_program("root", "test $(id -u) = 0") {
         return;
     }
-    let (strict, lax) = (
-        stage.agent("one", &[]).await,
-        stage.agent("two", &["--allow", "54321=te*"]).await,
-    );
+    let strict = stage.agent("one", &[]).await;
+    let lax = stage.agent("two", &["--allow", "54321=te*"]).await;
     let as_user = async |agent, what| {
-        text(
-            &output(
-                stage
-                    .program(agent, &program)
-                    .uid(54321)
-                    .gid(54321)
-                    .arg(what),
-            )
-            .await,
-        )
+        let mut command = stage.program(agent, &program);
+        text(&output(command.uid(54321).gid(54321).arg(what)).await)
     };
-    assert!(
-        as_user(&strict, "creates")
-            .await
-            .contains("Operation not permitted")
-    );
+    let said = as_user(&strict, "creates").await;
+    assert!(said.contains("Operation not permitted"), "{said}");
     assert_eq!(as_user(&lax, "creates").await, "");
     strict.open(Kind::Create, "test").unwrap();
-    assert!(
-        as_user(&strict, "opens")
-            .await
-            .contains("Permission denied")
-    );
+    let said = as_user(&strict, "opens").await;
+    assert!(said.contains("Permission denied"), "{said}");
     let for_all = Call {
         name: "test".into(),
         mode: 0o666,
@@ -339,8 +319,7 @@ async fn many_programs_have_many_locks() {
         compare_pairs(&stage, &agent, &program).await;
     }
     let start = Instant::now();
-    agent.process.kill().await;
-    agent.start_again().await;
+    agent.crash().await;
     println!("restarted in {:.2?}", start.elapsed());
     let count = async || {
         let status: serde_json::Value = run(&mut stage.dlm("status --json")).await.parse().unwrap();

@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::{env, fs};
 
@@ -10,9 +10,10 @@ use dlm_core::{Mode, RequestFlags};
 use dlm_socket::{Call, Handle, Kind};
 use glockwork_testing::needs::has_program;
 use glockwork_testing::programs::program;
+use glockwork_testing::repository;
 use rustix::io::Errno;
 use serde_json::Value;
-use tests::process::{PATIENCE, Process, Servers, ServersOptions, until, within};
+use tests::process::{PATIENCE, Process, Servers, until, within};
 use tokio::process::Command;
 
 /// For tests that wait for a lease to end.
@@ -57,20 +58,12 @@ pub(crate) async fn run(command: &mut Command) -> String {
     text(&output)
 }
 
-pub(crate) fn repository(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
-}
-
 impl Stage {
     pub(crate) async fn new(count: usize, lease_ms: u32) -> Self {
-        let arguments = format!("--allow-faults --session-lease-ms {lease_ms}");
-        let options = ServersOptions {
-            count,
-            arguments: arguments.split(' ').map(String::from).collect(),
-            ..ServersOptions::default()
-        };
+        let lease = lease_ms.to_string();
+        let arguments = ["--allow-faults", "--session-lease-ms", &lease];
         let stage = Self {
-            servers: Servers::start(options).await,
+            servers: Servers::new(count, &arguments).await,
             link: "plain",
         };
         // Some tests act as another user.
@@ -95,6 +88,12 @@ impl Stage {
         command.env("GLOCKWORK_LINK", self.link);
         command.args(arguments.split(' '));
         command
+    }
+
+    /// Repeats a `dlm` command until it prints `words`.
+    pub(crate) async fn until_dlm_says(&self, arguments: &str, words: &str) {
+        let says = async || run(&mut self.dlm(arguments)).await.contains(words);
+        until(words, says).await;
     }
 
     /// Starts the agent of the machine `name`, and waits until it has a session.
@@ -221,6 +220,12 @@ impl Agent {
         self.until_it_says("the agent of", sessions + 1).await;
     }
 
+    /// Kills the agent, and starts it again.
+    pub(crate) async fn crash(&mut self) {
+        self.process.kill().await;
+        self.start_again().await;
+    }
+
     pub(crate) fn open(&self, kind: Kind, lockspace: &str) -> Result<Handle, Errno> {
         let call = Call {
             name: lockspace.into(),
@@ -241,15 +246,9 @@ impl Agent {
 }
 
 /// Makes a call that waits, and returns the lock's number if its status is 0 or EUNLOCK.
-pub(crate) fn wait_for(handle: &Handle, call: Call) -> Result<u32, Errno> {
-    let reply = handle.call(
-        Call {
-            waits: true,
-            ..call
-        },
-        &mut |_| {},
-        None,
-    )?;
+pub(crate) fn wait_for(handle: &Handle, mut call: Call) -> Result<u32, Errno> {
+    call.waits = true;
+    let reply = handle.call(call, &mut |_| {}, None)?;
     match reply.completion.unwrap().status {
         0 | dlm_socket::EUNLOCK => Ok(reply.lock),
         status => Err(Errno::from_raw_os_error(status)),

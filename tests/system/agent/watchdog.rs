@@ -52,8 +52,7 @@ async fn no_later_agent_feeds_or_stops_the_watchdog_of_lost_locks() {
     run(&mut stage.dlm("evict one")).await;
     agent.until_it_says("the locks in disk are lost", 1).await;
     let fed = fs::read_to_string(&file).unwrap();
-    agent.process.kill().await;
-    agent.start_again().await;
+    agent.crash().await;
     assert!(agent.process.terminate().await.success());
     // This one lacks the journal, as after `rm -r /run/glockwork`.
     let said = refusal(&stage, "fresh", &flags.join(" ")).await;

@@ -1,6 +1,6 @@
 //! Certificates that are renewed under running programs, and SIGHUP.
 
-use dlm_client::{Servers, Tls, health};
+use dlm_client::{Servers, health};
 use rustix::process::Signal;
 use tests::cluster::has_userfaultfd;
 use tests::process::{PATIENCE, Process};
@@ -21,14 +21,11 @@ async fn node(site: &Site, server: &str, options: &str) -> (Process, String) {
 async fn a_server_an_agent_and_a_client_take_renewed_files_by_themselves() {
     let site = Site::new();
     site.issue(&authority(), &["server", "agent", "client", "former"]);
-    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
-    let at = says(&mut server, "serving on ").await;
+    let (at, mut server) = site.tls_server().await;
     let mut agent = site.start(&format!("{AGENT} --endpoints {at} {}", tls("agent")));
     let agent_at = says(&mut agent, "listens on ").await;
-    let [ca, cert, key] = ["client.ca", "client.pem", "client.key"].map(|file| site.path(file));
-    let client = Servers::parse(&at)
-        .unwrap()
-        .with_tls(Tls::read(&ca, Some((&cert, &key))).unwrap());
+    let client = Servers::parse(&at).unwrap();
+    let client = client.with_tls(site.read_tls("client"));
     health::check(&client, "", PATIENCE).await.unwrap();
 
     site.issue(&authority(), &["server", "agent", "client"]);
@@ -70,8 +67,7 @@ async fn files_that_cannot_be_used_leave_the_old_ones_in_use() {
     let (site, authority) = (Site::new(), authority());
     site.issue(&authority, &["server", "client"]);
     site.issue_until(&authority, "expired", 2020);
-    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
-    let at = says(&mut server, "serving on ").await;
+    let (at, mut server) = site.tls_server().await;
     for (file, text, cause) in [
         (
             "server.pem",
@@ -102,8 +98,8 @@ async fn a_node_takes_renewed_files_and_keeps_its_session() {
     }
     let site = Site::new();
     site.issue(&authority(), &["server", "node"]);
-    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
-    let (mut node, at) = node(&site, &says(&mut server, "serving on ").await, &tls("node")).await;
+    let (at, _server) = site.tls_server().await;
+    let (mut node, at) = node(&site, &at, &tls("node")).await;
     site.issue(&authority(), &["server", "node", "client"]);
     node.signal(Signal::HUP);
     says(&mut node, "reloaded the certificates").await;
@@ -141,8 +137,7 @@ async fn files_with_a_byte_order_mark_are_read() {
             );
         }
     }
-    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
-    let at = says(&mut server, "serving on ").await;
+    let (at, _server) = site.tls_server().await;
     site.succeeds(&format!(
         "dlm {} --endpoints {at} lock a -- true",
         tls("client")

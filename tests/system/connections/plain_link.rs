@@ -1,12 +1,12 @@
 //! The plain link as PROTOCOL.md describes it, byte by byte, with TLS and without.
 
+use dlm_client::Servers;
 use dlm_client::internal::transport;
-use dlm_client::{Servers, Tls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use super::site::{SERVER, Site, authority, says, tls};
+use super::site::{SERVER, Site, authority, says};
 
 const PING: [u8; 5] = [2, 0, 0, 0, 0];
 const PONG: [u8; 5] = [3, 0, 0, 0, 0];
@@ -59,12 +59,10 @@ async fn with_tls_the_link_is_offered_and_needs_the_right_to_join() {
         "servers = [\"server\"]\n[[access]]\nname = \"locker\"\nlockspaces = [\"*\"]\n",
     );
     site.issue(&authority(), &["server", "locker", "stranger"]);
-    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
-    let servers = Servers::parse(&says(&mut server, "serving on ").await).unwrap();
+    let (at, _server) = site.tls_server().await;
+    let servers = Servers::parse(&at).unwrap();
     for name in ["locker", "stranger"] {
-        let [ca, certificate, key] =
-            ["ca", "pem", "key"].map(|end| site.path(&format!("{name}.{end}")));
-        let tls = Tls::read(&ca, Some((&certificate, &key))).unwrap();
+        let tls = site.read_tls(name);
         let dialer = transport(&servers.endpoints()[0], Some(&tls)).unwrap();
         let mut link = dialer.link().await.unwrap().expect("a plain link");
         if name == "locker" {

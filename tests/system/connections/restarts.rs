@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use dlm_client::{Client, ClusterOptions, ConnectOptions, Guard, Mode};
+use dlm_client::{Client, ClusterOptions, Guard, Mode};
 use glockwork_testing::needs::has_program;
+use tests::cluster::connect;
 use tests::process::Process;
 
 use super::site::{Site, free, says};
@@ -29,16 +30,8 @@ fn options((fenced, replayed): (bool, bool)) -> ClusterOptions {
     }
 }
 
-async fn join(at: &str, name: &str) -> Client {
-    let options = ConnectOptions {
-        servers: at.parse().unwrap(),
-        name: name.into(),
-    };
-    Client::connect(options).await.unwrap()
-}
-
 async fn hold(at: &str, name: &str, kind: (bool, bool)) -> (Client, Guard) {
-    let client = join(at, name).await;
+    let client = connect(at, name).await;
     let lockspace = client.lockspace_with(name, options(kind)).await.unwrap();
     let guard = lockspace.lock("disk", Mode::Ex).await.unwrap();
     (client, guard)
@@ -80,7 +73,7 @@ async fn a_restarted_server_fences_the_former_nodes_of_a_volume_and_has_them_rep
     site.write("fence", "echo $1 $2 >> asked; test -e off");
     site.write("fence.toml", "fence-command = \"sh fence\"");
     let mut server = start(&site, &at, "--config fence.toml").await;
-    let _first = join(&at, "first").await;
+    let _first = connect(&at, "first").await;
     let (former, _guard) = hold(&at, "volume", VOLUME).await;
     server.kill().await;
     let mut server = start(&site, &at, "--config fence.toml").await;
@@ -88,7 +81,7 @@ async fn a_restarted_server_fences_the_former_nodes_of_a_volume_and_has_them_rep
     let asked = format!("{} volume\n", former.id().0);
     assert!(site.read("asked").starts_with(&asked));
 
-    let next = join(&at, "next").await;
+    let next = connect(&at, "next").await;
     let volume = next.lockspace_with("volume", options(VOLUME)).await;
     let volume = volume.unwrap();
     assert!(volume.try_lock("disk", Mode::Ex).await.is_err());
@@ -129,7 +122,7 @@ async fn a_server_that_would_forget_refuses_fenced_lockspaces() {
     );
     let mut server = site.start("unshare -m sh -e homeless dlm-server");
     let at = says(&mut server, "serving on ").await;
-    let client = join(&at, "lvm").await;
+    let client = connect(&at, "lvm").await;
     let refused = client.lockspace_with("lvm", options(FENCED)).await;
     assert!(refused.is_err());
     says(&mut server, "refuses fenced lockspaces").await;

@@ -1,13 +1,13 @@
 //! The rules of the manual's example with real programs: names and fences, limits, and how a denial arrives.
 
 use dlm_client::{
-    Client, CommandRefusal, ConnectError, ConnectOptions, LockError, Mode, Servers, Tls, inspect,
+    Client, CommandRefusal, ConnectError, ConnectOptions, LockError, Mode, Servers, inspect,
 };
 use tests::cluster::has_userfaultfd;
-use tests::process::{PATIENCE, Process, until, within};
+use tests::process::{PATIENCE, until, within};
 use tokio::task::JoinSet;
 
-use super::site::{AGENT, SERVER, Site, authority, free, member, says, shows, tls};
+use super::site::{AGENT, Site, authority, free, member, says, shows, tls};
 
 pub(crate) const MANUAL: &str = include_str!("../../../docs/access.md");
 
@@ -29,21 +29,13 @@ fn example(settings: &str) -> Site {
     site
 }
 
-async fn alone(site: &Site) -> (String, Process) {
-    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
-    (says(&mut server, "serving on ").await, server)
-}
-
 fn flags(at: &str, who: &str) -> String {
     format!("--endpoints {at} {}", shows(&format!("{who}.example")))
 }
 
 fn servers(site: &Site, at: &str, who: &str) -> Servers {
-    let [ca, cert, key] =
-        ["ca", "pem", "key"].map(|end| site.path(&format!("{who}.example.{end}")));
-    Servers::parse(at)
-        .unwrap()
-        .with_tls(Tls::read(&ca, Some((&cert, &key))).unwrap())
+    let tls = site.read_tls(&format!("{who}.example"));
+    Servers::parse(at).unwrap().with_tls(tls)
 }
 
 async fn join(servers: Servers, name: &str) -> Result<Client, ConnectError> {
@@ -55,7 +47,7 @@ async fn join(servers: Servers, name: &str) -> Result<Client, ConnectError> {
 async fn the_fence_command_runs_only_for_a_certificates_own_names() {
     let site = example("fence-command = 'sh fence'");
     site.write("fence", "echo $2 >> fenced");
-    let (at, _server) = alone(&site).await;
+    let (at, _server) = site.tls_server().await;
     for (who, name, fenced) in [
         ("node1", "node2", "node1.example~node2\n"),
         ("node1", "node1", "node1\n"),
@@ -71,13 +63,8 @@ async fn the_fence_command_runs_only_for_a_certificates_own_names() {
         assert_eq!(site.read("fenced"), fenced);
     }
     let denied = join(servers(&site, &at, "node1"), "blade1").await;
-    assert!(
-        denied
-            .err()
-            .unwrap()
-            .to_string()
-            .contains("sessions = [\"blade1\"]")
-    );
+    let denial = denied.err().unwrap().to_string();
+    assert!(denial.contains("sessions = [\"blade1\"]"), "{denial}");
 }
 
 #[tokio::test]
@@ -86,7 +73,7 @@ async fn nodes_run_under_their_own_names_and_take_orders() {
         return;
     }
     let site = example("fence-command = 'true'");
-    let (at, _server) = alone(&site).await;
+    let (at, _server) = site.tls_server().await;
     site.succeeds("fs-node mkfs -q -j 3 -J 8 -t site:vol1 volume 96m")
         .await;
     site.succeeds(&format!("fs-node quotacheck volume {}", flags(&at, "rack")))
@@ -118,7 +105,7 @@ async fn nodes_run_under_their_own_names_and_take_orders() {
 #[tokio::test]
 async fn a_denied_lockspace_leaves_the_session_alive() {
     let site = example("");
-    let (at, _server) = alone(&site).await;
+    let (at, _server) = site.tls_server().await;
     let client = join(servers(&site, &at, "backup"), "any name")
         .await
         .unwrap();
@@ -138,7 +125,7 @@ async fn a_denied_lockspace_leaves_the_session_alive() {
 async fn only_admins_read_why_a_fence_failed() {
     let site = example("fence-command = 'sh fence'");
     site.write("fence", "echo secret >&2; exit 1");
-    let (at, _server) = alone(&site).await;
+    let (at, _server) = site.tls_server().await;
     let client = join(servers(&site, &at, "node1"), "node1").await.unwrap();
     client.lockspace("vol1").await.unwrap();
     inspect::evict(&servers(&site, &at, "operator"), client.id().0)
@@ -155,7 +142,7 @@ async fn only_admins_read_why_a_fence_failed() {
 #[tokio::test]
 async fn an_agent_obeys_a_lone_server_and_nobody_if_it_cannot_ask() {
     let site = example("");
-    let (at, _server) = alone(&site).await;
+    let (at, _server) = site.tls_server().await;
     let call = async |endpoint: &str, cause| {
         let mut agent = site.start(&format!("{AGENT} {}", flags(endpoint, "fence1")));
         let at = says(&mut agent, "listens on ").await;
@@ -208,7 +195,7 @@ async fn the_limit_of_sessions_holds_in_a_rush_and_under_a_new_leader() {
 #[tokio::test]
 async fn value_blocks_are_for_those_who_may_lock_and_for_admins() {
     let site = example("");
-    let (at, _server) = alone(&site).await;
+    let (at, _server) = site.tls_server().await;
     let client = join(servers(&site, &at, "node1"), "node1").await.unwrap();
     let volume = client.lockspace("vol1").await.unwrap();
     let mut held = volume.lock_with_value("a", Mode::Ex).await.unwrap();

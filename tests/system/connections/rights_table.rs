@@ -21,7 +21,7 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use super::rights::MANUAL;
-use super::site::{AGENT, SERVER, Site, authority, says, shows, tls};
+use super::site::{AGENT, Site, authority, says, shows};
 
 const RULES: &str = r#"servers = ["server"]
 access = [
@@ -81,8 +81,7 @@ fn table(column: usize) -> BTreeMap<String, &'static str> {
 async fn programs(site: &Site) -> Vec<(String, Process)> {
     site.write("rules.toml", RULES);
     site.issue(&authority(), &KINDS);
-    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
-    let at = says(&mut server, "serving on ").await;
+    let (at, server) = site.tls_server().await;
     let mut agent = site.start(&format!("{AGENT} --endpoints {at} {}", shows("stranger")));
     let mut all = vec![
         (at.clone(), server),

@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use dlm_client::Tls;
 use glockwork_testing::programs::program;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
@@ -130,6 +131,18 @@ impl Site {
             &self.path(&format!("{number}.log")),
         )
         .unwrap()
+    }
+
+    /// Starts a lone server with the certificate `server`. Returns its address once it serves.
+    pub(crate) async fn tls_server(&self) -> (String, Process) {
+        let mut server = self.start(&format!("{SERVER} {}", tls("server")));
+        (says(&mut server, "serving on ").await, server)
+    }
+
+    /// Reads the files that [`Self::issue`] wrote.
+    pub(crate) fn read_tls(&self, name: &str) -> Tls {
+        let [ca, cert, key] = ["ca", "pem", "key"].map(|end| self.path(&format!("{name}.{end}")));
+        Tls::read(&ca, Some((&cert, &key))).unwrap()
     }
 
     /// Runs a command, and returns what it said if it failed.

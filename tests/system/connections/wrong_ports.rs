@@ -27,8 +27,7 @@ async fn both_sides_say_what_is_wrong_with_a_certificate() {
     site.issue_until(&ours, "old", 2020);
     site.issue(&authority(), &["foreign", "distrustful"]);
     site.write("foreign.ca", &ours.pem());
-    let mut server = site.start(&format!("{SERVER} {}", tls("server")));
-    let at = says(&mut server, "serving on ").await;
+    let (at, mut server) = site.tls_server().await;
     for (options, cause, logged) in [
         ("", "it speaks TLS", "speaks gRPC in plain text"),
         (

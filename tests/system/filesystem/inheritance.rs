@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::thread;
 
 use dlm_locks::glocks::{GlockConfig, Glocks, Holder, HolderRequest};
-use dlm_locks::{
-    Client, ClusterOptions, ConnectOptions, GlockName, GlockType, HolderFlags, Owner, Role, State,
-};
+use dlm_locks::{Client, ClusterOptions, GlockName, GlockType, HolderFlags, Owner, Role, State};
 use fs_node::Policy::Ordered;
-use fs_node::{Node, Space, StoreFault, UserBuf};
+use fs_node::{Node, Space, StoreFault};
 use glockwork_testing::wait::until;
-use tests::cluster::Cluster;
+use tests::cluster::{Cluster, connect, write_at};
 
 use super::orphans::Nothing;
 use super::{finish, new_cluster};
@@ -28,14 +26,10 @@ struct Death {
 
 impl Death {
     fn new(cluster: &Cluster) -> Self {
-        let (survivor, victim) = (
-            cluster.node("survivor", Ordered),
-            cluster.node("victim", Ordered),
-        );
+        let [survivor, victim] = ["survivor", "victim"].map(|name| cluster.node(name, Ordered));
         let task = victim.task("writes");
         let file = task.create_file(task.root(), "file").expect("a file");
-        task.write(file, 0, &[UserBuf::of(&mut vec![7; 1 << 16])])
-            .expect("written");
+        write_at(&task, file, 0, &mut vec![7; 1 << 16]);
         drop(task);
         victim.sync().expect("durable");
         let space = victim.space().expect("numbers");
@@ -64,9 +58,7 @@ impl Death {
 }
 
 async fn join(cluster: &Cluster, lockspace: &str) -> (Client, Glocks) {
-    let (servers, name) = (cluster.servers(), "stranger".to_owned());
-    let client = Client::connect(ConnectOptions { servers, name }).await;
-    let client = client.expect("a session");
+    let client = connect(cluster.endpoint(), "stranger").await;
     let options = ClusterOptions {
         replayed: true,
         ..ClusterOptions::default()

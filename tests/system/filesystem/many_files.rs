@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use fs_node::Policy::Ordered;
-use fs_node::{AlignedBuf, Node, UserBuf};
+use fs_node::{AlignedBuf, Node};
 use rustix::time::{ClockId, clock_gettime};
+use tests::cluster::{read_at, write_at};
 
-use super::{cluster_of, finish, new_cluster};
+use super::{cluster_of, finish, on_nodes};
 
 /// How many inodes a node keeps that no task uses.
 const INODES_CACHED: usize = 8192;
@@ -47,8 +48,7 @@ fn a_large_directory_is_made_read_and_emptied() {
     measured("create and write", || {
         for name in names() {
             let file = one.create_file(directory, &name).expect("a file");
-            let written = one.write(file, 0, &[UserBuf::of(&mut name.into_bytes())]);
-            written.expect("written");
+            write_at(&one, file, 0, &mut name.into_bytes());
         }
         nodes[0].sync().expect("synced");
     });
@@ -56,9 +56,7 @@ fn a_large_directory_is_made_read_and_emptied() {
         for name in names() {
             let file = other.look_up(directory, &name).expect("found");
             let mut read = vec![0; name.len()];
-            other
-                .read(file, 0, &[UserBuf::of(&mut read)])
-                .expect("read");
+            read_at(&other, file, 0, &mut read);
             assert_eq!(read, name.as_bytes());
         }
     });
@@ -74,30 +72,25 @@ fn a_large_directory_is_made_read_and_emptied() {
 
 #[test]
 fn closed_files_are_forgotten_but_their_times_are_not() {
-    let Some(cluster) = new_cluster(1) else {
-        return;
-    };
-    let nodes = cluster.nodes(1, Ordered);
-    let task = nodes[0].task("task");
-    let root = task.root();
-    let first = task.create_file(root, "first").expect("a file");
-    let mut page = AlignedBuf::new(4096);
-    // The second write needs no block, so only the cached inode knows its time.
-    for _ in 0..2 {
-        task.write(first, 0, &[UserBuf::of(&mut page)])
-            .expect("written");
-    }
-    let modified = task.attributes(first).expect("attributes").modified;
-    for number in 0..INODES_CACHED + 100 {
-        let name = number.to_string();
-        task.create_file(root, &name).expect("a file");
-        drop(task.open(root, &name).expect("opened"));
-    }
-    assert!((1..INODES_CACHED).contains(&inodes_in_use(&nodes[0])));
-    assert_eq!(
-        task.attributes(first).expect("attributes").modified,
-        modified
-    );
-    drop(task);
-    finish(&cluster, nodes);
+    on_nodes(1, |nodes| {
+        let task = nodes[0].task("task");
+        let root = task.root();
+        let first = task.create_file(root, "first").expect("a file");
+        let mut page = AlignedBuf::new(4096);
+        // The second write needs no block, so only the cached inode knows its time.
+        for _ in 0..2 {
+            write_at(&task, first, 0, &mut page);
+        }
+        let modified = task.attributes(first).expect("attributes").modified;
+        for number in 0..INODES_CACHED + 100 {
+            let name = number.to_string();
+            task.create_file(root, &name).expect("a file");
+            drop(task.open(root, &name).expect("opened"));
+        }
+        assert!((1..INODES_CACHED).contains(&inodes_in_use(&nodes[0])));
+        assert_eq!(
+            task.attributes(first).expect("attributes").modified,
+            modified
+        );
+    });
 }

@@ -16,12 +16,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use fs_node::Policy::Ordered;
 use fs_node::gfs2::namespace::{Content, New, RenameMode};
-use fs_node::{AlignedBuf, Node, Protection, QuotaMode, SetAttributes, Share, UserBuf};
+use fs_node::{AlignedBuf, Node, QuotaMode, SetAttributes, Share, UserBuf};
 use glockwork_testing::child::Process;
 use glockwork_testing::gfs2_utils::{fsck, mkfs};
 use glockwork_testing::needs::has_gfs2_utils;
 use glockwork_volume::quotacheck::Quotacheck;
-use tests::cluster::{Cluster, has_userfaultfd};
+use tests::cluster::{Cluster, has_userfaultfd, map, read_at, stop, write_at};
 
 /// Starts a lock server, and has mkfs.gfs2 make a volume. Returns `None` if this machine lacks something.
 fn new_cluster(journals: usize) -> Option<Cluster> {
@@ -41,11 +41,18 @@ fn cluster_of(mib: u64, options: &str) -> Option<Cluster> {
     }))
 }
 
+/// Runs `test` with `count` nodes on a new volume, and then checks it with [`finish`].
+fn on_nodes(count: usize, test: impl FnOnce(&[Node])) {
+    if let Some(cluster) = new_cluster(count) {
+        let nodes = cluster.nodes(count, Ordered);
+        test(&nodes);
+        finish(&cluster, nodes);
+    }
+}
+
 /// Stops the nodes, and checks the volume and its quotas.
 fn finish(cluster: &Cluster, nodes: Vec<Node>) {
-    for node in nodes {
-        node.stop().expect("stopped");
-    }
+    stop(nodes);
     let checked = fsck(&cluster.volume(), "-n");
     assert!(
         checked.status.success() && checked.stderr.is_empty(),
@@ -96,145 +103,113 @@ impl Drop for Ends<'_> {
 
 #[test]
 fn a_file_is_written_on_one_node_and_read_on_another() {
-    let Some(cluster) = new_cluster(2) else {
-        return;
-    };
-    let nodes = cluster.nodes(2, Ordered);
-    let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
-    let root = one.root();
-    let directory = one.make_directory(root, "directory").expect("a directory");
-    let file = one.create_file(directory, "file").expect("a file");
-    let data: Vec<u8> = (0..100_000_u32).map(|at| (at * 7 % 251) as u8).collect();
-    let mut buf = data.clone();
-    let written = one
-        .write(file, 0, &[UserBuf::of(&mut buf)])
-        .expect("written");
-    assert_eq!(written.bytes, data.len());
+    on_nodes(2, |nodes| {
+        let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
+        let root = one.root();
+        let directory = one.make_directory(root, "directory").expect("a directory");
+        let file = one.create_file(directory, "file").expect("a file");
+        let data: Vec<u8> = (0..100_000_u32).map(|at| (at * 7 % 251) as u8).collect();
+        let mut buf = data.clone();
+        assert_eq!(write_at(&one, file, 0, &mut buf), data.len());
 
-    assert_eq!(other.resolve("/directory/file").expect("found"), file);
-    let mut read = vec![0; data.len() + 10];
-    let outcome = other
-        .read(file, 0, &[UserBuf::of(&mut read)])
-        .expect("read");
-    assert_eq!(outcome.bytes, data.len());
-    assert!(read[..data.len()] == data);
-    other
-        .rename((directory, "file"), (root, "moved"), RenameMode::Replace)
-        .expect("renamed");
-    assert_eq!(one.resolve("/moved").expect("found"), file);
-    one.unlink(root, "moved").expect("unlinked");
-    one.remove_directory(root, "directory").expect("removed");
-    drop((one, other));
-    finish(&cluster, nodes);
+        assert_eq!(other.resolve("/directory/file").expect("found"), file);
+        let mut read = vec![0; data.len() + 10];
+        assert_eq!(read_at(&other, file, 0, &mut read), data.len());
+        assert!(read[..data.len()] == data);
+        other
+            .rename((directory, "file"), (root, "moved"), RenameMode::Replace)
+            .expect("renamed");
+        assert_eq!(one.resolve("/moved").expect("found"), file);
+        one.unlink(root, "moved").expect("unlinked");
+        one.remove_directory(root, "directory").expect("removed");
+    });
 }
 
 #[test]
 fn mappings_and_direct_io_of_a_file_that_grows() {
-    let Some(cluster) = new_cluster(2) else {
-        return;
-    };
-    let nodes = cluster.nodes(2, Ordered);
-    let task = nodes[0].task("one");
-    let file = task.create_file(task.root(), "file").expect("a file");
-    task.allocate(file, 0..64 << 10, false).expect("places");
-    let mapping = nodes[1]
-        .map(file, 0, 64 << 10, Share::Shared, Protection::ReadWrite)
-        .expect("a mapping");
-    assert_eq!(mapping.load_u64(4096), 0);
-    mapping.store_u64(4096, 77);
-    let mut buf = AlignedBuf::new(8192);
-    let read = task
-        .direct_read(file, 4096, &[UserBuf::of(&mut buf)])
-        .expect("read");
-    assert_eq!((read.bytes, buf[0]), (8192, 77));
-    assert!(!read.buffered);
-    drop(mapping);
-    drop(task);
-    finish(&cluster, nodes);
+    on_nodes(2, |nodes| {
+        let task = nodes[0].task("one");
+        let file = task.create_file(task.root(), "file").expect("a file");
+        task.allocate(file, 0..64 << 10, false).expect("places");
+        let mapping = map(&nodes[1], file, 64 << 10, Share::Shared);
+        assert_eq!(mapping.load_u64(4096), 0);
+        mapping.store_u64(4096, 77);
+        let mut buf = AlignedBuf::new(8192);
+        let read = task
+            .direct_read(file, 4096, &[UserBuf::of(&mut buf)])
+            .expect("read");
+        assert_eq!((read.bytes, buf[0]), (8192, 77));
+        assert!(!read.buffered);
+    });
 }
 
 #[test]
 fn a_store_into_a_hole_that_was_loaded_before_gets_its_place() {
     const PAGES: usize = 16;
     const PAGE: usize = 4096;
-    let Some(cluster) = new_cluster(2) else {
-        return;
-    };
-    let nodes = cluster.nodes(2, Ordered);
-    let task = nodes[0].task("one");
-    let file = task.create_file(task.root(), "file").expect("a file");
-    task.truncate(file, (PAGES * PAGE) as u64).expect("a hole");
-    let map = || nodes[0].map(file, 0, PAGES * PAGE, Share::Shared, Protection::ReadWrite);
-    let (first, second) = (map().expect("a mapping"), map().expect("a mapping"));
-    for page in 0..PAGES {
-        assert_eq!(first.load_u64(page * PAGE), 0);
-    }
-    // Store both through the mapping that has the zero pages mapped and through the one that has no pages yet.
-    for page in 0..PAGES - 1 {
-        let mapping = if page % 2 == 0 { &first } else { &second };
-        mapping.store_u64(page * PAGE, page as u64 + 1);
-    }
-    drop((first, second));
-    let other = nodes[1].task("other");
-    let mut read = vec![0; PAGES * PAGE];
-    let outcome = other.read(file, 0, &[UserBuf::of(&mut read)]);
-    assert_eq!(outcome.expect("read").bytes, read.len());
-    let firsts: Vec<u8> = read.chunks(PAGE).map(|page| page[0]).collect();
-    let stored = (1..PAGES as u8).chain([0]);
-    assert_eq!(firsts, stored.collect::<Vec<_>>());
-    drop((task, other));
-    finish(&cluster, nodes);
+    on_nodes(2, |nodes| {
+        let task = nodes[0].task("one");
+        let file = task.create_file(task.root(), "file").expect("a file");
+        task.truncate(file, (PAGES * PAGE) as u64).expect("a hole");
+        let [first, second] = [(); 2].map(|()| map(&nodes[0], file, PAGES * PAGE, Share::Shared));
+        for page in 0..PAGES {
+            assert_eq!(first.load_u64(page * PAGE), 0);
+        }
+        // Store both through the mapping that has the zero pages mapped and through the one that has no pages yet.
+        for page in 0..PAGES - 1 {
+            let mapping = if page % 2 == 0 { &first } else { &second };
+            mapping.store_u64(page * PAGE, page as u64 + 1);
+        }
+        drop((first, second));
+        let other = nodes[1].task("other");
+        let mut read = vec![0; PAGES * PAGE];
+        assert_eq!(read_at(&other, file, 0, &mut read), read.len());
+        let firsts: Vec<u8> = read.chunks(PAGE).map(|page| page[0]).collect();
+        let stored = (1..PAGES as u8).chain([0]);
+        assert_eq!(firsts, stored.collect::<Vec<_>>());
+    });
 }
 
 #[test]
 fn a_direct_read_ends_where_a_short_file_does() {
-    let Some(cluster) = new_cluster(1) else {
-        return;
-    };
-    let nodes = cluster.nodes(1, Ordered);
-    let task = nodes[0].task("one");
-    let file = task.create_file(task.root(), "file").expect("a file");
-    let mut data = [7; 700];
-    task.write(file, 0, &[UserBuf::of(&mut data)])
-        .expect("written");
-    let mut buf = AlignedBuf::new(4096);
-    let read = task.direct_read(file, 0, &[UserBuf::of(&mut buf)]);
-    assert_eq!(read.expect("read").bytes, 700);
-    assert!(buf[..700] == data && buf[700..].iter().all(|&byte| byte == 0));
-    drop(task);
-    finish(&cluster, nodes);
+    on_nodes(1, |nodes| {
+        let task = nodes[0].task("one");
+        let file = task.create_file(task.root(), "file").expect("a file");
+        let mut data = [7; 700];
+        write_at(&task, file, 0, &mut data);
+        let mut buf = AlignedBuf::new(4096);
+        let read = task.direct_read(file, 0, &[UserBuf::of(&mut buf)]);
+        assert_eq!(read.expect("read").bytes, 700);
+        assert!(buf[..700] == data && buf[700..].iter().all(|&byte| byte == 0));
+    });
 }
 
 #[test]
 fn a_direct_read_of_a_file_that_is_cut_meanwhile_ends_where_the_file_does() {
     const BYTES: usize = 64 << 10;
-    let Some(cluster) = new_cluster(2) else {
-        return;
-    };
-    let nodes = cluster.nodes(2, Ordered);
-    let task = nodes[0].task("cuts");
-    let file = task.create_file(task.root(), "file").expect("a file");
-    let done = AtomicBool::new(false);
-    std::thread::scope(|threads| {
-        for node in &nodes {
-            let done = &done;
-            threads.spawn(move || {
-                let task = node.task("reads");
-                let mut buf = AlignedBuf::new(BYTES);
-                while !done.load(Ordering::Relaxed) {
-                    let read = task.direct_read(file, 0, &[UserBuf::of(&mut buf)]);
-                    let bytes = read.expect("there is always something to say").bytes;
-                    assert!([0, 700, BYTES].contains(&bytes), "{bytes}");
-                }
-            });
-        }
-        for size in [BYTES as u64, 0, 700, 0].into_iter().cycle().take(400) {
-            task.truncate(file, size).expect("another length");
-        }
-        done.store(true, Ordering::Relaxed);
+    on_nodes(2, |nodes| {
+        let task = nodes[0].task("cuts");
+        let file = task.create_file(task.root(), "file").expect("a file");
+        let done = AtomicBool::new(false);
+        std::thread::scope(|threads| {
+            for node in nodes {
+                let done = &done;
+                threads.spawn(move || {
+                    let task = node.task("reads");
+                    let mut buf = AlignedBuf::new(BYTES);
+                    while !done.load(Ordering::Relaxed) {
+                        let read = task.direct_read(file, 0, &[UserBuf::of(&mut buf)]);
+                        let bytes = read.expect("there is always something to say").bytes;
+                        assert!([0, 700, BYTES].contains(&bytes), "{bytes}");
+                    }
+                });
+            }
+            for size in [BYTES as u64, 0, 700, 0].into_iter().cycle().take(400) {
+                task.truncate(file, size).expect("another length");
+            }
+            done.store(true, Ordering::Relaxed);
+        });
     });
-    drop(task);
-    finish(&cluster, nodes);
 }
 
 /// A committing task first writes back the data of new blocks, even if the file is growing at that moment.
@@ -242,47 +217,40 @@ fn a_direct_read_of_a_file_that_is_cut_meanwhile_ends_where_the_file_does() {
 fn a_file_that_grows_while_others_commit_has_all_its_bytes() {
     const PIECE: usize = 4096;
     const PIECES: usize = 4000;
-    let Some(cluster) = new_cluster(2) else {
-        return;
-    };
-    let nodes = cluster.nodes(2, Ordered);
-    let task = nodes[0].task("grows");
-    let file = task.create_file(task.root(), "log").expect("a file");
-    let content = |piece: usize| (piece % 255) as u8 + 1;
-    let done = AtomicBool::new(false);
-    std::thread::scope(|threads| {
-        for name in ["first", "second"] {
-            let (done, node) = (&done, &nodes[0]);
-            threads.spawn(move || {
-                let task = node.task(name);
-                let own = task.create_file(task.root(), name).expect("a file");
-                while !done.load(Ordering::Relaxed) {
-                    let written = task.write(own, 0, &[UserBuf::of(&mut [7; 10])]);
-                    written.expect("written");
-                    task.sync(own).expect("durable");
-                }
-            });
-        }
-        for piece in 0..PIECES {
-            let mut data = [content(piece); PIECE];
-            let at = (piece * PIECE) as u64;
-            task.write(file, at, &[UserBuf::of(&mut data)])
-                .expect("written");
-        }
-        done.store(true, Ordering::Relaxed);
+    on_nodes(2, |nodes| {
+        let task = nodes[0].task("grows");
+        let file = task.create_file(task.root(), "log").expect("a file");
+        let content = |piece: usize| (piece % 255) as u8 + 1;
+        let done = AtomicBool::new(false);
+        std::thread::scope(|threads| {
+            for name in ["first", "second"] {
+                let (done, node) = (&done, &nodes[0]);
+                threads.spawn(move || {
+                    let task = node.task(name);
+                    let own = task.create_file(task.root(), name).expect("a file");
+                    while !done.load(Ordering::Relaxed) {
+                        write_at(&task, own, 0, &mut [7; 10]);
+                        task.sync(own).expect("durable");
+                    }
+                });
+            }
+            for piece in 0..PIECES {
+                let mut data = [content(piece); PIECE];
+                let at = (piece * PIECE) as u64;
+                write_at(&task, file, at, &mut data);
+            }
+            done.store(true, Ordering::Relaxed);
+        });
+        // The other node has nothing cached, so it reads what is on the volume.
+        let other = nodes[1].task("reads");
+        let mut read = vec![0; PIECES * PIECE];
+        assert_eq!(read_at(&other, file, 0, &mut read), read.len());
+        let lost = (0..PIECES).filter(|&piece| {
+            let bytes = &read[piece * PIECE..(piece + 1) * PIECE];
+            bytes.iter().any(|&byte| byte != content(piece))
+        });
+        assert_eq!(lost.collect::<Vec<_>>(), [0; 0]);
     });
-    // The other node has nothing cached, so it reads what is on the volume.
-    let other = nodes[1].task("reads");
-    let mut read = vec![0; PIECES * PIECE];
-    let outcome = other.read(file, 0, &[UserBuf::of(&mut read)]);
-    assert_eq!(outcome.expect("read").bytes, read.len());
-    let lost = (0..PIECES).filter(|&piece| {
-        let bytes = &read[piece * PIECE..(piece + 1) * PIECE];
-        bytes.iter().any(|&byte| byte != content(piece))
-    });
-    assert_eq!(lost.collect::<Vec<_>>(), [0; 0]);
-    drop((task, other));
-    finish(&cluster, nodes);
 }
 
 /// A freed inode's block is soon reused for another inode. A task that still uses the old number, and so holds its
@@ -290,57 +258,55 @@ fn a_file_that_grows_while_others_commit_has_all_its_bytes() {
 #[test]
 fn a_number_that_somebody_remembers_is_soon_another_inodes() {
     const FILES: usize = 1000;
-    let Some(cluster) = new_cluster(2) else {
-        return;
-    };
-    let nodes = cluster.nodes(2, Ordered);
-    let numbers = Mutex::new(VecDeque::new());
-    let done = AtomicBool::new(false);
-    let new = New {
-        content: Content::Regular,
-        permissions: 0o644,
-        uid: 0,
-        gid: 0,
-    };
-    std::thread::scope(|threads| {
-        for node in &nodes {
-            let (numbers, done) = (&numbers, &done);
-            threads.spawn(move || {
-                let task = node.task("remembers");
-                while !done.load(Ordering::Relaxed) {
-                    let all: Vec<u64> = numbers.lock().expect("numbers").iter().copied().collect();
-                    for number in all {
-                        // The inode may have been deleted.
-                        let _ = task.set_attributes(number, &SetAttributes::default());
-                        node.forget(number);
+    on_nodes(2, |nodes| {
+        let numbers = Mutex::new(VecDeque::new());
+        let done = AtomicBool::new(false);
+        let new = New {
+            content: Content::Regular,
+            permissions: 0o644,
+            uid: 0,
+            gid: 0,
+        };
+        std::thread::scope(|threads| {
+            for node in nodes {
+                let (numbers, done) = (&numbers, &done);
+                threads.spawn(move || {
+                    let task = node.task("remembers");
+                    while !done.load(Ordering::Relaxed) {
+                        let all: Vec<u64> =
+                            numbers.lock().expect("numbers").iter().copied().collect();
+                        for number in all {
+                            // The inode may have been deleted.
+                            let _ = task.set_attributes(number, &SetAttributes::default());
+                            node.forget(number);
+                        }
                     }
+                });
+            }
+            let _ends = Ends(&done);
+            let (makes, looks) = (nodes[0].task("makes"), nodes[1].task("looks"));
+            for file in 0..FILES {
+                let name = file.to_string();
+                let inum = makes
+                    .create(makes.root(), &name, &new)
+                    .expect("a file")
+                    .inum;
+                for task in [&looks, &makes] {
+                    let found = task.look_up(task.root(), &name).expect("found");
+                    let dinode = task.attributes(found).expect("an inode");
+                    assert_eq!((dinode.inum, dinode.links), (inum, 1), "{name}");
                 }
-            });
-        }
-        let _ends = Ends(&done);
-        let (makes, looks) = (nodes[0].task("makes"), nodes[1].task("looks"));
-        for file in 0..FILES {
-            let name = file.to_string();
-            let inum = makes
-                .create(makes.root(), &name, &new)
-                .expect("a file")
-                .inum;
-            for task in [&looks, &makes] {
-                let found = task.look_up(task.root(), &name).expect("found");
-                let dinode = task.attributes(found).expect("an inode");
-                assert_eq!((dinode.inum, dinode.links), (inum, 1), "{name}");
+                makes.unlink(makes.root(), &name).expect("removed");
+                let mut numbers = numbers.lock().expect("numbers");
+                if !numbers.contains(&inum.address) {
+                    numbers.push_back(inum.address);
+                }
+                if numbers.len() > 4 {
+                    numbers.pop_front();
+                }
             }
-            makes.unlink(makes.root(), &name).expect("removed");
-            let mut numbers = numbers.lock().expect("numbers");
-            if !numbers.contains(&inum.address) {
-                numbers.push_back(inum.address);
-            }
-            if numbers.len() > 4 {
-                numbers.pop_front();
-            }
-        }
+        });
     });
-    finish(&cluster, nodes);
 }
 
 /// A committing task writes journaled data back from cached pages, while a writing task bypasses those pages.
@@ -357,15 +323,13 @@ fn a_file_in_the_journal_grows_while_others_store_into_it_and_commit() {
     let file = task.create_file(task.root(), "log").expect("a file");
     // Stores go to the first half of the first page, and repeated writes to the second half.
     let mut first = vec![0; 4096];
-    task.write(file, 0, &[UserBuf::of(&mut first)])
-        .expect("written");
+    write_at(&task, file, 0, &mut first);
     let done = AtomicBool::new(false);
     let stored = std::thread::scope(|threads| {
         let _ends = Ends(&done);
         let (done, node) = (&done, &nodes[0]);
         let stores = threads.spawn(move || {
-            let mapping = node.map(file, 0, 4096, Share::Shared, Protection::ReadWrite);
-            let mapping = mapping.expect("a mapping");
+            let mapping = map(node, file, 4096, Share::Shared);
             let mut count = 0;
             while !done.load(Ordering::Relaxed) {
                 count += 1;
@@ -382,16 +346,14 @@ fn a_file_in_the_journal_grows_while_others_store_into_it_and_commit() {
             let mut data = [(piece % 255) as u8 + 1; PIECE];
             task.append(file, &[UserBuf::of(&mut data)])
                 .expect("appended");
-            let again = task.write(file, 4096 - 100, &[UserBuf::of(&mut data[..100])]);
-            again.expect("written again");
+            write_at(&task, file, 4096 - 100, &mut data[..100]);
         }
         done.store(true, Ordering::Relaxed);
         stores.join().expect("stored")
     });
     let other = nodes[1].task("reads");
     let mut read = vec![0; 4096 + PIECE * PIECES + 1];
-    let outcome = other.read(file, 0, &[UserBuf::of(&mut read)]);
-    assert_eq!(outcome.expect("read").bytes, read.len() - 1);
+    assert_eq!(read_at(&other, file, 0, &mut read), read.len() - 1);
     let word = |at: usize| u64::from_ne_bytes(read[at * 8..][..8].try_into().expect("a word"));
     for count in (stored + 1).saturating_sub(WORDS / 2).max(1)..=stored {
         assert_eq!(word(count % (WORDS / 2)), count as u64);
@@ -426,8 +388,7 @@ fn a_store_beside_a_write_through_the_journal_stays() {
         let _ends = Ends(&done);
         let (at, done, node) = (&at, &done, &nodes[0]);
         threads.spawn(move || {
-            let mapping = node.map(file, 0, PAGES * PAGE, Share::Shared, Protection::ReadWrite);
-            let mapping = mapping.expect("a mapping");
+            let mapping = map(node, file, PAGES * PAGE, Share::Shared);
             for page in 0..PAGES {
                 while at.load(Ordering::Relaxed) < page && !done.load(Ordering::Relaxed) {
                     std::thread::yield_now();
@@ -444,15 +405,13 @@ fn a_store_beside_a_write_through_the_journal_stays() {
             at.store(page, Ordering::Relaxed);
             for part in 1..8 {
                 let offset = (page * PAGE + part * 500) as u64;
-                let written = task.write(file, offset, &[UserBuf::of(&mut [7; 500])]);
-                written.expect("written");
+                write_at(&task, file, offset, &mut [7; 500]);
             }
         }
     });
     let other = nodes[1].task("reads");
     let mut read = vec![0; PAGES * PAGE];
-    let outcome = other.read(file, 0, &[UserBuf::of(&mut read)]);
-    assert_eq!(outcome.expect("read").bytes, read.len());
+    assert_eq!(read_at(&other, file, 0, &mut read), read.len());
     let lost = (0..PAGES).filter(|&page| {
         let bytes = &read[page * PAGE..][..PAGE];
         bytes[..8] != (page as u64 + 1).to_ne_bytes() || bytes[500..4000] != [7; 3500]

@@ -7,13 +7,13 @@ use std::time::Duration;
 use dlm_admin::graph::GraphSnapshot;
 use dlm_admin::inspect;
 use dlm_locks::glocks::{GlockConfig, Glocks, HolderRequest, Objects};
-use dlm_locks::{Client, ConnectOptions, GlockName, HolderFlags, Role, State};
+use dlm_locks::{GlockName, HolderFlags, Role, State};
+use fs_node::Node;
 use fs_node::Policy::Ordered;
-use fs_node::{Node, UserBuf};
 use glockwork_testing::wait::until;
-use tests::cluster::Cluster;
+use tests::cluster::{Cluster, connect, read_at, write_at};
 
-use super::{finish, new_cluster};
+use super::{finish, new_cluster, on_nodes};
 
 /// Counts the files that were created and not freed. Valid only if no node has published its count, or all have.
 fn files(nodes: &[Node], at_first: u64) -> i64 {
@@ -75,33 +75,25 @@ fn no_node_waits_for_a_file_that_another_has_open() {
 
 #[test]
 fn what_was_written_before_an_unlink_is_read_by_a_node_that_has_the_file_open() {
-    let Some(cluster) = new_cluster(2) else {
-        return;
-    };
-    let nodes = cluster.nodes(2, Ordered);
-    let (writes, reads) = (nodes[0].task("writes"), nodes[1].task("reads"));
-    let root = writes.root();
-    let file = writes.create_file(root, "file").expect("a file");
-    let open = reads.open(root, "file").expect("opened");
-    let mut data = vec![7; 1 << 16];
-    writes
-        .write(file, 0, &[UserBuf::of(&mut data)])
-        .expect("written");
-    writes.unlink(root, "file").expect("unlinked");
-    until("the reader is asked to give the file up", || {
-        let iopen = format!("n:5/{file:x} ");
-        nodes[1]
-            .dump()
-            .lines()
-            .any(|line| line.contains(&iopen) && line.contains("d:UN"))
+    on_nodes(2, |nodes| {
+        let (writes, reads) = (nodes[0].task("writes"), nodes[1].task("reads"));
+        let root = writes.root();
+        let file = writes.create_file(root, "file").expect("a file");
+        let _open = reads.open(root, "file").expect("opened");
+        let mut data = vec![7; 1 << 16];
+        write_at(&writes, file, 0, &mut data);
+        writes.unlink(root, "file").expect("unlinked");
+        until("the reader is asked to give the file up", || {
+            let iopen = format!("n:5/{file:x} ");
+            nodes[1]
+                .dump()
+                .lines()
+                .any(|line| line.contains(&iopen) && line.contains("d:UN"))
+        });
+        let mut read = vec![0; data.len()];
+        read_at(&reads, file, 0, &mut read);
+        assert!(read == data);
     });
-    let mut read = vec![0; data.len()];
-    reads
-        .read(file, 0, &[UserBuf::of(&mut read)])
-        .expect("read");
-    assert!(read == data);
-    drop((open, writes, reads));
-    finish(&cluster, nodes);
 }
 
 pub(crate) struct Nothing;
@@ -118,13 +110,8 @@ fn a_wait_with_a_time_limit_is_no_deadlock() {
     };
     let tables = ["a", "b"].map(|name| {
         cluster.block_on(async {
-            let (servers, name) = (cluster.servers(), name.to_owned());
-            let client = Client::connect(ConnectOptions { servers, name }).await;
-            let lockspace = client
-                .expect("a session")
-                .lockspace("ring")
-                .await
-                .expect("opened");
+            let client = connect(cluster.endpoint(), name).await;
+            let lockspace = client.lockspace("ring").await.expect("opened");
             Glocks::new(&lockspace, Arc::new(Nothing), GlockConfig::default())
         })
     });

@@ -15,7 +15,7 @@ use fs_node::{END, IoError, LockKind, Node, StoreFault, Task};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::{finish, new_cluster};
+use super::{finish, new_cluster, on_nodes};
 
 /// How long something is watched that is not to happen.
 const NOT_YET: Duration = Duration::from_millis(100);
@@ -32,144 +32,132 @@ fn refused<T>(outcome: Result<T, IoError>) {
 
 #[test]
 fn files_are_locked_as_a_whole() {
-    let Some(cluster) = new_cluster(2) else {
-        return;
-    };
-    let nodes = cluster.nodes(2, Ordered);
-    let file = a_file(&nodes[0], "file");
-    let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
-    let shared = one.flock(file, Shared, Wait).expect("nobody has it");
-    let same = one.flock(file, Shared, Fail).expect("shared on the node");
-    let across = other.flock(file, Shared, Wait).expect("shared");
-    refused(one.flock(file, Exclusive, Fail));
-    refused(other.flock(file, Exclusive, Fail));
-    // The old lock is gone whatever becomes of the new one.
-    refused(same.convert(Exclusive, Fail));
-    drop(shared);
-    let across = across.convert(Exclusive, Wait).expect("the only one");
-    assert_eq!(across.kind(), Exclusive);
-    refused(one.flock(file, Shared, Fail));
-    let (tell, told) = channel();
-    scope(|threads| {
-        let waits = || {
-            let task = nodes[0].task("waits");
-            let lock = task.flock(file, Exclusive, Wait).expect("free at last");
-            tell.send(lock.kind()).expect("somebody listens");
-        };
-        threads.spawn(waits);
-        assert_eq!(told.recv_timeout(NOT_YET), Err(RecvTimeoutError::Timeout));
-        drop(across);
-        assert_eq!(told.recv(), Ok(Exclusive));
+    on_nodes(2, |nodes| {
+        let file = a_file(&nodes[0], "file");
+        let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
+        let shared = one.flock(file, Shared, Wait).expect("nobody has it");
+        let same = one.flock(file, Shared, Fail).expect("shared on the node");
+        let across = other.flock(file, Shared, Wait).expect("shared");
+        refused(one.flock(file, Exclusive, Fail));
+        refused(other.flock(file, Exclusive, Fail));
+        // The old lock is gone whatever becomes of the new one.
+        refused(same.convert(Exclusive, Fail));
+        drop(shared);
+        let across = across.convert(Exclusive, Wait).expect("the only one");
+        assert_eq!(across.kind(), Exclusive);
+        refused(one.flock(file, Shared, Fail));
+        let (tell, told) = channel();
+        scope(|threads| {
+            let waits = || {
+                let task = nodes[0].task("waits");
+                let lock = task.flock(file, Exclusive, Wait).expect("free at last");
+                tell.send(lock.kind()).expect("somebody listens");
+            };
+            threads.spawn(waits);
+            assert_eq!(told.recv_timeout(NOT_YET), Err(RecvTimeoutError::Timeout));
+            drop(across);
+            assert_eq!(told.recv(), Ok(Exclusive));
+        });
     });
-    drop((one, other));
-    finish(&cluster, nodes);
 }
 
 #[test]
 fn ranges_are_locked_split_and_shown() {
-    let Some(cluster) = new_cluster(2) else {
-        return;
-    };
-    let nodes = cluster.nodes(2, Ordered);
-    let file = a_file(&nodes[0], "file");
-    let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
-    one.lock_range(file, 0..END, Exclusive, Fail).expect("free");
-    one.unlock_range(file, 0..END).expect("unlocked");
-    let before = nodes[0].counters().lock_messages;
-    one.lock_range(file, 0..END, Exclusive, Fail).expect("free");
-    assert_eq!(nodes[0].counters().lock_messages - before, 1);
+    on_nodes(2, |nodes| {
+        let file = a_file(&nodes[0], "file");
+        let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
+        one.lock_range(file, 0..END, Exclusive, Fail).expect("free");
+        one.unlock_range(file, 0..END).expect("unlocked");
+        let before = nodes[0].counters().lock_messages;
+        one.lock_range(file, 0..END, Exclusive, Fail).expect("free");
+        assert_eq!(nodes[0].counters().lock_messages - before, 1);
 
-    refused(other.lock_range(file, 70..71, Shared, Fail));
-    let found = other.range_in_the_way(file, 70..71, Shared).expect("seen");
-    let found = found.expect("somebody has it");
-    assert_eq!((found.range, found.kind), (0..END, Exclusive));
-    assert_eq!(found.session, nodes[0].session().0);
-    assert_eq!(found.node, "node1");
-    assert_eq!(
-        one.range_in_the_way(file, 0..END, Exclusive).expect("seen"),
-        None
-    );
+        refused(other.lock_range(file, 70..71, Shared, Fail));
+        let found = other.range_in_the_way(file, 70..71, Shared).expect("seen");
+        let found = found.expect("somebody has it");
+        assert_eq!((found.range, found.kind), (0..END, Exclusive));
+        assert_eq!(found.session, nodes[0].session().0);
+        assert_eq!(found.node, "node1");
+        assert_eq!(
+            one.range_in_the_way(file, 0..END, Exclusive).expect("seen"),
+            None
+        );
 
-    one.unlock_range(file, 60..80).expect("a hole");
-    other
-        .lock_range(file, 70..71, Shared, Fail)
-        .expect("in the hole");
-    refused(other.lock_range(file, 70..81, Shared, Fail));
-    // What it had it still has.
-    refused(one.lock_range(file, 0..END, Exclusive, Fail));
-    let found = one.range_in_the_way(file, 0..END, Exclusive).expect("seen");
-    assert_eq!(found.map(|lock| lock.range), Some(70..71));
-    one.lock_range(file, 0..END, Shared, Fail)
-        .expect("both share");
-    refused(other.lock_range(file, 70..71, Exclusive, Fail));
+        one.unlock_range(file, 60..80).expect("a hole");
+        other
+            .lock_range(file, 70..71, Shared, Fail)
+            .expect("in the hole");
+        refused(other.lock_range(file, 70..81, Shared, Fail));
+        // What it had it still has.
+        refused(one.lock_range(file, 0..END, Exclusive, Fail));
+        let found = one.range_in_the_way(file, 0..END, Exclusive).expect("seen");
+        assert_eq!(found.map(|lock| lock.range), Some(70..71));
+        one.lock_range(file, 0..END, Shared, Fail)
+            .expect("both share");
+        refused(other.lock_range(file, 70..71, Exclusive, Fail));
 
-    let (tell, told) = channel();
-    scope(|threads| {
-        threads.spawn(|| {
-            let task = nodes[1].task("waits");
-            task.lock_range(file, 5..0x1005, Exclusive, Wait)
-                .expect("free at last");
-            tell.send(()).expect("somebody listens");
+        let (tell, told) = channel();
+        scope(|threads| {
+            threads.spawn(|| {
+                let task = nodes[1].task("waits");
+                task.lock_range(file, 5..0x1005, Exclusive, Wait)
+                    .expect("free at last");
+                tell.send(()).expect("somebody listens");
+            });
+            assert_eq!(told.recv_timeout(NOT_YET), Err(RecvTimeoutError::Timeout));
+            // Who waits keeps nobody away.
+            let third = nodes[0].task("third");
+            third.lock_range(file, 5..6, Shared, Fail).expect("shared");
+            drop((third, one));
+            assert_eq!(told.recv_timeout(NOT_YET), Err(RecvTimeoutError::Timeout));
+            other.unlock_range(file, 0..END).expect("unlocked");
+            assert_eq!(told.recv(), Ok(()));
         });
-        assert_eq!(told.recv_timeout(NOT_YET), Err(RecvTimeoutError::Timeout));
-        // Who waits keeps nobody away.
-        let third = nodes[0].task("third");
-        third.lock_range(file, 5..6, Shared, Fail).expect("shared");
-        drop((third, one));
-        assert_eq!(told.recv_timeout(NOT_YET), Err(RecvTimeoutError::Timeout));
-        other.unlock_range(file, 0..END).expect("unlocked");
-        assert_eq!(told.recv(), Ok(()));
+        let empty = other.lock_range(file, 7..7, Shared, Fail);
+        assert_eq!(empty.expect_err("no range").errno(), 22);
     });
-    let empty = other.lock_range(file, 7..7, Shared, Fail);
-    assert_eq!(empty.expect_err("no range").errno(), 22);
-    drop(other);
-    finish(&cluster, nodes);
 }
 
 #[test]
 fn a_range_lock_deadlock_fails_one_of_the_two_waiters() {
-    let Some(cluster) = new_cluster(2) else {
-        return;
-    };
-    let nodes = cluster.nodes(2, Ordered);
-    let files = [a_file(&nodes[0], "one"), a_file(&nodes[0], "other")];
-    let both_have_one = Barrier::new(2);
-    let waits = |at: usize| {
-        let task = nodes[at].task("waits");
-        let own = task.lock_range(files[at], 100..200, Exclusive, Wait);
-        both_have_one.wait();
-        own.and_then(|()| task.lock_range(files[1 - at], 150..1000, Shared, Wait))
-    };
-    let outcomes = scope(|threads| {
-        let other = threads.spawn(|| waits(1));
-        [waits(0), other.join().expect("it ends")]
-    });
-    let deadlocks = outcomes.iter();
-    let deadlocks = deadlocks.filter(|outcome| matches!(outcome, Err(IoError::Deadlock)));
-    assert_eq!(deadlocks.count(), 1);
-    assert_eq!(outcomes.iter().filter(|outcome| outcome.is_ok()).count(), 1);
-
-    // A wait can be interrupted; what the task has it keeps.
-    let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
-    one.lock_range(files[0], 0..10, Shared, Fail).expect("free");
-    other
-        .lock_range(files[0], 5..10, Shared, Fail)
-        .expect("shared");
-    scope(|threads| {
-        threads.spawn(|| {
-            sleep(NOT_YET);
-            nodes[1].interrupt(true);
+    on_nodes(2, |nodes| {
+        let files = [a_file(&nodes[0], "one"), a_file(&nodes[0], "other")];
+        let both_have_one = Barrier::new(2);
+        let waits = |at: usize| {
+            let task = nodes[at].task("waits");
+            let own = task.lock_range(files[at], 100..200, Exclusive, Wait);
+            both_have_one.wait();
+            own.and_then(|()| task.lock_range(files[1 - at], 150..1000, Shared, Wait))
+        };
+        let outcomes = scope(|threads| {
+            let other = threads.spawn(|| waits(1));
+            [waits(0), other.join().expect("it ends")]
         });
-        let waited = other.lock_range(files[0], 5..10, Exclusive, Wait);
-        assert!(matches!(waited, Err(IoError::Interrupted)));
+        let deadlocks = outcomes.iter();
+        let deadlocks = deadlocks.filter(|outcome| matches!(outcome, Err(IoError::Deadlock)));
+        assert_eq!(deadlocks.count(), 1);
+        assert_eq!(outcomes.iter().filter(|outcome| outcome.is_ok()).count(), 1);
+
+        // A wait can be interrupted; what the task has it keeps.
+        let (one, other) = (nodes[0].task("one"), nodes[1].task("other"));
+        one.lock_range(files[0], 0..10, Shared, Fail).expect("free");
+        other
+            .lock_range(files[0], 5..10, Shared, Fail)
+            .expect("shared");
+        scope(|threads| {
+            threads.spawn(|| {
+                sleep(NOT_YET);
+                nodes[1].interrupt(true);
+            });
+            let waited = other.lock_range(files[0], 5..10, Exclusive, Wait);
+            assert!(matches!(waited, Err(IoError::Interrupted)));
+        });
+        nodes[1].interrupt(false);
+        refused(one.lock_range(files[0], 9..10, Exclusive, Fail));
+        other.unlock_range(files[0], 9..10).expect("unlocked");
+        one.lock_range(files[0], 9..10, Exclusive, Fail)
+            .expect("free");
     });
-    nodes[1].interrupt(false);
-    refused(one.lock_range(files[0], 9..10, Exclusive, Fail));
-    other.unlock_range(files[0], 9..10).expect("unlocked");
-    one.lock_range(files[0], 9..10, Exclusive, Fail)
-        .expect("free");
-    drop((one, other));
-    finish(&cluster, nodes);
 }
 
 /// Places where a range may begin or end.
@@ -204,42 +192,39 @@ fn step(model: &mut Model, at: usize, places: Range<usize>, kind: Option<LockKin
 
 #[test]
 fn random_range_locks_of_four_tasks_match_the_model() {
-    let Some(cluster) = new_cluster(2) else {
-        return;
-    };
-    let nodes = cluster.nodes(2, Ordered);
-    let file = a_file(&nodes[0], "file");
-    let tasks: Vec<Task> = (0..4).map(|at| nodes[at % 2].task("one of four")).collect();
-    let seed = rand::random();
-    println!("seed {seed}");
-    let mut random = StdRng::seed_from_u64(seed);
-    let mut model = Model::default();
-    let (mut given, mut kept) = (0, 0);
-    for _ in 0..300 {
-        let at = random.random_range(0..tasks.len());
-        let from = random.random_range(0..PLACES.len() - 1);
-        let places = from..random.random_range(from + 1..PLACES.len());
-        let range = PLACES[places.start]..PLACES[places.end];
-        let kind = [None, Some(Shared), Some(Shared), Some(Exclusive)][random.random_range(0..4)];
-        let free = step(&mut model, at, places, kind);
-        let done = match kind {
-            Some(kind) => tasks[at].lock_range(file, range.clone(), kind, Fail),
-            None => tasks[at].unlock_range(file, range.clone()),
-        };
-        match done {
-            Ok(()) => given += 1,
-            Err(IoError::WouldBlock) => kept += 1,
-            Err(ref error) => panic!("{error}"),
+    on_nodes(2, |nodes| {
+        let file = a_file(&nodes[0], "file");
+        let tasks: Vec<Task> = (0..4).map(|at| nodes[at % 2].task("one of four")).collect();
+        let seed = rand::random();
+        println!("seed {seed}");
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut model = Model::default();
+        let (mut given, mut kept) = (0, 0);
+        for _ in 0..300 {
+            let at = random.random_range(0..tasks.len());
+            let from = random.random_range(0..PLACES.len() - 1);
+            let places = from..random.random_range(from + 1..PLACES.len());
+            let range = PLACES[places.start]..PLACES[places.end];
+            let kind =
+                [None, Some(Shared), Some(Shared), Some(Exclusive)][random.random_range(0..4)];
+            let free = step(&mut model, at, places, kind);
+            let done = match kind {
+                Some(kind) => tasks[at].lock_range(file, range.clone(), kind, Fail),
+                None => tasks[at].unlock_range(file, range.clone()),
+            };
+            match done {
+                Ok(()) => given += 1,
+                Err(IoError::WouldBlock) => kept += 1,
+                Err(ref error) => panic!("{error}"),
+            }
+            assert_eq!(
+                done.is_ok(),
+                free,
+                "task {at}, {range:x?}, {kind:?}: {model:?}"
+            );
         }
-        assert_eq!(
-            done.is_ok(),
-            free,
-            "task {at}, {range:x?}, {kind:?}: {model:?}"
-        );
-    }
-    assert!(given > 20 && kept > 20, "{given} {kept}");
-    drop(tasks);
-    finish(&cluster, nodes);
+        assert!(given > 20 && kept > 20, "{given} {kept}");
+    });
 }
 
 /// Who has each of these bytes: nobody, so many who share it, or -1, one alone.
@@ -266,43 +251,40 @@ fn leave(table: &Table, places: Range<usize>, kind: LockKind) {
 /// Whoever locks the bytes in their order is in no deadlock, and gets what he waits for.
 #[test]
 fn all_that_wait_in_order_are_served_and_none_with_another() {
-    let Some(cluster) = new_cluster(2) else {
-        return;
-    };
-    let nodes = cluster.nodes(2, Ordered);
-    let file = a_file(&nodes[0], "file");
-    let seed: u64 = rand::random();
-    println!("seed {seed}");
-    let table = Table::default();
-    let works = |at: usize| {
-        let task = nodes[at % 2].task("one of six");
-        let mut random = StdRng::seed_from_u64(seed.wrapping_add(at as u64));
-        for round in 0..40 {
-            let first = random.random_range(0..PLACES.len() - 2);
-            let second = random.random_range(first + 1..PLACES.len() - 1);
-            let end = random.random_range(second + 1..PLACES.len());
-            let parts = [first..second, second..end]
-                .map(|places| (places, [Shared, Exclusive][random.random_range(0..2)]));
-            for (places, kind) in parts.clone() {
-                let range = PLACES[places.start]..PLACES[places.end];
-                let done = task.lock_range(file, range.clone(), kind, Wait);
-                done.unwrap_or_else(|error| panic!("{at}, round {round}, {range:x?}: {error}"));
-                enter(&table, places, kind);
+    on_nodes(2, |nodes| {
+        let file = a_file(&nodes[0], "file");
+        let seed: u64 = rand::random();
+        println!("seed {seed}");
+        let table = Table::default();
+        let works = |at: usize| {
+            let task = nodes[at % 2].task("one of six");
+            let mut random = StdRng::seed_from_u64(seed.wrapping_add(at as u64));
+            for round in 0..40 {
+                let first = random.random_range(0..PLACES.len() - 2);
+                let second = random.random_range(first + 1..PLACES.len() - 1);
+                let end = random.random_range(second + 1..PLACES.len());
+                let parts = [first..second, second..end]
+                    .map(|places| (places, [Shared, Exclusive][random.random_range(0..2)]));
+                for (places, kind) in parts.clone() {
+                    let range = PLACES[places.start]..PLACES[places.end];
+                    let done = task.lock_range(file, range.clone(), kind, Wait);
+                    done.unwrap_or_else(|error| panic!("{at}, round {round}, {range:x?}: {error}"));
+                    enter(&table, places, kind);
+                }
+                std::thread::yield_now();
+                for (places, kind) in parts {
+                    leave(&table, places, kind);
+                }
+                task.unlock_range(file, 0..END).expect("unlocked");
             }
-            std::thread::yield_now();
-            for (places, kind) in parts {
-                leave(&table, places, kind);
+        };
+        scope(|threads| {
+            for at in 0..6 {
+                let works = &works;
+                threads.spawn(move || works(at));
             }
-            task.unlock_range(file, 0..END).expect("unlocked");
-        }
-    };
-    scope(|threads| {
-        for at in 0..6 {
-            let works = &works;
-            threads.spawn(move || works(at));
-        }
+        });
     });
-    finish(&cluster, nodes);
 }
 
 /// It takes as long as a session lives.

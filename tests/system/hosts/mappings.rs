@@ -5,16 +5,12 @@ use std::sync::Barrier;
 use std::thread;
 
 use fs_node::Policy::Ordered;
-use fs_node::{BusError, Mapping, Node, Protection, Share};
+use fs_node::{BusError, Node, Share};
+use tests::cluster::{map, stop};
 
 use super::new_cluster;
 
 const PAGE: usize = 4096;
-
-fn map(node: &Node, file: u64, pages: usize, share: Share) -> Mapping {
-    let mapped = node.map(file, 0, pages * PAGE, share, Protection::ReadWrite);
-    mapped.expect("a mapping")
-}
 
 fn file(node: &Node, pages: usize) -> u64 {
     let task = node.task("maker");
@@ -41,7 +37,7 @@ fn a_store_is_kept_that_comes_the_moment_a_load_has_mapped_its_page() {
     let file = file(&nodes[0], PAGES);
     let [one, other] = nodes
         .each_ref()
-        .map(|node| map(node, file, PAGES, Share::Shared));
+        .map(|node| map(node, file, PAGES * PAGE, Share::Shared));
     let offsets = || (1..PAGES).map(|page| page * PAGE);
     assert_eq!(one.try_load_u64(0), Ok(0));
     let pagemap = std::fs::File::open("/proc/self/pagemap").expect("the page table");
@@ -74,9 +70,7 @@ fn a_store_is_kept_that_comes_the_moment_a_load_has_mapped_its_page() {
     other.store_u64(PAGE, 8);
     assert_eq!(one.load_u64(PAGE), 8);
     drop((one, other));
-    for node in nodes {
-        node.stop().expect("stopped");
-    }
+    stop(nodes);
 }
 
 #[test]
@@ -86,8 +80,8 @@ fn a_page_behind_the_end_fails_alone_and_only_until_the_file_grows() {
     let file = file(&nodes[0], 1);
     let [one, other] = nodes
         .each_ref()
-        .map(|node| map(node, file, 2, Share::Shared));
-    let private = map(&nodes[0], file, 2, Share::Private);
+        .map(|node| map(node, file, 2 * PAGE, Share::Shared));
+    let private = map(&nodes[0], file, 2 * PAGE, Share::Private);
     private.store_u64(0, 5);
     for mapping in [&one, &private] {
         assert_eq!(mapping.try_load_u64(PAGE), Err(BusError));
@@ -103,7 +97,5 @@ fn a_page_behind_the_end_fails_alone_and_only_until_the_file_grows() {
     assert_eq!(other.load_u64(PAGE), 2);
     assert_eq!([0, PAGE].map(|at| private.load_u64(at)), [5, 2]);
     drop((one, other, private));
-    for node in nodes {
-        node.stop().expect("stopped");
-    }
+    stop(nodes);
 }

@@ -5,9 +5,9 @@ use std::process::Command;
 use std::{env, iter};
 
 use fs_node::Policy::Ordered;
-use fs_node::{Protection, Share, UserBuf};
+use fs_node::Share;
 use glockwork_testing::programs::program;
-use tests::cluster::has_userfaultfd;
+use tests::cluster::{has_userfaultfd, map, read_at, stop, write_at};
 
 use super::{INSIDE, ends, new_cluster, start_node};
 
@@ -83,10 +83,8 @@ fn use_more_files_than_the_limit() {
         let file = one
             .create_file(one.root(), number.to_string())
             .expect("a file");
-        one.write(file, 4096, &[UserBuf::of(&mut number.to_ne_bytes())])
-            .expect("written");
-        let mapping = nodes[0].map(file, 0, 8192, Share::Shared, Protection::ReadWrite);
-        let mapping = mapping.expect("a mapping");
+        write_at(&one, file, 4096, &mut number.to_ne_bytes());
+        let mapping = map(&nodes[0], file, 8192, Share::Shared);
         assert_eq!([0, 4096].map(|at| mapping.load_u64(at)), [0, number]);
         mapping.store_u64(0, !number);
         (number, file, mapping)
@@ -99,17 +97,11 @@ fn use_more_files_than_the_limit() {
     File::open("/dev/null").expect("the cache leaves descriptors to others");
     for (number, file, mapping) in files {
         let mut word = [0; 8];
-        other
-            .read(file, 0, &[UserBuf::of(&mut word)])
-            .expect("read");
+        read_at(&other, file, 0, &mut word);
         assert_eq!(u64::from_ne_bytes(word), !number);
-        other
-            .write(file, 8, &[UserBuf::of(&mut word)])
-            .expect("written");
+        write_at(&other, file, 8, &mut word);
         assert_eq!(mapping.load_u64(8), !number);
     }
     drop((one, other));
-    for node in nodes {
-        node.stop().expect("stopped");
-    }
+    stop(nodes);
 }

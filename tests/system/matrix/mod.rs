@@ -5,13 +5,12 @@ mod recording;
 mod stage;
 
 use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use fs_node::Policy;
 use glockwork_testing::needs::has_gfs2_utils;
-use tests::cluster::has_userfaultfd;
-use tests::deadline::Watchdog;
+use glockwork_testing::repository;
+use tests::cluster::{Watchdog, has_userfaultfd};
 
 use page::{PATH, page};
 use recording::{Answer, Recorded, recorded};
@@ -58,7 +57,7 @@ fn every_io_ends_as_on_the_kernels_gfs2() {
         assert_eq!(first, other, "the policies answer the same");
     }
     let page = page(&first);
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(PATH);
+    let path = repository(PATH);
     if std::env::var_os("GLOCKWORK_WRITE").is_some() {
         fs::write(&path, &page).expect("the page can be written");
     }

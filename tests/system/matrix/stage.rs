@@ -90,10 +90,9 @@ impl Stage {
                 file[..bytes].copy_from_slice(&source[..bytes]);
             }
         }
-        let is_same = |seen: &[u8], expected: &[u8]| seen == expected;
-        assert!(is_same(&buffer.seen(), &content), "{case:?}: the buffer");
+        assert!(buffer.seen() == content, "{case:?}: the buffer");
         drop(buffer);
-        assert!(is_same(&self.read(file.len()), &file), "{case:?}: the file");
+        assert!(self.read(file.len()) == file, "{case:?}: the file");
         answer
     }
 
@@ -103,14 +102,14 @@ impl Stage {
         let shared = |inode, offset: usize| (inode, offset as u64, Share::Shared);
         let (inode, offset, share) = match case.memory {
             Memory::Plain => {
-                let mut plain = AlignedBuf::new(len);
-                if case.is_touched {
-                    plain[..len].copy_from_slice(&pattern(3, len));
-                }
                 let content = match case.is_touched {
                     true => pattern(3, len),
                     false => vec![0; len],
                 };
+                let mut plain = AlignedBuf::new(len);
+                if case.is_touched {
+                    plain[..len].copy_from_slice(&content);
+                }
                 return Buffer {
                     mapping: None,
                     plain,

@@ -1,10 +1,11 @@
 //! Servers with many locks, in the shapes that make a look costly.
 
 use dlm_client::asts::Ast;
-use dlm_client::{Client, ConnectOptions, Mode, Owner, RequestFlags, ResourceName, Status};
+use dlm_client::{Client, Mode, Owner, RequestFlags, ResourceName, Status};
 use dlm_core::SlotId;
 use glockwork_testing::effort::is_long;
-use tests::process::{Servers, ServersOptions};
+use tests::cluster::connect;
+use tests::process::Servers;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -24,13 +25,7 @@ impl Crowd {
             // A busy machine alone can keep a server waiting for longer than the usual lease.
             arguments.extend(["--server-lease-ms", "1500"]);
         }
-        let arguments = arguments.into_iter().map(String::from).collect();
-        let mut servers = Servers::start(ServersOptions {
-            count,
-            arguments,
-            ..ServersOptions::default()
-        })
-        .await;
+        let mut servers = Servers::new(count, &arguments).await;
         let is_settled = |status: &serde_json::Value| {
             let mut all = status["cluster"]["servers"]
                 .as_array()
@@ -57,10 +52,7 @@ impl Crowd {
     }
 
     pub(super) async fn join(&self, name: &str) -> Client {
-        let (servers, name) = (self.at.clone(), name.to_owned());
-        Client::connect(ConnectOptions { servers, name })
-            .await
-            .unwrap()
+        connect(&self.servers.endpoints(), name).await
     }
 
     /// Finds names in the lockspace `many` that share a slot.
@@ -82,28 +74,16 @@ impl Crowd {
         let (asts, mut events) = client.asts();
         for some in Vec::from_iter(names).chunks(256) {
             for name in some {
-                asts.request(
-                    &space,
-                    asts.new_lock(),
-                    name,
-                    mode,
-                    RequestFlags::empty(),
-                    Owner(0),
-                )
-                .unwrap();
+                let (lock, flags) = (asts.new_lock(), RequestFlags::empty());
+                asts.request(&space, lock, name, mode, flags, Owner(0))
+                    .unwrap();
             }
             for _ in some.iter().filter(|_| mode == Mode::Pr) {
                 let event = events.next().await;
-                assert!(
-                    matches!(
-                        event,
-                        Some(Ast::Completion {
-                            status: Status::Granted,
-                            ..
-                        })
-                    ),
-                    "{event:?}"
-                );
+                let Some(Ast::Completion { status, .. }) = event else {
+                    panic!("{event:?}");
+                };
+                assert_eq!(status, Status::Granted);
             }
             self.locks += some.len();
         }

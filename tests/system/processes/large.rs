@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use dlm_client::{Client, ClusterOptions, Guard, LockError, Lockspace, Mode, inspect};
 use dlm_core::link::{PlaceOrigin, SlotMap};
 use dlm_core::{Owner, RequestFlags};
-use tests::process::{Stage, StageOptions, master_of, within};
+use tests::process::{Stage, StageOptions, alone, master_of, within};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -41,7 +41,7 @@ struct Scene {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_large_session_harms_nobody() {
-    super::alone(4 * super::LIMIT, "a large session", all_ways()).await;
+    alone(4 * super::LIMIT, "a large session", all_ways()).await;
 }
 
 async fn all_ways() {

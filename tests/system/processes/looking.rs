@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use dlm_client::{LockError, LockspaceOptions, Mode, inspect};
 use dlm_server::limits::LOOKS_MAX;
 use glockwork_testing::effort::is_long;
+use tests::process::{PATIENCE, alone};
 use tokio::io::{AsyncBufReadExt, BufReader, copy, sink};
 use tokio::time::sleep;
 
-use super::alone;
 use super::crowd::{Crowd, numbered};
 
 const LIMIT: Duration = Duration::from_secs(900);
@@ -306,5 +306,5 @@ async fn the_page_does_not_show_what_a_fence_command_said() {
             assert!(!crowd.get(1, path).await.contains("hunter2"), "{path}");
         }
     };
-    alone(tests::process::PATIENCE, "a fence that fails", body).await;
+    alone(PATIENCE, "a fence that fails", body).await;
 }

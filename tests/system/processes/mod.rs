@@ -8,21 +8,12 @@ use std::time::Duration;
 
 use glockwork_testing::needs::SmallDisk;
 use tests::process::{
-    PATIENCE, Process, Servers, ServersOptions, Stage, StageOptions, Verdict, Witness, within,
+    PATIENCE, Process, Servers, Stage, StageOptions, Verdict, Witness, alone, until, within,
 };
-use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 /// Far more than a test needs.
 const LIMIT: Duration = Duration::from_secs(240);
-
-async fn one_server() -> Servers {
-    Servers::start(ServersOptions {
-        count: 1,
-        ..ServersOptions::default()
-    })
-    .await
-}
 
 /// Starts a process that holds the lock briefly if `ends` is set, and otherwise until it is killed.
 fn holder(servers: &Servers, witness: &Witness, name: &str, ends: bool) -> Process {
@@ -44,17 +35,8 @@ fn holder(servers: &Servers, witness: &Witness, name: &str, ends: bool) -> Proce
 }
 
 async fn holds(witness: &Witness, name: &str) {
-    let granted = async {
-        loop {
-            let text = std::fs::read_to_string(witness.path()).unwrap_or_default();
-            let line = |line: &str| line.starts_with("grant") && line.contains(name);
-            if text.lines().any(line) {
-                return;
-            }
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(PATIENCE, granted).await.expect("it is granted");
+    let is_grant = |line: &str| line.starts_with("grant") && line.contains(name);
+    until("the grant", async || witness.text().lines().any(is_grant)).await;
 }
 
 async fn succeeds(process: &mut Process) {
@@ -66,7 +48,7 @@ async fn succeeds(process: &mut Process) {
 #[tokio::test]
 async fn a_holder_that_is_killed_gives_its_lock_to_those_that_wait() {
     within(LIMIT, "a killed holder", async {
-        let servers = one_server().await;
+        let servers = Servers::new(1, &[]).await;
         let witness = Witness::new(servers.dir().join("witness"));
         let mut victim = holder(&servers, &witness, "victim", false);
         holds(&witness, "victim").await;
@@ -87,7 +69,7 @@ async fn a_holder_that_is_killed_gives_its_lock_to_those_that_wait() {
 #[tokio::test]
 async fn a_server_is_stopped_goes_on_is_killed_and_comes_back() {
     within(LIMIT, "a server's life", async {
-        let mut servers = one_server().await;
+        let mut servers = Servers::new(1, &[]).await;
         let witness = Witness::new(servers.dir().join("witness"));
         servers.stop(1);
         let mut waits = holder(&servers, &witness, "waits", true);
@@ -124,23 +106,19 @@ fn only_these_ended(verdict: &Verdict, ended: &[&str]) {
     assert_eq!(lost, ended, "{verdict:?}");
 }
 
-/// Runs one loaded cluster at a time. Running all at once could overload the machine and make sessions expire.
-async fn alone<T>(limit: Duration, what: &str, body: impl Future<Output = T>) -> T {
-    static TURN: Mutex<()> = Mutex::const_new(());
-    let _turn = TURN.lock().await;
-    within(limit, what, body).await
-}
-
-async fn stage() -> (Stage, usize) {
-    let options = StageOptions::default();
-    let clients = options.contenders;
-    (Stage::start(options).await, clients)
+/// Runs faults that end no session against a cluster under load.
+async fn survives(limit: Duration, faults: impl AsyncFnOnce(&mut Stage)) {
+    alone(limit, "the faults", async {
+        let mut stage = Stage::start(StageOptions::default()).await;
+        faults(&mut stage).await;
+        all_is_well(&stage.judge().await, stage.contenders.len());
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn every_server_is_killed_in_turn_under_load_and_no_lock_is_lost() {
-    alone(LIMIT, "servers killed in turn", async {
-        let (mut stage, clients) = stage().await;
+    survives(LIMIT, async |stage| {
         for victim in stage.servers.numbers() {
             stage.servers.kill(victim).await;
             stage.all_granted_anew("after a server was killed").await;
@@ -149,15 +127,13 @@ async fn every_server_is_killed_in_turn_under_load_and_no_lock_is_lost() {
             stage.even().await;
             stage.all_granted_anew("after it came back").await;
         }
-        all_is_well(&stage.judge().await, clients);
     })
     .await;
 }
 
 #[tokio::test]
 async fn the_leader_is_killed_again_and_again() {
-    alone(LIMIT, "leaders killed", async {
-        let (mut stage, clients) = stage().await;
+    survives(LIMIT, async |stage| {
         for _ in 0..3 {
             let leader = stage.leader().await;
             stage.servers.kill(leader).await;
@@ -166,15 +142,13 @@ async fn the_leader_is_killed_again_and_again() {
             stage.servers.ready().await;
             stage.whole().await;
         }
-        all_is_well(&stage.judge().await, clients);
     })
     .await;
 }
 
 #[tokio::test]
 async fn all_servers_are_killed_at_once_and_start_again_within_a_lease() {
-    alone(LIMIT, "all servers killed", async {
-        let (mut stage, clients) = stage().await;
+    survives(LIMIT, async |stage| {
         for server in stage.servers.numbers() {
             stage.servers.kill(server).await;
         }
@@ -184,7 +158,6 @@ async fn all_servers_are_killed_at_once_and_start_again_within_a_lease() {
         stage.servers.ready().await;
         stage.whole().await;
         stage.all_granted_anew("after all servers came back").await;
-        all_is_well(&stage.judge().await, clients);
     })
     .await;
 }
@@ -193,7 +166,7 @@ async fn all_servers_are_killed_at_once_and_start_again_within_a_lease() {
 #[tokio::test]
 async fn all_servers_are_away_for_longer_than_a_lease_and_every_session_is_over() {
     alone(LIMIT, "all servers away", async {
-        let (mut stage, _) = stage().await;
+        let mut stage = Stage::start(StageOptions::default()).await;
         for server in stage.servers.numbers() {
             stage.servers.kill(server).await;
         }
@@ -216,14 +189,9 @@ async fn all_servers_are_away_for_longer_than_a_lease_and_every_session_is_over(
 /// The server resumes at an arbitrary point in its work, and must serve nothing from its old epochs.
 #[tokio::test]
 async fn a_server_is_stopped_for_longer_than_its_lease_and_does_not_serve_what_others_got() {
-    alone(LIMIT, "stopped servers", async {
-        let (mut stage, clients) = stage().await;
+    survives(LIMIT, async |stage| {
         for leads in [false, true] {
-            let victim = if leads {
-                stage.leader().await
-            } else {
-                stage.follower().await
-            };
+            let victim = stage.server(leads).await;
             let locks = stage.locks_of(&stage.map().await, victim);
             assert!(
                 !locks.is_empty(),
@@ -236,7 +204,6 @@ async fn a_server_is_stopped_for_longer_than_its_lease_and_does_not_serve_what_o
             stage.even().await;
             stage.all_granted_anew("after it went on").await;
         }
-        all_is_well(&stage.judge().await, clients);
     })
     .await;
 }
@@ -244,7 +211,7 @@ async fn a_server_is_stopped_for_longer_than_its_lease_and_does_not_serve_what_o
 #[tokio::test]
 async fn a_client_is_stopped_for_longer_than_its_lease_and_writes_nothing_when_it_goes_on() {
     alone(LIMIT, "a stopped client", async {
-        let (mut stage, _) = stage().await;
+        let mut stage = Stage::start(StageOptions::default()).await;
         stage.contenders[0].stop();
         // The client keeps its locks until its lease expires. Then the other clients are granted all of them.
         stage.all_granted_anew("while a client is stopped").await;
@@ -298,12 +265,12 @@ fn tokens_of(text: &str, client: &str) -> Vec<u64> {
 #[tokio::test]
 async fn a_client_that_is_killed_is_fenced_by_its_lease() {
     alone(LIMIT, "a killed client", async {
-        let (mut stage, clients) = stage().await;
+        let mut stage = Stage::start(StageOptions::default()).await;
         stage.contenders[0].kill().await;
         stage.all_granted_anew("after a client was killed").await;
         let verdict = stage.judge().await;
         only_these_ended(&verdict, &[]);
-        assert_eq!(verdict.lived, clients - 1, "{verdict:?}");
+        assert_eq!(verdict.lived, stage.contenders.len() - 1, "{verdict:?}");
     })
     .await;
 }
@@ -311,16 +278,14 @@ async fn a_client_that_is_killed_is_fenced_by_its_lease() {
 /// Cuts every pair of servers: in both directions at once, then in each direction alone.
 #[tokio::test]
 async fn links_between_servers_are_cut_in_every_direction() {
-    alone(2 * LIMIT, "cut links between servers", async {
-        let (mut stage, clients) = stage().await;
+    survives(2 * LIMIT, async |stage| {
         for link in ["1,2", "1,3", "2,3"] {
-            cut(&mut stage, &[link]).await;
+            cut(stage, &[link]).await;
             let back = link.split(',').rev().collect::<Vec<_>>().join(",");
             for one_way in [link, &back] {
-                cut(&mut stage, &[one_way, "--one-way"]).await;
+                cut(stage, &[one_way, "--one-way"]).await;
             }
         }
-        all_is_well(&stage.judge().await, clients);
     })
     .await;
 }
@@ -329,16 +294,14 @@ async fn links_between_servers_are_cut_in_every_direction() {
 /// through the other servers, or waits.
 #[tokio::test]
 async fn links_between_a_client_and_a_server_are_cut_in_every_direction() {
-    alone(2 * LIMIT, "cut links of a client", async {
-        let (mut stage, clients) = stage().await;
+    survives(2 * LIMIT, async |stage| {
         // c1 has plain links, and c2 uses gRPC.
         for (client, server) in [("c1", 1), ("c1", 2), ("c1", 3), ("c2", 1)] {
             let (there, back) = (format!("{client},{server}"), format!("{server},{client}"));
-            cut(&mut stage, &[&there]).await;
-            cut(&mut stage, &[&there, "--one-way"]).await;
-            cut(&mut stage, &[&back, "--one-way"]).await;
+            cut(stage, &[&there]).await;
+            cut(stage, &[&there, "--one-way"]).await;
+            cut(stage, &[&back, "--one-way"]).await;
         }
-        all_is_well(&stage.judge().await, clients);
     })
     .await;
 }
@@ -357,7 +320,7 @@ async fn cut(stage: &mut Stage, link: &[&str]) {
 #[tokio::test]
 async fn a_client_that_reaches_no_server_lets_go_before_others_get_its_locks() {
     alone(LIMIT, "a client alone", async {
-        let (mut stage, _) = stage().await;
+        let mut stage = Stage::start(StageOptions::default()).await;
         for server in stage.servers.numbers() {
             let link = format!("c1,{server}");
             stage.servers.fault(1, &["partition", &link], true).await;

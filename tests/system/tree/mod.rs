@@ -3,7 +3,6 @@
 //! `GLOCKWORK_LONG=1` makes ten thousand files with 2 GiB; `GLOCKWORK_SEED=7` makes the tree of that seed. With
 //! `--nocapture` it says how fast that was.
 
-mod content;
 mod plan;
 
 use std::collections::BTreeMap;
@@ -14,13 +13,10 @@ use fs_node::{Node, Policy, Task, UserBuf};
 use glockwork_testing::effort::is_long;
 use glockwork_testing::needs::has_gfs2_utils;
 use glockwork_testing::seeds;
-use tests::cluster::Cluster;
-use tests::cluster::has_userfaultfd;
-use tests::deadline::Watchdog;
+use tests::cluster::{Cluster, Watchdog, has_userfaultfd};
 use tests::volume;
 
-use content::{Content, STEP};
-use plan::Plan;
+use plan::{Content, Plan, STEP};
 
 /// Names that are asked for at once.
 const NAMES: usize = 100;

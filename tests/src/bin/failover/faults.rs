@@ -5,6 +5,11 @@ use std::time::Duration;
 use tests::process::{Stage, now_us};
 use tokio::time::sleep;
 
+use Act::{End, Kill, Stop};
+use Link::{AllServers, Clients, OneClient, OneFollower, OtherServers};
+use Victim::{Client, Follower, Leader, Servers};
+use Ways::{Both, From, To};
+
 /// The target of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Victim {
@@ -34,11 +39,11 @@ pub(crate) enum Act {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Link {
     /// Between the victim and one follower.
-    Follower(Ways),
+    OneFollower(Ways),
     /// Between the victim and all other servers.
-    Servers,
+    OtherServers,
     /// Between the victim, a server, and one client.
-    Client(Ways),
+    OneClient(Ways),
     /// Between the victim, a server, and all clients.
     Clients,
     /// Between the victim, a client, and all servers.
@@ -87,6 +92,10 @@ const fn fault(name: &'static str, act: Act, victim: Victim, ms: u64) -> Fault {
     }
 }
 
+const fn cut(name: &'static str, link: Link, victim: Victim, ms: u64) -> Fault {
+    fault(name, Act::Cut(link), victim, ms)
+}
+
 impl Fault {
     const fn ends(mut self, ends: Ends) -> Self {
         self.ends = ends;
@@ -101,133 +110,40 @@ impl Fault {
 
 /// All rows of the table. A server's lease is 350 ms, and a session's 5 s.
 pub(crate) const FAULTS: &[Fault] = &[
-    fault("kill -9, a server", Act::Kill, Victim::Follower, 3000).within(1000),
-    fault("kill -9, the leader", Act::Kill, Victim::Leader, 3000).within(1000),
-    fault(
-        "kill -9, a server, started at once",
-        Act::Kill,
-        Victim::Follower,
-        0,
-    )
-    .within(1000),
-    fault(
-        "kill -9, the leader, started at once",
-        Act::Kill,
-        Victim::Leader,
-        0,
-    )
-    .within(1000),
-    fault("kill -9, a client", Act::Kill, Victim::Client, 0).ends(Ends::Client),
-    fault(
-        "kill -9, all servers, started at once",
-        Act::Kill,
-        Victim::Servers,
-        0,
-    ),
-    fault("kill -9, all servers", Act::Kill, Victim::Servers, 2000),
-    fault("kill -9, all servers", Act::Kill, Victim::Servers, 7000).ends(Ends::All),
-    fault("told to end, a server", Act::End, Victim::Follower, 3000).within(1000),
-    fault("told to end, the leader", Act::End, Victim::Leader, 3000).within(1000),
-    fault("stop, a server", Act::Stop, Victim::Follower, 200),
-    fault("stop, a server", Act::Stop, Victim::Follower, 2000),
-    fault("stop, a server", Act::Stop, Victim::Follower, 7000),
-    fault("stop, the leader", Act::Stop, Victim::Leader, 200),
-    fault("stop, the leader", Act::Stop, Victim::Leader, 2000),
-    fault("stop, the leader", Act::Stop, Victim::Leader, 7000),
-    fault("stop, a client", Act::Stop, Victim::Client, 2000),
-    fault("stop, a client", Act::Stop, Victim::Client, 8000).ends(Ends::Client),
-    fault("stop, all servers", Act::Stop, Victim::Servers, 2000),
-    fault(
-        "cut, leader and server",
-        Act::Cut(Link::Follower(Ways::Both)),
-        Victim::Leader,
-        3000,
-    ),
-    fault(
-        "cut, leader to server",
-        Act::Cut(Link::Follower(Ways::From)),
-        Victim::Leader,
-        3000,
-    ),
-    fault(
-        "cut, server to leader",
-        Act::Cut(Link::Follower(Ways::To)),
-        Victim::Leader,
-        3000,
-    ),
-    fault(
-        "cut, server and server",
-        Act::Cut(Link::Follower(Ways::Both)),
-        Victim::Follower,
-        3000,
-    ),
-    fault(
-        "cut, server to server",
-        Act::Cut(Link::Follower(Ways::From)),
-        Victim::Follower,
-        3000,
-    ),
-    fault(
-        "cut, a server and all others",
-        Act::Cut(Link::Servers),
-        Victim::Follower,
-        3000,
-    ),
-    fault(
-        "cut, the leader and all others",
-        Act::Cut(Link::Servers),
-        Victim::Leader,
-        3000,
-    ),
-    fault(
-        "cut, server and client",
-        Act::Cut(Link::Client(Ways::Both)),
-        Victim::Follower,
-        2000,
-    ),
-    fault(
-        "cut, server and client",
-        Act::Cut(Link::Client(Ways::Both)),
-        Victim::Follower,
-        7000,
-    ),
-    fault(
-        "cut, server to client",
-        Act::Cut(Link::Client(Ways::From)),
-        Victim::Follower,
-        2000,
-    ),
-    fault(
-        "cut, client to server",
-        Act::Cut(Link::Client(Ways::To)),
-        Victim::Follower,
-        2000,
-    ),
-    fault(
-        "cut, a server and all clients",
-        Act::Cut(Link::Clients),
-        Victim::Follower,
-        3000,
-    ),
-    fault(
-        "cut, the leader and all clients",
-        Act::Cut(Link::Clients),
-        Victim::Leader,
-        3000,
-    ),
-    fault(
-        "cut, a client and all servers",
-        Act::Cut(Link::AllServers),
-        Victim::Client,
-        2000,
-    ),
-    fault(
-        "cut, a client and all servers",
-        Act::Cut(Link::AllServers),
-        Victim::Client,
-        8000,
-    )
-    .ends(Ends::Client),
+    fault("kill -9, a server", Kill, Follower, 3000).within(1000),
+    fault("kill -9, the leader", Kill, Leader, 3000).within(1000),
+    fault("kill -9, a server, started at once", Kill, Follower, 0).within(1000),
+    fault("kill -9, the leader, started at once", Kill, Leader, 0).within(1000),
+    fault("kill -9, a client", Kill, Client, 0).ends(Ends::Client),
+    fault("kill -9, all servers, started at once", Kill, Servers, 0),
+    fault("kill -9, all servers", Kill, Servers, 2000),
+    fault("kill -9, all servers", Kill, Servers, 7000).ends(Ends::All),
+    fault("told to end, a server", End, Follower, 3000).within(1000),
+    fault("told to end, the leader", End, Leader, 3000).within(1000),
+    fault("stop, a server", Stop, Follower, 200),
+    fault("stop, a server", Stop, Follower, 2000),
+    fault("stop, a server", Stop, Follower, 7000),
+    fault("stop, the leader", Stop, Leader, 200),
+    fault("stop, the leader", Stop, Leader, 2000),
+    fault("stop, the leader", Stop, Leader, 7000),
+    fault("stop, a client", Stop, Client, 2000),
+    fault("stop, a client", Stop, Client, 8000).ends(Ends::Client),
+    fault("stop, all servers", Stop, Servers, 2000),
+    cut("cut, leader and server", OneFollower(Both), Leader, 3000),
+    cut("cut, leader to server", OneFollower(From), Leader, 3000),
+    cut("cut, server to leader", OneFollower(To), Leader, 3000),
+    cut("cut, server and server", OneFollower(Both), Follower, 3000),
+    cut("cut, server to server", OneFollower(From), Follower, 3000),
+    cut("cut, a server and all others", OtherServers, Follower, 3000),
+    cut("cut, the leader and all others", OtherServers, Leader, 3000),
+    cut("cut, server and client", OneClient(Both), Follower, 2000),
+    cut("cut, server and client", OneClient(Both), Follower, 7000),
+    cut("cut, server to client", OneClient(From), Follower, 2000),
+    cut("cut, client to server", OneClient(To), Follower, 2000),
+    cut("cut, a server and all clients", Clients, Follower, 3000),
+    cut("cut, the leader and all clients", Clients, Leader, 3000),
+    cut("cut, a client and all servers", AllServers, Client, 2000),
+    cut("cut, a client and all servers", AllServers, Client, 8000).ends(Ends::Client),
 ];
 
 /// The client that a fault happens to.
@@ -246,9 +162,9 @@ pub(crate) struct Struck {
 pub(crate) async fn strike(stage: &mut Stage, fault: &Fault) -> Struck {
     let map = stage.map().await;
     let server = match fault.victim {
-        Victim::Leader => stage.leader().await,
-        Victim::Follower => stage.follower().await,
-        Victim::Client | Victim::Servers => 0,
+        Leader => stage.leader().await,
+        Follower => stage.follower().await,
+        Client | Servers => 0,
     };
     let locks = match server {
         0 => stage.locks().to_vec(),
@@ -258,16 +174,16 @@ pub(crate) async fn strike(stage: &mut Stage, fault: &Fault) -> Struck {
     let cuts = cuts(stage, fault, server).await;
     let from_us = now_us();
     match (fault.act, fault.victim) {
-        (Act::Kill, Victim::Client) => {
+        (Kill, Client) => {
             stage.contenders[CLIENT].kill().await;
             sleep(lasts).await;
         }
-        (Act::Stop, Victim::Client) => {
+        (Stop, Client) => {
             stage.contenders[CLIENT].stop();
             sleep(lasts).await;
             stage.contenders[CLIENT].resume();
         }
-        (Act::Kill, _) => {
+        (Kill, _) => {
             let victims = servers(stage, server);
             for &victim in &victims {
                 stage.servers.kill(victim).await;
@@ -275,7 +191,7 @@ pub(crate) async fn strike(stage: &mut Stage, fault: &Fault) -> Struck {
             sleep(lasts).await;
             victims.into_iter().for_each(|it| stage.servers.restart(it));
         }
-        (Act::End, _) => {
+        (End, _) => {
             let victims = servers(stage, server);
             for &victim in &victims {
                 stage.servers.process(victim).terminate().await;
@@ -283,13 +199,13 @@ pub(crate) async fn strike(stage: &mut Stage, fault: &Fault) -> Struck {
             sleep(lasts).await;
             victims.into_iter().for_each(|it| stage.servers.restart(it));
         }
-        (Act::Stop, _) => {
+        (Stop, _) => {
             let victims = servers(stage, server);
             victims.iter().for_each(|&it| stage.servers.stop(it));
             sleep(lasts).await;
             victims.iter().for_each(|&it| stage.servers.resume(it));
         }
-        (Act::Cut(_), _) => cut(stage, &cuts, lasts).await,
+        (Act::Cut(_), _) => cut_links(stage, &cuts, lasts).await,
     }
     Struck { from_us, locks }
 }
@@ -309,34 +225,34 @@ async fn cuts(stage: &mut Stage, fault: &Fault, server: usize) -> Vec<(String, b
     };
     let client = stage.contenders[CLIENT].name().to_owned();
     let directed = |from: &str, to: &str, ways| match ways {
-        Ways::Both => (format!("{from},{to}"), false),
-        Ways::From => (format!("{from},{to}"), true),
-        Ways::To => (format!("{to},{from}"), true),
+        Both => (format!("{from},{to}"), false),
+        From => (format!("{from},{to}"), true),
+        To => (format!("{to},{from}"), true),
     };
     let victim = server.to_string();
     let leader = stage.leader().await;
     let others = stage.servers.numbers().filter(|other| *other != server);
     match link {
-        Link::Follower(ways) => {
+        OneFollower(ways) => {
             let other = others.filter(|other| *other != leader).last();
             let other = other.expect("another server").to_string();
             vec![directed(&victim, &other, ways)]
         }
-        Link::Servers => others
-            .map(|other| directed(&victim, &other.to_string(), Ways::Both))
+        OtherServers => others
+            .map(|other| directed(&victim, &other.to_string(), Both))
             .collect(),
-        Link::Client(ways) => vec![directed(&victim, &client, ways)],
-        Link::Clients => vec![directed(&victim, "client", Ways::Both)],
-        Link::AllServers => stage
+        OneClient(ways) => vec![directed(&victim, &client, ways)],
+        Clients => vec![directed(&victim, "client", Both)],
+        AllServers => stage
             .servers
             .numbers()
-            .map(|server| directed(&client, &server.to_string(), Ways::Both))
+            .map(|server| directed(&client, &server.to_string(), Both))
             .collect(),
     }
 }
 
 /// Cuts the links for `lasts`. Each server heals by its own timer, because it may be unreachable meanwhile.
-async fn cut(stage: &Stage, cuts: &[(String, bool)], lasts: Duration) {
+async fn cut_links(stage: &Stage, cuts: &[(String, bool)], lasts: Duration) {
     let lasts_text = format!("{}ms", lasts.as_millis());
     for (link, one_way) in cuts {
         let mut arguments = vec!["partition", link, "--for", &lasts_text];

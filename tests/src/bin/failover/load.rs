@@ -70,10 +70,7 @@ struct Counts {
 async fn once(load: Load, lasts: Duration, as_json: bool) -> bool {
     let arguments = ["--allow-faults", "--metrics-listen", "127.0.0.1:0"];
     let options = StageOptions {
-        servers: ServersOptions {
-            arguments: arguments.map(str::to_owned).to_vec(),
-            ..ServersOptions::default()
-        },
+        servers: ServersOptions::new(3, &arguments),
         ..StageOptions::default()
     };
     let mut stage = Stage::start(options).await;

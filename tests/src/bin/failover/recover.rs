@@ -45,12 +45,7 @@ async fn once(locks: usize, leads: bool, as_json: bool) -> bool {
         ..StageOptions::default()
     };
     let mut stage = Stage::start(options).await;
-    let leader = stage.leader().await;
-    let victim = if leads {
-        leader
-    } else {
-        stage.follower().await
-    };
+    let victim = stage.server(leads).await;
     let share = share(&stage, victim).await;
     let hot = stage.locks_of(&stage.map().await, victim);
     let mut survivors = Vec::new();

@@ -12,7 +12,7 @@ use dlm_client::{Client, ConnectOptions, Guard, Mode};
 use dlm_core::cluster::CommandRefusal;
 use dlm_core::cluster::limits::SESSIONS_MAX;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tests::process::{Masters, PATIENCE, Servers, ServersOptions, not_served, within};
+use tests::process::{Masters, PATIENCE, Servers, not_served, within};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -69,19 +69,13 @@ pub(super) async fn run(options: Options) -> bool {
         return false;
     }
     let data = tempfile::tempdir().expect("a temporary directory");
-    let mut arguments = vec![
-        "--metrics-listen=127.0.0.1:0".to_owned(),
-        format!("--session-lease-ms={}", options.lease_ms),
-    ];
+    let lease = format!("--session-lease-ms={}", options.lease_ms);
+    let directory = format!("--data={}", data.path().display());
+    let mut arguments = vec!["--metrics-listen=127.0.0.1:0", &lease];
     if options.data && options.servers == 1 {
-        arguments.push(format!("--data={}", data.path().display()));
+        arguments.push(&directory);
     }
-    let servers = Servers::start(ServersOptions {
-        count: options.servers.into(),
-        arguments,
-        ..ServersOptions::default()
-    })
-    .await;
+    let servers = Servers::new(options.servers.into(), &arguments).await;
     let (bystander, _) = join(servers.endpoints(), 0, 0).await.expect("a session");
     let mut run = Run {
         options,

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use fs_node::gfs2::attribute::SetMode;
 use fs_node::gfs2::disk::FileType;
 use fs_node::gfs2::namespace::RenameMode;
-use fs_node::{AlignedBuf, Protection, Share, Task, UserBuf};
+use fs_node::{AlignedBuf, Mapping, Protection, Share, Task, UserBuf};
 use tests::sim::Random;
 use tests::spool::content::{CELL_BYTES, CELL_WORDS, Found, fill, judge, word};
 use tests::spool::{CELLS, DIRECTORIES, FILES, File, Said, Slot, offset};
@@ -139,7 +139,7 @@ impl AtHand<'_> {
             7 | 8 => self.store(inode, &mut file),
             9 => self.truncate(inode, &mut file),
             10 => self.punch(inode, &mut file),
-            11 => self.rename(inode, &mut file),
+            11 => self.rename(&mut file),
             12 => self.move_by_links(inode, &mut file),
             13 => self.set_attribute(inode, &mut file),
             14 => {
@@ -233,6 +233,12 @@ impl AtHand<'_> {
         self.wrote(file, first, generation, bytes.len());
     }
 
+    fn map(&self, inode: u64, at: u64) -> Mapping {
+        let node = self.desk.node;
+        let mapping = node.map(inode, at, CELL_BYTES, Share::Shared, Protection::ReadWrite);
+        self.must(mapping, "mapping")
+    }
+
     /// Stores one word after the other into a mapping.
     fn store(&mut self, inode: u64, file: &mut File) {
         let cell = self.below(CELLS);
@@ -241,11 +247,7 @@ impl AtHand<'_> {
             return;
         }
         let generation = self.desk.next() + 1;
-        let mapping =
-            self.desk
-                .node
-                .map(inode, at, CELL_BYTES, Share::Shared, Protection::ReadWrite);
-        let mapping = self.must(mapping, "mapping");
+        let mapping = self.map(inode, at);
         for at in 0..CELL_WORDS {
             let word = word(self.slot, cell, at, generation);
             self.must(mapping.try_store_u64(8 * at, word), "storing into");
@@ -287,7 +289,7 @@ impl AtHand<'_> {
         self.announce(file);
     }
 
-    fn rename(&mut self, _inode: u64, file: &mut File) {
+    fn rename(&mut self, file: &mut File) {
         let (from, to) = (file.directory, self.below(DIRECTORIES.len()));
         let name = self.slot.name();
         say(&Said::Moves(self.slot, to));
@@ -336,13 +338,8 @@ impl AtHand<'_> {
 
     /// Takes its name away. Where it is mapped it is read on.
     fn unlink(&mut self, inode: u64, file: &File) {
-        let mapping = (file.size >= CELL_BYTES as u64 && self.below(2) == 0).then(|| {
-            let mapping =
-                self.desk
-                    .node
-                    .map(inode, 0, CELL_BYTES, Share::Shared, Protection::ReadWrite);
-            self.must(mapping, "mapping")
-        });
+        let is_mapped = file.size >= CELL_BYTES as u64 && self.below(2) == 0;
+        let mapping = is_mapped.then(|| self.map(inode, 0));
         say(&Said::Will(self.slot));
         let directory = self.desk.directories[file.directory];
         let gone = self.taking(|| self.task.unlink(directory, self.slot.name()));
