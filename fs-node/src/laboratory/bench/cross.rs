@@ -16,56 +16,45 @@ const WRITE_BYTES: usize = 64 << 10;
 
 const POLICIES: [Policy; 3] = [Policy::Ordered, Policy::TryCycle, Policy::Nofault];
 
-struct Cross {
-    policy: Policy,
-    nodes: [Node; 2],
-    files: [u64; 2],
-}
-
-pub(super) fn cases(stage: &Stage) -> Result<Vec<Box<dyn Case>>, BenchError> {
-    let nodes = stage.nodes();
+pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
     let files = [
         stage.file("cross1", FILE_BYTES)?,
         stage.file("cross2", FILE_BYTES)?,
     ];
-    let case = |policy| {
-        let nodes = [nodes[0].clone(), nodes[1].clone()];
-        let case = Cross {
-            policy,
-            nodes,
-            files,
-        };
-        Box::new(case) as Box<dyn Case>
+    let case = |policy: Policy| {
+        let nodes = stage.nodes()[..2].to_vec();
+        let turn = Box::new(move |lasts| turn(lasts, policy, &nodes, files));
+        let what = policy.to_string();
+        Case { what, turn }
     };
     Ok(POLICIES.map(case).into())
 }
 
-impl Case for Cross {
-    fn what(&self) -> String {
-        self.policy.to_string()
+fn turn(
+    lasts: Duration,
+    policy: Policy,
+    nodes: &[Node],
+    files: [u64; 2],
+) -> Result<Turn, BenchError> {
+    for node in nodes {
+        node.set_policy(policy);
     }
-
-    fn turn(&mut self, lasts: Duration) -> Result<Turn, BenchError> {
-        for node in &self.nodes {
-            node.set_policy(self.policy);
-        }
-        let writer = |at: usize| {
-            let (own, other) = (self.files[at], self.files[1 - at]);
-            let (share, protection) = (Share::Shared, Protection::ReadWrite);
-            let task = self.nodes[at].task("writer");
-            let buffer = self.nodes[at].map(other, 0, FILE_BYTES, share, protection)?;
-            Ok(move |done: usize| {
-                let offset = done * WRITE_BYTES % FILE_BYTES;
-                let from = [buffer.buf(offset, WRITE_BYTES)];
-                let done = task.direct_write(own, offset as u64, &from)?;
-                assert_eq!(done.bytes, WRITE_BYTES, "a write is whole");
-                Ok(())
-            })
-        };
-        let alone = together(1, lasts / 2, writer)?;
-        Ok(Turn {
-            nodes: together(2, lasts, writer)?,
-            floor: alone.into_iter().next(),
+    let writer = |at: usize| {
+        let (own, other) = (files[at], files[1 - at]);
+        let (share, protection) = (Share::Shared, Protection::ReadWrite);
+        let task = nodes[at].task("writer");
+        let buffer = nodes[at].map(other, 0, FILE_BYTES, share, protection)?;
+        Ok(move |done: usize| {
+            let offset = done * WRITE_BYTES % FILE_BYTES;
+            let from = [buffer.buf(offset, WRITE_BYTES)];
+            let done = task.direct_write(own, offset as u64, &from)?;
+            assert_eq!(done.bytes, WRITE_BYTES, "a write is whole");
+            Ok(())
         })
-    }
+    };
+    let alone = together(1, lasts / 2, writer)?;
+    Ok(Turn {
+        nodes: together(2, lasts, writer)?,
+        floor: alone.into_iter().next(),
+    })
 }

@@ -18,75 +18,61 @@ const PIECE_BYTES: usize = 2 << 20;
 /// The most operations in a batch.
 const PIECE_MAX: usize = 16;
 
-struct Direct {
-    writes: bool,
-    bytes: usize,
-    task: Task,
-    inode: u64,
-    buffer: AlignedBuf,
-    beside: Rc<DeviceFile>,
-}
-
-pub(super) fn cases(stage: &Stage) -> Result<Vec<Box<dyn Case>>, BenchError> {
+pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
     let inode = stage.file("direct", FILE_BYTES)?;
     let path = stage.directory().join("beside");
     // Write the whole file, so that it is fully allocated like the volume.
     let made = std::fs::write(&path, vec![0; FILE_BYTES]);
     made.map_err(BenchError::system("making a file next to the volume"))?;
     let beside = Rc::new(DeviceFile::open(&path)?);
-    let case = |(writes, bytes)| {
-        let case = Direct {
-            writes,
-            bytes,
-            task: stage.first().task("direct"),
-            inode,
-            buffer: AlignedBuf::new(bytes),
-            beside: Rc::clone(&beside),
+    let case = |(writes, bytes): (bool, usize)| {
+        let way = if writes { "write" } else { "read" };
+        let what = match bytes >> 20 {
+            0 => format!("{way} {} KiB", bytes >> 10),
+            mib => format!("{way} {mib} MiB"),
         };
-        Box::new(case) as Box<dyn Case>
+        let (task, beside) = (stage.first().task("direct"), Rc::clone(&beside));
+        let buffer = AlignedBuf::new(bytes);
+        let turn = Box::new(move |lasts| turn(lasts, writes, (&task, inode), &beside, &buffer));
+        Case { what, turn }
     };
     let all = [false, true].into_iter();
     let all = all.flat_map(|writes| SIZES.map(|bytes| (writes, bytes)));
     Ok(all.map(case).collect())
 }
 
-impl Case for Direct {
-    fn what(&self) -> String {
-        let way = if self.writes { "write" } else { "read" };
-        match self.bytes >> 20 {
-            0 => format!("{way} {} KiB", self.bytes >> 10),
-            mib => format!("{way} {mib} MiB"),
-        }
-    }
-
-    fn turn(&mut self, lasts: Duration) -> Result<Turn, BenchError> {
-        let (bytes, inode) = (self.bytes, self.inode);
-        let piece = (PIECE_BYTES / bytes).min(PIECE_MAX);
-        let at = |number: usize| (number * bytes % FILE_BYTES) as u64;
-        let addr = self.buffer.addr();
-        let device = |tally: &mut Tally| {
-            tally.time(piece, |number| {
-                let raw = [RawBuf { addr, len: bytes }];
-                let done = match self.writes {
-                    true => self.beside.write(at(number), &raw),
-                    false => self.beside.read(at(number), &raw),
-                };
-                let done = done.map_err(BenchError::system("a file next to the volume"))?;
-                assert_eq!(done, bytes, "there is no end in between");
-                Ok(())
-            })
-        };
-        let node = |tally: &mut Tally| {
-            tally.time(piece, |number| {
-                let own = [UserBuf { addr, len: bytes }];
-                let done = match self.writes {
-                    true => self.task.direct_write(inode, at(number), &own)?,
-                    false => self.task.direct_read(inode, at(number), &own)?,
-                };
-                assert_eq!(done.bytes, bytes, "there is no end in between");
-                Ok(())
-            })
-        };
-        Turn::beside(lasts, device, node)
-    }
+fn turn(
+    lasts: Duration,
+    writes: bool,
+    (task, inode): (&Task, u64),
+    beside: &DeviceFile,
+    buffer: &AlignedBuf,
+) -> Result<Turn, BenchError> {
+    let (addr, bytes) = (buffer.addr(), buffer.len());
+    let piece = (PIECE_BYTES / bytes).min(PIECE_MAX);
+    let at = |number: usize| (number * bytes % FILE_BYTES) as u64;
+    let device = |tally: &mut Tally| {
+        tally.time(piece, |number| {
+            let raw = [RawBuf { addr, len: bytes }];
+            let done = match writes {
+                true => beside.write(at(number), &raw),
+                false => beside.read(at(number), &raw),
+            };
+            let done = done.map_err(BenchError::system("a file next to the volume"))?;
+            assert_eq!(done, bytes, "there is no end in between");
+            Ok(())
+        })
+    };
+    let node = |tally: &mut Tally| {
+        tally.time(piece, |number| {
+            let own = [UserBuf { addr, len: bytes }];
+            let done = match writes {
+                true => task.direct_write(inode, at(number), &own)?,
+                false => task.direct_read(inode, at(number), &own)?,
+            };
+            assert_eq!(done.bytes, bytes, "there is no end in between");
+            Ok(())
+        })
+    };
+    Turn::beside(lasts, device, node)
 }

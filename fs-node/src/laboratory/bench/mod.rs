@@ -18,13 +18,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 use self::error::BenchError;
 use self::report::Report;
 use self::stage::Stage;
 use crate::laboratory::demo::cluster::Cluster;
+use crate::laboratory::demo::process::interruption;
 use crate::laboratory::demo::progress::Display;
 use crate::laboratory::demo::volume::Volume;
 
@@ -100,10 +100,7 @@ pub(crate) enum BenchOutcome {
 /// Runs the benchmark until all rounds are done or a signal arrives. Even on an error, it stops the lock server and
 /// removes the temporary files.
 pub(crate) async fn run(args: BenchArgs) -> Result<BenchOutcome, BenchError> {
-    let listen = |kind| signal(kind).map_err(BenchError::system("listening for signals"));
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
-    let mut hang_up = listen(SignalKind::hangup())?;
+    let interrupted = interruption().map_err(BenchError::system("listening for signals"))?;
     // Run each scenario once, even if it was named several times.
     let is_wanted = |one: &Scenario| args.scenarios.is_empty() || args.scenarios.contains(one);
     let scenarios = Scenario::value_variants().iter().copied();
@@ -129,9 +126,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<BenchOutcome, BenchError> {
     let outcome = match started {
         Ok(_) => tokio::select! {
             biased;
-            _ = interrupt.recv() => None,
-            _ = terminate.recv() => None,
-            _ = hang_up.recv() => None,
+            () = interrupted => None,
             report = measured => Some(report.unwrap_or(Err(BenchError::Broken))),
         },
         Err(error) => Some(Err(BenchError::system("starting a thread")(error))),
@@ -172,21 +167,23 @@ impl Job {
         for &scenario in &self.scenarios {
             let of_it = match scenario {
                 Scenario::Fault => page_fault::cases(&stage),
-                Scenario::Read => cached::reads(&stage),
-                Scenario::Write => cached::writes(&stage),
+                Scenario::Read => cached::cases(&stage, false),
+                Scenario::Write => cached::cases(&stage, true),
                 Scenario::Direct => direct::cases(&stage),
                 Scenario::Cross => cross::cases(&stage),
                 Scenario::Scaling => scaling::cases(&stage),
             };
             cases.extend(of_it?.into_iter().map(|case| (scenario, case)));
         }
-        let rows = cases.iter().map(|(one, case)| (one.name(), case.what()));
+        let rows = cases
+            .iter()
+            .map(|(one, case)| (one.name(), case.what.clone()));
         let mut report = Report::new(rows);
         for round in 1..=self.rounds {
             for (at, (scenario, case)) in cases.iter_mut().enumerate() {
-                let (name, what) = (scenario.name(), case.what());
+                let (name, what) = (scenario.name(), &case.what);
                 display.show(&format!("{name} {what}, turn {round} of {}", self.rounds));
-                report.add(at, case.turn(self.lasts)?);
+                report.add(at, (case.turn)(self.lasts)?);
             }
         }
         // Tasks and mappings must be dropped before their node.

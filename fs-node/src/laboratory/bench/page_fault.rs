@@ -28,66 +28,48 @@ enum Touch {
     StoreAfterLoad,
 }
 
-struct Faults {
-    touch: Touch,
-    node: Node,
-    inode: u64,
-    bare: Rc<BareFaults>,
-}
-
-pub(super) fn cases(stage: &Stage) -> Result<Vec<Box<dyn Case>>, BenchError> {
-    let node = stage.first();
+pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
     let inode = stage.file("faults", PAGES * PAGE_BYTES)?;
     let bare = BareFaults::start(PAGES).map_err(BenchError::system("faults without a node"))?;
     let bare = Rc::new(bare);
-    let case = |touch| {
-        let mut case = Faults {
-            touch,
-            node: node.clone(),
-            inode,
-            bare: Rc::clone(&bare),
-        };
-        // A warm-up turn caches the pages and takes the lock.
-        case.turn(Duration::ZERO)?;
-        Ok(Box::new(case) as Box<dyn Case>)
+    let case = |(touch, what): (Touch, &str)| {
+        let (node, bare) = (stage.first().clone(), Rc::clone(&bare));
+        let turn = Box::new(move |lasts| touch.turn(lasts, &node, inode, &bare));
+        let what = what.to_owned();
+        Case { what, turn }.warmed()
     };
-    let all = [Touch::Load, Touch::Store, Touch::StoreAfterLoad];
+    let all = [
+        (Touch::Load, "load"),
+        (Touch::Store, "store"),
+        (Touch::StoreAfterLoad, "store after load"),
+    ];
     all.into_iter().map(case).collect()
 }
 
-impl Case for Faults {
-    fn what(&self) -> String {
-        let what = match self.touch {
-            Touch::Load => "load",
-            Touch::Store => "store",
-            Touch::StoreAfterLoad => "store after load",
-        };
-        what.to_owned()
-    }
-
-    fn turn(&mut self, lasts: Duration) -> Result<Turn, BenchError> {
+impl Touch {
+    fn turn(
+        self,
+        lasts: Duration,
+        node: &Node,
+        inode: u64,
+        bare: &BareFaults,
+    ) -> Result<Turn, BenchError> {
         let bare = |tally: &mut Tally| {
-            let mapping = self.bare.map();
-            let mapping = mapping.map_err(BenchError::system("mapping pages"))?;
+            let mapping = bare.map().map_err(BenchError::system("mapping pages"))?;
             let load = |at| mapping.load_u64(at);
-            self.touch
-                .every_page(tally, load, |at| mapping.store_u64(at, 1))
+            self.every_page(tally, load, |at| mapping.store_u64(at, 1))
         };
         let node = |tally: &mut Tally| {
             let (share, protection) = (Share::Shared, Protection::ReadWrite);
-            let bytes = PAGES * PAGE_BYTES;
-            let mapping = self.node.map(self.inode, 0, bytes, share, protection)?;
+            let mapping = node.map(inode, 0, PAGES * PAGE_BYTES, share, protection)?;
             let load = |at| mapping.try_load_u64(at);
-            self.touch
-                .every_page(tally, load, |at| mapping.try_store_u64(at, 1))
+            self.every_page(tally, load, |at| mapping.try_store_u64(at, 1))
         };
         // The faulting thread and the fault handler run alternately, so one processor is enough.
         let _beside = OneProcessor::keep()?;
         Turn::beside(lasts, bare, node)
     }
-}
 
-impl Touch {
     /// Touches every page of a new mapping once, and times that.
     fn every_page(
         self,
@@ -108,17 +90,13 @@ impl Touch {
     }
 }
 
-/// As long as it is kept. Threads that begin meanwhile are there, too.
+/// Keeps all threads on one processor until it is dropped, also those that begin meanwhile.
 struct OneProcessor {
     /// Where they could be before.
     all: CpuSet,
 }
 
 impl OneProcessor {
-    /// Moves them there.
-    ///
-    /// # Errors
-    /// The system's.
     fn keep() -> Result<Self, BenchError> {
         let refused = BenchError::system("keeping to one processor");
         let all = sched_getaffinity(None).map_err(|errno| refused(errno.into()))?;
@@ -140,10 +118,8 @@ impl Drop for OneProcessor {
 
 fn move_to(processors: &CpuSet) -> io::Result<()> {
     for thread in fs::read_dir("/proc/self/task")? {
-        let number = thread?
-            .file_name()
-            .to_str()
-            .and_then(|name| name.parse().ok());
+        let name = thread?.file_name();
+        let number = name.to_str().and_then(|name| name.parse().ok());
         match sched_setaffinity(number.and_then(Pid::from_raw), processors) {
             // It has ended meanwhile.
             Ok(()) | Err(Errno::SRCH) => {}

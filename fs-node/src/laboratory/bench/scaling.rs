@@ -15,65 +15,43 @@ pub(super) const NODES: [usize; 4] = [1, 2, 4, 8];
 const FILE_BYTES: usize = 1 << 20;
 const BYTES: usize = 4 << 10;
 
-struct Scaling {
-    nodes: Vec<Node>,
-    /// The file of each node. The nodes may share one file.
-    files: Vec<u64>,
-    /// Whether every other operation writes.
-    writes: bool,
-}
-
-pub(super) fn cases(stage: &Stage) -> Result<Vec<Box<dyn Case>>, BenchError> {
+pub(super) fn cases(stage: &Stage) -> Result<Vec<Case>, BenchError> {
     let common = stage.file("common", FILE_BYTES)?;
     let own =
         (1..=stage.nodes().len()).map(|number| stage.file(&format!("own{number}"), FILE_BYTES));
     let own: Vec<u64> = own.collect::<Result<_, _>>()?;
     let case = |writes: bool, count: usize| {
-        let files = match writes {
-            true => own[..count].to_vec(),
-            false => vec![common; count],
+        let (what, files) = match writes {
+            true => ("own files".into(), own[..count].to_vec()),
+            false => ("one file, read".into(), vec![common; count]),
         };
         let nodes = stage.nodes()[..count].to_vec();
-        let case = Scaling {
-            nodes,
-            files,
-            writes,
-        };
-        Box::new(case) as Box<dyn Case>
+        let turn = Box::new(move |lasts| turn(lasts, writes, &nodes, &files));
+        Case { what, turn }
     };
     let own = NODES.map(|count| case(true, count));
     let common = NODES.map(|count| case(false, count));
     Ok(own.into_iter().chain(common).collect())
 }
 
-impl Case for Scaling {
-    fn what(&self) -> String {
-        let files = match self.writes {
-            true => "own files",
-            false => "one file, read",
-        };
-        files.to_owned()
-    }
-
-    fn turn(&mut self, lasts: Duration) -> Result<Turn, BenchError> {
-        let writes = self.writes;
-        let worker = |at: usize| {
-            let (task, file) = (self.nodes[at].task("scaling"), self.files[at]);
-            let mut buffer = vec![1; BYTES];
-            Ok(move |done: usize| {
-                let offset = (done * BYTES % FILE_BYTES) as u64;
-                let own = [UserBuf::of(&mut buffer)];
-                let done = match writes && done.is_multiple_of(2) {
-                    true => task.write(file, offset, &own)?,
-                    false => task.read(file, offset, &own)?,
-                };
-                assert_eq!(done.bytes, BYTES, "there is no end in between");
-                Ok(())
-            })
-        };
-        Ok(Turn {
-            nodes: together(self.nodes.len(), lasts, worker)?,
-            floor: None,
+/// Has each node work on its entry of `files`. With `writes`, every other operation writes.
+fn turn(lasts: Duration, writes: bool, nodes: &[Node], files: &[u64]) -> Result<Turn, BenchError> {
+    let worker = |at: usize| {
+        let (task, file) = (nodes[at].task("scaling"), files[at]);
+        let mut buffer = vec![1; BYTES];
+        Ok(move |done: usize| {
+            let offset = (done * BYTES % FILE_BYTES) as u64;
+            let own = [UserBuf::of(&mut buffer)];
+            let done = match writes && done.is_multiple_of(2) {
+                true => task.write(file, offset, &own)?,
+                false => task.read(file, offset, &own)?,
+            };
+            assert_eq!(done.bytes, BYTES, "there is no end in between");
+            Ok(())
         })
-    }
+    };
+    Ok(Turn {
+        nodes: together(nodes.len(), lasts, worker)?,
+        floor: None,
+    })
 }

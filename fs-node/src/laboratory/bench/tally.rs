@@ -7,12 +7,19 @@ use std::time::{Duration, Instant};
 use super::BenchError;
 
 /// A benchmark case, measured in turns.
-pub(super) trait Case {
-    /// Returns the case's label within its scenario.
-    fn what(&self) -> String;
-
+pub(super) struct Case {
+    /// The case's label within its scenario.
+    pub(super) what: String,
     /// Runs the case for the given time.
-    fn turn(&mut self, lasts: Duration) -> Result<Turn, BenchError>;
+    pub(super) turn: Box<dyn FnMut(Duration) -> Result<Turn, BenchError>>,
+}
+
+impl Case {
+    /// Runs a warm-up turn, which caches the pages and takes the lock.
+    pub(super) fn warmed(mut self) -> Result<Self, BenchError> {
+        (self.turn)(Duration::ZERO)?;
+        Ok(self)
+    }
 }
 
 /// The timings of one node's operations, or of the floor's.
@@ -138,9 +145,8 @@ where
         Ok(tally)
     };
     scope(|threads| {
-        let workers: Vec<_> = (0..count)
-            .map(|number| threads.spawn(move || one(number)))
-            .collect();
+        let spawn = |number| threads.spawn(move || one(number));
+        let workers: Vec<_> = (0..count).map(spawn).collect();
         sleep(lasts);
         over.store(true, Ordering::Relaxed);
         let tallies = workers.into_iter();

@@ -15,7 +15,7 @@ use dlm_server::embedded::run_alone;
 use fs_node::{Node, NodeConfig, NodeError};
 
 use super::protocol::{Event, Order};
-use crate::laboratory::workload::crew::{Crew, CrewError};
+use crate::laboratory::workload::crew::{Crew, CrewError, CrewResult};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::progress::{Progress, break_up};
 
@@ -95,20 +95,13 @@ impl Running {
                 // If the demo has exited, standard input is closed too, which ends this process.
                 let _ = emit(&Event::Progress { ops });
             });
-            match result {
-                Ok(result) => {
-                    let ledgers = result.ledgers.clone();
-                    let _ = emit(&Event::Result {
-                        tally: result.tally,
-                        ledgers: result.ledgers,
-                    });
-                    ledgers
-                }
-                Err(error) => {
-                    eprintln!("{error}");
-                    process::exit(1);
-                }
-            }
+            let CrewResult { tally, ledgers, .. } = result.unwrap_or_else(|error| {
+                eprintln!("{error}");
+                process::exit(1)
+            });
+            let kept = ledgers.clone();
+            let _ = emit(&Event::Result { tally, ledgers });
+            kept
         });
         Self {
             progress,

@@ -1,30 +1,20 @@
 //! The demo's cluster: a lock server and nodes, each a process, on loopback.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::DemoError;
 use super::process::{ChildOutput, Process};
 use super::protocol::{Event, Order};
+use super::{DemoConfig, DemoError};
 
 /// How long a process may take until it is ready.
 const START_WAIT: Duration = Duration::from_secs(20);
-
-/// The settings that all nodes share.
-#[derive(Clone, Debug)]
-pub(crate) struct NodeSettings {
-    /// The shared volume.
-    pub(crate) volume: PathBuf,
-    pub(crate) nodes: usize,
-    /// A fixed minimum hold time in milliseconds. `None` selects the default.
-    pub(crate) hold_ms: Option<u64>,
-}
 
 #[derive(Debug)]
 pub(crate) struct Cluster {
@@ -53,9 +43,7 @@ impl Cluster {
                 gone: None,
             }),
             Ok(_) => Err(died(&mut server).await),
-            Err(_) => Err(DemoError::Silent {
-                name: server.name().into(),
-            }),
+            Err(_) => Err(DemoError::Silent(server.name)),
         }
     }
 
@@ -65,19 +53,23 @@ impl Cluster {
     }
 
     /// Starts the nodes and waits until all have joined.
-    pub(crate) async fn start_nodes(&mut self, settings: &NodeSettings) -> Result<(), DemoError> {
+    pub(crate) async fn start_nodes(
+        &mut self,
+        config: &DemoConfig,
+        volume: &Path,
+    ) -> Result<(), DemoError> {
         let (sender, inbox) = mpsc::unbounded_channel();
         self.inbox = inbox;
         self.gone = None;
-        for number in 0..settings.nodes {
+        for number in 0..config.layout.nodes {
             let name = format!("node{number}");
             let mut arguments: Vec<OsString> = ["run", "--orders", "--name", &name]
                 .into_iter()
                 .chain(["--endpoint", &self.endpoint, "--volume"])
                 .map(OsString::from)
                 .collect();
-            arguments.push(settings.volume.clone().into());
-            if let Some(hold_ms) = settings.hold_ms {
+            arguments.push(volume.into());
+            if let Some(hold_ms) = config.hold_ms {
                 arguments.extend(["--hold-ms".into(), hold_ms.to_string().into()]);
             }
             let node = Process::start(name, &arguments, number, sender.clone());
@@ -95,21 +87,17 @@ impl Cluster {
         patience: Duration,
         wanted: impl Fn(&Event) -> bool,
     ) -> Result<Vec<Event>, DemoError> {
-        let mut missing: BTreeSet<usize> = (0..self.nodes.len()).collect();
-        let mut events = Vec::new();
-        while let Some(&first) = missing.first() {
+        let mut events = BTreeMap::new();
+        while let Some(first) = (0..self.nodes.len()).find(|node| !events.contains_key(node)) {
             let Ok(next) = timeout(patience, self.next()).await else {
-                return Err(DemoError::Silent {
-                    name: self.nodes[first].name().into(),
-                });
+                return Err(DemoError::Silent(self.nodes[first].name.clone()));
             };
             let (number, event) = next?;
-            if wanted(&event) && missing.remove(&number) {
-                events.push((number, event));
+            if wanted(&event) {
+                events.entry(number).or_insert(event);
             }
         }
-        events.sort_by_key(|(number, _)| *number);
-        Ok(events.into_iter().map(|(_, event)| event).collect())
+        Ok(events.into_values().collect())
     }
 
     /// Returns the next event from any node. Cancel-safe. Fails with [`DemoError::Died`] if a node or the server has
@@ -123,13 +111,8 @@ impl Cluster {
             };
             match said {
                 Some((number, ChildOutput::Line(line))) => {
-                    let event = serde_json::from_str(&line);
-                    return event.map(|event| (number, event)).map_err(|source| {
-                        DemoError::Garbled {
-                            name: format!("node{number}"),
-                            source,
-                        }
-                    });
+                    let garbled = |source| DemoError::Garbled(format!("node{number}"), source);
+                    return Ok((number, serde_json::from_str(&line).map_err(garbled)?));
                 }
                 // Stored, because the caller may cancel while `lost` waits for the node's error output.
                 Some((number, ChildOutput::Ended)) => self.gone = Some(number),
@@ -160,9 +143,7 @@ impl Cluster {
             let error = match node.stop().await {
                 Some(status) if status.success() => continue,
                 Some(_) => died(&mut node).await,
-                None => DemoError::Hangs {
-                    name: node.name().into(),
-                },
+                None => DemoError::Hangs(node.name),
             };
             first_error.get_or_insert(error);
         }
@@ -172,12 +153,8 @@ impl Cluster {
     /// Stops all processes, whatever their state.
     pub(crate) async fn end(mut self) {
         // Stop the nodes concurrently, so that they share one grace period.
-        let nodes = self.nodes.drain(..).map(|mut node| {
-            tokio::spawn(async move {
-                node.stop().await;
-            })
-        });
-        for node in nodes.collect::<Vec<_>>() {
+        let stop = |mut node: Process| tokio::spawn(async move { node.stop().await });
+        for node in self.nodes.drain(..).map(stop).collect::<Vec<_>>() {
             // A panic of the task has already been printed.
             let _ = node.await;
         }
@@ -196,7 +173,7 @@ impl Cluster {
 
 async fn died(process: &mut Process) -> DemoError {
     DemoError::Died {
-        name: process.name().into(),
+        name: process.name.clone(),
         how: process.epitaph().await,
     }
 }

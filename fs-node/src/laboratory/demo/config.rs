@@ -29,17 +29,12 @@ pub(crate) struct DemoConfig {
 impl DemoConfig {
     /// Describes the run in one line.
     pub(crate) fn describe(&self) -> String {
-        let Layout {
-            nodes,
-            tasks,
-            files,
-            io_pages,
-            part_ios: _,
-        } = self.layout;
         format!(
-            "{nodes} nodes with {tasks} tasks each, {files} files, {} KiB in each I/O, {} s for each \
-             policy, seed {}",
-            io_pages * PAGE_BYTES / 1024,
+            "{} nodes with {} tasks each, {} files, {} KiB in each I/O, {} s for each policy, seed {}",
+            self.layout.nodes,
+            self.layout.tasks,
+            self.layout.files,
+            self.layout.io_pages * PAGE_BYTES / 1024,
             self.length.as_secs(),
             self.seed
         )

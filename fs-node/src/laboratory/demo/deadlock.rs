@@ -1,5 +1,6 @@
 //! Deadlocks as the lock graph shows them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dlm_admin::graph::{Edge, GraphSnapshot, svg, text};
@@ -65,16 +66,12 @@ async fn look(endpoint: &str) -> Result<GraphSnapshot, String> {
 
 fn pick(graph: &GraphSnapshot) -> Option<Deadlock> {
     let sessions = |&cycle: &usize| {
-        let mut sessions: Vec<u64> = graph.cycle(cycle).map(|edge| edge.waiter.session).collect();
-        sessions.sort_unstable();
-        sessions.dedup();
-        sessions.len()
+        let sessions = graph.cycle(cycle).map(|edge| edge.waiter.session);
+        BTreeSet::from_iter(sessions).len()
     };
     let cycle = graph.proven().max_by_key(sessions)?;
-    let lines: Vec<String> = text::cycle(graph, cycle)
-        .into_iter()
-        .map(|line| format!("  {line}"))
-        .collect();
+    let lines = text::cycle(graph, cycle).into_iter();
+    let lines: Vec<String> = lines.map(|line| format!("  {line}")).collect();
     Some(Deadlock {
         edges: graph.cycle(cycle).map(report).collect(),
         text: lines.join("\n"),

@@ -18,15 +18,12 @@ pub(crate) enum DemoError {
     Start(io::Error),
     #[error("{name} died: {how}")]
     Died { name: String, how: String },
-    #[error("{name} does not answer; if the machine is overloaded, try fewer --nodes or --tasks")]
-    Silent { name: String },
-    #[error("{name} did not stop by itself and was killed")]
-    Hangs { name: String },
-    #[error("{name} sent an invalid event: {source}")]
-    Garbled {
-        name: String,
-        source: serde_json::Error,
-    },
+    #[error("{0} does not answer; if the machine is overloaded, try fewer --nodes or --tasks")]
+    Silent(String),
+    #[error("{0} did not stop by itself and was killed")]
+    Hangs(String),
+    #[error("{0} sent an invalid event: {1}")]
+    Garbled(String, #[source] serde_json::Error),
     #[error("the lock graph cannot be read: {0}")]
     Graph(String),
     #[error(
@@ -40,9 +37,6 @@ pub(crate) enum DemoError {
     },
     #[error("cannot write the result: {0}")]
     Output(io::Error),
-    #[error("cannot write {path}: {source}; give another path with --svg", path = path.display())]
-    Svg {
-        path: std::path::PathBuf,
-        source: io::Error,
-    },
+    #[error("cannot write {path}: {1}; give another path with --svg", path = .0.display())]
+    Svg(std::path::PathBuf, #[source] io::Error),
 }

@@ -12,7 +12,7 @@ mod config;
 mod deadlock;
 mod error;
 mod phase;
-mod process;
+pub(crate) mod process;
 pub(crate) mod progress;
 mod protocol;
 mod report;
@@ -26,9 +26,8 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use fs_node::Policy;
-use tokio::signal::unix::{SignalKind, signal};
 
-use self::cluster::{Cluster, NodeSettings};
+use self::cluster::Cluster;
 pub(crate) use self::config::DemoConfig;
 use self::deadlock::Deadlock;
 pub(crate) use self::error::DemoError;
@@ -53,19 +52,12 @@ pub(crate) enum DemoOutcome {
 
 /// Runs the demo to completion or until a signal arrives. Even an error leaves no process or temporary file behind.
 pub(crate) async fn run(config: &DemoConfig) -> Result<DemoOutcome, DemoError> {
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(DemoError::Start)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(DemoError::Start)?;
-    let mut hang_up = signal(SignalKind::hangup()).map_err(DemoError::Start)?;
+    let interrupted = process::interruption().map_err(DemoError::Start)?;
     // Check the directory now, instead of failing when there is a deadlock to draw.
-    let directory = config
-        .svg
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty());
+    let directory = config.svg.parent();
+    let directory = directory.filter(|parent| !parent.as_os_str().is_empty());
     if let Some(Err(source)) = directory.map(fs::read_dir) {
-        return Err(DemoError::Svg {
-            path: config.svg.clone(),
-            source,
-        });
+        return Err(DemoError::Svg(config.svg.clone(), source));
     }
     let layout = &config.layout;
     let path = config.volume.as_deref();
@@ -76,9 +68,7 @@ pub(crate) async fn run(config: &DemoConfig) -> Result<DemoOutcome, DemoError> {
     let mut cluster = Cluster::start().await?;
     let outcome = tokio::select! {
         biased;
-        _ = interrupt.recv() => Ok(DemoOutcome::Interrupted),
-        _ = terminate.recv() => Ok(DemoOutcome::Interrupted),
-        _ = hang_up.recv() => Ok(DemoOutcome::Interrupted),
+        () = interrupted => Ok(DemoOutcome::Interrupted),
         outcome = policies(config, &volume, &mut cluster, &mut display) => outcome,
     };
     if !matches!(outcome, Ok(DemoOutcome::Passed | DemoOutcome::Failed)) {
@@ -102,11 +92,10 @@ async fn policies(
     display.say(&config.describe());
     let mut drawn = false;
     for &policy in &config.policies {
-        for (group, record) in
-            one_policy(config, volume, cluster, display, policy, &mut drawn).await?
-        {
-            document.add(group, record);
-        }
+        let [cross, same] =
+            one_policy(config, volume, cluster, display, policy, &mut drawn).await?;
+        document.policies.push(cross);
+        document.same_file.push(same);
     }
     display.clear();
     conclude(config, &document).map_err(DemoError::Output)?;
@@ -117,7 +106,7 @@ async fn policies(
     })
 }
 
-/// Runs both groups under one policy on fresh nodes, then audits the volume.
+/// Runs the cross group and the same-file group under one policy on fresh nodes, then audits the volume.
 async fn one_policy(
     config: &DemoConfig,
     volume: &Volume,
@@ -125,24 +114,15 @@ async fn one_policy(
     display: &mut Display,
     policy: Policy,
     drawn: &mut bool,
-) -> Result<[(Group, Record); 2], DemoError> {
+) -> Result<[Record; 2], DemoError> {
     display.show(&format!("{policy}: starting {} nodes", config.layout.nodes));
-    cluster
-        .start_nodes(&NodeSettings {
-            volume: volume.path().into(),
-            nodes: config.layout.nodes,
-            hold_ms: config.hold_ms,
-        })
-        .await?;
-    let phase = |group, length| {
-        let (layout, seed) = (config.layout, config.seed);
-        PhasePlan {
-            policy,
-            group,
-            layout,
-            seed,
-            length,
-        }
+    cluster.start_nodes(config, volume.path()).await?;
+    let phase = |group, length| PhasePlan {
+        policy,
+        group,
+        layout: config.layout,
+        seed: config.seed,
+        length,
     };
     let cross = phase(Group::Cross, config.length)
         .run(cluster, display)
@@ -167,7 +147,7 @@ async fn one_policy(
     let wrong = audit::audit(volume.path(), &config.layout, &same.ledgers);
     same_record.add_data_errors(&wrong.map_err(DemoError::Audit)?);
     summarize(display, &same_record, Group::SameFile);
-    Ok([(Group::Cross, cross_record), (Group::SameFile, same_record)])
+    Ok([cross_record, same_record])
 }
 
 /// Reports a deadlock that was found and broken. Draws only the first one.
@@ -183,10 +163,7 @@ fn show_deadlock(
     ));
     display.say(&deadlock.text);
     if !*drawn {
-        let failed = |source| DemoError::Svg {
-            path: config.svg.clone(),
-            source,
-        };
+        let failed = |source| DemoError::Svg(config.svg.clone(), source);
         fs::write(&config.svg, &deadlock.svg).map_err(failed)?;
         display.say(&format!("The graph is drawn in {}.", config.svg.display()));
         *drawn = true;

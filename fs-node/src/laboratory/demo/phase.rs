@@ -41,7 +41,7 @@ pub(crate) struct PhasePlan {
     pub(crate) length: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct PhaseResult {
     /// The sum over the nodes.
     pub(crate) tally: Tally,
@@ -78,12 +78,11 @@ impl PhasePlan {
         display: &mut Display,
     ) -> Result<PhaseResult, DemoError> {
         display.show(&format!("{} {}: preparing", self.policy, self.group));
-        cluster
-            .order(|node| Order::Prepare {
-                policy: self.policy,
-                plan: self.plan(node),
-            })
-            .await?;
+        let prepare = |node| Order::Prepare {
+            policy: self.policy,
+            plan: self.plan(node),
+        };
+        cluster.order(prepare).await?;
         let prepared = cluster.wait_for_all(PREPARE_WAIT, |event| {
             matches!(event, Event::Prepared { .. })
         });
@@ -106,7 +105,7 @@ impl PhasePlan {
             ending: false,
             extended: false,
             deadlock: None,
-            results: (0..self.layout.nodes).map(|_| None).collect(),
+            results: vec![None; self.layout.nodes],
         };
         let mut result = watch.run().await?;
         result.found = found;
@@ -233,20 +232,12 @@ impl Watch<'_> {
 
     fn line(&self, elapsed: Duration) -> String {
         let ops: u64 = self.ops.iter().sum();
-        let each: Vec<String> = self
-            .ops
-            .iter()
-            .take(NODES_SHOWN_MAX)
-            .map(u64::to_string)
-            .collect();
-        let more = if self.ops.len() > NODES_SHOWN_MAX {
-            ", …"
-        } else {
-            ""
-        };
+        let shown = self.ops.iter().take(NODES_SHOWN_MAX);
+        let mut each: Vec<String> = shown.map(u64::to_string).collect();
+        each.extend((self.ops.len() > NODES_SHOWN_MAX).then(|| "…".into()));
         let state = if self.ending { ", ending" } else { "" };
         format!(
-            "{} {}: {:.1} s, {ops} operations ({}{more}){state}",
+            "{} {}: {:.1} s, {ops} operations ({}){state}",
             self.phase.policy,
             self.phase.group,
             elapsed.as_secs_f64(),
@@ -256,11 +247,8 @@ impl Watch<'_> {
 
     fn conclude(self) -> PhaseResult {
         let mut result = PhaseResult {
-            tally: Tally::default(),
-            node_ops: Vec::new(),
-            ledgers: Vec::new(),
             deadlock: self.deadlock,
-            found: Errors::default(),
+            ..PhaseResult::default()
         };
         for (tally, ledgers) in self.results.into_iter().flatten() {
             result.node_ops.push(tally.ops);

@@ -1,4 +1,5 @@
-//! The demo's handle on a child process: its input, its output, and the tail of its standard error.
+//! The demo's handle on a child process: its input, its output, and the tail of its standard error. Signals reach only
+//! the demo, which then ends its children.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -29,7 +31,7 @@ pub(crate) enum ChildOutput {
 /// A child process. Dropping it kills it.
 #[derive(Debug)]
 pub(crate) struct Process {
-    name: String,
+    pub(crate) name: String,
     child: Child,
     input: Option<ChildStdin>,
     last_words: Arc<Mutex<VecDeque<String>>>,
@@ -66,10 +68,6 @@ impl Process {
             last_words,
             listener,
         })
-    }
-
-    pub(crate) fn name(&self) -> &str {
-        &self.name
     }
 
     /// Sends a line. Fails if the process has exited.
@@ -110,15 +108,27 @@ impl Process {
         };
         // The listener ends with the process's standard error; grandchildren could keep that open.
         let _ = timeout(Duration::from_millis(500), &mut self.listener).await;
-        let mut words = self
-            .last_words
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let words = self.last_words.lock();
+        let mut words = words.unwrap_or_else(PoisonError::into_inner);
         match telling(words.make_contiguous()) {
             [] => format!("{how}; it printed nothing"),
             words => format!("{how}; it printed: {}", words.join(" | ")),
         }
     }
+}
+
+/// Catches SIGINT, SIGTERM and SIGHUP from now on. The future waits for one of them.
+pub(crate) fn interruption() -> io::Result<impl Future<Output = ()>> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hang_up = signal(SignalKind::hangup())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = hang_up.recv() => {}
+        }
+    })
 }
 
 /// Picks the lines that explain an exit: a panic's location and message without the backtrace, or else the last two.

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 /// How often a line is printed where it cannot be overwritten.
 const LINE_EVERY: Duration = Duration::from_secs(1);
 
-/// The display.
 #[derive(Debug)]
 pub(crate) struct Display {
     terminal: bool,
@@ -28,12 +27,10 @@ impl Display {
 
     /// Shows where things stand.
     pub(crate) fn show(&mut self, line: &str) {
+        let is_due = self.printed.is_none_or(|at| at.elapsed() >= LINE_EVERY);
         if self.terminal {
             print(format_args!("\r\x1b[K{line}"));
-        } else if self
-            .printed
-            .is_none_or(|printed| printed.elapsed() >= LINE_EVERY)
-        {
+        } else if is_due {
             self.printed = Some(Instant::now());
             print(format_args!("{line}\n"));
         }

@@ -75,13 +75,7 @@ mod tests {
         };
         tally.latency_us.record(70);
         tally.io_errors.note(|| "short".into());
-        let layout = Layout {
-            nodes: 2,
-            tasks: 1,
-            files: 2,
-            io_pages: 1,
-            part_ios: 2,
-        };
+        let layout = Layout::of_two_parts(2, 1, 2, 1);
         let ledgers = vec![ExpectedContents::new(&layout, Writer { node: 1, task: 0 })];
         for event in [Event::Ready, Event::Result { tally, ledgers }] {
             let line = serde_json::to_string(&event).unwrap();
@@ -91,29 +85,17 @@ mod tests {
 
     #[test]
     fn orders_are_read_back_from_one_line() {
-        let layout = Layout {
-            nodes: 3,
-            tasks: 2,
-            files: 6,
-            io_pages: 8,
-            part_ios: 2,
-        };
         let plan = Plan {
             group: Group::SameFile,
-            layout,
+            layout: Layout::of_two_parts(3, 2, 6, 8),
             seed: 1,
             node: 2,
             reads_percent: 50,
             bounded: true,
             turns: None,
         };
-        for order in [
-            Order::Prepare {
-                policy: Policy::TryCycle,
-                plan,
-            },
-            Order::Interrupt,
-        ] {
+        let policy = Policy::TryCycle;
+        for order in [Order::Prepare { policy, plan }, Order::Interrupt] {
             let line = serde_json::to_string(&order).unwrap();
             assert!(!line.contains('\n'), "{line}");
             assert_eq!(serde_json::from_str::<Order>(&line).unwrap(), order);

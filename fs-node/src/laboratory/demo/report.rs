@@ -5,7 +5,6 @@ use serde::Serialize;
 
 use super::deadlock::EdgeReport;
 use super::phase::PhaseResult;
-use crate::laboratory::workload::Group;
 use dlm_admin::nodes::Errors;
 
 /// The whole report.
@@ -63,13 +62,11 @@ impl Record {
     pub(crate) fn new(policy: Policy, result: &PhaseResult) -> Self {
         let tally = &result.tally;
         let seconds = tally.elapsed_us as f64 / 1e6;
+        let deadlock = result.deadlock.as_ref();
         let mut record = Self {
             policy: policy.name(),
-            deadlocked: result.deadlock.is_some(),
-            cycle: result
-                .deadlock
-                .as_ref()
-                .map_or_else(Vec::new, |found| found.edges.clone()),
+            deadlocked: deadlock.is_some(),
+            cycle: deadlock.map_or_else(Vec::new, |found| found.edges.clone()),
             ops: tally.ops,
             ops_per_s: rounded(ratio(tally.ops as f64, seconds), 1),
             p50_us: tally.latency_us.percentile(50.0),
@@ -104,36 +101,24 @@ impl Record {
 }
 
 impl Document {
-    pub(crate) fn add(&mut self, group: Group, record: Record) {
-        match group {
-            Group::Cross => self.policies.push(record),
-            _ => self.same_file.push(record),
-        }
+    fn records(&self) -> impl Iterator<Item = &Record> {
+        self.policies.iter().chain(&self.same_file)
     }
 
     /// Returns whether any run had data or I/O errors, or deadlocked under a policy that promises not to.
     pub(crate) fn failed(&self) -> bool {
-        self.policies
-            .iter()
-            .chain(&self.same_file)
-            .any(Record::failed)
+        self.records().any(Record::failed)
     }
 
     /// Summarizes the results in sentences.
     pub(crate) fn sentences(&self) -> Vec<String> {
         let mut said: Vec<String> = self.policies.iter().map(sentence).collect();
-        let records = || self.policies.iter().chain(&self.same_file);
-        let data: u64 = records().map(|record| record.data_errors).sum();
-        let io: u64 = records().map(|record| record.io_errors).sum();
-        if data + io == 0 {
-            said.push(
-                "Every word that was read was right, and so is every word on the volume.".into(),
-            );
-        } else {
-            said.push(format!(
-                "{data} data errors and {io} I/O errors: this is a bug; see above."
-            ));
-        }
+        let data: u64 = self.records().map(|record| record.data_errors).sum();
+        let io: u64 = self.records().map(|record| record.io_errors).sum();
+        said.push(match data + io {
+            0 => "Every word that was read was right, and so is every word on the volume.".into(),
+            _ => format!("{data} data errors and {io} I/O errors: this is a bug; see above."),
+        });
         said
     }
 }
@@ -176,13 +161,8 @@ fn rounded(value: f64, digits: i32) -> f64 {
 
 fn shares(node_ops: &[u64]) -> [f64; 2] {
     let total: u64 = node_ops.iter().sum();
-    let share = |ops: Option<&u64>| {
-        rounded(
-            ratio(ops.copied().unwrap_or_default() as f64, total as f64),
-            3,
-        )
-    };
-    [share(node_ops.iter().min()), share(node_ops.iter().max())]
+    let share = |ops: Option<&u64>| ratio(ops.copied().unwrap_or(0) as f64, total as f64);
+    [node_ops.iter().min(), node_ops.iter().max()].map(|ops| rounded(share(ops), 3))
 }
 
 #[cfg(test)]
@@ -223,11 +203,9 @@ mod tests {
     #[test]
     fn only_block_may_deadlock_and_nobody_may_lose_data() {
         let fails = |record: Record| {
-            Document {
-                policies: vec![record],
-                ..Document::default()
-            }
-            .failed()
+            let mut document = Document::default();
+            document.policies.push(record);
+            document.failed()
         };
         assert!(!fails(record(Policy::Ordered)));
         assert!(!fails(Record {

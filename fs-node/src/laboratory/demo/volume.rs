@@ -20,16 +20,10 @@ pub(crate) enum PrepareError {
         "cannot make a temporary directory: {0}; set TMPDIR to a directory that can be written"
     )]
     TempDir(io::Error),
-    #[error(
-        "{path} has {there} journals, and {wanted} nodes need one each; add some with gfs2_jadd"
-    )]
-    Journals {
-        path: PathBuf,
-        there: usize,
-        wanted: usize,
-    },
-    #[error("cannot write {path}: {source}", path = path.display())]
-    Write { path: PathBuf, source: io::Error },
+    #[error("{0} has {1} journals, and {2} nodes need one each; add some with gfs2_jadd")]
+    Journals(PathBuf, usize, usize),
+    #[error("cannot write {0}: {1}")]
+    Write(PathBuf, #[source] io::Error),
     /// The file is unreadable or not a volume.
     #[error(transparent)]
     Volume(#[from] VolumeError),
@@ -51,15 +45,9 @@ impl Volume {
         bytes: u64,
     ) -> Result<Self, PrepareError> {
         if let Some(path) = path {
-            let device = Device::open(path, Access::Read)?;
-            let there = device.system()?.journals.len();
+            let there = Device::open(path, Access::Read)?.system()?.journals.len();
             if there < nodes {
-                let (path, wanted) = (path.into(), nodes);
-                return Err(PrepareError::Journals {
-                    path,
-                    there,
-                    wanted,
-                });
+                return Err(PrepareError::Journals(path.into(), there, nodes));
             }
             return Ok(Self {
                 path: path.into(),
@@ -85,10 +73,7 @@ impl Volume {
 /// Creates a volume, and writes the whole backing file. I/O on allocated space never takes the host inode's lock, with
 /// which a node that waits for a page would stall another node's write.
 fn make(path: &Path, nodes: usize, bytes: u64) -> Result<(), PrepareError> {
-    let failed = |source| PrepareError::Write {
-        path: path.into(),
-        source,
-    };
+    let failed = |source| PrepareError::Write(path.into(), source);
     let geometry = Geometry::new(4096).expect("a block size");
     let options = Options {
         lock_protocol: "lock_dlm".into(),

@@ -18,7 +18,7 @@ use super::stamp::Writer;
 use super::turns::Turns;
 use super::worker::Worker;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct CrewResult {
     /// The sum over its tasks.
     pub(crate) tally: Tally,
@@ -30,23 +30,18 @@ pub(crate) struct CrewResult {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CrewError {
-    /// A file cannot be mapped.
     #[error("cannot map the volume's files: {0}")]
     Map(#[from] NodeError),
-    /// A thread cannot be started.
     #[error("cannot start a task's thread: {0}")]
     Thread(#[from] std::io::Error),
-    /// The regions cannot be written.
     #[error("{writer} cannot prepare its regions: {reason}")]
     Prepare {
         writer: Writer,
         /// The task's first I/O error.
         reason: String,
     },
-    /// A file cannot be read for verification.
     #[error("file {file} cannot be read to verify it: {why}")]
     Verify { file: usize, why: String },
-    /// Names cannot be verified.
     #[error("cannot read the written data to verify them: {0}")]
     Names(#[from] fs_node::IoError),
     /// A task ended without a result, which is a bug.
@@ -95,20 +90,18 @@ impl Crew {
             plan,
             node: node.clone(),
             progress: Arc::default(),
-            gate: Arc::new(Gate::new()),
+            gate: Arc::default(),
             reports,
             turns: turns.transpose()?,
         };
-        let mut known: BTreeMap<Writer, ExpectedContents> = ledgers
-            .into_iter()
-            .map(|ledger| (ledger.writer(), ledger))
-            .collect();
+        let known = ledgers.into_iter().map(|ledger| (ledger.writer(), ledger));
+        let mut known = BTreeMap::from_iter(known);
         for task in 0..tasks {
             let me = Writer {
                 node: plan.node,
                 task: task as u8,
             };
-            crew.start_task(plan, me, &files, known.remove(&me), sender.clone())?;
+            crew.start_task(me, &files, known.remove(&me), sender.clone())?;
         }
         drop(sender);
         let mut found = Errors::default();
@@ -146,11 +139,7 @@ impl Crew {
         let start = Instant::now();
         self.progress.start();
         self.gate.open();
-        let mut result = CrewResult {
-            tally: Tally::default(),
-            ledgers: Vec::new(),
-            turns: Witnessed::default(),
-        };
+        let mut result = CrewResult::default();
         while result.ledgers.len() < self.plan.layout.tasks {
             let left = length.map(|length| length.saturating_sub(start.elapsed()));
             let wait = match left {
@@ -185,13 +174,12 @@ impl Crew {
 
     fn start_task(
         &self,
-        plan: Plan,
         me: Writer,
         files: &Arc<Files>,
         ledger: Option<ExpectedContents>,
         sender: Sender<Report>,
     ) -> Result<(), CrewError> {
-        let (node, files) = (self.node.clone(), Arc::clone(files));
+        let (plan, node, files) = (self.plan, self.node.clone(), Arc::clone(files));
         let (progress, gate) = (Arc::clone(&self.progress), Arc::clone(&self.gate));
         let body = move || {
             let known = ledger.is_some();
@@ -205,10 +193,7 @@ impl Crew {
             };
             let ready = prepared.is_ok();
             // The send fails only if the crew was dropped.
-            if sender.send(Report::Prepared(prepared)).is_err() || !ready {
-                return;
-            }
-            if !gate.pass() {
+            if sender.send(Report::Prepared(prepared)).is_err() || !ready || !gate.pass() {
                 return;
             }
             worker.run();

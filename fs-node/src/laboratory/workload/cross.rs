@@ -3,14 +3,14 @@
 //! Every operation needs the target's glock and the glock of each mapping at once, and user space, not
 //! the filesystem, picked the pair. No buffer is a mapping of the target, and none is private.
 
-use fs_node::UserBuf;
+use fs_node::{Mapping, UserBuf};
 use rand::Rng;
 
 use super::layout::{PAGE_BYTES, Span};
 use super::ring::{BufferKind, Piece};
 use super::stamp::{Writer, page_of};
 use super::transfer::{Call, Ended};
-use super::worker::{Worker, load_page};
+use super::worker::{Worker, load_page, region_buf};
 
 /// The most pages of another task's region that one check reads.
 const CHECK_PAGES_MAX: usize = 4;
@@ -33,24 +33,16 @@ impl Worker {
         let source = self.ring.neighbour(target, &mut self.rng);
         let (span, sequence) = (self.any_span(), self.fresh());
         self.make_source(source, span, sequence)?;
-        self.ledger.begin(target, span, sequence);
         let buf = self.mapped(source, span);
-        self.operation(Call::DirectWrite, target, span, &[buf], 1)?;
-        self.ledger.commit(target, span);
+        self.write_from(Call::DirectWrite, (target, span), buf, sequence)?;
         self.check_sometimes(target, span)
     }
 
     pub(super) fn read_into_mapping(&mut self) -> Result<(), Ended> {
         let target = self.ring.target(&mut self.rng);
         let sink = self.ring.neighbour(target, &mut self.rng);
-        let (span, sequence) = (self.any_span(), self.fresh());
-        self.write_plain(target, span, sequence)?;
-        self.ledger.begin(sink, span, sequence);
-        let buf = self.mapped(sink, span);
-        self.operation(Call::DirectRead, target, span, &[buf], 1)?;
-        self.ledger.commit(sink, span);
-        self.check_mapped(sink, span)?;
-        Ok(())
+        let span = self.any_span();
+        self.read_into(Call::DirectRead, (target, span), (sink, span))
     }
 
     fn write_from_list(&mut self) -> Result<(), Ended> {
@@ -58,19 +50,15 @@ impl Worker {
         let (span, sequence) = (self.any_span(), self.fresh());
         let pieces = self.ring.list(target, span, &mut self.rng);
         for piece in &pieces {
-            match piece.place {
-                BufferKind::Mapped(file) => self.make_source(file, piece.span, sequence)?,
-                BufferKind::Plain => {}
+            if let BufferKind::Mapped(file) = piece.place {
+                self.make_source(file, piece.span, sequence)?;
             }
         }
-        for piece in pieces
-            .iter()
-            .filter(|piece| piece.place == BufferKind::Plain)
-        {
+        for piece in pieces.iter().filter(|one| one.place == BufferKind::Plain) {
             self.fill_plain(piece.span, sequence);
         }
         self.ledger.begin(target, span, sequence);
-        self.list_operation(Call::DirectWrite, target, span, &pieces)?;
+        self.list_operation(Call::DirectWrite, (target, span), &pieces, None)?;
         self.ledger.commit(target, span);
         self.check_sometimes(target, span)
     }
@@ -86,7 +74,7 @@ impl Worker {
                 self.ledger.begin(file, piece.span, sequence);
             }
         }
-        self.list_operation(Call::DirectRead, target, span, &pieces)?;
+        self.list_operation(Call::DirectRead, (target, span), &pieces, None)?;
         for piece in &pieces {
             match piece.place {
                 BufferKind::Mapped(file) => {
@@ -99,58 +87,52 @@ impl Worker {
         Ok(())
     }
 
-    fn list_operation(
+    /// Runs an I/O on a buffer list. `private` stands in for the mappings of files other than the target.
+    pub(super) fn list_operation(
         &mut self,
         call: Call,
-        target: usize,
-        span: Span,
+        (target, span): (usize, Span),
         pieces: &[Piece],
+        private: Option<&Mapping>,
     ) -> Result<(), Ended> {
-        let mut bufs = Vec::with_capacity(pieces.len());
-        let mut mappings = 0;
-        for piece in pieces {
-            match piece.place {
-                BufferKind::Mapped(file) => {
-                    mappings += 1;
-                    bufs.push(self.mapped(file, piece.span));
-                }
-                BufferKind::Plain => bufs.push(self.unmapped(piece.span)),
+        let buf = |piece: &Piece| match (piece.place, private) {
+            (BufferKind::Mapped(file), Some(private)) if file != target => {
+                region_buf(private, piece.span)
             }
-        }
-        self.operation(call, target, span, &bufs, mappings)
+            (BufferKind::Mapped(file), _) => self.mapped(file, piece.span),
+            (BufferKind::Plain, _) => self.unmapped(piece.span),
+        };
+        let bufs: Vec<UserBuf> = pieces.iter().map(buf).collect();
+        let mappings = pieces.iter().filter(|one| one.place != BufferKind::Plain);
+        self.operation(call, target, span, &bufs, mappings.count())
     }
 
     /// Stamps the pages of a mapping with `sequence`, leaving them in a random state: writable (by stores), read-only
     /// (by a direct write and loads), or absent (by a direct write alone).
     fn make_source(&mut self, file: usize, span: Span, sequence: u64) -> Result<(), Ended> {
         match self.rng.random_range(0..4) {
-            0..2 => self.store(file, span, sequence)?,
-            2 => self.write_plain(file, span, sequence)?,
+            0..2 => self.store(file, span, sequence),
+            2 => self.write_plain(file, span, sequence),
             _ => {
                 self.write_plain(file, span, sequence)?;
-                self.check_mapped(file, span)?;
+                self.check_mapped(file, span)
             }
         }
-        Ok(())
     }
 
     /// Checks a few pages of another task's region in a random file, by loads or by direct I/O.
     pub(super) fn check_others(&mut self) -> Result<(), Ended> {
         let layout = self.plan.layout;
-        let others: Vec<Writer> = layout
-            .writers()
-            .filter(|&writer| writer != self.me)
-            .collect();
+        let others: Vec<Writer> = layout.writers().filter(|&one| one != self.me).collect();
         if others.is_empty() {
             return Ok(());
         }
         let writer = others[self.rng.random_range(0..others.len())];
         let file = self.rng.random_range(0..layout.files);
-        let pages = self
-            .rng
-            .random_range(1..=CHECK_PAGES_MAX.min(layout.region_pages()));
-        let page = self.rng.random_range(0..=layout.region_pages() - pages);
-        let span = Span { page, pages };
+        let pages_max = CHECK_PAGES_MAX.min(layout.region_pages());
+        let pages = self.rng.random_range(1..=pages_max);
+        let span = self.span_of(pages);
+        let page = span.page;
         let past_the_cache = self.rng.random_bool(0.5);
         if past_the_cache {
             let buf = UserBuf::of(&mut self.proof[page * PAGE_BYTES..][..span.bytes()]);
@@ -181,12 +163,12 @@ impl Worker {
 
     /// Picks one I/O's worth of pages anywhere in the region.
     pub(super) fn any_span(&mut self) -> Span {
-        let pages = self.plan.layout.io_pages;
-        Span {
-            page: self
-                .rng
-                .random_range(0..=self.plan.layout.region_pages() - pages),
-            pages,
-        }
+        self.span_of(self.plan.layout.io_pages)
+    }
+
+    fn span_of(&mut self, pages: usize) -> Span {
+        let last = self.plan.layout.region_pages() - pages;
+        let page = self.rng.random_range(0..=last);
+        Span { page, pages }
     }
 }

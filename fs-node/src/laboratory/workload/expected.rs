@@ -34,14 +34,12 @@ impl ExpectedContents {
     pub(crate) fn of_parts(layout: &Layout, mut parts: nodes::Ledger) -> Option<Self> {
         let (node, task) = (parts.node, parts.task);
         let numbers = parts.files.pop()?;
+        let is_region = |pages: &Vec<Legal>| pages.len() == layout.region_pages();
         let fits = usize::from(node) < layout.nodes
             && usize::from(task) < layout.tasks
             && numbers.len() == Account::new(layout).len()
             && parts.files.len() == layout.files
-            && parts
-                .files
-                .iter()
-                .all(|pages| pages.len() == layout.region_pages());
+            && parts.files.iter().all(is_region);
         fits.then_some(Self {
             writer: Writer { node, task },
             files: parts.files,
@@ -145,13 +143,7 @@ impl ExpectedContents {
 mod tests {
     use super::*;
 
-    const LAYOUT: Layout = Layout {
-        nodes: 2,
-        tasks: 2,
-        files: 2,
-        io_pages: 2,
-        part_ios: 2,
-    };
+    const LAYOUT: Layout = Layout::of_two_parts(2, 2, 2, 2);
     const ME: Writer = Writer { node: 1, task: 0 };
 
     fn errors(ledger: &ExpectedContents, page: usize, words: &PageWords) -> u64 {

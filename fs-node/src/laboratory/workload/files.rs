@@ -26,9 +26,6 @@ pub(crate) struct Files {
 
 impl Files {
     /// Finds or makes every file of the layout.
-    ///
-    /// # Errors
-    /// The node's.
     pub(crate) fn open(node: &Node, layout: &Layout) -> Result<Self, NodeError> {
         let task = node.task("files");
         let directory = directory(&task)?;
@@ -41,9 +38,6 @@ impl Files {
     }
 
     /// As [`Self::open`], and maps them.
-    ///
-    /// # Errors
-    /// The node's, from the first mapping that cannot be made.
     pub(crate) fn map(node: &Node, layout: &Layout) -> Result<Self, NodeError> {
         let files = Self::open(node, layout)?;
         let bytes = layout.inode_bytes() as usize;
@@ -52,21 +46,16 @@ impl Files {
         Ok(Self { mappings, ..files })
     }
 
-    /// The inode of a file.
     pub(super) fn inode(&self, file: usize) -> u64 {
         self.inodes[file]
     }
 
-    /// The mapping of a file.
     pub(super) fn mapping(&self, file: usize) -> &Mapping {
         &self.mappings[file]
     }
 }
 
 /// The file in which nodes take turns: one page.
-///
-/// # Errors
-/// The node's.
 pub(super) fn witness(node: &Node) -> Result<u64, NodeError> {
     let task = node.task("files");
     let directory = directory(&task)?;

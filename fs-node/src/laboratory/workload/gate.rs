@@ -1,54 +1,25 @@
 //! Where prepared tasks wait for their start, or for the news that there is none.
 
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::OnceLock;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Shut,
-    Open,
-    GivenUp,
-}
-
-/// A gate that opens once.
-#[derive(Debug)]
-pub(crate) struct Gate {
-    state: Mutex<State>,
-    changed: Condvar,
-}
+/// A gate that is shut at first. Only the first call that opens it or gives up counts.
+#[derive(Debug, Default)]
+pub(crate) struct Gate(OnceLock<bool>);
 
 impl Gate {
-    /// One that is shut.
-    pub(crate) const fn new() -> Self {
-        Self {
-            state: Mutex::new(State::Shut),
-            changed: Condvar::new(),
-        }
-    }
-
     /// Lets everybody through.
     pub(crate) fn open(&self) {
-        self.settle(State::Open);
+        let _ = self.0.set(true);
     }
 
     /// Sends everybody home, unless it was opened before.
     pub(crate) fn give_up(&self) {
-        self.settle(State::GivenUp);
+        let _ = self.0.set(false);
     }
 
-    /// Waits. Whether it was opened.
+    /// Waits, and returns whether it was opened.
     pub(crate) fn pass(&self) -> bool {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let shut = |state: &mut State| *state == State::Shut;
-        let state = self.changed.wait_while(state, shut);
-        *state.unwrap_or_else(PoisonError::into_inner) == State::Open
-    }
-
-    fn settle(&self, to: State) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if *state == State::Shut {
-            *state = to;
-            self.changed.notify_all();
-        }
+        *self.0.wait()
     }
 }
 
@@ -60,7 +31,7 @@ mod tests {
     #[test]
     fn the_first_word_counts() {
         for (opened, first) in [(true, Gate::open as fn(&Gate)), (false, Gate::give_up)] {
-            let gate = Gate::new();
+            let gate = Gate::default();
             thread::scope(|scope| {
                 let waiting = scope.spawn(|| gate.pass());
                 first(&gate);

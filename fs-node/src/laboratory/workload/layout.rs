@@ -53,6 +53,22 @@ impl Span {
 }
 
 impl Layout {
+    /// Returns the layout with the smallest regions.
+    pub(crate) const fn of_two_parts(
+        nodes: usize,
+        tasks: usize,
+        files: usize,
+        io_pages: usize,
+    ) -> Self {
+        Self {
+            nodes,
+            tasks,
+            files,
+            io_pages,
+            part_ios: 2,
+        }
+    }
+
     pub(crate) const fn region_pages(&self) -> usize {
         self.part_ios * self.io_pages
     }
@@ -104,13 +120,7 @@ mod tests {
 
     #[test]
     fn regions_tile_the_file_and_never_meet() {
-        let layout = Layout {
-            nodes: 3,
-            tasks: 2,
-            files: 6,
-            io_pages: 4,
-            part_ios: 2,
-        };
+        let layout = Layout::of_two_parts(3, 2, 6, 4);
         let mut pages = Vec::new();
         for writer in layout.writers() {
             for page in 0..layout.region_pages() {
@@ -125,13 +135,7 @@ mod tests {
 
     #[test]
     fn both_halves_carry_the_same_page_numbers() {
-        let layout = Layout {
-            nodes: 2,
-            tasks: 1,
-            files: 2,
-            io_pages: 4,
-            part_ios: 2,
-        };
+        let layout = Layout::of_two_parts(2, 1, 2, 4);
         assert_eq!(layout.stamp_page(1), 1);
         assert_eq!(layout.stamp_page(5), 1);
         assert_eq!(

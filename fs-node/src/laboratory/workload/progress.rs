@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use dlm_admin::nodes;
-use dlm_admin::nodes::INTERVAL_US;
+use dlm_admin::nodes::{self, INTERVAL_US};
 use fs_node::Node;
 
 /// How long an interrupt lasts: enough to reach every waiting task.
@@ -19,7 +18,6 @@ const INTERRUPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Progress {
     pace: Mutex<Pace>,
     stopping: AtomicBool,
-    ended: AtomicBool,
 }
 
 /// The longest time without an operation, and when it began.
@@ -100,8 +98,6 @@ impl Progress {
         let now = pace.elapsed();
         pace.pause_ends(now);
         pace.ran = Some(now);
-        drop(pace);
-        self.ended.store(true, Ordering::Release);
     }
 
     pub(super) fn stopping(&self) -> bool {
@@ -130,7 +126,7 @@ impl Progress {
 
     /// Returns whether all tasks have ended.
     pub(crate) fn ended(&self) -> bool {
-        self.ended.load(Ordering::Acquire)
+        self.pace().ran.is_some()
     }
 
     /// Makes each task stop after its current operation.

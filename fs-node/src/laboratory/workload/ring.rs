@@ -43,14 +43,12 @@ const LIST_FILES: usize = 3;
 impl Ring {
     pub(crate) fn new(layout: &Layout, node: usize) -> Self {
         let around = (1..=layout.files).map(|step| (node + step) % layout.files);
-        let (own, foreign): (Vec<_>, Vec<_>) =
+        let (own, mut foreign): (Vec<_>, Vec<_>) =
             around.partition(|file| file % layout.nodes == node % layout.nodes);
         // A lone node owns all files, so it uses them as both targets and buffers.
-        let foreign = if foreign.is_empty() {
-            own.clone()
-        } else {
-            foreign
-        };
+        if foreign.is_empty() {
+            foreign.clone_from(&own);
+        }
         Self {
             files: layout.files,
             own,
@@ -86,38 +84,33 @@ impl Ring {
         if places.len() < span.pages {
             places.insert(1, BufferKind::Plain);
         }
-        cut(span, places.len(), rng)
-            .into_iter()
-            .zip(places)
-            .map(|(span, place)| Piece { place, span })
-            .collect()
+        cut(span, places, rng)
     }
 
     fn others(&self, target: usize) -> Vec<usize> {
-        self.foreign
-            .iter()
-            .copied()
-            .filter(|&file| file != target)
-            .collect()
+        let foreign = self.foreign.iter().copied();
+        foreign.filter(|&file| file != target).collect()
     }
 }
 
-/// Cuts `span` into `pieces` non-empty parts of random lengths.
-pub(crate) fn cut(span: Span, pieces: usize, rng: &mut SmallRng) -> Vec<Span> {
+/// Cuts `span` into non-empty pieces of random lengths, one for each of the `places`.
+pub(crate) fn cut(span: Span, places: Vec<BufferKind>, rng: &mut SmallRng) -> Vec<Piece> {
+    let pieces = places.len();
     assert!(
         (1..=span.pages).contains(&pieces),
         "a piece has at least a page"
     );
     let mut page = span.page;
     let mut parts = Vec::with_capacity(pieces);
-    for left in (1..=pieces).rev() {
+    for (left, place) in (1..=pieces).rev().zip(places) {
         let rest = span.page + span.pages - page;
         let pages = if left == 1 {
             rest
         } else {
             rng.random_range(1..=rest - (left - 1))
         };
-        parts.push(Span { page, pages });
+        let span = Span { page, pages };
+        parts.push(Piece { place, span });
         page += pages;
     }
     parts
@@ -129,22 +122,12 @@ mod tests {
     use proptest::prelude::*;
     use rand::SeedableRng;
 
-    fn layout(nodes: usize, files: usize) -> Layout {
-        Layout {
-            nodes,
-            tasks: 1,
-            files,
-            io_pages: 8,
-            part_ios: 2,
-        }
-    }
-
     #[test]
     fn three_nodes_and_six_files_close_the_ring_in_both_orders() {
         let mut rng = SmallRng::seed_from_u64(1);
         let (mut above, mut below) = (0, 0);
         for node in 0..3 {
-            let ring = Ring::new(&layout(3, 6), node);
+            let ring = Ring::new(&Layout::of_two_parts(3, 1, 6, 8), node);
             for _ in 0..100 {
                 let target = ring.target(&mut rng);
                 assert_eq!(target % 3, node);
@@ -168,7 +151,7 @@ mod tests {
         fn a_list_covers_its_range_in_the_nodes_order(
             nodes in 1_usize..6, more in 0_usize..6, pages in 1_usize..12, seed: u64,
         ) {
-            let layout = layout(nodes, (nodes + more).max(2));
+            let layout = Layout::of_two_parts(nodes, 1, (nodes + more).max(2), 8);
             let mut rng = SmallRng::seed_from_u64(seed);
             for node in 0..nodes {
                 let ring = Ring::new(&layout, node);

@@ -4,13 +4,13 @@
 //! Each of these has hung, or failed, in some kernel: a direct read into a mapping of the range that is
 //! read never returns from gfs2, and bcachefs refuses the write.
 
-use fs_node::{Mapping, Protection, Share, UserBuf};
+use fs_node::{Mapping, Protection, Share};
 use rand::Rng;
 
 use super::layout::{PAGE_BYTES, Span};
 use super::ring::{BufferKind, Piece, cut};
 use super::transfer::{Call, Ended};
-use super::worker::{Worker, load_page, store_pages};
+use super::worker::{Worker, load_page, region_buf};
 
 impl Worker {
     /// Runs one operation of the group.
@@ -37,36 +37,20 @@ impl Worker {
     /// Reads by direct I/O into a mapping of the same file, at the same range or in the next part.
     fn read_into_itself(&mut self, same_range: bool) -> Result<(), Ended> {
         let file = self.ring.target(&mut self.rng);
-        let (span, sequence) = (self.half_span(), self.fresh());
-        let to = if same_range {
-            span
-        } else {
-            self.other_half(span)
-        };
-        self.write_plain(file, span, sequence)?;
-        self.ledger.begin(file, to, sequence);
-        let buf = self.mapped(file, to);
-        self.operation(Call::DirectRead, file, span, &[buf], 1)?;
-        self.ledger.commit(file, to);
-        self.check_mapped(file, to)?;
-        self.check_mapped(file, span)?;
-        Ok(())
+        let span = self.half_span();
+        let to = self.same_or_other_half(span, same_range);
+        self.read_into(Call::DirectRead, (file, span), (file, to))?;
+        self.check_mapped(file, span)
     }
 
     /// Writes by direct I/O from a mapping of the same file, at the same range or in the next part.
     fn write_from_itself(&mut self, same_range: bool) -> Result<(), Ended> {
         let file = self.ring.target(&mut self.rng);
         let (span, sequence) = (self.half_span(), self.fresh());
-        let from = if same_range {
-            span
-        } else {
-            self.other_half(span)
-        };
+        let from = self.same_or_other_half(span, same_range);
         self.store(file, from, sequence)?;
-        self.ledger.begin(file, span, sequence);
         let buf = self.mapped(file, from);
-        self.operation(Call::DirectWrite, file, span, &[buf], 1)?;
-        self.ledger.commit(file, span);
+        self.write_from(Call::DirectWrite, (file, span), buf, sequence)?;
         self.check_mapped(file, from)?;
         self.check_on_disk(file, span)
     }
@@ -84,15 +68,12 @@ impl Worker {
         }
         let private = self.private(source)?;
         if written {
-            store_pages(&private, 0, self.me, &self.plan, from, sequence)?;
+            self.store_pages(&private, 0, from, sequence)?;
         }
-        self.ledger.begin(target, span, sequence);
         let buf = region_buf(&private, from);
-        self.operation(Call::DirectWrite, target, span, &[buf], 1)?;
-        self.ledger.commit(target, span);
+        self.write_from(Call::DirectWrite, (target, span), buf, sequence)?;
         self.check_on_disk(target, span)?;
-        self.check_mapped(source, from)?;
-        Ok(())
+        self.check_mapped(source, from)
     }
 
     /// Reads by direct I/O into a private mapping. Checks that the data arrives and the mapped file is unchanged.
@@ -103,16 +84,10 @@ impl Worker {
         let to = self.other_half(span);
         self.write_plain(target, span, sequence)?;
         let private = self.private(behind)?;
-        self.operation(
-            Call::DirectRead,
-            target,
-            span,
-            &[region_buf(&private, to)],
-            1,
-        )?;
+        let buf = region_buf(&private, to);
+        self.operation(Call::DirectRead, target, span, &[buf], 1)?;
         self.check_private(&private, to, target, span)?;
-        self.check_mapped(behind, to)?;
-        Ok(())
+        self.check_mapped(behind, to)
     }
 
     fn write_from_mixed_list(&mut self) -> Result<(), Ended> {
@@ -124,14 +99,12 @@ impl Worker {
                 BufferKind::Mapped(file) if file == target => {
                     self.store(file, piece.span, sequence)?
                 }
-                BufferKind::Mapped(_) => {
-                    store_pages(&private, 0, self.me, &self.plan, piece.span, sequence)?;
-                }
+                BufferKind::Mapped(_) => self.store_pages(&private, 0, piece.span, sequence)?,
                 BufferKind::Plain => self.fill_plain(piece.span, sequence),
             }
         }
         self.ledger.begin(target, span, sequence);
-        self.mixed_operation(Call::DirectWrite, target, span, &pieces, &private)?;
+        self.list_operation(Call::DirectWrite, (target, span), &pieces, Some(&private))?;
         self.ledger.commit(target, span);
         self.check_on_disk(target, span)
     }
@@ -142,7 +115,7 @@ impl Worker {
         let (pieces, private) = self.mixed_list(target, span)?;
         self.write_plain(target, span, sequence)?;
         self.plain.fill(0);
-        self.mixed_operation(Call::DirectRead, target, span, &pieces, &private)?;
+        self.list_operation(Call::DirectRead, (target, span), &pieces, Some(&private))?;
         for piece in &pieces {
             match piece.place {
                 BufferKind::Mapped(file) if file == target => {
@@ -167,33 +140,7 @@ impl Worker {
             BufferKind::Mapped(other),
         ];
         places.truncate(span.pages);
-        let spans = cut(span, places.len(), &mut self.rng);
-        let pieces = spans.into_iter().zip(places);
-        let pieces = pieces.map(|(span, place)| Piece { place, span }).collect();
-        Ok((pieces, self.private(other)?))
-    }
-
-    fn mixed_operation(
-        &mut self,
-        call: Call,
-        target: usize,
-        span: Span,
-        pieces: &[Piece],
-        private: &Mapping,
-    ) -> Result<(), Ended> {
-        let mut bufs = Vec::with_capacity(pieces.len());
-        for piece in pieces {
-            bufs.push(match piece.place {
-                BufferKind::Mapped(file) if file == target => self.mapped(file, piece.span),
-                BufferKind::Mapped(_) => region_buf(private, piece.span),
-                BufferKind::Plain => self.unmapped(piece.span),
-            });
-        }
-        let mappings = pieces
-            .iter()
-            .filter(|piece| piece.place != BufferKind::Plain)
-            .count();
-        self.operation(call, target, span, &bufs, mappings)
+        Ok((cut(span, places, &mut self.rng), self.private(other)?))
     }
 
     /// Does a buffered write from a mapping of the same range, the next part, or another file.
@@ -201,16 +148,11 @@ impl Worker {
         let target = self.ring.target(&mut self.rng);
         let source = self.same_or_other(target);
         let (span, sequence) = (self.half_span(), self.fresh());
-        let from = if self.rng.random_bool(0.5) {
-            span
-        } else {
-            self.other_half(span)
-        };
+        let same_range = self.rng.random_bool(0.5);
+        let from = self.same_or_other_half(span, same_range);
         self.store(source, from, sequence)?;
-        self.ledger.begin(target, span, sequence);
         let buf = self.mapped(source, from);
-        self.operation(Call::Write, target, span, &[buf], 1)?;
-        self.ledger.commit(target, span);
+        self.write_from(Call::Write, (target, span), buf, sequence)?;
         self.check_mapped(target, span)?;
         if self.rng.random_bool(0.5) {
             self.check_on_disk(target, span)
@@ -223,19 +165,9 @@ impl Worker {
     fn buffered_read(&mut self) -> Result<(), Ended> {
         let target = self.ring.target(&mut self.rng);
         let sink = self.same_or_other(target);
-        let (span, sequence) = (self.half_span(), self.fresh());
-        let to = if self.rng.random_bool(0.5) {
-            span
-        } else {
-            self.other_half(span)
-        };
-        self.write_plain(target, span, sequence)?;
-        self.ledger.begin(sink, to, sequence);
-        let buf = self.mapped(sink, to);
-        self.operation(Call::Read, target, span, &[buf], 1)?;
-        self.ledger.commit(sink, to);
-        self.check_mapped(sink, to)?;
-        Ok(())
+        let (span, same_range) = (self.half_span(), self.rng.random_bool(0.5));
+        let to = self.same_or_other_half(span, same_range);
+        self.read_into(Call::Read, (target, span), (sink, to))
     }
 
     /// Creates a private mapping of this task's region in `file`.
@@ -243,20 +175,10 @@ impl Worker {
         let layout = self.plan.layout;
         let offset = layout.offset(self.me, 0) as u64;
         let bytes = layout.region_pages() * PAGE_BYTES;
-        let made = self.node.map(
-            self.files.inode(file),
-            offset,
-            bytes,
-            Share::Private,
-            Protection::ReadWrite,
-        );
-        made.map_err(|error| {
-            let writer = self.me;
-            self.tally
-                .io_errors
-                .note(|| format!("{writer}: cannot map file {file}: {error}"));
-            Ended::Failed
-        })
+        let (share, protection) = (Share::Private, Protection::ReadWrite);
+        let inode = self.files.inode(file);
+        let made = self.node.map(inode, offset, bytes, share, protection);
+        made.map_err(|error| self.fail(format!("cannot map file {file}: {error}")))
     }
 
     /// Checks that the pages `at` of a private mapping match `span` of `file`.
@@ -293,6 +215,10 @@ impl Worker {
         }
     }
 
+    const fn same_or_other_half(&self, span: Span, same: bool) -> Span {
+        if same { span } else { self.other_half(span) }
+    }
+
     /// Returns the same pages of the next part.
     const fn other_half(&self, span: Span) -> Span {
         let half = self.plan.layout.io_pages;
@@ -301,9 +227,4 @@ impl Worker {
             pages: span.pages,
         }
     }
-}
-
-/// Returns the pages of `span` in a mapping of a single region.
-fn region_buf(mapping: &Mapping, span: Span) -> UserBuf {
-    mapping.buf(span.page * PAGE_BYTES, span.bytes())
 }

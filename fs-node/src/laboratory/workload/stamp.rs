@@ -84,17 +84,11 @@ impl Stamp {
 
     /// Returns the sequence number in `word` if writer and position match, or 0 if it was never written.
     pub(crate) fn sequence_at(word: u64, writer: Writer, page: u16, index: usize) -> Option<u64> {
-        match Self::unpack(word) {
-            None => Some(0),
-            Some(stamp)
-                if stamp.writer == writer
-                    && stamp.page == page
-                    && usize::from(stamp.word) == index =>
-            {
-                Some(stamp.sequence)
-            }
-            Some(_) => None,
-        }
+        let Some(stamp) = Self::unpack(word) else {
+            return Some(0);
+        };
+        let fits = (stamp.writer, stamp.page, usize::from(stamp.word)) == (writer, page, index);
+        fits.then_some(stamp.sequence)
     }
 
     /// Describes a word for an error message.

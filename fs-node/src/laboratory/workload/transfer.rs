@@ -69,6 +69,35 @@ impl Worker {
         Ok(())
     }
 
+    /// Writes stamps with `sequence` from a buffer that lies in one mapping.
+    pub(super) fn write_from(
+        &mut self,
+        call: Call,
+        (file, span): (usize, Span),
+        buf: UserBuf,
+        sequence: u64,
+    ) -> Result<(), Ended> {
+        self.ledger.begin(file, span, sequence);
+        self.operation(call, file, span, &[buf], 1)?;
+        self.ledger.commit(file, span);
+        Ok(())
+    }
+
+    /// Writes new stamps to `span` of `file`, reads them into the pages `to` of `sink`'s mapping, and checks those.
+    pub(super) fn read_into(
+        &mut self,
+        call: Call,
+        (file, span): (usize, Span),
+        (sink, to): (usize, Span),
+    ) -> Result<(), Ended> {
+        let sequence = self.fresh();
+        self.write_plain(file, span, sequence)?;
+        self.ledger.begin(sink, to, sequence);
+        self.operation(call, file, span, &[self.mapped(sink, to)], 1)?;
+        self.ledger.commit(sink, to);
+        self.check_mapped(sink, to)
+    }
+
     /// An operation that is loads and stores alone: timed and counted like an I/O.
     pub(super) fn accesses<T>(
         &mut self,
@@ -124,28 +153,31 @@ impl Worker {
         span: Span,
         result: Result<Outcome, IoError>,
     ) -> Result<Outcome, Ended> {
-        let (writer, wanted) = (self.me, span.bytes());
         match result {
-            Ok(outcome) if outcome.bytes == wanted => Ok(outcome),
-            Ok(outcome) => {
-                self.tally.io_errors.note(|| {
-                    format!(
-                        "{writer}: {call:?} of file {file}: {} of {wanted} bytes",
-                        outcome.bytes
-                    )
-                });
-                Err(Ended::Failed)
+            Ok(outcome) if outcome.bytes == span.bytes() => Ok(outcome),
+            Ok(Outcome { bytes, .. }) => {
+                let wanted = span.bytes();
+                Err(self.fail(format!(
+                    "{call:?} of file {file}: {bytes} of {wanted} bytes"
+                )))
             }
-            Err(IoError::Interrupted) => {
-                self.tally.interrupted += 1;
-                Err(Ended::Interrupted)
-            }
-            Err(error) => {
-                self.tally
-                    .io_errors
-                    .note(|| format!("{writer}: {call:?} of file {file}: {error}"));
-                Err(Ended::Failed)
-            }
+            Err(error) => Err(self.end(&format!("{call:?} of file {file}"), &error)),
         }
+    }
+
+    /// Tallies the error that ends an operation.
+    pub(super) fn end(&mut self, what: &str, error: &IoError) -> Ended {
+        if matches!(error, IoError::Interrupted) {
+            self.tally.interrupted += 1;
+            return Ended::Interrupted;
+        }
+        self.fail(format!("{what}: {error}"))
+    }
+
+    /// Tallies a failure.
+    pub(super) fn fail(&mut self, why: String) -> Ended {
+        let writer = self.me;
+        self.tally.io_errors.note(|| format!("{writer}: {why}"));
+        Ended::Failed
     }
 }

@@ -43,14 +43,11 @@ fn regions(node: &Node, plan: &Plan, ledgers: &[ExpectedContents]) -> Result<Err
             let offset = layout.offset(ledger.writer(), 0) as u64;
             let wanted = buf.len();
             buf.fill(0);
+            let failed = |why| CrewError::Verify { file, why };
             let read = task.direct_read(files.inode(file), offset, &[UserBuf::of(&mut buf)]);
-            let failed = match read {
-                Ok(outcome) if outcome.bytes == wanted => None,
-                Ok(outcome) => Some(format!("{} of {wanted} bytes", outcome.bytes)),
-                Err(error) => Some(error.to_string()),
-            };
-            if let Some(why) = failed {
-                return Err(CrewError::Verify { file, why });
+            let bytes = read.map_err(|error| failed(error.to_string()))?.bytes;
+            if bytes != wanted {
+                return Err(failed(format!("{bytes} of {wanted} bytes")));
             }
             for page in 0..layout.region_pages() {
                 ledger.check(layout, file, page, &page_of(&buf, page), &mut errors);

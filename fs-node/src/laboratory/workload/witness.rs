@@ -4,7 +4,7 @@
 //! position, and be no older than the one this reader last saw there. With a coherent cache, a page may be torn during
 //! a write, but a word may not.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 
 use dlm_admin::nodes::Errors;
 
@@ -47,33 +47,25 @@ impl Witness {
         (index, word): (usize, u64),
         errors: &mut Errors,
     ) -> bool {
-        let room = self.seen.len() < REMEMBERED_PAGES_MAX;
-        let mut unkept = [0; WORDS];
-        let before: &mut PageWords = match self.seen.get_mut(&(file, writer, page)) {
-            Some(before) => before,
-            None if room => self
-                .seen
-                .entry((file, writer, page))
-                .or_insert_with(|| Box::new([0; WORDS])),
-            None => &mut unkept,
+        let has_room = self.seen.len() < REMEMBERED_PAGES_MAX;
+        let before = match self.seen.entry((file, writer, page)) {
+            Entry::Occupied(seen) => &mut seen.into_mut()[index],
+            Entry::Vacant(new) if has_room => &mut new.insert(Box::new([0; WORDS]))[index],
+            Entry::Vacant(_) => &mut 0,
         };
-        match Stamp::sequence_at(word, writer, number as u16, index) {
-            Some(sequence) if sequence >= before[index] => {
-                before[index] = sequence;
-                true
-            }
-            _ => {
-                let least = before[index];
-                errors.note(|| {
-                    format!(
-                        "file {file}, {writer}'s page {page}, word {index}: expected page \
-                         {number}, word {index}, sequence {least} or later, got {}",
-                        Stamp::describe(word)
-                    )
-                });
-                false
-            }
-        }
+        let sequence = Stamp::sequence_at(word, writer, number as u16, index);
+        let Some(sequence) = sequence.filter(|sequence| *sequence >= *before) else {
+            errors.note(|| {
+                format!(
+                    "file {file}, {writer}'s page {page}, word {index}: expected page \
+                     {number}, word {index}, sequence {before} or later, got {}",
+                    Stamp::describe(word)
+                )
+            });
+            return false;
+        };
+        *before = sequence;
+        true
     }
 }
 
@@ -83,38 +75,22 @@ mod tests {
 
     #[test]
     fn a_word_never_gets_older_and_never_changes_hands() {
-        let layout = Layout {
-            nodes: 2,
-            tasks: 1,
-            files: 2,
-            io_pages: 2,
-            part_ios: 2,
-        };
+        let layout = Layout::of_two_parts(2, 1, 2, 2);
         let writer = Writer { node: 1, task: 0 };
         let mut witness = Witness::default();
-        let errors = |witness: &mut Witness, words: &PageWords| {
+        let mut errors = |words: &PageWords| {
             let mut log = Errors::default();
             witness.check(&layout, (0, writer, 3), words, &mut log);
             log.count
         };
-        assert_eq!(errors(&mut witness, &[0; WORDS]), 0);
+        assert_eq!(errors(&[0; WORDS]), 0);
         let mut torn = Stamp::fill(writer, 1, 4);
         torn[..9].copy_from_slice(&Stamp::fill(writer, 1, 5)[..9]);
-        assert_eq!(errors(&mut witness, &torn), 0);
-        assert_eq!(
-            errors(&mut witness, &Stamp::fill(writer, 1, 4)),
-            1,
-            "word 0 was at 5"
-        );
-        assert_eq!(errors(&mut witness, &Stamp::fill(writer, 1, 5)), 0);
-        assert_eq!(errors(&mut witness, &Stamp::fill(writer, 0, 6)), 1);
-        assert_eq!(
-            errors(
-                &mut witness,
-                &Stamp::fill(Writer { node: 0, task: 0 }, 1, 6)
-            ),
-            1
-        );
-        assert_eq!(errors(&mut witness, &[0; WORDS]), 1);
+        assert_eq!(errors(&torn), 0);
+        assert_eq!(errors(&Stamp::fill(writer, 1, 4)), 1, "word 0 was at 5");
+        assert_eq!(errors(&Stamp::fill(writer, 1, 5)), 0);
+        assert_eq!(errors(&Stamp::fill(writer, 0, 6)), 1);
+        assert_eq!(errors(&Stamp::fill(Writer { node: 0, task: 0 }, 1, 6)), 1);
+        assert_eq!(errors(&[0; WORDS]), 1);
     }
 }

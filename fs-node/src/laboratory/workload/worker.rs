@@ -138,10 +138,8 @@ impl Worker {
     /// Tallies a load or store that failed; everything else is tallied where it happened.
     pub(super) fn note(&mut self, ended: Ended) {
         if ended == Ended::NoPage {
-            let writer = self.me;
-            self.tally
-                .io_errors
-                .note(|| format!("{writer}: {BusError}"));
+            let (writer, errors) = (self.me, &mut self.tally.io_errors);
+            errors.note(|| format!("{writer}: {BusError}"));
         }
     }
 
@@ -167,6 +165,12 @@ impl Worker {
         self.rng.random_range(0..100) < self.plan.reads_percent
     }
 
+    /// Picks any task of any node.
+    pub(super) fn any_writer(&mut self) -> Writer {
+        let writers: Vec<Writer> = self.plan.layout.writers().collect();
+        writers[self.rng.random_range(0..writers.len())]
+    }
+
     /// Returns the node's shared mapping of a file.
     pub(super) fn mapping(&self, file: usize) -> &Mapping {
         self.files.mapping(file)
@@ -187,15 +191,25 @@ impl Worker {
     pub(super) fn store(&mut self, file: usize, span: Span, sequence: u64) -> Result<(), Ended> {
         self.ledger.begin(file, span, sequence);
         let start = self.plan.layout.offset(self.me, 0);
-        store_pages(
-            self.files.mapping(file),
-            start,
-            self.me,
-            &self.plan,
-            span,
-            sequence,
-        )?;
+        self.store_pages(self.mapping(file), start, span, sequence)?;
         self.ledger.commit(file, span);
+        Ok(())
+    }
+
+    /// Stores stamps into the pages of `span`, in a mapping in which the task's region starts at `start`.
+    pub(super) fn store_pages(
+        &self,
+        mapping: &Mapping,
+        start: usize,
+        span: Span,
+        sequence: u64,
+    ) -> Result<(), BusError> {
+        for page in span.range() {
+            let words = Stamp::fill(self.me, self.plan.layout.stamp_page(page), sequence);
+            for (index, word) in words.into_iter().enumerate() {
+                mapping.try_store_u64(start + page * PAGE_BYTES + index * 8, word)?;
+            }
+        }
         Ok(())
     }
 
@@ -262,23 +276,9 @@ impl Worker {
     }
 }
 
-/// Stores a writer's stamps into the pages of `span`, in a mapping in which its region starts at
-/// `start`.
-pub(super) fn store_pages(
-    mapping: &Mapping,
-    start: usize,
-    writer: Writer,
-    plan: &Plan,
-    span: Span,
-    sequence: u64,
-) -> Result<(), BusError> {
-    for page in span.range() {
-        let words = Stamp::fill(writer, plan.layout.stamp_page(page), sequence);
-        for (index, word) in words.into_iter().enumerate() {
-            mapping.try_store_u64(start + page * PAGE_BYTES + index * 8, word)?;
-        }
-    }
-    Ok(())
+/// Returns the pages of `span` in a mapping of a single region.
+pub(super) fn region_buf(mapping: &Mapping, span: Span) -> UserBuf {
+    mapping.buf(span.page * PAGE_BYTES, span.bytes())
 }
 
 /// Loads the page that starts at `offset` of a mapping, word by word.

@@ -5,8 +5,9 @@ use crate::laboratory::workload::layout::Layout;
 /// Where each number stands.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::laboratory::workload) struct Account {
-    logs: usize,
-    mailboxes: usize,
+    pub(super) logs: usize,
+    /// One for each task of each node.
+    pub(super) mailboxes: usize,
 }
 
 impl Account {
@@ -20,16 +21,6 @@ impl Account {
     /// How many there are.
     pub(in crate::laboratory::workload) const fn len(self) -> usize {
         self.unlinked() + 1
-    }
-
-    /// Logs that there are.
-    pub(super) const fn logs(self) -> usize {
-        self.logs
-    }
-
-    /// Mailboxes that there are: one for each task of each node.
-    pub(super) const fn mailboxes(self) -> usize {
-        self.mailboxes
     }
 
     /// The last record in a log.
@@ -64,14 +55,7 @@ mod tests {
 
     #[test]
     fn every_number_has_its_place() {
-        let layout = Layout {
-            nodes: 3,
-            tasks: 2,
-            files: 4,
-            io_pages: 1,
-            part_ios: 2,
-        };
-        let account = Account::new(&layout);
+        let account = Account::new(&Layout::of_two_parts(3, 2, 4, 1));
         let logs = (0..4).flat_map(|log| [account.record(log), account.segment(log)]);
         let mailboxes = (0..6).map(|mailbox| account.message(mailbox));
         let all = logs.chain(mailboxes);

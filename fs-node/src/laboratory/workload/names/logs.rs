@@ -13,7 +13,7 @@ use rand::Rng;
 
 use super::account::Account;
 use super::piece::{Chain, Piece};
-use super::volume::{directory, if_there, list, read};
+use super::volume::{directory, if_there, list, read, whole};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::files;
 use crate::laboratory::workload::stamp::Writer;
@@ -32,7 +32,7 @@ pub(super) struct Logs {
     logs: Vec<Log>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Log {
     directory: u64,
     chain: Chain,
@@ -48,12 +48,10 @@ impl Logs {
         let log = |log: usize| {
             Ok(Log {
                 directory: files::directory_in(&worker.io, parent, &log.to_string())?,
-                chain: Chain::new(),
-                full: 0,
-                seen: BTreeMap::new(),
+                ..Log::default()
             })
         };
-        let logs = Account::new(&worker.plan.layout).logs();
+        let logs = Account::new(&worker.plan.layout).logs;
         self.logs = (0..logs).map(log).collect::<Result<_, IoError>>()?;
         Ok(())
     }
@@ -116,11 +114,7 @@ impl Log {
             let Some(open) = if_there(task.open(self.directory, last.to_string()))? else {
                 continue;
             };
-            let written = task.append(open.inode(), &[UserBuf::of(data)])?;
-            if written.bytes != data.len() {
-                // A partial record would disturb all readers without indicating a fault in the log.
-                return Err(IoError::Filesystem(Error::NoSpace));
-            }
+            whole(task.append(open.inode(), &[UserBuf::of(data)])?, data.len())?;
             if task.attributes(open.inode())?.size >= SEGMENT_BYTES {
                 self.full = last;
             }
@@ -210,7 +204,7 @@ pub(super) fn verify(
 ) -> Result<(), IoError> {
     let parent = directory(task, "logs")?;
     let writer = ledger.writer();
-    for log in 0..account.logs() {
+    for log in 0..account.logs {
         let directory = files::directory_in(task, parent, &log.to_string())?;
         let kept = segments(task, directory)?.first().copied().unwrap_or(0);
         let found = last_records(task, directory, log, errors)?;

@@ -62,7 +62,7 @@ impl Worker {
                 Group::Tree => names.tree.prepare(self),
                 _ => names.unlinked.prepare(self),
             };
-            self.settle("preparing", ready)?;
+            ready.map_err(|error| self.end("preparing", &error))?;
         }
         self.names = names;
         Ok(())
@@ -78,7 +78,7 @@ impl Worker {
                 Group::Tree => names.tree.operation(worker),
                 _ => names.unlinked.operation(worker),
             };
-            worker.settle(part.name(), done)
+            done.map_err(|error| worker.end(part.name(), &error))
         });
         self.names = names;
         done
@@ -100,23 +100,9 @@ impl Worker {
     /// Closes the open files, and unlinks the one that still has a name.
     pub(super) fn end_names(&mut self) {
         let mut names = std::mem::take(&mut self.names);
-        let ended = names.unlinked.end(self);
-        // Any error has been tallied, and no work remains.
-        let _ = self.settle("ending", ended);
-    }
-
-    /// Tallies an error.
-    fn settle<T>(&mut self, what: &str, result: Result<T, IoError>) -> Result<T, Ended> {
-        let writer = self.me;
-        result.map_err(|error| {
-            if matches!(error, IoError::Interrupted) {
-                self.tally.interrupted += 1;
-                return Ended::Interrupted;
-            }
-            let errors = &mut self.tally.io_errors;
-            errors.note(|| format!("{writer}: {what}: {error}"));
-            Ended::Failed
-        })
+        if let Err(error) = names.unlinked.end(self) {
+            self.end("ending", &error);
+        }
     }
 }
 

@@ -77,10 +77,8 @@ impl Model {
     pub(super) fn step(&mut self) -> (u64, Step) {
         self.steps += 1;
         let way = self.rng.random_range(0..10);
-        let (few, many) = (
-            self.entries.len() < ENTRIES_MIN,
-            self.entries.len() >= ENTRIES_MAX,
-        );
+        let few = self.entries.len() < ENTRIES_MIN;
+        let many = self.entries.len() >= ENTRIES_MAX;
         if few || (way < 4 && !many) {
             return self.make();
         }
@@ -110,13 +108,7 @@ impl Model {
             // Every step is to change something: a verifier that is one step off has to notice.
             return self.remove();
         }
-        self.entries.insert(
-            number,
-            Entry {
-                parent: to,
-                ..entry
-            },
-        );
+        self.entries.get_mut(&number).expect("an entry").parent = to;
         (number, Step::Move { entry, to })
     }
 

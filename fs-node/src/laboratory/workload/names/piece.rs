@@ -101,16 +101,18 @@ pub(super) struct Chain {
     previous: u64,
 }
 
-impl Chain {
+impl Default for Chain {
     /// Starts a chain at the microseconds since 1970, so that its numbers exceed those of all earlier chains.
-    pub(super) fn new() -> Self {
+    fn default() -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         Self {
             next: now.map_or(1, |since| since.as_micros() as u64),
             previous: 0,
         }
     }
+}
 
+impl Chain {
     /// Returns the next number and its predecessor. Unless [`Self::there`] confirms the write, its outcome is unknown,
     /// and the following piece has no predecessor.
     pub(super) const fn next(&mut self) -> (u64, u64) {
@@ -159,7 +161,7 @@ mod tests {
 
     #[test]
     fn what_is_missing_or_there_twice_does_not_follow() {
-        let mut chain = Chain::new();
+        let mut chain = Chain::default();
         let mut piece = || {
             let (number, previous) = chain.next();
             chain.there();

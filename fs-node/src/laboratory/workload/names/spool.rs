@@ -62,10 +62,10 @@ impl Spool {
     pub(super) fn prepare(&mut self, worker: &Worker) -> Result<(), IoError> {
         let (task, me) = (&worker.io, worker.me);
         self.tmp = files::directory_in(task, directory(task, "tmp")?, &name_of(me))?;
-        let mailboxes = Account::new(&worker.plan.layout).mailboxes();
+        let mailboxes = Account::new(&worker.plan.layout).mailboxes;
         self.own = worker.plan.layout.counter(me);
         self.mailboxes = vec![None; mailboxes];
-        self.sent = vec![Chain::new(); mailboxes];
+        self.sent = vec![Chain::default(); mailboxes];
         let own = self.mailbox(task, self.own)?;
         for (name, _) in list(task, own.cur)? {
             let Some((sender, number)) = volume::parse(&name) else {
@@ -129,9 +129,7 @@ impl Spool {
         }?;
         let mut data = piece.to_bytes();
         let written = task.write(inode, 0, &[UserBuf::of(&mut data)])?;
-        if written.bytes != data.len() {
-            return Err(IoError::Filesystem(Error::NoSpace));
-        }
+        volume::whole(written, data.len())?;
         if worker.rng.random_ratio(1, SYNC_EVERY) {
             task.sync(inode)?;
         }
@@ -195,11 +193,7 @@ fn look(
     let new = if_there(task.look_up(mailbox.new, &name))?;
     let cur = if_there(task.look_up(mailbox.cur, &name))?;
     let ((Some(inode), None) | (None, Some(inode))) = (new, cur) else {
-        let places = if new.is_some() {
-            "both places"
-        } else {
-            "no place"
-        };
+        let places = new.map_or("no place", |_| "both places");
         errors.note(|| format!("mailbox {number}: {sender}'s message {message} is in {places}"));
         return Ok(None);
     };
@@ -222,7 +216,7 @@ pub(super) fn verify(
     errors: &mut Errors,
 ) -> Result<(), IoError> {
     let sender = ledger.writer();
-    for number in 0..account.mailboxes() {
+    for number in 0..account.mailboxes {
         let Legal { certain, attempted } = ledger.number(account.message(number));
         if attempted == 0 {
             continue;

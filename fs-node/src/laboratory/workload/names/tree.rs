@@ -14,7 +14,6 @@ use super::model::{Model, ROOT, Step, name_of};
 use super::volume::{self, directory, if_there, list};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::files;
-use crate::laboratory::workload::stamp::Writer;
 use crate::laboratory::workload::worker::Worker;
 
 /// A tree has too few names to be this deep, so a deeper one is corrupt.
@@ -73,8 +72,7 @@ impl Tree {
 
     /// Descends randomly into any task's tree, and checks for duplicate names.
     fn look_at_others(&self, worker: &mut Worker) -> Result<(), IoError> {
-        let writers: Vec<Writer> = worker.plan.layout.writers().collect();
-        let whose = writers[worker.rng.random_range(0..writers.len())];
+        let whose = worker.any_writer();
         let task = &worker.io;
         let mut open = if_there(task.open(self.parent, volume::name_of(whose)))?;
         while let Some(directory) = open.take() {

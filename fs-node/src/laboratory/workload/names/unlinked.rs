@@ -6,16 +6,14 @@
 use std::collections::VecDeque;
 
 use dlm_admin::nodes::{Errors, Legal};
-use fs_node::gfs2::Error;
 use fs_node::{IoError, Open, Task, UserBuf};
 use rand::Rng;
 
 use super::account::Account;
 use super::piece::{Chain, Piece};
-use super::volume::{directory, if_there, list, name_of, numbered, read};
+use super::volume::{directory, if_there, list, name_of, numbered, read, whole};
 use crate::laboratory::workload::expected::ExpectedContents;
 use crate::laboratory::workload::files;
-use crate::laboratory::workload::stamp::Writer;
 use crate::laboratory::workload::worker::Worker;
 
 /// Files that a task has open at most.
@@ -26,7 +24,7 @@ const WORDS_MAX: usize = super::piece::WORDS_MAX;
 const RARELY: u32 = 8;
 
 /// A task's open files.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Unlinked {
     /// The directory of all tasks' directories.
     parent: u64,
@@ -44,19 +42,6 @@ pub(super) struct Unlinked {
 struct OpenFile {
     file: Open,
     piece: Piece,
-}
-
-impl Default for Unlinked {
-    fn default() -> Self {
-        Self {
-            parent: 0,
-            directory: 0,
-            chain: Chain::new(),
-            open: VecDeque::new(),
-            other: None,
-            named: None,
-        }
-    }
 }
 
 impl Unlinked {
@@ -110,9 +95,7 @@ impl Unlinked {
         let file = task.open(self.directory, name)?;
         let mut data = piece.to_bytes();
         let written = task.write(file.inode(), 0, &[UserBuf::of(&mut data)])?;
-        if written.bytes != data.len() {
-            return Err(IoError::Filesystem(Error::NoSpace));
-        }
+        whole(written, data.len())?;
         self.open.push_back(OpenFile { file, piece });
         Ok(())
     }
@@ -129,9 +112,8 @@ impl Unlinked {
     /// Replaces `other` with a file that a random task has not unlinked yet.
     fn open_another(&mut self, worker: &mut Worker) -> Result<(), IoError> {
         self.other = None;
+        let whose = worker.any_writer();
         let task = &worker.io;
-        let writers: Vec<Writer> = worker.plan.layout.writers().collect();
-        let whose = writers[worker.rng.random_range(0..writers.len())];
         let Some(directory) = if_there(task.look_up(self.parent, name_of(whose)))? else {
             return Ok(());
         };

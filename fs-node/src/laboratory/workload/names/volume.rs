@@ -1,7 +1,7 @@
 //! The volume by names: what these workloads do with it again and again.
 
 use fs_node::gfs2::Error;
-use fs_node::{IoError, Task, UserBuf};
+use fs_node::{IoError, Outcome, Task, UserBuf};
 
 use crate::laboratory::workload::files;
 use crate::laboratory::workload::stamp::Writer;
@@ -55,6 +55,12 @@ pub(super) fn read(task: &Task, inode: u64) -> Result<Vec<u8>, IoError> {
     }
     data.truncate(done);
     Ok(data)
+}
+
+/// Fails if a write of `bytes` was short. A partial piece would disturb all readers without indicating a fault.
+pub(super) fn whole(written: Outcome, bytes: usize) -> Result<(), IoError> {
+    let short = IoError::Filesystem(Error::NoSpace);
+    (written.bytes == bytes).then_some(()).ok_or(short)
 }
 
 /// A writer in a name.
