@@ -60,22 +60,15 @@ fn main() -> ExitCode {
 
 /// Sets up logging and, if requested, exports spans until the result is dropped.
 fn start_tracing(command: &Command, to_syslog: bool) -> anyhow::Result<Option<Export>> {
+    let export = |node: &NodeArgs, name: &str| {
+        let endpoint = node.otlp_endpoint.as_deref();
+        endpoint.map(|at| Export::new(at, name)).transpose()
+    };
     let export = match command {
-        Command::Run(args) => args
-            .node
-            .otlp_endpoint
-            .as_deref()
-            .map(|at| (at, args.name.clone())),
-        Command::Mount(args) => args
-            .node
-            .otlp_endpoint
-            .as_deref()
-            .map(|at| (at, config::mount_name(args))),
+        Command::Run(args) => export(&args.node, &args.name)?,
+        Command::Mount(args) => export(&args.node, &config::mount_name(args))?,
         _ => None,
     };
-    let export = export
-        .map(|(at, node)| Export::new(at, &node))
-        .transpose()?;
     // Syslog adds the time itself, and takes the first word as the program's name.
     let opening: fn(&mut Writer<'_>) -> std::fmt::Result = if to_syslog {
         |line| line.write_str("fs-node:")

@@ -55,7 +55,11 @@ pub(crate) fn demo(args: DemoArgs) -> Result<DemoConfig, ConfigError> {
     let files = args
         .files
         .unwrap_or_else(|| (2 * args.nodes).max(FILES_DEFAULT_MIN));
-    let layout = layout(args.nodes, args.tasks, files, args.io_size)?;
+    let nodes = args.nodes;
+    if files < nodes {
+        return Err(ConfigError::Files { files, nodes });
+    }
+    let layout = Layout::of_two_parts(nodes, args.tasks, files, args.io_size / PAGE_BYTES);
     let bytes = layout.inode_bytes() * layout.files as u64;
     if args.volume.is_none() && bytes > DEMO_VOLUME_BYTES_MAX {
         return Err(ConfigError::Volume { mib: bytes >> 20 });
@@ -76,34 +80,12 @@ pub(crate) fn demo(args: DemoArgs) -> Result<DemoConfig, ConfigError> {
     })
 }
 
-fn layout(
-    nodes: usize,
-    tasks: usize,
-    files: usize,
-    io_bytes: usize,
-) -> Result<Layout, ConfigError> {
-    if files < nodes {
-        return Err(ConfigError::Files { files, nodes });
-    }
-    Ok(Layout {
-        nodes,
-        tasks,
-        files,
-        io_pages: io_bytes / PAGE_BYTES,
-        part_ios: 2,
-    })
-}
-
 /// Builds the node's settings for the `run` command.
 pub(crate) fn node(args: &RunArgs) -> NodeConfig {
+    let (name, servers) = (args.name.clone(), args.endpoints.clone());
     NodeConfig {
         policy: args.policy,
-        ..any_node(
-            args.name.clone(),
-            &args.volume,
-            args.endpoints.clone(),
-            &args.node,
-        )
+        ..any_node(name, &args.volume, servers, &args.node)
     }
 }
 
@@ -118,12 +100,9 @@ pub(crate) fn mount_node(args: &MountArgs) -> NodeConfig {
 pub(crate) fn mount_name(args: &MountArgs) -> String {
     args.name.clone().unwrap_or_else(|| {
         let system = rustix::system::uname();
+        let host = system.nodename().to_string_lossy();
         // A name has at most 64 bytes, and a process id at most seven digits.
-        format!(
-            "{:.56}:{}",
-            system.nodename().to_string_lossy(),
-            std::process::id()
-        )
+        format!("{host:.56}:{}", std::process::id())
     })
 }
 
@@ -207,10 +186,8 @@ mod tests {
 
     fn demo(flags: &[&str]) -> Result<DemoConfig, String> {
         let words = ["fs-node", "demo"].iter().chain(flags);
-        match Cli::try_parse_from(words)
-            .map_err(|error| error.to_string())?
-            .command
-        {
+        let cli = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
+        match cli.command {
             Command::Demo(args) => super::demo(*args).map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }

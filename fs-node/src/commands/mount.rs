@@ -8,7 +8,7 @@ use anyhow::{anyhow, ensure};
 use fs_node::node::Sharing;
 use glockwork_volume::{Usage, Use};
 use rustix::io::Errno;
-use rustix::mount::{MountFlags, mount_remount};
+use rustix::mount::{MountFlags, UnmountFlags, mount_remount};
 
 use crate::commands::cli::{ClusterArgs, MountArgs, UmountArgs};
 use crate::commands::config::mount_options;
@@ -97,20 +97,16 @@ pub(crate) fn umount(args: &UmountArgs) -> anyhow::Result<ExitCode> {
         "{}: no volume is mounted there; findmnt -t fuse.glockwork lists the mounts",
         at.display()
     );
-    let was_dead = daemon.is_none()
-        && identity
-            .as_ref()
-            .is_some_and(|identity| daemons::is_dead(&at, identity));
+    let is_dead = |identity| daemons::is_dead(&at, identity);
+    let was_dead = daemon.is_none() && identity.as_deref().is_some_and(is_dead);
     if identity.is_some() {
         let table = directory::table("/proc/self".as_ref());
-        let is_bound = table
-            .iter()
-            .filter(|entry| entry.identity == identity)
-            .count()
-            > 1;
-        let lazy = if args.lazy { libc::MNT_DETACH } else { 0 };
-        let force = if args.force { libc::MNT_FORCE } else { 0 };
-        directory::unmount(&at, lazy | force)?;
+        let copies = table.iter().filter(|entry| entry.identity == identity);
+        let is_bound = copies.count() > 1;
+        let mut flags = UnmountFlags::empty();
+        flags.set(UnmountFlags::DETACH, args.lazy);
+        flags.set(UnmountFlags::FORCE, args.force);
+        directory::unmount(&at, flags)?;
         if args.lazy || is_bound {
             return Ok(ExitCode::SUCCESS);
         }

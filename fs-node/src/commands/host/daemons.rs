@@ -15,6 +15,7 @@ use anyhow::ensure;
 use dlm_admin::terminal::Stderr;
 use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
 use rustix::io::Errno;
+use rustix::mount::UnmountFlags;
 
 use super::{directory, sentinel};
 
@@ -165,7 +166,7 @@ pub(crate) fn vacate(at: &Path) -> anyhow::Result<()> {
         );
         // The sentinel may have been killed, too. Only root can abort by force, but the mount's owner has this file.
         let _ = sentinel::abort_file(&identity).and_then(|mut file| file.write(b"1"));
-        directory::unmount(at, libc::MNT_DETACH | libc::MNT_FORCE)?;
+        directory::unmount(at, UnmountFlags::DETACH | UnmountFlags::FORCE)?;
         Stderr::line(format_args!(
             "fs-node: {shown}: cleared the mount of a dead daemon"
         ));

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::{fs, io};
 
 use anyhow::anyhow;
-
-use super::kernel;
+use rustix::io::Errno;
+use rustix::mount::UnmountFlags;
 
 /// A line of a process's mount table.
 pub(crate) struct Entry {
@@ -64,22 +64,19 @@ pub(crate) fn resolve(directory: &Path) -> anyhow::Result<PathBuf> {
     // A trailing slash would make the C library look inside.
     let plain = path::absolute(directory).map(|path| path.components().collect::<PathBuf>());
     let resolved = plain.and_then(fs::canonicalize);
-    resolved.map_err(|error| {
-        anyhow!(
-            "{}: {error}; name a directory that exists",
-            directory.display()
-        )
-    })
+    let shown = directory.display();
+    resolved.map_err(|error| anyhow!("{shown}: {error}; name a directory that exists"))
 }
 
-/// Unmounts with the flags of umount2(2), through fusermount3 if this process lacks the right.
-pub(crate) fn unmount(directory: &Path, flags: i32) -> anyhow::Result<()> {
-    let unmounted = kernel::umount(directory, flags).or_else(|error| match error.raw_os_error() {
-        Some(libc::EPERM) => fusermount(directory, flags & libc::MNT_DETACH != 0),
-        Some(libc::EBUSY) => Err(io::Error::other(
+/// Unmounts, through fusermount3 if this process lacks the right.
+pub(crate) fn unmount(directory: &Path, flags: UnmountFlags) -> anyhow::Result<()> {
+    let unmounted = rustix::mount::unmount(directory, flags | UnmountFlags::NOFOLLOW);
+    let unmounted = unmounted.or_else(|errno| match errno {
+        Errno::PERM => fusermount(directory, flags.contains(UnmountFlags::DETACH)),
+        Errno::BUSY => Err(io::Error::other(
             "it is busy; end the programs that use it (fuser -m lists them), or add --lazy",
         )),
-        _ => Err(error),
+        _ => Err(errno.into()),
     });
     unmounted.map_err(|error| anyhow!("cannot unmount {}: {error}", directory.display()))
 }

@@ -1,10 +1,7 @@
-//! The system calls for daemons and mounts that std lacks.
+//! The system calls for daemons that std lacks.
 
-use std::ffi::CString;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::process::Command;
 use std::{io, mem, ptr};
 
@@ -29,32 +26,6 @@ pub(super) fn set_streams(files: [BorrowedFd<'_>; 3]) -> io::Result<()> {
         checked(unsafe { libc::dup2(file.as_raw_fd(), stream) })?;
     }
     Ok(())
-}
-
-pub(super) fn umount(directory: &Path, flags: i32) -> io::Result<()> {
-    let path = CString::new(directory.as_os_str().as_bytes())?;
-    // SAFETY: the kernel only reads the string.
-    checked(unsafe { libc::umount2(path.as_ptr(), flags | libc::UMOUNT_NOFOLLOW) }).map(drop)
-}
-
-/// Mounts FUSE's control filesystem nowhere, and returns its root.
-pub(super) fn private_fusectl() -> io::Result<OwnedFd> {
-    // FSOPEN_CLOEXEC, FSMOUNT_CLOEXEC and FSCONFIG_CMD_CREATE of linux/mount.h.
-    const CLOEXEC: u32 = 1;
-    const CREATE: u32 = 6;
-    let none = ptr::null::<u8>();
-    // SAFETY: the kernel only reads the name, and nobody else owns the two new descriptors.
-    unsafe {
-        let owned = |result| checked(result as i32).map(|fd| OwnedFd::from_raw_fd(fd));
-        let context = owned(libc::syscall(
-            libc::SYS_fsopen,
-            c"fusectl".as_ptr(),
-            CLOEXEC,
-        ))?;
-        let fd = context.as_raw_fd();
-        checked(libc::syscall(libc::SYS_fsconfig, fd, CREATE, none, none, 0) as i32)?;
-        owned(libc::syscall(libc::SYS_fsmount, fd, CLOEXEC, 0))
-    }
 }
 
 /// Gives a child its own session and blocks its signals, so that it can [`await_parents_end`].

@@ -9,7 +9,8 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use rustix::fs::{CWD, Mode, OFlags, openat};
+use rustix::fs::{Mode, OFlags, open, openat};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
 use super::kernel;
 
@@ -22,8 +23,7 @@ pub(crate) fn start(identity: &str) -> io::Result<()> {
     command
         .arg0(&*NAME.to_string_lossy())
         .arg("sentinel")
-        .current_dir("/");
-    command
+        .current_dir("/")
         .stdin(Stdio::null())
         .stdout(abort_file(identity)?)
         .stderr(Stdio::null());
@@ -44,15 +44,17 @@ pub(crate) fn run() -> io::Result<()> {
 pub(super) fn abort_file(identity: &str) -> io::Result<File> {
     let minor = identity.split([':', ' ']).nth(1).unwrap_or_default();
     let (name, flags) = (format!("{minor}/abort"), OFlags::WRONLY | OFlags::CLOEXEC);
-    let file = match openat(
-        CWD,
-        format!("/sys/fs/fuse/connections/{name}"),
-        flags,
-        Mode::empty(),
-    ) {
-        Ok(file) => file,
-        // Containers do not have that directory.
-        Err(_) => openat(kernel::private_fusectl()?, name, flags, Mode::empty())?,
-    };
-    Ok(file.into())
+    let path = format!("/sys/fs/fuse/connections/{name}");
+    if let Ok(file) = open(path, flags, Mode::empty()) {
+        return Ok(file.into());
+    }
+    // Containers do not have that directory, so mount FUSE's control filesystem nowhere.
+    let context = fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_create(&context)?;
+    let root = fsmount(
+        &context,
+        FsMountFlags::FSMOUNT_CLOEXEC,
+        MountAttrFlags::empty(),
+    )?;
+    Ok(openat(root, name, flags, Mode::empty())?.into())
 }

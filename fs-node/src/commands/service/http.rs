@@ -19,7 +19,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::metrics::Metrics;
+use super::metrics::scraper;
 use super::watch::{failure, stall};
 
 /// The most concurrent connections, of all users and hosts. Prometheus uses one.
@@ -78,8 +78,8 @@ async fn connection(stream: TcpStream, routes: Router) {
 }
 
 fn routes(node: Node, mount: Option<Mount>) -> Router {
-    let all = Metrics::of(node.clone(), mount.clone());
-    let metrics = move || reply(StatusCode::OK, METRICS_TYPE, all.text());
+    let scrape = scraper(node.clone(), mount.clone());
+    let metrics = move || reply(StatusCode::OK, METRICS_TYPE, scrape());
     let health = move || match failure(&node, mount.as_ref()).or_else(|| stall(&node)) {
         None => line(StatusCode::OK, "well"),
         Some(why) => line(StatusCode::SERVICE_UNAVAILABLE, &why),

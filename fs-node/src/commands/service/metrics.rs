@@ -18,32 +18,20 @@ use prometheus_client::registry::{Registry, Unit};
 
 const PREFIX: &str = "glockwork_node";
 
-/// The metrics registry. Clones share it.
-#[derive(Clone, Debug)]
-pub(super) struct Metrics {
-    registry: Arc<Registry>,
-}
-
-impl Metrics {
-    /// Registers a node's metrics, which are read at each scrape.
-    pub(super) fn of(node: Node, mount: Option<Mount>) -> Self {
-        let mut registry = Registry::default();
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
-        let started = since_epoch.unwrap_or_default().as_secs_f64();
-        registry.register_collector(Box::new(Started(started)));
-        let ours = registry.sub_registry_with_prefix(PREFIX);
-        let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
-        ours.register("build", "The program", version);
-        ours.register_collector(Box::new(Counted(node, mount)));
-        Self {
-            registry: Arc::new(registry),
-        }
-    }
-
-    /// Encodes the current values as OpenMetrics text.
-    pub(super) fn text(&self) -> String {
+/// Registers a node's metrics. The result encodes their current values as OpenMetrics text.
+pub(super) fn scraper(node: Node, mount: Option<Mount>) -> impl Fn() -> String + Clone {
+    let mut registry = Registry::default();
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    let started = since_epoch.unwrap_or_default().as_secs_f64();
+    registry.register_collector(Box::new(Started(started)));
+    let ours = registry.sub_registry_with_prefix(PREFIX);
+    let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
+    ours.register("build", "The program", version);
+    ours.register_collector(Box::new(Counted(node, mount)));
+    let registry = Arc::new(registry);
+    move || {
         let mut text = String::new();
-        encode(&mut text, &self.registry).expect("a text takes all that is written to it");
+        encode(&mut text, &registry).expect("a text takes all that is written to it");
         text
     }
 }
@@ -53,16 +41,8 @@ struct Started(f64);
 
 impl Collector for Started {
     fn encode(&self, mut to: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let metric = ConstGauge::new(self.0);
         let help = "When the process began, in seconds since 1970";
-        let unit = Unit::Seconds;
-        let to = to.encode_descriptor(
-            "process_start_time",
-            help,
-            Some(&unit),
-            metric.metric_type(),
-        )?;
-        metric.encode(to)
+        seconds(&mut to, "process_start_time", help, self.0)
     }
 }
 
@@ -86,22 +66,10 @@ impl Collector for Counted {
         }
         let left = self.0.lease().map_or(Duration::ZERO, |lease| lease.left());
         let busy = self.0.busy_with().map_or(Duration::ZERO, |(_, age)| age);
-        for (name, help, time) in [
-            (
-                "lease_left",
-                "What is left of the session's lease by the node's own clock; 0: it is over",
-                left,
-            ),
-            (
-                "busy",
-                "Age of the oldest work that one of the node's own threads has not finished",
-                busy,
-            ),
-        ] {
-            let metric = ConstGauge::new(time.as_secs_f64());
-            let unit = Some(&Unit::Seconds);
-            metric.encode(to.encode_descriptor(name, help, unit, metric.metric_type())?)?;
-        }
+        let help = "What is left of the session's lease by the node's own clock; 0: it is over";
+        seconds(&mut to, "lease_left", help, left.as_secs_f64())?;
+        let help = "Age of the oldest work that one of the node's own threads has not finished";
+        seconds(&mut to, "busy", help, busy.as_secs_f64())?;
         encode_mount(&mut to, self.1.as_ref())
     }
 }
@@ -109,20 +77,11 @@ impl Collector for Counted {
 /// Encodes the mount's metrics. Without a mount they have no samples.
 fn encode_mount(to: &mut DescriptorEncoder<'_>, mount: Option<&Mount>) -> fmt::Result {
     let counters = mount.map(Mount::counters);
-    let requests = counters.iter().flat_map(|all| &all.requests);
-    by_kind(
-        to,
-        "mount_requests",
-        "Requests from the kernel",
-        requests.copied(),
-    )?;
-    let dropped = counters.iter().flat_map(|all| &all.invalidations);
-    by_kind(
-        to,
-        "mount_invalidations",
-        "Invalidations of the kernel's caches",
-        dropped.copied(),
-    )?;
+    let requests = counters.iter().flat_map(|all| &all.requests).copied();
+    by_kind(to, "mount_requests", "Requests from the kernel", requests)?;
+    let dropped = counters.iter().flat_map(|all| &all.invalidations).copied();
+    let help = "Invalidations of the kernel's caches";
+    by_kind(to, "mount_invalidations", help, dropped)?;
     let waits = counters.iter().flat_map(|all| &all.waits);
     let counts = waits.clone().map(|&(kind, count, _)| (kind, count));
     by_kind(to, "mount_waits", "Waits in the mount", counts)?;
@@ -138,6 +97,11 @@ fn encode_mount(to: &mut DescriptorEncoder<'_>, mount: Option<&Mount>) -> fmt::R
         value.map_or(Ok(()), |value| ConstGauge::new(value).encode(to))?;
     }
     Ok(())
+}
+
+fn seconds(to: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: f64) -> fmt::Result {
+    let to = to.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
+    ConstGauge::new(value).encode(to)
 }
 
 fn by_kind(

@@ -58,6 +58,10 @@ impl State {
         }
     }
 
+    const fn is_busy(&self) -> bool {
+        matches!(self, Self::Preparing { .. } | Self::Running { .. })
+    }
+
     const fn phase(&self) -> Phase {
         match self {
             Self::Idle => Phase::Idle,
@@ -93,7 +97,7 @@ impl Runs {
         let run = workload.run;
         {
             let mut state = self.state();
-            if matches!(*state, State::Preparing { .. } | State::Running { .. }) {
+            if state.is_busy() {
                 return Err(OrderError::Busy { run: state.run() });
             }
             // This also ends tasks that were prepared earlier and never started.
@@ -162,14 +166,11 @@ impl Runs {
         from: u64,
         intervals_max: usize,
     ) -> Result<nodes::Progress, OrderError> {
-        match &*self.state() {
-            State::Running {
-                workload, progress, ..
+        match &*self.state_of(run)? {
+            State::Running { progress, .. } | State::Ended { progress, .. } => {
+                Ok(progress.report(from, intervals_max))
             }
-            | State::Ended {
-                workload, progress, ..
-            } if workload.run == run => Ok(progress.report(from, intervals_max)),
-            State::Prepared { workload, .. } if workload.run == run => Ok(nodes::Progress {
+            State::Prepared { .. } => Ok(nodes::Progress {
                 first: from,
                 ..nodes::Progress::default()
             }),
@@ -179,18 +180,12 @@ impl Runs {
 
     /// Returns the result, or `None` until the tasks have ended.
     pub(super) fn result(&self, run: u64) -> Result<Option<WorkloadResult>, OrderError> {
-        match &*self.state() {
-            State::Ended {
-                workload, result, ..
-            } if workload.run == run => match result {
+        match &*self.state_of(run)? {
+            State::Ended { result, .. } => match result {
                 Ok(result) => Ok(Some(WorkloadResult::clone(result))),
                 Err(why) => Err(OrderError::Failed(why.clone())),
             },
-            State::Running { workload, .. } | State::Prepared { workload, .. }
-                if workload.run == run =>
-            {
-                Ok(None)
-            }
+            State::Running { .. } | State::Prepared { .. } => Ok(None),
             _ => Err(OrderError::NoRun { run }),
         }
     }
@@ -225,13 +220,7 @@ impl Runs {
         // An error only means that there is no run to stop.
         let _ = self.stop(run, true);
         let until = std::time::Instant::now() + within;
-        let busy = || {
-            matches!(
-                *self.state(),
-                State::Running { .. } | State::Preparing { .. }
-            )
-        };
-        while busy() && std::time::Instant::now() < until {
+        while self.state().is_busy() && std::time::Instant::now() < until {
             thread::sleep(TICK);
         }
         let mut state = self.state();
@@ -246,13 +235,9 @@ impl Runs {
         run: u64,
         ledgers: Vec<nodes::Ledger>,
     ) -> Result<Errors, OrderError> {
-        let workload = match &*self.state() {
-            State::Ended { workload, .. } if workload.run == run => *workload,
-            State::Running { workload, .. } | State::Prepared { workload, .. }
-                if workload.run == run =>
-            {
-                return Err(OrderError::Busy { run });
-            }
+        let workload = match &*self.state_of(run)? {
+            State::Ended { workload, .. } => *workload,
+            State::Running { .. } | State::Prepared { .. } => return Err(OrderError::Busy { run }),
             _ => return Err(OrderError::NoRun { run }),
         };
         let (plan, _) = self.plan(&workload)?;
@@ -303,6 +288,12 @@ impl Runs {
         Ok((plan, policy))
     }
 
+    /// Locks the state, or fails if it belongs to another run.
+    fn state_of(&self, run: u64) -> Result<MutexGuard<'_, State>, OrderError> {
+        let state = Some(self.state()).filter(|state| state.run() == run);
+        state.ok_or(OrderError::NoRun { run })
+    }
+
     /// Locks the state. Ignores poisoning, because the state is always consistent.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -314,14 +305,10 @@ fn failed(error: NodeError) -> OrderError {
 }
 
 fn summed(result: CrewResult, progress: &Progress) -> WorkloadResult {
-    let stall = progress.stall();
+    let (stall, ledgers) = (progress.stall(), result.ledgers.into_iter());
     WorkloadResult {
         tally: result.tally,
-        ledgers: result
-            .ledgers
-            .into_iter()
-            .map(ExpectedContents::into_parts)
-            .collect(),
+        ledgers: ledgers.map(ExpectedContents::into_parts).collect(),
         stall_us: stall.length.as_micros() as u64,
         stall_at_us: stall.at.as_micros() as u64,
         witness: result.turns,
