@@ -7,7 +7,6 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::thread;
 
-use fs_node::gfs2::System;
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::programs::program;
 use glockwork_volume::{Access, Device};
@@ -18,7 +17,8 @@ use crate::stage::{Mounted, Plan, Stage, run, umount};
 /// Mounts on `two`, prints the file `kept`, and unmounts.
 const VISIT: &str = r#"mkdir -p two; "$0" mount --alone volume two; cat two/kept; "$0" umount two"#;
 
-fn without_servers() -> Option<Stage> {
+/// Makes a stage without lock servers.
+fn lone() -> Option<Stage> {
     Stage::with(Plan {
         servers: 0,
         size: "64m",
@@ -63,9 +63,7 @@ fn refuses(command: &mut Command, why: &str) {
 
 #[test]
 fn a_killed_mount_is_rescued_and_then_replayed() {
-    let Some(stage) = without_servers() else {
-        return;
-    };
+    let Some(stage) = lone() else { return };
     crash(&stage);
     let image = fs::read(&stage.volume).unwrap();
     let one = mount(&stage, "--read-only");
@@ -121,10 +119,8 @@ fn only_its_own_machine_takes_a_mount_for_dead() {
     for change in [REBOOT, RENAME] {
         crash(&stage);
         umount(&stage.path("one"));
-        assert_eq!(
-            run(&mut apart(&stage, &format!("{change}; {VISIT}"))),
-            "safe\n"
-        );
+        let mut visit = apart(&stage, &format!("{change}; {VISIT}"));
+        assert_eq!(run(&mut visit), "safe\n");
     }
     crash(&stage);
     umount(&stage.path("one"));
@@ -138,9 +134,7 @@ fn only_its_own_machine_takes_a_mount_for_dead() {
 
 #[test]
 fn a_pause_longer_than_a_lease_ends_nothing() {
-    let Some(stage) = without_servers() else {
-        return;
-    };
+    let Some(stage) = lone() else { return };
     let one = mount(&stage, "--alone");
     one.signal(Signal::STOP);
     thread::sleep(std::time::Duration::from_secs(6));
@@ -151,22 +145,20 @@ fn a_pause_longer_than_a_lease_ends_nothing() {
 
 #[test]
 fn a_rescue_needs_no_system_file() {
-    let Some(stage) = without_servers() else {
-        return;
-    };
+    let Some(stage) = lone() else { return };
     let one = mount(&stage, "--alone");
     stage.sh(&one.dir, "mkdir in; seq 9999 >in/kept");
     one.unmount();
     let device = Device::find(&stage.volume, Access::Read).unwrap();
-    let System {
-        journals,
-        statfs,
-        group_index,
-        journal_index,
-        ..
-    } = device.system().unwrap();
+    let files = device.system().unwrap();
+    let journal = files.journals[0].journal;
     let volume = File::options().write(true).open(&stage.volume).unwrap();
-    for block in [journals[0].journal, group_index, statfs, journal_index] {
+    for block in [
+        journal,
+        files.group_index,
+        files.statfs,
+        files.journal_index,
+    ] {
         volume.write_all_at(&[0; 4096], block * 4096).unwrap();
         let one = mount(&stage, "--read-only");
         stage.sh(&one.dir, "seq 9999 | cmp - in/*");

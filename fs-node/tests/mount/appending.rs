@@ -6,6 +6,7 @@ use std::io::{Seek, SeekFrom, Write};
 use crate::python::Python;
 use crate::site::Site;
 use crate::sizes::{letters, on_two_mounts};
+use crate::stage::appender;
 
 const BYTES: usize = 9000;
 
@@ -27,10 +28,7 @@ fn every_read_sees_stores_and_appends() {
             return;
         };
         let mut wanted = letters(BYTES);
-        let mut other = File::options()
-            .append(true)
-            .open(site.path(0, "log"))
-            .unwrap();
+        let mut other = appender(&site.path(0, "log"));
         let reads = [
             "read(ROOM)",
             "readv()",

@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 
-use glockwork_testing::needs::has;
 use rustix::fs::{self as sys, FallocateFlags, IFlags, XattrFlags};
 use rustix::io::Errno;
 
 use crate::site::Site;
 use crate::sizes::on_two_mounts;
+use crate::stage::has_root;
 
 const NAME: &str = "security.capability";
 
@@ -71,13 +71,7 @@ fn check_removed(site: &Site<'_>, name: &str) {
 
 #[test]
 fn roots_changes_remove_capabilities_and_keep_the_set_id_bits() {
-    let is_root = rustix::process::geteuid().is_root();
-    if !has(
-        "root",
-        is_root
-            .then_some(())
-            .ok_or("only root may set capabilities"),
-    ) {
+    if !has_root("only root may set capabilities") {
         return;
     }
     on_two_mounts(|site| {

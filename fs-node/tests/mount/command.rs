@@ -12,7 +12,7 @@ use glockwork_testing::programs::program;
 use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
-use crate::stage::{Plan, Stage, is_mounted, run};
+use crate::stage::{Plan, Stage, appender, is_mounted, run};
 
 /// Gives a script its own /dev and /sbin. The copies of other tests' mounts would keep their daemons from ending.
 const MACHINE: &str = r#"
@@ -242,11 +242,7 @@ fn a_signal_saves_open_files() {
     let Some(stage) = Stage::new() else { return };
     for signal in [Signal::INT, Signal::TERM] {
         let one = stage.mount("one", &[]);
-        let mut file = fs::File::options()
-            .create(true)
-            .append(true)
-            .open(one.path("file"))
-            .unwrap();
+        let mut file = appender(&one.path("file"));
         file.write_all(b"kept ").unwrap();
         one.signal(signal);
         assert!(one.wait().success() && !is_mounted(&stage.path("one")));
@@ -266,23 +262,13 @@ fn a_failed_mount_stays_and_says_why() {
         return;
     };
     let (systemd, http) = (listen(&stage, "systemd"), &free_address());
-    let mut command = stage.fs_node(&[
-        "mount",
-        "--foreground",
-        "--name=one",
-        "--http-listen",
-        http,
-        "volume",
-        "one",
-    ]);
+    let mut command = stage.fs_node(&["mount", "--foreground", "--name=one"]);
+    command.args(["--http-listen", http, "volume", "one"]);
     let one = stage.mount_by("one", command.env("NOTIFY_SOCKET", stage.path("systemd")));
     assert_eq!(hear(&systemd), "READY=1");
     fs::write(one.path("file"), "data").unwrap();
-    assert!(
-        get(http, "/metrics")
-            .unwrap()
-            .contains("glockwork_node_mount_requests_total{kind=\"write\"} 1")
-    );
+    let metrics = || get(http, "/metrics").unwrap();
+    assert!(metrics().contains("glockwork_node_mount_requests_total{kind=\"write\"} 1"));
 
     run(&mut stage.dlm(&["node", "withdraw", "one", "--why", "a drill"]));
     assert!(hear(&systemd).contains("a drill"));
@@ -292,11 +278,7 @@ fn a_failed_mount_stays_and_says_why() {
         Some(libc::EIO)
     );
     assert!(get(http, "/health").unwrap().contains("a drill"));
-    assert!(
-        get(http, "/metrics")
-            .unwrap()
-            .contains("glockwork_node_mount_failed 1")
-    );
+    assert!(metrics().contains("glockwork_node_mount_failed 1"));
     until("the list says why", || {
         run(&mut stage.dlm(&["node", "list"])).contains("a drill")
     });

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::page::{PAGE_BYTES, Page};
 use crate::site::{Site, together};
+use crate::stage::appender;
 
 /// How often a side must see the other's work.
 const TURNS: u32 = 50;
@@ -52,12 +53,8 @@ pub(crate) fn writes_and_stores_share_a_page(site: &Site<'_>) {
         let mut added = 0;
         if side < 2 {
             let file = open(site, side, true);
-            for index in words
-                .clone()
-                .skip(side)
-                .step_by(2)
-                .map(|index| index as u64)
-            {
+            for index in words.clone().skip(side).step_by(2) {
+                let index = index as u64;
                 file.write_all_at(&(!index).to_ne_bytes(), index * 8)
                     .unwrap();
                 pause();
@@ -89,12 +86,7 @@ pub(crate) fn appended_records_stay_whole(site: &Site<'_>) {
         format!("{side} {number} {filling}\n")
     };
     together::<4, _>(|side, _| {
-        let path = site.path(side, "log");
-        let mut log = File::options()
-            .create(true)
-            .append(true)
-            .open(&path)
-            .unwrap();
+        let mut log = appender(&site.path(side, "log"));
         for number in 0..RECORDS {
             let record = record(side, number);
             assert_eq!(log.write(record.as_bytes()).unwrap(), record.len());

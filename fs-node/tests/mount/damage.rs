@@ -12,7 +12,7 @@ use glockwork_testing::wait::until;
 use glockwork_volume::{Access, Device};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use crate::stage::{Mounted, Plan, Stage, run};
+use crate::stage::{Mounted, Stage, run};
 
 /// The volume's blocks, while nothing has it mounted.
 struct Disk {
@@ -54,13 +54,6 @@ impl Disk {
         let index = self.device.index();
         index.groups()[index.group_of(number).unwrap()]
     }
-}
-
-fn small() -> Option<Stage> {
-    Stage::with(Plan {
-        size: "64m",
-        ..Plan::default()
-    })
 }
 
 /// Mounts with an empty log.
@@ -111,13 +104,8 @@ fn make_kinds(stage: &Stage, dir: &Path) {
         File::create(dir.join("table").join(name)).unwrap();
     }
     for (name, bytes) in [("attributes", 10), ("value", 6000)] {
-        setxattr(
-            dir.join(name),
-            "user.a",
-            &vec![7; bytes],
-            XattrFlags::empty(),
-        )
-        .unwrap();
+        let value = vec![7; bytes];
+        setxattr(dir.join(name), "user.a", &value, XattrFlags::empty()).unwrap();
     }
 }
 
@@ -145,7 +133,7 @@ fn read_kind(dir: &Path, kind: &str) -> io::Result<()> {
 #[test]
 fn every_kind_of_damaged_block_gives_eio_and_one_line() {
     const WAYS: [&str; 4] = ["zeros", "noise", "other-kind", "same-kind"];
-    let Some(stage) = small() else { return };
+    let Some(stage) = Stage::small() else { return };
     let one = mount(&stage);
     let [sound, damaged @ ..] = ["sound", WAYS[0], WAYS[1], WAYS[2], WAYS[3]].map(|name| {
         make_kinds(&stage, &one.path(name));
@@ -203,7 +191,7 @@ fn a_field_that_contradicts_its_block_or_its_entry_gives_eio() {
         ("directory", 280, &[0; 16]), // the second entry's inode
         ("leaf", 26, &[0, 99]),       // lf_entries
     ];
-    let Some(stage) = small() else { return };
+    let Some(stage) = Stage::small() else { return };
     let one = mount(&stage);
     make_kinds(&stage, &one.path("in"));
     let inodes = CASES.map(|(kind, ..)| number(one.path("in").join(kind)));
@@ -231,7 +219,7 @@ fn a_field_that_contradicts_its_block_or_its_entry_gives_eio() {
 
 #[test]
 fn a_damaged_root_gives_eio() {
-    let Some(stage) = small() else { return };
+    let Some(stage) = Stage::small() else { return };
     let disk = Disk::of(&stage);
     let root = disk.device.superblock().root.address;
     disk.write(root, 0, &disk.noise());
@@ -245,7 +233,7 @@ fn a_damaged_root_gives_eio() {
 
 #[test]
 fn an_open_file_whose_inode_is_damaged_gives_eio() {
-    let Some(stage) = small() else { return };
+    let Some(stage) = Stage::small() else { return };
     let [one, other] = stage.pair(&[]);
     fs::write(one.path("file"), "old").unwrap();
     let file = File::open(one.path("file")).unwrap();
@@ -263,7 +251,7 @@ fn an_open_file_whose_inode_is_damaged_gives_eio() {
 
 #[test]
 fn many_damaged_blocks_do_not_flood_the_log() {
-    let Some(stage) = small() else { return };
+    let Some(stage) = Stage::small() else { return };
     let one = mount(&stage);
     stage.sh(&one.dir, "seq 150 | xargs touch");
     let inodes: Vec<u64> = (1..=150).map(|n| number(one.path(n.to_string()))).collect();
@@ -282,7 +270,7 @@ fn many_damaged_blocks_do_not_flood_the_log() {
 #[test]
 fn a_damaged_group_gives_no_block_away() {
     const OLD: &str = "yes old | head -c 13M";
-    let Some(stage) = small() else { return };
+    let Some(stage) = Stage::small() else { return };
     // With small blocks, a bitmap has several.
     let mut mkfs = stage.fs_node(&["mkfs", "-qO", "-b1024", "-J8", "-r32", "volume"]);
     run(&mut mkfs);
@@ -347,7 +335,7 @@ fn a_block_that_is_freed_twice_closes_only_its_group() {
 
 #[test]
 fn a_file_with_a_name_is_not_freed_on_the_word_of_the_bitmap() {
-    let Some(stage) = small() else { return };
+    let Some(stage) = Stage::small() else { return };
     let one = mount(&stage);
     stage.sh(&one.dir, "seq 9999 >kept; sync kept .");
     let kept = number(one.path("kept"));

@@ -15,19 +15,12 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::net::{RecvAncillaryBuffer, RecvFlags, recvmsg};
 use rustix::process::Signal;
 
-use crate::stage::{Device, Mounted, Plan, Stage, run};
+use crate::stage::{Device, Mounted, Stage, run};
 
 fn with_device() -> Option<(Stage, Device)> {
-    let stage = Stage::with(Plan {
-        size: "64m",
-        ..Plan::default()
-    })?;
+    let stage = Stage::small()?;
     let device = stage.device()?;
     Some((stage, device))
-}
-
-fn mount(stage: &Stage, name: &str, device: &Path, flags: &[&str]) -> Mounted {
-    stage.mount_by(name, &mut stage.mount_command(name, device, flags))
 }
 
 /// Claims a device as the kernel's filesystems and their tools do.
@@ -56,7 +49,7 @@ fn tools_are_refused_until_the_last_node_is_gone() {
         return;
     };
     let path = &device.path;
-    let [one, two, three] = ["one", "two", "three"].map(|name| mount(&stage, name, path, &[]));
+    let [one, two, three] = ["one", "two", "three"].map(|name| stage.mount_from(name, path, &[]));
     stage.sh(&one.dir, "echo precious >file; sync file");
     assert_refused(stage.command("fsck.gfs2").arg("-y").arg(path), "busy");
     assert_refused(stage.command("wipefs").arg("-a").arg(path), "busy");
@@ -69,7 +62,7 @@ fn tools_are_refused_until_the_last_node_is_gone() {
     run(stage.fs_node(&["mkfs", "--if-missing"]).arg(path));
     one.unmount();
     assert!(is_claimed(path), "the first node took the claim along");
-    let one = mount(&stage, "one", path, &[]);
+    let one = stage.mount_from("one", path, &[]);
     assert_eq!(stage.sh(&one.dir, "cat file"), "precious\n");
     [two, three].into_iter().for_each(Mounted::unmount);
     assert!(is_claimed(path));
@@ -83,7 +76,7 @@ fn the_claim_outlasts_a_killed_node_without_a_gap() {
     let Some((stage, device)) = with_device() else {
         return;
     };
-    let [one, two] = ["one", "two"].map(|name| mount(&stage, name, &device.path, &[]));
+    let [one, two] = ["one", "two"].map(|name| stage.mount_from(name, &device.path, &[]));
     // A stopped node cannot take the claim over, so it must have it already.
     two.signal(Signal::STOP);
     one.kill();
@@ -98,13 +91,11 @@ fn a_node_with_its_own_device_file_takes_the_claim_over() {
         return;
     };
     let devices = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (twin, number) = (
-        devices.path().join("twin"),
-        device.path.metadata().unwrap().rdev(),
-    );
+    let twin = devices.path().join("twin");
+    let number = device.path.metadata().unwrap().rdev();
     mknodat(CWD, &twin, FileType::BlockDevice, Mode::RWXU, number).unwrap();
-    let one = mount(&stage, "one", &device.path, &[]);
-    let two = mount(&stage, "two", &twin, &[]);
+    let one = stage.mount_from("one", &device.path, &[]);
+    let two = stage.mount_from("two", &twin, &[]);
     one.unmount();
     until("the other node claims it", || is_claimed(&device.path));
     stage.finish([two]);
@@ -129,14 +120,14 @@ fn the_claim_goes_to_nobody_who_has_not_opened_the_device() {
     let Some((stage, device)) = with_device() else {
         return;
     };
-    let one = mount(&stage, "one", &device.path, &[]);
+    let one = stage.mount_from("one", &device.path, &[]);
     let number = device.path.metadata().unwrap().rdev();
     let address = |name: String| SocketAddr::from_abstract_name(name).unwrap();
     let asker = UnixDatagram::bind_addr(&address(format!("stranger-{}", one.pid()))).unwrap();
     let holders = address(format!("glockwork-claim-{number}"));
     asker.send_to_addr(&[0], &holders).unwrap();
     // Requests are taken in order, so the second node gets its copy only after this one was refused.
-    let two = mount(&stage, "two", &device.path, &[]);
+    let two = stage.mount_from("two", &device.path, &[]);
     stage.finish([one, two]);
     let mut space = [MaybeUninit::uninit(); 64];
     let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -204,7 +195,7 @@ fn a_rescue_sees_what_another_machine_wrote() {
         };
         let _open = cached(&device.path);
         crash_elsewhere(&stage, "kept");
-        let two = mount(&stage, "two", &device.path, &["--read-only"]);
+        let two = stage.mount_from("two", &device.path, &["--read-only"]);
         stage.sh(&two.dir, "seq 9999 | cmp - kept");
         two.unmount();
     }

@@ -8,13 +8,14 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use glockwork_testing::needs::{has, has_installed};
+use glockwork_testing::needs::has_installed;
 use glockwork_testing::net::{free_address, get};
 use libc::{O_APPEND, O_DIRECT, O_DSYNC, O_RDWR, O_SYNC, O_WRONLY};
 use rustix::fs::{self as sys, FallocateFlags, IFlags, OFlags};
 use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 
 use crate::page::{PAGE_BYTES, Page};
+use crate::programs::has_io_uring;
 use crate::stage::{Mounted, Stage, run};
 
 /// Two of these do not fit into an inode, so a file goes through the journal first and past it afterwards.
@@ -29,14 +30,18 @@ struct Trial {
 }
 
 impl Trial {
-    fn new(options: &'static str) -> Option<Self> {
-        let stage = Stage::new()?;
-        Some(Self {
+    /// Mounts with `options`, runs the cases, and checks that none has lost anything.
+    fn run(options: &'static str, cases: impl FnOnce(&mut Self)) {
+        let Some(stage) = Stage::new() else { return };
+        let mut trial = Self {
             mount: Self::mount(&stage, options),
             options,
             lost: Vec::new(),
             stage,
-        })
+        };
+        cases(&mut trial);
+        assert!(trial.lost.is_empty(), "lost: {:#?}", trial.lost);
+        trial.stage.finish([trial.mount]);
     }
 
     fn mount(stage: &Stage, options: &str) -> Mounted {
@@ -83,11 +88,6 @@ impl Trial {
             let status = look.current_dir(dir).status();
             status.is_ok_and(|status| status.success())
         });
-    }
-
-    fn finish(self) {
-        assert!(self.lost.is_empty(), "lost: {:#?}", self.lost);
-        self.stage.finish([self.mount]);
     }
 }
 
@@ -155,122 +155,115 @@ const PLAIN: ReadWriteFlags = ReadWriteFlags::empty();
 
 #[test]
 fn synchronous_writes_survive_on_every_handle() {
-    let Some(mut trial) = Trial::new("rw") else {
-        return;
-    };
-    for (way, flags) in [
-        ("O_SYNC", (O_SYNC, PLAIN)),
-        ("O_DSYNC", (O_DSYNC, PLAIN)),
-        ("RWF_SYNC", (0, ReadWriteFlags::SYNC)),
-        ("RWF_DSYNC", (0, ReadWriteFlags::DSYNC)),
-    ] {
-        on_every_handle(&mut trial, way, flags, |_| Ok(()));
-    }
-    trial.finish();
+    Trial::run("rw", |trial| {
+        for (way, flags) in [
+            ("O_SYNC", (O_SYNC, PLAIN)),
+            ("O_DSYNC", (O_DSYNC, PLAIN)),
+            ("RWF_SYNC", (0, ReadWriteFlags::SYNC)),
+            ("RWF_DSYNC", (0, ReadWriteFlags::DSYNC)),
+        ] {
+            on_every_handle(trial, way, flags, |_| Ok(()));
+        }
+    });
 }
 
 #[test]
 fn synced_writes_and_stores_survive_on_every_handle() {
-    let Some(mut trial) = Trial::new("rw") else {
-        return;
-    };
-    on_every_handle(&mut trial, "fsync", (0, PLAIN), File::sync_all);
-    on_every_handle(&mut trial, "fdatasync", (0, PLAIN), File::sync_data);
-    trial.records("fsync of another handle", |path| {
-        write(&open(path, APPENDS, 0), PLAIN);
-        File::open(path).unwrap().sync_all().unwrap();
+    Trial::run("rw", |trial| {
+        on_every_handle(trial, "fsync", (0, PLAIN), File::sync_all);
+        on_every_handle(trial, "fdatasync", (0, PLAIN), File::sync_data);
+        trial.records("fsync of another handle", |path| {
+            write(&open(path, APPENDS, 0), PLAIN);
+            File::open(path).unwrap().sync_all().unwrap();
+        });
+        let store = |path: &Path| {
+            create(path, &[0; PAGE_BYTES]);
+            let page = Page::map(path);
+            page.word().store(u64::MAX, Ordering::SeqCst);
+            // SAFETY: the page is mapped, and the call changes no memory.
+            let synced =
+                unsafe { libc::msync(page.word().as_ptr().cast(), PAGE_BYTES, libc::MS_SYNC) };
+            assert_eq!(synced, 0);
+        };
+        trial.case("msync", store, |path| {
+            fs::read(path).unwrap().starts_with(&[0xff; 8])
+        });
     });
-    let store = |path: &Path| {
-        create(path, &[0; PAGE_BYTES]);
-        let page = Page::map(path);
-        page.word().store(u64::MAX, Ordering::SeqCst);
-        // SAFETY: the page is mapped, and the call changes no memory.
-        let synced = unsafe { libc::msync(page.word().as_ptr().cast(), PAGE_BYTES, libc::MS_SYNC) };
-        assert_eq!(synced, 0);
-    };
-    trial.case("msync", store, |path| {
-        fs::read(path).unwrap().starts_with(&[0xff; 8])
-    });
-    trial.finish();
 }
 
 #[test]
 fn other_calls_on_a_synchronous_handle_survive() {
-    let Some(mut trial) = Trial::new("rw") else {
-        return;
-    };
-    let (source, bytes) = (trial.mount.path("source"), RECORD.repeat(3));
-    create(&source, &bytes);
-    // Linux refuses these three calls while a handle appends.
-    for (name, handle) in [("cleared", APPENDS_NO_MORE), ("cached", READS_AND_WRITES)] {
-        let ends = |path: &Path| (File::open(&source).unwrap(), open(path, handle, O_DSYNC));
-        trial.records(&format!("sendfile, {name}"), |path| {
-            let (from, to) = ends(path);
-            assert_eq!(sys::sendfile(to, from, None, bytes.len()), Ok(bytes.len()));
-        });
-        trial.records(&format!("copy_file_range, {name}"), |path| {
-            let (from, to) = ends(path);
-            let copied = sys::copy_file_range(from, None, to, None, bytes.len());
-            assert_eq!(copied, Ok(bytes.len()));
-        });
-        trial.records(&format!("splice, {name}"), |path| {
-            let (mut from, mut pipe) = io::pipe().unwrap();
-            pipe.write_all(&bytes).unwrap();
-            drop(pipe);
-            // The standard library splices from a pipe.
-            io::copy(&mut from, &mut ends(path).1).unwrap();
-        });
-    }
-    const PUNCH: FallocateFlags = FallocateFlags::PUNCH_HOLE.union(FallocateFlags::KEEP_SIZE);
-    type Change = fn(File) -> Result<(), Errno>;
-    let changes: [(&str, Change, Vec<u8>); 3] = [
-        (
-            "ftruncate",
-            |file| sys::ftruncate(file, 3072),
-            RECORD.into(),
-        ),
-        (
-            "fallocate",
-            |file| sys::fallocate(file, FallocateFlags::empty(), 0, 10_216),
-            [&bytes[..], &[0; 1000]].concat(),
-        ),
-        (
-            "punch",
-            |file| sys::fallocate(file, PUNCH, 0, 100),
-            [&[0; 100], &bytes[100..]].concat(),
-        ),
-    ];
-    for (name, change, expected) in changes {
-        let act = |path: &Path| {
-            create(path, &bytes);
-            change(open(path, READS_AND_WRITES, O_DSYNC)).unwrap();
-        };
-        trial.case(name, act, |path| has_bytes(path, &expected));
-    }
-    trial.finish();
+    Trial::run("rw", |trial| {
+        let (source, bytes) = (trial.mount.path("source"), RECORD.repeat(3));
+        create(&source, &bytes);
+        // Linux refuses these three calls while a handle appends.
+        for (name, handle) in [("cleared", APPENDS_NO_MORE), ("cached", READS_AND_WRITES)] {
+            let ends = |path: &Path| (File::open(&source).unwrap(), open(path, handle, O_DSYNC));
+            trial.records(&format!("sendfile, {name}"), |path| {
+                let (from, to) = ends(path);
+                assert_eq!(sys::sendfile(to, from, None, bytes.len()), Ok(bytes.len()));
+            });
+            trial.records(&format!("copy_file_range, {name}"), |path| {
+                let (from, to) = ends(path);
+                let copied = sys::copy_file_range(from, None, to, None, bytes.len());
+                assert_eq!(copied, Ok(bytes.len()));
+            });
+            trial.records(&format!("splice, {name}"), |path| {
+                let (mut from, mut pipe) = io::pipe().unwrap();
+                pipe.write_all(&bytes).unwrap();
+                drop(pipe);
+                // The standard library splices from a pipe.
+                io::copy(&mut from, &mut ends(path).1).unwrap();
+            });
+        }
+        const PUNCH: FallocateFlags = FallocateFlags::PUNCH_HOLE.union(FallocateFlags::KEEP_SIZE);
+        type Change = fn(File) -> Result<(), Errno>;
+        let changes: [(&str, Change, Vec<u8>); 3] = [
+            (
+                "ftruncate",
+                |file| sys::ftruncate(file, 3072),
+                RECORD.into(),
+            ),
+            (
+                "fallocate",
+                |file| sys::fallocate(file, FallocateFlags::empty(), 0, 10_216),
+                [&bytes[..], &[0; 1000]].concat(),
+            ),
+            (
+                "punch",
+                |file| sys::fallocate(file, PUNCH, 0, 100),
+                [&[0; 100], &bytes[100..]].concat(),
+            ),
+        ];
+        for (name, change, expected) in changes {
+            let act = |path: &Path| {
+                create(path, &bytes);
+                change(open(path, READS_AND_WRITES, O_DSYNC)).unwrap();
+            };
+            trial.case(name, act, |path| has_bytes(path, &expected));
+        }
+    });
 }
 
 #[test]
 fn synchronous_writes_survive_with_libaio_and_io_uring() {
-    let Some(mut trial) = Trial::new("rw").filter(|_| has_installed("fio", "fio")) else {
+    if !has_installed("fio", "fio") {
         return;
-    };
-    let probe = "--name=probe --ioengine=io_uring --filename=/dev/zero --size=4k";
-    let output = trial.stage.command("fio").args(probe.split(' ')).output();
-    let works = output.ok().filter(|output| output.status.success());
-    let io_uring = has("io_uring", works.ok_or("fio cannot use it")).then_some("io_uring");
-    for engine in io_uring.into_iter().chain(["libaio"]) {
-        for direct in ["--direct=0", "--direct=1"] {
-            let mut fio = trial.stage.command("fio");
-            fio.args(["--name=records", "--ioengine", engine, direct]);
-            let options = "--sync=dsync --rw=write --bs=3k --size=9k --iodepth=3 --fallocate=none \
-                           --create_on_open=1 --buffer_pattern=0x78 --filename";
-            trial.records(&format!("{engine} {direct}"), |path| {
-                run(fio.args(options.split(' ')).arg(path));
-            });
-        }
     }
-    trial.finish();
+    Trial::run("rw", |trial| {
+        let io_uring = has_io_uring(&trial.stage).then_some("io_uring");
+        for engine in io_uring.into_iter().chain(["libaio"]) {
+            for direct in ["--direct=0", "--direct=1"] {
+                let mut fio = trial.stage.command("fio");
+                fio.args(["--name=records", "--ioengine", engine, direct]);
+                let options = "--sync=dsync --rw=write --bs=3k --size=9k --iodepth=3 --fallocate=none \
+                           --create_on_open=1 --buffer_pattern=0x78 --filename";
+                trial.records(&format!("{engine} {direct}"), |path| {
+                    run(fio.args(options.split(' ')).arg(path));
+                });
+            }
+        }
+    });
 }
 
 /// Changes of the directory `d`, each with the command that finds it.
@@ -296,71 +289,61 @@ const ATTRIBUTES: [(&str, &str); 4] = [
 
 #[test]
 fn names_survive_after_an_fsync_of_their_directory() {
-    let Some(mut trial) = Trial::new("rw") else {
-        return;
-    };
-    for (change, check) in NAMES {
-        trial.script(":", (&format!("{change}; sync d"), check));
-    }
-    trial.finish();
+    Trial::run("rw", |trial| {
+        for (change, check) in NAMES {
+            trial.script(":", (&format!("{change}; sync d"), check));
+        }
+    });
 }
 
 #[test]
 fn names_survive_on_a_mount_with_dirsync() {
-    let Some(mut trial) = Trial::new("dirsync") else {
-        return;
-    };
-    NAMES.into_iter().for_each(|row| trial.script(":", row));
-    trial.finish();
+    Trial::run("dirsync", |trial| {
+        NAMES.into_iter().for_each(|row| trial.script(":", row));
+    });
 }
 
 #[test]
 fn every_change_survives_on_a_mount_with_sync() {
-    let Some(mut trial) = Trial::new("sync") else {
-        return;
-    };
-    on_every_handle(&mut trial, "write", (0, PLAIN), |_| Ok(()));
-    for row in NAMES.into_iter().chain(ATTRIBUTES) {
-        trial.script(":", row);
-    }
-    trial.finish();
+    Trial::run("sync", |trial| {
+        on_every_handle(trial, "write", (0, PLAIN), |_| Ok(()));
+        for row in NAMES.into_iter().chain(ATTRIBUTES) {
+            trial.script(":", row);
+        }
+    });
 }
 
 #[test]
 fn changes_survive_after_a_remount_with_sync() {
-    let Some(mut trial) = Trial::new("rw") else {
-        return;
-    };
-    for row in [NAMES[1], ATTRIBUTES[0], ATTRIBUTES[3]] {
-        trial.script("mount -in -o remount,sync ..", row);
-    }
-    trial.finish();
+    Trial::run("rw", |trial| {
+        for row in [NAMES[1], ATTRIBUTES[0], ATTRIBUTES[3]] {
+            trial.script("mount -in -o remount,sync ..", row);
+        }
+    });
 }
 
 #[test]
 fn changes_survive_under_the_sync_flag_and_new_files_inherit_it() {
-    let Some(mut trial) = Trial::new("rw") else {
-        return;
-    };
-    for (name, handle) in HANDLES {
-        trial.records(name, |path| {
-            let file = open(path, handle, 0);
-            sys::ioctl_setflags(&file, IFlags::SYNC).unwrap();
-            write(&file, PLAIN);
-        });
-    }
-    for row in ATTRIBUTES {
-        trial.script("chattr +S d/f", row);
-    }
-    let inherited = ("mkdir d/n; echo new >d/n/f", "grep -q new d/n/f");
-    for row in NAMES.into_iter().chain([inherited]) {
-        trial.script("chattr +S d", row);
-    }
-    trial.script(":", ("chattr +S g", "lsattr g | grep -q S"));
-    // gfs2 has no place for this flag, so accepting it would be an empty promise.
-    let refused = sys::ioctl_setflags(File::open(&trial.mount.dir).unwrap(), IFlags::DIRSYNC);
-    assert_eq!(refused, Err(Errno::INVAL));
-    trial.finish();
+    Trial::run("rw", |trial| {
+        for (name, handle) in HANDLES {
+            trial.records(name, |path| {
+                let file = open(path, handle, 0);
+                sys::ioctl_setflags(&file, IFlags::SYNC).unwrap();
+                write(&file, PLAIN);
+            });
+        }
+        for row in ATTRIBUTES {
+            trial.script("chattr +S d/f", row);
+        }
+        let inherited = ("mkdir d/n; echo new >d/n/f", "grep -q new d/n/f");
+        for row in NAMES.into_iter().chain([inherited]) {
+            trial.script("chattr +S d", row);
+        }
+        trial.script(":", ("chattr +S g", "lsattr g | grep -q S"));
+        // gfs2 has no place for this flag, so accepting it would be an empty promise.
+        let refused = sys::ioctl_setflags(File::open(&trial.mount.dir).unwrap(), IFlags::DIRSYNC);
+        assert_eq!(refused, Err(Errno::INVAL));
+    });
 }
 
 #[test]

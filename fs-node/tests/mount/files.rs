@@ -20,7 +20,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use crate::stage::{Mounted, Plan, Stage, run};
+use crate::stage::{Mounted, Plan, Stage, run, succeeds};
 
 const MIB: u64 = 1 << 20;
 const KEEP: FallocateFlags = FallocateFlags::KEEP_SIZE;
@@ -28,17 +28,10 @@ const PUNCH: FallocateFlags = FallocateFlags::PUNCH_HOLE.union(KEEP);
 
 /// Runs a test on two mounts of a volume with about 38 MiB of space, and then checks the volume.
 fn on_pair(test: impl FnOnce(&Stage, &Mounted, &Mounted)) {
-    let Some(stage) = sized("64m") else { return };
+    let Some(stage) = Stage::small() else { return };
     let mounts = stage.pair(&[]);
     test(&stage, &mounts[0], &mounts[1]);
     stage.finish(mounts);
-}
-
-fn sized(size: &'static str) -> Option<Stage> {
-    Stage::with(Plan {
-        size,
-        ..Plan::default()
-    })
 }
 
 fn open(path: impl AsRef<Path>) -> File {
@@ -180,12 +173,8 @@ fn a_file_that_another_node_has_freed_does_not_come_back() {
     on_pair(|stage, one, other| {
         let free = free_bytes(one);
         stage.sh(&one.dir, "seq 9999 >f");
-        let known = sys::open(
-            other.path("f"),
-            OFlags::PATH | OFlags::CLOEXEC,
-            Mode::empty(),
-        )
-        .unwrap();
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let known = sys::open(other.path("f"), flags, Mode::empty()).unwrap();
         fs::remove_file(one.path("f")).unwrap();
         until("the file is freed", || free_bytes(one) == free);
         let read = fs::read(format!("/proc/self/fd/{}", known.as_raw_fd()));
@@ -337,12 +326,10 @@ fn trimming_discards_only_free_blocks() {
 
 #[test]
 fn a_quota_refuses_blocks_until_a_file_is_removed() {
-    let Some(stage) = sized("64m") else { return };
+    let Some(stage) = Stage::small() else { return };
     let mount = stage.mount("one", &["--quota", "on"]);
     let mut limit = stage.dlm(&["node", "set-quota", "one", "--user", "7", "--limit", "1m"]);
-    until("the node takes orders", || {
-        limit.output().unwrap().status.success()
-    });
+    until("the node takes orders", || succeeds(&mut limit));
     for _ in 0..2 {
         let file = open(mount.path("f"));
         chown(mount.path("f"), Some(7), None).unwrap();
@@ -392,7 +379,7 @@ fn a_large_directory_lists_every_name_once_while_thousands_are_open() {
 
 #[test]
 fn what_was_synced_survives_the_daemon() {
-    let Some(stage) = sized("64m") else { return };
+    let Some(stage) = Stage::small() else { return };
     let mount = stage.mount("one", &["--alone"]);
     stage.sh(
         &mount.dir,
@@ -426,11 +413,9 @@ fn change(random: &mut StdRng, files: [&File; 2]) {
                 let (mut from, mut to) = (0, at + len);
                 let end = len.min(file.metadata().unwrap().len());
                 while let left @ 1.. = (end - from) as usize {
-                    assert_ne!(
-                        sys::copy_file_range(file, Some(&mut from), file, Some(&mut to), left)
-                            .unwrap(),
-                        0
-                    );
+                    let copied =
+                        sys::copy_file_range(file, Some(&mut from), file, Some(&mut to), left);
+                    assert_ne!(copied.unwrap(), 0);
                 }
             }
             _ => file.write_all_at(bytes, at).unwrap(),
@@ -443,7 +428,7 @@ fn random_changes_give_the_same_bytes_as_on_the_hosts_filesystem() {
     let seed = seeds::one_or(std::process::id().into());
     let mut random = StdRng::seed_from_u64(seed);
     let rounds = if is_long() { 500 } else { 30 };
-    let Some(stage) = sized("64m") else { return };
+    let Some(stage) = Stage::small() else { return };
     let found = sys::statx(CWD, &stage.volume, AtFlags::empty(), StatxFlags::DIOALIGN).unwrap();
     let smallest = if found.stx_dio_offset_align == 512 {
         "512"
@@ -453,31 +438,17 @@ fn random_changes_give_the_same_bytes_as_on_the_hosts_filesystem() {
     for block in ["4096", smallest] {
         // A block that was never written must not look like a zeroed one.
         fs::write(&stage.volume, vec![0xee; 64 << 20]).unwrap();
-        run(stage
-            .fs_node(&[
-                "mkfs",
-                "-q",
-                "-O",
-                "-K",
-                "-j2",
-                "-J8",
-                "-t",
-                &format!("test:b{block}"),
-                "-b",
-                block,
-            ])
-            .arg(&stage.volume));
+        let mut mkfs = stage.fs_node(&["mkfs", "-q", "-O", "-K", "-j2", "-J8", "-b", block]);
+        mkfs.args(["-t", &format!("test:b{block}")]);
+        run(mkfs.arg(&stage.volume));
         let mounts = stage.pair(&[]);
         let model = open(stage.path("model"));
         model.set_len(0).unwrap();
         for round in 0..rounds {
             let file = open(mounts[round % 2].path("f"));
             for _ in 0..2 {
-                let flags = if random.random_ratio(1, 5) {
-                    IFlags::JOURNALING
-                } else {
-                    IFlags::empty()
-                };
+                let mut flags = IFlags::empty();
+                flags.set(IFlags::JOURNALING, random.random_ratio(1, 5));
                 sys::ioctl_setflags(&file, flags).unwrap();
                 (0..5).for_each(|_| change(&mut random, [&file, &model]));
             }

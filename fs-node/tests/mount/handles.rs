@@ -5,21 +5,14 @@ use std::os::unix::fs::MetadataExt;
 use std::thread;
 use std::time::Duration;
 
-use glockwork_testing::needs::has;
 use glockwork_testing::wait::until;
 
 use crate::python::Python;
-use crate::stage::{Mounted, Stage};
+use crate::stage::{Mounted, Stage, has_root};
 
 /// Makes a file in a directory, and keeps their handles as `file` and `directory`.
 fn start(stage: &Stage, mount: &Mounted) -> Option<Python> {
-    let is_root = rustix::process::geteuid().is_root();
-    if !has(
-        "root",
-        is_root.then_some(()).ok_or("only root may open a handle"),
-    ) {
-        return None;
-    }
+    has_root("only root may open a handle").then_some(())?;
     let mut python = Python::start(stage)?;
     stage.sh(
         &mount.dir,

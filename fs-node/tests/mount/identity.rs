@@ -2,20 +2,16 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::process::Command;
 use std::thread;
 
 use fs_core::tenure::{BEAT_OFFSET, OWNER_OFFSET, Owner, SECTOR_BYTES};
 use glockwork_testing::wait::until;
 
-use crate::stage::{LOCKSPACE, Mounted, Plan, Stage, run, umount};
+use crate::stage::{LOCKSPACE, Mounted, Stage, run, succeeds, umount};
 
 /// Shortens the lease, because a refusal and a move each take one.
 fn stage() -> Option<Stage> {
-    Stage::with(Plan {
-        session_lease_ms: 5_000,
-        ..Plan::default()
-    })
+    Stage::short_lease()
 }
 
 fn save(stage: &Stage, mount: &Mounted, name: &str) {
@@ -27,10 +23,11 @@ fn copy(stage: &Stage, name: &str) {
     run(cp.args(["--sparse=always", "volume", name]));
 }
 
-/// Checks that `command`, which mounts on `stage.path(name)`, fails with one line. Returns that line.
+/// Checks that mounting the file `volume` as the node `name` fails with one line. Returns that line.
 #[track_caller]
-fn refusal(stage: &Stage, name: &str, command: &mut Command) -> String {
-    let Err(status) = stage.try_mount_by(name, command) else {
+fn refusal(stage: &Stage, name: &str, volume: &str, flags: &[&str]) -> String {
+    let mut command = stage.mount_command(name, &stage.path(volume), flags);
+    let Err(status) = stage.try_mount_by(name, &mut command) else {
         panic!("{name} was mounted");
     };
     let said = fs::read_to_string(stage.path(&format!("{name}.log"))).unwrap();
@@ -59,23 +56,17 @@ fn a_copy_or_a_namesake_is_refused_beside_the_original_and_told_how_to_mount() {
     let one = stage.mount("one", &[]);
     save(&stage, &one, "before");
     copy(&stage, "snapshot");
-    let mount =
-        |volume: &str, name: &str, flags| stage.mount_command(name, &stage.path(volume), flags);
     thread::scope(|scope| {
         for volume in ["cold", "snapshot", "namesake"] {
             let (stage, name) = (&stage, format!("on-{volume}"));
-            let mut command = mount(volume, &name, &["-o", "ro"]);
             scope.spawn(move || {
-                let said = refusal(stage, &name, &mut command);
+                let said = refusal(stage, &name, volume, &["-o", "ro"]);
                 assert!(said.contains("one has another volume"), "{said}");
                 assert!(said.contains("--lockspace"), "{said}");
             });
         }
     });
-    let beside = stage.mount_by(
-        "beside",
-        &mut mount("snapshot", "beside", &["--lockspace", "copy"]),
-    );
+    let beside = stage.mount_from("beside", &stage.path("snapshot"), &["--lockspace", "copy"]);
     let other = stage.mount("other", &[]);
     save(&stage, &one, "after");
     one.kill();
@@ -91,10 +82,7 @@ fn a_copy_that_is_first_after_a_crash_costs_the_original_nothing() {
     let one = stage.mount("one", &[]);
     save(&stage, &one, "kept");
     one.kill();
-    let cold = stage.mount_by(
-        "copy",
-        &mut stage.mount_command("copy", &stage.path("cold"), &[]),
-    );
+    let cold = stage.mount_from("copy", &stage.path("cold"), &[]);
     assert!(cold.log().contains("the journal of one is not replayed"));
     cold.unmount();
     let again = stage.mount("one", &[]);
@@ -114,8 +102,7 @@ fn a_replay_that_finds_no_journal_fails_and_releases_no_lock() {
         .command("dd")
         .args(["if=older", "of=volume", "bs=64k", "conv=notrunc,sparse"]));
     until("the fence is confirmed", || {
-        let confirmed = stage.dlm(&["fence", "confirm", "one"]).output();
-        confirmed.unwrap().status.success()
+        succeeds(&mut stage.dlm(&["fence", "confirm", "one"]))
     });
     let listed = fs::read_dir(&other.dir).and_then(|mut names| names.next().transpose());
     assert_eq!(listed.unwrap_err().raw_os_error(), Some(libc::EIO));
@@ -135,11 +122,7 @@ fn another_cluster_or_lockspace_is_refused_with_the_name_of_the_first() {
         ("server", ["--endpoints", &endpoints]),
         ("label", ["--lockspace", "renamed"]),
     ] {
-        let said = refusal(
-            &stage,
-            name,
-            &mut stage.mount_command(name, &stage.volume, &flags),
-        );
+        let said = refusal(&stage, name, "volume", &flags);
         let first = format!(
             "the cluster test at {} (lockspace {LOCKSPACE}",
             stage.endpoints()
@@ -221,11 +204,7 @@ fn silence_does_not_move_a_volume_that_needs_a_fence() {
     let one = stage.mount("one", &["--fenced", "--endpoints", &second.endpoints()]);
     save(&stage, &one, "kept");
     one.kill();
-    let said = refusal(
-        &stage,
-        "early",
-        &mut stage.mount_command("early", &stage.volume, &[]),
-    );
+    let said = refusal(&stage, "early", "volume", &[]);
     assert!(
         said.contains(&second.endpoints()) && said.contains("fs-node replay"),
         "{said}"

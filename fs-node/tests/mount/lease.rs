@@ -29,10 +29,7 @@ struct Scene {
 impl Scene {
     /// Mounts both. With `is_init`, the daemon of `one` is the first process of its container.
     fn new(is_init: bool) -> Option<Self> {
-        let stage = Stage::with(Plan {
-            session_lease_ms: 5_000,
-            ..Plan::default()
-        })?;
+        let stage = Stage::short_lease()?;
         has_installed("strace", "strace").then_some(())?;
         let (device, other_device) = (stage.device()?, stage.device()?);
         let mut command = stage.command("unshare");
@@ -46,8 +43,7 @@ impl Scene {
             let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
             pid = children.unwrap().trim().parse().expect("one child");
         }
-        let mut command = stage.mount_command("other", &other_device.path, &[]);
-        let other = stage.mount_by("other", &mut command);
+        let other = stage.mount_from("other", &other_device.path, &[]);
         fs::create_dir(one.path("in")).unwrap();
         fill(&one, "old");
         Some(Self {
@@ -67,15 +63,9 @@ impl Scene {
 
     fn delay(&self, call: &str, how: &str) -> Child {
         let mut strace = self.stage.command("strace");
-        strace.args([
-            "-fqq",
-            "-e",
-            &format!("trace={call}"),
-            "-p",
-            &self.pid.to_string(),
-            "-o",
-        ]);
-        strace.arg(self.stage.path("trace"));
+        strace.args(["-fqq", "-e", &format!("trace={call}")]);
+        strace.args(["-p", &self.pid.to_string()]);
+        strace.arg("-o").arg(self.stage.path("trace"));
         let strace = strace.arg(format!("--inject={call}:{how}")).spawn();
         until("every thread is traced", || {
             let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).unwrap();
@@ -135,10 +125,7 @@ impl Scene {
             status.map_or(true, |status| status.contains("State:\tZ"))
         });
         assert_eq!(self.written(), written, "sectors written after the replay");
-        let mut command = self
-            .stage
-            .mount_command("other", &self.other_device.path, &[]);
-        let again = self.stage.mount_by("other", &mut command);
+        let again = self.stage.mount_from("other", &self.other_device.path, &[]);
         for number in 0..FILES {
             let found = fs::read_to_string(again.path(format!("in/{number}"))).unwrap();
             assert!(found == content("new"), "file {number}");
@@ -164,37 +151,32 @@ fn fill(mount: &Mounted, word: &str) {
     }
 }
 
+/// Stops the daemon after `writes` writes of a write-back that `delay` slows down, and returns its exit status.
+fn stop_in_write_back(is_init: bool, delay: &str, writes: usize) -> Option<i32> {
+    let scene = Scene::new(is_init)?;
+    let strace = scene.slow_down(delay);
+    let reader = scene.begin_write_back(writes);
+    scene.signal(Signal::STOP);
+    Some(scene.finish(reader, strace))
+}
+
 #[test]
 fn a_daemon_that_is_stopped_in_a_write_back_writes_nothing_after_its_lease() {
-    let Some(scene) = Scene::new(false) else {
-        return;
-    };
-    let strace = scene.slow_down("delay_exit=200ms");
-    let reader = scene.begin_write_back(5);
-    scene.signal(Signal::STOP);
-    scene.finish(reader, strace);
+    stop_in_write_back(false, "delay_exit=200ms", 5);
 }
 
 #[test]
 fn the_kernel_ends_a_daemon_that_is_held_between_its_check_and_its_write() {
-    let Some(scene) = Scene::new(false) else {
-        return;
-    };
-    let strace = scene.slow_down("delay_enter=200s");
-    let reader = scene.begin_write_back(1);
-    scene.signal(Signal::STOP);
-    assert_eq!(scene.finish(reader, strace), 128 + libc::SIGKILL);
+    if let Some(status) = stop_in_write_back(false, "delay_enter=200s", 1) {
+        assert_eq!(status, 128 + libc::SIGKILL);
+    }
 }
 
 #[test]
 fn the_timer_also_ends_the_first_process_of_a_container() {
-    let Some(scene) = Scene::new(true) else {
-        return;
-    };
-    let strace = scene.slow_down("delay_exit=200s");
-    let reader = scene.begin_write_back(1);
-    scene.signal(Signal::STOP);
-    assert_eq!(scene.finish(reader, strace), 128 + libc::SIGKILL);
+    if let Some(status) = stop_in_write_back(true, "delay_exit=200s", 1) {
+        assert_eq!(status, 128 + libc::SIGKILL);
+    }
 }
 
 #[test]
@@ -243,11 +225,7 @@ fn a_write_that_outlasts_several_leases_ends_nothing_while_they_are_renewed() {
 
 #[test]
 fn an_offline_command_that_is_stopped_past_its_lease_is_ended() {
-    let plan = Plan {
-        session_lease_ms: 5_000,
-        ..Plan::default()
-    };
-    let Some(stage) = Stage::with(plan).filter(|_| has_installed("strace", "strace")) else {
+    let Some(stage) = Stage::short_lease().filter(|_| has_installed("strace", "strace")) else {
         return;
     };
     let mut strace = stage.command("strace");
@@ -283,16 +261,11 @@ fn a_mount_of_a_block_device_says_once_if_it_has_no_fence() {
             return;
         };
         let Some(device) = stage.device() else { return };
-        let one = stage.mount_by("one", &mut stage.mount_command("one", &device.path, flags));
+        let one = stage.mount_from("one", &device.path, flags);
         let log = one.log();
         let warnings = log.lines().filter(|line| line.contains("has no fence"));
-        assert_eq!(
-            warnings
-                .filter(|line| line.contains("fence-command"))
-                .count(),
-            lines,
-            "{log}"
-        );
+        let warnings = warnings.filter(|line| line.contains("fence-command"));
+        assert_eq!(warnings.count(), lines, "{log}");
         one.unmount();
     }
 }

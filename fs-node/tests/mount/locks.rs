@@ -17,7 +17,7 @@ use libc::{EAGAIN, EDEADLK, EINTR, EIO, ENOLCK};
 use rustix::process::Signal;
 
 use self::program::Program;
-use crate::stage::{Plan, Stage};
+use crate::stage::Stage;
 
 /// The first and the last are on one mount, and the second on the other.
 type Three = [Program; 3];
@@ -233,11 +233,7 @@ fn tasks_of_the_library_and_programs_exclude_each_other() {
 
 #[test]
 fn a_lost_session_fails_waits_and_frees_locks() {
-    let plan = Plan {
-        session_lease_ms: 5000,
-        ..Plan::default()
-    };
-    let Some(stage) = Stage::with(plan) else {
+    let Some(stage) = Stage::short_lease() else {
         return;
     };
     let [lost, other] = stage.pair(&[]);

@@ -11,14 +11,11 @@ use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::{Mounted, Plan, Stage, run, umount};
+use crate::stage::{Mounted, Stage, run, umount};
 
 /// Shortens the lease, because the survivor waits for its end.
 fn stage() -> Option<Stage> {
-    Stage::with(Plan {
-        session_lease_ms: 5_000,
-        ..Plan::default()
-    })
+    Stage::short_lease()
 }
 
 fn content(number: usize) -> Vec<u8> {

@@ -5,22 +5,16 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use glockwork_testing::needs::has;
 use glockwork_testing::programs::program;
 use glockwork_testing::wait::until;
 
-use crate::stage::{Stage, run};
+use crate::stage::{Stage, has_root, run, succeeds};
 
 const NOBODY: u32 = 65534;
 
 /// Returns a stage with copies of the programs, because other users may not reach the originals.
 fn stage() -> Option<Stage> {
-    let is_root = rustix::process::geteuid().is_root();
-    let may = has(
-        "root",
-        is_root.then_some(()).ok_or("another user runs this"),
-    );
-    let stage = may.then(Stage::new)??;
+    let stage = has_root("another user runs this").then(Stage::new)??;
     for name in ["dlm", "fs-node"] {
         // A copy made here could be open in another test's child, and so not be run.
         run(stage.command("cp").arg(program(name)).arg(name));
@@ -75,21 +69,15 @@ fn a_node_obeys_its_own_user_and_root() {
     // A mount needs no userfaultfd, but a way to /dev/fuse.
     let mut command = stage.command("setpriv");
     let rights = "+sys_admin,+dac_override";
-    command.args([
-        "--reuid=1234",
-        "--inh-caps",
-        rights,
-        "--ambient-caps",
-        rights,
-    ]);
+    command.arg("--reuid=1234");
+    command.args(["--inh-caps", rights, "--ambient-caps", rights]);
     command.args("./fs-node mount --foreground --name one --quota on volume one".split(' '));
     fs::create_dir(stage.path("one")).unwrap();
     let mut daemon = command.spawn().unwrap();
     let order = "dlm node set-quota one --user 7 --limit 1g";
     until("the node obeys its user", || {
         assert_eq!(daemon.try_wait().unwrap(), None);
-        let output = command_of(&stage, 1234, order).output();
-        output.unwrap().status.success()
+        succeeds(&mut command_of(&stage, 1234, order))
     });
     run(&mut command_of(&stage, 0, order));
     is_refused(&stage, NOBODY, order);

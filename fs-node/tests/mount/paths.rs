@@ -16,6 +16,7 @@ use glockwork_testing::net::free_address;
 use rustix::fs::{self as sys, AtFlags, Dir, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 
+use crate::programs::git;
 use crate::python::Python;
 use crate::site::{Site, together};
 use crate::sizes::on_two_mounts;
@@ -67,12 +68,7 @@ fn the_working_directory_keeps_its_path() {
         if !has_installed("git", "git") || Python::start(site.stage).is_none() {
             return;
         }
-        let git = |script: &str| {
-            // A hook that runs the tests passes on variables that name the developer's repository.
-            let isolated = "unset $(git rev-parse --local-env-vars)
-                export GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_NOSYSTEM=1";
-            site.sh(0, &format!("{isolated}\ncd home/me; {script}"))
-        };
+        let git = |script: &str| git(site, 0, &format!("cd home/me; {script}"));
         site.sh(0, "mkdir -p home/me spool; cd spool; mkdir $(seq 0 99)");
         git("git init -q; echo text >file");
         let home = site.path(0, "home/me").canonicalize().unwrap();

@@ -40,12 +40,8 @@ fn pjdfstest_passes() {
         suite.env("NO_COLOR", "1").env("PATH", &path);
         suite.args([cases, "-c", "settings", "--secondary-fs"]);
         let report = run(suite.arg(&outside).arg("--path").arg(&mount.dir));
-        passed.extend(
-            report
-                .lines()
-                .filter(|line| line.ends_with(" ok"))
-                .map(String::from),
-        );
+        let good = report.lines().filter(|line| line.ends_with(" ok"));
+        passed.extend(good.map(String::from));
     }
     assert!(passed.len() >= 397, "only {} cases ran", passed.len());
     stage.finish([mount]);

@@ -5,7 +5,7 @@ use std::fs;
 use glockwork_testing::needs::{has, has_installed};
 
 use crate::site::{Site, together};
-use crate::stage::run;
+use crate::stage::{Stage, run, succeeds};
 
 pub(crate) fn fio_crosses_with_psync(site: &Site<'_>) {
     fio(site, "psync");
@@ -16,13 +16,16 @@ pub(crate) fn fio_crosses_with_libaio(site: &Site<'_>) {
 }
 
 pub(crate) fn fio_crosses_with_io_uring(site: &Site<'_>) {
-    // Container engines forbid it by default.
-    let probe = "--name=probe --ioengine=io_uring --filename=/dev/zero --size=4k";
-    let output = site.stage.command("fio").args(probe.split(' ')).output();
-    let works = output.ok().filter(|output| output.status.success());
-    if has("io_uring", works.ok_or("fio cannot use it")) {
+    if has_io_uring(site.stage) {
         fio(site, "io_uring");
     }
+}
+
+/// Returns whether fio can use io_uring. Container engines forbid it by default.
+pub(crate) fn has_io_uring(stage: &Stage) -> bool {
+    let probe = "--name=probe --ioengine=io_uring --filename=/dev/zero --size=4k";
+    let works = succeeds(stage.command("fio").args(probe.split(' ')));
+    has("io_uring", works.then_some(()).ok_or("fio cannot use it"))
 }
 
 /// Does direct I/O on one file from a buffer that is mapped from the other node's file.
@@ -76,18 +79,21 @@ fn sqlite(site: &Site<'_>, mode: &str) {
     }
 }
 
+/// Runs a script in which git ignores the developer's settings.
+pub(crate) fn git(site: &Site<'_>, side: usize, script: &str) -> String {
+    // A hook that runs the tests passes on variables that name the developer's repository.
+    let isolated = "unset $(git rev-parse --local-env-vars)
+        export GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_NOSYSTEM=1 EMAIL=test@example.org
+        export GIT_AUTHOR_NAME=test GIT_COMMITTER_NAME=test";
+    site.sh(side, &format!("{isolated}\n{script}"))
+}
+
 /// Commits to one repository from two work trees, and checks each tree from the other node.
 pub(crate) fn git_shares_a_repository(site: &Site<'_>) {
     if !has_installed("git", "git") {
         return;
     }
-    let git = |side, script: &str| {
-        // A hook that runs the tests passes on variables that name the developer's repository.
-        let isolated = "unset $(git rev-parse --local-env-vars)
-            export GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_NOSYSTEM=1 EMAIL=test@example.org
-            export GIT_AUTHOR_NAME=test GIT_COMMITTER_NAME=test";
-        site.sh(side, &format!("{isolated}\n{script}"))
-    };
+    let git = |side, script: &str| git(site, side, script);
     git(0, "git init -q --bare shared");
     together::<2, _>(|side, _| {
         let script = format!(

@@ -63,6 +63,22 @@ impl Stage {
         Self::with(Plan::default())
     }
 
+    /// Works like [`Self::new`], with a volume of 64 MiB.
+    pub(crate) fn small() -> Option<Self> {
+        Self::with(Plan {
+            size: "64m",
+            ..Plan::default()
+        })
+    }
+
+    /// Works like [`Self::new`], for a test that waits for the end of a session's lease.
+    pub(crate) fn short_lease() -> Option<Self> {
+        Self::with(Plan {
+            session_lease_ms: 5_000,
+            ..Plan::default()
+        })
+    }
+
     pub(crate) fn with(plan: Plan) -> Option<Self> {
         if !has("fuse", may_mount()) || !has_gfs2_utils() {
             return None;
@@ -138,7 +154,12 @@ impl Stage {
 
     /// Mounts the volume on `self.path(name)`, as the node of that name.
     pub(crate) fn mount(&self, name: &str, flags: &[&str]) -> Mounted {
-        self.mount_by(name, &mut self.mount_command(name, &self.volume, flags))
+        self.mount_from(name, &self.volume, flags)
+    }
+
+    /// Works like [`Self::mount`], for another volume or a device.
+    pub(crate) fn mount_from(&self, name: &str, volume: &Path, flags: &[&str]) -> Mounted {
+        self.mount_by(name, &mut self.mount_command(name, volume, flags))
     }
 
     /// Prepares the command that mounts `volume` on `self.path(name)`, as the node of that name.
@@ -330,6 +351,18 @@ pub(crate) fn umount(dir: &Path) {
     });
 }
 
+/// Opens a file for appending, and creates it if necessary.
+pub(crate) fn appender(path: &Path) -> File {
+    let file = File::options().create(true).append(true).open(path);
+    file.expect("a file")
+}
+
+/// Returns whether this process is root's. If not, skips the test, and says `why`.
+pub(crate) fn has_root(why: &str) -> bool {
+    let is_root = rustix::process::geteuid().is_root();
+    has("root", is_root.then_some(()).ok_or(why))
+}
+
 pub(crate) fn is_mounted(dir: &Path) -> bool {
     let mounts = fs::read_to_string("/proc/mounts").expect("the mount table");
     mounts.contains(&format!(" {} ", dir.display()))
@@ -345,14 +378,12 @@ pub(crate) fn run(command: &mut Command) -> String {
     out.into_owned()
 }
 
-fn succeeds(command: &mut Command) -> bool {
+pub(crate) fn succeeds(command: &mut Command) -> bool {
     command.output().is_ok_and(|output| output.status.success())
 }
 
 fn start(command: &mut Command, log: &Path) -> Child {
-    let open = || File::options().create(true).append(true).open(log);
-    command.stdout(open().expect("a log"));
-    command.stderr(open().expect("a log"));
+    command.stdout(appender(log)).stderr(appender(log));
     command.spawn().expect("the program starts")
 }
 

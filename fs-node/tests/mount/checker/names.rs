@@ -317,16 +317,10 @@ impl Player<'_> {
                 dir => dir?,
             };
             // This iterator takes the `ENOENT` of a removed directory for its end.
-            Dir::read_from(&dir).map_or_else(
-                |error| {
-                    if error == Errno::NOENT {
-                        Ok(())
-                    } else {
-                        Err(error)
-                    }
-                },
-                |mut listing| listing.try_for_each(|one| one.map(drop)),
-            )?;
+            match Dir::read_from(&dir) {
+                Err(Errno::NOENT) => {}
+                listing => listing?.try_for_each(|one| one.map(drop))?,
+            }
             rustix::fs::fstat(&dir)?;
             match openat(&dir, &leaf, OFlags::CREATE | OFlags::EXCL, Mode::RUSR) {
                 Err(Errno::NOENT) => return Ok("removed"),

@@ -253,12 +253,8 @@ impl Ledger {
         match &result {
             Ok(()) => _ = self.changes.fetch_add(1, SeqCst),
             Err(error) => {
-                *self
-                    .errors
-                    .lock()
-                    .unwrap()
-                    .entry(error.to_string())
-                    .or_default() += 1
+                let mut errors = self.errors.lock().unwrap();
+                *errors.entry(error.to_string()).or_default() += 1;
             }
         }
         result.is_ok()
