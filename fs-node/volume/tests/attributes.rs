@@ -10,8 +10,6 @@ use fs_core::gfs2::{Transaction, inode};
 use glockwork_testing::recorded;
 use glockwork_volume::{Access, Device};
 
-const CLEAN: [&str; 4] = ["c512_1801", "c1024_1802", "c2048_1801_j2", "c4096_1802"];
-
 const USER: AttributeClass = AttributeClass::User;
 
 /// The names that an inode's attributes have, as they lie, and the blocks that it takes.
@@ -61,7 +59,7 @@ fn set(tx: &mut Transaction<'_>, inode: &mut Dinode, name: &[u8], value: &[u8]) 
 #[test]
 fn attributes_lie_where_the_kernel_puts_them() {
     let scratch = tempfile::tempdir().expect("a directory");
-    for volume in CLEAN {
+    for volume in recorded::CLEAN {
         let path = scratch.path().join(volume);
         recorded::write(&recorded::image(volume), &path);
         check(&path, &recorded::expected(volume));

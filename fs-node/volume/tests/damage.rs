@@ -299,15 +299,14 @@ impl Recorded {
         }
         for number in known.into_iter().choose_multiple(random, 3) {
             let inode = Which::Number(number);
-            look(
-                &volume,
-                &superblock,
-                Some(&Part::Inode {
+            for part in [
+                Part::Inode {
                     inode: inode.clone(),
-                }),
-                json,
-            );
-            look(&volume, &superblock, Some(&Part::Extents { inode }), json);
+                },
+                Part::Extents { inode },
+            ] {
+                look(&volume, &superblock, Some(&part), json);
+            }
             read(&volume, number, random);
         }
     }

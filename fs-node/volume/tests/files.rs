@@ -6,9 +6,6 @@ use fs_core::gfs2::{Error, Image, Progress, System, Transaction, file, inode};
 use glockwork_testing::{gfs2_utils, recorded};
 use serde_json::Value;
 
-/// Volumes that were unmounted.
-const CLEAN: [&str; 4] = ["c512_1801", "c1024_1802", "c2048_1801_j2", "c4096_1802"];
-
 /// A recorded volume in memory.
 struct Volume {
     image: Image,
@@ -91,7 +88,7 @@ fn files(expected: &Value) -> Vec<(u64, Vec<(u64, u64)>)> {
 
 #[test]
 fn files_have_data_where_the_kernel_says() {
-    for name in CLEAN {
+    for name in recorded::CLEAN {
         let volume = Volume::load(&recorded::image(name));
         let files = files(&recorded::expected(name));
         assert!(files.len() > 100, "{name}: {} files", files.len());
@@ -104,7 +101,7 @@ fn files_have_data_where_the_kernel_says() {
 
 #[test]
 fn files_can_be_cut_to_pieces() {
-    for name in CLEAN {
+    for name in recorded::CLEAN {
         let mut bytes = recorded::image(name);
         let mut volume = Volume::load(&bytes);
         let block_bytes = bytes.len() / volume.image.length() as usize;

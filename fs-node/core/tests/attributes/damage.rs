@@ -7,14 +7,12 @@ use glockwork_testing::effort::is_long;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-use super::BLOCK_SIZES;
 use crate::volume::Volume;
 
 const USER: AttributeClass = AttributeClass::User;
 
 /// A file with short and long values in several blocks, and the blocks that are its attributes.
-fn damaged_soon(size: u32) -> Option<(Volume, u64, Vec<u64>)> {
-    let mut volume = Volume::make(size)?;
+fn damaged_soon(volume: &mut Volume) -> (u64, Vec<u64>) {
     let file = volume.create_in_root(b"file", Content::Regular);
     let all = volume.groups();
     for nth in 0..20_u8 {
@@ -33,13 +31,9 @@ fn damaged_soon(size: u32) -> Option<(Volume, u64, Vec<u64>)> {
     };
     let dinode = volume.inode(file);
     let near = dinode.attributes.saturating_sub(100)..dinode.attributes + 200;
-    let blocks = volume
-        .image
-        .written()
-        .filter(|(number, _)| near.contains(number));
-    let blocks = blocks.filter(|(_, block)| is_ours(block));
-    let blocks = blocks.map(|(number, _)| number).collect();
-    Some((volume, file, blocks))
+    let blocks = volume.image.written();
+    let blocks = blocks.filter(|(number, block)| near.contains(number) && is_ours(block));
+    (file, blocks.map(|(number, _)| number).collect())
 }
 
 /// Does everything that can be done; how it ends is nobody's promise.
@@ -65,10 +59,8 @@ fn use_it(mut volume: Volume, file: u64) {
 
 #[test]
 fn damage_is_no_reason_to_panic() {
-    for size in BLOCK_SIZES {
-        let Some((volume, file, blocks)) = damaged_soon(size) else {
-            return;
-        };
+    for (size, mut volume) in Volume::of_each_size() {
+        let (file, blocks) = damaged_soon(&mut volume);
         assert!(volume.inode(file).flags.contains(DinodeFlags::EA_INDIRECT) || size == 4096);
         // Mostly near the beginning of a block, where its first records are.
         let place = prop_oneof![4 => 0..120_usize, 1 => 0..size as usize];

@@ -3,7 +3,6 @@
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::limits::TRANSACTION_BLOCKS_MAX;
 use fs_core::gfs2::namespace::{self, Content, Dentry};
-use fs_core::gfs2::{Error, Need, Progress};
 
 use crate::volume::Volume;
 
@@ -16,18 +15,12 @@ fn removed(block_bytes: u32, count: usize, length: usize) -> Option<(Volume, u64
     for nth in 0..count {
         let mut held = groups.clone();
         held.rotate_left(nth % groups.len());
-        let name = format!("name{nth}");
-        let set = volume.set(
-            &held,
-            file,
-            name.as_bytes(),
-            &vec![nth as u8; length],
-            SetMode::Any,
-        );
+        let (name, value) = (format!("name{nth}"), vec![nth as u8; length]);
+        let set = volume.set(&held, file, name.as_bytes(), &value, SetMode::Any);
         set.expect("room for it");
     }
     let dentry = Dentry {
-        directory: volume.superblock.root.address,
+        directory: volume.root(),
         name: b"file",
         inode: Some(file),
     };
@@ -36,37 +29,16 @@ fn removed(block_bytes: u32, count: usize, length: usize) -> Option<(Volume, u64
     Some((volume, file))
 }
 
-/// Frees the attributes with the glock of one resource group at a time; how many steps that took.
-fn release(volume: &mut Volume, number: u64, mut each: impl FnMut(&Volume)) -> usize {
-    let (mut held, mut steps) = (0, 0);
-    loop {
-        let mut dinode = volume.inode(number);
-        match volume.run_holding(&[held], |tx| attribute::release(tx, &mut dinode)) {
-            Err(Error::Needs(Need::Group(group))) => held = group,
-            Err(error) => panic!("{error}"),
-            Ok(progress) => {
-                assert_eq!(volume.inode(number), dinode);
-                steps += 1;
-                each(volume);
-                if progress == Progress::Done {
-                    return steps;
-                }
-            }
-        }
-    }
-}
-
 #[test]
 fn a_removed_inode_leaves_nothing_behind() {
     for (size, count, length) in [(512, 61, 27_000), (1024, 100, 20_000), (4096, 80, 5000)] {
         let Some((mut volume, number)) = removed(size, count, length) else {
             return;
         };
-        release(&mut volume, number, |_| {});
+        volume.release_by_group(number, attribute::release, |_| {});
         let dinode = volume.inode(number);
         assert_eq!((dinode.blocks, dinode.attributes), (1, 0));
-        let freed = volume.run(|tx| tx.free_dinode(number));
-        freed.expect("nothing else is left");
+        volume.free_dinode(number);
         volume.check();
     }
 }
@@ -77,12 +49,11 @@ fn much_is_freed_in_several_steps() {
     let Some((mut volume, number)) = removed(2048, 540, 65_000) else {
         return;
     };
-    let steps = release(&mut volume, number, |volume| {
+    let steps = volume.release_by_group(number, attribute::release, |volume| {
         assert!(volume.last_size <= TRANSACTION_BLOCKS_MAX + 8);
     });
     assert!(steps > 1, "one step for all of it");
-    let freed = volume.run(|tx| tx.free_dinode(number));
-    freed.expect("nothing else is left");
+    volume.free_dinode(number);
     volume.check();
 }
 
@@ -93,6 +64,6 @@ fn what_is_half_freed_can_be_mended() {
         let Some((mut volume, number)) = removed(size, 6, 9000) else {
             return;
         };
-        release(&mut volume, number, |volume| volume.mended().check());
+        volume.release_by_group(number, attribute::release, |volume| volume.mended().check());
     }
 }

@@ -5,16 +5,12 @@ use fs_core::gfs2::disk::{AttributeClass, DinodeFlags};
 use fs_core::gfs2::namespace::Content;
 use fs_core::gfs2::{Error, Need};
 
-use super::BLOCK_SIZES;
 use crate::volume::Volume;
 
 /// The kernel took a value of 28,160 bytes on blocks of 512 bytes, and refused 28,416 and 60,000.
 #[test]
 fn the_largest_value_is_the_kernels() {
-    for size in BLOCK_SIZES {
-        let Some(mut volume) = Volume::make(size) else {
-            return;
-        };
+    for (size, mut volume) in Volume::of_each_size() {
         let file = volume.create_in_root(b"file", Content::Regular);
         let all = volume.groups();
         let mut set = |length| volume.set(&all, file, b"max", &vec![7; length], SetMode::Any);

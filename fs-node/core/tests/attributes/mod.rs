@@ -10,24 +10,15 @@ mod values;
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
 use fs_core::gfs2::disk::AttributeClass;
-use fs_core::gfs2::namespace::{self, Content, New};
+use fs_core::gfs2::namespace::{Content, New};
 
-use crate::volume::Volume;
-
-const BLOCK_SIZES: [u32; 4] = [512, 1024, 2048, 4096];
+use crate::volume::{FILE, Volume};
 
 impl Volume {
     /// A new inode below the root.
     fn create_in_root(&mut self, name: &[u8], content: Content<'_>) -> u64 {
-        let new = New {
-            content,
-            permissions: 0o644,
-            uid: 1,
-            gid: 2,
-        };
-        let root = self.superblock.root.address;
-        let created = self.run(|tx| namespace::create(tx, root, name, &new));
-        created.expect("a new inode").inum.address
+        let created = self.create(self.root(), name, &New { content, ..FILE });
+        created.inum.address
     }
 
     /// Sets an attribute, with the glocks of these resource groups.
@@ -48,10 +39,5 @@ impl Volume {
         let expected = if set.is_ok() { inode } else { before };
         assert_eq!(self.inode(number), expected, "what the volume has");
         set
-    }
-
-    /// The places of all its resource groups.
-    fn groups(&self) -> Vec<usize> {
-        (0..self.image.index.groups().len()).collect()
     }
 }

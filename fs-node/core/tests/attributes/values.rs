@@ -10,7 +10,6 @@ use glockwork_testing::effort::is_long;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-use super::BLOCK_SIZES;
 use crate::volume::Volume;
 
 /// What is done to one of the inodes.
@@ -124,10 +123,7 @@ fn run(mut volume: Volume, block_bytes: usize, steps: Vec<Step>) {
 
 #[test]
 fn attributes_are_what_a_map_has() {
-    for size in BLOCK_SIZES {
-        let Some(volume) = Volume::make(size) else {
-            return;
-        };
+    for (size, volume) in Volume::of_each_size() {
         let cases = if is_long() { 100 } else { 5 };
         let config = Config {
             source_file: Some(file!()),

@@ -6,19 +6,13 @@ use glockwork_testing::effort::cases;
 use proptest::prelude::*;
 
 use super::names::{KINDS, name};
-use super::{BLOCK_SIZES, DIRECTORY, FILE};
+use super::{BLOCK_SIZES, with_names};
 use crate::volume::Volume;
 
 /// The volume, its directory and all blocks that this one has.
 fn crowded(size: u32, count: u32) -> Option<(Volume, u64, Vec<u64>)> {
-    let mut volume = Volume::make(size)?;
-    let root = volume.superblock.root.address;
-    let file = volume.create(root, b"file", &FILE).inum.address;
-    let number = volume.create(root, b"directory", &DIRECTORY).inum.address;
-    for nth in 0..count {
-        let kind = KINDS[nth as usize % KINDS.len()];
-        volume.link(file, number, &name(kind, nth));
-    }
+    let names = (0..count).map(|nth| name(KINDS[nth as usize % KINDS.len()], nth));
+    let (volume, _, number) = with_names(size, names)?;
     let kinds = [BlockKind::Leaf, BlockKind::Journaled, BlockKind::Indirect];
     let kinds = kinds.map(|kind| kind as u32);
     let is_its = |&(at, block): &(u64, &fs_core::gfs2::Block)| {

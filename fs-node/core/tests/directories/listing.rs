@@ -3,26 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fs_core::gfs2::directory::{self, Listed};
-use fs_core::gfs2::inode;
 
 use super::names::{KINDS, Kind, name};
-use super::{DIRECTORY, FILE};
+use super::with_names;
 use crate::volume::Volume;
-
-/// A volume with a file and a directory that has these names of it.
-fn with_names<'a>(
-    size: u32,
-    names: impl IntoIterator<Item = &'a Vec<u8>>,
-) -> Option<(Volume, u64, u64)> {
-    let mut volume = Volume::make(size)?;
-    let root = volume.superblock.root.address;
-    let file = volume.create(root, b"file", &FILE).inum.address;
-    let directory = volume.create(root, b"directory", &DIRECTORY).inum.address;
-    for name in names {
-        volume.link(file, directory, name);
-    }
-    Some((volume, file, directory))
-}
 
 fn is_dots(listed: &Listed) -> bool {
     listed.name == b"." || listed.name == b".."
@@ -38,8 +22,7 @@ fn in_pieces(
     let mut all = Vec::new();
     let mut next = Some(0);
     while let Some(cookie) = next {
-        let inode = inode(&volume.image, number).expect("a directory");
-        let batch = directory::list_from(&volume.image, &inode, cookie, names_max);
+        let batch = directory::list_from(&volume.image, &volume.inode(number), cookie, names_max);
         let mut batch = batch.expect("a sound directory");
         assert!(batch.names.len() <= names_max);
         batch.names.retain(|listed| !is_dots(listed));
@@ -105,8 +88,7 @@ fn what_is_removed_while_it_is_listed_is_all() {
             }
         });
         assert_eq!(listed.len(), names.len());
-        let inode = inode(&volume.image, number).expect("a directory");
-        assert_eq!(inode.entries, 2);
+        assert_eq!(volume.inode(number).entries, 2);
         volume.check();
     }
 }
@@ -130,11 +112,8 @@ fn names_that_stay_are_listed_once() {
         }
         others += 20;
     });
-    let given = listed
-        .into_iter()
-        .map(|listed| listed.name)
-        .filter(|name| staying.contains(name));
-    let given: Vec<_> = given.collect();
+    let given = listed.into_iter().map(|listed| listed.name);
+    let given: Vec<_> = given.filter(|name| staying.contains(name)).collect();
     assert_eq!(given.len(), staying.len());
     assert_eq!(BTreeSet::from_iter(given), staying);
 }

@@ -10,19 +10,9 @@ mod one;
 mod tree;
 mod whiteout;
 
-use fs_core::gfs2::disk::Dinode;
 use fs_core::gfs2::namespace::{self, Content, Dentry, New};
 
-use crate::volume::Volume;
-
-const BLOCK_SIZES: [u32; 4] = [512, 1024, 2048, 4096];
-
-const FILE: New<'_> = New {
-    content: Content::Regular,
-    permissions: 0o644,
-    uid: 1,
-    gid: 2,
-};
+use crate::volume::{BLOCK_SIZES, FILE, Volume};
 
 const DIRECTORY: New<'_> = New {
     content: Content::Directory,
@@ -30,13 +20,22 @@ const DIRECTORY: New<'_> = New {
     ..FILE
 };
 
-impl Volume {
-    /// A new inode of this name.
-    fn create(&mut self, parent: u64, name: &[u8], new: &New<'_>) -> Dinode {
-        let created = self.run(|tx| namespace::create(tx, parent, name, new));
-        created.unwrap_or_else(|error| panic!("{name:?}: {error}"))
+/// A volume with a file and a directory that has these names of it: the volume, the file and the directory.
+fn with_names(
+    size: u32,
+    names: impl IntoIterator<Item = impl AsRef<[u8]>>,
+) -> Option<(Volume, u64, u64)> {
+    let mut volume = Volume::make(size)?;
+    let root = volume.root();
+    let file = volume.create(root, b"file", &FILE).inum.address;
+    let directory = volume.create(root, b"directory", &DIRECTORY).inum.address;
+    for name in names {
+        volume.link(file, directory, name.as_ref());
     }
+    Some((volume, file, directory))
+}
 
+impl Volume {
     /// One more name for an inode.
     fn link(&mut self, inode: u64, parent: u64, name: &[u8]) {
         let linked = self.run(|tx| namespace::link(tx, inode, parent, name));

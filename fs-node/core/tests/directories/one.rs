@@ -56,7 +56,7 @@ struct One {
 
 impl One {
     fn new(mut volume: Volume) -> Self {
-        let root = volume.superblock.root.address;
+        let root = volume.root();
         let files = [b"one", b"two"].map(|name| volume.create(root, name, &FILE).inum.address);
         let [spare, directory] =
             [&b"spare"[..], b"directory"].map(|name| volume.create(root, name, &DIRECTORY));
@@ -74,11 +74,7 @@ impl One {
             let name = name(step.kind, nth);
             let known = self.expected.get(&name).copied();
             match (step.what, known) {
-                (What::Add, None) => {
-                    let file = self.files[nth as usize % 2];
-                    self.volume.link(file, self.directory, &name);
-                    self.expected.insert(name, file);
-                }
+                (What::Add, None) => self.add(name, self.files[nth as usize % 2]),
                 (What::Remove, Some(file)) => {
                     self.volume.unlink(file, self.directory, &name);
                     self.expected.remove(&name);
@@ -97,6 +93,11 @@ impl One {
                 }
             }
         }
+    }
+
+    fn add(&mut self, name: Vec<u8>, file: u64) {
+        self.volume.link(file, self.directory, &name);
+        self.expected.insert(name, file);
     }
 
     /// Moves a name of the other file over this one.
@@ -163,18 +164,13 @@ proptest! {
 /// a leaf and the file, none more than is promised.
 #[test]
 fn an_insert_changes_few_blocks() {
-    for size in BLOCK_SIZES {
-        let Some(volume) = Volume::make(size) else {
-            return;
-        };
+    for (size, volume) in Volume::of_each_size() {
         let mut one = One::new(volume);
         let count = if is_long() { 100_000 } else { 2_000 };
         let max = directory::blocks_per_insert_max(one.volume.superblock.geometry);
         let mut large = 0;
         for nth in 0..count {
-            let name = name(Kind::Plain, nth);
-            one.volume.link(one.files[0], one.directory, &name);
-            one.expected.insert(name, one.files[0]);
+            one.add(name(Kind::Plain, nth), one.files[0]);
             // The file, and the bitmap and head of a resource group or two.
             assert!(one.volume.last_size <= max + 5);
             large += u32::from(one.volume.last_size > 3);
@@ -187,17 +183,12 @@ fn an_insert_changes_few_blocks() {
 /// More names of one hash than fit into a leaf: the table grows to its end at once, and then there is a chain.
 #[test]
 fn equal_hashes_end_in_a_chain() {
-    for size in BLOCK_SIZES {
-        let Some(volume) = Volume::make(size) else {
-            return;
-        };
+    for (_, volume) in Volume::of_each_size() {
         let mut one = One::new(volume);
         let max = directory::blocks_per_insert_max(one.volume.superblock.geometry);
         let mut largest = 0;
         for nth in 0..200 {
-            let name = name(Kind::SameHash, nth);
-            one.volume.link(one.files[0], one.directory, &name);
-            one.expected.insert(name, one.files[0]);
+            one.add(name(Kind::SameHash, nth), one.files[0]);
             largest = largest.max(one.volume.last_size);
         }
         assert!(largest <= max + 5, "{largest}, not {max}");

@@ -213,11 +213,8 @@ impl Both {
     }
 
     fn link(&mut self, old: (&Index, &[u8]), new: (&Index, &[u8])) {
-        let (old, at) = (
-            (self.tree.directory(old.0), old.1),
-            self.tree.directory(new.0),
-        );
-        let Ok(Some(number)) = self.tree.look_up(old.0, old.1) else {
+        let at = self.tree.directory(new.0);
+        let Ok(Some(number)) = self.tree.look_up(self.tree.directory(old.0), old.1) else {
             return;
         };
         let expected = match self.tree.look_up(at, new.1) {
@@ -303,8 +300,7 @@ impl Both {
             .run(|tx| directory::release(tx, &mut dinode))
             .expect("a directory, or none")
         {}
-        let freed = self.volume.run(|tx| tx.free_dinode(number));
-        freed.expect("nothing else is left");
+        self.volume.free_dinode(number);
     }
 
     /// The volume has just this tree.
@@ -342,7 +338,7 @@ proptest! {
         let Some(volume) = Volume::make(size) else {
             return Ok(());
         };
-        let root = volume.superblock.root.address;
+        let root = volume.root();
         let node = Node {
             names: Some(BTreeMap::new()),
             parent: root,

@@ -5,7 +5,7 @@ use fs_core::gfs2::namespace::{self, Dentry, RenameMode};
 use fs_core::gfs2::{Error, directory, inode};
 
 use super::names::{Kind, name};
-use super::{BLOCK_SIZES, DIRECTORY, FILE};
+use super::{DIRECTORY, FILE};
 use crate::volume::Volume;
 
 /// A user and a group that own nothing else, so that the check of the quotas tells them apart.
@@ -46,11 +46,8 @@ impl Volume {
 
 #[test]
 fn the_old_name_becomes_a_whiteout() {
-    for size in BLOCK_SIZES {
-        let Some(mut volume) = Volume::make(size) else {
-            return;
-        };
-        let root = volume.superblock.root.address;
+    for (_, mut volume) in Volume::of_each_size() {
+        let root = volume.root();
         let below = volume.create(root, b"below", &DIRECTORY).inum.address;
         // Each rename adds a name, so both directories outgrow their inode and split leaves on the way.
         for nth in 0..120 {
@@ -72,7 +69,7 @@ fn a_whiteout_comes_only_with_a_rename_that_happens() {
     let Some(mut volume) = Volume::make(4096) else {
         return;
     };
-    let root = volume.superblock.root.address;
+    let root = volume.root();
     let [one, other, link, none] =
         ["one", "other", "link", "none"].map(|name| (root, name.as_bytes()));
     let [moved, replaced] = [one, other].map(|(_, name)| volume.create(root, name, &FILE).inum);
@@ -91,7 +88,6 @@ fn a_whiteout_comes_only_with_a_rename_that_happens() {
     let gone = volume.white_out(one, other, RenameMode::Replace);
     assert_eq!(gone, Ok(Some(replaced)));
     volume.expect_whiteout(one);
-    let freed = volume.run(|tx| tx.free_dinode(replaced.address));
-    freed.expect("an empty file");
+    volume.free_dinode(replaced.address);
     volume.check();
 }

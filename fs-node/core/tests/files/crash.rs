@@ -3,11 +3,11 @@
 //!
 //! `GLOCKWORK_SEED=7` makes the run of that seed again.
 
-use fs_core::gfs2::disk::{Dinode, Geometry, LogFlags, Time};
+use fs_core::gfs2::disk::{Dinode, LogFlags};
 use fs_core::gfs2::journal::log::{Full, Which};
 use fs_core::gfs2::journal::{self, FragileDisk, Journal, Log, Store};
 use fs_core::gfs2::space::Space;
-use fs_core::gfs2::{Block, Blocks, Changes, Error, Progress, Transaction, file, inode};
+use fs_core::gfs2::{Blocks, Changes, Error, Progress, Transaction, file, inode};
 use glock_core::GlockName;
 use glockwork_testing::effort::pick;
 use glockwork_testing::seeds;
@@ -16,32 +16,10 @@ use rand::{Rng, SeedableRng};
 
 use super::BLOCK_SIZES;
 use super::model::Model;
+use crate::journal::node::{NOW, View, trim, write_back};
 use crate::volume::Volume;
 
 const SEEDS: u64 = 12;
-
-const NOW: Time = Time {
-    seconds: 1,
-    nanoseconds: 2,
-};
-
-/// What is read: the log's blocks, and then the disk's.
-struct View<'a>(&'a Log, &'a FragileDisk);
-
-impl Blocks for View<'_> {
-    fn geometry(&self) -> Geometry {
-        self.1.geometry()
-    }
-
-    fn contains(&self, number: u64) -> bool {
-        self.1.contains(number)
-    }
-
-    fn read(&self, number: u64, under: GlockName) -> Result<Block, Error> {
-        let latest = self.0.latest(number);
-        latest.map_or_else(|| self.1.read(number, under), Ok)
-    }
-}
 
 struct Node {
     volume: Volume,
@@ -166,7 +144,7 @@ impl Node {
             match self.random.random_range(0..10) {
                 0..8 => self.operate()?,
                 8 => self.flush()?,
-                _ => self.write_back()?,
+                _ => write_back(&mut self.log, &self.disk, Which::All)?,
             }
         }
         Ok(())
@@ -198,11 +176,8 @@ impl Node {
                 Err(Full) => {
                     self.states.pop();
                     self.flush()?;
-                    self.write_back()?;
-                    if let Some(trim) = self.log.begin_trim(NOW, LogFlags::NORMAL) {
-                        trim.write(&self.disk)?;
-                        self.log.flushed(trim);
-                    }
+                    write_back(&mut self.log, &self.disk, Which::All)?;
+                    trim(&mut self.log, &self.disk)?;
                 }
             }
         }
@@ -210,10 +185,9 @@ impl Node {
 
     /// What an operation changes, which counts itself.
     fn change(&self, which: usize, work: Work, model: &mut Model) -> (Changes, Zeros) {
-        let groups: Vec<usize> = (0..self.volume.image.index.groups().len()).collect();
         let space = Space {
             index: &self.volume.image.index,
-            held: &groups,
+            held: &self.volume.groups(),
             is_pending: &|number| self.log.is_pending(number),
         };
         let view = View(&self.log, &self.disk);
@@ -233,16 +207,6 @@ impl Node {
             flush.write(&self.disk)?;
             self.log.flushed(flush);
         }
-        Ok(())
-    }
-
-    fn write_back(&mut self) -> Result<(), Error> {
-        let blocks = self.log.to_write_back(Which::All);
-        for one in &blocks {
-            self.disk.write(one.number, one.block.clone())?;
-        }
-        self.disk.flush()?;
-        self.log.written_back(blocks);
         Ok(())
     }
 

@@ -16,11 +16,7 @@ fn large(is_journaled: bool) -> Option<(Volume, u64)> {
     let end = if is_journaled { 20_000 } else { 70_000 };
     let mut at = 0;
     while at < end {
-        let blocks = at..end;
-        let allocated = volume.go(number, |tx, inode| {
-            file::allocate(tx, inode, blocks.clone())
-        });
-        at = allocated.expect("room").end;
+        at = volume.allocate_some(number, &(at..end)).expect("room");
         assert!(volume.last_size <= TRANSACTION_BLOCKS_MAX + 16);
     }
     volume.truncate(number, end * 512);
@@ -84,16 +80,9 @@ fn a_file_in_several_groups_is_cut_in_steps() {
     };
     let free = volume.free();
     let number = volume.create_file("large", false);
-    let mut at = 0;
-    while at < 25_000 {
-        let blocks = at..25_000;
-        let allocated = volume.go(number, |tx, inode| {
-            file::allocate(tx, inode, blocks.clone())
-        });
-        at = allocated.expect("room").end;
-    }
+    volume.allocate(number, 0..25_000);
     let inode = volume.inode(number);
-    let groups: BTreeSet<Option<usize>> = file::extents(&volume.image, &inode, 0..at)
+    let groups: BTreeSet<Option<usize>> = file::extents(&volume.image, &inode, 0..25_000)
         .map(|extent| extent.expect("a sound tree").address.expect("no holes"))
         .map(|address| volume.image.index.group_of(address))
         .collect();

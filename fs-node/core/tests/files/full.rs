@@ -67,11 +67,8 @@ fn an_allocation_ends_where_the_volume_does() {
         let number = volume.create_file("large", false);
         let mut at = 0;
         loop {
-            let blocks = at..at + 1_000_000;
-            match volume.go(number, |tx, inode| {
-                file::allocate(tx, inode, blocks.clone())
-            }) {
-                Ok(allocated) => at = allocated.end,
+            match volume.allocate_some(number, &(at..at + 1_000_000)) {
+                Ok(end) => at = end,
                 Err(error) => {
                     assert_eq!(error, Error::NoSpace);
                     break;

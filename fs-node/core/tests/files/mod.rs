@@ -13,25 +13,17 @@ mod random;
 use std::ops::Range;
 
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, StatfsChange};
-use fs_core::gfs2::namespace::{self, Content, New};
+use fs_core::gfs2::namespace;
 use fs_core::gfs2::{Error, Need, Progress, Transaction, file};
 
-use crate::volume::Volume;
-
-const BLOCK_SIZES: [u32; 4] = [512, 1024, 2048, 4096];
+use crate::volume::{BLOCK_SIZES, FILE, Volume};
 
 impl Volume {
     /// A new empty file in the root directory: its inode's block.
     fn create_file(&mut self, name: &str, is_journaled: bool) -> u64 {
-        let new = New {
-            content: Content::Regular,
-            permissions: 0o644,
-            uid: 1,
-            gid: 2,
-        };
-        let root = self.superblock.root.address;
+        let root = self.root();
         let created = self.run(|tx| {
-            let mut created = namespace::create(tx, root, name.as_bytes(), &new)?;
+            let mut created = namespace::create(tx, root, name.as_bytes(), &FILE)?;
             created.flags.set(DinodeFlags::JDATA, is_journaled);
             tx.put_inode(&created)?;
             Ok(created.inum.address)
@@ -80,6 +72,20 @@ impl Volume {
                     return Ok(done);
                 }
             }
+        }
+    }
+
+    /// Allocates as many of the blocks as one transaction can; returns where that ends.
+    fn allocate_some(&mut self, number: u64, blocks: &Range<u64>) -> Result<u64, Error> {
+        let allocated = self.go(number, |tx, inode| {
+            file::allocate(tx, inode, blocks.clone())
+        });
+        Ok(allocated?.end)
+    }
+
+    fn allocate(&mut self, number: u64, mut blocks: Range<u64>) {
+        while !blocks.is_empty() {
+            blocks.start = self.allocate_some(number, &blocks).expect("room");
         }
     }
 

@@ -16,21 +16,13 @@ fn pieces(volume: &Volume, number: u64) -> usize {
     extents.filter(|extent| extent.address.is_some()).count()
 }
 
-fn allocate(volume: &mut Volume, number: u64, mut at: u64, end: u64) {
-    while at < end {
-        let rest = at..end;
-        let allocated = volume.go(number, |tx, inode| file::allocate(tx, inode, rest.clone()));
-        at = allocated.expect("room").end;
-    }
-}
-
 #[test]
 fn a_large_file_lies_in_one_piece() {
     let Some(mut volume) = Volume::make(4096) else {
         return;
     };
     let number = volume.create_file("large", false);
-    allocate(&mut volume, number, 0, 4000);
+    volume.allocate(number, 0..4000);
     assert_eq!(pieces(&volume, number), 1);
     volume.check();
 }
@@ -42,7 +34,7 @@ fn a_file_that_grows_has_long_pieces() {
     };
     let number = volume.create_file("growing", false);
     for at in (0..8000).step_by(16) {
-        allocate(&mut volume, number, at, at + 16);
+        volume.allocate(number, at..at + 16);
     }
     // A piece ends where a block of pointers came to be, of which there is one for 125 data blocks.
     let count = pieces(&volume, number);
@@ -59,12 +51,9 @@ fn holes_in_the_volume_are_left_to_small_files() {
     let number = volume.create_file("sieve", false);
     let mut end = 0;
     loop {
-        let blocks = end..end + 64;
-        match volume.go(number, |tx, inode| {
-            file::allocate(tx, inode, blocks.clone())
-        }) {
+        match volume.allocate_some(number, &(end..end + 64)) {
             Err(Error::NoSpace) => break,
-            allocated => end = allocated.expect("blocks").end,
+            allocated => end = allocated.expect("blocks"),
         }
     }
     // Single free blocks everywhere, and two long runs.
@@ -72,7 +61,7 @@ fn holes_in_the_volume_are_left_to_small_files() {
         volume.punch(number, &(at..at + 1));
     }
     let large = volume.create_file("large", false);
-    allocate(&mut volume, large, 0, 250);
+    volume.allocate(large, 0..250);
     let count = pieces(&volume, large);
     assert!(count <= 4, "{count} pieces");
     volume.check();
@@ -84,7 +73,7 @@ fn directories_of_a_top_one_are_spread_over_the_volume() {
     let Some(mut volume) = Volume::make_of(4096, 160) else {
         return;
     };
-    let root = volume.superblock.root.address;
+    let root = volume.root();
     for flags in [DinodeFlags::empty(), DinodeFlags::TOP_DIRECTORY] {
         let mut used = BTreeSet::new();
         for nth in 0..20 {

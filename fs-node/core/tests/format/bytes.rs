@@ -31,40 +31,32 @@ const LARGE: [(u64, &str); 3] = [
     (6 << 20, "-p lock_nolock -J 8 -r 256"),
 ];
 
-/// Compares blocks but for what `mkfs.gfs2` draws by chance.
-#[derive(Default)]
-struct Comparison {
-    /// Bytes of the index of resource groups that were seen, where it does not lie in its inode.
-    index: usize,
-}
-
-impl Comparison {
-    /// Theirs as ours would have to be.
-    fn expected(&mut self, number: u64, ours: &Block, theirs: &Block) -> Block {
-        let length = theirs.len();
-        // A journal begins with any number.
-        if let (Some(ours), Some(theirs)) = (LogHeader::decode(ours), LogHeader::decode(theirs)) {
-            let mut block = vec![0; length];
-            let header = LogHeader {
-                session: 0,
-                sequence: ours.sequence,
-                ..theirs
-            };
-            header.encode(&mut block);
-            return block.into();
-        }
-        let mut block = theirs.to_vec();
-        if let Ok(inode) = Dinode::decode(theirs, number) {
-            if inode.payload == 1100 && inode.is_stuffed() {
-                without_reserved(&mut block[Dinode::BYTES..], 0);
-            }
-        } else if BlockHeader::decode(theirs).is_none() && theirs.iter().any(|&byte| byte != 0) {
-            // Of all files only the index has data outside of its inode that are no metadata.
-            without_reserved(&mut block, self.index);
-            self.index += block.len();
-        }
-        block.into()
+/// Theirs as ours would have to be, but for what `mkfs.gfs2` draws by chance. `index` counts the bytes of the index of
+/// resource groups that were seen, where it does not lie in its inode.
+fn expected(index: &mut usize, number: u64, ours: &Block, theirs: &Block) -> Block {
+    let length = theirs.len();
+    // A journal begins with any number.
+    if let (Some(ours), Some(theirs)) = (LogHeader::decode(ours), LogHeader::decode(theirs)) {
+        let mut block = vec![0; length];
+        let header = LogHeader {
+            session: 0,
+            sequence: ours.sequence,
+            ..theirs
+        };
+        header.encode(&mut block);
+        return block.into();
     }
+    let mut block = theirs.to_vec();
+    if let Ok(inode) = Dinode::decode(theirs, number) {
+        if inode.payload == 1100 && inode.is_stuffed() {
+            without_reserved(&mut block[Dinode::BYTES..], 0);
+        }
+    } else if BlockHeader::decode(theirs).is_none() && theirs.iter().any(|&byte| byte != 0) {
+        // Of all files only the index has data outside of its inode that are no metadata.
+        without_reserved(&mut block, *index);
+        *index += block.len();
+    }
+    block.into()
 }
 
 /// Zeros for the reserved fields of the index's entries, where version 3.5 leaves what happened to be in memory.
@@ -80,9 +72,9 @@ fn compare(mib: u64, arguments: &str) {
     let theirs = Theirs::make(mib, arguments);
     let layout = lay_out(&theirs.options(mib, arguments)).expect("a volume");
     assert_eq!(layout.superblock(), &theirs.superblock, "{arguments}");
-    let mut comparison = Comparison::default();
+    let mut index = 0;
     for (number, ours) in layout.blocks() {
-        let expected = comparison.expected(number, &ours, &theirs.read(number));
+        let expected = expected(&mut index, number, &ours, &theirs.read(number));
         assert!(ours == expected, "block {number} of {mib} MiB, {arguments}");
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use fs_core::gfs2::disk::{Dinode, Inum, Superblock};
+use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::gfs2::format::lay_out;
 use fs_core::gfs2::{Blocks, directory, file, inode};
 use glockwork_testing::needs::has_gfs2_utils;
@@ -12,11 +12,7 @@ use super::theirs::Theirs;
 use crate::volume::Volume;
 
 /// What is the same of a file wherever its blocks lie: its inode without their numbers, and what it has.
-#[derive(Debug, PartialEq)]
-struct File {
-    inode: Dinode,
-    data: Vec<u8>,
-}
+type File = (Dinode, Vec<u8>);
 
 /// All files below a directory, by path. The journals' data are left out.
 fn walk(blocks: &dyn Blocks, number: u64, path: &str, files: &mut BTreeMap<String, File>) {
@@ -35,24 +31,13 @@ fn walk(blocks: &dyn Blocks, number: u64, path: &str, files: &mut BTreeMap<Strin
     }
     dinode.inum = Inum::default();
     (dinode.goal_metadata, dinode.goal_data) = (0, 0);
-    files.insert(
-        path.into(),
-        File {
-            inode: dinode,
-            data,
-        },
-    );
+    files.insert(path.into(), (dinode, data));
 }
 
-fn files(volume: &Volume, superblock: &Superblock) -> BTreeMap<String, File> {
-    let mut files = BTreeMap::new();
-    walk(
-        &volume.image,
-        superblock.master.address,
-        "master",
-        &mut files,
-    );
-    walk(&volume.image, superblock.root.address, "root", &mut files);
+fn files(volume: &Volume) -> BTreeMap<String, File> {
+    let (mut files, master) = (BTreeMap::new(), volume.superblock.master.address);
+    walk(&volume.image, master, "master", &mut files);
+    walk(&volume.image, volume.root(), "root", &mut files);
     files
 }
 
@@ -73,8 +58,7 @@ fn every_file_is_that_of_mkfs_gfs2() {
         ours.check();
         let theirs = Volume::load(&theirs.scratch.0);
         assert_eq!(ours.image.index, theirs.image.index, "{arguments}");
-        let ours = files(&ours, &ours.superblock);
-        let theirs = files(&theirs, &theirs.superblock);
+        let (ours, theirs) = (files(&ours), files(&theirs));
         for ((path, ours), (theirs_path, theirs)) in ours.iter().zip(&theirs) {
             assert_eq!(path, theirs_path, "{arguments}");
             assert_eq!(ours, theirs, "{path} of {arguments}");

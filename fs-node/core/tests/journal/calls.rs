@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use fs_core::gfs2::disk::{BlockState, FileType, LogFlags, StatfsChange};
 use fs_core::gfs2::journal::log::{Full, Which};
-use fs_core::gfs2::journal::{self, FragileDisk, Journal, Log, Store};
+use fs_core::gfs2::journal::{self, FragileDisk, Journal, Log};
 use fs_core::gfs2::namespace::{self, Content, Dentry, New, RenameMode};
 use fs_core::gfs2::space::{Bitmap, Space};
 use fs_core::gfs2::{Blocks, Error, Image, Progress, Transaction, directory, file, inode};
@@ -15,7 +15,7 @@ use glock_core::GlockName;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::node::{NOW, View, repair};
+use super::node::{NOW, View, repair, trim, write_back};
 use crate::volume::Volume;
 
 /// Bytes that a file has at most: some need a tree of pointers.
@@ -68,7 +68,7 @@ pub(crate) fn run(seed: u64) -> bool {
         free_unlinked(&mut volume);
         volume.check();
         for (name, wanted) in &names {
-            let found = look_up(&volume.image, volume.superblock.root.address, name);
+            let found = look_up(&volume.image, volume.root(), name);
             assert!(found.as_ref() == Ok(wanted), "{name:?} is something else");
         }
     }
@@ -92,8 +92,8 @@ impl Node<'_> {
     fn step(&mut self) -> Result<(), Error> {
         match self.random.random_range(0..20) {
             0 => self.flush(),
-            1 => self.write_back(Which::Oldest(20)),
-            2 => self.write_back(Which::All),
+            1 => write_back(&mut self.log, &self.disk, Which::Oldest(20)),
+            2 => write_back(&mut self.log, &self.disk, Which::All),
             _ => self.call(),
         }
     }
@@ -112,19 +112,9 @@ impl Node<'_> {
         Ok(())
     }
 
-    fn write_back(&mut self, which: Which) -> Result<(), Error> {
-        let blocks = self.log.to_write_back(which);
-        for one in &blocks {
-            self.disk.write(one.number, one.block.clone())?;
-        }
-        self.disk.flush()?;
-        self.log.written_back(blocks);
-        Ok(())
-    }
-
     /// One system call on names of the root directory, of which there are few: many exist already.
     fn call(&mut self) -> Result<(), Error> {
-        let root = self.volume.superblock.root.address;
+        let root = self.volume.root();
         let names = [(); 2].map(|()| {
             let number = self.random.random_range(0..100);
             format!("{number:0>length$}", length = number % 90 + 3).into_bytes()
@@ -199,29 +189,19 @@ impl Node<'_> {
         operation: impl FnOnce(&mut Transaction<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let view = View(&self.log, &self.disk);
-        let index = &self.volume.image.index;
-        let held: Vec<usize> = (0..index.groups().len()).collect();
         let space = Space {
-            index,
-            held: &held,
+            index: &self.volume.image.index,
+            held: &self.volume.groups(),
             is_pending: &|number| self.log.is_pending(number),
         };
         let mut transaction = Transaction::new(&view, space, NOW);
         operation(&mut transaction)?;
         let changes = transaction.finish();
         if self.log.add(changes.clone()) == Err(Full) {
-            self.make_room()?;
+            self.flush()?;
+            write_back(&mut self.log, &self.disk, Which::All)?;
+            trim(&mut self.log, &self.disk)?;
             self.log.add(changes).expect("there is room");
-        }
-        Ok(())
-    }
-
-    fn make_room(&mut self) -> Result<(), Error> {
-        self.flush()?;
-        self.write_back(Which::All)?;
-        if let Some(trim) = self.log.begin_trim(NOW, LogFlags::NORMAL) {
-            trim.write(&self.disk)?;
-            self.log.flushed(trim);
         }
         Ok(())
     }
@@ -259,8 +239,7 @@ fn free_unlinked(volume: &mut Volume) {
             })
             .expect("an inode that can be freed")
         {}
-        let freed = volume.run(|tx| tx.free_dinode(number));
-        freed.expect("nothing else is left");
+        volume.free_dinode(number);
     }
 }
 

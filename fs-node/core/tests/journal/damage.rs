@@ -30,13 +30,8 @@ fn dirty(random: &mut SmallRng) -> (Places, Journal, Image) {
             let block = places.bitmap() + 1 + number * 6 + nth;
             operation.write(block, under, way);
         }
-        let Operation {
-            state: now,
-            changes,
-            ..
-        } = operation;
-        state = now;
-        log.add(changes).expect("room");
+        state = operation.state;
+        log.add(operation.changes).expect("room");
         let flush = log.begin_flush(NOW, LogFlags::NORMAL).expect("a flush");
         flush.write(&disk).expect("power");
         log.flushed(flush);

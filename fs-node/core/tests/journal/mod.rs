@@ -4,7 +4,7 @@
 
 mod calls;
 mod damage;
-mod node;
+pub(crate) mod node;
 mod operation;
 mod sizes;
 mod tokens;

@@ -370,6 +370,26 @@ impl Node {
     }
 }
 
+/// Writes blocks to their places, all at once.
+pub(crate) fn write_back(log: &mut Log, disk: &FragileDisk, which: Which) -> Result<(), Error> {
+    let blocks = log.to_write_back(which);
+    for one in &blocks {
+        disk.write(one.number, one.block.clone())?;
+    }
+    disk.flush()?;
+    log.written_back(blocks);
+    Ok(())
+}
+
+/// Frees the journal's space of the blocks that are in their places.
+pub(crate) fn trim(log: &mut Log, disk: &FragileDisk) -> Result<(), Error> {
+    if let Some(trim) = log.begin_trim(NOW, LogFlags::NORMAL) {
+        trim.write(disk)?;
+        log.flushed(trim);
+    }
+    Ok(())
+}
+
 /// Replays the journal and adds what its node changed of the volume's numbers, in the file `all`, to them; perhaps it
 /// loses power while it does, and does all of that again.
 pub(crate) fn repair(

@@ -8,14 +8,24 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use fs_core::gfs2::disk::{Dinode, SUPERBLOCK_OFFSET, StatfsChange, Superblock, Time};
+use fs_core::gfs2::namespace::{self, Content, New};
 use fs_core::gfs2::quota::{self, QuotaId};
 use fs_core::gfs2::space::{Index, Space};
-use fs_core::gfs2::{Error, Image, System, Transaction};
+use fs_core::gfs2::{Error, Image, Need, Progress, System, Transaction};
 use glockwork_testing::gfs2_utils;
 use glockwork_testing::needs::has_gfs2_utils;
 
 /// The moment at which a volume's first operation happens; each one after it is a second later.
 const START_SECONDS: i64 = 1_700_000_000;
+
+pub(crate) const BLOCK_SIZES: [u32; 4] = [512, 1024, 2048, 4096];
+
+pub(crate) const FILE: New<'_> = New {
+    content: Content::Regular,
+    permissions: 0o644,
+    uid: 1,
+    gid: 2,
+};
 
 /// A volume in memory, whose numbers are kept as a node would.
 #[derive(Clone)]
@@ -53,6 +63,13 @@ impl Volume {
     /// An empty volume of 64 MiB, of the newest format; `None` where there are no gfs2-utils.
     pub(crate) fn make(block_bytes: u32) -> Option<Self> {
         Self::make_of(block_bytes, 64)
+    }
+
+    /// Makes a volume for each of [`BLOCK_SIZES`]; none where there are no gfs2-utils.
+    pub(crate) fn of_each_size() -> impl Iterator<Item = (u32, Self)> {
+        BLOCK_SIZES
+            .into_iter()
+            .map_while(|size| Some((size, Self::make(size)?)))
     }
 
     /// One of so many MiB, of which the journal takes 8.
@@ -118,6 +135,52 @@ impl Volume {
         fs_core::gfs2::inode(&self.image, number).expect("an inode")
     }
 
+    pub(crate) fn root(&self) -> u64 {
+        self.superblock.root.address
+    }
+
+    /// The places of all its resource groups.
+    pub(crate) fn groups(&self) -> Vec<usize> {
+        (0..self.image.index.groups().len()).collect()
+    }
+
+    /// A new inode of this name.
+    pub(crate) fn create(&mut self, parent: u64, name: &[u8], new: &New<'_>) -> Dinode {
+        let created = self.run(|tx| namespace::create(tx, parent, name, new));
+        created.unwrap_or_else(|error| panic!("{name:?}: {error}"))
+    }
+
+    /// Frees what an inode has with the glock of one resource group at a time; how many steps that took.
+    pub(crate) fn release_by_group(
+        &mut self,
+        number: u64,
+        release: impl Fn(&mut Transaction<'_>, &mut Dinode) -> Result<Progress, Error>,
+        mut each: impl FnMut(&Self),
+    ) -> usize {
+        let (mut held, mut steps) = (0, 0);
+        loop {
+            let mut dinode = self.inode(number);
+            match self.run_holding(&[held], |tx| release(tx, &mut dinode)) {
+                Err(Error::Needs(Need::Group(group))) => held = group,
+                Err(error) => panic!("{error}"),
+                Ok(progress) => {
+                    assert_eq!(self.inode(number), dinode);
+                    steps += 1;
+                    each(self);
+                    if progress == Progress::Done {
+                        return steps;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Frees an inode that has no other block.
+    pub(crate) fn free_dinode(&mut self, number: u64) {
+        let freed = self.run(|tx| tx.free_dinode(number));
+        freed.expect("nothing else is left");
+    }
+
     /// Goes on with what became of the volume elsewhere.
     pub(crate) fn replace(&mut self, image: Image) {
         self.used = count(&image);
@@ -130,8 +193,7 @@ impl Volume {
         &mut self,
         operation: impl FnOnce(&mut Transaction<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let all: Vec<usize> = (0..self.image.index.groups().len()).collect();
-        self.run_holding(&all, operation)
+        self.run_holding(&self.groups(), operation)
     }
 
     /// As [`Self::run`], with the glocks of these resource groups only.
