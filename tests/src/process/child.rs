@@ -11,12 +11,14 @@ use tokio::process::{Child, Command};
 /// How many of a log's last lines are shown.
 const LOG_LINES_SHOWN: usize = 60;
 
-/// A process that was started here. It is killed with its whole process group when it is dropped.
+/// A process that was started here. It is killed with its whole process group when it is dropped, or the test ends.
 #[derive(Debug)]
 pub struct Process {
     name: String,
     child: Child,
     log: PathBuf,
+    /// Kills the group when its input closes. Ctrl-C reaches only the test's own group, and runs no destructor.
+    _watchdog: Child,
 }
 
 impl Process {
@@ -33,10 +35,19 @@ impl Process {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()?;
+        let group = child.id().expect("nobody has waited for it");
+        let watchdog = Command::new("sh")
+            .args(["-c", "read -r _; kill -KILL 0"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(group.cast_signed())
+            .spawn()?;
         Ok(Self {
             name: name.into(),
             child,
             log: log.into(),
+            _watchdog: watchdog,
         })
     }
 
