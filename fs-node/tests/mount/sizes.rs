@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 
@@ -111,6 +111,50 @@ fn a_read_finds_what_the_other_node_has_appended() {
                 turns += u32::from(at > before);
             }
         });
+    });
+}
+
+/// The size to which [`after_truncations`] cuts its file.
+const CUT: u64 = PAGE_BYTES as u64 + 100;
+
+/// Truncates a file on node 0 again and again, and then calls `check` on node 1. Meanwhile node 0 keeps taking the file
+/// back, and two threads of node 1 read its last page without a lock.
+fn after_truncations(check: fn(&File)) {
+    on_two_mounts(|site| {
+        fs::write(site.path(0, "file"), letters(CUT as usize)).unwrap();
+        let options = File::options().read(true).write(true).clone();
+        let open = |node| options.open(site.path(node, "file")).unwrap();
+        together::<CROWD, _>(|side, goes_on| {
+            let (other, own, mut count) = (open(0), open(1), 0);
+            while goes_on(side > 0 || count >= 100) {
+                match side {
+                    0 => {
+                        other.set_len(3 * CUT).unwrap();
+                        assert_eq!(own.metadata().unwrap().len(), 3 * CUT);
+                        other.set_len(CUT).unwrap();
+                        check(&own);
+                        count += 1;
+                    }
+                    1 => other.set_modified(SystemTime::now()).unwrap(),
+                    2 | 3 => own.read_exact_at(&mut [0; 16], CUT - 16).unwrap(),
+                    _ => continue,
+                }
+                thread::sleep(Duration::from_micros(200));
+            }
+        });
+    });
+}
+
+#[test]
+fn lseek_finds_the_end_after_a_truncation_while_the_file_moves() {
+    after_truncations(|mut file| assert_eq!(file.seek(SeekFrom::End(0)).unwrap(), CUT));
+}
+
+#[test]
+fn a_read_after_a_write_ends_where_the_other_node_has_truncated() {
+    after_truncations(|file| {
+        file.write_all_at(b"a", 0).unwrap();
+        assert_eq!(file.read_at(&mut [0; 200], CUT - 100).unwrap(), 100);
     });
 }
 

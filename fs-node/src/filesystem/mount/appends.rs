@@ -75,7 +75,7 @@ impl Call {
             // The same kernels write no mapped page back before such a read.
             self.collect_stores();
         }
-        daemon.refresh_size(self.owner, &self.inode, Patience::Short);
+        daemon.refresh_size(self.owner, &self.inode, Patience::Short(&(0..0)));
         let file = self.pin()?;
         daemon.contents(self.owner, &file, offset, len)
     }

@@ -61,7 +61,8 @@ impl Call {
         &self,
         look: fn(&Self) -> Result<(Holder, Dinode), Errno>,
     ) -> Result<(Holder, Dinode), Errno> {
-        let (daemon, mut is_patient) = (&self.daemon, true);
+        let daemon = &self.daemon;
+        let mut is_patient = daemon.own_calls.of(self.caller).is_none();
         loop {
             let (holder, dinode) = look(self)?;
             let dinode = daemon.with_times(dinode);
@@ -73,6 +74,9 @@ impl Call {
             is_patient = daemon.wait_for(&self.inode, &obstacle, Patience::Of(self.caller));
             if !is_patient && let Obstacle::Lowering(call) = obstacle {
                 daemon.keep_until(self.inode.number, call);
+                if self.caller.is_seeking() {
+                    daemon.lower_for_seek(&self.inode, dinode.inum);
+                }
             }
         }
     }

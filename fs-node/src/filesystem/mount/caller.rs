@@ -108,6 +108,10 @@ impl Caller {
         self.kind_of_call().is_none_or(may_lock)
     }
 
+    pub(super) fn is_seeking(self) -> bool {
+        self.kind_of_call() == Some(libc::SYS_lseek)
+    }
+
     /// Returns what the thread's call does with a path that ends in this name.
     pub(super) fn use_of(self, name: &[u8]) -> NameUse {
         let Some((kind, arguments)) = self.arguments() else {

@@ -55,6 +55,8 @@ pub(super) enum Job {
     Keep(Reply<Loan>),
     Read(Range<u64>, DataReply),
     Write(Write, Reply<u32>),
+    /// Drops the pages of overlong reads, as the repair of a write of these bytes that changes nothing.
+    Repair(Range<u64>, Reply<u32>),
     /// A write that was applied.
     Answer(Result<u32, Errno>, Reply<u32>),
 }
@@ -67,7 +69,7 @@ impl Job {
             Self::Resize(reply) => reply(Err(EIO)),
             Self::Keep(reply) => reply(Err(EIO)),
             Self::Read(_, reply) => reply(Err(EIO)),
-            Self::Write(_, reply) => reply(Err(EIO)),
+            Self::Write(_, reply) | Self::Repair(_, reply) => reply(Err(EIO)),
             Self::Answer(result, reply) => reply(result),
         }
     }

@@ -162,12 +162,17 @@ pub(super) fn ask_for_attributes(root: BorrowedFd<'_>, inum: Inum) -> io::Result
     };
     match utimensat(&file, "", &times, AtFlags::EMPTY_PATH) {
         // There are no writers to keep out.
-        Err(Errno::ROFS) => {
-            let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC;
-            Ok(statx(&file, "", flags, StatxFlags::SIZE).map(drop)?)
-        }
+        Err(Errno::ROFS) => ask_for_size(root, inum),
         set => Ok(set?),
     }
+}
+
+/// Makes the kernel ask for a file's attributes without locking it, until it has accepted the size in an answer.
+pub(super) fn ask_for_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<()> {
+    let file = open(root, inum, libc::O_PATH)?;
+    let size = |how| statx(&file, "", AtFlags::EMPTY_PATH | how, StatxFlags::SIZE);
+    while size(AtFlags::STATX_FORCE_SYNC)?.stx_size < size(AtFlags::STATX_DONT_SYNC)?.stx_size {}
+    Ok(())
 }
 
 /// Looks a name up in a directory, or in the root, until the kernel has accepted the answer.

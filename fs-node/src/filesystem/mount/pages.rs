@@ -53,6 +53,10 @@ impl Daemon {
                 };
                 (kind, write.offset..write.offset + write.data.len() as u64)
             }
+            Job::Repair(bytes, _) => {
+                let (cached, append) = (!bytes.is_empty(), false);
+                (Kind::Write { cached, append }, bytes.clone())
+            }
             Job::Answer(..) => unreachable!("only a write becomes one"),
         };
         let Some(inode) = self.inodes.get(number) else {

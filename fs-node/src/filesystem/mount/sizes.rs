@@ -7,13 +7,14 @@
 //!
 //! A notification raises the size, and `truncations.rs` lowers it.
 
+use std::collections::BTreeSet;
 use std::mem::take;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dlm_locks::glocks::Holder;
 use dlm_locks::{Owner, State};
@@ -24,13 +25,10 @@ use super::caller::{Caller, is_asleep_in};
 use super::daemon::{Call, Daemon, LOOK, WOULD_WAIT};
 use super::inodes::{Errno, Inode, Job, Reply, Write, locked};
 use super::own_calls::{OwnCall, own_thread};
+use super::truncations::LOCKED_MAX;
 use super::unapplied::Subject;
 
 const PAGE: u64 = fs_core::limits::PAGE_BYTES as u64;
-
-/// How long a read waits for a lower size while another call has the file locked. That may be a write that waits for
-/// the read's page.
-const LOCKED_MAX: Duration = Duration::from_millis(10);
 
 /// What the daemon knows of the kernel's size of a file.
 #[derive(Default)]
@@ -47,8 +45,13 @@ pub(super) struct KernelSize {
     changes: u64,
     /// Its bounds before it was raised beside a read.
     raised_from: Option<(u64, u64)>,
-    /// The last call that was to lower it.
+    /// The last calls that were to lower it, with the kernel's lock on the file and under that of an `lseek`.
     pub(super) lowering: Option<Arc<OwnCall>>,
+    pub(super) lowering_for_seek: Option<Arc<OwnCall>>,
+    /// The offsets of the pages that were read while it was too large.
+    pub(super) overlong: BTreeSet<u64>,
+    /// The calls that will drop those pages before their answers.
+    pub(super) repairers: u32,
 }
 
 impl KernelSize {
@@ -101,8 +104,9 @@ impl KernelSize {
     }
 
     /// Notes that the kernel has the file's size.
-    pub(super) const fn settle(&mut self, size: u64) {
+    pub(super) fn settle(&mut self, size: u64) {
         self.set(size, size);
+        self.overlong.clear();
         self.is_right = true;
     }
 
@@ -130,11 +134,11 @@ pub(super) enum Obstacle {
 
 /// How long a request can wait for an [`Obstacle`].
 #[derive(Clone, Copy)]
-pub(super) enum Patience {
+pub(super) enum Patience<'a> {
     /// Its thread holds no lock of the file in the kernel.
     Full,
-    /// It has pages locked.
-    Short,
+    /// It has the pages of these bytes locked.
+    Short(&'a Range<u64>),
     /// It has the file locked.
     None,
     /// It depends on its thread's system call.
@@ -148,7 +152,7 @@ impl Daemon {
         self: &Arc<Self>,
         owner: Owner,
         inode: &Arc<Inode>,
-        patience: Patience,
+        patience: Patience<'_>,
     ) {
         while !inode.has_right_size() {
             let look = self.look(owner, inode.number);
@@ -156,7 +160,7 @@ impl Daemon {
             match obstacle {
                 Ok(Some(obstacle)) if self.wait_for(inode, &obstacle, patience) => {}
                 // The recall of this read's pages would discard the answer that lowers the size.
-                Ok(Some(Obstacle::Lowering(call))) if matches!(patience, Patience::Short) => {
+                Ok(Some(Obstacle::Lowering(call))) if matches!(patience, Patience::Short(_)) => {
                     return self.keep_until(inode.number, call);
                 }
                 _ => return,
@@ -206,7 +210,12 @@ impl Daemon {
     }
 
     /// Waits until an obstacle has gone. Returns false if the caller has to go on without the right size.
-    pub(super) fn wait_for(&self, inode: &Inode, obstacle: &Obstacle, patience: Patience) -> bool {
+    pub(super) fn wait_for(
+        &self,
+        inode: &Inode,
+        obstacle: &Obstacle,
+        patience: Patience<'_>,
+    ) -> bool {
         let mut locked_at = None;
         while !inode.has_right_size() {
             let is_locked = match obstacle {
@@ -218,7 +227,10 @@ impl Daemon {
             locked_at = is_locked.then(|| locked_at.unwrap_or_else(Instant::now));
             let gives_up = match patience {
                 Patience::Full => false,
-                Patience::Short => locked_at.is_some_and(|at| at.elapsed() > LOCKED_MAX),
+                Patience::Short(bytes) => locked_at.is_some_and(|at| match obstacle {
+                    Obstacle::Append => at.elapsed() > LOCKED_MAX,
+                    Obstacle::Lowering(_) => inode.gives_way(bytes, at.elapsed()),
+                }),
                 Patience::None => true,
                 Patience::Of(caller) => is_locked && caller.may_have_file_locked(),
             };

@@ -26,14 +26,20 @@ impl Daemon {
     ) {
         let file = inode.state().pins.last().cloned().ok_or(EIO);
         match &job {
-            Job::Read(..) => {
+            Job::Read(bytes, _) => {
                 inode.state().first_read.get_or_insert(id);
-                self.refresh_size(owner, inode, Patience::Short);
+                self.refresh_size(owner, inode, Patience::Short(bytes));
             }
             Job::Write(write, _) if write.kind == WriteKind::WriteBack || !write.cached => {}
+            Job::Repair(..) => {}
             // The kernel zeroes its pages from the size that it knows, when a call extends the file.
             _ => self.refresh_size(owner, inode, Patience::None),
         }
+        let answer_after = |patches, result, reply| {
+            let mut state = inode.state();
+            state.jobs.insert(id, Job::Answer(result, reply));
+            self.step_locked(inode, state, Input::Written { id, patches });
+        };
         match job {
             Job::Resize(run) => run(Ok(owner)),
             Job::Read(bytes, reply) => match file {
@@ -53,11 +59,15 @@ impl Daemon {
                         .and_then(|file| self.write(owner, &file, &write, suspect, &mut patches));
                     patches.extend(inode.state().size.zeroed_by(&write));
                     let reply = self.follow_write(inode, &write, landed.as_ref().ok(), reply);
+                    let end = write.offset + write.data.len() as u64;
+                    let last_byte = if write.cached { end - 1..end } else { 0..0 };
+                    let reply = self.after_overlong_reads(inode, last_byte, reply);
                     (landed.map(|at| (at.end - at.start) as u32), reply)
                 };
-                let mut state = inode.state();
-                state.jobs.insert(id, Job::Answer(result, reply));
-                return self.step_locked(inode, state, Input::Written { id, patches });
+                return answer_after(patches, result, reply);
+            }
+            Job::Repair(_, reply) => {
+                return answer_after(inode.take_overlong_reads(), Ok(0), reply);
             }
             Job::Open(_) | Job::Keep(_) | Job::Answer(..) => unreachable!("they need no thread"),
         }

@@ -3,19 +3,61 @@
 //! No notification can do that, and any answer that does makes the kernel zero the rest of the last page. A write may
 //! have copied its bytes there, and the daemon would then read zeros as that write's data. So the daemon sets a time on
 //! its own mount. The kernel keeps writers out for that call, and never discards its answer.
+//!
+//! That call has to wait while another has the file locked:
+//!
+//! - `lseek` needs the size at once. It keeps writers out by itself, so a plain request for attributes is safe.
+//! - A write may wait for the page of a read, which waits for the size. The read then gives way, and the kernel caches
+//!   zeros past the end. The daemon drops the pages of such *overlong reads* before it answers the write.
 
 use std::io;
+use std::mem::take;
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
 use fs_core::gfs2::disk::{Dinode, Inum};
+use fs_core::kernel_cache::Patch;
+use fs_core::limits::PAGE_BYTES;
 
 use super::daemon::{ASLEEP_MAX, Daemon, until};
-use super::inodes::{Inode, InodeState, Reply, locked};
-use super::own_calls::{OwnCall, ask_for_attributes};
+use super::inodes::{Errno, Inode, InodeState, Job, Reply, locked};
+use super::own_calls::{OwnCall, ask_for_attributes, ask_for_size};
+use crate::filesystem::vfs::WriteKind;
+
+/// How long a read waits for the size if a write may be waiting for its pages.
+pub(super) const LOCKED_MAX: Duration = Duration::from_millis(10);
+
+impl Inode {
+    /// Returns whether a read of `bytes` goes on with too large a size, after the file was locked for this long.
+    pub(super) fn gives_way(&self, bytes: &Range<u64>, locked_for: Duration) -> bool {
+        let mut state = self.state();
+        let has_lock = |job: &Job| match job {
+            Job::Write(write, _) => write.kind != WriteKind::WriteBack,
+            job => matches!(job, Job::Resize(_)),
+        };
+        let mut seeks = state.size.lowering_for_seek.iter();
+        // A writer that waits for the page has sent no request yet, and looks like any other thread with the lock.
+        let is_awaited = state.size.repairers > 0
+            || state.jobs.values().any(has_lock)
+            || seeks.any(|call| !call.has_ended() && call.is_blocked());
+        let gives_way = locked_for > if is_awaited { LOCKED_MAX } else { ASLEEP_MAX };
+        if gives_way {
+            let pages = bytes.clone().step_by(PAGE_BYTES);
+            state.size.overlong.extend(pages);
+        }
+        gives_way
+    }
+
+    /// Returns patches that change no byte, and make the kernel drop the pages of overlong reads.
+    pub(super) fn take_overlong_reads(&self) -> Vec<Patch> {
+        let pages = take(&mut self.state().size.overlong).into_iter();
+        pages.map(|at| Patch::new(at, vec![0], vec![0])).collect()
+    }
+}
 
 impl Daemon {
     /// Returns the call that gives the kernel a file's attributes, and starts it if none is under way.
@@ -73,6 +115,56 @@ impl Daemon {
                 drop(loan);
             });
         }
+    }
+
+    /// Lowers the size while a thread in `lseek` has the file locked. The kernel may discard that thread's own answer.
+    pub(super) fn lower_for_seek(self: &Arc<Self>, inode: &Inode, inum: Inum) {
+        let Ok(_loan) = self.keep(inode.number) else {
+            return;
+        };
+        let (call, result) = self.call_self(false, move |root| ask_for_size(root, inum));
+        inode.state().size.lowering_for_seek = Some(call);
+        if let Ok(Err(error)) = result.recv() {
+            self.note_refusal(&error);
+        }
+    }
+
+    /// Makes the answer to a call that has the file locked wait until the pages of all overlong reads are dropped. The
+    /// kernel may have the page of `last_byte` locked for that call.
+    pub(super) fn after_overlong_reads<T: Send + 'static>(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        last_byte: Range<u64>,
+        reply: Reply<T>,
+    ) -> Reply<T> {
+        inode.state().size.repairers += 1;
+        let (daemon, inode) = (Arc::clone(self), Arc::clone(inode));
+        Box::new(move |result| daemon.repair_reads(inode, last_byte, result, reply))
+    }
+
+    fn repair_reads<T: Send + 'static>(
+        self: Arc<Self>,
+        inode: Arc<Inode>,
+        last_byte: Range<u64>,
+        result: Result<T, Errno>,
+        reply: Reply<T>,
+    ) {
+        let mut state = inode.state();
+        if state.size.overlong.is_empty() {
+            state.size.repairers -= 1;
+            drop(state);
+            return reply(result);
+        }
+        drop(state);
+        let (daemon, number, bytes) = (Arc::clone(&self), inode.number, last_byte.clone());
+        let again = move |repaired: Result<u32, Errno>| {
+            if repaired.is_err() {
+                inode.state().size.overlong.clear();
+            }
+            // More reads may have given way to the repair.
+            daemon.repair_reads(inode, last_byte, result, reply);
+        };
+        self.submit(number, Job::Repair(bytes, Box::new(again)));
     }
 
     /// Stops further attempts if the daemon cannot reach the files of its mount at all.

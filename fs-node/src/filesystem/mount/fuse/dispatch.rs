@@ -126,17 +126,17 @@ impl Requests {
         }
     }
 
-    pub(super) fn resize<T: 'static>(
+    pub(super) fn queue<T: 'static>(
         &self,
         request: &Request,
         kind: &'static str,
         node: INodeNo,
         reply: impl Answer<T>,
-        work: impl FnOnce(&Call) -> Result<T, Errno> + Send + 'static,
+        submit: impl FnOnce(Call, Reply<T>),
     ) {
         let reply = self.accept(request, kind, reply);
         match self.0.call(caller(request), node.0) {
-            Ok(call) => call.resize(work, reply),
+            Ok(call) => submit(call, reply),
             Err(errno) => reply(Err(errno)),
         }
     }

@@ -150,7 +150,9 @@ impl fuser::Filesystem for Requests {
             ))
         };
         match size {
-            Some(_) => self.resize(request, "setattr", node, reply, work),
+            Some(_) => self.queue(request, "setattr", node, reply, |call, reply| {
+                call.resize(work, reply);
+            }),
             None => self.serve(request, "setattr", node, reply, work),
         }
     }
@@ -632,7 +634,10 @@ impl fuser::Filesystem for Requests {
             call.fallocate(offset..offset + len, mode)?;
             call.sync_for(handle.0)
         };
-        self.resize(request, "fallocate", node, reply, work);
+        self.queue(request, "fallocate", node, reply, |call, reply| {
+            let reply = call.daemon.after_overlong_reads(&call.inode, 0..0, reply);
+            call.resize(work, reply);
+        });
     }
 
     fn lseek(
