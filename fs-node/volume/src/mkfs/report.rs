@@ -81,7 +81,8 @@ impl Report {
     pub(super) fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
         let Some(new) = &self.new else {
             let device = self.device.display();
-            return writeln!(out, "{device}: kept the existing gfs2 volume");
+            // Scripts tell by these words that `--if-missing` has made nothing.
+            return writeln!(out, "{device}: there is a gfs2 volume, and it stays");
         };
         fact(out, "volume", self.device.display())?;
         fact(out, "format", format_args!("gfs2, {}", self.format))?;
