@@ -161,7 +161,7 @@ impl HttpBody for Encoded {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Piece>> {
-        let given_up = || Some(Err(Status::cancelled("nobody read the answer")));
+        let given_up = || Some(Err(Status::cancelled("the caller has left")));
         Poll::Ready(ready!(self.pieces.poll_recv(context)).unwrap_or_else(given_up))
     }
 }

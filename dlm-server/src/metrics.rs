@@ -147,7 +147,7 @@ impl Metrics {
         // This is a standard Prometheus name, so it has no prefix.
         let started = Gauge::<f64, AtomicU64>::default();
         started.set(since_epoch().as_secs_f64());
-        let help = "When the process began, in seconds since 1970";
+        let help = "Start time of the process, in seconds since 1970";
         registry.register_with_unit("process_start_time", help, Unit::Seconds, started);
         let mut names = Names(registry.sub_registry_with_prefix(PREFIX));
         let version = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
@@ -161,7 +161,7 @@ impl Metrics {
             http: HttpMetrics::new(&mut names),
             steps: names.seconds(
                 "step",
-                "How long the loop that serves locks and leases did one thing",
+                "Duration of one turn of the loop that serves locks and leases",
                 &STEP_SECONDS,
             ),
             registry: Arc::default(),
@@ -200,12 +200,12 @@ impl LogMetrics {
             applied: names.counter("raft_entries_applied", "Entries applied to the state"),
             proposed: names.counter("raft_entries_proposed", "Entries proposed by this server"),
             disk_writes: names.counter("disk_writes", "Writes to the disk"),
-            disk_syncs: names.counter("disk_syncs", "Writes waited for until they were safe"),
-            leader: names.gauge("leader", "1 where this server leads"),
+            disk_syncs: names.counter("disk_syncs", "Synchronous disk writes"),
+            leader: names.gauge("leader", "1 if this server is the leader"),
             term: names.gauge("term", "Raft's term"),
             false_failovers: names.counter(
                 "false_failovers",
-                "Leases of this server that ran out without its having been away",
+                "Leases of this server that expired although it was running",
             ),
         }
     }
@@ -226,14 +226,11 @@ impl LockMetrics {
             grants: names.counter("grants", "Requests and conversions granted"),
             waits: names.seconds(
                 "grant_wait",
-                "How long requests and conversions had waited that were granted after a wait",
+                "Wait time of requests and conversions that were not granted at once",
                 &WAIT_SECONDS,
             ),
             denials: Denials::new(names),
-            callbacks: names.counter(
-                "blocking_callbacks",
-                "Holders told that somebody wants what they hold",
-            ),
+            callbacks: names.counter("blocking_callbacks", "Blocking callbacks sent"),
             waiting: names.gauge("waiting", "Requests and conversions that wait now"),
         }
     }
@@ -246,7 +243,7 @@ pub struct Denials(Family<Label, Counter>);
 impl Denials {
     /// Registers the counters. The reasons that occur in normal operation are exported from the start, as zero.
     fn new(names: &mut Names<'_>) -> Self {
-        let help = "Requests and conversions that got nothing";
+        let help = "Requests and conversions that were not granted";
         let denials = Self(names.one("denials", help, Family::default()));
         for status in [Status::TryFailed, Status::Deadlock] {
             drop(denials.0.get_or_create(&[("reason", denial(status))]));
@@ -262,13 +259,13 @@ impl Denials {
 
 impl SessionMetrics {
     fn new(names: &mut Names<'_>) -> Self {
-        let sessions = ("sessions", "Sessions by what became of them");
+        let sessions = ("sessions", "Sessions by state");
         let [live, dead, blocked] = names.each(sessions, "state", ["live", "dead", "blocked"]);
         Self {
             live,
             dead,
             blocked,
-            evictions: names.counter("evictions", "Sessions ended because of what they did"),
+            evictions: names.counter("evictions", "Sessions that this server evicted"),
         }
     }
 }
@@ -286,10 +283,10 @@ impl SlotMetrics {
             broken,
             recoveries: names.seconds(
                 "recovery",
-                "How long slots waited for what clients claim",
+                "Time that slots waited for clients to reassert their locks",
                 &RECOVERY_SECONDS,
             ),
-            moves: names.counter("moves", "Slots that came here with their table"),
+            moves: names.counter("moves", "Slots that moved here with their lock table"),
         }
     }
 }
@@ -305,10 +302,10 @@ impl FrameMetrics {
 impl HttpMetrics {
     fn new(names: &mut Names<'_>) -> Self {
         Self {
-            listeners: names.gauge("http_listeners", "Pages kept up to date"),
+            listeners: names.gauge("http_listeners", "Open web pages that get updates"),
             dropped: names.counter(
                 "http_listeners_dropped",
-                "Pages dropped because they did not read",
+                "Web pages disconnected for reading too slowly",
             ),
         }
     }

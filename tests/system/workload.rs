@@ -187,7 +187,10 @@ async fn a_node_that_is_killed_goes_on_when_it_is_back_and_a_server_that_is_cut_
         assert_eq!(run["verdict"]["sessions_excused"], 1, "{}", run["verdict"]);
         let said = stderr(&output);
         assert!(said.contains("its session is over"), "{said}");
-        assert!(said.contains("a new session goes on with it"), "{said}");
+        assert!(
+            said.contains("a new session resumes the workload"),
+            "{said}"
+        );
         assert_eq!(run["checked"]["count"], 0);
     })
     .await;

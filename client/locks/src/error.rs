@@ -144,7 +144,7 @@ pub enum LockError {
     Gone,
     /// The operation would not store the value. Only one from PW or EX to the same or a weaker mode does.
     #[error(
-        "a lock in mode {from} does not store a value on its way to {to}; hold PW or EX, and convert to a \
+        "a conversion from {from} to {to} stores no value; hold PW or EX, and convert to a \
          mode that is not stronger"
     )]
     StoresNothing {

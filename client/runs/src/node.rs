@@ -125,7 +125,7 @@ impl LifeRun {
         let lost = match &life.end {
             LifeEnd::Told(_) => None,
             LifeEnd::Lost { why, .. } => Some(why.clone()),
-            LifeEnd::Open => Some("nothing more was heard of it".into()),
+            LifeEnd::Open => Some("it stopped answering".into()),
         };
         Self {
             from_us: life.from_us,

@@ -84,7 +84,7 @@ impl Follower {
                 }
                 Ok(Ok(None)) => return Some("it stopped in the middle".into()),
                 Ok(Err(error)) => return Some(error.to_string()),
-                Err(_) => return Some("it says nothing any more".into()),
+                Err(_) => return Some("it has stopped sending".into()),
             }
         }
     }
@@ -150,7 +150,7 @@ impl Follower {
                 at_us,
                 kind,
                 name,
-                "not heard of any more; its session is over",
+                "it stopped answering, and its session is over",
             );
             self.shared.record(event);
         }
@@ -183,8 +183,11 @@ impl Follower {
             }
         }
         self.begins();
-        self.shared
-            .node(self.index, EventKind::Back, "a new session goes on with it");
+        self.shared.node(
+            self.index,
+            EventKind::Back,
+            "a new session resumes the workload",
+        );
         true
     }
 }

@@ -279,7 +279,7 @@ fn open_engine(dir: &Path, sizes: Sizes, files: &Files) -> Result<Engine<Files>,
         }),
         Err(_) => Err(StorageError::Corrupt {
             dir: dir.to_owned(),
-            what: "its files do not fit together".to_owned(),
+            what: "its files are inconsistent".to_owned(),
         }),
     }
 }
@@ -328,7 +328,7 @@ fn read(engine: &Engine<Files>, record: &Record) -> Result<(Option<Snapshot>, Ve
         match catch_unwind(read) {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => return Err(error.to_string()),
-            Err(_) => return Err("its entries are not where the files say".to_owned()),
+            Err(_) => return Err("its entries do not match its files".to_owned()),
         }
     }
     Ok((snapshot, entries))

@@ -266,7 +266,7 @@ fn a_damaged_inode_is_in_nobodys_way() {
 
     let part = Some(Part::Tree { no_content: false });
     let (shown, error) = failed(&image, part.clone(), true);
-    let flaw = format!("block {number}: this is no metadata of gfs2");
+    let flaw = format!("block {number}: this is not a gfs2 metadata block");
     let name = image.display();
     let wanted = format!("{name}: damaged in 1 place; run fsck.gfs2 on it: /flags/sync: {flaw}");
     assert_eq!(error, wanted);
@@ -292,7 +292,7 @@ fn a_damaged_journal_is_in_nobodys_way() {
     let number = journals[1]["ino"].as_u64().expect("a number");
     let file = File::options().write(true).open(&image).expect("the file");
     file.write_all_at(&[0; 4], number * 4096).expect("a file");
-    let flaw = format!("block {number}: this is no metadata of gfs2");
+    let flaw = format!("block {number}: this is not a gfs2 metadata block");
     let (shown, error) = failed(&image, Some(Part::Journals), true);
     let journals: Value = serde_json::from_str(&shown).expect("JSON");
     assert_eq!(

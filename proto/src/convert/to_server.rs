@@ -204,7 +204,7 @@ fn claim(wire: wire::Claim) -> Result<Claim, WireError> {
         name: resource_name(&wire.name)?,
         owner: Owner(wire.owner),
         flags: RequestFlags::from_bits_retain(wire.flags),
-        stands: stands(&required("where a claimed lock stands", wire.stands)?)?,
+        stands: stands(&required("state of a claimed lock", wire.stands)?)?,
         granted: mode_or_none(wire.granted)?,
         token: Token(wire.token),
         orphan: wire.orphan,

@@ -167,7 +167,7 @@ impl Watch {
                     }
                     Ok(Ok(None)) => "it stopped".to_owned(),
                     Ok(Err(status)) => refused(endpoint.clone(), &status).to_string(),
-                    Err(_) => "it says nothing any more".to_owned(),
+                    Err(_) => "it has stopped sending".to_owned(),
                 };
                 let endpoint = std::mem::take(endpoint);
                 let since = Instant::now();

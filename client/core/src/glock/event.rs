@@ -155,7 +155,7 @@ impl fmt::Display for Failure {
             }
             Self::Interrupted => "the wait was interrupted",
             Self::Lost => "the session with the lock manager is over; join again",
-            Self::Io => "the object could not be read in",
+            Self::Io => "the glock's object could not be loaded",
             Self::Recursion => "the task already holds or waits for this glock",
             Self::Unlocked => "a glock cannot be held in state UN; ask for SH, DF or EX",
             Self::QueueLength => "too many holders queue on this glock; try again later",

@@ -33,7 +33,7 @@ impl Drop for TimerGuard {
         if let Some(inner) = self.0.upgrade()
             && !inner.closed.load(Ordering::Acquire)
         {
-            let why = "the timer of its glocks has stopped".to_owned();
+            let why = "its glocks' timer has stopped".to_owned();
             inner.session.send(Command::Abort { why });
         }
     }

@@ -161,7 +161,7 @@ fn began(unix_s: u64) -> String {
         .ok()
         .and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());
     let Some(date) = date else {
-        return "at no time that a calendar has".into();
+        return "at an invalid time".into();
     };
     let (hour, minute, second) = date.to_hms();
     let (year, month, day) = (date.year(), u8::from(date.month()), date.day());

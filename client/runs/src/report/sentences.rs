@@ -11,7 +11,7 @@ pub(super) fn of(run: &Run) -> Vec<String> {
     let mut said = vec![format!("{}: {}", run.config.policy, policy(run))];
     if run.total.ops_untold > 0 {
         said.push(format!(
-            "{} of {} are known by their number alone: the node was lost before it could say more. They are not in the \
+            "{} of {} are only counted: the node was lost before it reported their details. They are not in the \
              latencies and costs.",
             counted(run.total.ops_untold, "operation"),
             names(run, |node| node.summary.ops_untold > 0),
@@ -63,13 +63,13 @@ fn excused(run: &Run) -> Vec<String> {
     let mut said = Vec::new();
     if verdict.sessions_excused > 0 {
         said.push(format!(
-            "{} ended because of what had been done.",
+            "{} ended by an injected fault.",
             counted(verdict.sessions_excused, "session")
         ));
     }
     if verdict.io_errors_excused > 0 {
         said.push(format!(
-            "{} on nodes to which something had been done: they get EIO by design.",
+            "{} on nodes with an injected fault: they get EIO by design.",
             counted(verdict.io_errors_excused, "I/O error")
         ));
     }

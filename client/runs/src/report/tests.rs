@@ -21,7 +21,7 @@ fn a_run_has_tables_events_and_sentences() {
         "began 2026-12-01 05:30:00 UTC, ran 30.0 of 30 s, 3 servers, version 0.1.0",
         "5.0 s  cut            node2     cut off from all servers",
         "node2 *",
-        "1 session ended because of what had been done.",
+        "1 session ended by an injected fault.",
         "The run was clean.",
     ] {
         assert!(text.contains(wanted), "{wanted}\nis not in\n{text}");
@@ -117,9 +117,9 @@ fn what_is_wrong_is_said() {
     seen.nodes[1].lives[0].lost(4 * SECOND, "its process ended with 101");
     let text = run(&Run::of(seen));
     for wanted in [
-        "Nobody read afterwards what the nodes had written.\n",
+        "The written data were not verified afterwards.\n",
         "node2 was lost at 4.0 s and did not come back: its process ended with 101.\n",
-        "of node2 are known by their number alone",
+        "of node2 are only counted",
         "The run was not clean, for 2 reasons; see above.\n",
     ] {
         assert!(text.contains(wanted), "{wanted}\nis not in\n{text}");

@@ -65,13 +65,13 @@ impl Judge<'_> {
     fn data(&self, verdict: &mut Verdict) {
         match &self.run.checked {
             None => {
-                let text = "Nobody read afterwards what the nodes had written.".into();
+                let text = "The written data were not verified afterwards.".into();
                 verdict.add(FindingKind::NotChecked, None, text);
             }
             Some(found) if found.count > 0 => {
                 let pages = counted(found.count, "page");
                 let text = format!(
-                    "When others read what nodes had written, {pages} held what they must not hold{}",
+                    "When others read what nodes had written, {pages} had wrong contents{}",
                     first(found)
                 );
                 verdict.add(FindingKind::DataErrors, None, text);
@@ -85,10 +85,7 @@ impl Judge<'_> {
         let (data, io) = (&node.summary.data_errors, &node.summary.io_errors);
         if data.count > 0 {
             let pages = counted(data.count, "page");
-            let text = format!(
-                "{name}: {pages} held what they must not hold{}",
-                first(data)
-            );
+            let text = format!("{name}: {pages} had wrong contents{}", first(data));
             verdict.add(FindingKind::DataErrors, Some(name), text);
         }
         let violations = &node.witness.violations;
@@ -125,7 +122,7 @@ impl Judge<'_> {
             return;
         }
         let text = format!(
-            "{}: no operation ended for {} from {} on, though nothing was done to it; the bound is {}.",
+            "{}: no operation ended for {} from {} on, though it had no injected fault; the bound is {}.",
             node.name,
             span(node.stall_us),
             at(node.stall_at_us),
@@ -161,7 +158,7 @@ impl Judge<'_> {
                     continue;
                 }
                 let text = format!(
-                    "{name} lost its session, and its locks, at {}, though nothing had been done to it and most servers \
+                    "{name} lost its session, and its locks, at {}, though it had no injected fault and most servers \
                      were there.",
                     at(event.at_us)
                 );
@@ -195,7 +192,7 @@ impl Judge<'_> {
         match &self.run.deadlock {
             Some(found) if config.policy != Policy::Block => {
                 let text = format!(
-                    "{} deadlocked at {}, in a cycle of {}; that policy promises that it does not.",
+                    "{} deadlocked at {}, in a cycle of {}; that policy must not deadlock.",
                     config.policy,
                     at(found.at_us),
                     counted(found.edges.len() as u64, "wait")

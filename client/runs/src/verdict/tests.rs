@@ -152,7 +152,7 @@ fn each_rule_finds_what_breaks_it() {
     let said = verdict(|seen| of_node1(seen, |told| told.tally.data_errors = errors(7)));
     assert_eq!(
         said.faults[0].text,
-        "node1: 7 pages held what they must not hold; the first: error 0"
+        "node1: 7 pages had wrong contents; the first: error 0"
     );
     assert_eq!(said.faults[0].node.as_deref(), Some("node1"));
 }
@@ -313,7 +313,7 @@ fn stalls_and_recoveries_have_bounds() {
     assert_eq!(kinds(&verdict_of), [FindingKind::Stalled]);
     assert_eq!(
         verdict_of.faults[0].text,
-        "node1: no operation ended for 3.00 s from 1.0 s on, though nothing was done to it; the bound is 1.00 s."
+        "node1: no operation ended for 3.00 s from 1.0 s on, though it had no injected fault; the bound is 1.00 s."
     );
     let late = |most| {
         verdict(move |seen| {

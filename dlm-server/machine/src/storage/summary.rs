@@ -188,7 +188,7 @@ impl LogSummary {
             _ => digest(0, &snapshot.encode()),
         };
         if snapshot.index != record.snapshot.index || read != record.snapshot_digest {
-            return Err("it is not the snapshot that was written last".to_owned());
+            return Err("it is not the latest snapshot".to_owned());
         }
         let mut summary = Self {
             record,
@@ -197,10 +197,10 @@ impl LogSummary {
         let mut before = (record.base.term, record.base_digest);
         for (entry, index) in entries.iter().zip(record.base.index + 1..) {
             if entry.index != index {
-                return Err(format!("entry {index} is not where it belongs"));
+                return Err(format!("entry {index} is out of order"));
             }
             if entry.term < before.0 {
-                return Err(format!("the term shrinks at entry {index}"));
+                return Err(format!("the term decreases at entry {index}"));
             }
             before = (entry.term, entry_digest(before.1, entry));
             summary.entries.push_back(before);
@@ -208,11 +208,11 @@ impl LogSummary {
         let index = record.base.index + entries.len() as u64;
         if (index, before.0, before.1) != (record.last.index, record.last.term, record.last_digest)
         {
-            return Err("the entries are not those that were written".to_owned());
+            return Err("the entries differ from those that were written".to_owned());
         }
         let HardState { term, commit, .. } = record.hard;
         if !(record.snapshot.index..=record.last.index).contains(&commit) {
-            return Err(format!("what is committed ({commit}) is not in the log"));
+            return Err(format!("the commit index {commit} is beyond the log"));
         }
         if term < record.last.term || record.base.index > record.snapshot.index {
             return Err("term or snapshot are older than the log".to_owned());

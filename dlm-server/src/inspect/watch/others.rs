@@ -138,11 +138,11 @@ impl<L: Look> Follower<L> {
                 Ok(Ok(Some(reply))) => reply,
                 Ok(Ok(None)) => return "it stopped".to_owned(),
                 Ok(Err(status)) => return said(&status),
-                Err(_) => return "it says nothing any more".to_owned(),
+                Err(_) => return "it has stopped sending".to_owned(),
             };
             let heard = Heard::Said(self.server, reply);
             if self.heard.send(heard).await.is_err() {
-                return "nobody watches any more".to_owned();
+                return "the watcher has left".to_owned();
             }
         }
     }

@@ -135,15 +135,15 @@ impl fmt::Display for Corrupt {
 impl fmt::Display for Flaw {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoMetadata => f.write_str("this is no metadata of gfs2"),
+            Self::NoMetadata => f.write_str("this is not a gfs2 metadata block"),
             Self::Kind { found, wanted } => {
-                write!(f, "{wanted} is wanted here, and this is of type {found}")
+                write!(f, "expected {wanted}, but found metadata of type {found}")
             }
             Self::Field { name, value } => write!(f, "{name} cannot be {value}"),
-            Self::Pointer { to } => write!(f, "it points to block {to}, which it cannot"),
-            Self::Checksum => f.write_str("its checksum is another"),
-            Self::Loop => f.write_str("a chain of blocks through it has no end"),
-            Self::Bitmap => f.write_str("the bitmap says something else of it"),
+            Self::Pointer { to } => write!(f, "it has an invalid pointer to block {to}"),
+            Self::Checksum => f.write_str("its checksum does not match"),
+            Self::Loop => f.write_str("its chain of blocks loops or is too long"),
+            Self::Bitmap => f.write_str("the allocation bitmap disagrees with its use"),
         }
     }
 }

@@ -41,7 +41,7 @@ struct Started(f64);
 
 impl Collector for Started {
     fn encode(&self, mut to: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "When the process began, in seconds since 1970";
+        let help = "Start time of the process, in seconds since 1970";
         seconds(&mut to, "process_start_time", help, self.0)
     }
 }
@@ -66,7 +66,7 @@ impl Collector for Counted {
         }
         let left = self.0.lease().map_or(Duration::ZERO, |lease| lease.left());
         let busy = self.0.busy_with().map_or(Duration::ZERO, |(_, age)| age);
-        let help = "What is left of the session's lease by the node's own clock; 0: it is over";
+        let help = "Remaining lease by the node's own clock; 0 if the session is over";
         seconds(&mut to, "lease_left", help, left.as_secs_f64())?;
         let help = "Age of the oldest work that one of the node's own threads has not finished";
         seconds(&mut to, "busy", help, busy.as_secs_f64())?;
@@ -130,12 +130,12 @@ fn counts_of_node(node: NodeCounters) -> [Count; 10] {
         ("page_fills", "Pages read from the volume", node.page_fills),
         (
             "page_write_backs",
-            "Pages written back to it",
+            "Pages written back to the volume",
             node.page_write_backs,
         ),
         (
             "invalidations",
-            "Inodes dropped from the cache because their glock went",
+            "Inodes dropped from the cache when their glock was demoted",
             node.invalidations,
         ),
         ("io_errors", "Write-backs that failed", node.io_errors),
@@ -151,12 +151,12 @@ fn counts_of_node(node: NodeCounters) -> [Count; 10] {
         ),
         (
             "metadata_write_backs",
-            "Blocks of metadata written into their places",
+            "Metadata blocks written in place",
             node.metadata_write_backs,
         ),
         (
             "replays",
-            "Journals of nodes that died, which this one has replayed",
+            "Journals of dead nodes that this node replayed",
             node.replays,
         ),
     ]
@@ -167,7 +167,7 @@ fn counts_of_glocks(glocks: GlockCounters) -> [Count; 5] {
         ("glock_requests", "Glocks that tasks got", glocks.granted),
         (
             "glock_hits",
-            "Those of them that were granted without a message",
+            "Requests for glocks that were granted without a message",
             glocks.cached,
         ),
         (
@@ -177,12 +177,12 @@ fn counts_of_glocks(glocks: GlockCounters) -> [Count; 5] {
         ),
         (
             "glock_trylocks_failed",
-            "Requests that were not to wait, and got nothing",
+            "Trylocks that failed",
             glocks.try_failed,
         ),
         (
             "glock_demotions",
-            "Glocks that were given up or weakened",
+            "Glocks that were demoted",
             glocks.demotions,
         ),
     ]

@@ -63,7 +63,7 @@ pub struct NodeCounters {
     pub faults: u64,
     /// Pages read from the volume.
     pub page_fills: u64,
-    /// Pages written back to it.
+    /// Pages written back to the volume.
     pub page_write_backs: u64,
     /// Inodes dropped from the cache because their glock was demoted.
     pub invalidations: u64,

@@ -145,7 +145,7 @@ async fn connect(
     cancel: &Cancel,
 ) -> Result<Client, NodeError> {
     if sharing != Sharing::Cluster {
-        let drawn = internal::draw().map_err(system("drawing a random number"))?;
+        let drawn = internal::draw().map_err(system("getting a random number"))?;
         return Ok(internal::alone(SessionId(lone_session::here()), drawn.seed));
     }
     let connecting = Client::connect(ConnectOptions {

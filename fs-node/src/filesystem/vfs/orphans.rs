@@ -60,7 +60,7 @@ fn give_up(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
         let _duty = filesystem
             .retirement
             .duties
-            .begin("giving up unlinked files");
+            .begin("releasing unlinked files");
         used.retain(|&number| {
             let is_used = !filesystem.evict_idle(number);
             if !is_used {

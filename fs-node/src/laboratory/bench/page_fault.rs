@@ -98,7 +98,7 @@ struct OneProcessor {
 
 impl OneProcessor {
     fn keep() -> Result<Self, BenchError> {
-        let refused = BenchError::system("keeping to one processor");
+        let refused = BenchError::system("pinning to one processor");
         let all = sched_getaffinity(None).map_err(|errno| refused(errno.into()))?;
         // The system's own work tends to be on the first.
         let last = (0..CpuSet::MAX_CPU).rev().find(|&one| all.is_set(one));

@@ -14,7 +14,7 @@ pub(super) const VERSION: (&str, &str) = (
     "issue it with an extension, such as subjectAltName",
 );
 const PURPOSE: (&str, &str) = (
-    "is not made for this use",
+    "has the wrong key usage",
     "give it the extendedKeyUsage serverAuth to listen and clientAuth to connect",
 );
 

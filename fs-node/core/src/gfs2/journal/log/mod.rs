@@ -95,7 +95,7 @@ pub struct Full;
 
 impl core::fmt::Display for Full {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("the journal is full; write back what it has")
+        f.write_str("the journal is full; write its blocks in place first")
     }
 }
 
