@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use dlm_admin::nodes::only_volume;
 use fs_core::tenure::{BEAT_OFFSET, SECTOR_BYTES};
 use fs_node::Policy::Ordered;
 use fs_node::store::writer_name;
@@ -188,4 +189,15 @@ fn every_path_to_the_same_blocks_counts() {
         Some(Use::Mount)
     );
     assert_eq!(Usage::find(&other_part.0).expect("a part"), None);
+}
+
+#[test]
+fn a_node_that_takes_no_orders_does_not_count_as_a_second_volume() {
+    let Some(cluster) = new_cluster() else { return };
+    let run = "run --name one --lockspace data --volume";
+    let _node = start_node(&mut cluster.command(run, &cluster.volume()));
+    let embedded = cluster.client("embedded");
+    let _open = cluster.block_on(embedded.lockspace("other.nodes")).unwrap();
+    let found = cluster.block_on(only_volume(&cluster.servers()));
+    assert_eq!(found.unwrap().as_deref(), Ok("data"));
 }

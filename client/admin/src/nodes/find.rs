@@ -47,8 +47,8 @@ pub async fn find(servers: &Servers, lockspace: &str) -> Result<Vec<FoundNode>, 
     Ok(found.into_values().collect())
 }
 
-/// Returns the lockspace of the only mounted volume, or the default name if none is mounted. If there are several,
-/// the inner `Err` holds a message for the user.
+/// Returns the lockspace of the only mounted volume, or of the only one whose nodes take orders, or the default name
+/// if none is mounted. If there are several, the inner `Err` holds a message for the user.
 ///
 /// # Errors
 /// [`InspectError`].
@@ -58,9 +58,14 @@ pub async fn only_volume(servers: &Servers) -> Result<Result<String, String>, In
     let mounted = all.iter().filter(|one| !one.sessions.is_empty());
     let volumes = mounted.filter_map(|one| one.name.strip_suffix(&beside));
     let volumes: Vec<&str> = volumes.collect();
-    Ok(match volumes[..] {
-        [] => Ok("glockwork".to_owned()),
-        [one] => Ok(one.to_owned()),
+    // A node inside a program opens that lockspace too, but need not announce itself.
+    let mut announced = Vec::new();
+    for &volume in volumes.iter().filter(|_| volumes.len() > 1) {
+        announced.extend(find(servers, volume).await?.first().map(|_| volume));
+    }
+    Ok(match (&volumes[..], &announced[..]) {
+        ([], _) => Ok("glockwork".to_owned()),
+        (&[one], _) | (_, &[one]) => Ok(one.to_owned()),
         _ => Err(format!(
             "the cluster's nodes have several volumes: {}; name one with --lockspace",
             volumes.join(", ")
