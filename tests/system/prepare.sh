@@ -4,7 +4,7 @@
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
-step() { printf '\n== %s\n' "$*"; }
+step() { printf '\n== %s (at %d s)\n' "$*" "$SECONDS"; }
 
 # Installs the packages from $2 on, unless the program $1 is there.
 provide() {
