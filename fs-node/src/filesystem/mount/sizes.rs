@@ -23,7 +23,7 @@ use fs_core::kernel_cache::Patch;
 
 use super::caller::{Caller, is_asleep_in};
 use super::daemon::{Call, Daemon, LOOK, WOULD_WAIT};
-use super::inodes::{Errno, Inode, Job, Reply, Write, locked};
+use super::inodes::{Errno, Inode, InodeState, Job, Reply, Write, locked};
 use super::own_calls::{OwnCall, own_thread};
 use super::truncations::LOCKED_MAX;
 use super::unapplied::Subject;
@@ -52,6 +52,8 @@ pub(super) struct KernelSize {
     pub(super) overlong: BTreeSet<u64>,
     /// The calls that will drop those pages before their answers.
     pub(super) repairers: u32,
+    /// The writes past the cache whose pages are not yet dropped. A larger size would show the old pages' zeros.
+    uncached_writes: u32,
 }
 
 impl KernelSize {
@@ -120,7 +122,26 @@ impl KernelSize {
     }
 }
 
+impl InodeState {
+    const fn is_appending(&self) -> bool {
+        self.append.is_some() || self.size.uncached_writes > 0
+    }
+}
+
 impl Inode {
+    /// Keeps the size from being raised beside a write that bypasses the cache. Returns the function that ends that,
+    /// to be called once the write's pages are dropped.
+    pub(super) fn hold_size(self: &Arc<Self>, write: &Write) -> impl FnOnce() + Send + use<> {
+        let mut state = self.state();
+        let inode = (!write.cached && state.had_pages).then(|| Arc::clone(self));
+        state.size.uncached_writes += u32::from(inode.is_some());
+        move || {
+            if let Some(inode) = inode {
+                inode.state().size.uncached_writes -= 1;
+            }
+        }
+    }
+
     fn has_right_size(&self) -> bool {
         self.state().size.is_right
     }
@@ -183,7 +204,7 @@ impl Daemon {
         let mut state = inode.state();
         let (changes, size) = (state.size.changes, dinode.size);
         let (least, most) = state.size.bounds.unwrap_or((size, size));
-        if least < size && state.append.is_some() {
+        if least < size && state.is_appending() {
             return Some(Obstacle::Append);
         }
         // Raising the size discards the answers on their way, so new permissions have to come with it.
@@ -219,7 +240,7 @@ impl Daemon {
         let mut locked_at = None;
         while !inode.has_right_size() {
             let is_locked = match obstacle {
-                Obstacle::Append if inode.state().append.is_none() => break,
+                Obstacle::Append if !inode.state().is_appending() => break,
                 Obstacle::Append => true,
                 Obstacle::Lowering(call) if call.has_ended() => return call.is_answered(),
                 Obstacle::Lowering(call) => call.waits_for_file(),
