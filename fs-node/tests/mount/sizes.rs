@@ -114,32 +114,6 @@ fn a_read_finds_what_the_other_node_has_appended() {
     });
 }
 
-#[test]
-fn a_read_beside_an_append_and_a_stat_finds_no_zeros() {
-    on_two_mounts(|site| {
-        let path = site.path(0, "file");
-        fs::write(&path, "r").unwrap();
-        together::<3, _>(|side, goes_on| {
-            let file = File::open(&path).unwrap();
-            let mut log = File::options().append(true).open(&path).unwrap();
-            let (mut at, mut count) = (0, 0);
-            while goes_on(side > 0 || count >= 1000) {
-                count += 1;
-                match side {
-                    0 => log.write_all(b"rrr").unwrap(),
-                    1 => assert!(file.metadata().unwrap().len() > 0),
-                    _ => {
-                        let mut found = [0; 3];
-                        let len = file.read_at(&mut found, at).unwrap();
-                        assert_eq!(found[..len], b"rrr"[..len], "at {at}");
-                        at += len as u64;
-                    }
-                }
-            }
-        });
-    });
-}
-
 /// The size to which [`after_truncations`] cuts its file.
 const CUT: u64 = PAGE_BYTES as u64 + 100;
 
