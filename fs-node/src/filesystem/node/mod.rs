@@ -303,6 +303,7 @@ impl Node {
             committer.stop();
         }
         inner.read_ahead.stop();
+        inner.recovery.await_replay(inner.runtime());
         let result = inner.mounted.leave(filesystem);
         inner.faults.stop();
         // Recovery stops last, because the steps above may wait for a dead node's lock.

@@ -35,9 +35,16 @@ pub(super) const MOUNT: GlockName = GlockName {
 /// be waiting for a dead node's journal with no other node left to replay it.
 pub(super) struct Recovery {
     task: Mutex<Option<JoinHandle<()>>>,
-    stopping: Arc<Notify>,
-    replayed: Arc<AtomicU64>,
-    filesystem: Arc<OnceLock<Weak<Filesystem>>>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
+    stopping: Notify,
+    replayed: AtomicU64,
+    filesystem: OnceLock<Weak<Filesystem>>,
+    /// Held from a replay's order until the dead node's unfinished work is queued.
+    replaying: tokio::sync::Mutex<()>,
 }
 
 impl Recovery {
@@ -48,29 +55,26 @@ impl Recovery {
         retirement: &Arc<Retirement>,
         lockspace: &Lockspace,
     ) -> Self {
-        let replayed = Arc::new(AtomicU64::new(replayed));
-        let filesystem = Arc::new(OnceLock::new());
-        let stopping = Arc::new(Notify::new());
+        let shared = Arc::new(Shared {
+            replayed: AtomicU64::new(replayed),
+            ..Shared::default()
+        });
         let waiting = wait(
-            Arc::clone(&stopping),
+            Arc::clone(&shared),
             Arc::clone(volume),
             Arc::clone(retirement),
             lockspace.clone(),
-            Arc::clone(&replayed),
-            Arc::clone(&filesystem),
         );
         Self {
             task: Mutex::new(Some(Handle::current().spawn(waiting))),
-            stopping,
-            replayed,
-            filesystem,
+            shared,
         }
     }
 
     /// Records that the volume is mounted, so that later replays also complete the dead node's unfinished work. Starts
     /// that now if this node has replayed a journal, or the mount has `found_unfinished` work.
     pub(super) fn mounted(&self, filesystem: &Arc<Filesystem>, found_unfinished: bool) {
-        let first = self.filesystem.set(Arc::downgrade(filesystem));
+        let first = self.shared.filesystem.set(Arc::downgrade(filesystem));
         assert!(first.is_ok(), "a node mounts once");
         if found_unfinished || self.replayed() > 0 {
             filesystem.after_replay();
@@ -79,13 +83,19 @@ impl Recovery {
 
     /// Returns how many journals this node has replayed for others.
     pub(super) fn replayed(&self) -> u64 {
-        self.replayed.load(Ordering::Relaxed)
+        self.shared.replayed.load(Ordering::Relaxed)
+    }
+
+    /// Waits for a replay in progress. Programs go on as soon as the servers have its report, and can unmount before the
+    /// task has queued the dead node's unfinished work.
+    pub(super) fn await_replay(&self, runtime: &Runtime) {
+        drop(runtime.block_on(self.shared.replaying.lock()));
     }
 
     /// Stops the task after any replay in progress. A replay assigned later is reassigned only when this session ends.
     /// Until then it can block any node, including this one.
     pub(super) fn stop(&self, runtime: &Runtime) {
-        self.stopping.notify_one();
+        self.shared.stopping.notify_one();
         let task = self
             .task
             .lock()
@@ -99,22 +109,21 @@ impl Recovery {
 }
 
 async fn wait(
-    stopping: Arc<Notify>,
+    shared: Arc<Shared>,
     volume: Arc<Volume>,
     retirement: Arc<Retirement>,
     lockspace: Lockspace,
-    replayed: Arc<AtomicU64>,
-    filesystem: Arc<OnceLock<Weak<Filesystem>>>,
 ) {
     loop {
         let order = tokio::select! {
             // The cluster refuses the goodbye of a session that owes a replay.
             biased;
             order = lockspace.replay_wanted() => order,
-            () = stopping.notified() => return,
+            () = shared.stopping.notified() => return,
         };
         // The session has ended, which is reported elsewhere.
         let Ok(order) = order else { return };
+        let _replaying = shared.replaying.lock().await;
         let _duty = retirement.duties.begin("replaying a journal");
         let (volume_of_dead, locks) = (Arc::clone(&volume), lockspace.clone());
         let done = spawn_blocking(move || {
@@ -140,12 +149,12 @@ async fn wait(
                 return;
             }
         };
-        replayed.fetch_add(journals, Ordering::Relaxed);
+        shared.replayed.fetch_add(journals, Ordering::Relaxed);
         // If this session ends before it can report, the cluster reassigns the replay.
         if report(&lockspace, order.dead).await.is_err() {
             continue;
         }
-        if let Some(filesystem) = filesystem.get().and_then(Weak::upgrade) {
+        if let Some(filesystem) = shared.filesystem.get().and_then(Weak::upgrade) {
             filesystem.after_replay();
         }
     }
