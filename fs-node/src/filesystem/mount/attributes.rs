@@ -62,16 +62,21 @@ impl Call {
         look: fn(&Self) -> Result<(Holder, Dinode), Errno>,
     ) -> Result<(Holder, Dinode), Errno> {
         let daemon = &self.daemon;
-        let mut is_patient = daemon.own_calls.of(self.caller).is_none();
+        let (is_own, mut is_patient) = (daemon.own_calls.of(self.caller).is_some(), true);
         loop {
             let (holder, dinode) = look(self)?;
             let dinode = daemon.with_times(dinode);
-            let Some(obstacle) = self.prepare_answer(&dinode)?.filter(|_| is_patient) else {
+            // The other obstacles may be waiting for the daemon's own call.
+            let waits = |obstacle: &Obstacle| {
+                matches!(obstacle, Obstacle::UndroppedWrite(_)) || is_patient && !is_own
+            };
+            let Some(obstacle) = self.prepare_answer(&dinode)?.filter(waits) else {
                 self.note_answer(&dinode);
                 return Ok((holder, dinode));
             };
             drop(holder);
             is_patient = daemon.wait_for(&self.inode, &obstacle, Patience::Of(self.caller));
+            daemon.check_serving()?;
             if !is_patient && let Obstacle::Lowering(call) = obstacle {
                 daemon.keep_until(self.inode.number, call);
                 if self.caller.is_seeking() {

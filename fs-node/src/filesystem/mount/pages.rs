@@ -127,11 +127,9 @@ impl Daemon {
 
     fn act(self: &Arc<Self>, inode: Arc<Inode>, output: Output) {
         let job = |id: u64| {
-            inode
-                .state()
-                .jobs
-                .remove(&id)
-                .expect("each request has its job")
+            let mut state = inode.state();
+            state.size.has_dropped(id);
+            state.jobs.remove(&id).expect("each request has its job")
         };
         match output {
             Output::Lend(_) => {}
@@ -246,7 +244,12 @@ impl Daemon {
             for run in pages {
                 self.kernel().drop_pages(inode.number, run.clone());
             }
-            inode.state().pages.drain(purpose);
+            let mut state = inode.state();
+            state.pages.drain(purpose);
+            if let Purpose::Repair(job) = purpose {
+                state.size.has_dropped(job);
+            }
+            drop(state);
             self.await_overtaken(inode);
         });
     }

@@ -23,7 +23,7 @@ use fs_core::kernel_cache::Patch;
 
 use super::caller::{Caller, is_asleep_in};
 use super::daemon::{Call, Daemon, LOOK, WOULD_WAIT};
-use super::inodes::{Errno, Inode, InodeState, Job, Reply, Write, locked};
+use super::inodes::{Errno, Inode, Job, Reply, Write, locked};
 use super::own_calls::{OwnCall, own_thread};
 use super::truncations::LOCKED_MAX;
 use super::unapplied::Subject;
@@ -52,8 +52,9 @@ pub(super) struct KernelSize {
     pub(super) overlong: BTreeSet<u64>,
     /// The calls that will drop those pages before their answers.
     pub(super) repairers: u32,
-    /// The writes past the cache whose pages are not yet dropped. A larger size would show the old pages' zeros.
-    uncached_writes: u32,
+    /// The job of a write past the cache whose pages are not yet dropped. A larger size would show their zeros. The
+    /// kernel sends one write of a file at a time.
+    pub(super) undropped_write: Option<u64>,
 }
 
 impl KernelSize {
@@ -112,6 +113,11 @@ impl KernelSize {
         self.is_right = true;
     }
 
+    /// Notes that the kernel has no page that lacks the bytes of this job's write.
+    pub(super) fn has_dropped(&mut self, job: u64) {
+        self.undropped_write.take_if(|write| *write == job);
+    }
+
     pub(super) fn most(&self) -> u64 {
         self.bounds.map_or(0, |(_, most)| most)
     }
@@ -122,26 +128,7 @@ impl KernelSize {
     }
 }
 
-impl InodeState {
-    const fn is_appending(&self) -> bool {
-        self.append.is_some() || self.size.uncached_writes > 0
-    }
-}
-
 impl Inode {
-    /// Keeps the size from being raised beside a write that bypasses the cache. Returns the function that ends that,
-    /// to be called once the write's pages are dropped.
-    pub(super) fn hold_size(self: &Arc<Self>, write: &Write) -> impl FnOnce() + Send + use<> {
-        let mut state = self.state();
-        let inode = (!write.cached && state.had_pages).then(|| Arc::clone(self));
-        state.size.uncached_writes += u32::from(inode.is_some());
-        move || {
-            if let Some(inode) = inode {
-                inode.state().size.uncached_writes -= 1;
-            }
-        }
-    }
-
     fn has_right_size(&self) -> bool {
         self.state().size.is_right
     }
@@ -150,6 +137,8 @@ impl Inode {
 /// What has to end before a size can be right. A caller waits for it without any holder.
 pub(super) enum Obstacle {
     Append,
+    /// This job's write. Its thread has the file locked, so any other can wait for it unless it has a page locked.
+    UndroppedWrite(u64),
     Lowering(Arc<OwnCall>),
 }
 
@@ -204,8 +193,11 @@ impl Daemon {
         let mut state = inode.state();
         let (changes, size) = (state.size.changes, dinode.size);
         let (least, most) = state.size.bounds.unwrap_or((size, size));
-        if least < size && state.is_appending() {
+        if least < size && state.append.is_some() {
             return Some(Obstacle::Append);
+        }
+        if let Some(job) = state.size.undropped_write.filter(|_| least < size) {
+            return Some(Obstacle::UndroppedWrite(job));
         }
         // Raising the size discards the answers on their way, so new permissions have to come with it.
         let needs_call = most > size || least < size && state.has_other_rights(dinode);
@@ -240,8 +232,14 @@ impl Daemon {
         let mut locked_at = None;
         while !inode.has_right_size() {
             let is_locked = match obstacle {
-                Obstacle::Append if !inode.state().is_appending() => break,
+                Obstacle::Append if inode.state().append.is_none() => break,
                 Obstacle::Append => true,
+                Obstacle::UndroppedWrite(job) => {
+                    if inode.state().size.undropped_write != Some(*job) {
+                        break;
+                    }
+                    matches!(patience, Patience::Short(_))
+                }
                 Obstacle::Lowering(call) if call.has_ended() => return call.is_answered(),
                 Obstacle::Lowering(call) => call.waits_for_file(),
             };
@@ -249,8 +247,8 @@ impl Daemon {
             let gives_up = match patience {
                 Patience::Full => false,
                 Patience::Short(bytes) => locked_at.is_some_and(|at| match obstacle {
-                    Obstacle::Append => at.elapsed() > LOCKED_MAX,
                     Obstacle::Lowering(_) => inode.gives_way(bytes, at.elapsed()),
+                    _ => at.elapsed() > LOCKED_MAX,
                 }),
                 Patience::None => true,
                 Patience::Of(caller) => is_locked && caller.may_have_file_locked(),

@@ -55,15 +55,14 @@ impl Daemon {
                     let saved = |file: Arc<_>| self.write_back(owner, &file, &write, &mut patches);
                     (file.and_then(saved), reply)
                 } else {
-                    let free_size = inode.hold_size(&write);
+                    if !write.cached {
+                        let mut state = inode.state();
+                        state.size.undropped_write = state.had_pages.then_some(id);
+                    }
                     let landed = file
                         .and_then(|file| self.write(owner, &file, &write, suspect, &mut patches));
                     patches.extend(inode.state().size.zeroed_by(&write));
                     let reply = self.follow_write(inode, &write, landed.as_ref().ok(), reply);
-                    let reply = Box::new(move |result| {
-                        free_size();
-                        reply(result);
-                    });
                     let end = write.offset + write.data.len() as u64;
                     let last_byte = if write.cached { end - 1..end } else { 0..0 };
                     let reply = self.after_overlong_reads(inode, last_byte, reply);
