@@ -231,6 +231,19 @@ fn an_open_directory_that_the_other_node_has_removed_is_empty() {
     });
 }
 
+#[test]
+fn a_replaced_file_loses_a_link_after_the_other_node_has_moved_it() {
+    on_two_mounts(|site| {
+        site.sh(0, "echo text >kept; ln kept old; touch fresh");
+        let file = File::open(site.path(0, "old")).unwrap();
+        let links = || sys::fstat(&file).unwrap().st_nlink;
+        site.sh(1, "mv old new");
+        assert_eq!(links(), 2);
+        fs::rename(site.path(0, "fresh"), site.path(0, "new")).unwrap();
+        assert_eq!(links(), 1);
+    });
+}
+
 /// Nothing was looked up in this directory, and the kernel opens a pipe without a request.
 #[test]
 fn an_unused_directory_and_a_pipe_stay_open_after_the_other_node_has_removed_them() {

@@ -1,5 +1,7 @@
 //! Requests about an inode's attributes, extended attributes and flags.
 
+use std::sync::Arc;
+
 use dlm_locks::glocks::Holder;
 use fs_core::gfs2::Error;
 use fs_core::gfs2::attribute::{self, SetMode};
@@ -7,7 +9,7 @@ use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType};
 use rustix::fs::IFlags;
 
 use super::daemon::{Call, Daemon};
-use super::inodes::{ENOENT, ESTALE, Errno};
+use super::inodes::{ENOENT, ESTALE, Errno, Inode};
 use super::sizes::{Obstacle, Patience};
 use super::unapplied::Subject;
 use crate::filesystem::vfs::SetAttributes;
@@ -29,6 +31,16 @@ impl Daemon {
             cached.refresh(&mut dinode);
         }
         dinode
+    }
+
+    /// Drops the attributes of an inode whose names have changed. The kernel does so only for the inode of its lookup,
+    /// which may have been a stand-in, or the name's inode before another node replaced it.
+    pub(super) fn drop_link_count(&self, number: u64) {
+        let is_cached = |inode: Arc<Inode>| inode.state().has_attributes;
+        if self.is_shared && self.inodes.get(number).is_some_and(is_cached) {
+            self.await_attributes(number);
+            self.kernel().drop_attributes(number);
+        }
     }
 }
 

@@ -85,10 +85,14 @@ impl Daemon {
     }
 
     /// Keeps other nodes from seeing a change of these names while this kernel may still show the old state, which it
-    /// does until the caller's thread has applied the answer. The caller holds the directories in EX.
+    /// does until the caller's thread has applied the answer. The caller holds the directories and the names' `inodes`
+    /// in EX.
     ///
     /// A loan in EX makes even a reader on another node recall the names, and their expiry waits for that thread.
-    pub(super) fn hide_change(self: &Arc<Self>, names: &[(&Arc<Inode>, &[u8])]) {
+    pub(super) fn hide_change(self: &Arc<Self>, names: &[(&Arc<Inode>, &[u8])], inodes: &[u64]) {
+        for &number in inodes {
+            self.drop_link_count(number);
+        }
         let is_cached = |&(directory, name): &(&Arc<Inode>, &[u8])| {
             directory.state().has_names(|names| names.may_have(name))
         };

@@ -185,7 +185,7 @@ impl Call {
     }
 
     pub(super) fn remove(&self, name: &[u8], is_directory: bool) -> Result<(), Errno> {
-        let hide = || self.daemon.hide_change(&[(&self.inode, name)]);
+        let hide = |inodes: &[u64]| self.daemon.hide_change(&[(&self.inode, name)], inodes);
         let gone = self
             .change(|fs, owner, parent| fs.remove_name(owner, parent, name, is_directory, &hide))?;
         self.daemon.lost_last_name(gone);
@@ -202,7 +202,7 @@ impl Call {
         let target = self.with(to.0)?;
         let _pin = target.pin()?;
         let names = [(&self.inode, from), (&target.inode, to.1)];
-        let hide = || self.daemon.hide_change(&names);
+        let hide = |inodes: &[u64]| self.daemon.hide_change(&names, inodes);
         self.moving_names(from, (&target, to.1), mode == RenameMode::Exchange, || {
             let moved = self.change(|fs, owner, old| {
                 fs.move_name_leaving(owner, (old, from), to, mode, whiteout, &hide)

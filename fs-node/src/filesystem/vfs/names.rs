@@ -203,7 +203,7 @@ impl Filesystem {
     /// # Errors
     /// As [`namespace::unlink`].
     pub(crate) fn unlink(&self, owner: Owner, parent: u64, name: &[u8]) -> Result<(), IoError> {
-        self.remove_name(owner, parent, name, false, &|| ())
+        self.remove_name(owner, parent, name, false, &|_| ())
             .map(|gone| self.free_later(gone))
     }
 
@@ -217,7 +217,7 @@ impl Filesystem {
         parent: u64,
         name: &[u8],
     ) -> Result<(), IoError> {
-        self.remove_name(owner, parent, name, true, &|| ())
+        self.remove_name(owner, parent, name, true, &|_| ())
             .map(|gone| self.free_later(gone))
     }
 
@@ -228,14 +228,14 @@ impl Filesystem {
     }
 
     /// Removes a name. Returns its inode if that was the last one, and the caller must pass it to [`Self::orphaned`].
-    /// Calls `changed` before any other node can see the change.
+    /// Calls `changed` with the name's inode before any other node can see the change.
     pub(crate) fn remove_name(
         &self,
         owner: Owner,
         parent: u64,
         name: &[u8],
         is_directory: bool,
-        changed: &dyn Fn(),
+        changed: &dyn Fn(&[u64]),
     ) -> Result<Option<Inum>, IoError> {
         let gone = again(|| {
             let inode = self
@@ -252,7 +252,7 @@ impl Filesystem {
                 true => namespace::remove_directory(transaction, &dentry).map(Some),
                 false => namespace::unlink(transaction, &dentry),
             })
-            .inspect(|_| changed())
+            .inspect(|_| changed(inode.as_slice()))
         })?;
         Ok(gone.inspect(|inum| self.orphans.awaited.add(inum.address)))
     }
@@ -305,12 +305,13 @@ impl Filesystem {
         mode: RenameMode,
     ) -> Result<Option<Inum>, IoError> {
         Ok(self
-            .move_name_leaving(owner, from, to, mode, None, &|| ())?
+            .move_name_leaving(owner, from, to, mode, None, &|_| ())?
             .gone)
     }
 
     /// Works like [`Self::move_name`]. If `whiteout` names a user and a group, leaves a whiteout of theirs under the old
-    /// name, as [`namespace::rename_with_whiteout`] does. Calls `changed` before any other node can see the change.
+    /// name, as [`namespace::rename_with_whiteout`] does. Calls `changed` with the names' inodes before any other node
+    /// can see the change.
     pub(crate) fn move_name_leaving(
         &self,
         owner: Owner,
@@ -318,7 +319,7 @@ impl Filesystem {
         (new, to): (u64, &[u8]),
         mode: RenameMode,
         whiteout: Option<(u32, u32)>,
-        changed: &dyn Fn(),
+        changed: &dyn Fn(&[u64]),
     ) -> Result<Moved, IoError> {
         // No directory moves without this glock, so ancestry stays stable.
         let moves = (old != new).then(|| self.hold_renames(owner)).transpose()?;
@@ -334,7 +335,7 @@ impl Filesystem {
             let mut inodes: Vec<u64> = inode.into_iter().chain(target).collect();
             inodes.sort_unstable();
             inodes.dedup();
-            for number in inodes {
+            for &number in &inodes {
                 holders.extend(self.hold_other(owner, Some(number), &parents)?);
             }
             let dentry = |directory, name, inode| Dentry {
@@ -347,7 +348,7 @@ impl Filesystem {
                 None => namespace::rename(transaction, &from, &to, mode),
                 Some(ids) => namespace::rename_with_whiteout(transaction, &from, &to, mode, ids),
             })?;
-            changed();
+            changed(&inodes);
             Ok(Moved {
                 forth: inode,
                 back: target.filter(|_| mode == RenameMode::Exchange),
