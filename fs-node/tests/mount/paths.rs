@@ -232,6 +232,22 @@ fn an_open_directory_that_the_other_node_has_removed_is_empty() {
 }
 
 #[test]
+fn a_directory_can_be_renamed_after_both_nodes_have_exchanged_it() {
+    on_two_mounts(|site| {
+        let exchange = |side| {
+            let [x, y] = ["right/x", "right/y"].map(|name| site.path(side, name));
+            sys::renameat_with(sys::CWD, x, sys::CWD, y, sys::RenameFlags::EXCHANGE).unwrap();
+        };
+        site.sh(0, "mkdir -p left/old right/y; touch left/old/mark");
+        site.sh(1, "mv left/old right/x");
+        exchange(0);
+        exchange(1);
+        fs::rename(site.path(0, "right/x"), site.path(0, "left/new")).unwrap();
+        assert!(site.path(1, "left/new/mark").exists());
+    });
+}
+
+#[test]
 fn a_replaced_file_loses_a_link_after_the_other_node_has_moved_it() {
     on_two_mounts(|site| {
         site.sh(0, "echo text >kept; ln kept old; touch fresh");

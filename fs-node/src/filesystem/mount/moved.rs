@@ -17,6 +17,7 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
@@ -64,6 +65,7 @@ pub(super) struct Whereabouts {
 /// The daemon's lookup that moves a directory in the kernel.
 struct Move {
     call: Arc<OwnCall>,
+    directory: u64,
     /// Whether a program has got the directory itself, which moves it even if the daemon cannot make such calls.
     is_shown: bool,
 }
@@ -77,8 +79,9 @@ impl Whereabouts {
     }
 
     fn is_elsewhere(&self, place: Place) -> bool {
+        // The name may belong to another inode by the time of the daemon's lookup.
         let has_arrived =
-            |one: &Move| one.call.has_worked() || one.is_shown && one.call.has_ended();
+            |one: &Move| one.call.has_found(one.directory) || one.is_shown && one.call.has_ended();
         self.place.is_some_and(|known| known != place) || !self.moving.iter().all(has_arrived)
     }
 
@@ -129,6 +132,9 @@ impl Call {
 
     /// Notes that a lookup gives the kernel this inode.
     pub(super) fn found(&self, child: &Inode, name: &[u8], dinode: &Dinode) {
+        if let Some(call) = self.daemon.own_calls.of(self.caller) {
+            call.last_found.store(child.number, Ordering::SeqCst);
+        }
         match dinode.is_directory() {
             true => self.found_directory(child, name, true),
             false => (child.state().whereabouts).add_find(self.caller.pid, self.place(name)),
@@ -176,6 +182,7 @@ impl Call {
         let is_own = own.is_some();
         let mut moving = running.unwrap_or_else(|| Move {
             call: own.unwrap_or_else(|| self.look_up_again(name)),
+            directory: child.number,
             is_shown: false,
         });
         moving.is_shown |= is_shown && !is_own;

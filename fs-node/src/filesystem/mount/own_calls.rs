@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -39,6 +39,8 @@ pub(super) struct OwnCall {
     /// Whether it is to lower a size, and whether its request for that is answered.
     pub(super) lowers: bool,
     pub(super) is_answered: AtomicBool,
+    /// The inode that its last lookup gave the kernel.
+    pub(super) last_found: AtomicU64,
     has_ended: AtomicBool,
     has_worked: AtomicBool,
 }
@@ -54,8 +56,9 @@ impl OwnCall {
         self.has_ended.load(Ordering::SeqCst)
     }
 
-    pub(super) fn has_worked(&self) -> bool {
-        self.has_worked.load(Ordering::SeqCst)
+    /// Returns whether it has ended with a lookup of this inode that the kernel accepted.
+    pub(super) fn has_found(&self, number: u64) -> bool {
+        self.has_worked.load(Ordering::SeqCst) && self.last_found.load(Ordering::SeqCst) == number
     }
 
     pub(super) fn is_answered(&self) -> bool {
