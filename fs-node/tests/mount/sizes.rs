@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use rustix::fs::{FlockOperation, fcntl_lock, flock};
+use rustix::fs::{FallocateFlags, FlockOperation, fallocate, fcntl_lock, flock};
 
 use crate::page::PAGE_BYTES;
 use crate::python::Python;
@@ -154,6 +154,15 @@ fn lseek_finds_the_end_after_a_truncation_while_the_file_moves() {
 fn a_read_after_a_write_ends_where_the_other_node_has_truncated() {
     after_truncations(|file| {
         file.write_all_at(b"a", 0).unwrap();
+        assert_eq!(file.read_at(&mut [0; 200], CUT - 100).unwrap(), 100);
+    });
+}
+
+#[test]
+fn a_read_after_a_punched_hole_ends_where_the_other_node_has_truncated() {
+    after_truncations(|file| {
+        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        fallocate(file, punch, CUT - 100, 50).unwrap();
         assert_eq!(file.read_at(&mut [0; 200], CUT - 100).unwrap(), 100);
     });
 }

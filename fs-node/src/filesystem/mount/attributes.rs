@@ -91,8 +91,9 @@ impl Call {
             daemon.check_serving()?;
             if !is_patient && let Obstacle::Lowering(call) = obstacle {
                 daemon.keep_until(self.inode.number, call);
+                // The kernel may discard the answer that `lseek` is waiting for.
                 if self.caller.is_seeking() {
-                    daemon.lower_for_seek(&self.inode, dinode.inum);
+                    daemon.lower_under_lock(&self.inode, dinode.inum);
                 }
             }
         }

@@ -45,9 +45,9 @@ pub(super) struct KernelSize {
     changes: u64,
     /// Its bounds before it was raised beside a read.
     raised_from: Option<(u64, u64)>,
-    /// The last calls that were to lower it, with the kernel's lock on the file and under that of an `lseek`.
+    /// The last calls that were to lower it, with the kernel's lock on the file and under a program's.
     pub(super) lowering: Option<Arc<OwnCall>>,
-    pub(super) lowering_for_seek: Option<Arc<OwnCall>>,
+    pub(super) lowering_under_lock: Option<Arc<OwnCall>>,
     /// The offsets of the pages that were read while it was too large.
     pub(super) overlong: BTreeSet<u64>,
     /// The calls that will drop those pages before their answers.

@@ -7,6 +7,7 @@
 //! That call has to wait while another has the file locked:
 //!
 //! - `lseek` needs the size at once. It keeps writers out by itself, so a plain request for attributes is safe.
+//! - So does a call that punches a hole. It waits for the hole's pages after its answer, when no repair can follow.
 //! - A write may wait for the page of a read, which waits for the size. The read then gives way, and the kernel caches
 //!   zeros past the end. The daemon drops the pages of such *overlong reads* before it answers the write.
 
@@ -26,6 +27,7 @@ use fs_core::limits::PAGE_BYTES;
 use super::daemon::{ASLEEP_MAX, Daemon, until};
 use super::inodes::{Errno, Inode, InodeState, Job, Reply, locked};
 use super::own_calls::{OwnCall, ask_for_attributes, ask_for_size};
+use super::pages::Loan;
 use crate::filesystem::vfs::WriteKind;
 
 /// How long a read waits for the size if a write may be waiting for its pages.
@@ -39,11 +41,11 @@ impl Inode {
             Job::Write(write, _) => write.kind != WriteKind::WriteBack,
             job => matches!(job, Job::Resize(_)),
         };
-        let mut seeks = state.size.lowering_for_seek.iter();
+        let mut calls = state.size.lowering_under_lock.iter();
         // A writer that waits for the page has sent no request yet, and looks like any other thread with the lock.
         let is_awaited = state.size.repairers > 0
             || state.jobs.values().any(has_lock)
-            || seeks.any(|call| !call.has_ended() && call.is_blocked());
+            || calls.any(|call| !call.has_ended() && call.is_blocked());
         let gives_way = locked_for > if is_awaited { LOCKED_MAX } else { ASLEEP_MAX };
         if gives_way {
             let pages = bytes.clone().step_by(PAGE_BYTES);
@@ -117,16 +119,41 @@ impl Daemon {
         }
     }
 
-    /// Lowers the size while a thread in `lseek` has the file locked. The kernel may discard that thread's own answer.
-    pub(super) fn lower_for_seek(self: &Arc<Self>, inode: &Inode, inum: Inum) {
-        let Ok(_loan) = self.keep(inode.number) else {
-            return;
-        };
+    /// Lowers the size while a thread that writes no page has the file locked. Returns the loan under which it did.
+    pub(super) fn lower_under_lock(self: &Arc<Self>, inode: &Inode, inum: Inum) -> Option<Loan> {
+        let loan = self.keep(inode.number).ok()?;
         let (call, result) = self.call_self(false, move |root| ask_for_size(root, inum));
-        inode.state().size.lowering_for_seek = Some(call);
-        if let Ok(Err(error)) = result.recv() {
-            self.note_refusal(&error);
-        }
+        inode.state().size.lowering_under_lock = Some(call);
+        let asked = result.recv().ok()?;
+        asked.inspect_err(|error| self.note_refusal(error)).ok()?;
+        Some(loan)
+    }
+
+    /// Makes the answer to a punched hole wait until the size is lowered, if that has begun.
+    pub(super) fn after_lowering(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        reply: Reply<()>,
+    ) -> Reply<()> {
+        let (daemon, inode) = (Arc::clone(self), Arc::clone(inode));
+        Box::new(move |result| {
+            let state = inode.state();
+            let is_lowering = state.size.lowering.iter().any(|call| !call.has_ended());
+            let (formal, address) = (state.formal, inode.number);
+            drop(state);
+            if !is_lowering {
+                return reply(result);
+            }
+            daemon.spawn(&daemon.requests, move |daemon, owner| {
+                // Otherwise reads would go on waiting for the first call, and that for this one.
+                if let Some(_loan) = daemon.lower_under_lock(&inode, Inum { formal, address })
+                    && let Ok((_holder, dinode)) = daemon.look(owner, address)
+                {
+                    inode.state().size.settle(dinode.size);
+                }
+                reply(result);
+            });
+        })
     }
 
     /// Makes the answer to a call that has the file locked wait until the pages of all overlong reads are dropped. The

@@ -635,7 +635,10 @@ impl fuser::Filesystem for Requests {
             call.sync_for(handle.0)
         };
         self.queue(request, "fallocate", node, reply, |call, reply| {
-            let reply = call.daemon.after_overlong_reads(&call.inode, 0..0, reply);
+            let mut reply = call.daemon.after_overlong_reads(&call.inode, 0..0, reply);
+            if mode & libc::FALLOC_FL_PUNCH_HOLE != 0 {
+                reply = call.daemon.after_lowering(&call.inode, reply);
+            }
             call.resize(work, reply);
         });
     }
