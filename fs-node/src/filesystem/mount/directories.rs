@@ -86,7 +86,7 @@ impl Daemon {
 
     /// Keeps other nodes from seeing a change of these names while this kernel may still show the old state, which it
     /// does until the caller's thread has applied the answer. The caller holds the directories and the names' `inodes`
-    /// in EX.
+    /// in EX. Also drops the cached link counts of those inodes.
     ///
     /// A loan in EX makes even a reader on another node recall the names, and their expiry waits for that thread.
     pub(super) fn hide_change(self: &Arc<Self>, names: &[(&Arc<Inode>, &[u8])], inodes: &[u64]) {
