@@ -247,6 +247,29 @@ fn a_directory_can_be_renamed_after_both_nodes_have_exchanged_it() {
     });
 }
 
+/// One node's exchange falls between the other's lookups and its request, so that kernel moves the wrong directories.
+#[test]
+fn both_nodes_exchange_the_same_directories_at_once() {
+    on_two_mounts(|site| {
+        site.sh(0, "mkdir -p left/x right/x; touch left/x/mark");
+        let paths = |side| ["left/x", "right/x"].map(|name| site.path(side, name));
+        // An open directory keeps its place in the kernel.
+        let _open = [0, 1].map(|side| paths(side).map(|path| File::open(path).unwrap()));
+        let exchange = |side| {
+            let [x, y] = paths(side);
+            sys::renameat_with(sys::CWD, x, sys::CWD, y, sys::RenameFlags::EXCHANGE).unwrap();
+        };
+        for _ in 0..60 {
+            for path in [0, 1].into_iter().flat_map(paths) {
+                fs::metadata(path).unwrap();
+            }
+            together::<2, _>(|side, _| exchange(side));
+            (0..2).for_each(exchange);
+        }
+        assert!((0..2).all(|side| site.path(side, "left/x/mark").exists()));
+    });
+}
+
 #[test]
 fn a_replaced_file_loses_a_link_after_the_other_node_has_moved_it() {
     on_two_mounts(|site| {

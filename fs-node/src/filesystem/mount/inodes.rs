@@ -14,7 +14,7 @@ use fs_core::kernel_cache::{KernelCache, Timing};
 use fs_core::name_cache::NameCache;
 
 use super::caller::{Caller, Progress};
-use super::moved::Whereabouts;
+use super::moved::{Places, Whereabouts};
 use super::own_calls::OwnCall;
 use super::pages::Loan;
 use super::sizes::KernelSize;
@@ -175,6 +175,7 @@ pub(super) struct Inodes {
     /// The directories with a loan, and the files with mappers. Lock these after an inode.
     pub(super) with_names: Mutex<HashMap<u64, Arc<Inode>>>,
     pub(super) mappable: Mutex<HashMap<u64, Arc<Inode>>>,
+    pub(super) places: Places,
     lingering: Mutex<VecDeque<(Instant, Progress, Arc<Inode>)>>,
 }
 
@@ -185,6 +186,7 @@ impl Inodes {
             table: Mutex::default(),
             with_names: Mutex::default(),
             mappable: Mutex::default(),
+            places: Places::default(),
             lingering: Mutex::default(),
         }
     }
@@ -240,6 +242,7 @@ impl Inodes {
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
             (state.shown, state.size) = (None, KernelSize::default());
+            self.places.put(inum.address, &mut state.whereabouts, None);
             (state.made_at, state.whereabouts) = (None, Whereabouts::default());
         }
         Arc::clone(inode)
@@ -247,8 +250,12 @@ impl Inodes {
 
     pub(super) fn remove_if_unused(&self, number: u64) {
         let mut table = locked(&self.table);
-        let state = table.get(&number).map(|inode| inode.state());
-        if state.is_some_and(|state| state.lookups == 0 && state.is_idle()) {
+        let Some(mut state) = table.get(&number).map(|inode| inode.state()) else {
+            return;
+        };
+        if state.lookups == 0 && state.is_idle() {
+            self.places.put(number, &mut state.whereabouts, None);
+            drop(state);
             table.remove(&number);
         }
     }

@@ -13,11 +13,14 @@
 //!
 //! Any other call gets the directory itself. The daemon also looks the new name up on a thread of its own, and holds
 //! the call's retry back until that has worked.
+//!
+//! After a `rename` the kernel moves what it had looked up, even if another node has put something else there since.
 
+use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::fd::BorrowedFd;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
@@ -25,7 +28,7 @@ use fs_core::gfs2::disk::{Dinode, Inum};
 
 use super::caller::may_be_renaming;
 use super::daemon::{Call, WOULD_WAIT, until};
-use super::inodes::{Errno, Inode, InodeState};
+use super::inodes::{Errno, Inode, InodeState, locked};
 use super::own_calls::{OwnCall, look_up};
 
 /// How long a retry waits. The locks may belong to a call that waits for this very thread.
@@ -41,12 +44,45 @@ const ANY_THREAD: u32 = u32::MAX;
 const STAND_IN: u64 = 1 << 63;
 
 /// A hash of a directory and a name.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Place(u64);
 
 impl Place {
     const fn bit(self) -> u64 {
         1 << (self.0 % u64::BITS as u64)
+    }
+}
+
+/// The directory that the kernel has last found at each place. A known directory without an entry may be anywhere. Lock
+/// this after an inode.
+#[derive(Default)]
+pub(super) struct Places(Mutex<HashMap<Place, u64>>);
+
+impl Places {
+    /// Notes where the kernel has the directory `number`, or that it has forgotten it.
+    pub(super) fn put(&self, number: u64, whereabouts: &mut Whereabouts, place: Option<Place>) {
+        let old = std::mem::replace(&mut whereabouts.place, place);
+        if old.or(place).is_none() {
+            return;
+        }
+        let mut all = locked(&self.0);
+        if let Some(old) = old.filter(|old| all.get(old) == Some(&number)) {
+            all.remove(&old);
+        }
+        all.extend(place.map(|place| (place, number)));
+    }
+
+    /// Returns whether the kernel may have the directory `number` at another place.
+    fn is_elsewhere(&self, number: u64, whereabouts: &Whereabouts, place: Place) -> bool {
+        // The name may belong to another inode by the time of the daemon's lookup.
+        let has_arrived =
+            |one: &Move| one.call.has_found(number) || one.is_shown && one.call.has_ended();
+        whereabouts.place.is_some() && locked(&self.0).get(&place) != Some(&number)
+            || !whereabouts.moving.iter().all(has_arrived)
+    }
+
+    fn clear(&self, place: Place) {
+        locked(&self.0).remove(&place);
     }
 }
 
@@ -65,26 +101,11 @@ pub(super) struct Whereabouts {
 /// The daemon's lookup that moves a directory in the kernel.
 struct Move {
     call: Arc<OwnCall>,
-    directory: u64,
     /// Whether a program has got the directory itself, which moves it even if the daemon cannot make such calls.
     is_shown: bool,
 }
 
 impl Whereabouts {
-    pub(super) fn of_new_directory(place: Place) -> Self {
-        Self {
-            place: Some(place),
-            ..Self::default()
-        }
-    }
-
-    fn is_elsewhere(&self, place: Place) -> bool {
-        // The name may belong to another inode by the time of the daemon's lookup.
-        let has_arrived =
-            |one: &Move| one.call.has_found(one.directory) || one.is_shown && one.call.has_ended();
-        self.place.is_some_and(|known| known != place) || !self.moving.iter().all(has_arrived)
-    }
-
     fn add_find(&mut self, pid: u32, place: Place) {
         self.finds.retain(|find| find.0 != pid);
         if self.finds.len() >= FINDS_MAX {
@@ -114,8 +135,9 @@ impl Call {
     /// Returns whether the kernel may have the inode, which a lookup has found here, under a name that it has lost.
     pub(super) fn has_moved(&self, child: &Inode, name: &[u8], dinode: &Dinode) -> bool {
         let (state, place) = (child.state(), self.place(name));
+        let places = &self.daemon.inodes.places;
         let has_moved = match dinode.is_directory() {
-            true => state.whereabouts.is_elsewhere(place),
+            true => places.is_elsewhere(child.number, &state.whereabouts, place),
             false => state.has_moved_under(self.caller.pid, place),
         };
         has_moved && state.formal == dinode.inum.formal
@@ -135,10 +157,12 @@ impl Call {
         if let Some(call) = self.daemon.own_calls.of(self.caller) {
             call.last_found.store(child.number, Ordering::SeqCst);
         }
-        match dinode.is_directory() {
-            true => self.found_directory(child, name, true),
-            false => (child.state().whereabouts).add_find(self.caller.pid, self.place(name)),
+        if dinode.is_directory() {
+            return self.found_directory(child, name, true);
         }
+        let place = self.place(name);
+        self.daemon.inodes.places.clear(place);
+        child.state().whereabouts.add_find(self.caller.pid, place);
     }
 
     /// Returns whether this node may have renamed the inode away from here. A lookup that began before that would give
@@ -152,18 +176,25 @@ impl Call {
         (child.state().whereabouts).add_find(ANY_THREAD, self.place(name));
     }
 
-    /// Follows a rename by this node. The kernel has both directories locked, so no other rename has found the name.
-    pub(super) fn note_renamed(&self, number: u64, from: Place, to: Place) {
-        let Some(inode) = self.daemon.inodes.get(number) else {
-            return;
-        };
-        let whereabouts = &mut inode.state().whereabouts;
-        whereabouts.left |= from.bit();
-        for find in whereabouts.finds.iter_mut().filter(|find| find.1 == from) {
-            (find.1, find.2) = (to, Instant::now());
-        }
-        if whereabouts.place.is_some() && !whereabouts.is_elsewhere(from) {
-            whereabouts.place = Some(to);
+    /// Follows a rename by this node, which has moved the inode `forth`, and in an exchange `back`. The kernel has both
+    /// directories locked, so no other rename has found the names.
+    pub(super) fn note_renamed(&self, (old, new): (Place, Place), [forth, back]: [Option<u64>; 2]) {
+        let inodes = &self.daemon.inodes;
+        let moves = [(forth, old, new), (back, new, old)].map(|(number, from, to)| {
+            let inode = inodes.get(number?)?;
+            let whereabouts = &mut inode.state().whereabouts;
+            whereabouts.left |= from.bit();
+            for find in whereabouts.finds.iter_mut().filter(|find| find.1 == from) {
+                (find.1, find.2) = (to, Instant::now());
+            }
+            let is_followed = whereabouts.place.is_some()
+                && !inodes.places.is_elsewhere(inode.number, whereabouts, from);
+            is_followed.then(|| (Arc::clone(&inode), to))
+        });
+        inodes.places.clear(old);
+        inodes.places.clear(new);
+        for (inode, to) in moves.into_iter().flatten() {
+            (inodes.places).put(inode.number, &mut inode.state().whereabouts, Some(to));
         }
     }
 
@@ -172,17 +203,19 @@ impl Call {
         let (daemon, place) = (&self.daemon, self.place(name));
         let mut state = child.state();
         let whereabouts = &mut state.whereabouts;
-        if !whereabouts.is_elsewhere(place) {
-            (whereabouts.place, whereabouts.moving) = (Some(place), None);
+        let places = &daemon.inodes.places;
+        let is_elsewhere = places.is_elsewhere(child.number, whereabouts, place);
+        let is_same = whereabouts.place == Some(place);
+        places.put(child.number, whereabouts, Some(place));
+        if !is_elsewhere {
+            whereabouts.moving = None;
             return;
         }
-        let is_same = whereabouts.place.replace(place) == Some(place);
         let running = (whereabouts.moving.take()).filter(|one| is_same && !one.call.has_ended());
         let own = daemon.own_calls.of(self.caller);
         let is_own = own.is_some();
         let mut moving = running.unwrap_or_else(|| Move {
             call: own.unwrap_or_else(|| self.look_up_again(name)),
-            directory: child.number,
             is_shown: false,
         });
         moving.is_shown |= is_shown && !is_own;

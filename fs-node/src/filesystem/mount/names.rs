@@ -13,7 +13,6 @@ use fs_core::kernel_cache::Input;
 use super::caller::{Caller, NameUse};
 use super::daemon::{Call, Daemon, WOULD_WAIT};
 use super::inodes::{Errno, locked};
-use super::moved::Whereabouts;
 use super::sizes::Patience;
 use crate::filesystem::cache::CachedInode;
 
@@ -163,7 +162,8 @@ impl Call {
         let mut state = child.inode.state();
         state.is_nameless = name.is_none();
         if let Some(name) = name.filter(|_| dinode.is_directory()) {
-            state.whereabouts = Whereabouts::of_new_directory(self.place(name));
+            let (places, place) = (&self.daemon.inodes.places, self.place(name));
+            places.put(child.inode.number, &mut state.whereabouts, Some(place));
         }
         state.made_at = (!dinode.is_directory()).then(Instant::now);
         state.size.offer(dinode.size);
@@ -207,10 +207,8 @@ impl Call {
             let moved = self.change(|fs, owner, old| {
                 fs.move_name_leaving(owner, (old, from), to, mode, whiteout, &hide)
             })?;
-            let (old, new) = (self.place(from), target.place(to.1));
-            for (number, from, to) in [(moved.forth, old, new), (moved.back, new, old)] {
-                number.inspect(|&number| self.note_renamed(number, from, to));
-            }
+            let places = (self.place(from), target.place(to.1));
+            self.note_renamed(places, [moved.forth, moved.back]);
             self.daemon.lost_last_name(moved.gone);
             Ok(())
         })
