@@ -273,6 +273,9 @@ pub(crate) struct MountArgs {
     pub(crate) endpoints: Option<Servers>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
+    /// Stands for `lockproto=lock_dlm`, which is the default, so that a line that also says `alone` is refused
+    #[arg(long = "in-cluster", hide = true, conflicts_with = "alone")]
+    _in_cluster: bool,
     /// mount(8)'s --fake
     #[arg(short = 'f', hide = true)]
     pub(crate) fake: bool,

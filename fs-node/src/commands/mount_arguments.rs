@@ -79,6 +79,9 @@ fn split(list: &str) -> Vec<String> {
 }
 
 fn flag(option: &str, is_sloppy: bool) -> Result<Option<String>, String> {
+    if let Some(flag) = flag_for_gfs2(option) {
+        return flag;
+    }
     let (key, value) = option.split_at(option.find('=').unwrap_or(option.len()));
     let long = key.replace('_', "-");
     let command = MountArgs::augment_args(clap::Command::new("mount"));
@@ -96,6 +99,30 @@ fn flag(option: &str, is_sloppy: bool) -> Result<Option<String>, String> {
             "there is no mount option {option}; fs-node mount --help lists them"
         ))
     }
+}
+
+/// Translates an option of gfs2(5) that has the same meaning here. Returns `None` for any other.
+fn flag_for_gfs2(option: &str) -> Option<Result<Option<String>, String>> {
+    let flag = |flag: &str| Ok(Some(flag.to_owned()));
+    Some(match option.split_once('=').unwrap_or((option, "")) {
+        ("lockproto", "lock_dlm") => flag("--in-cluster"),
+        ("lockproto", "lock_nolock") => flag("--alone"),
+        ("lockproto", _) => Err(format!(
+            "{option} is not supported; use lockproto=lock_dlm, or lock_nolock for one machine"
+        )),
+        // As in the superblock, the name of the cluster does not matter.
+        ("locktable", table) => match table.split_once(':').map_or(table, |(_, name)| name) {
+            "" => Err(format!(
+                "{option} names no filesystem; use locktable=CLUSTER:NAME"
+            )),
+            name => flag(&format!("--lockspace={name}")),
+        },
+        ("quota", "") => flag("--quota=on"),
+        ("noquota", "") => flag("--quota=off"),
+        ("data", "ordered") | ("errors", "withdraw") => Ok(None),
+        ("barrier" | "nodiscard" | "nosuiddir", "") => Ok(None),
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
@@ -119,5 +146,21 @@ mod tests {
         }
         assert!(rewritten("fs-node mount -o colour").is_err());
         assert!(rewritten("fs-node mount -s -o colour").is_ok());
+    }
+
+    #[test]
+    fn options_of_gfs2_are_taken_if_they_mean_the_same() {
+        for (options, flags) in [
+            ("lockproto=lock_dlm,data=ordered,barrier", "--in-cluster"),
+            ("locktable=site:data,quota", "--lockspace=data --quota=on"),
+            ("lockproto=lock_nolock,noquota", "--alone --quota=off"),
+        ] {
+            let line = rewritten(&format!("fs-node mount -o {options}")).unwrap();
+            assert_eq!(line, *format!("fs-node mount {flags}"));
+        }
+        for option in ["lockproto=lock_gulm", "locktable=site:", "data=writeback"] {
+            let error = rewritten(&format!("fs-node mount -o {option}")).unwrap_err();
+            assert!(error.contains(option), "{error}");
+        }
     }
 }

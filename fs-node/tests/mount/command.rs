@@ -193,6 +193,25 @@ fn fstab_works_through_the_helpers() {
 }
 
 #[test]
+fn the_fstab_line_of_a_gfs2_user_works() {
+    let Some(stage) = Stage::new() else { return };
+    script(
+        &stage,
+        r#"
+        options=lockproto=lock_dlm,locktable=site:renamed,data=ordered,endpoints=$GLOCKWORK_ENDPOINTS
+        echo "$PWD/volume $PWD/a fuse.glockwork $options" > fstab
+        mount -a
+        dlm status | grep -w renamed
+        mount -o remount,ro "$PWD/a"
+        umount "$PWD/a"
+        fails 2 alone fs-node mount -o lockproto=lock_dlm,alone volume a
+        mount -t fuse.glockwork -o lockproto=lock_nolock volume a 2>&1 | grep 'takes no locks'
+        umount "$PWD/a""#,
+    );
+    stage.fsck();
+}
+
+#[test]
 fn other_users_mount_through_fusermount() {
     let is_setuid =
         fs::metadata("/bin/fusermount3").is_ok_and(|file| file.mode() & libc::S_ISUID != 0);
