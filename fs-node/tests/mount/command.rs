@@ -212,6 +212,22 @@ fn the_fstab_line_of_a_gfs2_user_works() {
 }
 
 #[test]
+fn a_mount_says_that_it_waits_for_a_journal() {
+    let Some(stage) = Stage::new() else { return };
+    script(
+        &stage,
+        r#"
+        fs-node mkfs -q -j 1 -J 8 -t site:small small 32m
+        fs-node mount small a
+        fs-node mount small b 2> said &
+        says said 'journals of the volume are in use'
+        fs-node umount a
+        wait $!
+        fs-node umount b"#,
+    );
+}
+
+#[test]
 fn other_users_mount_through_fusermount() {
     let is_setuid =
         fs::metadata("/bin/fusermount3").is_ok_and(|file| file.mode() & libc::S_ISUID != 0);

@@ -154,6 +154,7 @@ fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, N
     let until = Instant::now() + JOURNAL_WAIT_MAX;
     let mut own: Option<Mounted> = None;
     let (mut found_dirty, mut found_counts) = (0, false);
+    let mut has_warned = false;
     loop {
         for number in 0..journals {
             let flags = HolderFlags::TRY | HolderFlags::NOCACHE;
@@ -193,6 +194,12 @@ fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, N
                 });
             }
             None if Instant::now() < until => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(
+                        "all {journals} journals of the volume are in use; waiting up to {} s for one to become free",
+                        JOURNAL_WAIT_MAX.as_secs()
+                    );
+                }
                 Handle::current().block_on(cancel.or(sleep(JOURNAL_WAIT)))?;
             }
             None => return Err(VolumeError::Journals { journals }.into()),

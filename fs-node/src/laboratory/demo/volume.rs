@@ -20,7 +20,9 @@ pub(crate) enum PrepareError {
         "cannot make a temporary directory: {0}; set TMPDIR to a directory that can be written"
     )]
     TempDir(io::Error),
-    #[error("{0} has {1} journals, and {2} nodes need one each; add some with gfs2_jadd")]
+    #[error(
+        "{0} has {1} journals, and {2} nodes need one each; make a volume with more (fs-node mkfs -j)"
+    )]
     Journals(PathBuf, usize, usize),
     #[error("cannot write {0}: {1}")]
     Write(PathBuf, #[source] io::Error),
