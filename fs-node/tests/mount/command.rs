@@ -198,14 +198,14 @@ fn the_fstab_line_of_a_gfs2_user_works() {
     script(
         &stage,
         r#"
-        options=lockproto=lock_dlm,locktable=site:renamed,data=ordered,endpoints=$GLOCKWORK_ENDPOINTS
+        options=_netdev,lockproto=lock_dlm,locktable=site:renamed,data=ordered,endpoints=$GLOCKWORK_ENDPOINTS
         echo "$PWD/volume $PWD/a fuse.glockwork $options" > fstab
         mount -a
         dlm status | grep -w renamed
         mount -o remount,ro "$PWD/a"
         umount "$PWD/a"
         fails 2 alone fs-node mount -o lockproto=lock_dlm,alone volume a
-        mount -t fuse.glockwork -o lockproto=lock_nolock volume a 2>&1 | grep 'takes no locks'
+        mount -t fuse.glockwork -o _netdev,lockproto=lock_nolock volume a 2>&1 | grep 'takes no locks'
         umount "$PWD/a""#,
     );
     stage.fsck();
