@@ -231,3 +231,23 @@ async fn new_glocks_push_out_the_least_recently_used_and_never_a_held_one() {
         .count();
     assert!(synced >= 1999 - left, "each was written back first");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_glock_ages_until_it_is_used_again() {
+    let server = server().await;
+    let node = Node::start(&server, "a").await;
+    let lock = |number| node.glocks.lock_async(inode(number, State::Ex));
+    let of_age = |wanted| {
+        let mut old = node.glocks.age_unused(|_, age| age == wanted);
+        old.sort_unstable();
+        old.iter().map(|name| name.number).collect::<Vec<u64>>()
+    };
+    let held = lock(1).await.unwrap();
+    drop((lock(2).await.unwrap(), lock(3).await.unwrap()));
+    assert_eq!(of_age(1), [2, 3]);
+    drop(lock(2).await.unwrap());
+    assert_eq!(of_age(2), [3]);
+    drop(held);
+    assert_eq!(of_age(1), [1]);
+    assert_eq!(of_age(3), [2]);
+}

@@ -296,6 +296,14 @@ impl Glocks {
         self.inner.kept_per_shard.store(share, Ordering::Relaxed);
     }
 
+    /// Makes each glock without a holder one call older, and returns those for which `is_old` accepts the cached state
+    /// and the age. A holder resets the age. Call it at a steady pace, and [`Glocks::free`] what is no longer worth
+    /// caching. `is_old` runs under a mutex of the table, so it must not lock anything.
+    #[must_use]
+    pub fn age_unused(&self, is_old: impl Fn(State, u32) -> bool) -> Vec<GlockName> {
+        self.inner.age_unused(is_old)
+    }
+
     /// Like [`Glocks::lock_async`], for a caller that keeps the table alive. A cached hold costs a fifth less.
     pub(crate) async fn hold(&self, request: HolderRequest) -> Result<BareHold, GlockError> {
         // Yield before taking the hold: if the future were dropped afterwards, nothing would release it.

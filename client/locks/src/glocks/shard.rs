@@ -59,6 +59,8 @@ pub(super) struct Entry {
     pub(super) slots: Vec<HolderSlot>,
     /// Holder ids increase, so this identifies the shard's least recently used glock.
     pub(super) last_holder: HolderId,
+    /// The last holder that [`super::Glocks::age_unused`] has seen, and how many calls have seen it since.
+    pub(super) aged: (HolderId, u32),
 }
 
 /// A holder in the queue.

@@ -1,9 +1,9 @@
-//! Operations on many glocks of a table: shrinking, interrupting waits, and waiting until all are released.
+//! Operations on many glocks of a table: shrinking, ageing, interrupting waits, and waiting until all are released.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
-use glock_core::{Glock, GlockName, HolderFlags, HolderId, Input};
+use glock_core::{Glock, GlockName, HolderFlags, HolderId, Input, State};
 
 use super::GlockTable;
 use super::shard::Shard;
@@ -38,6 +38,27 @@ impl GlockTable {
         for (_, name) in oldest.into_iter().take(count) {
             self.step_locked(shard, name, Input::Free, None, effects);
         }
+    }
+
+    pub(super) fn age_unused(&self, is_old: impl Fn(State, u32) -> bool) -> Vec<GlockName> {
+        let mut old = Vec::new();
+        for mut shard in self.shards() {
+            for (&name, entry) in &mut shard.glocks {
+                let (seen, age) = entry.aged;
+                let age = match (entry.slots.is_empty(), seen == entry.last_holder) {
+                    (false, _) => 0,
+                    (true, false) => 1,
+                    (true, true) => age.saturating_add(1),
+                };
+                entry.aged = (entry.last_holder, age);
+                if age > 0 && is_old(entry.glock.state(), age) {
+                    old.push(name);
+                }
+            }
+            let room = 2 * shard.glocks.len();
+            shard.glocks.shrink_to(room);
+        }
+        old
     }
 
     pub(super) fn step_all(self: &Arc<Self>, input: Input) {

@@ -235,6 +235,7 @@ impl GlockTable {
             lock: LockId(0),
             slots: Vec::with_capacity(1),
             last_holder: id,
+            aged: (id, 0),
         });
         entry.last_holder = id;
         entry.slots.push(HolderSlot {
