@@ -28,5 +28,6 @@ mod readme;
 mod shared;
 mod site;
 mod sizes;
+mod space;
 mod stage;
 mod unsynced;

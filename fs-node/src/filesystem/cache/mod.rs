@@ -28,7 +28,7 @@ pub(crate) use inode::{ALL, CachedInode};
 pub use mapping::Mapping;
 pub(crate) use mapping::Vma;
 pub use memfd::{AlignedBuf, Protection, Share};
-pub(crate) use memfd::{Memory, zero_user};
+pub(crate) use memfd::{Memory, return_free_memory, zero_user};
 pub(crate) use page_fault::PageFaultHandler;
 pub(crate) use read_ahead::ReadAhead;
 pub use userfaultfd::OpenError;

@@ -1,9 +1,14 @@
-//! A node's periodic work: one thread commits the journal, and another publishes local changes to the other nodes.
+//! A node's periodic work: one thread commits the journal, and another publishes local changes to the other nodes and
+//! releases idle glocks.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
+use dlm_locks::{GlockType, State};
+use fs_core::gfs2::Blocks;
+
+use crate::filesystem::cache::return_free_memory;
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::{Filesystem, VitalThread};
 
@@ -21,6 +26,16 @@ const NUMBERS_WAIT_MAX: Duration = Duration::from_millis(250);
 const TIMES_EVERY: Duration = Duration::from_secs(30);
 /// gfs2's mount option `quota_quantum`.
 const QUOTAS_EVERY: Duration = Duration::from_secs(60);
+/// The unit of a glock's age.
+const AGEING_EVERY: Duration = Duration::from_secs(10);
+/// The age at which a glock in UN is released. It caches nothing, but takes memory here and on its master.
+const AGE_MAX_UNLOCKED: u32 = 6;
+/// The same for any other glock, whose cached blocks and pages go with it.
+const AGE_MAX_CACHED: u32 = 90;
+/// The most idle glocks that are released at once, so that programs do not queue behind them.
+const RELEASED_MAX: usize = 4096;
+/// Smaller changes of free space are not worth taking the counts from all other nodes early.
+const EARLY_BYTES_MIN: u64 = 1 << 20;
 
 pub(super) type PeriodicThread = VitalThread<Sender<()>>;
 
@@ -36,6 +51,7 @@ fn commit(filesystem: &Filesystem, stopped: &Receiver<()>) {
     let mut looks = 0_u32;
     while stopped.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
         looks = looks.wrapping_add(1);
+        filesystem.orphans.awaited.retract_if_stuck();
         let volume = &filesystem.volume;
         let _duty = filesystem.retirement.duties.begin("writing to the volume");
         let done = if looks.is_multiple_of(LOOKS_WRITE) {
@@ -67,13 +83,24 @@ pub(super) fn start_publisher(
 
 fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
     let owner = filesystem.glocks.task("publisher");
-    let [mut numbers, mut times, mut quotas] = [Instant::now(); 3];
+    let [mut numbers, mut times, mut quotas, mut aged] = [Instant::now(); 4];
+    let mut unpublished = 0;
     while stopped.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
         let _duty = filesystem
             .retirement
             .duties
             .begin("publishing free space, times and quotas");
-        if_due(&mut numbers, NUMBERS_EVERY, || {
+        let volume = &filesystem.volume;
+        let before = std::mem::replace(&mut unpublished, volume.log().local().free);
+        let blocks = unpublished.unsigned_abs();
+        let is_large = blocks >= EARLY_BYTES_MIN >> volume.geometry().block_shift();
+        // While a program writes, only a change that shows in df's percentage goes out early.
+        let is_news = unpublished == before || blocks >= volume.length() / 100;
+        let numbers_every = match is_large && is_news {
+            true => Duration::ZERO,
+            false => NUMBERS_EVERY,
+        };
+        if_due(&mut numbers, numbers_every, || {
             filesystem.publish_numbers(owner, journal, NUMBERS_WAIT_MAX)
         });
         let times_every = match filesystem.cache.has_many_touched() {
@@ -86,7 +113,27 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
         if_due(&mut quotas, QUOTAS_EVERY, || {
             filesystem.publish_quotas().map(|()| true)
         });
+        if_due(&mut aged, AGEING_EVERY, || {
+            release_idle(filesystem);
+            Ok(true)
+        });
     }
+}
+
+/// Releases glocks that nobody has held for long, except those of open files: programs read and map their cached pages
+/// without a holder.
+fn release_idle(filesystem: &Filesystem) {
+    let old = filesystem.glocks.age_unused(|state, age| match state {
+        State::Un => age > AGE_MAX_UNLOCKED,
+        _ => age > AGE_MAX_CACHED,
+    });
+    let idle = old
+        .into_iter()
+        .filter(|name| name.kind != GlockType::Inode || filesystem.cache.is_idle(name.number));
+    for name in idle.take(RELEASED_MAX) {
+        filesystem.glocks.free(name);
+    }
+    return_free_memory();
 }
 
 /// Calls `publish` if its time has come. It stays due if it returns false or is interrupted.

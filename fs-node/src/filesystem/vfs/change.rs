@@ -19,6 +19,7 @@ use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Changes, Error, Need, Progress, Transaction, file, inode};
 
 use super::Filesystem;
+use super::orphans::Asking;
 use super::quotas::{HeldQuota, locked};
 use crate::filesystem::error::IoError;
 use crate::filesystem::volume::now;
@@ -42,6 +43,7 @@ pub(crate) struct Change<'a> {
     is_last_search: bool,
     /// The last step of the background freeing that the operation has seen.
     freed: u64,
+    asking: Asking,
     /// The quotas of the users and groups that gain or lose blocks.
     quotas: BTreeMap<QuotaId, HeldQuota>,
     /// If the operation publishes quota changes: the node's pending changes, and the deltas that cancel them.
@@ -138,6 +140,7 @@ impl<'a> Change<'a> {
             patient: false,
             is_last_search: false,
             freed: 0,
+            asking: Asking::NotYet,
             quotas: BTreeMap::new(),
             said: None,
         }
@@ -280,13 +283,17 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Waits for the blocks of files that were just unlinked, and returns whether another attempt is worthwhile.
-    fn await_freeing(&mut self) -> bool {
+    /// Waits for the blocks of files that were just unlinked on any node, and returns whether another attempt is
+    /// worthwhile.
+    fn await_freeing(&mut self) -> Result<bool, IoError> {
         // Freeing needs these glocks, and also those that a publisher of quotas holds.
         self.held.clear();
         self.source = None;
         self.quotas.clear();
-        self.said.is_none() && self.filesystem.orphans.awaited.wait(&mut self.freed)
+        let filesystem = self.filesystem;
+        Ok(self.said.is_none()
+            && (filesystem.orphans.awaited.wait(&mut self.freed)
+                || self.asking.wait(&filesystem.glocks, self.owner)?))
     }
 
     /// Finishes a truncation that a crash interrupted. The caller holds the inode in EX.

@@ -254,7 +254,7 @@ impl Filesystem {
             })
             .inspect(|_| changed(inode.as_slice()))
         })?;
-        Ok(gone.inspect(|inum| self.orphans.awaited.add(inum.address)))
+        Ok(gone.inspect(|inum| self.orphans.awaited.add(inum.address, &self.glocks)))
     }
 
     /// Takes the glock that serializes all renames between directories in the cluster.
@@ -357,7 +357,7 @@ impl Filesystem {
         })?;
         drop(moves);
         if let Some(inum) = moved.gone {
-            self.orphans.awaited.add(inum.address);
+            self.orphans.awaited.add(inum.address, &self.glocks);
         }
         Ok(moved)
     }

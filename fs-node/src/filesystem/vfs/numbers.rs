@@ -21,7 +21,13 @@ impl Filesystem {
         }
         let _holder = self.hold(owner, all, State::Sh)?;
         let numbers = journal::numbers(&*self.volume, all);
-        Ok(numbers.map_err(|error| self.broken(error))? + self.volume.log().local())
+        let sum = numbers.map_err(|error| self.broken(error))? + self.volume.log().local();
+        // This node may have freed what another has allocated and not yet published, or the reverse.
+        Ok(StatfsChange {
+            total: sum.total,
+            free: sum.free.min(sum.total).max(0),
+            dinodes: sum.dinodes.max(0),
+        })
     }
 
     /// Adds this node's counts to the global ones. The node owns journal `number`, and always holds the glock of its

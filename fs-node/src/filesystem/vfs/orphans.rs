@@ -17,6 +17,7 @@ use std::sync::{Arc, Weak};
 use dlm_locks::{Owner, State};
 use fs_core::gfs2::disk::Inum;
 
+pub(super) use self::awaited::Asking;
 pub(crate) use self::queues::{Orphans, Wanted};
 use self::queues::{USERS_LOOK, Work, next};
 use self::sweeper::Sweeper;
@@ -69,8 +70,13 @@ fn give_up(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
             is_used
         });
         // No inode is in block 0.
-        if number != 0 && !filesystem.evict_idle(number) {
-            filesystem.orphans.doubt();
+        if number == 0 {
+            continue;
+        }
+        if filesystem.evict_idle(number) {
+            filesystem.free_glocks(number);
+        } else {
+            filesystem.orphans.doubt(number);
             used.insert(number);
         }
     }
@@ -80,7 +86,7 @@ impl Filesystem {
     /// Queues an inode that lost its last name. Blocks if the backlog is full, so the caller must hold no glock.
     pub(crate) fn orphaned(&self, inum: Inum) {
         self.orphans.unnamed().remove(&inum.address);
-        self.orphans.awaited.add(inum.address);
+        self.orphans.awaited.add(inum.address, &self.glocks);
         if let Some(backlog) = self.orphans.backlog.get()
             && backlog.send(()).is_ok()
         {

@@ -334,6 +334,11 @@ impl Log {
             return Ok(());
         }
         // This also serves the inodes that wait behind this one.
+        self.place_all(volume)
+    }
+
+    /// Commits all operations so far, and writes their blocks in place.
+    pub(crate) fn place_all(&self, volume: &Volume) -> io::Result<()> {
         self.flush(volume, LogFlags::NORMAL)?;
         self.write_back(volume, Which::All)
     }

@@ -72,7 +72,7 @@ impl Change<'_> {
         let volume = &self.filesystem.volume;
         // Another thread's flush may have ended during the first search, so there is always a second.
         let was_last = std::mem::replace(&mut self.is_last_search, true);
-        if was_last && !volume.log().has_pending() && !self.await_freeing() {
+        if was_last && !volume.log().has_pending() && !self.await_freeing()? {
             // A closed group may have had room.
             let damage = self.filesystem.groups.damage.of_any_group();
             return Err(self

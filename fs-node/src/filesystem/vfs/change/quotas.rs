@@ -17,7 +17,7 @@ impl Change<'_> {
         if used.keys().all(|id| self.quotas.contains_key(id)) {
             return match quotas.check(used, &self.quotas) {
                 Ok(()) => Ok(true),
-                Err(_) if self.await_freeing() => Ok(false),
+                Err(_) if self.await_freeing()? => Ok(false),
                 Err(error) => Err(error.into()),
             };
         }

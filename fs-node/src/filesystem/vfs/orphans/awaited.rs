@@ -1,12 +1,69 @@
 //! Space that is about to become free. Unlinked inodes are freed in the background, but a program that has removed a
-//! file counts on its blocks at once.
+//! file counts on its blocks at once, on every node.
+//!
+//! So a node holds [`FREEING`] in SH from before an unlink returns until the inode is freed. A node that finds no space
+//! gives up only after it has had that glock in EX and has searched once more.
 
 use std::collections::BTreeSet;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
+
+use dlm_locks::glocks::{GlockError, Glocks, Holder, HolderRequest};
+use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State as GlockState};
 
 /// How long after the last unlink or freed block an allocation waits. An inode that takes longer is probably open.
 const PATIENCE: Duration = Duration::from_secs(3);
+
+/// How long an allocation waits for other nodes in all. They may never stop unlinking, or be dead.
+const ASKING_MAX: Duration = Duration::from_secs(10);
+/// The longest pause between two searches for space meanwhile.
+const ASKING_PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// The kernel's gfs2 has no such glock, and uses only low numbers of this type.
+const FREEING: GlockName = GlockName {
+    kind: GlockType::Nondisk,
+    number: 64,
+};
+
+/// An allocation's wait for what other nodes are freeing.
+#[derive(Debug)]
+pub(crate) enum Asking {
+    NotYet,
+    Since(Instant),
+    Over,
+}
+
+impl Asking {
+    /// Waits a little for other nodes, and returns whether another search is worthwhile. The caller holds no group.
+    pub(crate) fn wait(&mut self, glocks: &Glocks, owner: Owner) -> Result<bool, GlockError> {
+        let since = match *self {
+            Self::NotYet => Instant::now(),
+            Self::Since(since) => since,
+            Self::Over => return Ok(false),
+        };
+        let flags = HolderFlags::TRY_1CB | HolderFlags::NOCACHE;
+        *self = match glocks.lock(request(GlockState::Ex, flags, owner)) {
+            Err(GlockError::TryFailed) if since.elapsed() < ASKING_MAX => {
+                sleep(since.elapsed().min(ASKING_PAUSE_MAX));
+                Self::Since(since)
+            }
+            Ok(_) | Err(GlockError::TryFailed) => Self::Over,
+            Err(error) => return Err(error),
+        };
+        Ok(true)
+    }
+}
+
+const fn request(state: GlockState, flags: HolderFlags, owner: Owner) -> HolderRequest {
+    HolderRequest {
+        name: FREEING,
+        state,
+        flags,
+        owner,
+        role: Role::Operation,
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Awaited {
@@ -22,6 +79,9 @@ struct State {
     is_busy: bool,
     steps: u64,
     last: Option<Instant>,
+    /// The hold of [`FREEING`].
+    announcement: Option<Holder>,
+    is_closed: bool,
 }
 
 impl Awaited {
@@ -29,15 +89,45 @@ impl Awaited {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn add(&self, number: u64) {
+    /// Notes an unlinked inode, and tells other nodes that space is coming. The caller holds no glock.
+    pub(crate) fn add(&self, number: u64, glocks: &Glocks) {
         let mut state = self.lock();
         state.inodes.insert(number);
         state.last = Some(Instant::now());
+        if state.announcement.is_some() {
+            return;
+        }
+        drop(state);
+        let holder = glocks.lock(request(GlockState::Sh, HolderFlags::empty(), Owner(0)));
+        let mut state = self.lock();
+        if !state.is_closed && !state.inodes.is_empty() {
+            // The unlink has happened, so a failure only leaves other nodes uninformed.
+            state.announcement = state.announcement.take().or_else(|| holder.ok());
+        }
     }
 
     pub(super) fn remove(&self, number: u64) {
-        self.lock().inodes.remove(&number);
+        let mut state = self.lock();
+        state.inodes.remove(&number);
+        if state.inodes.is_empty() {
+            state.announcement = None;
+        }
         self.changed.notify_all();
+    }
+
+    /// Stops other nodes from waiting for inodes that are probably open.
+    pub(crate) fn retract_if_stuck(&self) {
+        let mut state = self.lock();
+        if !state.is_busy && state.last.is_some_and(|last| last.elapsed() > PATIENCE) {
+            state.announcement = None;
+        }
+    }
+
+    /// Releases the glock for good.
+    pub(super) fn close(&self) {
+        let mut state = self.lock();
+        state.is_closed = true;
+        state.announcement = None;
     }
 
     /// Runs a part of the freeing that waits only for the device, and keeps allocations waiting meanwhile.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
-use dlm_locks::{HolderFlags, Owner, Role, State};
+use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::disk::{BlockState, InodeValue};
 use fs_core::gfs2::space::Bitmap;
 use fs_core::gfs2::{
@@ -161,26 +161,39 @@ impl Filesystem {
         self.check_group(at).map(|()| holder)
     }
 
-    pub(super) fn find_orphans(&self, owner: Owner) -> Result<Vec<u64>, IoError> {
+    /// Lists the unlinked inodes in the group with index `at` that no living node is trying to free, and perhaps others.
+    pub(super) fn find_orphans(&self, owner: Owner, at: usize) -> Result<Vec<u64>, IoError> {
         let mut found = Vec::new();
+        // A replay writes in place, and so does a node before it gives up on an inode.
+        if !self.volume.may_have_unlinked(at) {
+            return Ok(found);
+        }
+        let _group = match self.hold_group(owner, at) {
+            Err(IoError::Filesystem(Error::Corrupt(_))) => return Ok(found),
+            held => held?,
+        };
         let index = self.volume.index();
-        for (at, &group) in index.groups().iter().enumerate() {
-            let _group = match self.hold_group(owner, at) {
-                Err(IoError::Filesystem(Error::Corrupt(_))) => continue,
-                held => held?,
-            };
-            let bitmap = Bitmap::new(group, self.volume.geometry());
-            for part in (0..bitmap.parts()).map(|index| bitmap.part(index)) {
-                let bits = self.volume.read(part.block, index.glock(at));
-                let bits = bits.map_err(|error| self.broken(error))?;
-                let mut rest = part.blocks.clone();
-                while let Some(offset) = part.find(&bits, rest.clone(), BlockState::Unlinked) {
-                    found.push(group.data_start + u64::from(offset));
-                    rest.start = offset + 1;
-                }
+        let group = index.groups()[at];
+        let bitmap = Bitmap::new(group, self.volume.geometry());
+        for part in (0..bitmap.parts()).map(|index| bitmap.part(index)) {
+            let bits = self.volume.read(part.block, index.glock(at));
+            let bits = bits.map_err(|error| self.broken(error))?;
+            let mut rest = part.blocks.clone();
+            while let Some(offset) = part.find(&bits, rest.clone(), BlockState::Unlinked) {
+                found.push(group.data_start + u64::from(offset));
+                rest.start = offset + 1;
             }
         }
         Ok(found)
+    }
+
+    /// Releases the glocks of an inode that is being freed, unless this node has it cached: its block may hold a new
+    /// file by now.
+    pub(super) fn free_glocks(&self, number: u64) {
+        if self.cache.cached(number).is_none() {
+            self.glocks.free(GlockName::inode(number));
+            self.glocks.free(iopen(number));
+        }
     }
 }
 

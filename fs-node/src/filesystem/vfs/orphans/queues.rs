@@ -1,7 +1,6 @@
 //! The work queues of the two threads that deal with unlinked inodes.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
@@ -14,6 +13,9 @@ use crate::filesystem::cache::CachedInode;
 
 /// How often to recheck inodes that are still in use on this node.
 pub(super) const USERS_LOOK: Duration = Duration::from_millis(200);
+
+/// The most inodes that a node remembers for its unmount. With more, it searches all groups then.
+pub(super) const DOUBTFUL_MAX: usize = 16_384;
 
 /// Reports inodes that another node wants to free.
 #[derive(Clone, Debug)]
@@ -34,9 +36,9 @@ pub(crate) struct Orphans {
     pub(super) backlog: OnceLock<SyncSender<()>>,
     /// `None` stops the thread.
     pub(super) wanted: Worker<Option<u64>>,
-    /// Whether unlinked inodes may have leaked, because a node died or two nodes blocked each other. If so, this node
-    /// searches for them when it unmounts.
-    pub(super) doubtful: AtomicBool,
+    /// Unlinked inodes that may leak, because each node that has them leaves them to another. This node tries them
+    /// again when it unmounts.
+    doubtful: Mutex<BTreeSet<u64>>,
     pub(crate) awaited: Awaited,
     /// The open files that never had a name, and may still get one.
     unnamed: Mutex<BTreeMap<u64, Arc<CachedInode>>>,
@@ -104,7 +106,7 @@ impl Orphans {
             free: Worker::new(),
             backlog: OnceLock::new(),
             wanted: Worker::new(),
-            doubtful: AtomicBool::new(false),
+            doubtful: Mutex::default(),
             awaited: Awaited::default(),
             unnamed: Mutex::default(),
         }
@@ -123,8 +125,23 @@ impl Orphans {
         let _ = self.free.queue.send(work);
     }
 
-    pub(super) fn doubt(&self) {
-        self.doubtful.store(true, Ordering::Relaxed);
+    pub(super) fn doubt(&self, number: u64) {
+        let mut doubtful = locked(&self.doubtful);
+        if doubtful.len() < DOUBTFUL_MAX {
+            doubtful.insert(number);
+        }
+    }
+
+    /// Notes that an inode has been freed. A full set stays full, because it may have refused others.
+    pub(super) fn end_doubt(&self, number: u64) {
+        let mut doubtful = locked(&self.doubtful);
+        if doubtful.len() < DOUBTFUL_MAX {
+            doubtful.remove(&number);
+        }
+    }
+
+    pub(super) fn take_doubtful(&self) -> BTreeSet<u64> {
+        std::mem::take(&mut locked(&self.doubtful))
     }
 
     /// Finishes the queued work, then stops freeing inodes.
@@ -133,6 +150,7 @@ impl Orphans {
             self.tell(Work::Left(number));
         }
         self.free.stop(Work::End);
+        self.awaited.close();
     }
 
     /// Stops evicting. Call this once no inode is cached.

@@ -2,16 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use dlm_locks::{GlockName, Owner};
+use dlm_locks::Owner;
 
 use super::free::Attempt;
 use super::inheritance::Inheritance;
-use super::queues::{USERS_LOOK, Work, next};
+use super::queues::{DOUBTFUL_MAX, USERS_LOOK, Work, next};
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 
@@ -48,6 +47,8 @@ pub(super) struct Sweeper {
     /// Freed inodes whose glocks are still cached, each with the time to release it.
     freed: Vec<(Instant, u64)>,
     inheritance: Inheritance,
+    /// The next resource group of a search for unlinked inodes.
+    searched: Option<usize>,
     is_leaving: bool,
 }
 
@@ -59,6 +60,7 @@ impl Sweeper {
             due: BTreeSet::new(),
             freed: Vec::new(),
             inheritance: Inheritance::new(0),
+            searched: None,
             is_leaving: false,
         }
     }
@@ -89,7 +91,8 @@ impl Sweeper {
                     continue;
                 }
                 Work::Inherit => self.inherit(&filesystem),
-                Work::Look => {}
+                // The search only fills gaps, because unlinks wait for this thread.
+                Work::Look => self.search(&filesystem),
                 Work::End => return self.leave(&filesystem),
             }
             self.inheritance.publish(&filesystem);
@@ -109,14 +112,14 @@ impl Sweeper {
         // Otherwise each release would occupy a thread until this flush ends. A failure withdraws the node.
         let _ = filesystem.commit();
         for (_, number) in self.freed.drain(..) {
-            // The block may hold a new file by now.
-            if filesystem.cache.cached(number).is_none() {
-                filesystem.glocks.free(GlockName::inode(number));
-            }
+            filesystem.free_glocks(number);
         }
     }
 
     fn pause(&self) -> Option<Duration> {
+        if self.searched.is_some() {
+            return Some(Duration::ZERO);
+        }
         // A node that leaves releases all its glocks anyway.
         let freed = self.freed.first().filter(|_| !self.is_leaving);
         let inodes = self.due.first().into_iter().chain(freed).map(|&(at, _)| at);
@@ -158,9 +161,17 @@ impl Sweeper {
         } else {
             PAUSES_MS.len()
         };
+        if orphan.refusals >= pauses && filesystem.cache.is_idle(number) {
+            // If the node that refuses this last attempt dies, a survivor looks for the inode on the device.
+            let placed = filesystem.volume.log().place_all(&filesystem.volume);
+            let _ = placed.map_err(|error| filesystem.failed(&error));
+        }
         match self.try_to_free(filesystem, number, orphan) {
-            Ok(Attempt::Freed) => self.freed.push((Instant::now() + FREED_WAIT, number)),
-            Ok(Attempt::Done) => {}
+            Ok(Attempt::Freed) => {
+                filesystem.orphans.end_doubt(number);
+                self.freed.push((Instant::now() + FREED_WAIT, number));
+            }
+            Ok(Attempt::Done) => filesystem.orphans.end_doubt(number),
             Ok(Attempt::UsedHere) | Err(IoError::Interrupted) if !self.is_leaving => {
                 self.plan(number, orphan, USERS_LOOK);
             }
@@ -169,9 +180,9 @@ impl Sweeper {
                 orphan.refusals += 1;
                 self.plan(number, orphan, pause);
             }
-            Ok(_) => filesystem.orphans.doubt(),
+            Ok(_) => filesystem.orphans.doubt(number),
             Err(error) => {
-                filesystem.orphans.doubt();
+                filesystem.orphans.doubt(number);
                 tracing::warn!(inode = number, %error, "cannot free an unlinked inode");
             }
         }
@@ -202,16 +213,25 @@ impl Sweeper {
     fn inherit(&mut self, filesystem: &Filesystem) {
         self.inheritance = Inheritance::new(filesystem.volume.system().journals.len());
         self.inheritance.publish(filesystem);
-        filesystem.orphans.doubt();
-        self.search(filesystem);
+        self.searched = Some(0);
     }
 
+    /// Searches the next group, if a search is under way.
     fn search(&mut self, filesystem: &Filesystem) {
-        match filesystem.find_orphans(self.owner) {
+        let groups = filesystem.volume.index().groups().len();
+        let Some(at) = self.searched.take().filter(|&at| at < groups) else {
+            return;
+        };
+        match filesystem.find_orphans(self.owner, at) {
             Ok(found) => {
                 for number in found {
                     self.plan(number, Orphan::default(), Duration::ZERO);
                 }
+                self.searched = Some(at + 1);
+            }
+            Err(IoError::Interrupted) if !self.is_leaving => {
+                sleep(USERS_LOOK);
+                self.searched = Some(at);
             }
             Err(error) => tracing::warn!(%error, "cannot search for unlinked inodes"),
         }
@@ -221,10 +241,15 @@ impl Sweeper {
         self.inheritance.finish(filesystem);
         self.is_leaving = true;
         self.due.clear();
-        for number in std::mem::take(&mut self.orphans).into_keys() {
+        let doubtful = filesystem.orphans.take_doubtful();
+        if doubtful.len() >= DOUBTFUL_MAX {
+            self.searched = Some(0);
+        }
+        let planned = std::mem::take(&mut self.orphans).into_keys();
+        for number in planned.chain(doubtful) {
             self.plan(number, Orphan::default(), Duration::ZERO);
         }
-        if filesystem.orphans.doubtful.load(Ordering::Relaxed) {
+        while self.searched.is_some() {
             self.search(filesystem);
         }
         while let Some(pause) = self.pause() {

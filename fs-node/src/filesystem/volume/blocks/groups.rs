@@ -1,10 +1,44 @@
-//! Checks each resource group once for as long as its blocks stay in the cache.
+//! Reads whole resource groups: to check each once while its blocks stay in the cache, or to skip it in a search.
 
+use fs_core::gfs2::disk::{BlockState, Group};
+use fs_core::gfs2::space::Bitmap;
 use fs_core::gfs2::{Blocks, Error};
 
 use crate::filesystem::volume::{Buffer, Volume};
 
+/// More than the bitmap of the largest group that `mkfs` makes.
+const BYTES_MAX: usize = 2 << 20;
+
 impl Volume {
+    /// Returns false if the device shows no unlinked inode in the group with index `at`. Needs no glock and caches
+    /// nothing, so it misses unlinks that are only in a journal.
+    pub(crate) fn may_have_unlinked(&self, at: usize) -> bool {
+        let (group, block_bytes) = (self.index().groups()[at], self.geometry().block_bytes());
+        let read = |bytes: usize| {
+            let mut buffer = Buffer::at_least(bytes);
+            let offset = group.address * block_bytes as u64;
+            let read = self.store.read_exact(offset, &mut buffer[..bytes]);
+            read.ok().map(|()| buffer)
+        };
+        // An unlinked inode counts until it is freed, and most groups of a large volume have only data.
+        let header =
+            read(block_bytes).map(|block| Group::decode(&block[..block_bytes], group.address));
+        if matches!(header, Some(Ok(Group { dinodes: 0, .. }))) {
+            return false;
+        }
+        let bytes = group.length as usize * block_bytes;
+        let Some(blocks) = (bytes <= BYTES_MAX).then(|| read(bytes)).flatten() else {
+            return true;
+        };
+        let bitmap = Bitmap::new(group, self.geometry());
+        let mut parts = (0..bitmap.parts()).zip(blocks.chunks_exact(block_bytes));
+        parts.any(|(index, bits)| {
+            let part = bitmap.part(index);
+            let found = part.find(bits, part.blocks.clone(), BlockState::Unlinked);
+            found.is_some()
+        })
+    }
+
     /// Checks the group with index `at`, whose glock the caller holds.
     ///
     /// # Errors
@@ -21,8 +55,6 @@ impl Volume {
 
     /// Caches a group's header and bitmap with one read. If that fails, reading them one by one reports the block.
     fn read_group(&self, at: usize) {
-        /// More than the bitmap of the largest group that `mkfs` makes.
-        const BYTES_MAX: usize = 2 << 20;
         let (group, glock) = (self.index().groups()[at], self.index().glock(at));
         let block_bytes = self.geometry().block_bytes();
         let bytes = (group.length as usize * block_bytes).min(BYTES_MAX);
