@@ -16,6 +16,11 @@ Examples:
   dlm-server force-single --data /var/lib/glockwork   # list the preconditions
   dlm-server force-single --data /var/lib/glockwork --yes";
 
+const TRY_FENCE_EXAMPLES: &str = "\
+Examples:
+  dlm-server try-fence --config /etc/glockwork/dlm-server.toml         # all machines
+  dlm-server try-fence --config /etc/glockwork/dlm-server.toml node2";
+
 /// Run Glockwork's lock server: a distributed lock manager with the VMS lock modes and a gRPC API.
 ///
 /// Without arguments, the server accepts only local clients, at the address that `dlm` and `fs-node` use by default. It
@@ -49,6 +54,22 @@ pub(crate) enum Command {
     /// restart with its old storage, then wait one session lease. See docs/recovery.md for all steps.
     #[command(after_long_help = FORCE_SINGLE_EXAMPLES)]
     ForceSingle(ForceSingle),
+    /// Try the machines' fence agents without harming any machine.
+    ///
+    /// Each agent of a `[[fence]]` table is asked whether its machine is on. The command exits with 0 if all agents know
+    /// their options and say so. Run it on every server, because any of them may have to fence.
+    #[command(after_long_help = TRY_FENCE_EXAMPLES)]
+    TryFence(TryFence),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TryFence {
+    /// The server's settings file [default: the one in `DLM_SERVER_CONFIG`]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+
+    /// The machine to try [default: all]
+    pub(crate) machine: Option<String>,
 }
 
 #[derive(Debug, Args)]

@@ -7,10 +7,13 @@
 //! new leader may run the command while an old leader is still running it.
 //!
 //! The command runs in its own process group, which is killed when the command exits or times out.
+//!
+//! This file and `fence/agents.rs` import each other, because the table of fence agents is one kind of fence command.
+
+mod agents;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
@@ -19,10 +22,11 @@ use std::time::Duration;
 use dlm_core::SessionId;
 use dlm_core::cluster::{FenceOutcome, Fenced, Name, Reason};
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncRead, AsyncReadExt as _};
-use tokio::process::{Child, Command};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::Command;
 use tokio::time;
 
+pub use self::agents::{Fencer, Machine};
 use crate::machine::SessionAge;
 
 /// The default time limit of a fence command.
@@ -78,76 +82,103 @@ impl fmt::Debug for FenceCommand {
 impl FenceCommand {
     /// Runs the command for a session and waits for it. Dropping the future kills the command.
     pub async fn run(&self, dead: &DeadSession) -> FenceOutcome {
-        match self.try_run(dead).await {
-            Ok(()) => FenceOutcome::Done(Fenced::Command),
-            Err(reason) => FenceOutcome::Failed(Reason::lossy(&reason)),
-        }
+        outcome(self.try_run(dead).await)
     }
 
     async fn try_run(&self, dead: &DeadSession) -> Result<(), String> {
-        let program = self.program.display();
-        let (mut child, group) = self
-            .start(dead)
-            .map_err(|error| format!("cannot start {program}: {error}"))?;
-        let mut stderr = child.stderr.take();
-        let mut tail = Tail::default();
-        let ended = {
-            let reading = async {
-                if let Some(stderr) = &mut stderr {
-                    tail.read(stderr).await;
-                }
-                // The command may close standard error and keep running.
-                std::future::pending().await
-            };
-            tokio::select! {
-                ended = child.wait() => Some(ended),
-                () = reading => None,
-                () = time::sleep(self.time_limit) => None,
-            }
-        };
-        drop(group);
-        let Some(ended) = ended else {
-            // Reap the command to avoid a zombie. This is quick, because it was killed.
-            let _ = child.wait().await;
-            let seconds = self.time_limit.as_secs_f64();
-            return Err(format!(
-                "{program} took longer than {seconds} s and was killed"
-            ));
-        };
-        let status = ended.map_err(|error| format!("cannot wait for {program}: {error}"))?;
-        if status.success() {
-            return Ok(());
-        }
-        if let Some(stderr) = &mut stderr {
-            let _ = time::timeout(REST_WAIT_MAX, tail.read(stderr)).await;
-        }
-        let line = tail.last_line();
-        Err(line.unwrap_or_else(|| format!("{program} {}", ending(status))))
-    }
-
-    fn start(&self, dead: &DeadSession) -> io::Result<(Child, Group)> {
         let number = dead.session.0.to_string();
         let name = dead.name.as_str();
         // The age is a lower bound, so round it down. The lease is an upper bound, so round it up.
         let age_ms = dead.age.at_least_us / 1000;
         let lease_left_ms = dead.age.lease_left_us.div_ceil(1000);
-        let child = Command::new(&self.program)
+        let mut command = Command::new(&self.program);
+        command
             .args(&self.args)
             .args([&number, name])
             .env("GLOCKWORK_SESSION", &number)
             .env("GLOCKWORK_NAME", name)
             .env("GLOCKWORK_CLUSTER_ID", format!("{:032x}", dead.cluster))
             .env("GLOCKWORK_AGE_MS", age_ms.to_string())
-            .env("GLOCKWORK_LEASE_LEFT_MS", lease_left_ms.to_string())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .process_group(0)
-            .kill_on_drop(true)
-            .spawn()?;
-        let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        Ok((child, Group(group)))
+            .env("GLOCKWORK_LEASE_LEFT_MS", lease_left_ms.to_string());
+        run_program(command, "", self.time_limit).await?.succeeded()
     }
+}
+
+fn outcome(result: Result<(), String>) -> FenceOutcome {
+    match result {
+        Ok(()) => FenceOutcome::Done(Fenced::Command),
+        Err(reason) => FenceOutcome::Failed(Reason::lossy(&reason)),
+    }
+}
+
+/// A program that has ended within its time.
+struct Ended {
+    program: String,
+    status: ExitStatus,
+    tail: Tail,
+}
+
+impl Ended {
+    /// Returns the program's last words as the error, unless it has exited with 0.
+    fn succeeded(&self) -> Result<(), String> {
+        if self.status.success() {
+            return Ok(());
+        }
+        let line = self.tail.last_line();
+        Err(line.unwrap_or_else(|| format!("{} {}", self.program, ending(self.status))))
+    }
+}
+
+/// Runs a program with `input` on its standard input, and waits for it. Dropping the future kills it.
+async fn run_program(mut command: Command, input: &str, limit: Duration) -> Result<Ended, String> {
+    let program = command.as_std().get_program().display().to_string();
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .process_group(0)
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(|error| format!("cannot start {program}: {error}"))?;
+    let group = Group(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
+    let (stdin, mut stderr) = (child.stdin.take(), child.stderr.take());
+    let mut tail = Tail::default();
+    let ended = {
+        let talking = async {
+            if let Some(mut stdin) = stdin {
+                // This fails only if the program has closed its input, and then its status tells why.
+                let _ = stdin.write_all(input.as_bytes()).await;
+            }
+            if let Some(stderr) = &mut stderr {
+                tail.read(stderr).await;
+            }
+            // The program may close standard error and keep running.
+            std::future::pending().await
+        };
+        tokio::select! {
+            ended = child.wait() => Some(ended),
+            () = talking => None,
+            () = time::sleep(limit) => None,
+        }
+    };
+    drop(group);
+    let Some(ended) = ended else {
+        // Reap the program to avoid a zombie. This is quick, because it was killed.
+        let _ = child.wait().await;
+        let seconds = limit.as_secs_f64();
+        return Err(format!(
+            "{program} took longer than {seconds} s and was killed"
+        ));
+    };
+    let status = ended.map_err(|error| format!("cannot wait for {program}: {error}"))?;
+    if let Some(stderr) = &mut stderr {
+        let _ = time::timeout(REST_WAIT_MAX, tail.read(stderr)).await;
+    }
+    Ok(Ended {
+        program,
+        status,
+        tail,
+    })
 }
 
 /// The command's process group, killed on drop.
@@ -179,10 +210,13 @@ impl Tail {
         }
     }
 
+    fn text(&self) -> String {
+        String::from_utf8_lossy(&Vec::from(self.0.clone())).into_owned()
+    }
+
     /// Returns the last non-blank line.
     fn last_line(&self) -> Option<String> {
-        let bytes: Vec<u8> = self.0.iter().copied().collect();
-        let text = String::from_utf8_lossy(&bytes);
+        let text = self.text();
         let mut lines = text.lines().rev().map(str::trim);
         lines.find(|line| !line.is_empty()).map(str::to_owned)
     }

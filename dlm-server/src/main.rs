@@ -7,6 +7,7 @@ use std::{env, panic, thread};
 
 use clap::Parser;
 use dlm_server::embedded;
+use dlm_server::fence::Fencer;
 use dlm_server::runtime;
 use dlm_server::settings::{Effective, Environment, LogFormat, Settings};
 use dlm_server::storage::Forced;
@@ -25,9 +26,11 @@ const USAGE: u8 = 2;
 const LAST_LINE_WAIT_MAX: Duration = Duration::from_millis(500);
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
-    if let Some(Command::ForceSingle(arguments)) = &cli.command {
-        return force_single(arguments);
+    let mut cli = Cli::parse();
+    match &cli.command {
+        Some(Command::ForceSingle(arguments)) => return force_single(arguments),
+        Some(Command::TryFence(arguments)) => cli.settings.config.clone_from(&arguments.config),
+        None => {}
     }
     let environment = match environment() {
         Ok(environment) => environment,
@@ -46,12 +49,19 @@ fn main() -> ExitCode {
         }
     };
     let settings = loaded.settings;
+    if let Some(Command::TryFence(arguments)) = &cli.command {
+        return try_fence(&settings, arguments.machine.as_deref());
+    }
     if cli.check {
         for note in loaded.notes {
             eprintln!("dlm-server: {note}");
         }
         return show(&loaded.effective, cli.json);
     }
+    serve(&settings, loaded.notes)
+}
+
+fn serve(settings: &Settings, notes: Vec<String>) -> ExitCode {
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(&settings.log))
         .with_writer(Stderr::default)
@@ -62,7 +72,7 @@ fn main() -> ExitCode {
         LogFormat::Text => log.init(),
         LogFormat::Json => log.json().flatten_event(true).init(),
     }
-    for note in loaded.notes {
+    for note in notes {
         warn!("{note}");
     }
     if env::var_os("RUST_BACKTRACE").is_none() {
@@ -71,7 +81,7 @@ fn main() -> ExitCode {
         }));
     }
     let ready = |addr| info!("serving on {}", glockwork_net::address::text(addr));
-    match embedded::run_watched(&settings, ready, Some(stalled)) {
+    match embedded::run_watched(settings, ready, Some(stalled)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             Stderr::line(format_args!("dlm-server: {error}"));
@@ -146,6 +156,36 @@ fn force_single(arguments: &ForceSingle) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn try_fence(settings: &Settings, name: Option<&str>) -> ExitCode {
+    let fencer = settings.fence.as_ref().map(Fencer::of);
+    let mut code = None;
+    if let Some(fencer) = &fencer {
+        for machine in fencer.machines() {
+            if name.is_some_and(|name| !name.eq_ignore_ascii_case(machine.name())) {
+                continue;
+            }
+            let name = dlm_core::visible(machine.name());
+            match fencer.try_out(machine).await {
+                Ok(()) => {
+                    code = code.or(Some(print(&format!(
+                        "{name}: its agent says that it is on\n"
+                    ))))
+                }
+                Err(why) => {
+                    eprintln!("dlm-server: {name}: {}", dlm_core::visible(&why));
+                    code = Some(ExitCode::FAILURE);
+                }
+            }
+        }
+    }
+    code.unwrap_or_else(|| {
+        let of = name.map(|name| format!(" for {name:?}")).unwrap_or_default();
+        eprintln!("dlm-server: there is no [[fence]] table{of}; add one to the file of --config (docs/fencing.md)");
+        ExitCode::from(USAGE)
+    })
 }
 
 fn print(text: &str) -> ExitCode {

@@ -54,6 +54,9 @@ provide pgrep procps
 # The benchmark has a client for it.
 provide redis-server redis-server
 required=$required,systemd,openssl,redis-server
+# One of these agents fences a node.
+provide fence_dummy fence-agents
+required=$required,fence-agents
 # Alerts are seen to fire in a real Prometheus.
 provide prometheus prometheus
 if command -v prometheus >/dev/null && command -v promtool >/dev/null; then

@@ -57,6 +57,7 @@ impl ServiceContext {
         if !keeps_fences && let Some(refusal) = refuse_fenced(&asked) {
             return Ok(refusal);
         }
+        self.check_fence(caller, &asked).await?;
         let Some(owner) = caller.name() else {
             return Ok(handle.call(asked).await?);
         };
@@ -72,18 +73,6 @@ impl ServiceContext {
                 shown = Some(*nonce);
             }
             Call::KeepAlive { nonce, .. } => shown = Some(*nonce),
-            &mut Call::OpenLockspace {
-                session,
-                options: Some(options),
-                ..
-            } if options.fenced || options.replayed => {
-                let name = handle.look(move |machine, _| {
-                    Some(machine.state().sessions().get(&session)?.name.clone())
-                });
-                if let Some(name) = name.await? {
-                    caller.can_be_fenced(&name)?;
-                }
-            }
             _ => {}
         }
         let is_join = matches!(asked, Call::Join { .. });
@@ -98,6 +87,37 @@ impl ServiceContext {
             }
         }
         Ok(answer)
+    }
+
+    /// Refuses a lockspace that guards storage to a session whose machine the fence could not find.
+    async fn check_fence(&self, caller: &Caller, asked: &Call) -> Result<(), Status> {
+        let &Call::OpenLockspace {
+            session,
+            options: Some(options),
+            ..
+        } = asked
+        else {
+            return Ok(());
+        };
+        if !(options.fenced || options.replayed) || caller.name().is_none() && self.fencer.is_none()
+        {
+            return Ok(());
+        }
+        let handle = self.handle()?;
+        let name = handle
+            .look(move |machine, _| Some(machine.state().sessions().get(&session)?.name.clone()));
+        let Some(name) = name.await? else {
+            return Ok(());
+        };
+        caller.can_be_fenced(&name)?;
+        match self
+            .fencer
+            .as_ref()
+            .map(|fencer| fencer.machine_of(name.as_str()))
+        {
+            Some(Err(why)) => Err(Status::permission_denied(why)),
+            _ => Ok(()),
+        }
     }
 
     async fn reserve(self: &Arc<Self>, caller: &Caller, nonce: u128) -> Result<(), Status> {

@@ -12,7 +12,9 @@ use glockwork_proto::call::OtherCall;
 use glockwork_proto::cluster::Answer;
 use glockwork_proto::fault_injection::Member;
 use glockwork_proto::{Name, WireError, convert, render, wire};
+use glockwork_views::protection::{AGENTS_ALONE, AGENTS_KEY};
 use tokio::time::timeout;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::context::{Running, ServiceContext, garbled};
@@ -197,7 +199,14 @@ impl wire::cluster_server::Cluster for ClusterService {
         if !caller.sees_all() {
             hide_fence_failures(&mut reply);
         }
-        Ok(Response::new(reply))
+        let mut response = Response::new(reply);
+        let fencer = self.context.fencer.as_ref();
+        if let Some(fencer) = fencer.filter(|fencer| fencer.machines().next().is_some()) {
+            let value = fencer.command().map_or(AGENTS_ALONE, |_| "beside-command");
+            let value = MetadataValue::from_static(value);
+            response.metadata_mut().insert(AGENTS_KEY, value);
+        }
+        Ok(response)
     }
 
     async fn add_server(

@@ -1,6 +1,6 @@
 //! The state that all gRPC services share. The server may not have found its cluster yet.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use dlm_core::{ServerId, SessionId};
 use glockwork_proto::fault_injection::Member;
@@ -10,6 +10,7 @@ use tonic::{Request, Status};
 
 use crate::access::owners::Owners;
 use crate::access::{Access, Caller};
+use crate::fence::{FenceCommand, Fencer};
 use crate::founding::{Decision, Founder, FoundingError, Introduction};
 use crate::gate;
 use crate::members::{Members, ServerIdentity};
@@ -26,6 +27,7 @@ pub(crate) struct ServiceContext {
     /// The cluster's other servers and their addresses.
     pub(crate) others: watch::Sender<Others>,
     pub(super) access: Access,
+    pub(crate) fencer: Option<Arc<Fencer>>,
     owners: Mutex<Owners>,
     stage: Mutex<Stage>,
     /// Notified when another server introduces itself.
@@ -69,13 +71,19 @@ impl Running {
 }
 
 impl ServiceContext {
-    pub(crate) fn new(server: ServerId, channels: Channels, access: Access) -> Self {
+    pub(crate) fn new(
+        server: ServerId,
+        channels: Channels,
+        access: Access,
+        fence: Option<&FenceCommand>,
+    ) -> Self {
         Self {
             server,
             channels,
             metrics: Metrics::new(),
             others: watch::Sender::default(),
             access,
+            fencer: fence.map(Fencer::of).map(Arc::new),
             owners: Mutex::default(),
             stage: Mutex::new(Stage::Starting),
             heard: Notify::const_new(),

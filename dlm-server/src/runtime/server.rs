@@ -253,6 +253,7 @@ fn service_context(settings: &Settings, vital: &mut Vital) -> Arc<ServiceContext
         settings.server,
         channels,
         settings.access.clone(),
+        settings.fence.as_ref(),
     ))
 }
 
@@ -446,7 +447,7 @@ impl Life {
             peers: Peers::new(dial, settings.peers.clone()),
             metrics: context.metrics.clone(),
             spans: std::mem::take(spans),
-            fence: settings.fence.clone(),
+            fence: context.fencer.clone(),
             serves_from,
             cluster: identity.cluster.0,
             handle,

@@ -40,7 +40,7 @@ use super::sessions::{Flush, SessionOutbox, Sessions};
 use super::spans::Spans;
 use super::standing::Standing;
 use crate::error::EngineError;
-use crate::fence::{DeadSession, FenceCommand};
+use crate::fence::{DeadSession, Fencer};
 use crate::limits::STREAMS_MAX;
 use crate::machine::{CALLS_MAX, Input, Notice, OrderId, Ordered, Output, ServerMachine, StreamId};
 use crate::metrics::Metrics;
@@ -76,7 +76,7 @@ pub(super) struct ServerLoop {
     orders: BTreeMap<OrderId, oneshot::Sender<Ordered>>,
     order: u64,
     swept: Tick,
-    fence: Option<FenceCommand>,
+    fence: Option<Arc<Fencer>>,
     /// When the leases of a former run's clients are over. A fence command may count on that.
     serves_from: Tick,
     /// The cluster's number, for fence commands.
@@ -114,7 +114,7 @@ pub(super) struct Begin {
     pub(super) peers: Peers,
     pub(super) metrics: Metrics,
     pub(super) spans: Spans,
-    pub(super) fence: Option<FenceCommand>,
+    pub(super) fence: Option<Arc<Fencer>>,
     pub(super) serves_from: Tick,
     pub(super) cluster: u128,
     pub(super) handle: Handle,
@@ -517,7 +517,13 @@ impl ServerLoop {
                         age,
                         cluster,
                     };
-                    fence(&self.fence, &self.handle, dead, self.serves_from);
+                    let may_write = Fencer::may_write(self.machine.state(), session);
+                    fence(
+                        &self.fence,
+                        &self.handle,
+                        (dead, may_write),
+                        self.serves_from,
+                    );
                 }
                 Output::Ordered { order, outcome } => {
                     if let Some(asked) = self.orders.remove(&order) {
@@ -558,28 +564,28 @@ const fn flush(message: &FromServer, lazy_reply: bool) -> Flush {
 
 // The spawned future is large and is built on the stack. Keep it out of the hot path's stack frame.
 #[inline(never)]
-fn fence(command: &Option<FenceCommand>, handle: &Handle, dead: DeadSession, from: Tick) {
-    let (session, name) = (dead.session, &dead.name);
-    let Some(command) = command.clone() else {
-        warn!(
-            target: LOG_TARGET,
-            session = session.0,
-            node = name.as_str(),
-            "there is no fence command to run"
-        );
+fn fence(
+    fencer: &Option<Arc<Fencer>>,
+    handle: &Handle,
+    (dead, may_write): (DeadSession, bool),
+    from: Tick,
+) {
+    let (session, node) = (dead.session, dead.name.as_str());
+    let Some(fencer) = fencer.clone() else {
+        warn!(target: LOG_TARGET, session = session.0, node, "there is no fence command to run");
         return;
     };
-    info!(
-        target: LOG_TARGET,
-        session = session.0,
-        node = name.as_str(),
-        "fencing: {command}"
-    );
+    match fencer.command() {
+        Some(command) if fencer.machines().next().is_none() => {
+            info!(target: LOG_TARGET, session = session.0, node, "fencing: {command}");
+        }
+        _ => info!(target: LOG_TARGET, session = session.0, node, "fencing"),
+    }
     let handle = handle.clone();
     tokio::spawn(async move {
         sleep(Duration::from_micros(from.since(clock::now()))).await;
         // The leader retries only after an outcome, so a panic must give one too.
-        let attempt = tokio::spawn(async move { command.run(&dead).await }).await;
+        let attempt = tokio::spawn(async move { fencer.run(&dead, may_write).await }).await;
         let outcome =
             attempt.unwrap_or_else(|error| FenceOutcome::Failed(Reason::lossy(&error.to_string())));
         // If the loop has ended, another leader runs the command.

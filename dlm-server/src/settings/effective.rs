@@ -8,25 +8,29 @@ use super::layer::{self, Layer};
 use super::value::HIDDEN;
 use super::{Key, Settings, Source};
 use crate::access::{Access, Pattern, Rule};
+use crate::fence::{Fencer, Machine};
 
 /// All settings with their sources. It prints as an equivalent settings file, except for the fence command's
-/// arguments.
+/// arguments and the fence agents' options.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Effective {
     settings: Vec<(Key, Option<Value>, Source)>,
     access: Access,
+    machines: Vec<Machine>,
 }
 
 impl Effective {
     pub(super) fn new(settings: &Settings, given: &Layer) -> Self {
         let with_source = |key| (key, value(settings, key), layer::source(given, key));
+        let fencer = settings.fence.as_ref().map(Fencer::of);
         Self {
+            machines: fencer.iter().flat_map(Fencer::machines).cloned().collect(),
             settings: Key::ALL.map(with_source).to_vec(),
             access: settings.access.clone(),
         }
     }
 
-    /// Returns one JSON document: `settings` has a value and its source under each name; `access` and `servers` are
+    /// Returns one JSON document: `settings` has a value and its source under each name; `access`, `fence` and `servers` are
     /// as in the file.
     #[must_use]
     pub fn json(&self) -> Value {
@@ -43,7 +47,12 @@ impl Effective {
                 (rules.collect(), texts(servers))
             }
         };
-        json!({ "settings": settings, "access": rules, "servers": servers })
+        let mut document = json!({ "settings": settings, "access": rules, "servers": servers });
+        if !self.machines.is_empty() {
+            let machines = self.machines.iter().map(machine_parts);
+            document["fence"] = machines.map(Value::from_iter).collect();
+        }
+        document
     }
 }
 
@@ -56,18 +65,34 @@ impl fmt::Display for Effective {
                 None => writeln!(f, "# {key} is not set")?,
             }
         }
-        let Access::ByCertificate { rules, servers } = &self.access else {
-            return Ok(());
-        };
-        writeln!(f, "servers = {}", texts(servers))?;
-        for rule in rules {
-            writeln!(f, "\n[[access]]")?;
-            for (key, value) in parts(rule) {
+        let mut tables = Vec::new();
+        if let Access::ByCertificate { rules, servers } = &self.access {
+            writeln!(f, "servers = {}", texts(servers))?;
+            tables.extend(rules.iter().map(|rule| ("access", parts(rule))));
+        }
+        tables.extend(
+            self.machines
+                .iter()
+                .map(|one| ("fence", machine_parts(one))),
+        );
+        for (name, parts) in tables {
+            writeln!(f, "\n[[{name}]]")?;
+            for (key, value) in parts {
                 writeln!(f, "{key} = {value}")?;
             }
         }
         Ok(())
     }
+}
+
+fn machine_parts(machine: &Machine) -> Vec<(&'static str, Value)> {
+    vec![
+        ("machine", machine.name.clone().into()),
+        ("agent", machine.agent.display().to_string().into()),
+        ("action", machine.action.clone().into()),
+        ("sessions", machine.sessions.clone().into()),
+        ("options", "(hidden)".into()),
+    ]
 }
 
 fn parts(rule: &Rule) -> Vec<(&'static str, Value)> {
@@ -119,10 +144,12 @@ fn value(settings: &Settings, key: Key) -> Option<Value> {
         Key::Join => settings.join.into(),
         Key::Data => settings.data.as_ref()?.display().to_string().into(),
         Key::FenceCommand => {
-            let program = fence?.program.to_string_lossy();
+            let fencer = Fencer::of(fence?);
+            let command = fencer.command()?;
+            let program = command.program.to_string_lossy();
             // Quoting fails only on a NUL byte, which no program's path contains.
             let program = shlex::try_quote(&program).ok()?;
-            let hidden = if fence?.args.is_empty() { "" } else { HIDDEN };
+            let hidden = if command.args.is_empty() { "" } else { HIDDEN };
             format!("{program}{hidden}").into()
         }
         Key::FenceSeconds => fence?.time_limit.as_secs().into(),

@@ -1,4 +1,4 @@
-//! Reads the TOML file: the settings, and the access rules, which only the file can hold.
+//! Reads the TOML file: the settings, and the access rules and fence agents, which only the file can hold.
 
 use std::path::Path;
 
@@ -9,7 +9,9 @@ use toml::de::{DeTable, DeValue};
 use super::layer::{Given, Layer};
 use super::mistake::{Mistake, Source};
 use super::table::{Key, Kind, nearest};
+use super::value;
 use crate::access::{Grants, Pattern, Rule};
+use crate::fence::Machine;
 
 #[derive(Debug, Default)]
 pub(crate) struct FileContents {
@@ -17,6 +19,7 @@ pub(crate) struct FileContents {
     pub(crate) rules: Vec<(Rule, Source)>,
     pub(crate) servers: Vec<Pattern>,
     pub(crate) servers_at: Option<Source>,
+    pub(crate) machines: Vec<Machine>,
     pub(crate) mistakes: Vec<Mistake>,
 }
 
@@ -26,6 +29,8 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The top-level keys that have no flag.
 const ACCESS: &str = "access";
 const SERVERS: &str = "servers";
+const FENCE: &str = "fence";
+const MACHINE: [&str; 5] = ["machine", "agent", "options", "action", "sessions"];
 const RULE: [&str; 7] = [
     "name",
     "lockspaces",
@@ -35,6 +40,8 @@ const RULE: [&str; 7] = [
     "sessions",
     "sessions-max",
 ];
+
+const NO_MACHINE: &str = "a machine's fence must be a table that begins with a line [[fence]]";
 
 /// Reads the file. Invalid entries become mistakes, and the valid ones still count.
 pub(crate) fn read(path: &Path) -> FileContents {
@@ -116,8 +123,16 @@ impl Reader<'_> {
                 let result = self.rule(rule.get_ref(), rule.span().start);
                 self.record(rule.span().start, result);
             }
+        } else if name == FENCE {
+            for machine in value.as_array().ok_or(NO_MACHINE)?.iter() {
+                let result = self.machine(machine.get_ref());
+                self.record(machine.span().start, result);
+            }
         } else {
-            let known = Key::ALL.map(Key::name).into_iter().chain([ACCESS, SERVERS]);
+            let known = Key::ALL
+                .map(Key::name)
+                .into_iter()
+                .chain([ACCESS, SERVERS, FENCE]);
             return Err(unknown(
                 "setting",
                 name,
@@ -125,6 +140,33 @@ impl Reader<'_> {
                 "docs/servers.md",
             ));
         }
+        Ok(())
+    }
+
+    fn machine(&mut self, value: &DeValue<'_>) -> Result<(), String> {
+        let table = value.as_table().ok_or(NO_MACHINE)?;
+        let mut machine = Machine {
+            action: "reboot".into(),
+            ..Machine::default()
+        };
+        for (name, value) in table {
+            let result = machine_part(&mut machine, name.get_ref(), value.get_ref());
+            self.record(name.span().start, result);
+        }
+        let is_given = |key: &&str| table.keys().any(|name| name.get_ref() == key);
+        if let Some(key) = ["machine", "agent"].into_iter().find(|key| !is_given(key)) {
+            return Err(format!(
+                "the table has no `{key}`; docs/fencing.md has an example"
+            ));
+        }
+        let mut known = self.found.machines.iter();
+        if known.any(|other| other.name.eq_ignore_ascii_case(&machine.name)) {
+            return Err(format!(
+                "{:?} has a table already; remove one",
+                machine.name
+            ));
+        }
+        self.found.machines.push(machine);
         Ok(())
     }
 
@@ -150,6 +192,57 @@ impl Reader<'_> {
         }
         Err("the rule has no `name`; give a certificate's name, or `name = \"*\"` for all".into())
     }
+}
+
+fn machine_part(machine: &mut Machine, name: &str, value: &DeValue<'_>) -> Result<(), String> {
+    let text = || strings(name, Kind::Text, value).map(|mut texts| texts.remove(0));
+    match name {
+        "machine" => machine.name = text()?,
+        "agent" => machine.agent = value::agent(&text()?)?,
+        "sessions" => machine.sessions = strings(name, Kind::List, value)?,
+        "action" => {
+            machine.action = text()?.to_ascii_lowercase();
+            if !["reboot", "off"].contains(&&*machine.action) {
+                return Err("`action` must be \"reboot\" or \"off\"".into());
+            }
+        }
+        "options" => {
+            let example =
+                "`options` must be a table, such as { ip = \"192.0.2.1\", lanplus = true }";
+            for (name, value) in value.as_table().ok_or(example)? {
+                machine
+                    .options
+                    .push(agent_option(name.get_ref(), value.get_ref())?);
+            }
+        }
+        _ => {
+            let meant = nearest(name, MACHINE);
+            return Err(unknown("part of a fence", name, meant, "docs/fencing.md"));
+        }
+    }
+    Ok(())
+}
+
+fn agent_option(name: &str, value: &DeValue<'_>) -> Result<(String, String), String> {
+    // With any of these, an agent exits with 0 and leaves the machine on.
+    if ["action", "option", "help", "version"].contains(&name) {
+        return Err(format!(
+            "`{name}` would keep the agent from fencing; remove it from `options`"
+        ));
+    }
+    let text = match value {
+        DeValue::String(text) => Some(text.to_string()),
+        DeValue::Integer(number) => Some(number.to_string()),
+        DeValue::Boolean(switch) => Some(u8::from(*switch).to_string()),
+        _ => None,
+    };
+    let is_word = name
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+    let text = text.filter(|text| is_word && !text.contains(['\n', '\r']));
+    text.map(|text| (name.to_owned(), text)).ok_or_else(|| {
+        format!("the option {name:?} must be a word, and its value one line of text, a number, true or false")
+    })
 }
 
 fn rule_part(
@@ -298,6 +391,42 @@ mod tests {
         assert!(mistakes("colour = 1")[0].ends_with("docs/servers.md lists all"));
         let found = mistakes("[[access]]\nname = 'a'\ncolour = 1");
         assert!(found[0].ends_with("docs/access.md lists all"));
+    }
+
+    #[test]
+    fn a_fence_that_might_leave_its_machine_on_is_refused() {
+        let table = "[[fence]]\nmachine = 'one'\nagent = 'true'\n";
+        let good = parse(
+            "a.toml",
+            &format!("{table}options = {{ plug = 3, ssl = true }}"),
+        );
+        let options =
+            [("plug", "3"), ("ssl", "1")].map(|(name, value)| (name.into(), value.into()));
+        assert_eq!(good.mistakes, []);
+        assert_eq!(good.machines[0].options, options);
+        for (more, why) in [
+            ("action = 'status'", "`action` must be"),
+            (
+                "options.action = 'status'",
+                "would keep the agent from fencing",
+            ),
+            ("options.plug = \"1\\naction=status\"", "one line"),
+            ("options.' action' = 'on'", "a word"),
+            ("options = 'ip=a'", "must be a table"),
+            ("option = {}", "did you mean `options`?"),
+            (table, "has a table already"),
+            ("[[fence]]\nmachine = 'two'", "no `agent`"),
+            (
+                "[[fence]]\nmachine = 'two'\nagent = 'fence_none'",
+                "no executable program",
+            ),
+        ] {
+            let found = mistakes(&format!("{table}{more}"));
+            assert!(
+                found.len() == 1 && found[0].contains(why),
+                "{more}: {found:?}"
+            );
+        }
     }
 
     #[test]

@@ -16,7 +16,7 @@ use super::file::{self, FileContents};
 use super::layer::{self, CONFIG_VARIABLE, Environment, Layer};
 use super::mistake::{Mistake, Mistakes, Source};
 use super::{Effective, Flags, Key, Settings, doubts, log_filter, value};
-use crate::fence::FenceCommand;
+use crate::fence::{FenceCommand, Fencer, Machine};
 
 #[derive(Clone, Debug)]
 pub struct Loaded {
@@ -43,7 +43,10 @@ impl Settings {
             .map_or_else(FileContents::default, file::read);
         let mut notes = layer::misspelt(environment);
         if let Some(path) = config.filter(|_| {
-            contents.layer.is_empty() && contents.rules.is_empty() && contents.servers.is_empty()
+            contents.layer.is_empty()
+                && contents.machines.is_empty()
+                && contents.rules.is_empty()
+                && contents.servers.is_empty()
         }) {
             notes.push(format!(
                 "{} sets nothing; is it the right file?",
@@ -106,7 +109,7 @@ impl Resolver {
         all.log_format = log_format.unwrap_or_default();
         all.otlp_endpoint = self.take(Key::OtlpEndpoint, value::collector);
         let has_address = self.membership(&mut all, listen).is_some();
-        all.fence = self.fence();
+        all.fence = self.fence(&contents.machines);
         all.timing = self.timing(all.fence.as_ref());
         all.tls = self.tls();
         if let Some(tls) = all.tls.as_ref().filter(|_| has_address) {
@@ -267,21 +270,20 @@ impl Resolver {
         Some(value::endpoint_of(listen))
     }
 
-    fn fence(&mut self) -> Option<FenceCommand> {
+    fn fence(&mut self, machines: &[Machine]) -> Option<FenceCommand> {
         let seconds = self.take(Key::FenceSeconds, value::fence_seconds);
-        if self.is_given(Key::FenceSeconds) && !self.is_given(Key::FenceCommand) {
+        if self.is_given(Key::FenceSeconds)
+            && !self.is_given(Key::FenceCommand)
+            && machines.is_empty()
+        {
             let text = "this time limit needs a fence command; give one with --fence-command";
             self.wrong(Key::FenceSeconds, text);
         }
-        let (program, args) = self.take(Key::FenceCommand, value::command)?;
+        let command = self.take(Key::FenceCommand, value::command);
         let default_us = Timing::DEFAULT.fence_us_max;
         let time_limit =
             seconds.map_or_else(|| Duration::from_micros(default_us), Duration::from_secs);
-        Some(FenceCommand {
-            program,
-            args,
-            time_limit,
-        })
+        Fencer::setting(machines, command, time_limit)
     }
 
     fn timing(&mut self, fence: Option<&FenceCommand>) -> Timing {

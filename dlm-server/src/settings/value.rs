@@ -183,6 +183,17 @@ pub(super) fn command(text: &str) -> Result<(PathBuf, Vec<String>), String> {
     Ok((program, words.collect()))
 }
 
+/// Finds a fence agent. Distributions install them in a directory that only root has in its `PATH`.
+pub(super) fn agent(text: &str) -> Result<PathBuf, String> {
+    let paths = env::var_os("PATH").unwrap_or_default();
+    let directories = env::split_paths(&paths).chain(["/usr/sbin".into()]);
+    let mut found = directories.map(|directory| directory.join(text));
+    let found = found.find(|path| is_program(path) && path.to_str().is_some());
+    found.ok_or_else(|| {
+        format!("there is no executable program {text:?}; install fence-agents, or give the agent's full path")
+    })
+}
+
 fn is_program(path: &Path) -> bool {
     path.metadata()
         .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)

@@ -9,6 +9,7 @@ mod contents;
 mod damage;
 mod devices;
 mod durability;
+mod fence_agents;
 mod files;
 mod handles;
 mod identity;

@@ -8,6 +8,7 @@
 //! | [`duration`] | the parser for `500ms`, `5s` and `2m` |
 //! | [`names`] | the possible meanings of a resource name that a user typed |
 //! | [`pattern`] | name patterns with `*` and `?` |
+//! | [`protection`] | what keeps a dead session from writing, for each lockspace |
 //! | [`ClusterStatus`] | servers, sessions, slots, and anything that blocks progress |
 //! | [`Coverage`] | the slots and servers that a view lacks |
 
@@ -16,6 +17,7 @@ pub mod events;
 pub mod graph;
 pub mod names;
 pub mod pattern;
+pub mod protection;
 pub mod terminal;
 
 mod blocked;

@@ -7,6 +7,7 @@ use glockwork_proto::cluster::CallOutcome;
 use glockwork_proto::wire::cluster_client::ClusterClient;
 use glockwork_proto::{convert, wire};
 use glockwork_views::ClusterStatus;
+use glockwork_views::protection::{self, AGENTS_KEY, Protection};
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -21,8 +22,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 /// # Errors
 /// [`InspectError`]; [`InspectError::Unknown`] if the server has no cluster service.
 pub async fn cluster(servers: &Servers) -> Result<ClusterStatus, InspectError> {
-    let (endpoint, reply) = status(servers).await?;
-    ClusterStatus::try_from(reply).map_err(|why| unreadable(&endpoint, why))
+    Ok(cluster_with_protection(servers).await?.0)
 }
 
 /// Returns whether the leader says that it has a fence command. Servers of earlier versions do not say so.
@@ -30,15 +30,32 @@ pub async fn cluster(servers: &Servers) -> Result<ClusterStatus, InspectError> {
 /// # Errors
 /// As [`cluster`].
 pub async fn has_fence_command(servers: &Servers) -> Result<bool, InspectError> {
-    Ok(status(servers).await?.1.fence_command)
-}
-
-async fn status(servers: &Servers) -> Result<(String, wire::ClusterStatusReply), InspectError> {
     let (endpoint, channel) = channel(servers).await?;
     let mut client = ClusterClient::new(channel);
     let asking = client.status(wire::ClusterStatusRequest::default());
-    let reply = answer(&endpoint, asking).await?;
-    Ok((endpoint, reply))
+    Ok(answer(&endpoint, asking).await?.fence_command)
+}
+
+/// Works like [`cluster`], and also says what protects each lockspace.
+///
+/// # Errors
+/// As [`cluster`].
+pub async fn cluster_with_protection(
+    servers: &Servers,
+) -> Result<(ClusterStatus, Vec<Protection>), InspectError> {
+    let (endpoint, channel) = channel(servers).await?;
+    let mut client = ClusterClient::new(channel);
+    let asking = async {
+        let response = client.status(wire::ClusterStatusRequest::default()).await?;
+        Ok(Response::new(response.into_parts()))
+    };
+    let (metadata, reply, _) = answer(&endpoint, asking).await?;
+    let agents = metadata
+        .get(AGENTS_KEY)
+        .and_then(|value| value.to_str().ok());
+    let protection = protection::of(&reply, agents);
+    let status = ClusterStatus::try_from(reply).map_err(|why| unreadable(&endpoint, why))?;
+    Ok((status, protection))
 }
 
 /// Declares a session dead. It keeps its locks until it is fenced.

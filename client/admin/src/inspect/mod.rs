@@ -16,7 +16,10 @@ use serde::Serialize;
 use tonic::metadata::MetadataValue;
 
 pub use caches::{Cache, Caches, SilentSession, caches};
-pub use cluster::{add_server, cluster, confirm_fence, evict, has_fence_command, remove_server};
+pub use cluster::{
+    add_server, cluster, cluster_with_protection, confirm_fence, evict, has_fence_command,
+    remove_server,
+};
 pub use dlm_core::deadlock::Queue;
 pub use glocks::{Glocks, NodeGlock, NodeGlocks, glocks};
 pub use glockwork_views::{

@@ -1,5 +1,6 @@
 //! `dlm status`.
 
+use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use clap::Args;
 use dlm_admin::inspect::{self, ClusterServer, ClusterStatus, InspectError, Program};
 use dlm_admin::inspect::{SLOTS, ServerStatus};
 use dlm_locks::Servers;
+use glockwork_views::protection::{Guard, Protection};
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -28,6 +30,7 @@ struct Document<'a> {
     #[serde(flatten)]
     status: &'a ServerStatus,
     cluster: Option<&'a ClusterStatus>,
+    protection: &'a [Protection],
     #[serde(skip_serializing_if = "<[Program]>::is_empty")]
     programs: &'a [Program],
 }
@@ -49,10 +52,10 @@ pub(crate) async fn run(
     arguments: &StatusArguments,
 ) -> Result<(), CommandError> {
     let status = inspect::status(servers).await?;
-    let cluster = match inspect::cluster(servers).await {
-        Ok(cluster) => Some(cluster),
+    let (cluster, protection) = match inspect::cluster_with_protection(servers).await {
+        Ok((cluster, protection)) => (Some(cluster), protection),
         // An older, standalone server does not have this method.
-        Err(InspectError::Unknown { .. }) => None,
+        Err(InspectError::Unknown { .. }) => (None, Vec::new()),
         Err(error) => return Err(error.into()),
     };
     let live = status.sessions.iter().filter(|one| !one.dead);
@@ -62,10 +65,13 @@ pub(crate) async fn run(
         output::json(&Document {
             status: &status,
             cluster: cluster.as_ref(),
+            protection: &protection,
             programs: &programs,
         })
     } else {
-        text(&servers.to_string(), &status, cluster.as_ref()) + &machines(&status, &programs)
+        text(&servers.to_string(), &status, cluster.as_ref())
+            + &machines(&status, &programs)
+            + &guards(&protection)
     };
     output::write(None, &rendered)?;
     warning::incomplete(&status.coverage);
@@ -231,6 +237,22 @@ fn sessions(status: &ServerStatus) -> Table {
         ]);
     }
     table
+}
+
+fn guards(protection: &[Protection]) -> String {
+    if protection.is_empty() {
+        return String::new();
+    }
+    let mut guarded: BTreeMap<Guard, Vec<&str>> = BTreeMap::new();
+    for one in protection {
+        guarded.entry(one.by).or_default().push(&one.lockspace);
+    }
+    let mut table = Table::new(&[">PROTECTED BY", ">NOT AGAINST", ">LOCKSPACES"]);
+    for (guard, lockspaces) in guarded {
+        let [by, gap] = guard.words().map(String::from);
+        table.row([by, gap, lockspaces.join(", ")]);
+    }
+    format!("\n{table}")
 }
 
 fn machines(status: &ServerStatus, programs: &[Program]) -> String {

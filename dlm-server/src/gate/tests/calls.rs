@@ -54,7 +54,7 @@ impl Cluster {
                 tls: None,
                 gates: gates[at].clone(),
             };
-            let context = ServiceContext::new(me, channels, Access::Everything);
+            let context = ServiceContext::new(me, channels, Access::Everything, None);
             let others = numbered.filter(|(server, _)| *server != me).collect();
             context.others.send_replace(others);
             let service = FaultServer::new(FaultService(Arc::new(context)));

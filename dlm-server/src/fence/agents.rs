@@ -1,0 +1,350 @@
+//! Fences machines with `ClusterLabs`' fence agents, by the `[[fence]]` tables of the settings file.
+//!
+//! An agent reads `name=value` lines from its standard input, and exits with 0 once it has seen the machine off. It
+//! knows machines, not sessions. So it runs only for a session that may write to storage, which is one with a `fenced`
+//! or `replayed` lockspace open.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use dlm_core::SessionId;
+use dlm_core::cluster::{ClusterState, FenceOutcome};
+use serde::{Deserialize, Serialize};
+use tokio::process::Command;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+use wildmatch::WildMatch;
+
+use super::{DeadSession, Ended, FenceCommand, outcome, run_program};
+
+/// The program of the [`FenceCommand`] that stands for a table. A new field in the settings would break programs that
+/// construct them, so the table travels as that command's arguments.
+const TABLE: &str = "[[fence]]";
+
+/// How an agent's warning about an option begins. The option's line follows in quotes.
+const UNKNOWN_OPTION: &str = "Ignoring unknown option '";
+
+/// One `[[fence]]` table.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Machine {
+    pub(crate) name: String,
+    /// Patterns for the names of its sessions, beside its own name.
+    pub(crate) sessions: Vec<String>,
+    pub(crate) agent: PathBuf,
+    /// `reboot` or `off`.
+    pub(crate) action: String,
+    /// Neither names nor values contain a line break.
+    pub(crate) options: Vec<(String, String)>,
+}
+
+impl fmt::Debug for Machine {
+    /// Leaves out the options, which often hold a password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} by {}", self.name, self.agent.display())
+    }
+}
+
+impl Machine {
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn runs(&self, session: &str) -> bool {
+        let mut patterns = self.sessions.iter();
+        self.name.eq_ignore_ascii_case(session)
+            || patterns.any(|pattern| WildMatch::new(pattern).matches(session))
+    }
+
+    async fn ask(&self, action: &str, limit: Duration) -> Result<Ended, String> {
+        let lines = self.options.iter().map(|(name, value)| {
+            // An agent strips blanks, and then one pair of quotes.
+            match value.trim() == value && !value.starts_with('"') {
+                true => format!("{name}={value}\n"),
+                false => format!("{name}=\"{value}\"\n"),
+            }
+        });
+        // The action comes first. An agent that got only a part of its input would take its default, a reboot.
+        let input = format!("action={action}\n{}", lines.collect::<String>());
+        let ended = run_program(Command::new(&self.agent), &input, limit).await?;
+        // Without a misspelt `plug`, for example, the agent may have reported on another machine.
+        match ended.tail.text().split_once(UNKNOWN_OPTION) {
+            Some((_, line)) => Err(format!(
+                "{} has no option `{}`; correct the table of {}",
+                ended.program,
+                line.split(['=', '\'']).next().unwrap_or_default(),
+                self.name
+            )),
+            None => Ok(ended),
+        }
+    }
+}
+
+/// All that a server can fence with.
+#[derive(Debug)]
+pub struct Fencer {
+    /// Each machine, with the start of its last successful fence.
+    machines: Vec<(Machine, Mutex<Option<Instant>>)>,
+    /// For all sessions that no agent fences.
+    command: Option<FenceCommand>,
+    time_limit: Duration,
+}
+
+impl Fencer {
+    /// Returns the value for [`Settings::fence`](crate::settings::Settings::fence) that [`Self::of`] takes apart.
+    pub(crate) fn setting(
+        machines: &[Machine],
+        command: Option<(PathBuf, Vec<String>)>,
+        time_limit: Duration,
+    ) -> Option<FenceCommand> {
+        let (program, args) = match machines {
+            [] => command?,
+            _ => {
+                let table = serde_json::to_string(&(machines, command));
+                (
+                    TABLE.into(),
+                    vec![table.expect("the paths were UTF-8 text")],
+                )
+            }
+        };
+        Some(FenceCommand {
+            program,
+            args,
+            time_limit,
+        })
+    }
+
+    /// Creates the fencer for a server's [`Settings::fence`](crate::settings::Settings::fence).
+    #[must_use]
+    pub fn of(setting: &FenceCommand) -> Self {
+        let time_limit = setting.time_limit;
+        let table = setting
+            .args
+            .first()
+            .filter(|_| setting.program.as_os_str() == TABLE);
+        let (machines, command): (Vec<Machine>, _) = table
+            .and_then(|table| serde_json::from_str(table).ok())
+            .unwrap_or_else(|| {
+                (
+                    Vec::new(),
+                    Some((setting.program.clone(), setting.args.clone())),
+                )
+            });
+        Self {
+            machines: machines
+                .into_iter()
+                .map(|one| (one, Mutex::default()))
+                .collect(),
+            command: Self::setting(&[], command, time_limit),
+            time_limit,
+        }
+    }
+
+    pub fn machines(&self) -> impl Iterator<Item = &Machine> {
+        self.machines.iter().map(|(machine, _)| machine)
+    }
+
+    pub(crate) const fn command(&self) -> Option<&FenceCommand> {
+        self.command.as_ref()
+    }
+
+    /// Returns whether a session is a node's or an agent's, whose machine may write on after the lease.
+    pub(crate) fn may_write(state: &ClusterState, session: SessionId) -> bool {
+        let mut open = state.lockspaces_of(session);
+        open.any(|id| {
+            let options = state.lockspaces()[&id].options;
+            options.fenced || options.replayed
+        })
+    }
+
+    /// Finds the machine of a session that may write. Returns `None` if the command has to fence it.
+    pub(crate) fn machine_of(&self, session: &str) -> Result<Option<usize>, String> {
+        let all = self.machines().enumerate();
+        let mut found = all.filter(|(_, machine)| machine.runs(session));
+        match (found.next(), found.next()) {
+            (Some((_, one)), Some((_, other))) => Err(format!(
+                "the [[fence]] tables of {} and {} both fit {session:?}; correct their `sessions`",
+                one.name, other.name
+            )),
+            (None, _) if self.command.is_none() => Err(format!(
+                "no [[fence]] table of the lock servers fits {session:?}; add one, or use a machine's name as --name"
+            )),
+            (found, _) => Ok(found.map(|(at, _)| at)),
+        }
+    }
+
+    /// Fences a session, and waits until that has ended.
+    pub(crate) async fn run(&self, dead: &DeadSession, may_write: bool) -> FenceOutcome {
+        let machine = match may_write {
+            true => self.machine_of(dead.name.as_str()),
+            false => Ok(None),
+        };
+        outcome(match (machine, &self.command) {
+            (Err(why), _) => Err(why),
+            (Ok(Some(at)), _) => self.switch_off(at, dead).await,
+            (Ok(None), Some(command)) => command.try_run(dead).await,
+            (Ok(None), None) => {
+                sleep(Duration::from_micros(dead.age.lease_left_us)).await;
+                Ok(())
+            }
+        })
+    }
+
+    /// Runs a machine's agent once for all sessions that died with it. A second reboot could hit their successors.
+    async fn switch_off(&self, at: usize, dead: &DeadSession) -> Result<(), String> {
+        let (asked, age) = (Instant::now(), Duration::from_micros(dead.age.at_least_us));
+        let (machine, fenced) = &self.machines[at];
+        let mut fenced = fenced.lock().await;
+        if fenced.is_some_and(|began| asked <= began + age) {
+            return Ok(());
+        }
+        // This harmless action finds an unknown option. Found later, it would cost a reboot at every attempt.
+        machine.ask("metadata", self.time_limit).await?;
+        let began = Instant::now();
+        tracing::info!(session = dead.session.0, "{}: {machine:?}", machine.action);
+        let ended = machine.ask(&machine.action, self.time_limit).await?;
+        ended.succeeded()?;
+        *fenced = Some(began);
+        Ok(())
+    }
+
+    /// Asks a machine's agent whether the machine is on, which harms nothing.
+    ///
+    /// # Errors
+    /// One line, unless the agent knows all options and says that the machine is on.
+    pub async fn try_out(&self, machine: &Machine) -> Result<(), String> {
+        let ended = machine.ask("status", self.time_limit).await?;
+        if ended.status.code() == Some(2) && ended.tail.last_line().is_none() {
+            let why =
+                "its agent says that it is off; if it is running, its options name another machine";
+            return Err(why.into());
+        }
+        ended.succeeded()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
+    use dlm_core::cluster::Name;
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::fence::TIME_LIMIT;
+    use crate::machine::SessionAge;
+
+    const HOUR_US: u64 = 3_600_000_000;
+
+    /// Returns a fencer for `one` and `two`, whose agent appends its input to a file and then runs `script`.
+    fn fencer(script: &str, command: Option<&str>) -> (Fencer, TempDir) {
+        let dir = tempfile::tempdir().unwrap();
+        let agent = dir.path().join("agent");
+        // A file that this process has written may still be open in another test's child, and then cannot be run.
+        let text = format!("#!/bin/sh\ncat >>\"$0.input\"\n{script}\n");
+        let mut write = std::process::Command::new("sh");
+        write
+            .args(["-c", "printf %s \"$0\" >\"$1\"", &text])
+            .arg(&agent);
+        assert!(write.status().unwrap().success());
+        fs::set_permissions(&agent, PermissionsExt::from_mode(0o755)).unwrap();
+        let machines = ["one", "two"].map(|name| Machine {
+            name: name.into(),
+            sessions: vec![format!("{name}-*"), "both".into()],
+            agent: agent.clone(),
+            action: "off".into(),
+            options: vec![
+                ("plug".into(), name.into()),
+                ("password".into(), " x".into()),
+            ],
+        });
+        let command = command.map(|program| (program.into(), Vec::new()));
+        let setting = Fencer::setting(&machines, command, TIME_LIMIT).unwrap();
+        assert!(!format!("{setting:?} {machines:?}").contains("password"));
+        (Fencer::of(&setting), dir)
+    }
+
+    async fn fence(
+        fencer: &Fencer,
+        name: &str,
+        at_least_us: u64,
+        may_write: bool,
+    ) -> Option<String> {
+        let dead = DeadSession {
+            session: SessionId(7),
+            name: Name::lossy(name),
+            age: SessionAge {
+                at_least_us,
+                lease_left_us: 0,
+            },
+            cluster: 1,
+        };
+        match fencer.run(&dead, may_write).await {
+            FenceOutcome::Done(_) => None,
+            FenceOutcome::Failed(reason) => Some(reason.as_str().into()),
+        }
+    }
+
+    fn input(dir: &TempDir) -> String {
+        fs::read_to_string(dir.path().join("agent.input")).unwrap_or_default()
+    }
+
+    #[tokio::test]
+    async fn one_run_of_the_agent_fences_all_older_sessions_of_its_machine() {
+        let (fencer, dir) = fencer("", None);
+        let lines = |action| format!("action={action}\nplug=two\npassword=\" x\"\n");
+        let once = lines("metadata") + &lines("off");
+        let both = tokio::join!(
+            fence(&fencer, "TWO", HOUR_US, true),
+            fence(&fencer, "two-vol", HOUR_US, true)
+        );
+        assert_eq!((both, input(&dir)), ((None, None), once.clone()));
+        assert_eq!(fence(&fencer, "two", 0, true).await, None);
+        assert_eq!(input(&dir), once.repeat(2), "a successor needs its own");
+    }
+
+    #[tokio::test]
+    async fn a_failed_agent_fences_nobody() {
+        let (fencer, _dir) = fencer("echo no route >&2; exit 1", None);
+        for _ in 0..2 {
+            assert_eq!(
+                fence(&fencer, "one", HOUR_US, true).await.unwrap(),
+                "no route"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn an_ignored_option_fails_the_fence_and_its_value_stays_hidden() {
+        let script = "echo \"Parse error: Ignoring unknown option 'pasword=secret'\" >&2";
+        let (fencer, dir) = fencer(script, None);
+        let why = fence(&fencer, "one", 0, true).await.unwrap();
+        assert!(
+            why.contains("`pasword`") && !why.contains("secret"),
+            "{why}"
+        );
+        assert!(!input(&dir).contains("action=off"));
+    }
+
+    #[tokio::test]
+    async fn no_agent_runs_for_a_mere_lock_holder_or_an_unclear_name() {
+        let (fencer, dir) = fencer("", None);
+        assert_eq!(fence(&fencer, "one", 0, false).await, None);
+        for (name, why) in [("one:77", "no [[fence]] table"), ("both", "both fit")] {
+            assert!(fence(&fencer, name, 0, true).await.unwrap().contains(why));
+        }
+        assert_eq!(input(&dir), "");
+    }
+
+    #[tokio::test]
+    async fn the_command_gets_the_sessions_that_no_agent_fences() {
+        let (fencer, dir) = fencer("", Some("false"));
+        for (name, may_write) in [("one", false), ("three", true)] {
+            let why = fence(&fencer, name, 0, may_write).await.unwrap();
+            assert_eq!(why, "false exited with 1");
+        }
+        assert_eq!(input(&dir), "");
+    }
+}

@@ -1,0 +1,100 @@
+//! What has to happen in each lockspace before a dead session's locks go to others, and what that leaves open.
+
+use glockwork_proto::wire;
+use serde::Serialize;
+
+/// The metadata of a cluster's status that says that the server has fence agents.
+pub const AGENTS_KEY: &str = "glockwork-fence-agents";
+/// Its value if the server has no fence command beside them.
+pub const AGENTS_ALONE: &str = "alone";
+
+/// The evidence that a dead session has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Guard {
+    Lease,
+    Operator,
+    FenceCommand,
+    FenceAgents,
+}
+
+impl Guard {
+    /// Returns what protects the lockspace, and what that does not protect against.
+    #[must_use]
+    pub const fn words(self) -> [&'static str; 2] {
+        match self {
+            Self::Lease => ["the lease only", "a paused machine, a delayed write"],
+            Self::Operator => ["dlm fence confirm", "a wrong confirmation"],
+            Self::FenceCommand => ["the fence command", "a command that succeeds wrongly"],
+            Self::FenceAgents => ["fence agents", "a table with the wrong plug"],
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Protection {
+    pub lockspace: String,
+    pub by: Guard,
+}
+
+/// Lists the protection of all open lockspaces. `agents` is the reply's [`AGENTS_KEY`].
+#[must_use]
+pub fn of(reply: &wire::ClusterStatusReply, agents: Option<&str>) -> Vec<Protection> {
+    let lockspaces = reply.state.iter().flat_map(|state| &state.lockspaces);
+    let protection = |lockspace: &wire::LockspaceState| {
+        let options = lockspace.options.unwrap_or_default();
+        let by = match (reply.fence_command, agents) {
+            (false, _) if options.fenced => Guard::Operator,
+            (true, Some(_)) if options.fenced || options.replayed => Guard::FenceAgents,
+            (false, _) | (true, Some(AGENTS_ALONE)) => Guard::Lease,
+            (true, _) => Guard::FenceCommand,
+        };
+        let lockspace = lockspace.name.clone();
+        Protection { lockspace, by }
+    };
+    lockspaces.map(protection).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Guard::{FenceAgents, FenceCommand, Lease, Operator};
+    use super::*;
+
+    #[test]
+    fn agents_protect_only_lockspaces_that_guard_storage() {
+        let lockspaces = [(false, false), (true, false), (false, true)];
+        let lockspaces = lockspaces.map(|(fenced, replayed)| wire::LockspaceState {
+            options: Some(wire::ClusterOptions {
+                fenced,
+                replayed,
+                locks: None,
+            }),
+            ..Default::default()
+        });
+        for (fence_command, agents, expected) in [
+            (false, None, [Lease, Operator, Lease]),
+            // The leader has no fence, whatever the server that answers has.
+            (false, Some(AGENTS_ALONE), [Lease, Operator, Lease]),
+            (true, None, [FenceCommand; 3]),
+            (true, Some(AGENTS_ALONE), [Lease, FenceAgents, FenceAgents]),
+            (
+                true,
+                Some("beside"),
+                [FenceCommand, FenceAgents, FenceAgents],
+            ),
+        ] {
+            let reply = wire::ClusterStatusReply {
+                fence_command,
+                state: Some(wire::ClusterSnapshot {
+                    lockspaces: lockspaces.to_vec(),
+                    ..Default::default()
+                }),
+                ..Default::default()
+            };
+            let found: Vec<Guard> = of(&reply, agents).iter().map(|one| one.by).collect();
+            assert_eq!(found, expected, "{fence_command} {agents:?}");
+        }
+    }
+}
