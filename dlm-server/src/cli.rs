@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use dlm_server::settings::Flags;
+use glockwork_manual::{CompletionsArguments, ManualArguments};
 
 const SERVER_EXAMPLES: &str = "\
 Examples:
@@ -60,6 +61,12 @@ pub(crate) enum Command {
     /// their options and say so. Run it on every server, because any of them may have to fence.
     #[command(after_long_help = TRY_FENCE_EXAMPLES)]
     TryFence(TryFence),
+    /// Print the completion script for a shell
+    #[command(after_long_help = "Example:\n  source <(dlm-server completions bash)")]
+    Completions(CompletionsArguments),
+    /// Print a manual page in roff format
+    #[command(after_long_help = "Example:\n  dlm-server manual | man -l -")]
+    Manual(ManualArguments),
 }
 
 #[derive(Debug, Args)]

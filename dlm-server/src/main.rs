@@ -5,12 +5,13 @@ use std::process::{self, ExitCode};
 use std::time::Duration;
 use std::{env, panic, thread};
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 use dlm_server::embedded;
 use dlm_server::fence::Fencer;
 use dlm_server::runtime;
 use dlm_server::settings::{Effective, Environment, LogFormat, Settings};
 use dlm_server::storage::Forced;
+use glockwork_manual::ManualArguments;
 use glockwork_views::terminal::Stderr;
 use tracing::{error, info, warn};
 use tracing_subscriber::EnvFilter;
@@ -30,6 +31,10 @@ fn main() -> ExitCode {
     match &cli.command {
         Some(Command::ForceSingle(arguments)) => return force_single(arguments),
         Some(Command::TryFence(arguments)) => cli.settings.config.clone_from(&arguments.config),
+        Some(Command::Completions(arguments)) => {
+            return print(&glockwork_manual::completions(Cli::command(), arguments));
+        }
+        Some(Command::Manual(arguments)) => return manual(arguments),
         None => {}
     }
     let environment = match environment() {
@@ -85,6 +90,16 @@ fn serve(settings: &Settings, notes: Vec<String>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             Stderr::line(format_args!("dlm-server: {error}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn manual(arguments: &ManualArguments) -> ExitCode {
+    match glockwork_manual::manual(Cli::command(), &[], arguments) {
+        Ok(text) => print(&text),
+        Err(error) => {
+            eprintln!("dlm-server: {error}");
             ExitCode::FAILURE
         }
     }

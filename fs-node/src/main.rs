@@ -139,11 +139,22 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Run(args) => node(&args),
         #[cfg(feature = "laboratory")]
         Command::Workload(args) => workload(&args),
+        Command::Completions(args) => print(&glockwork_manual::completions(Cli::command(), &args)),
+        Command::Manual(args) => print(&glockwork_manual::manual(Cli::command(), &[], &args)?),
         Command::Sentinel => Ok(sentinel::run().map(|()| ExitCode::SUCCESS)?),
         Command::LockServer(args) => {
             demo::child::serve_locks(args.listen)?;
             Ok(ExitCode::SUCCESS)
         }
+    }
+}
+
+fn print(text: &str) -> anyhow::Result<ExitCode> {
+    match std::io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            anyhow::bail!("cannot print: {error}")
+        }
+        _ => Ok(ExitCode::SUCCESS),
     }
 }
 

@@ -7,6 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use dlm_locks::Servers;
 use fs_node::node::Sharing;
 use fs_node::{Policy, QuotaMode};
+use glockwork_manual::{CompletionsArguments, ManualArguments};
 use glockwork_volume::inspect::Inspect;
 use glockwork_volume::mkfs::Mkfs;
 use glockwork_volume::quotacheck::Quotacheck;
@@ -115,6 +116,12 @@ pub(crate) enum Command {
     #[command(after_long_help = WORKLOAD_EXAMPLES)]
     #[command(mut_subcommand("report", |report| report.after_long_help(REPORT_EXAMPLES)))]
     Workload(Box<LoadArgs>),
+    /// Print the completion script for a shell
+    #[command(after_long_help = "Example:\n  source <(fs-node completions bash)")]
+    Completions(CompletionsArguments),
+    /// Print a manual page in roff format
+    #[command(after_long_help = "Example:\n  fs-node manual mount | man -l -")]
+    Manual(ManualArguments),
     /// The lock server that the demo starts
     #[command(hide = true)]
     LockServer(LockServerArgs),

@@ -6,6 +6,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 use dlm_locks::{ConnectError, DEFAULT_ENDPOINT, Servers, Tls};
 use glockwork_bench::BenchArguments;
+use glockwork_manual::{CompletionsArguments, ManualArguments};
 use glockwork_workload::WorkloadArguments;
 
 use crate::agent::{self, AgentArguments};
@@ -20,7 +21,7 @@ use crate::history::{self, HistoryArguments};
 use crate::lock::{self, LockArguments};
 use crate::locks::{self, LocksArguments};
 use crate::lockspaces::LockspacesArguments;
-use crate::manual::{self, CompletionsArguments, ManualArguments};
+use crate::manual;
 use crate::node::NodeArguments;
 use crate::purge::PurgeArguments;
 use crate::server::ServerArguments;

@@ -60,8 +60,8 @@ pub(crate) enum CommandError {
     NoSession { wanted: String },
     #[error("\"{wanted}\" matches several sessions: {sessions}; give the number of one")]
     SeveralSessions { wanted: String, sessions: String },
-    #[error("there is no command \"{name}\"; dlm --help lists the commands")]
-    NoCommand { name: String },
+    #[error(transparent)]
+    Manual(#[from] glockwork_manual::ManualError),
     #[error("{why}")]
     SeveralVolumes { why: String },
     #[error(

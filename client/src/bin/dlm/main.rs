@@ -117,8 +117,14 @@ fn run(cli: &Cli, is_keeper: bool) -> Result<ExitCode, CommandError> {
                 return Ok(glockwork_workload::run(&servers, arguments).await?);
             }
             Command::Bench(arguments) => return bench::run(&servers, arguments).await,
-            Command::Completions(arguments) => manual::completions(Cli::command(), arguments)?,
-            Command::Manual(arguments) => manual::run(Cli::command(), arguments)?,
+            Command::Completions(arguments) => output::write(
+                None,
+                &glockwork_manual::completions(Cli::command(), arguments),
+            )?,
+            Command::Manual(arguments) => {
+                let page = glockwork_manual::manual(Cli::command(), &manual::SECTIONS, arguments)?;
+                output::write(None, &page)?;
+            }
         }
         Ok(ExitCode::SUCCESS)
     });

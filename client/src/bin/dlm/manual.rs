@@ -1,33 +1,11 @@
-//! `dlm manual` and `dlm completions`, generated from the definitions that parse the command line.
+//! What `dlm --help` and `dlm manual` say beyond the options.
 
 use std::fmt::Write;
 
-use clap::Args;
-use clap_complete::Shell;
-use clap_mangen::Man;
-use clap_mangen::roff::{Roff, bold, roman};
-
-use crate::error::CommandError;
-use crate::output;
-
-#[derive(Debug, Args)]
-pub(crate) struct CompletionsArguments {
-    /// The shell to print the script for.
-    #[arg(value_enum)]
-    shell: Shell,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ManualArguments {
-    /// The command whose page to print, such as lock or fault-partition. The default is the main page.
-    #[arg(value_name = "COMMAND")]
-    command: Option<String>,
-}
-
-type Section = (&'static str, &'static [(&'static str, &'static str)]);
+use glockwork_manual::Section;
 
 /// The manual's sections that do not come from options. `--help` shows them too.
-const SECTIONS: [Section; 4] = [
+pub(crate) const SECTIONS: [Section; 4] = [
     (
         "Examples",
         &[
@@ -125,93 +103,4 @@ pub(crate) fn after_help() -> String {
         }
     }
     text.trim().to_owned()
-}
-
-pub(crate) fn completions(
-    mut dlm: clap::Command,
-    arguments: &CompletionsArguments,
-) -> Result<(), CommandError> {
-    let mut script = Vec::new();
-    clap_complete::generate(arguments.shell, &mut dlm, "dlm", &mut script);
-    output::write(None, &String::from_utf8_lossy(&script))
-}
-
-pub(crate) fn run(dlm: clap::Command, arguments: &ManualArguments) -> Result<(), CommandError> {
-    let mut all = dlm.disable_help_subcommand(true);
-    all.build();
-    let page = match &arguments.command {
-        None => page(all, None),
-        Some(name) => {
-            let Some(command) = find(&all, name) else {
-                let name = name.clone();
-                return Err(CommandError::NoCommand { name });
-            };
-            page(command.clone(), Some(name))
-        }
-    };
-    output::write(None, &page.expect("writing to memory"))
-}
-
-/// Finds a subcommand by the name of its page, such as `lock` or `fault-list`.
-fn find<'a>(all: &'a clap::Command, name: &str) -> Option<&'a clap::Command> {
-    let mut commands = all.get_subcommands();
-    commands.find_map(|each| match name.strip_prefix(each.get_name())? {
-        "" => Some(each),
-        rest => find(each, rest.strip_prefix('-')?),
-    })
-}
-
-/// Renders the page of a subcommand, or the main page if `name` is `None`.
-fn page(mut command: clap::Command, name: Option<&String>) -> std::io::Result<String> {
-    let mut page = Vec::new();
-    let usage = command.render_usage().to_string();
-    let notes = command.get_after_long_help().map(ToString::to_string);
-    let title = name.map_or_else(|| "dlm".to_owned(), |name| format!("dlm-{name}"));
-    let has_commands = command.has_subcommands();
-    let man = Man::new(command).title(title);
-    man.render_title(&mut page)?;
-    man.render_name_section(&mut page)?;
-    synopsis(&usage).to_writer(&mut page)?;
-    man.render_description_section(&mut page)?;
-    man.render_options_section(&mut page)?;
-    if has_commands {
-        man.render_subcommands_section(&mut page)?;
-    }
-    if name.is_none() {
-        sections().to_writer(&mut page)?;
-        man.render_version_section(&mut page)?;
-    } else if let Some(notes) = notes {
-        as_it_stands("NOTES", &notes).to_writer(&mut page)?;
-    }
-    Ok(String::from_utf8_lossy(&page).into_owned())
-}
-
-/// Uses the usage line of `--help`, which also shows the arguments after `--`.
-fn synopsis(usage: &str) -> Roff {
-    as_it_stands("SYNOPSIS", usage.strip_prefix("Usage: ").unwrap_or(usage))
-}
-
-/// Renders a section with its line breaks preserved.
-fn as_it_stands(title: &str, text: &str) -> Roff {
-    let mut roff = Roff::new();
-    roff.control("SH", [title]);
-    roff.control("nf", []);
-    for line in text.lines() {
-        roff.text([roman(line)]);
-    }
-    roff.control("fi", []);
-    roff
-}
-
-fn sections() -> Roff {
-    let mut roff = Roff::new();
-    for (title, entries) in SECTIONS {
-        roff.control("SH", [&title.to_uppercase()[..]]);
-        for (term, what) in entries {
-            roff.control("TP", []);
-            roff.text([bold(*term)]);
-            roff.text([roman(*what)]);
-        }
-    }
-    roff
 }
