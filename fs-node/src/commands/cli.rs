@@ -130,6 +130,14 @@ pub(crate) enum Command {
     Sentinel,
 }
 
+fn seconds_or_forever(text: &str) -> Result<u32, &'static str> {
+    match text {
+        // That is 136 years.
+        "forever" => Ok(u32::MAX),
+        _ => text.parse().map_err(|_| "give whole seconds, or forever"),
+    }
+}
+
 // A command for an unmounted volume. A doc comment would replace the command's own help.
 #[derive(Debug, Args)]
 pub(crate) struct Offline<T: Args> {
@@ -261,8 +269,8 @@ pub(crate) struct MountArgs {
     /// quota=on
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     pub(crate) switches: Vec<Switch>,
-    /// Keep trying for this many seconds if no lock server answers
-    #[arg(long, value_name = "S", default_value_t = 0)]
+    /// Keep trying for this many seconds, or "forever", if no lock server answers
+    #[arg(long, value_name = "S", default_value_t = 0, value_parser = seconds_or_forever)]
     pub(crate) wait: u32,
     /// With --alone or --read-only: do not ask lock servers whether other machines have the volume mounted
     #[arg(long)]

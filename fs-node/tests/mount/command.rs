@@ -118,7 +118,7 @@ fn a_mount_waits_for_its_servers_until_a_signal() {
         says first waiting
         kill $!
         while test "$(daemon)"; do sleep 0.1; done
-        fs-node mount --wait 900 volume a 2> second &
+        fs-node mount --wait forever volume a 2> second &
         mounting=$!
         says second waiting
         STATE_DIRECTORY=$PWD/b dlm-server --listen $GLOCKWORK_ENDPOINTS --session-lease-ms 30000 &
