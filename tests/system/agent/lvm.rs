@@ -3,11 +3,14 @@
 //! Each host has its own mount namespace. LVM takes all its locks but activates nothing, so the test needs no device
 //! mapper. A host counts as active from a successful `lvchange -aey` until it deactivates or is fenced.
 
+use std::env;
 use std::fs::{self, File};
 
 use glockwork_testing::needs::has_program;
+use glockwork_testing::programs::program;
+use glockwork_testing::repository;
 use rustix::process::Signal;
-use tests::process::{Process, until};
+use tests::process::{PATIENCE, Process, until, within};
 use tokio::process::Command;
 
 use super::stage::{Agent, Stage, output, run, text};
@@ -245,6 +248,35 @@ async fn no_failure_lets_both_hosts_activate_a_volume() {
     two.is_kept_out(&stage).await;
     stage.fence("one").await;
     until("the survivor activates", async || {
+        two.tries(&stage, ACTIVATE).await.is_ok()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_group_starts_by_itself_once_a_lock_server_answers() {
+    let Some((mut stage, [one, two], _device)) = shared(1).await else {
+        return;
+    };
+    one.does(&stage, DEACTIVATE).await;
+    for host in [&one, &two] {
+        host.does(&stage, "lvmlockctl -S -w 1").await;
+    }
+    stage.servers.kill(1).await;
+    // The agent still believes in its session, so the first vgchange succeeds without joining.
+    let mut command = two.command(&stage, "env");
+    let programs = program("dlm").with_file_name("");
+    let path = env::var("PATH").unwrap();
+    command.arg(format!("PATH={}:{path}", programs.display()));
+    command.arg(repository("deploy/systemd/glockwork-lockstart"));
+    let mut starting = stage.start("lockstart", &mut command);
+    until("it waits", async || starting.said().contains("no session")).await;
+    stage.servers.restart(1);
+    let status = within(5 * PATIENCE, "it ends", starting.wait()).await;
+    assert!(status.success(), "{}", starting.said());
+    let started = run(&mut two.command(&stage, "lvmlockctl --info")).await;
+    assert!(started.contains("LS dlm lvm_shared"), "{started}");
+    until("the host activates", async || {
         two.tries(&stage, ACTIVATE).await.is_ok()
     })
     .await;
