@@ -14,6 +14,7 @@ mod matrix;
 mod names;
 mod node_bench;
 mod nodes;
+mod packages;
 mod processes;
 mod real_machines;
 mod rings;

@@ -57,6 +57,9 @@ required=$required,systemd,openssl,redis-server
 # One of these agents fences a node.
 provide fence_dummy fence-agents
 required=$required,fence-agents
+# Builds the packages.
+provide dh debhelper
+required=$required,debhelper
 # Alerts are seen to fire in a real Prometheus.
 provide prometheus prometheus
 if command -v prometheus >/dev/null && command -v promtool >/dev/null; then

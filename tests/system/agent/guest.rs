@@ -210,7 +210,7 @@ set +e
 #[tokio::test]
 async fn the_stop_command_cuts_off_open_volumes_and_the_machine_joins_again() {
     let settings = fs::read_to_string(repository("deploy/systemd/agent.conf")).unwrap();
-    assert!(settings.contains("--stop-command /usr/local/sbin/glockwork-stop-volumes"));
+    assert!(settings.contains("--stop-command glockwork-stop-volumes"));
     let joins = block("# vgchange -an").replace("# ", "");
     let case = format!(
         "{STOP}{joins}await sh -c 'vgchange --lockstart; lvchange -aey data/open'
