@@ -1,0 +1,253 @@
+# shellcheck shell=bash
+# The steps of tests/guest/manual. They run as root in its guest, and would wreck any other machine.
+
+[ -e /etc/systemd/system/scripts.service ] || exit 2
+set -Eeuo pipefail
+trap 'echo "steps.sh:$LINENO failed: $BASH_COMMAND"; journalctl --no-pager --boot --lines 60' ERR
+export GLOCKWORK_ENDPOINTS=dlm1:7170,dlm2:7170,dlm3:7170
+packages=(glockwork-server glockwork-node glockwork-client)
+cd /host/old
+
+# Prints the first block of code in the page $1 that has the words $2.
+block() {
+    awk -v words="$2" '/^```/ { if (inside && index(text, words)) { printf "%s", text; found = 1; exit }
+        inside = !inside; text = ""; next } { text = text $0 "\n" } END { exit !found }' "/host/docs/$1"
+}
+
+# Runs the commands of such a block that are meant for this machine.
+follow() { bash -exc "$(block "$@" | sed -nE 's/^(one|both)?# //p')"; }
+
+# Runs the command $2, which the page $1 has within a sentence.
+as_in() {
+    grep -qF "\`$2\`" "/host/docs/$1"
+    bash -exc "$2"
+}
+
+# The host ends a step that waits for too long.
+await() { until "$@" >/dev/null 2>&1; do sleep 1; done; }
+fails() { if "$@"; then return 1; fi; }
+property() { systemctl show --value --property "$@"; }
+has_lockspace() { lvmlockctl --info | grep "^LS dlm $1$"; }
+sessions() { dlm sessions --json | grep '"session"' | sort; }
+is_served() { dlm status | grep '256 of 256'; }
+has_grown() { [ "$(wc -l <"$1")" -gt "$2" ]; }
+
+installing_starts_nothing() {
+    echo 'APT::Get::Assume-Yes "true"; APT::Sandbox::User "root";' >/etc/apt/apt.conf.d/yes
+    # The index of manual pages takes minutes here.
+    rm -f /var/lib/man-db/auto-update
+    ss -Hltun >/tmp/listening
+    as_in servers.md 'apt install ./glockwork-server_*.deb'
+    apt install ./glockwork-{node,client}_*.deb
+    ss -Hltun | diff /tmp/listening -
+    fails pgrep -x 'dlm|dlm-server|fs-node'
+    [ "$(find /etc/systemd/system -name '*glockwork*' -o -name 'dlm-server*' -o -name 'fs-node*')" = '' ]
+    man -w dlm-lock dlm-server fs-node-mount mount.fuse.glockwork
+}
+
+# Adds standard input to the settings of all three servers.
+add_settings() {
+    cat >>/etc/glockwork/dlm-server.toml
+    for n in 2 3; do
+        sed "s/^id = 1/id = $n/; /^listen/s/0\.1:/0.$n:/; s|/var/lib/glockwork|&$n|" \
+            /etc/glockwork/dlm-server.toml >"/etc/dlm$n.toml"
+    done
+}
+
+the_servers_form_a_cluster() {
+    printf '%s\n' '127.0.0.1 localhost one' '10.0.0.1 dlm1' '10.0.0.2 dlm2' '10.0.0.3 dlm3' >/etc/hosts
+    cp /usr/bin/dlm-server /opt/other-server
+    cat >/etc/systemd/system/addresses.service <<'END'
+[Unit]
+Before=network-online.target
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=sh -c 'for n in 1 2 3; do ip address add 10.0.0.$$n/32 dev lo; done'
+[Install]
+WantedBy=network-online.target
+END
+    cat >/etc/systemd/system/other@.service <<'END'
+[Unit]
+Wants=network-online.target
+After=network-online.target
+Before=dlm-server.service
+[Service]
+ExecStart=/opt/other-server --config /etc/dlm%i.toml
+[Install]
+WantedBy=multi-user.target
+END
+    systemctl enable --now addresses
+    block servers.md 'id = 1' | add_settings
+    # Three servers share one slow processor.
+    echo 'server-lease-ms = 1000' | add_settings
+    as_in servers.md 'systemctl enable --now dlm-server'
+    systemctl enable --now other@{2,3}
+    await is_served
+}
+
+a_volume_group_is_shared() {
+    follow shared-lvm.md 'apt install'
+    block shared-lvm.md 'fence-command =' | add_settings
+    for unit in dlm-server other@{2,3}; do
+        systemctl restart "$unit"
+        await is_served
+    done
+    follow shared-lvm.md vgcreate
+    echo letter | dd of=/dev/data/mail conv=fsync status=none
+    grep -x active /sys/class/watchdog/watchdog0/state
+    fails glockwork-enable-lvm elsewhere:7170
+    grep -x "GLOCKWORK_ENDPOINTS=$GLOCKWORK_ENDPOINTS" /etc/glockwork/agent.conf
+}
+
+a_volume_is_mounted_from_fstab() {
+    echo 'KERNEL=="vdc", SYMLINK+="disk/by-id/shared"' >/etc/udev/rules.d/90-small.rules
+    udevadm control --reload
+    udevadm trigger --settle /dev/vdc
+    block mount.md fuse.glockwork >>/etc/fstab
+    follow mount.md 'systemctl start'
+    findmnt --types fuse.glockwork /srv/data
+    echo hello >/srv/data/file
+}
+
+# Installs the example settings $2 of the package $1 as $3, without TLS and for this machine's names.
+adapt() {
+    sed '/TLS/d; s/node1\.example/one/; s/\.example//g; s/0\.0\.0\.0/127.0.0.1/; s/shared-volume/shared/
+        s|/srv/data|/srv/unit|; s|/run/docker.sock|/run/no-engine|' \
+        "/usr/share/doc/glockwork-$1/examples/$2.conf" >"/etc/glockwork/$3.conf"
+}
+
+the_other_units_start() {
+    adapt node mount mount-data
+    mkdir /srv/unit
+    systemctl start glockwork-mount@data
+    grep -x hello /srv/unit/file
+    systemctl stop glockwork-mount@data
+
+    adapt node fs-node fs-node-data
+    systemctl start fs-node@data
+    await dlm node glocks one
+    [ "$(property NRestarts fs-node@data)" = 0 ]
+    systemctl stop fs-node@data
+
+    adapt client fence-agent fence-agent
+    groupadd --system docker
+    systemctl start glockwork-fence-agent
+    await sh -c 'ss -Hltn | grep 127.0.0.1:7179'
+    systemctl stop glockwork-fence-agent
+}
+
+late_devices_are_taken() {
+    local driver=/sys/bus/virtio/drivers/virtio_blk disk
+    disk=$(basename "$(realpath /sys/block/vdb/device)")
+    lvchange -an data/mail
+    systemctl stop lvmlocks
+    echo "$disk" >$driver/unbind
+    udevadm settle
+    systemctl start lvmlocks glockwork-lockstart
+    fails has_lockspace lvm_data
+    echo "$disk" >$driver/bind
+    await has_lockspace lvm_data
+    await lvchange -aey data/mail
+}
+
+an_upgrade_keeps_locks_and_mounts() {
+    local server agent count
+    # Each round needs the servers: it takes locks that no node has cached.
+    cat >/tmp/load <<'END'
+for ((n = 1; ; n++)); do
+    [ ! -e /tmp/enough ] || exit 0
+    echo $n | dd of=/srv/data/load-$n conv=fsync status=none
+    dd if=/dev/data/mail iflag=direct count=1 of=/dev/null status=none
+    echo $n >>/tmp/rounds
+    sleep 0.2
+done
+END
+    bash -e /tmp/load &
+    local load=$!
+    await has_grown /tmp/rounds 2
+    sessions >/tmp/sessions
+    dlm agent status >/tmp/agent
+    server=$(property MainPID dlm-server) agent=$(property MainPID glockwork-agent)
+    (cd /host/new && follow upgrading.md 'apt install')
+    [ "$(dpkg-query --show --showformat '${Version}' "${packages[@]}")" = 222 ]
+    [[ $(property MainPID dlm-server) != "$server" && $(property MainPID glockwork-agent) != "$agent" ]]
+    await is_served
+    await dlm agent status
+    await has_grown /tmp/rounds "$(($(wc -l </tmp/rounds) + 10))"
+    touch /tmp/enough
+    wait $load
+    sessions | diff /tmp/sessions -
+    dlm agent status | diff /tmp/agent -
+    lvcreate -L 8M -n after data
+    # The new helper ends the old daemon.
+    umount /srv/data
+    fails pgrep -f mount.fuse.glockwork
+    systemctl start /srv/data
+    while read -r count; do [ "$(<"/srv/data/load-$count")" = "$count" ]; done </tmp/rounds
+
+    server=$(property MainPID dlm-server)
+    echo 'colour = "red"' >>/etc/glockwork/dlm-server.toml
+    apt reinstall /host/new/glockwork-server_*.deb
+    [ "$(property MainPID dlm-server)" = "$server" ]
+    sed -i '$d' /etc/glockwork/dlm-server.toml
+    echo unsynced >/srv/data/last
+}
+
+all_is_back() {
+    await systemctl is-active glockwork-lockstart
+    await systemctl is-active srv-data.mount
+    grep -x hello /srv/data/file
+    await lvchange -aey data/mail
+    [ "$(head -n 1 /dev/data/mail)" = letter ]
+    grep -x active /sys/class/watchdog/watchdog0/state
+    systemctl is-system-running --wait
+}
+
+all_is_back_after_a_reboot() {
+    all_is_back
+    grep -x unsynced /srv/data/last
+    # A clean shutdown leaves nothing to fence.
+    fails journalctl --unit dlm-server --unit 'other@*' --grep 'fencing: '
+    fails journalctl --grep 'ordering cycle'
+}
+
+the_other_servers_will_be_late() {
+    systemctl disable other@{2,3}
+    echo synced | dd of=/srv/data/last conv=fsync status=none
+    sync
+}
+
+all_is_back_after_a_power_cut() {
+    await systemctl is-active multi-user.target
+    # Outlasts the 90 s that systemd gives a mount or a service by default.
+    sleep 100
+    fails findmnt /srv/data
+    fails systemctl is-active glockwork-lockstart
+    systemctl start other@{2,3}
+    all_is_back
+    grep -x synced /srv/data/last
+    journalctl --boot --unit dlm-server --unit 'other@*' --grep 'fencing: '
+}
+
+every_unit_has_started() {
+    local unit
+    for unit in $(dpkg --listfiles "${packages[@]}" | sed -n 's|.*/systemd/system/||p'); do
+        journalctl --quiet --output cat --grep "^(Started|Finished) ${unit/@./@.+\\.}" --lines 1
+    done
+}
+
+removing_keeps_data() {
+    fails dpkg --remove glockwork-node
+    fails dpkg --remove glockwork-client
+    grep -x hello /srv/data/file
+    dlm agent status
+    umount /srv/data
+    fsck.gfs2 -n /dev/vdc
+    vgchange -an data
+    systemctl stop lvmlocks lvmlockd
+    apt purge "${packages[@]}"
+    fails pgrep -x 'dlm|dlm-server|fs-node'
+    [ "$(find /etc -xtype l -name '*glockwork*')" = '' ]
+    [ "$(find /var/lib/glockwork -type f)" != '' ]
+}
