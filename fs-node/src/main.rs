@@ -133,6 +133,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Inspect(args) => offline::inspect(&args),
         Command::Replay(args) => offline::replay(&args),
         Command::Quotacheck(args) => offline::quotacheck(&args),
+        Command::Reservations(args) => offline::reservations(&args),
         Command::Mount(args) if args.remount && !args.fake => mount::remount(&args),
         Command::Mount(args) => mount(*args, caller),
         Command::Umount(args) => mount::umount(&args),

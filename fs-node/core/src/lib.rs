@@ -4,7 +4,7 @@
 //! relies on the lock order in [`order`]. [`page`] tracks the state of an inode's pages. [`gfs2`] has the volume's
 //! format and the filesystem's operations. [`ranges`] builds byte-range locks from the lock manager's modes.
 //! [`kernel_cache`] keeps a mount's pages coherent, and [`name_cache`] its names. [`tenure`] keeps a volume to one
-//! cluster. The crate uses no clock, I/O or thread.
+//! cluster, and [`reservations`] keeps dead nodes off it. The crate uses no clock, I/O or thread.
 #![no_std]
 
 extern crate alloc;
@@ -20,6 +20,7 @@ pub mod name_cache;
 pub mod order;
 pub mod page;
 pub mod ranges;
+pub mod reservations;
 pub mod tenure;
 
 #[doc(hidden)]

@@ -49,6 +49,11 @@ Examples:
   fs-node quotacheck --dry-run volume.img
   fs-node quotacheck volume.img";
 
+const RESERVATIONS_EXAMPLES: &str = "\
+Examples:
+  fs-node reservations --on /dev/mapper/shared
+  fs-node reservations /dev/mapper/shared   # which machines may write";
+
 const MOUNT_EXAMPLES: &str = "\
 Examples:
   fs-node mount volume.img /mnt               # use the local lock server
@@ -102,6 +107,9 @@ pub(crate) enum Command {
     Replay(Offline<Replay>),
     #[command(after_long_help = QUOTACHECK_EXAMPLES)]
     Quotacheck(Offline<Quotacheck>),
+    /// Show or change how a SCSI or NVMe disk fences a volume's dead nodes, with persistent reservations
+    #[command(after_long_help = RESERVATIONS_EXAMPLES)]
+    Reservations(Offline<ReservationsArgs>),
     /// Mount a volume as a cluster node, on one machine alone, or to rescue its files
     #[command(after_long_help = MOUNT_EXAMPLES)]
     Mount(Box<MountArgs>),
@@ -167,6 +175,24 @@ pub(crate) struct ClusterArgs {
     pub(crate) no_cluster_check: bool,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
+}
+
+// Flags of `reservations`. A doc comment would replace the command's own help.
+#[derive(Debug, Args)]
+pub(crate) struct ReservationsArgs {
+    /// Whole disk or multipath map with a volume, which must be unmounted for a change
+    #[arg(value_name = "DEVICE")]
+    pub(crate) volume: PathBuf,
+    /// Make all nodes use reservations. Until the next mount only this machine may write, as fsck.gfs2 needs
+    #[arg(long, group = "change")]
+    pub(crate) on: bool,
+    /// Stop using reservations, and remove all keys
+    #[arg(long, group = "change")]
+    pub(crate) off: bool,
+    /// Remove all keys, also those of other programs, but keep the setting. Until the next mount every machine may
+    /// write, even one that was fenced
+    #[arg(long, group = "change")]
+    pub(crate) clear: bool,
 }
 
 /// Flags of `demo`.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `mount.rs` | `mount` and `umount` |
 //! | `mount_arguments.rs` | the command lines of mount(8) and umount(8), and `-o` |
-//! | `offline/` | `mkfs`, `inspect`, `replay` and `quotacheck` |
+//! | `offline/` | `mkfs`, `inspect`, `replay`, `quotacheck` and `reservations` |
 //! | `config.rs` | turns flags into settings |
 //! | `cli.rs` | the command line |
 //! | `service/` | the running node behind `run` and `mount` |

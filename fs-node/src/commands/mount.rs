@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 use fs_node::node::Sharing;
+use fs_node::store::reservations;
 use glockwork_volume::{Usage, Use};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_remount};
@@ -50,6 +51,8 @@ pub(crate) fn mount(
             cluster.no_cluster_check |= cluster.endpoints.is_none();
             offline::warn_if_used(volume, &cluster);
         }
+        // With reservations, a machine has one node at a time.
+        _ if reservations::is_set(volume).unwrap_or(false) => daemons::await_unmounted(volume),
         // Another node of the cluster is not in the way, even if it is leaving.
         _ if matches!(Usage::find(volume), Ok(None | Some(Use::Mount))) => {}
         _ => daemons::await_unmounted(volume),

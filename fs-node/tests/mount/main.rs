@@ -26,6 +26,7 @@ mod posix;
 mod programs;
 mod python;
 mod readme;
+mod reservations;
 mod shared;
 mod site;
 mod sizes;

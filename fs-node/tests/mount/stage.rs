@@ -53,6 +53,8 @@ pub(crate) struct Stage {
     plan: Plan,
     addresses: Vec<String>,
     servers: Mutex<Vec<Child>>,
+    /// The disks that [`Self::device`] has yet to give out.
+    disks: Mutex<Vec<PathBuf>>,
     watchdog: Child,
     dir: TempDir,
 }
@@ -93,8 +95,10 @@ impl Stage {
             .process_group(0)
             .spawn();
         let addresses = free_addresses(plan.servers);
+        let disk = disks().into_iter().next();
         let stage = Self {
-            volume: dir.path().join("volume"),
+            volume: disk.clone().unwrap_or_else(|| dir.path().join("volume")),
+            disks: Mutex::new(disks()),
             addresses: addresses.iter().map(ToString::to_string).collect(),
             servers: Mutex::default(),
             watchdog: watchdog.expect("a shell"),
@@ -105,7 +109,11 @@ impl Stage {
         stage.servers.lock().unwrap().extend(servers);
         let mut mkfs = stage.fs_node(&["mkfs", "-q", "-j", "3", "-J", "8", "-r", "32", "-t"]);
         mkfs.arg(format!("test:{LOCKSPACE}"));
+        mkfs.args(disk.is_some().then_some("-O"));
         run(mkfs.arg(&stage.volume).arg(stage.plan.size));
+        if let Some(disk) = disk {
+            run(stage.fs_node(&["reservations", "--on"]).arg(disk));
+        }
         for address in &stage.addresses {
             until("a lock server serves", || {
                 succeeds(&mut stage.dlm(&["health", address]))
@@ -172,6 +180,9 @@ impl Stage {
 
     /// Attaches a new loop device to the volume, as another machine would see it. Returns `None` if this machine cannot.
     pub(crate) fn device(&self) -> Option<Device> {
+        if let Some(path) = self.disks.lock().unwrap().pop() {
+            return Some(Device { path });
+        }
         let mut losetup = self.command("losetup");
         let output = losetup.args(["-f", "--show"]).arg(&self.volume).output();
         let path = match output {
@@ -292,8 +303,18 @@ pub(crate) struct Device {
 
 impl Drop for Device {
     fn drop(&mut self) {
-        let _ = Command::new("losetup").arg("-d").arg(&self.path).status();
+        if !disks().contains(&self.path) {
+            let _ = Command::new("losetup").arg("-d").arg(&self.path).status();
+        }
     }
+}
+
+/// Lists `GLOCKWORK_DISKS`: how several machines see one disk, which the stage then **overwrites** and reserves in
+/// place of a file. `tests/guest/reservations` sets it for the judge.
+fn disks() -> Vec<PathBuf> {
+    let given = std::env::var_os("GLOCKWORK_DISKS");
+    let disks = given.iter().flat_map(std::env::split_paths);
+    disks.map(|disk| disk.canonicalize().unwrap()).collect()
 }
 
 /// A mount and its daemon.

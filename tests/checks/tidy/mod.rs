@@ -27,6 +27,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/src/commands/host/kernel.rs",
     "fs-node/src/filesystem/store/file.rs",
     "fs-node/src/filesystem/store/lease_timer.rs",
+    "fs-node/src/filesystem/store/reservations/kernel.rs",
     "fs-node/tests/mount/checker/calls.rs",
     "fs-node/tests/mount/durability.rs",
     "fs-node/tests/mount/locks/program.rs",

@@ -1,6 +1,7 @@
 //! Commands for an unmounted volume. If it is mounted, commands that write refuse, and those that read warn.
 
 mod cluster;
+mod reservations;
 
 use std::io::stdout;
 use std::path::Path;
@@ -15,14 +16,14 @@ use glockwork_volume::{Usage, Use};
 
 pub(crate) use self::cluster::warn;
 use self::cluster::{Inquiry, Reservation, about};
-use crate::commands::cli::{ClusterArgs, Offline};
+use crate::commands::cli::{ClusterArgs, Offline, ReservationsArgs};
 use crate::commands::host::daemons::await_unmounted;
 
 pub(crate) fn mkfs(Offline { cluster, command }: &Offline<Mkfs>) -> anyhow::Result<ExitCode> {
     // Without -O, mkfs never overwrites a volume.
     let reserved = command.overwrite.then(|| reserve(&command.device, cluster));
     let _reserved = reserved.transpose()?;
-    command.run(&mut stdout().lock())?;
+    reservations::keep_setting(&command.device, || Ok(command.run(&mut stdout().lock())?))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -46,6 +47,23 @@ pub(crate) fn quotacheck(
     Ok(ExitCode::SUCCESS)
 }
 
+pub(crate) fn reservations(
+    Offline { cluster, command }: &Offline<ReservationsArgs>,
+) -> anyhow::Result<ExitCode> {
+    let path = &command.volume;
+    let changes: [(bool, fn(&Path) -> _); 3] = [
+        (command.on, reservations::turn_on),
+        (command.off, reservations::turn_off),
+        (command.clear, reservations::clear),
+    ];
+    if let Some((_, change)) = changes.into_iter().find(|&(is_wanted, _)| is_wanted) {
+        let _reserved = keep_nodes_out(path, cluster)?;
+        change(path).map_err(|error| about(path, error))?;
+    }
+    reservations::show(path, &mut stdout().lock()).map_err(|error| about(path, error))?;
+    Ok(ExitCode::SUCCESS)
+}
+
 /// Reserves the demo's volume until the result is dropped, because the demo's nodes share no locks with other nodes.
 pub(crate) fn keep_for_demo(
     path: &Path,
@@ -63,6 +81,7 @@ pub(crate) fn keep_for_alone(
 ) -> anyhow::Result<Option<Reservation>> {
     refuse_if_used_here(path)?;
     let reserved = reserve_in_cluster(path, cluster, true)?;
+    reservations::take_if_on(path).map_err(|error| about(path, error))?;
     let risk = "--alone takes no locks; if another machine mounts the volume at the same time, the two destroy it";
     warn(about(path, risk));
     Ok(reserved)
@@ -88,9 +107,16 @@ fn reserve_unless(
     reserve(path, cluster)
 }
 
+/// Works like [`keep_nodes_out`], and also fences former nodes if the volume uses reservations.
+fn reserve(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
+    let reserved = keep_nodes_out(path, cluster)?;
+    reservations::take_if_on(path).map_err(|error| about(path, error))?;
+    Ok(reserved)
+}
+
 /// Checks that the volume is unused, and keeps the nodes of other machines out. The command itself keeps out those of
 /// this machine, and reports a path that cannot be opened.
-fn reserve(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
+fn keep_nodes_out(path: &Path, cluster: &ClusterArgs) -> anyhow::Result<Option<Reservation>> {
     refuse_if_used_here(path)?;
     let reserved = reserve_in_cluster(path, cluster, false)?;
     if let Some(reserved) = &reserved {

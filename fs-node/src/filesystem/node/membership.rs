@@ -1,7 +1,8 @@
 //! Ties a lockspace to one volume and the volume to that lockspace, with the sectors of [`fs_core::tenure`].
 //!
-//! Every node holds one lock in PR, whose value is the tenure's number. A node that gets it in EX is the first, and
-//! bids for the volume. Any other node's failed try makes the holders beat, and it joins once it has seen that on its
+//! Every node holds one lock in PR, whose value is the tenure's number and whether it uses reservations. A node that
+//! gets it in EX is the first, and bids for the volume.
+//! Any other node's failed try makes the holders beat, and it joins once it has seen that on its
 //! own device. A copy of the volume has the same UUID, journals and tenure, but no beat arrives on it.
 //!
 //! The lock lies in the nodes' lockspace. In the volume's own, a node could be assigned a replay before its proof.
@@ -21,6 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Cancel, NodeConfig, NodeError, recover};
 use crate::filesystem::error::IoError;
+use crate::filesystem::store::reservations::{Registration, SharedDisk};
 use crate::filesystem::store::tenure::{self, Tenure};
 use crate::filesystem::store::{Door, LeaseTimer, Store, VolumeError};
 use crate::filesystem::vfs::Retirement;
@@ -47,6 +49,7 @@ impl Membership {
     pub(super) fn enter(
         config: &NodeConfig,
         volume: &Arc<Volume>,
+        disk: Option<SharedDisk>,
         retirement: &Arc<Retirement>,
         cancel: &Cancel,
     ) -> Result<Self, NodeError> {
@@ -60,6 +63,7 @@ impl Membership {
         let newcomer = Newcomer {
             config,
             volume,
+            disk,
             client,
             cancel,
             lockspace: config.lockspace_of(volume.superblock()),
@@ -97,6 +101,8 @@ impl Membership {
 struct Newcomer<'a> {
     config: &'a NodeConfig,
     volume: &'a Volume,
+    /// `None` unless the volume uses reservations.
+    disk: Option<SharedDisk>,
     client: &'a Client,
     cancel: &'a Cancel,
     lockspace: String,
@@ -111,7 +117,7 @@ impl Newcomer<'_> {
             let mut last = tenure::read_beat(self.door()).map_err(|error| self.failed(error))?;
             let flags = RequestFlags::NOQUEUE | RequestFlags::NOQUEUEBAST;
             match self.wait(nodes.request(RESOURCE, Mode::Ex, flags, dlm_locks::Owner(0)))? {
-                Ok(guard) => return self.begin(guard, bid),
+                Ok(guard) => return self.begin(nodes, guard, bid),
                 Err(LockError::TryFailed) => {}
                 Err(error) => return Err(NodeError::Lockspace(error)),
             }
@@ -137,11 +143,41 @@ impl Newcomer<'_> {
         let guard = self.wait(nodes.lock_with_value(RESOURCE, Mode::Pr))?;
         let guard = guard.map_err(NodeError::Lockspace)?;
         let number = beating.to_be_bytes();
-        let is_ours = guard
-            .value()
-            .is_some_and(|value| value.whatever_it_is().starts_with(&number));
-        let owner = self.owner()?.filter(|one| is_ours && one.tenure == beating);
-        Ok(owner.map(|owner| (guard, Arc::new(Tenure::new(&owner, self.client.id())))))
+        let value = guard.value().map(|value| value.whatever_it_is().to_vec());
+        let value = value.filter(|value| value.starts_with(&number));
+        let owner = self.owner()?.filter(|one| one.tenure == beating);
+        let Some((value, owner)) = value.zip(owner) else {
+            return Ok(None);
+        };
+        if !value.starts_with(&self.value(beating)) {
+            return Err(self.refused(
+                "its other nodes do not follow its setting for reservations; unmount it everywhere, and upgrade \
+                 all nodes"
+                    .into(),
+            ));
+        }
+        if let Some(own) = self.lock_key(nodes, beating)? {
+            self.wait(own.join())?.map_err(|error| self.failed(error))?;
+        }
+        Ok(Some((
+            guard,
+            Arc::new(Tenure::new(&owner, self.client.id())),
+        )))
+    }
+
+    /// Returns the value of the tenure's lock.
+    fn value(&self, tenure: u64) -> Vec<u8> {
+        [&tenure.to_be_bytes()[..], &[self.disk.is_some().into()]].concat()
+    }
+
+    /// Gives the door a key that is not registered yet, if the volume uses reservations.
+    fn lock_key(&self, nodes: &Lockspace, tenure: u64) -> Result<Option<&Registration>, NodeError> {
+        let Some(disk) = self.disk.clone() else {
+            return Ok(None);
+        };
+        let own = self.wait(Registration::new(disk, tenure, nodes))?;
+        let own = own.map_err(|error| self.failed(error))?;
+        Ok(Some(self.door().set_registration(own)))
     }
 
     /// Refuses the volume if one node of the lockspace has renewed its lease for a whole lease without a beat arriving.
@@ -166,7 +202,12 @@ impl Newcomer<'_> {
     }
 
     /// Bids for the volume as the lockspace's first node, which holds the lock in EX.
-    fn begin(&self, mut guard: Guard, bid: Bid) -> Result<(Guard, Arc<Tenure>), NodeError> {
+    fn begin(
+        &self,
+        nodes: &Lockspace,
+        mut guard: Guard,
+        bid: Bid,
+    ) -> Result<(Guard, Arc<Tenure>), NodeError> {
         let drawn = internal::draw().map_err(|error| self.failed(error))?;
         let lease_us = self.client.lease()?.whole.as_micros();
         let owner = Owner {
@@ -179,8 +220,7 @@ impl Newcomer<'_> {
             node: self.config.name.clone(),
         };
         self.refuse_if_unfenced(&owner)?;
-        let pause = |length| self.wait(sleep(length)).map_err(io::Error::other);
-        let is_free = tenure::run_bid(self.door(), bid, Some(&owner), pause);
+        let is_free = self.bid(bid, &owner, self.lock_key(nodes, owner.tenure)?);
         if !is_free.map_err(|error| self.failed(error))? {
             let other = self.owner()?.filter(|other| other.tenure != owner.tenure);
             let who = other.map_or_else(|| "another cluster".into(), |one| one.to_string());
@@ -193,11 +233,30 @@ impl Newcomer<'_> {
             .beat(self.door())
             .map_err(|error| self.failed(error))?;
         // This is not cancelled, so that the node gets to free the volume again.
-        let storing = guard.convert_storing(Mode::Pr, owner.tenure.to_be_bytes());
+        let storing = guard.convert_storing(Mode::Pr, self.value(owner.tenure));
         Handle::current()
             .block_on(storing)
             .map_err(NodeError::Lockspace)?;
         Ok((guard, Arc::new(tenure)))
+    }
+
+    /// Runs the bid, and returns whether it is won. With a key, the node has then fenced all former nodes.
+    fn bid(&self, bid: Bid, owner: &Owner, key: Option<&Registration>) -> io::Result<bool> {
+        let pause = |length| self.wait(sleep(length)).map_err(io::Error::other);
+        let run = |owner| tenure::run_bid(self.door(), bid, owner, pause);
+        let Some(key) = key else {
+            return run(Some(owner));
+        };
+        // The bid's write needs the key, but a volume that is in use must keep its keys as they are.
+        if !run(None)? {
+            return Ok(false);
+        }
+        key.enter()?;
+        let is_won = run(Some(owner))?;
+        if is_won {
+            key.take()?;
+        }
+        Ok(is_won)
     }
 
     /// Refuses a volume whose nodes need a fence that this cluster knows nothing of. A paused machine is silent too.
@@ -272,7 +331,8 @@ impl Member {
                 }
             }
             self.on_device(Tenure::beat).await;
-            if let Some(why) = self.tenure.lost() {
+            let fenced = self.volume.registration().and_then(Registration::lost);
+            if let Some(why) = self.tenure.lost().or(fenced) {
                 return self.retirement.withdraw(&self.volume, why);
             }
         }

@@ -8,10 +8,11 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use dlm_admin::nodes::RESERVED_VALUE_BYTES;
 use dlm_locks::glocks::{GlockConfig, GlockError, Glocks, Holder, HolderRequest};
 use dlm_locks::{
     Client, ClusterOptions, GlockName, GlockType, HolderFlags, LockError, Lockspace, Owner, Role,
-    SessionId, State,
+    SessionId, State, ValueLength,
 };
 use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::journal;
@@ -59,12 +60,16 @@ pub(super) async fn open_lockspace(
     client: &Client,
     name: &str,
     fenced: bool,
+    volume: &Volume,
 ) -> Result<Lockspace, LockError> {
-    let options = ClusterOptions {
+    let mut options = ClusterOptions {
         fenced,
         replayed: true,
         ..ClusterOptions::default()
     };
+    if volume.registration().is_some() {
+        options.locks.value_length = ValueLength::new(RESERVED_VALUE_BYTES)?;
+    }
     client.lockspace_with(name, options).await
 }
 

@@ -4,6 +4,7 @@
 //! number in its headers. The survivor takes no glock: the dead node's locks stay until the replay is reported, so no
 //! node accesses those blocks meanwhile.
 
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::NodeError;
+use crate::filesystem::store::reservations::Registration;
 use crate::filesystem::store::{VolumeError, lone_session};
 use crate::filesystem::vfs::{Filesystem, Retirement};
 use crate::filesystem::volume::{Uncached, Volume, now};
@@ -127,6 +129,7 @@ async fn wait(
         let _duty = retirement.duties.begin("replaying a journal");
         let (volume_of_dead, locks) = (Arc::clone(&volume), lockspace.clone());
         let done = spawn_blocking(move || {
+            fence(&volume_of_dead, order.dead).map_err(|error| error.to_string())?;
             let heads = heads(&volume_of_dead, volume_of_dead.system());
             let heads = heads.map_err(|error| error.to_string())?;
             check_found(&heads, &locks, order.dead)?;
@@ -158,6 +161,12 @@ async fn wait(
             filesystem.after_replay();
         }
     }
+}
+
+/// Takes the key of the session `dead` away, if the volume uses reservations. Until then its journal can still change.
+fn fence(volume: &Volume, dead: SessionId) -> io::Result<()> {
+    let fence = |own: &Registration| Handle::current().block_on(own.fence(Some(dead)));
+    volume.registration().map_or(Ok(()), fence)
 }
 
 /// Reports a replay, retrying while the session is busy: the dead node's locks stay blocked until the report arrives.
@@ -265,6 +274,7 @@ pub(super) fn replay_owed(volume: &Volume, lockspace: &Lockspace) -> Result<u64,
     for _ in lockspace.replays() {
         // Each replay is also queued as an order, which must be consumed.
         let order = runtime.block_on(lockspace.replay_wanted())?;
+        fence(volume, order.dead).map_err(VolumeError::Write)?;
         let heads = heads(volume, volume.system())?;
         // No node is alive, so the volume may have been repaired or made anew. If this is a copy instead, the original
         // loses nothing: its first node replays every dirty journal.

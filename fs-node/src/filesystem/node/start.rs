@@ -106,10 +106,11 @@ impl Node {
             let _entered = runtime.enter();
             // Only the later check is free of races, but by then the node may owe a replay and be unable to leave.
             pass_gate(&config, &volume, &client, cancel)?;
-            Membership::enter(&config, &volume, &retirement, cancel)
+            let disk = gate::pass_with_key(&config.volume, volume.door(), &usage)?;
+            Membership::enter(&config, &volume, disk, &retirement, cancel)
         });
         let membership = membership.transpose().inspect_err(say_goodbye)?;
-        if sharing == Sharing::Cluster {
+        if sharing == Sharing::Cluster && volume.registration().is_none() {
             // The next wait reports a cancel.
             let _ = runtime.block_on(cancel.or(warn_if_unfenced(&config)));
         }
@@ -169,8 +170,8 @@ async fn warn_if_unfenced(config: &NodeConfig) {
         .unwrap_or(false)
     {
         tracing::warn!(
-            "{} has no fence, so a paused machine or a write that the storage delays can damage it; set fence-command \
-             on the lock servers, or give all nodes --fenced (docs/fencing.md)",
+            "{} has no fence, so a paused machine or a write that the storage delays can damage it; run fs-node \
+             reservations --on, set fence-command on the lock servers, or give all nodes --fenced (docs/fencing.md)",
             config.volume.display()
         );
     }
@@ -201,7 +202,7 @@ fn join(
     let volume = &cache.volume;
     let client = retirement.client.clone();
     let name = config.lockspace_of(volume.superblock());
-    let opening = mount::open_lockspace(&client, &name, config.fenced);
+    let opening = mount::open_lockspace(&client, &name, config.fenced, volume);
     let lockspace = runtime.block_on(cancel.or_within(ANSWER_WAIT_MAX, opening))?;
     let lockspace = lockspace.map_err(|error| NodeError::opening(&client, error))?;
     if sharing == Sharing::Cluster {

@@ -6,6 +6,7 @@ use std::{fmt, io};
 use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
 
 use super::lease_timer::{LeaseTimer, Permit};
+use super::reservations::Registration;
 use super::tenure::Tenure;
 use super::{DeviceFile, RawBuf, Store};
 
@@ -15,6 +16,7 @@ pub(crate) struct Door {
     is_shared: bool,
     lease: OnceLock<Arc<LeaseTimer>>,
     tenure: OnceLock<Arc<Tenure>>,
+    registration: OnceLock<Registration>,
     /// Why no write passes any more.
     closed: OnceLock<String>,
 }
@@ -27,6 +29,7 @@ impl Door {
             is_shared,
             lease: OnceLock::new(),
             tenure: OnceLock::new(),
+            registration: OnceLock::new(),
             closed: OnceLock::new(),
         })
     }
@@ -37,6 +40,16 @@ impl Door {
 
     pub(crate) fn set_tenure(&self, tenure: Arc<Tenure>) {
         assert!(self.tenure.set(tenure).is_ok(), "a node mounts once");
+    }
+
+    pub(crate) fn set_registration(&self, registration: Registration) -> &Registration {
+        assert!(self.registration().is_none(), "a node has one key");
+        self.registration.get_or_init(|| registration)
+    }
+
+    /// Returns the node's key, if the volume uses reservations.
+    pub(crate) fn registration(&self) -> Option<&Registration> {
+        self.registration.get()
     }
 
     /// Lets no further write begin.
@@ -54,12 +67,24 @@ impl Door {
     }
 
     /// Runs `write`, which changes the device from byte `offset` on, if the node may.
-    fn pass<T>(&self, offset: u64, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    fn pass<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let _permit = self.is_shared.then(|| self.permit(offset)).transpose()?;
         if let Some(why) = self.closed.get() {
             return Err(io::Error::other(format!("the volume was withdrawn: {why}")));
         }
-        self.under_lease(write())
+        self.under_lease(self.with_key(write))
+    }
+
+    fn with_key<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        if let Some(registration) = self.registration() {
+            return registration.write(write);
+        }
+        write().map_err(|error| match error.raw_os_error() {
+            Some(libc::EBADE) => io::Error::other(
+                "the device is reserved for other machines; fs-node reservations shows and clears their keys",
+            ),
+            _ => error,
+        })
     }
 
     fn permit(&self, offset: u64) -> io::Result<Permit> {
@@ -95,7 +120,7 @@ impl Store for Door {
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.under_lease(self.device.flush())
+        self.under_lease(self.with_key(|| self.device.flush()))
     }
 
     fn alignment(&self) -> usize {

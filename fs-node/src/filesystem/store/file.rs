@@ -57,6 +57,11 @@ impl DeviceFile {
         }
     }
 
+    /// Opens the device read-only, even if it is mounted.
+    pub(super) fn open_to_look(path: &Path) -> Result<Self, VolumeError> {
+        Self::open_with(path, false, libc::O_DIRECT | libc::O_NONBLOCK)
+    }
+
     /// Creates an empty in-memory file, which grows as it is written.
     pub(super) fn in_memory() -> io::Result<Self> {
         let file = memfd_create(c"glockwork-overlay", MemfdFlags::CLOEXEC)?.into();

@@ -16,7 +16,8 @@ use fs_core::gfs2::disk::Superblock;
 use glockwork_volume::mkfs::Uuid;
 use glockwork_volume::{Usage, Use};
 
-use super::VolumeError;
+use super::reservations::{self, SharedDisk};
+use super::{Store, VolumeError};
 
 /// Returns the name of the session that a program keeps while it writes this volume without mounting it. No node of the
 /// cluster mounts the volume while such a session lives.
@@ -28,6 +29,23 @@ pub fn writer_name(superblock: &Superblock) -> String {
 /// Marks the volume as mounted for commands on this machine. Fails if one of them is writing it.
 pub(crate) fn pass_here(path: &Path) -> Result<Usage, VolumeError> {
     Usage::begin(path, Use::Mount).map_err(|source| refused(path, source))
+}
+
+/// Returns the volume's disk if it is set to use reservations. A key belongs to a machine, so the node must then be
+/// this machine's only one. A predecessor counts until its last write has ended, which the new key would let through.
+pub(crate) fn pass_with_key(
+    path: &Path,
+    device: &dyn Store,
+    usage: &Usage,
+) -> Result<Option<SharedDisk>, VolumeError> {
+    let failed = |source| refused(path, source);
+    let disk = reservations::disk_of(path, device).map_err(failed)?;
+    if disk.is_some() && usage.is_shared().map_err(failed)? {
+        let why = "it uses reservations, which allow one node on a machine, and another has it mounted here; use a \
+                   bind mount of that, or unmount it first";
+        return Err(failed(io::Error::new(io::ErrorKind::ResourceBusy, why)));
+    }
+    Ok(disk)
 }
 
 /// Keeps all other nodes and commands of this machine off the volume. Fails if one of them uses it.

@@ -9,6 +9,8 @@ pub(crate) mod gate;
 mod lease_timer;
 pub(crate) mod lone_session;
 mod overlay;
+#[doc(hidden)]
+pub mod reservations;
 pub(crate) mod tenure;
 
 pub(crate) use aligned::{Sectors, read_block, write_blocks};

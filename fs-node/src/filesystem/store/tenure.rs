@@ -163,11 +163,15 @@ pub(crate) fn read_beat(device: &dyn Store) -> io::Result<Beat> {
     Ok(Beat::decode(&read(device, BEAT_OFFSET)?))
 }
 
-fn read(device: &dyn Store, offset: u64) -> io::Result<Block> {
+pub(super) fn read(device: &dyn Store, offset: u64) -> io::Result<Block> {
     read_block(device, offset, SECTOR_BYTES)
 }
 
-fn write(device: &dyn Store, offset: u64, encode: impl FnOnce(&mut [u8])) -> io::Result<()> {
+pub(super) fn write(
+    device: &dyn Store,
+    offset: u64,
+    encode: impl FnOnce(&mut [u8]),
+) -> io::Result<()> {
     let mut sector = AlignedBuf::new(SECTOR_BYTES);
     encode(&mut sector);
     let (addr, len) = (sector.addr(), SECTOR_BYTES);

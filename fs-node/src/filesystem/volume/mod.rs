@@ -29,6 +29,7 @@ pub(crate) use self::data::{is_plain, segments};
 pub(crate) use self::log::Log;
 pub(crate) use self::remembered::Remembered;
 pub(crate) use self::uncached::Uncached;
+use crate::filesystem::store::reservations::Registration;
 use crate::filesystem::store::{Door, Store, VolumeError, read_block, write_blocks};
 
 #[derive(Debug)]
@@ -121,6 +122,11 @@ impl Volume {
     /// Returns the door of a volume that is not read-only.
     pub(crate) fn door(&self) -> &Door {
         self.door.as_ref().expect("it can be written")
+    }
+
+    /// Returns the node's key, if it is fenced by reservations.
+    pub(crate) fn registration(&self) -> Option<&Registration> {
+        self.door.as_ref()?.registration()
     }
 
     /// Ends all writing, and waits for the writes under way. The session may say goodbye only after this.

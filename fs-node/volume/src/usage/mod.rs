@@ -140,6 +140,18 @@ impl Usage {
         Self::open(path, false)?.other()
     }
 
+    /// Returns whether another node or command of this machine uses the volume, once a short wait has not ended that.
+    pub fn is_shared(&self) -> io::Result<bool> {
+        let until = Instant::now() + WAIT_MAX;
+        while self.other()?.is_some() {
+            if Instant::now() >= until {
+                return Ok(true);
+            }
+            sleep(WAIT_MAX / 20);
+        }
+        Ok(false)
+    }
+
     /// Ends the use. Closing the files would not do that while a child process that is being started shares them.
     pub fn end(&self) {
         // The claim goes first, because a command that waits for the marks then claims the device.

@@ -1,0 +1,312 @@
+//! Fencing by the persistent reservations of a SCSI or NVMe disk.
+//!
+//! Each *path* from a machine to the disk may have a key, and the reservation lets only paths with a key write. The
+//! functions here decide what to ask of a [`Disk`], and believe only what it shows afterwards.
+//!
+//! | who | does |
+//! |---|---|
+//! | a tenure's first node, or a command for an unmounted volume | [`take`]s the disk from all others |
+//! | a later node | [`register`]s, in place of its machine's former keys |
+//! | a survivor | [`remove`]s the dead node's key before it replays |
+//! | a node whose write is refused | [`mend`]s its paths, or learns that it is fenced |
+//!
+//! **A node that leaves keeps its key.** The reservation would end with the last one, and a machine that was fenced
+//! while it was paused could then write again.
+
+#[cfg(test)]
+mod tests;
+
+use alloc::vec::Vec;
+use core::fmt;
+
+use crate::tenure::{OWNER_OFFSET, SECTOR_BYTES};
+
+/// The byte offset of the sector that turns reservations on for a volume. It lies before those of the tenure.
+pub const SETTING_OFFSET: u64 = OWNER_OFFSET - SECTOR_BYTES as u64;
+/// How that sector starts if they are on.
+pub const SETTING_ON: &[u8; 16] = b"Glockwork keys 1";
+
+/// How often [`remove`] tries. A victim that looks for new paths can bring its key back for a moment.
+const ROUNDS: usize = 3;
+
+/// A registered key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key(pub u64);
+
+impl Key {
+    /// Stands for "no key" in a [`Call`]. As a victim it would mean all keys.
+    pub const NONE: Self = Self(0);
+
+    /// Returns a session's key. The tenure is random, so other clusters' sessions of that number have other keys.
+    #[must_use]
+    pub const fn of(tenure: u64, session: u64) -> Self {
+        Self((tenure ^ session) | 1 << 63)
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:#018x}", self.0)
+    }
+}
+
+/// The type of a disk's reservation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Reservation {
+    /// Every path may write, with or without a key.
+    #[default]
+    None,
+    /// "Write exclusive, all registrants". Unlike the others, it does not end with the key that made it.
+    AllRegistrants,
+    /// Another program's.
+    Other,
+}
+
+/// What a disk shows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct State {
+    /// One for each registered path, so a key may repeat.
+    pub keys: Vec<Key>,
+    pub reservation: Reservation,
+}
+
+/// A request to the disk. It concerns the path that carries it, which must have the key `own`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Call {
+    /// Changes the path's key. Either may be [`Key::NONE`].
+    Register { own: Key, new: Key },
+    /// Makes the reservation [`Reservation::AllRegistrants`].
+    Reserve { own: Key },
+    /// Takes `victim` from all paths, and waits until their queued writes have ended.
+    PreemptAndAbort { own: Key, victim: Key },
+    /// Drops all keys and the reservation.
+    Clear { own: Key },
+}
+
+/// A disk, as one machine reaches it.
+pub trait Disk {
+    type Error;
+
+    /// Returns the number of paths, which is at least 1.
+    fn paths(&self) -> usize;
+
+    /// Reads the keys and the reservation.
+    fn read(&self, path: usize) -> Result<State, Self::Error>;
+
+    /// Returns `false` for a conflict, which changes nothing. After an error, the call may have taken effect.
+    fn send(&self, path: usize, call: Call) -> Result<bool, Self::Error>;
+}
+
+/// Why the disk does not protect the caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure<E> {
+    /// No path has carried a call.
+    Disk(E),
+    /// The reservation is another program's.
+    Foreign,
+    /// The caller's key is gone.
+    Fenced,
+    /// A path has a key that the caller may not replace.
+    PathTaken,
+    /// There is no reservation, so removing a key fences nobody.
+    NotReserved,
+    /// The disk keeps this key.
+    Stays(Key),
+}
+
+impl<E: fmt::Display> fmt::Display for Failure<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Disk(error) => error.fmt(f),
+            Self::Foreign => f.write_str(
+                "another program, such as fence_scsi, has reserved the device; stop it, and run fs-node \
+                 reservations --clear",
+            ),
+            Self::Fenced => f.write_str(
+                "the device no longer has this machine's key: another node has fenced it, or the keys were cleared",
+            ),
+            Self::PathTaken => f.write_str(
+                "this machine has the key of a node that is not fenced; fence its former node, or give each machine its \
+                 own initiator name or host ID",
+            ),
+            Self::NotReserved => f.write_str(
+                "the device has lost its reservation; unmount the volume on all nodes, and mount it again",
+            ),
+            Self::Stays(key) => write!(
+                f,
+                "the device does not remove the key {key}; it must support \"preempt and abort\""
+            ),
+        }
+    }
+}
+
+impl<E: fmt::Debug + fmt::Display> core::error::Error for Failure<E> {}
+
+type Outcome<T, D> = Result<T, Failure<<D as Disk>::Error>>;
+
+/// Reads the state through the first path that works.
+pub fn state<D: Disk>(disk: &D) -> Outcome<State, D> {
+    let next = |read: Result<_, _>, path| read.or_else(|_| disk.read(path));
+    let read = (1..disk.paths()).fold(disk.read(0), next);
+    read.map_err(Failure::Disk)
+}
+
+/// Returns the keys of this machine's paths.
+pub fn keys_here<D: Disk>(disk: &D) -> Outcome<Vec<Key>, D> {
+    let mut keys = state(disk)?.others(Key::NONE);
+    keys.retain(|&key| (0..disk.paths()).any(|path| matches!(has(disk, path, key), Ok(true))));
+    Ok(keys)
+}
+
+/// Gives each path that works the key `own`. It replaces only the keys in `former`, whose processes must have ended.
+pub fn register<D: Disk>(disk: &D, own: Key, former: &[Key]) -> Outcome<(), D> {
+    if state(disk)?.reservation == Reservation::Other {
+        return Err(Failure::Foreign);
+    }
+    let on_path = |path| {
+        // All paths of an NVMe host share one key. A survivor may remove a former key at any moment.
+        for &old in [own].iter().chain(former).chain(&[Key::NONE]) {
+            if disk.send(path, Call::Register { own: old, new: own })? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    };
+    let (mut has_path, mut error) = (false, None);
+    for path in 0..disk.paths() {
+        match on_path(path) {
+            Ok(true) => has_path = true,
+            Ok(false) => return Err(Failure::PathTaken),
+            Err(failed) => error = Some(failed),
+        }
+    }
+    let error = error.filter(|_| !has_path);
+    error.map_or(Ok(()), |error| Err(Failure::Disk(error)))
+}
+
+/// Makes `own` the only key, and reserves the disk. The volume must have no live node.
+pub fn take<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
+    register(disk, own, &keys_here(disk)?)?;
+    reserve_alone(disk, own)
+}
+
+/// Does the same for a key that is registered. If another machine has removed it meanwhile, that one wins.
+pub fn reserve_alone<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
+    if state(disk)?.reservation == Reservation::None {
+        send(disk, Call::Reserve { own }).map_err(Failure::Disk)?;
+    }
+    remove(disk, own, &state(disk)?.others(own))
+}
+
+/// Succeeds only if the disk refuses the writes of all `victims`, and still takes those of `own`.
+pub fn remove<D: Disk>(disk: &D, own: Key, victims: &[Key]) -> Outcome<(), D> {
+    let mut round = 0;
+    loop {
+        let found = state(disk)?;
+        found.protects(own)?;
+        let mut left = found.others(own);
+        left.retain(|key| victims.contains(key));
+        match left.first() {
+            None => return Ok(()),
+            Some(&key) if round == ROUNDS => return Err(Failure::Stays(key)),
+            Some(_) => round += 1,
+        }
+        for victim in left.into_iter().filter(|&key| key != Key::NONE) {
+            // A conflict means that either key is gone. The next round shows which.
+            send(disk, Call::PreemptAndAbort { own, victim }).map_err(Failure::Disk)?;
+        }
+    }
+}
+
+/// Gives `own` to the paths that have no key, unless it was removed.
+///
+/// The disk lets a fenced machine register again. So **no write may be under way, nor follow a failure**.
+pub fn mend<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
+    state(disk)?.protects(own)?;
+    let (none, new) = (Key::NONE, own);
+    let mut added = 0;
+    for path in 0..disk.paths() {
+        if matches!(has(disk, path, own), Ok(false))
+            && disk
+                .send(path, Call::Register { own: none, new })
+                .map_err(Failure::Disk)?
+        {
+            added += 1;
+        }
+    }
+    // A fence removes the key from all paths at once. If an older entry is left, there was none.
+    if state(disk)?.keys.iter().filter(|&&key| key == own).count() > added {
+        return Ok(());
+    }
+    unregister(disk, own);
+    Err(Failure::Fenced)
+}
+
+/// Takes `own` from the paths that work. If one keeps it, the next mount or replay removes it.
+pub fn unregister<D: Disk>(disk: &D, own: Key) {
+    for path in 0..disk.paths() {
+        let new = Key::NONE;
+        let _ = disk.send(path, Call::Register { own, new });
+    }
+}
+
+/// Fails if the disk does not know the call that fences. Its victim is a key that [`Key::of`] never returns.
+pub fn try_fence<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
+    let victim = Key(1);
+    send(disk, Call::PreemptAndAbort { own, victim }).map_err(Failure::Disk)
+}
+
+/// Drops all keys and any reservation. Only a path with a key may ask for that, so this registers `own` if necessary.
+pub fn clear<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
+    if state(disk)?.keys.is_empty() {
+        return Ok(());
+    }
+    let here = keys_here(disk)?.first().copied();
+    if here.is_none() {
+        let (own, new) = (Key::NONE, own);
+        send(disk, Call::Register { own, new }).map_err(Failure::Disk)?;
+    }
+    let own = here.unwrap_or(own);
+    send(disk, Call::Clear { own }).map_err(Failure::Disk)?;
+    let left = state(disk)?.keys.first().copied();
+    left.map_or(Ok(()), |key| Err(Failure::Stays(key)))
+}
+
+impl State {
+    /// Lists each key but `own` once.
+    #[must_use]
+    pub fn others(&self, own: Key) -> Vec<Key> {
+        let mut keys = self.keys.clone();
+        keys.retain(|&key| key != own);
+        keys.sort_unstable();
+        keys.dedup();
+        keys
+    }
+
+    fn protects<E>(&self, own: Key) -> Result<(), Failure<E>> {
+        match self.reservation {
+            _ if !self.keys.contains(&own) => Err(Failure::Fenced),
+            Reservation::None => Err(Failure::NotReserved),
+            Reservation::Other => Err(Failure::Foreign),
+            Reservation::AllRegistrants => Ok(()),
+        }
+    }
+}
+
+/// Returns whether a path has this key. No report says that, but only such a path can replace the key by itself.
+fn has<D: Disk>(disk: &D, path: usize, key: Key) -> Result<bool, D::Error> {
+    disk.send(path, Call::Register { own: key, new: key })
+}
+
+/// Tries the paths until the disk accepts `call`. If it never does, any error counts, because it leaves a doubt.
+fn send<D: Disk>(disk: &D, call: Call) -> Result<(), D::Error> {
+    let mut result = Ok(());
+    for path in 0..disk.paths() {
+        match disk.send(path, call) {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            Err(error) => result = Err(error),
+        }
+    }
+    result
+}

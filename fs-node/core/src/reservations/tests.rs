@@ -1,0 +1,270 @@
+//! The decisions against a model of a disk, with the rules that Linux's SCSI and NVMe targets show.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec;
+use core::cell::{Cell, RefCell};
+
+use super::*;
+
+const A: Key = Key(0xa);
+const B: Key = Key(0xb);
+const C: Key = Key(0xc);
+
+/// The disk itself. A port is what has a key: a SCSI path, or an NVMe host.
+#[derive(Default)]
+struct Target {
+    keys: RefCell<BTreeMap<u8, Key>>,
+    reservation: Cell<Reservation>,
+    down: RefCell<BTreeSet<u8>>,
+    ignores_preemptions: Cell<bool>,
+    loses_answers: Cell<bool>,
+}
+
+impl Target {
+    fn machine(&self, ports: &[u8]) -> Machine<'_> {
+        Machine {
+            target: self,
+            ports: ports.to_vec(),
+            steps: Cell::new(0),
+            meanwhile: None,
+        }
+    }
+
+    /// Makes a disk on which A has the ports 1 and 2, and B the ports 3 and 4.
+    fn shared() -> Self {
+        let target = Self::default();
+        take(&target.machine(&[1, 2]), A).unwrap();
+        register(&target.machine(&[3, 4]), B, &[]).unwrap();
+        target
+    }
+
+    /// Lists the ports from 1 to 6 whose writes the disk takes.
+    fn writers(&self) -> Vec<u8> {
+        let is_open = self.reservation.get() == Reservation::None;
+        let writes = |port: &u8| is_open || self.keys.borrow().contains_key(port);
+        (1..=6).filter(writes).collect()
+    }
+
+    fn apply(&self, port: u8, call: Call) -> bool {
+        let mut keys = self.keys.borrow_mut();
+        let held = keys.get(&port).copied().unwrap_or(Key::NONE);
+        match call {
+            Call::Register { own, new } if own == held => {
+                keys.insert(port, new);
+                keys.retain(|_, key| *key != Key::NONE);
+            }
+            Call::Reserve { own } if own == held && self.reservation.get() == Reservation::None => {
+                self.reservation.set(Reservation::AllRegistrants);
+            }
+            Call::PreemptAndAbort { own, victim } if own == held => {
+                assert!(victim != Key::NONE && victim != own);
+                if !keys.values().any(|&key| key == victim) {
+                    return false;
+                }
+                keys.retain(|_, key| *key != victim || self.ignores_preemptions.get());
+            }
+            Call::Clear { own } if own == held => keys.clear(),
+            _ => return false,
+        }
+        if keys.is_empty() {
+            self.reservation.set(Reservation::None);
+        }
+        true
+    }
+}
+
+struct Machine<'a> {
+    target: &'a Target,
+    ports: Vec<u8>,
+    steps: Cell<usize>,
+    /// What happens while the machine is paused before that step.
+    meanwhile: Option<(usize, Box<dyn Fn() + 'a>)>,
+}
+
+impl Machine<'_> {
+    fn reach(&self, path: usize) -> Result<u8, &'static str> {
+        let step = self.steps.replace(self.steps.get() + 1);
+        if let Some((_, act)) = self.meanwhile.as_ref().filter(|(at, _)| *at == step) {
+            act();
+        }
+        let is_up = |port: &u8| !self.target.down.borrow().contains(port);
+        Some(self.ports[path]).filter(is_up).ok_or("down")
+    }
+}
+
+impl Disk for Machine<'_> {
+    type Error = &'static str;
+
+    fn paths(&self) -> usize {
+        self.ports.len()
+    }
+
+    fn read(&self, path: usize) -> Result<State, Self::Error> {
+        self.reach(path).map(|_| State {
+            keys: self.target.keys.borrow().values().copied().collect(),
+            reservation: self.target.reservation.get(),
+        })
+    }
+
+    fn send(&self, path: usize, call: Call) -> Result<bool, Self::Error> {
+        let is_done = self.target.apply(self.reach(path)?, call);
+        let is_lost = is_done && self.target.loses_answers.get();
+        (!is_lost).then_some(is_done).ok_or("lost")
+    }
+}
+
+/// Runs `work` on a shared disk once for each of its steps, with `meanwhile` just before that step.
+fn at_every_step(
+    ports: &[u8],
+    work: impl Fn(&Machine<'_>) -> Result<(), Failure<&'static str>>,
+    meanwhile: impl Fn(&Target),
+    check: impl Fn(&Target, Result<(), Failure<&'static str>>),
+) {
+    for step in 0.. {
+        let target = Target::shared();
+        let mut machine = target.machine(ports);
+        machine.meanwhile = Some((step, Box::new(|| meanwhile(&target))));
+        let result = work(&machine);
+        if machine.steps.get() <= step {
+            return assert!(step > 2);
+        }
+        check(&target, result);
+    }
+}
+
+fn a_fences_b(target: &Target) {
+    remove(&target.machine(&[1, 2]), A, &[B]).unwrap();
+}
+
+#[test]
+fn a_key_is_never_zero_and_belongs_to_one_session_of_one_tenure() {
+    let pairs = [
+        (7, 7),
+        (7, 8),
+        (9 << 32, 7),
+        (1 << 63 | 5 << 40, 5 << 40 | 1),
+    ];
+    let keys = BTreeSet::from(pairs.map(|(tenure, session)| Key::of(tenure, session)));
+    assert!(keys.len() == pairs.len() && !keys.contains(&Key::NONE));
+}
+
+#[test]
+fn a_fence_closes_all_paths_of_the_victim_and_can_be_repeated() {
+    let target = Target::shared();
+    assert_eq!(target.writers(), [1, 2, 3, 4]);
+    target.down.borrow_mut().insert(1);
+    a_fences_b(&target);
+    a_fences_b(&target);
+    assert_eq!(target.writers(), [1, 2]);
+}
+
+#[test]
+fn a_fence_that_the_disk_does_not_enforce_fails() {
+    let fence = |spoil: fn(&Target)| {
+        let target = Target::shared();
+        spoil(&target);
+        remove(&target.machine(&[1, 2]), A, &[B]).unwrap_err()
+    };
+    let unreserved = fence(|target| target.reservation.set(Reservation::None));
+    assert_eq!(unreserved, Failure::NotReserved);
+    let ignored = fence(|target| target.ignores_preemptions.set(true));
+    assert_eq!(ignored, Failure::Stays(B));
+    // The key is gone, but the victim's queued writes may not be.
+    let unanswered = fence(|target| target.loses_answers.set(true));
+    assert_eq!(unanswered, Failure::Disk("lost"));
+    let cut_off = fence(|target| target.down.borrow_mut().extend([1, 2]));
+    assert_eq!(cut_off, Failure::Disk("down"));
+}
+
+#[test]
+fn of_two_nodes_that_fence_each_other_one_wins() {
+    let a_has_won = Cell::new(false);
+    at_every_step(
+        &[3, 4],
+        |b| remove(b, B, &[A]),
+        |target| a_has_won.set(remove(&target.machine(&[1, 2]), A, &[B]).is_ok()),
+        |target, result| {
+            let expected = match a_has_won.get() {
+                true => (Err(Failure::Fenced), vec![1, 2]),
+                false => (Ok(()), vec![3, 4]),
+            };
+            assert_eq!((result, target.writers()), expected);
+        },
+    );
+}
+
+#[test]
+fn the_first_node_after_a_crash_fences_all_others() {
+    for ports in [[3, 4], [5, 6], [2, 5]] {
+        let target = Target::shared();
+        take(&target.machine(&ports), C).unwrap();
+        assert_eq!(target.writers(), ports);
+        assert_eq!(state(&target.machine(&[1])).unwrap().keys, [C, C]);
+    }
+}
+
+#[test]
+fn a_successor_replaces_only_the_keys_that_it_was_given() {
+    let target = Target::shared();
+    let machine = target.machine(&[3, 4]);
+    assert_eq!(keys_here(&machine), Ok(vec![B]));
+    assert_eq!(register(&machine, C, &[]), Err(Failure::PathTaken));
+    assert_eq!(keys_here(&machine), Ok(vec![B]));
+}
+
+#[test]
+fn the_fence_of_its_predecessor_never_hits_a_successor() {
+    let check = |target: &Target, result| {
+        assert_eq!((result, target.writers()), (Ok(()), vec![1, 2, 3, 4]));
+        assert_eq!(keys_here(&target.machine(&[3, 4])), Ok(vec![C]));
+    };
+    at_every_step(&[3, 4], |c| register(c, C, &[B]), a_fences_b, check);
+    let succeed = |target: &Target| register(&target.machine(&[3, 4]), C, &[B]).unwrap();
+    at_every_step(&[1, 2], |a| remove(a, A, &[B]), succeed, check);
+}
+
+#[test]
+fn a_path_that_comes_later_gets_the_key() {
+    let target = Target::shared();
+    target.down.borrow_mut().insert(6);
+    let machine = target.machine(&[5, 6]);
+    register(&machine, C, &[]).unwrap();
+    assert_eq!(target.writers(), [1, 2, 3, 4, 5]);
+    target.down.replace([5].into());
+    mend(&machine, C).unwrap();
+    assert_eq!(target.writers(), [1, 2, 3, 4, 5, 6]);
+}
+
+#[test]
+fn new_paths_never_undo_a_fence() {
+    let check = |target: &Target, result| {
+        assert_eq!(result, Err(Failure::Fenced));
+        assert_eq!(target.writers(), [1, 2]);
+    };
+    for ports in [&[3, 4, 5, 6][..], &[5, 3], &[5]] {
+        at_every_step(ports, |b| mend(b, B), a_fences_b, check);
+    }
+}
+
+#[test]
+fn the_paths_of_an_nvme_host_share_one_key() {
+    let target = Target::shared();
+    let host = target.machine(&[3, 3]);
+    take(&host, C).unwrap();
+    mend(&host, C).unwrap();
+    assert_eq!(target.writers(), [3]);
+}
+
+#[test]
+fn another_programs_reservation_is_left_alone_until_it_is_cleared() {
+    for ports in [[3, 4], [5, 6]] {
+        let target = Target::shared();
+        target.reservation.set(Reservation::Other);
+        let machine = target.machine(&ports);
+        assert_eq!(take(&machine, C), Err(Failure::Foreign));
+        assert_eq!(state(&machine).unwrap().keys, [A, A, B, B]);
+        clear(&machine, C).unwrap();
+        assert_eq!(state(&machine), Ok(State::default()));
+    }
+}

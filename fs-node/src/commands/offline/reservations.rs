@@ -1,0 +1,147 @@
+//! `fs-node reservations`, and the key of a command that writes an unmounted volume.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use dlm_locks::internal;
+use fs_core::reservations::{self, Key, Reservation};
+use fs_node::store::DeviceFile;
+use fs_node::store::reservations::{Paths, SharedDisk, is_set, set, to_error};
+use glockwork_volume::{Access, Device, Usage, Use};
+
+/// Writes the setting, the reservation and the keys.
+pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
+    let setting = if is_set(path)? { "on" } else { "off" };
+    writeln!(out, "setting      {setting}")?;
+    let found = paths(path).and_then(|paths| {
+        let state = reservations::state(&paths).map_err(to_error)?;
+        Ok((state, reservations::keys_here(&paths).map_err(to_error)?))
+    });
+    let (state, here) = match found {
+        Err(error) if is_unsupported(&error) => {
+            return writeln!(out, "reservation  not possible: {error}");
+        }
+        found => found?,
+    };
+    let reservation = match state.reservation {
+        Reservation::None => "none: every machine may write",
+        Reservation::AllRegistrants => "only machines with a key may write",
+        Reservation::Other => "another program's",
+    };
+    writeln!(out, "reservation  {reservation}")?;
+    for key in state.others(Key::NONE) {
+        let count = state.keys.iter().filter(|&&one| one == key).count();
+        let plural = if count == 1 { "" } else { "s" };
+        let whose = match here.contains(&key) {
+            true => "this",
+            false => "another",
+        };
+        writeln!(
+            out,
+            "key          {key}  {count} path{plural} of {whose} machine"
+        )?;
+    }
+    Ok(())
+}
+
+/// Gives this machine the only key, and sets the volume to use reservations.
+pub(super) fn turn_on(path: &Path) -> io::Result<()> {
+    let _usage = Usage::begin(path, Use::Write)?;
+    check_volume(path)?;
+    let (paths, own) = (paths(path).map_err(refusal)?, new_key()?);
+    let taken = reservations::take(&paths, own).and_then(|()| reservations::try_fence(&paths, own));
+    let taken = taken.map_err(to_error);
+    if taken.as_ref().is_err_and(is_unsupported) {
+        // Otherwise a key would keep the other machines from a volume that does not use keys.
+        reservations::unregister(&paths, own);
+    }
+    taken.map_err(refusal)?;
+    set(&open(path)?, true)
+}
+
+/// Undoes [`turn_on`], also on a copy whose device has no reservations.
+pub(super) fn turn_off(path: &Path) -> io::Result<()> {
+    let _usage = Usage::begin(path, Use::Write)?;
+    check_volume(path)?;
+    if !is_set(path)? {
+        // Any keys are another program's.
+        return Ok(());
+    }
+    unless_unsupported(drop_keys(path))?;
+    set(&open(path)?, false)
+}
+
+/// Drops all keys and the reservation. The device need not have a volume.
+pub(super) fn clear(path: &Path) -> io::Result<()> {
+    let _usage = Usage::begin(path, Use::Write)?;
+    drop_keys(path).map_err(refusal)
+}
+
+/// Fences all other machines if the volume uses reservations. It must have no live node.
+pub(super) fn take_if_on(path: &Path) -> io::Result<()> {
+    // The command itself reports a device that cannot be read.
+    if !is_set(path).unwrap_or(false) {
+        return Ok(());
+    }
+    let _usage = Usage::begin(path, Use::Write)?;
+    // A copy in a file has the setting too.
+    unless_unsupported(take(path))
+}
+
+/// Runs `mkfs`, which erases the setting, and sets it again: the reservation outlasts it.
+pub(super) fn keep_setting(
+    path: &Path,
+    mkfs: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let was_on = is_set(path).unwrap_or(false) && SharedDisk::find(path).is_ok();
+    mkfs()?;
+    if was_on {
+        set(&open(path)?, true)?;
+    }
+    Ok(())
+}
+
+fn check_volume(path: &Path) -> io::Result<()> {
+    let found = Device::find(path, Access::Read);
+    found.map(drop).map_err(io::Error::other)
+}
+
+fn open(path: &Path) -> io::Result<DeviceFile> {
+    DeviceFile::open(path).map_err(io::Error::other)
+}
+
+fn paths(path: &Path) -> io::Result<Paths> {
+    SharedDisk::find(path)?.paths()
+}
+
+fn take(path: &Path) -> io::Result<()> {
+    reservations::take(&paths(path)?, new_key()?).map_err(to_error)
+}
+
+fn drop_keys(path: &Path) -> io::Result<()> {
+    reservations::clear(&paths(path)?, new_key()?).map_err(to_error)
+}
+
+fn new_key() -> io::Result<Key> {
+    Ok(Key::of(internal::draw()?.seed, 0))
+}
+
+fn is_unsupported(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::Unsupported
+}
+
+fn unless_unsupported(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if is_unsupported(&error) => Ok(()),
+        other => other,
+    }
+}
+
+fn refusal(error: io::Error) -> io::Error {
+    match error.kind() {
+        io::ErrorKind::Unsupported => io::Error::other(format!(
+            "it cannot be reserved, because {error}; use a whole SCSI or NVMe disk that can, or a fence command"
+        )),
+        _ => error,
+    }
+}

@@ -1,0 +1,84 @@
+//! The reservation commands of the NVMe base specification. Numbers are little-endian.
+
+use std::fs::File;
+use std::io;
+
+use fs_core::reservations::{Call, Key, Reservation, State};
+
+use super::kernel;
+
+const REGISTER: u8 = 0x0d;
+const REPORT: u8 = 0x0e;
+const ACQUIRE: u8 = 0x11;
+const RELEASE: u8 = 0x15;
+const ALL_REGISTRANTS: u8 = 5;
+/// Asks that keys outlast a power cut.
+const PERSIST: u32 = 3 << 30;
+
+const INVALID_OPCODE: u32 = 1;
+const INVALID_FIELD: u32 = 2;
+const OTHER_HOST_ID_FORMAT: u32 = 0x18;
+const CONFLICT: u32 = 0x83;
+
+/// Room for 2,047 keys.
+const REPORT_BYTES: usize = 128 << 10;
+
+pub(super) fn read(disk: &File, namespace: u32) -> io::Result<State> {
+    let mut data = vec![0; REPORT_BYTES];
+    let last_word = (REPORT_BYTES / 4 - 1) as u32;
+    let mut report = |form| kernel::nvme(disk, namespace, REPORT, [last_word, form], &mut data);
+    // The header is as long as an entry, whose form depends on the size of a host's ID.
+    let (status, entry_bytes, key_at) = match report(1)? {
+        OTHER_HOST_ID_FORMAT => (report(0)?, 24, 16),
+        status => (status, 64, 8),
+    };
+    check(status)?;
+    let count = u16::from_le_bytes([data[5], data[6]]).into();
+    let entries = data.chunks_exact(entry_bytes).skip(1).take(count);
+    let keys = entries.filter_map(|entry| entry[key_at..].first_chunk());
+    let keys: Vec<Key> = keys.map(|&key| Key(u64::from_le_bytes(key))).collect();
+    if keys.len() < count {
+        return Err(io::Error::other("the device has more than 2,047 keys"));
+    }
+    let reservation = match data[4] {
+        0 => Reservation::None,
+        ALL_REGISTRANTS => Reservation::AllRegistrants,
+        _ => Reservation::Other,
+    };
+    Ok(State { keys, reservation })
+}
+
+pub(super) fn send(disk: &File, namespace: u32, call: Call) -> io::Result<bool> {
+    let kind = u32::from(ALL_REGISTRANTS) << 8;
+    let (opcode, action, keys) = match call {
+        Call::Register { own, new } => {
+            let action = match (own, new) {
+                (Key::NONE, _) => 0,
+                (_, Key::NONE) => 1,
+                _ => 2,
+            };
+            (REGISTER, PERSIST | action, vec![own, new])
+        }
+        Call::Reserve { own } => (ACQUIRE, kind, vec![own, Key::NONE]),
+        Call::PreemptAndAbort { own, victim } => (ACQUIRE, kind | 2, vec![own, victim]),
+        Call::Clear { own } => (RELEASE, 1, vec![own]),
+    };
+    let mut data: Vec<u8> = keys.iter().flat_map(|key| key.0.to_le_bytes()).collect();
+    match kernel::nvme(disk, namespace, opcode, [action, 0], &mut data)? {
+        CONFLICT => Ok(false),
+        status => check(status).map(|()| true),
+    }
+}
+
+fn check(status: u32) -> io::Result<()> {
+    match status {
+        0 => Ok(()),
+        INVALID_OPCODE | INVALID_FIELD => Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            "it lacks reservations that outlast a power cut and can abort writes",
+        )),
+        _ => Err(io::Error::other(format!(
+            "a reservation command failed with status {status:#x}; check the paths to the device"
+        ))),
+    }
+}

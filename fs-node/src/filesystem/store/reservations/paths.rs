@@ -1,0 +1,155 @@
+//! Finds this machine's paths to a device. Each is called by itself: a multipath map fails a call if one path is down.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use fs_core::reservations::{Call, Disk, State};
+use rustix::fs::{major, minor};
+
+use super::{nvme, scsi};
+
+/// A whole SCSI or NVMe disk, or a multipath map of one.
+#[derive(Clone, Debug)]
+pub struct SharedDisk {
+    device: PathBuf,
+    sysfs: PathBuf,
+    is_map: bool,
+}
+
+/// The paths that a [`SharedDisk`] had at one time.
+#[derive(Debug)]
+pub struct Paths(Vec<OpenPath>);
+
+#[derive(Debug)]
+struct OpenPath {
+    file: File,
+    /// `None` for SCSI.
+    namespace: Option<u32>,
+}
+
+impl SharedDisk {
+    /// Finds out what `device` is, without sending it anything.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::Unsupported`] says why it cannot have reservations of its own.
+    pub fn find(device: &Path) -> io::Result<Self> {
+        let lacks = |why| Err(io::Error::new(io::ErrorKind::Unsupported, why));
+        let metadata = device.metadata()?;
+        if !metadata.file_type().is_block_device() {
+            return lacks("it is a file");
+        }
+        let sysfs = sysfs_of(metadata.rdev());
+        if !sysfs.exists() {
+            return Err(io::Error::other("reservations need /sys; mount it"));
+        }
+        let has = |name| sysfs.join(name).exists();
+        let is_map = text(&sysfs, "dm/uuid").is_some_and(|uuid| uuid.starts_with("mpath-"));
+        if has("partition") || has("dm") && !is_map {
+            return lacks(
+                "it is a partition or a logical volume, and a reservation covers a whole disk",
+            );
+        }
+        if !(is_map || has("nsid") || has("device/scsi_level")) {
+            return lacks("it is neither a SCSI nor an NVMe disk");
+        }
+        Ok(Self {
+            device: device.canonicalize()?,
+            sysfs,
+            is_map,
+        })
+    }
+
+    /// Opens the paths that are up.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn paths(&self) -> io::Result<Paths> {
+        if !self.is_map {
+            return Ok(Paths(vec![OpenPath::new(&self.device, &self.sysfs)?]));
+        }
+        let (mut paths, mut error) = (Vec::new(), None);
+        for entry in fs::read_dir(self.sysfs.join("slaves"))? {
+            let entry = entry?;
+            // A call on a path that is reconnecting would wait for that.
+            let state = text(&entry.path(), "device/state");
+            if state.is_some_and(|state| state != "running" && state != "live") {
+                continue;
+            }
+            match OpenPath::new(&Path::new("/dev").join(entry.file_name()), &entry.path()) {
+                Ok(path) => paths.push(path),
+                Err(failed) => error = Some(failed),
+            }
+        }
+        if paths.is_empty() {
+            return Err(
+                error.unwrap_or_else(|| io::Error::other("all paths to the device are down"))
+            );
+        }
+        Ok(Paths(paths))
+    }
+}
+
+impl OpenPath {
+    fn new(device: &Path, sysfs: &Path) -> io::Result<Self> {
+        let failed =
+            |why| io::Error::other(format!("cannot open its path {}: {why}", device.display()));
+        // After a close for writing, udev would probe the device.
+        let mut options = File::options();
+        let file = options
+            .read(true)
+            .custom_flags(libc::O_NONBLOCK)
+            .open(device);
+        let file = file.map_err(|error| failed(error.to_string()))?;
+        // In a container, the name may be another disk's.
+        if sysfs_of(file.metadata()?.rdev()).canonicalize().ok() != Some(sysfs.canonicalize()?) {
+            return Err(failed("that is another device".into()));
+        }
+        let namespace = text(sysfs, "nsid").and_then(|number| number.parse().ok());
+        Ok(Self { file, namespace })
+    }
+
+    fn explain(&self, error: io::Error) -> io::Error {
+        if error.kind() != io::ErrorKind::PermissionDenied {
+            return error;
+        }
+        let right = self.namespace.map_or("CAP_SYS_RAWIO", |_| "CAP_SYS_ADMIN");
+        let why = format!("reservations need the capability {right}; run this as root, with it");
+        io::Error::new(error.kind(), why)
+    }
+}
+
+impl Disk for Paths {
+    type Error = io::Error;
+
+    fn paths(&self) -> usize {
+        self.0.len()
+    }
+
+    fn read(&self, path: usize) -> io::Result<State> {
+        let path = &self.0[path];
+        let read = match path.namespace {
+            Some(namespace) => nvme::read(&path.file, namespace),
+            None => scsi::read(&path.file),
+        };
+        read.map_err(|error| path.explain(error))
+    }
+
+    fn send(&self, path: usize, call: Call) -> io::Result<bool> {
+        let path = &self.0[path];
+        let sent = match path.namespace {
+            Some(namespace) => nvme::send(&path.file, namespace, call),
+            None => scsi::send(&path.file, call),
+        };
+        sent.map_err(|error| path.explain(error))
+    }
+}
+
+fn sysfs_of(device: u64) -> PathBuf {
+    format!("/sys/dev/block/{}:{}", major(device), minor(device)).into()
+}
+
+fn text(sysfs: &Path, name: &str) -> Option<String> {
+    Some(fs::read_to_string(sysfs.join(name)).ok()?.trim().into())
+}
