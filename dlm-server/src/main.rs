@@ -185,9 +185,8 @@ async fn try_fence(settings: &Settings, name: Option<&str>) -> ExitCode {
             let name = dlm_core::visible(machine.name());
             match fencer.try_out(machine).await {
                 Ok(()) => {
-                    code = code.or(Some(print(&format!(
-                        "{name}: its agent says that it is on\n"
-                    ))))
+                    let printed = print(&format!("{name}: its agent says that it is on\n"));
+                    code.get_or_insert(printed);
                 }
                 Err(why) => {
                     eprintln!("dlm-server: {name}: {}", dlm_core::visible(&why));
