@@ -51,13 +51,13 @@ pub(crate) fn reservations(
     Offline { cluster, command }: &Offline<ReservationsArgs>,
 ) -> anyhow::Result<ExitCode> {
     let path = &command.volume;
-    let changes: [(bool, fn(&Path) -> _); 3] = [
-        (command.on, reservations::turn_on),
-        (command.off, reservations::turn_off),
-        (command.clear, reservations::clear),
-    ];
-    if let Some((_, change)) = changes.into_iter().find(|&(is_wanted, _)| is_wanted) {
+    if command.on || command.off || command.clear {
         let _reserved = keep_nodes_out(path, cluster)?;
+        let change = match (command.on, command.off) {
+            (true, _) => reservations::turn_on,
+            (_, true) => reservations::turn_off,
+            _ => reservations::clear,
+        };
         change(path).map_err(|error| about(path, error))?;
     }
     reservations::show(path, &mut stdout().lock()).map_err(|error| about(path, error))?;
