@@ -5,6 +5,7 @@
 set -Eeuo pipefail
 trap 'echo "steps.sh:$LINENO failed: $BASH_COMMAND"; journalctl --no-pager --boot --lines 60' ERR
 export GLOCKWORK_ENDPOINTS=dlm1:7170,dlm2:7170,dlm3:7170
+settings=/etc/glockwork/dlm-server.toml
 packages=(glockwork-server glockwork-node glockwork-client)
 cd /host/old
 
@@ -40,23 +41,13 @@ installing_starts_nothing() {
     as_in servers.md 'apt install ./glockwork-server_*.deb'
     apt install ./glockwork-{node,client}_*.deb
     ss -Hltun | diff /tmp/listening -
-    fails pgrep -x 'dlm|dlm-server|fs-node'
+    fails pidof dlm dlm-server fs-node
     [ "$(find /etc/systemd/system -name '*glockwork*' -o -name 'dlm-server*' -o -name 'fs-node*')" = '' ]
     man -w dlm-lock dlm-server fs-node-mount mount.fuse.glockwork
 }
 
-# Adds standard input to the settings of all three servers.
-add_settings() {
-    cat >>/etc/glockwork/dlm-server.toml
-    for n in 2 3; do
-        sed "s/^id = 1/id = $n/; /^listen/s/0\.1:/0.$n:/; s|/var/lib/glockwork|&$n|" \
-            /etc/glockwork/dlm-server.toml >"/etc/dlm$n.toml"
-    done
-}
-
 the_servers_form_a_cluster() {
     printf '%s\n' '127.0.0.1 localhost one' '10.0.0.1 dlm1' '10.0.0.2 dlm2' '10.0.0.3 dlm3' >/etc/hosts
-    cp /usr/bin/dlm-server /opt/other-server
     cat >/etc/systemd/system/addresses.service <<'END'
 [Unit]
 Before=network-online.target
@@ -67,32 +58,28 @@ ExecStart=sh -c 'for n in 1 2 3; do ip address add 10.0.0.$$n/32 dev lo; done'
 [Install]
 WantedBy=network-online.target
 END
-    cat >/etc/systemd/system/other@.service <<'END'
-[Unit]
-Wants=network-online.target
-After=network-online.target
-Before=dlm-server.service
-[Service]
-ExecStart=/opt/other-server --config /etc/dlm%i.toml
-[Install]
-WantedBy=multi-user.target
-END
     systemctl enable --now addresses
-    block servers.md 'id = 1' | add_settings
+    block servers.md 'id = 1' >>$settings
     # Three servers share one slow processor.
-    echo 'server-lease-ms = 1000' | add_settings
+    echo 'server-lease-ms = 1000' >>$settings
     as_in servers.md 'systemctl enable --now dlm-server'
-    systemctl enable --now other@{2,3}
+    for n in 2 3; do
+        systemd-run --unit "dlm$n" dlm-server --config $settings --id $n --listen "10.0.0.$n:7170" --data "/tmp/dlm$n"
+    done
     await is_served
+
+    # Their heartbeats would make all further steps ten times slower, so dlm1 begins anew, alone.
+    systemctl stop dlm2 dlm3 dlm-server
+    rm -r /var/lib/glockwork
+    sed -i '/^peer/d' $settings
+    systemctl start dlm-server
 }
 
 a_volume_group_is_shared() {
     follow shared-lvm.md 'apt install'
-    block shared-lvm.md 'fence-command =' | add_settings
-    for unit in dlm-server other@{2,3}; do
-        systemctl restart "$unit"
-        await is_served
-    done
+    block shared-lvm.md 'fence-command =' >>$settings
+    systemctl restart dlm-server
+    await is_served
     follow shared-lvm.md vgcreate
     echo letter | dd of=/dev/data/mail conv=fsync status=none
     grep -x active /sys/class/watchdog/watchdog0/state
@@ -181,16 +168,17 @@ END
     dlm agent status | diff /tmp/agent -
     lvcreate -L 8M -n after data
     # The new helper ends the old daemon.
+    pgrep -f mount.fuse.glockwork
     umount /srv/data
     fails pgrep -f mount.fuse.glockwork
     systemctl start /srv/data
     while read -r count; do [ "$(<"/srv/data/load-$count")" = "$count" ]; done </tmp/rounds
 
     server=$(property MainPID dlm-server)
-    echo 'colour = "red"' >>/etc/glockwork/dlm-server.toml
+    echo 'colour = "red"' >>$settings
     apt reinstall /host/new/glockwork-server_*.deb
     [ "$(property MainPID dlm-server)" = "$server" ]
-    sed -i '$d' /etc/glockwork/dlm-server.toml
+    sed -i '$d' $settings
     echo unsynced >/srv/data/last
 }
 
@@ -208,12 +196,12 @@ all_is_back_after_a_reboot() {
     all_is_back
     grep -x unsynced /srv/data/last
     # A clean shutdown leaves nothing to fence.
-    fails journalctl --unit dlm-server --unit 'other@*' --grep 'fencing: '
+    fails journalctl --unit dlm-server --grep 'fencing: '
     fails journalctl --grep 'ordering cycle'
 }
 
-the_other_servers_will_be_late() {
-    systemctl disable other@{2,3}
+the_server_will_be_late() {
+    systemctl disable dlm-server
     echo synced | dd of=/srv/data/last conv=fsync status=none
     sync
 }
@@ -224,10 +212,10 @@ all_is_back_after_a_power_cut() {
     sleep 100
     fails findmnt /srv/data
     fails systemctl is-active glockwork-lockstart
-    systemctl start other@{2,3}
+    systemctl start dlm-server
     all_is_back
     grep -x synced /srv/data/last
-    journalctl --boot --unit dlm-server --unit 'other@*' --grep 'fencing: '
+    journalctl --boot --unit dlm-server --grep 'fencing: '
 }
 
 every_unit_has_started() {
@@ -247,7 +235,7 @@ removing_keeps_data() {
     vgchange -an data
     systemctl stop lvmlocks lvmlockd
     apt purge "${packages[@]}"
-    fails pgrep -x 'dlm|dlm-server|fs-node'
+    fails pidof dlm dlm-server fs-node
     [ "$(find /etc -xtype l -name '*glockwork*')" = '' ]
     [ "$(find /var/lib/glockwork -type f)" != '' ]
 }
