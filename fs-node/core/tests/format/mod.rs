@@ -4,6 +4,7 @@
 
 mod bytes;
 mod files;
+mod growth;
 mod theirs;
 
 use fs_core::gfs2::disk::{Geometry, Time};

@@ -7,7 +7,7 @@ use super::section::Section;
 use crate::gfs2::disk::{BlockHeader, Geometry, Group, IndexEntry, SUPERBLOCK_OFFSET};
 
 /// The maximum number of resource groups, not counting those of the journals. Their index would take 96 MiB.
-const GROUPS_MAX: u64 = 1 << 20;
+pub(super) const GROUPS_MAX: u64 = 1 << 20;
 
 /// Returns how many data blocks a header and bitmap of `length` blocks can cover.
 const fn capacity(geometry: Geometry, length: u32) -> u32 {
@@ -24,7 +24,7 @@ fn bitmap_length(geometry: Geometry, data: u32) -> u32 {
 
 /// Builds the index entry for a resource group of `length` blocks at `address`. The number of data blocks is rounded
 /// down to a multiple of four, because a bitmap byte covers four blocks and only whole bytes are used.
-fn entry(geometry: Geometry, address: u64, length: u32) -> IndexEntry {
+pub(super) fn entry(geometry: Geometry, address: u64, length: u32) -> IndexEntry {
     let whole = |blocks: u32| blocks & !3;
     // Set aside one block for the header, and as many further bitmap blocks as the remaining blocks need.
     let more = (0..).find(|&more| capacity(geometry, 1 + more) >= whole(length - more));

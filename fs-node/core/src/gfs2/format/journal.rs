@@ -7,9 +7,8 @@ use alloc::vec::Vec;
 
 use crate::gfs2::Block;
 use crate::gfs2::disk::fields::put_u64;
-use crate::gfs2::disk::{
-    BlockHeader, BlockKind, Dinode, Geometry, LogFlags, LogHeader, StatfsChange, Time,
-};
+use crate::gfs2::disk::{BlockHeader, BlockKind, Dinode, Geometry, LogHeader};
+use crate::gfs2::journal::add::empty_header;
 
 /// The size of a journal, and the offsets of its blocks from its dinode.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,19 +81,7 @@ impl Journal {
     }
 
     fn log_header(&self, offset: u32) -> LogHeader {
-        let position = offset - self.shape.start();
-        LogHeader {
-            session: 0,
-            sequence: position.into(),
-            flags: LogFlags::UNMOUNT | LogFlags::USERSPACE,
-            tail: 0,
-            position,
-            written: Time::default(),
-            address: self.inode.inum.address + u64::from(offset),
-            journal: self.inode.inum.address,
-            statfs: 0,
-            quota: 0,
-            local: StatfsChange::default(),
-        }
+        let (journal, position) = (self.inode.inum.address, offset - self.shape.start());
+        empty_header(journal, position, journal + u64::from(offset))
     }
 }

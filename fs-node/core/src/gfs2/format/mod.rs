@@ -18,6 +18,7 @@
 
 mod draft;
 mod groups;
+mod growth;
 mod journal;
 mod layout;
 mod names;
@@ -25,6 +26,7 @@ mod options;
 mod section;
 mod system;
 
+pub use growth::NewGroups;
 pub use layout::{Layout, lay_out};
 pub use options::{
     FormatError, GROUP_MIB, JOURNAL_MIB, LockTableFlaw, Options, QUOTA_CHANGE_MIB, Stripe,

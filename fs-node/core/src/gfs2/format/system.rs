@@ -10,13 +10,11 @@ use super::options::{FormatError, Options};
 use crate::gfs2::disk::{
     Dinode, DinodeFlags, FileType, IndexEntry, Inum, QuotaRecord, StatfsChange,
 };
+use crate::gfs2::journal::add::INUM_RANGE_BYTES;
 
 /// `GFS2_FORMAT_RI` and `GFS2_FORMAT_QU`: the payload formats of the resource group index and the quota file.
 const PAYLOAD_INDEX: u32 = 1100;
 const PAYLOAD_QUOTA: u32 = 1500;
-
-/// The size of `gfs2_inum_range`, which is obsolete.
-const INUM_RANGE_BYTES: usize = 16;
 
 /// The two top directories: the master directory of the system files, and the root that users see as `/`.
 pub(super) struct Tops {

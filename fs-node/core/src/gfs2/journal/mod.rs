@@ -9,6 +9,7 @@
 //! place. [`Log`] writes a journal. The format is the kernel's, and recorded volumes show that a replay gives the same
 //! result as the kernel's.
 
+pub mod add;
 mod commit;
 mod fragile;
 mod head;

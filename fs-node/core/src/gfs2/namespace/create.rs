@@ -143,7 +143,7 @@ fn check_target(tx: &Transaction<'_>, target: &[u8]) -> Result<(), Error> {
 }
 
 /// Allocates the inode's block and builds its `Dinode`.
-fn allocate(
+pub(in crate::gfs2) fn allocate(
     tx: &mut Transaction<'_>,
     parent: &Dinode,
     goal: u64,

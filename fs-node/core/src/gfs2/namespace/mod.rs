@@ -15,6 +15,7 @@ mod link;
 mod rename;
 
 pub use ancestry::{check_move, is_ancestor, parent_of};
+pub(super) use create::allocate;
 pub use create::{Content, New, create, create_unnamed, goal};
 pub use dentry::Dentry;
 pub use link::{link, link_unnamed, remove_directory, unlink};

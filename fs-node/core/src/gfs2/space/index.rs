@@ -94,6 +94,13 @@ impl Index {
         &self.groups
     }
 
+    /// Returns the block after the last group, or 0 if there is none.
+    #[must_use]
+    pub fn end(&self) -> u64 {
+        let last = self.groups.last();
+        last.map_or(0, |last| last.data_start + u64::from(last.data_blocks))
+    }
+
     /// Returns the index of the group whose bitmap covers block `number`.
     #[must_use]
     pub fn group_of(&self, number: u64) -> Option<usize> {
