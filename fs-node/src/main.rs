@@ -28,7 +28,9 @@ use crate::commands::host::background::Caller;
 use crate::commands::host::sentinel;
 use crate::commands::service::{MountConfig, ServiceConfig};
 use crate::commands::spans::Export;
-use crate::commands::{EXIT_INTERRUPTED, cli, config, mount, mount_arguments, offline, service};
+use crate::commands::{
+    EXIT_INTERRUPTED, cli, config, growth, mount, mount_arguments, offline, service,
+};
 use crate::laboratory::bench::{self, BenchArgs, BenchOutcome};
 use crate::laboratory::demo::{self, DemoOutcome};
 
@@ -134,6 +136,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Replay(args) => offline::replay(&args),
         Command::Quotacheck(args) => offline::quotacheck(&args),
         Command::Reservations(args) => offline::reservations(&args),
+        Command::Grow(args) => growth::grow(&args),
+        Command::AddJournals(args) => growth::add_journals(&args),
         Command::Mount(args) if args.remount && !args.fake => mount::remount(&args),
         Command::Mount(args) => mount(*args, caller),
         Command::Umount(args) => mount::umount(&args),

@@ -9,7 +9,7 @@ use fs_node::node::Sharing;
 use fs_node::{Policy, QuotaMode};
 use glockwork_manual::{CompletionsArguments, ManualArguments};
 use glockwork_volume::inspect::Inspect;
-use glockwork_volume::mkfs::Mkfs;
+use glockwork_volume::mkfs::{Mkfs, Size};
 use glockwork_volume::quotacheck::Quotacheck;
 use glockwork_volume::replay::Replay;
 
@@ -53,6 +53,16 @@ const RESERVATIONS_EXAMPLES: &str = "\
 Examples:
   fs-node reservations --on /dev/mapper/shared
   fs-node reservations /dev/mapper/shared   # which machines may write";
+
+const GROW_EXAMPLES: &str = "\
+Examples:
+  fs-node grow /mnt                   # after the device has grown; all nodes go on working
+  fs-node grow --size 2g volume.img   # an unmounted volume";
+
+const ADD_JOURNALS_EXAMPLES: &str = "\
+Examples:
+  fs-node add-journals /mnt              # for one more node; all others go on working
+  fs-node add-journals -j 2 volume.img   # an unmounted volume";
 
 const MOUNT_EXAMPLES: &str = "\
 Examples:
@@ -110,6 +120,12 @@ pub(crate) enum Command {
     /// Show or change how a SCSI or NVMe disk fences a volume's dead nodes, with persistent reservations
     #[command(after_long_help = RESERVATIONS_EXAMPLES)]
     Reservations(Offline<ReservationsArgs>),
+    /// Extend a volume over the rest of its device, while it is mounted or not
+    #[command(after_long_help = GROW_EXAMPLES)]
+    Grow(GrowArgs),
+    /// Add journals, so that more nodes can mount a volume; it may be mounted meanwhile
+    #[command(after_long_help = ADD_JOURNALS_EXAMPLES)]
+    AddJournals(AddJournalsArgs),
     /// Mount a volume as a cluster node, on one machine alone, or to rescue its files
     #[command(after_long_help = MOUNT_EXAMPLES)]
     Mount(Box<MountArgs>),
@@ -193,6 +209,41 @@ pub(crate) struct ReservationsArgs {
     /// write, even one that was fenced
     #[arg(long, group = "change")]
     pub(crate) clear: bool,
+}
+
+/// Flags of `grow`.
+#[derive(Debug, Args)]
+pub(crate) struct GrowArgs {
+    /// Grow to this size, such as 20g [default: the device's size]
+    #[arg(long, value_parser = volume_bytes)]
+    pub(crate) size: Option<u64>,
+    #[command(flatten)]
+    pub(crate) volume: GrowthArgs,
+}
+
+/// Flags of `add-journals`.
+#[derive(Debug, Args)]
+pub(crate) struct AddJournalsArgs {
+    /// Add this many journals
+    #[arg(short, long, default_value_t = 1, value_name = "N", value_parser = count::<1, 1023>)]
+    pub(crate) journals: usize,
+    /// Size of each new journal in MiB [default: that of an existing one]
+    #[arg(short = 'J', long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(8..=1024))]
+    pub(crate) journal_size: Option<u32>,
+    #[command(flatten)]
+    pub(crate) volume: GrowthArgs,
+}
+
+/// Flags that `grow` and `add-journals` share.
+#[derive(Debug, Args)]
+pub(crate) struct GrowthArgs {
+    /// A mount point of the volume, or its image or block device
+    pub(crate) path: PathBuf,
+    /// For an unmounted volume: the quota mode of its nodes, because the command finishes the work of crashed ones
+    #[arg(long, env = "GLOCKWORK_QUOTA", value_name = "MODE", default_value_t = QuotaMode::Off)]
+    pub(crate) quota: QuotaMode,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArgs,
 }
 
 /// Flags of `demo`.
@@ -501,6 +552,14 @@ fn count<const MIN: usize, const MAX: usize>(text: &str) -> Result<usize, String
     match text.parse() {
         Ok(number) if (MIN..=MAX).contains(&number) => Ok(number),
         _ => Err(format!("give a number in {MIN}..={MAX}")),
+    }
+}
+
+/// Parses a volume's size. It needs a unit, because a bare number could mean blocks or bytes.
+fn volume_bytes(text: &str) -> Result<u64, &'static str> {
+    match text.parse() {
+        Ok(Size::Bytes(bytes)) => Ok(bytes),
+        _ => Err("give a whole number with k, m, g or t, such as 20g"),
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dlm_locks::{ConnectError, DEFAULT_ENDPOINT, HoldTime, Servers, Tls};
 use fs_node::mount::MountOptions;
-use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy};
+use fs_node::{CACHE_PAGES_DEFAULT, NodeConfig, OnWithdraw, Policy, QuotaMode};
 
 use crate::commands::cli::{DemoArgs, MountArgs, NodeArgs, RunArgs, Switch, TlsArgs};
 use crate::commands::service::ServiceConfig;
@@ -94,6 +94,23 @@ pub(crate) fn mount_node(args: &MountArgs) -> NodeConfig {
     let default = || Servers::parse(DEFAULT_ENDPOINT).expect("the default is an address");
     let servers = args.endpoints.clone().unwrap_or_else(default);
     any_node(mount_name(args), &args.volume, servers, &args.node)
+}
+
+/// Builds the settings of a node without lock servers, which lives only as long as a command.
+pub(crate) fn lone_node(volume: &Path, quotas: QuotaMode) -> NodeConfig {
+    NodeConfig {
+        name: "alone".into(),
+        volume: volume.into(),
+        servers: Servers::parse(DEFAULT_ENDPOINT).expect("the default is an address"),
+        lockspace: None,
+        fenced: false,
+        policy: Policy::Ordered,
+        hold: HoldTime::default(),
+        cache_pages_max: CACHE_PAGES_DEFAULT,
+        quotas,
+        allow_faults: false,
+        on_withdraw: OnWithdraw::default(),
+    }
 }
 
 /// Returns the given name, or `HOST:PID`, which is unique and which the servers' access rules allow.

@@ -2,6 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `growth.rs` | `grow` and `add-journals` |
 //! | `mount.rs` | `mount` and `umount` |
 //! | `mount_arguments.rs` | the command lines of mount(8) and umount(8), and `-o` |
 //! | `offline/` | `mkfs`, `inspect`, `replay`, `quotacheck` and `reservations` |
@@ -13,6 +14,7 @@
 
 pub(crate) mod cli;
 pub(crate) mod config;
+pub(crate) mod growth;
 pub(crate) mod host;
 pub(crate) mod mount;
 pub(crate) mod mount_arguments;

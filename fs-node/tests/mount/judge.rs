@@ -3,6 +3,7 @@
 //! `GLOCKWORK_LONG=1` strikes 200 times. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
 
 mod faults;
+mod growth;
 mod ledger;
 mod nodes;
 
@@ -17,9 +18,10 @@ use glockwork_testing::seeds;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use self::faults::{Fault, LEASE_MS, ROUND, SERVERS, Striker};
+use self::faults::{LEASE_MS, ROUND, SERVERS, Striker};
 use self::ledger::Ledger;
 use self::nodes::{Life, Node};
+use crate::growth::make_volume;
 use crate::site::together;
 use crate::stage::{Plan, Stage};
 
@@ -41,17 +43,59 @@ fn no_acknowledged_byte_is_lost_whatever_strikes() {
     let Some(stage) = Stage::with(plan) else {
         return;
     };
-    let [Some(a), Some(b), Some(c)] = NAMES.map(|name| Node::new(&stage, name)) else {
+    judge(&stage, 3, seed, |striker, goes_on| {
+        let start = Instant::now();
+        for (number, &fault) in (1..).zip(&faults) {
+            if !goes_on() {
+                return;
+            }
+            println!(
+                "{:5.1} s: fault {number}: {fault:?}",
+                start.elapsed().as_secs_f32()
+            );
+            striker.strike(fault);
+        }
+        striker.await_progress();
+    });
+}
+
+#[test]
+fn no_acknowledged_byte_is_lost_while_the_volume_grows() {
+    let seed = seeds::one_or(std::process::id().into());
+    let Some(stage) = Stage::with(Plan {
+        session_lease_ms: LEASE_MS,
+        watchdog_seconds: 600 + 60 * growth::rounds(),
+        ..Plan::default()
+    }) else {
+        return;
+    };
+    make_volume(&stage, "2", growth::STEP_MIB);
+    judge(&stage, 2, seed, |striker, _| {
+        growth::strike(striker, &mut StdRng::seed_from_u64(seed));
+    });
+}
+
+/// Lets the nodes write during the faults, and checks the volume. Only so many nodes are `mounted` from the start.
+fn judge(
+    stage: &Stage,
+    mounted: usize,
+    seed: u64,
+    faults: impl Fn(&Striker<'_>, &dyn Fn() -> bool) + Sync,
+) {
+    let [Some(a), Some(b), Some(c)] = NAMES.map(|name| Node::new(stage, name)) else {
         return;
     };
     let (nodes, ledger) = ([a, b, c], Ledger::new());
+    for node in &nodes[mounted..] {
+        node.is_wanted.store(false, SeqCst);
+    }
     let striker = Striker {
-        stage: &stage,
+        stage,
         nodes: &nodes,
         ledger: &ledger,
     };
     with_all_mounted(&nodes, |root| ledger.prepare(root));
-    run(&striker, &faults, seed);
+    run(&striker, seed, |goes_on| faults(&striker, goes_on));
     // The verdict comes from the device, not from a cache.
     nodes.iter().for_each(|node| _ = node.unmount());
     with_all_mounted(&nodes, |root| ledger.check_all(root));
@@ -76,7 +120,9 @@ fn with_all_mounted(nodes: &[Node<'_>; 3], work: impl Fn(&Path) -> io::Result<()
     for _ in 0..5 {
         together::<3, _>(|node, _| nodes[node].keep_mounted());
         let worked = work(&nodes[0].life().as_ref().expect("a mount").mount.dir);
-        let closed = nodes.each_ref().map(Node::unmount);
+        let closed = nodes
+            .each_ref()
+            .map(|node| node.unmount() || !node.is_wanted.load(SeqCst));
         if worked.is_ok() && closed == [true; 3] {
             return;
         }
@@ -86,8 +132,8 @@ fn with_all_mounted(nodes: &[Node<'_>; 3], work: impl Fn(&Path) -> io::Result<()
 }
 
 /// Runs the faults, and for each node an administrator and two writers.
-fn run(striker: &Striker<'_>, faults: &[Fault], seed: u64) {
-    let (start, ledger) = (Instant::now(), striker.ledger);
+fn run(striker: &Striker<'_>, seed: u64, faults: impl Fn(&dyn Fn() -> bool) + Sync) {
+    let ledger = striker.ledger;
     together::<10, _>(|thread, goes_on| {
         let node = &striker.nodes[thread % 3];
         let mut random = StdRng::seed_from_u64(seed ^ ((thread as u64) << 32));
@@ -106,19 +152,7 @@ fn run(striker: &Striker<'_>, faults: &[Fault], seed: u64) {
                     sleep(Duration::from_millis(if has_worked { 2 } else { 50 }));
                 }
             }
-            _ => {
-                for (number, &fault) in (1..).zip(faults) {
-                    if !goes_on(false) || ledger.has_findings() {
-                        return;
-                    }
-                    println!(
-                        "{:5.1} s: fault {number}: {fault:?}",
-                        start.elapsed().as_secs_f32()
-                    );
-                    striker.strike(fault);
-                }
-                striker.await_progress();
-            }
+            _ => faults(&|| goes_on(false) && !ledger.has_findings()),
         }
     });
 }

@@ -87,6 +87,21 @@ pub(crate) fn keep_for_alone(
     Ok(reserved)
 }
 
+/// Checks that the volume is unused before a command becomes its only node.
+pub(crate) fn keep_for_growth(
+    path: &Path,
+    cluster: &ClusterArgs,
+) -> anyhow::Result<Option<Reservation>> {
+    let reserved = refuse_if_used_here(path).and_then(|()| reserve_in_cluster(path, cluster, true));
+    let advice = "to keep it mounted, run this with the directory of one of its mounts";
+    let reserved = reserved.map_err(|error| anyhow::anyhow!("{error}; {advice}"))?;
+    reservations::take_if_on(path).map_err(|error| about(path, error))?;
+    reserved
+        .iter()
+        .try_for_each(Reservation::defer_first_signal)?;
+    Ok(reserved)
+}
+
 /// Refuses a node that is not the demo's own.
 pub(crate) fn refuse_during_demo(path: &Path) -> anyhow::Result<()> {
     match Usage::find(path) {

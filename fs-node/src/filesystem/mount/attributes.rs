@@ -9,6 +9,7 @@ use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType};
 use rustix::fs::IFlags;
 
 use super::daemon::{Call, Daemon};
+use super::growth::GROW;
 use super::inodes::{ENOENT, ESTALE, Errno, Inode};
 use super::sizes::{Obstacle, Patience};
 use super::unapplied::Subject;
@@ -203,6 +204,7 @@ impl Call {
         let flags = || self.read(|filesystem, owner, number| filesystem.flags(owner, number));
         match command {
             FITRIM => self.trim(input),
+            GROW => self.grow(input),
             FS_IOC_FSGETXATTR => {
                 let flags = flags()?;
                 let set = XFLAGS.iter().filter(|(flag, _)| flags & flag != 0);

@@ -67,6 +67,7 @@ impl Drop for Pool {
 }
 
 pub(super) struct Daemon {
+    pub(super) node: Node,
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) options: MountOptions,
     /// Whether other nodes can change the volume.
@@ -121,6 +122,7 @@ impl Daemon {
         options.read_only |= node.sharing() == Sharing::ReadOnly;
         options.atime &= !options.read_only;
         Ok(Self {
+            node: node.clone(),
             filesystem,
             options,
             is_shared,

@@ -17,6 +17,7 @@
 //! | `transfer.rs` | reads and writes, once that machine allows them |
 //! | `synchronous.rs` | whether the mount has the option `sync` now |
 //! | `locks.rs` | `flock` and `fcntl` |
+//! | `growth.rs` | the ioctl that adds space or a journal |
 
 mod appends;
 mod attributes;
@@ -26,6 +27,7 @@ mod daemon;
 mod directories;
 mod files;
 mod fuse;
+mod growth;
 mod inodes;
 mod locks;
 mod moved;
@@ -53,6 +55,7 @@ use tokio::time::timeout;
 pub use self::counters::MountCounters;
 use self::daemon::{Daemon, until};
 use self::fuse::session::{self, Unmounter};
+pub use self::growth::grow;
 pub use self::options::MountOptions;
 use crate::filesystem::node::Node;
 use crate::filesystem::vfs::KernelCaches;

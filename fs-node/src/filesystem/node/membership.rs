@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-use super::{Cancel, NodeConfig, NodeError, recover};
+use super::{Cancel, NodeConfig, NodeError, device_size, recover};
 use crate::filesystem::error::IoError;
 use crate::filesystem::store::reservations::{Registration, SharedDisk};
 use crate::filesystem::store::tenure::{self, Tenure};
@@ -70,6 +70,8 @@ impl Membership {
         };
         let nodes = newcomer.wait(client.lockspace(&nodes_lockspace(&newcomer.lockspace)))?;
         let nodes = nodes.map_err(|error| NodeError::opening(client, error))?;
+        let shown = newcomer.wait(device_size::show(nodes.clone(), Arc::clone(volume)))?;
+        shown.map_err(NodeError::Lockspace)?;
         let (guard, tenure) = newcomer.prove(&nodes)?;
         door.set_tenure(Arc::clone(&tenure));
         let stopping = Arc::new(Notify::new());

@@ -111,6 +111,7 @@ pub(super) fn mount(
         (Mounted::default(), None)
     } else {
         let mounted = claim(&volume, &glocks, cancel)?;
+        read_index(&volume, &glocks, cancel)?;
         let quotas = Quotas::new(config.quotas, &volume, mounted.number);
         let quotas = quotas.map_err(VolumeError::from)?;
         // This is the last step that can fail: until here the journal is clean, and the node can simply leave.
@@ -142,9 +143,19 @@ fn lock(
     flags: HolderFlags,
     cancel: &Cancel,
 ) -> Result<Holder, GlockError> {
+    lock_in(glocks, name, State::Ex, flags, cancel)
+}
+
+fn lock_in(
+    glocks: &Glocks,
+    name: GlockName,
+    state: State,
+    flags: HolderFlags,
+    cancel: &Cancel,
+) -> Result<Holder, GlockError> {
     let asking = glocks.lock_async(HolderRequest {
         name,
-        state: State::Ex,
+        state,
         flags,
         owner: Owner(0),
         role: Role::Operation,
@@ -153,15 +164,25 @@ fn lock(
     answer.unwrap_or(Err(GlockError::Interrupted))
 }
 
+/// Reads the index of resource groups under its glock. The node has replayed the journals that have no owner.
+fn read_index(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<(), NodeError> {
+    let name = GlockName::inode(volume.system().group_index);
+    let holder = lock_in(glocks, name, State::Sh, HolderFlags::empty(), cancel);
+    let _holder = holder.map_err(IoError::from)?;
+    volume.set_index(volume.read_index(&Uncached::new(volume))?);
+    Ok(())
+}
+
 /// Takes a journal, and replays all dirty journals that have no owner.
 fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, NodeError> {
-    let journals = volume.system().journals.len();
     let until = Instant::now() + JOURNAL_WAIT_MAX;
     let mut own: Option<Mounted> = None;
     let (mut found_dirty, mut found_counts) = (0, false);
     let mut has_warned = false;
     loop {
-        for number in 0..journals {
+        let system = volume.find_system().map_err(VolumeError::from)?;
+        let journals = system.journals.len();
+        for (number, files) in system.journals.iter().enumerate() {
             let flags = HolderFlags::TRY | HolderFlags::NOCACHE;
             let holder = match lock(glocks, journal_glock(number), flags, cancel) {
                 Ok(holder) => holder,
@@ -169,7 +190,6 @@ fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, N
                 Err(error) => return Err(IoError::from(error).into()),
             };
             found_dirty += u64::from(super::recover::replay(volume, number)?);
-            let files = volume.system().journals[number];
             if own.is_some() {
                 let left = journal::numbers(&Uncached::new(volume), files.statfs);
                 found_counts |= left.is_ok_and(|left| left != StatfsChange::default());
@@ -201,7 +221,8 @@ fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, N
             None if Instant::now() < until => {
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(
-                        "all {journals} journals of the volume are in use; waiting up to {} s for one to become free",
+                        "all {journals} journals of the volume are in use; waiting up to {} s for one to become free, \
+                         or for fs-node add-journals on a machine that has it mounted",
                         JOURNAL_WAIT_MAX.as_secs()
                     );
                 }

@@ -85,11 +85,20 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
     let owner = filesystem.glocks.task("publisher");
     let [mut numbers, mut times, mut quotas, mut aged] = [Instant::now(); 4];
     let mut unpublished = 0;
+    let mut is_behind = false;
     while stopped.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
         let _duty = filesystem
             .retirement
             .duties
             .begin("publishing free space, times and quotas");
+        match filesystem.catch_up_within(owner, NUMBERS_WAIT_MAX) {
+            Ok(()) => is_behind = false,
+            Err(IoError::Interrupted) => {}
+            Err(_) if std::mem::replace(&mut is_behind, true) => {}
+            Err(error) => {
+                tracing::warn!(%error, "cannot read what other nodes have added to the volume")
+            }
+        }
         let volume = &filesystem.volume;
         let before = std::mem::replace(&mut unpublished, volume.log().local().free);
         let blocks = unpublished.unsigned_abs();

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use dlm_admin::inspect::{self, Resource};
 use dlm_locks::{GlockName, GlockType, LockError, Lockspace, Mode, SessionId};
-use fs_core::gfs2::System;
 use fs_core::gfs2::disk::LogFlags;
 use fs_core::gfs2::journal::{self, Head};
+use fs_core::gfs2::space::IndexError;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -130,7 +130,7 @@ async fn wait(
         let (volume_of_dead, locks) = (Arc::clone(&volume), lockspace.clone());
         let done = spawn_blocking(move || {
             fence(&volume_of_dead, order.dead).map_err(|error| error.to_string())?;
-            let heads = heads(&volume_of_dead, volume_of_dead.system());
+            let heads = heads(&volume_of_dead);
             let heads = heads.map_err(|error| error.to_string())?;
             check_found(&heads, &locks, order.dead)?;
             replay_of(&volume_of_dead, &heads, order.dead).map_err(|error| error.to_string())
@@ -191,8 +191,9 @@ fn replay_of(volume: &Volume, heads: &[Head], dead: SessionId) -> Result<u64, Vo
     Ok(replayed)
 }
 
-/// Reads the newest header of each journal.
-fn heads(volume: &Volume, system: &System) -> Result<Vec<Head>, VolumeError> {
+/// Reads the newest header of each journal, including those that were added since the node mounted.
+fn heads(volume: &Volume) -> Result<Vec<Head>, VolumeError> {
+    let system = volume.find_system()?;
     let raw = Uncached::new(volume);
     let head = |&files| Ok(journal::look(&raw, &journal::Journal::find(&raw, files)?)?);
     system.journals.iter().map(head).collect()
@@ -200,8 +201,21 @@ fn heads(volume: &Volume, system: &System) -> Result<Vec<Head>, VolumeError> {
 
 /// Returns whether a journal is dirty. It needs no lock, and may be called before the node has found the system files.
 pub(super) fn has_dirty_journal(volume: &Volume) -> Result<bool, VolumeError> {
-    let system = System::find(&Uncached::new(volume), volume.superblock())?;
-    Ok(heads(volume, &system)?.iter().any(|head| !head.is_clean()))
+    Ok(heads(volume)?.iter().any(|head| !head.is_clean()))
+}
+
+/// Finds the journals, and refuses an index of resource groups that no replay can mend. The index may be half written
+/// if a node is growing the volume, or has died doing so.
+pub(super) fn look_before_replay(volume: &Volume) -> Result<(), VolumeError> {
+    let glanced = volume.glance_at_index();
+    if let Err(error) = glanced
+        && (matches!(error, VolumeError::Index(IndexError::Cut { .. }))
+            || !has_dirty_journal(volume).unwrap_or(false))
+    {
+        return Err(error);
+    }
+    volume.find_system()?;
+    Ok(())
 }
 
 /// Fails if the session `dead` owned a journal, and this volume shows neither that nor an earlier replay of it. Its
@@ -275,7 +289,7 @@ pub(super) fn replay_owed(volume: &Volume, lockspace: &Lockspace) -> Result<u64,
         // Each replay is also queued as an order, which must be consumed.
         let order = runtime.block_on(lockspace.replay_wanted())?;
         fence(volume, order.dead).map_err(VolumeError::Write)?;
-        let heads = heads(volume, volume.system())?;
+        let heads = heads(volume)?;
         // No node is alive, so the volume may have been repaired or made anew. If this is a copy instead, the original
         // loses nothing: its first node replays every dirty journal.
         if let Err(error) = check_found(&heads, lockspace, order.dead) {

@@ -29,8 +29,9 @@ pub(super) fn open(device: Arc<dyn Store>) -> Result<Volume, NodeError> {
 
 /// Also reads the statfs counts, because some programs give up if statfs(2) fails.
 fn find_system(volume: &Volume) -> Result<(), VolumeError> {
-    journal::numbers(volume, System::find(volume, volume.superblock())?.statfs)?;
-    volume.find_system()
+    journal::numbers(volume, volume.find_system()?.statfs)?;
+    volume.set_index(volume.read_index(volume)?);
+    Ok(())
 }
 
 fn replay_all(volume: &Volume, device: Arc<dyn Store>) -> io::Result<Overlay> {
@@ -80,7 +81,8 @@ fn apply(raw: &Uncached<'_>, replay: &Replay, overlay: &mut Overlay) -> io::Resu
 /// Makes a log that lies nowhere and stays empty. It carries all nodes' unpublished statfs changes.
 fn idle_log(volume: &Volume) -> Log {
     const BLOCKS: u32 = 1 << 14;
-    let journals = volume.system().journals.iter();
+    let system = volume.system();
+    let journals = system.journals.iter();
     let changes = journals.filter_map(|files| journal::numbers(volume, files.statfs).ok());
     let local = changes.fold(StatfsChange::default(), |sum, one| sum + one);
     let files = JournalFiles {

@@ -12,7 +12,7 @@ use glockwork_volume::Usage;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::membership::Membership;
-use super::recover::{Recovery, replay_owed};
+use super::recover::{Recovery, look_before_replay, replay_owed};
 use super::{
     Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, mount, periodic, rescue,
 };
@@ -209,7 +209,7 @@ fn join(
         pass_gate(&config, volume, &client, cancel)?;
     }
     if sharing != Sharing::ReadOnly {
-        volume.find_system()?;
+        look_before_replay(volume)?;
     }
     let replayed = replay_owed(volume, &lockspace)?;
     let recovery = Recovery::start(replayed, volume, &retirement, &lockspace);

@@ -46,7 +46,7 @@ pub enum VolumeError {
     },
     /// Every journal belongs to a node already.
     #[error(
-        "all {journals} journals of the volume are in use; unmount it on another node, or copy its files to a volume with more (fs-node mkfs -j)"
+        "all {journals} journals of the volume are in use; run fs-node add-journals on a machine that has it mounted, or unmount it there"
     )]
     Journals { journals: usize },
 }

@@ -26,6 +26,7 @@ const BLKDISCARD: u32 = 0x1277;
 #[derive(Debug)]
 pub struct DeviceFile {
     file: File,
+    /// The size when it was opened.
     size: u64,
     alignment: usize,
 }
@@ -165,7 +166,9 @@ impl DeviceFile {
 
 impl Store for DeviceFile {
     fn size(&self) -> u64 {
-        self.size
+        // The device may have grown. No transfer uses the file's position.
+        let size = (&self.file).seek(io::SeekFrom::End(0));
+        size.unwrap_or(self.size)
     }
 
     fn read(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {

@@ -44,6 +44,8 @@ pub(crate) struct Change<'a> {
     /// The last step of the background freeing that the operation has seen.
     freed: u64,
     asking: Asking,
+    /// How many groups the node knew when the operation began, or last caught up.
+    groups_known: usize,
     /// The quotas of the users and groups that gain or lose blocks.
     quotas: BTreeMap<QuotaId, HeldQuota>,
     /// If the operation publishes quota changes: the node's pending changes, and the deltas that cancel them.
@@ -128,7 +130,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    const fn new(filesystem: &'a Filesystem, owner: Owner, goal: u64) -> Self {
+    fn new(filesystem: &'a Filesystem, owner: Owner, goal: u64) -> Self {
         Self {
             filesystem,
             owner,
@@ -141,6 +143,7 @@ impl<'a> Change<'a> {
             is_last_search: false,
             freed: 0,
             asking: Asking::NotYet,
+            groups_known: filesystem.volume.index().groups().len(),
             quotas: BTreeMap::new(),
             said: None,
         }
@@ -178,6 +181,8 @@ impl<'a> Change<'a> {
                     self.satisfy(need)?;
                     continue;
                 }
+                // The block may be in a group that another node has added.
+                Err(Error::Corrupt(_)) if self.finds_new_groups()? => continue,
                 Err(error) => return Err(filesystem.broken(error)),
             };
             if !self.hold_quotas(&done.used)? {
@@ -219,7 +224,7 @@ impl<'a> Change<'a> {
         let is_pending =
             |block: u64| self.avoided.contains(&block) || volume.log().is_pending(block);
         let space = Space {
-            index: volume.index(),
+            index: &volume.index(),
             held: &held,
             is_pending: &is_pending,
         };
@@ -255,7 +260,7 @@ impl<'a> Change<'a> {
         let mut pending = None;
         if let Some((all, used)) = counted {
             let space = Space {
-                index: volume.index(),
+                index: &volume.index(),
                 held: &[],
                 is_pending: &|_| false,
             };

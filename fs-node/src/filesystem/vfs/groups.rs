@@ -3,7 +3,8 @@
 //! Every node begins in a part of the volume of its own, so that nodes that write at the same time do not want the same
 //! group; a file's blocks stay near each other all the same, since each has a goal.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::damage::Damage;
 use crate::filesystem::volume::Volume;
@@ -11,8 +12,8 @@ use crate::filesystem::volume::Volume;
 /// What the node remembers of the groups.
 #[derive(Debug)]
 pub(crate) struct Groups {
-    /// Free blocks when they were last looked at. Others may have changed that.
-    free: Vec<AtomicU32>,
+    /// The groups that were full when they were last looked at. Others may have changed that.
+    full: Mutex<BTreeSet<usize>>,
     /// Where this node begins.
     home: usize,
     pub(super) damage: Damage,
@@ -22,7 +23,7 @@ impl Groups {
     /// Those of a volume with so many, for the node with journal `journal` of `journals`.
     pub(crate) fn new(groups: usize, journal: usize, journals: usize) -> Self {
         Self {
-            free: (0..groups).map(|_| AtomicU32::new(u32::MAX)).collect(),
+            full: Mutex::default(),
             home: groups * journal / journals.max(1),
             damage: Damage::default(),
         }
@@ -30,20 +31,27 @@ impl Groups {
 
     /// A group has so many free blocks now.
     pub(super) fn seen(&self, group: usize, free: u32) {
-        self.free[group].store(free, Ordering::Relaxed);
+        match free {
+            0 => self.full().insert(group),
+            _ => self.full().remove(&group),
+        };
+    }
+
+    fn full(&self) -> MutexGuard<'_, BTreeSet<usize>> {
+        self.full.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// All groups, the best ones first: the goal's, then from this node's home on; and last, in the same order, those
     /// that were full.
     pub(super) fn order(&self, volume: &Volume, goal: u64) -> impl Iterator<Item = usize> + '_ {
-        let count = self.free.len();
-        let near = volume.index().group_of(goal);
+        let index = volume.index();
+        let (count, near) = (index.groups().len(), index.group_of(goal));
         let all = move || {
             let others = (0..count).map(move |nth| (self.home + nth) % count);
             near.into_iter()
                 .chain(others.filter(move |&group| Some(group) != near))
         };
-        let is_full = |group: &usize| self.free[*group].load(Ordering::Relaxed) == 0;
+        let is_full = |group: &usize| self.full().contains(group);
         all()
             .filter(move |group| !is_full(group))
             .chain(all().filter(is_full))

@@ -91,6 +91,7 @@ impl Filesystem {
         owner: Owner,
         number: u64,
     ) -> Result<(Holder, Dinode), IoError> {
+        self.catch_up(owner)?;
         // A node never gives up the glocks of its own system files, so asking for one would wait for ever.
         if self.is_system_file(number) {
             return Err(Error::NotFound.into());
@@ -114,12 +115,11 @@ impl Filesystem {
         }
     }
 
+    /// Leaves out `jindex` and `per_node`, which move when a journal is added, and whose glocks no node keeps.
     fn is_system_file(&self, number: u64) -> bool {
         let system = self.volume.system();
         let common = [
             self.volume.superblock().master.address,
-            system.journal_index,
-            system.per_node,
             system.inum,
             system.statfs,
             system.group_index,

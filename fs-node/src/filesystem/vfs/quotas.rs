@@ -12,9 +12,9 @@ use std::sync::Mutex;
 
 use dlm_locks::glocks::{Holder, HolderRequest};
 use dlm_locks::{HolderFlags, Owner, Role, State};
+use fs_core::gfs2::Error;
 use fs_core::gfs2::disk::QuotaRecord;
 use fs_core::gfs2::quota::{self, Pending, QuotaId};
-use fs_core::gfs2::{Error, System};
 
 use super::Filesystem;
 use super::change::Change;
@@ -130,8 +130,7 @@ impl Filesystem {
         if self.quotas.is_none() {
             return Ok(());
         }
-        let System { journals, .. } = self.volume.system();
-        let own = journals[number].quota;
+        let own = self.volume.system().journals[number].quota;
         let _own = self.hold(Owner(0), own, State::Ex)?;
         let left = Pending::read(&*self.volume, own).map_err(|error| self.broken(error))?;
         self.erase_duplicates(number, &left)?;

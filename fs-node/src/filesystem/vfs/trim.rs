@@ -22,7 +22,9 @@ impl Filesystem {
         length_min: u64,
     ) -> Result<u64, IoError> {
         self.volume.writable()?;
-        let (shift, groups) = (self.block_shift(), self.volume.index().groups());
+        self.catch_up(owner)?;
+        let index = self.volume.index();
+        let (shift, groups) = (self.block_shift(), index.groups());
         let blocks = bytes.start.div_ceil(1 << shift)..self.volume.length().min(bytes.end >> shift);
         let blocks_min = length_min.div_ceil(1 << shift).max(1);
         if blocks.is_empty()

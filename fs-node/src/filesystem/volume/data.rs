@@ -191,7 +191,7 @@ impl Volume {
             return Ok((Changes::default(), None));
         };
         let space = Space {
-            index: self.index(),
+            index: &self.index(),
             held: &[],
             is_pending: &|_| false,
         };

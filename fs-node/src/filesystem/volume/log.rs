@@ -194,6 +194,11 @@ impl Log {
         self.state().machine.is_pending(number)
     }
 
+    /// Returns the journal's length in blocks.
+    pub(crate) fn length(&self) -> u32 {
+        self.state().machine.journal().length()
+    }
+
     /// Returns this node's unpublished statfs changes.
     pub(crate) fn local(&self) -> StatfsChange {
         self.state().machine.local()

@@ -12,6 +12,7 @@ mod buffer;
 mod data;
 mod log;
 mod remembered;
+mod shape;
 mod uncached;
 
 use std::io;
@@ -19,8 +20,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWrite
 
 use dlm_locks::GlockName;
 use fs_core::gfs2::disk::{Dinode, Geometry, LogFlags, SUPERBLOCK_OFFSET, Superblock, Time};
-use fs_core::gfs2::space::Index;
-use fs_core::gfs2::{Block, Blocks, Changed, Changes, Corrupt, Error, Flaw, System, inode};
+use fs_core::gfs2::{Block, Blocks, Changed, Changes, Corrupt, Error, Flaw, inode};
 
 use self::behind::WriteBehind;
 use self::blocks::BlockCache;
@@ -28,6 +28,7 @@ pub(crate) use self::buffer::Buffer;
 pub(crate) use self::data::{is_plain, segments};
 pub(crate) use self::log::Log;
 pub(crate) use self::remembered::Remembered;
+use self::shape::Shape;
 pub(crate) use self::uncached::Uncached;
 use crate::filesystem::store::reservations::Registration;
 use crate::filesystem::store::{Door, Store, VolumeError, read_block, write_blocks};
@@ -38,10 +39,7 @@ pub(crate) struct Volume {
     /// What lies beneath `store`. `None` if nothing is ever written.
     door: Option<Arc<Door>>,
     superblock: Superblock,
-    /// The device's size in blocks.
-    length: u64,
-    index: OnceLock<Index>,
-    system: OnceLock<System>,
+    shape: Shape,
     blocks: BlockCache,
     /// Makes an operation's changes to several blocks atomic for write-back, which maps pages to blocks without a
     /// glock. Lock order: after the journal's `flushing`, before its other locks.
@@ -66,41 +64,15 @@ impl Volume {
             return Err(VolumeError::Alignment { block, device });
         }
         Ok(Self {
-            length: store.size() >> superblock.geometry.block_shift(),
             store: WriteBehind::new(store),
             door,
             superblock,
-            index: OnceLock::new(),
-            system: OnceLock::new(),
+            shape: Shape::default(),
             blocks: BlockCache::default(),
             places: RwLock::new(()),
             log: OnceLock::new(),
             withdrawn: OnceLock::new(),
         })
-    }
-
-    /// Reads the resource group index and locates the system files. The caller holds their glocks, or has exclusive use
-    /// of the volume.
-    pub(crate) fn find_system(&self) -> Result<(), VolumeError> {
-        let index = System::group_index(self, &self.superblock)?;
-        let index = Index::decode(&index, self.geometry(), self.length)?;
-        let system = System::find(self, &self.superblock)?;
-        // A second call keeps the first result.
-        let _ = (self.index.set(index), self.system.set(system));
-        Ok(())
-    }
-
-    /// Stands in for system files that cannot be found, so that a rescue can still read the users' files.
-    pub(crate) fn do_without_system(&self) {
-        let _ = self.system.set(System {
-            journal_index: 0,
-            per_node: 0,
-            inum: 0,
-            statfs: 0,
-            group_index: 0,
-            quota: 0,
-            journals: Vec::new(),
-        });
     }
 
     /// Fails with EROFS if no change may begin.
@@ -132,19 +104,6 @@ impl Volume {
     /// Ends all writing, and waits for the writes under way. The session may say goodbye only after this.
     pub(crate) fn give_up(&self) {
         self.door.as_ref().inspect(|door| door.give_up());
-    }
-
-    /// Returns the resource group index, which is empty before [`Self::find_system`].
-    pub(crate) fn index(&self) -> &Index {
-        static NONE: OnceLock<Index> = OnceLock::new();
-        self.index
-            .get()
-            .unwrap_or_else(|| NONE.get_or_init(Index::default))
-    }
-
-    /// Returns the locations of the system files.
-    pub(crate) fn system(&self) -> &System {
-        self.system.get().expect("it was found when it was mounted")
     }
 
     /// Returns this node's journal.
@@ -240,11 +199,6 @@ impl Volume {
         Ok(())
     }
 
-    /// Returns the device's size in blocks.
-    pub(crate) const fn length(&self) -> u64 {
-        self.length
-    }
-
     /// Keeps all block mappings stable until the guard is dropped.
     pub(crate) fn places(&self) -> RwLockReadGuard<'_, ()> {
         self.places.read().unwrap_or_else(PoisonError::into_inner)
@@ -268,6 +222,7 @@ impl Volume {
                 .stop("a glock was lost before its data were written");
         }
         self.blocks.forget(name);
+        self.shape.lost(name);
     }
 
     /// Stops all writes, because the volume is inconsistent or its device failed. Returns whether this is the first
@@ -298,15 +253,11 @@ impl Blocks for Volume {
     }
 
     fn contains(&self, number: u64) -> bool {
-        match self.index.get() {
-            Some(index) => index.group_of(number).is_some(),
-            // The index itself is still being read.
-            None => number < self.length,
-        }
+        self.may_contain(number)
     }
 
     fn read(&self, number: u64, under: GlockName) -> Result<Block, Error> {
-        if number >= self.length {
+        if !self.reaches(number) {
             return Err(Corrupt::pointer(number, number).into());
         }
         if let Some(block) = self.blocks.get(under, number) {

@@ -40,7 +40,7 @@ impl<'a> Uncached<'a> {
     /// Reads `count` blocks, or fewer at the end of the device.
     fn read_run(&self, first: u64, count: usize) -> io::Result<Vec<Block>> {
         let bytes = self.geometry().block_bytes();
-        let left = self.volume.length() - first;
+        let left = self.volume.length().saturating_sub(first);
         let wanted = left.min(count as u64) as usize * bytes;
         let buf = AlignedBuf::new(wanted);
         let raw = RawBuf {
@@ -63,7 +63,7 @@ impl Blocks for Uncached<'_> {
     }
 
     fn read(&self, number: u64, _under: GlockName) -> Result<Block, Error> {
-        if number >= self.volume.length() {
+        if !self.volume.reaches(number) {
             return Err(Corrupt::pointer(number, number).into());
         }
         let mut ahead = self.ahead.borrow_mut();

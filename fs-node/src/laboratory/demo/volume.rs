@@ -21,7 +21,7 @@ pub(crate) enum PrepareError {
     )]
     TempDir(io::Error),
     #[error(
-        "{0} has {1} journals, and {2} nodes need one each; make a volume with more (fs-node mkfs -j)"
+        "{0} has {1} journals, and {2} nodes need one each; add more with fs-node add-journals"
     )]
     Journals(PathBuf, usize, usize),
     #[error("cannot write {0}: {1}")]

@@ -23,7 +23,7 @@ pub(super) const SERVERS: usize = 3;
 /// At this pace, the write-back of the batch lasts for several leases.
 const SLOW_WRITE_MS: u64 = 1500;
 /// A wait may span several recoveries on an overloaded machine.
-const PATIENCE: Duration = Duration::from_secs(300);
+pub(super) const PATIENCE: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {

@@ -1,6 +1,7 @@
 //! A machine with a loop device of its own, whose administrator mounts the volume again whenever the mount has failed.
 
 use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{RwLock, RwLockReadGuard};
@@ -25,6 +26,8 @@ pub(super) struct Node<'a> {
     pub(super) mounts: AtomicUsize,
     /// Whether the writers take a break.
     pub(super) rests: AtomicBool,
+    /// Whether the administrator mounts the volume here.
+    pub(super) is_wanted: AtomicBool,
 }
 
 /// One mount, from its start to its failure.
@@ -49,12 +52,17 @@ impl<'a> Node<'a> {
             life: RwLock::default(),
             mounts: AtomicUsize::new(0),
             rests: AtomicBool::new(false),
+            is_wanted: AtomicBool::new(true),
         })
     }
 
     /// Keeps the present mount in place, if there is one.
     pub(super) fn life(&self) -> RwLockReadGuard<'_, Option<Life>> {
         self.life.read().unwrap()
+    }
+
+    pub(super) fn device(&self) -> &Path {
+        &self.device.path
     }
 
     /// Returns how many writes the device has completed.
@@ -66,7 +74,7 @@ impl<'a> Node<'a> {
 
     /// Mounts the volume, unless it is mounted and answers. Only one thread calls this.
     pub(super) fn keep_mounted(&self) {
-        if self.life().as_ref().is_some_and(Life::answers) {
+        if !self.is_wanted.load(SeqCst) || self.life().as_ref().is_some_and(Life::answers) {
             return;
         }
         self.unmount();

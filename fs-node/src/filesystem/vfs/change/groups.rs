@@ -69,6 +69,9 @@ impl Change<'_> {
     /// Flushes the journal, because freed blocks can be reused only once committed. Fails with `NoSpace` if nothing is
     /// uncommitted or about to be freed.
     pub(super) fn last_resort(&mut self) -> Result<(), IoError> {
+        if self.finds_new_groups()? {
+            return Ok(());
+        }
         let volume = &self.filesystem.volume;
         // Another thread's flush may have ended during the first search, so there is always a second.
         let was_last = std::mem::replace(&mut self.is_last_search, true);
@@ -83,6 +86,13 @@ impl Change<'_> {
         flushed.map_err(|error| self.filesystem.failed(&error))?;
         self.full.clear();
         Ok(())
+    }
+
+    /// Returns whether the volume has groups that the operation has not known so far.
+    pub(super) fn finds_new_groups(&mut self) -> Result<bool, IoError> {
+        self.filesystem.catch_up(self.owner)?;
+        let count = self.filesystem.volume.index().groups().len();
+        Ok(std::mem::replace(&mut self.groups_known, count) < count)
     }
 
     /// Returns whether a held group has free blocks and is sound.

@@ -137,6 +137,9 @@ impl Filesystem {
         owner: Owner,
         number: u64,
     ) -> Result<BlockState, IoError> {
+        if number >= self.volume.index().end() {
+            self.catch_up(owner)?;
+        }
         let index = self.volume.index();
         let at = index.group_of(number);
         let at = at.ok_or(IoError::Filesystem(Error::NotFound))?;
@@ -163,6 +166,10 @@ impl Filesystem {
 
     /// Lists the unlinked inodes in the group with index `at` that no living node is trying to free, and perhaps others.
     pub(super) fn find_orphans(&self, owner: Owner, at: usize) -> Result<Vec<u64>, IoError> {
+        // The search ends with the last group that the node knows.
+        if at + 1 == self.volume.index().groups().len() {
+            self.catch_up(owner)?;
+        }
         let mut found = Vec::new();
         // A replay writes in place, and so does a node before it gives up on an inode.
         if !self.volume.may_have_unlinked(at) {

@@ -1,0 +1,67 @@
+//! The ioctl with which `fs-node grow` and `fs-node add-journals` make a mount's node do their work. Request and answer
+//! are JSON, padded with blanks.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+
+use serde::Serialize;
+
+use super::daemon::Call;
+use super::inodes::Errno;
+use crate::filesystem::node::{Grown, Growth};
+
+const MESSAGE_BYTES: usize = 4096;
+/// JSON takes at most six bytes for a character.
+const ERROR_CHARACTERS_MAX: usize = 600;
+
+/// `_IOWR('G', 0x80, char[MESSAGE_BYTES])`
+pub(super) const GROW: u32 = 0xc000_4780 | (MESSAGE_BYTES as u32) << 16;
+
+fn encode(message: &impl Serialize) -> Vec<u8> {
+    let mut bytes = serde_json::to_vec(message).expect("it has no map");
+    bytes.resize(MESSAGE_BYTES, b' ');
+    bytes
+}
+
+/// Calls [`crate::Node::grow`] in the daemon that serves `directory`, which must be in one of our mounts.
+///
+/// # Errors
+/// The daemon's reason, or why it cannot be asked.
+pub fn grow(directory: &Path, growth: Growth) -> io::Result<Grown> {
+    let (file, mut message) = (File::open(directory)?, encode(&growth));
+    // SAFETY: the buffer has the size that the command's number states.
+    if unsafe { libc::ioctl(file.as_raw_fd(), GROW as _, message.as_mut_ptr()) } < 0 {
+        let error = io::Error::last_os_error();
+        return Err(io::Error::other(match error.raw_os_error() {
+            Some(libc::ENOTTY | libc::EINVAL) => {
+                "its daemon is of an earlier version; unmount it, and mount it again".into()
+            }
+            Some(libc::EPERM) => "run this as root, or as the user who mounted it".into(),
+            Some(libc::EROFS) => "it is mounted read-only; run this on a writable mount".into(),
+            _ => format!("{error}; mount it again, and check with fs-node inspect what was added"),
+        }));
+    }
+    let answer: Result<Grown, String> = serde_json::from_slice(&message)?;
+    answer.map_err(io::Error::other)
+}
+
+impl Call {
+    pub(super) fn grow(&self, input: &[u8]) -> Result<Vec<u8>, Errno> {
+        // The daemon's own user can write the device anyway.
+        let is_own = self.caller.uid == Some(rustix::process::geteuid().as_raw());
+        if !self.caller.is_root() && !is_own {
+            return Err(Errno(libc::EPERM));
+        }
+        if self.daemon.options.read_only {
+            return Err(Errno(libc::EROFS));
+        }
+        let growth = serde_json::from_slice(input).map_err(|_| Errno(libc::EINVAL))?;
+        let grown = self.daemon.node.grow(growth).map_err(|error| {
+            let error = error.to_string();
+            String::from_iter(error.chars().take(ERROR_CHARACTERS_MAX))
+        });
+        Ok(encode(&grown))
+    }
+}

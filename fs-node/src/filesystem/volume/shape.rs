@@ -1,0 +1,167 @@
+//! What a node knows of the volume's size, resource groups and journals. All three only grow.
+//!
+//! A node that adds groups holds the glock of `rindex` in EX. So while a node has that glock cached, it knows all
+//! groups. Once it has lost it, it is *in doubt*: it accepts pointers to any block of the device behind its last group,
+//! which lets it read without waiting. Before it needs such a block's group, it takes the glock and catches up.
+//!
+//! The journals are read without a glock, because a replay cannot wait for one. [`fs_core::gfs2::journal::add`] keeps
+//! them readable at all times.
+//!
+//! This file and `mod.rs` import each other because the shape is part of the volume, and is read through it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use dlm_locks::GlockName;
+use fs_core::gfs2::disk::IndexEntry;
+use fs_core::gfs2::space::{Index, IndexError};
+use fs_core::gfs2::{Blocks, Error, System, inode};
+
+use super::{Uncached, Volume};
+use crate::filesystem::store::{Store, VolumeError};
+
+#[derive(Debug, Default)]
+pub(super) struct Shape {
+    /// The largest size that the device has shown, in blocks.
+    length: AtomicU64,
+    known: RwLock<Known>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    index: Arc<Index>,
+    /// Whether the index has all groups.
+    is_whole: bool,
+    system: Option<Arc<System>>,
+}
+
+impl Shape {
+    fn known(&self) -> RwLockReadGuard<'_, Known> {
+        self.known.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change(&self) -> RwLockWriteGuard<'_, Known> {
+        self.known.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that the node has lost a glock.
+    pub(super) fn lost(&self, name: GlockName) {
+        let is_index = |system: &Arc<System>| name == GlockName::inode(system.group_index);
+        if self.known().system.as_ref().is_some_and(is_index) {
+            self.change().is_whole = false;
+        }
+    }
+}
+
+impl Volume {
+    /// Asks the device for its present size in blocks.
+    pub(crate) fn length(&self) -> u64 {
+        let length = self.store.size() >> self.geometry().block_shift();
+        self.shape.length.fetch_max(length, Ordering::Relaxed);
+        length
+    }
+
+    /// Returns whether the device has block `number`.
+    pub(super) fn reaches(&self, number: u64) -> bool {
+        number < self.shape.length.load(Ordering::Relaxed) || number < self.length()
+    }
+
+    /// Returns whether block `number` is in a resource group, or may be in one that this node does not know yet.
+    pub(super) fn may_contain(&self, number: u64) -> bool {
+        let known = self.shape.known();
+        known.index.group_of(number).is_some()
+            || !known.is_whole && number >= known.index.end() && self.reaches(number)
+    }
+
+    /// Returns the resource groups that this node knows. A group keeps its position in all later results.
+    pub(crate) fn index(&self) -> Arc<Index> {
+        Arc::clone(&self.shape.known().index)
+    }
+
+    /// Returns the locations of the system files, with the journals that this node knows.
+    pub(crate) fn system(&self) -> Arc<System> {
+        let system = self.shape.known().system.clone();
+        system.expect("it was found when it was mounted")
+    }
+
+    /// Returns whether the volume may have resource groups that this node does not know.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        !self.shape.known().is_whole
+    }
+
+    /// Accepts pointers behind the last group until the next [`Self::set_index`].
+    pub(crate) fn doubt(&self) {
+        self.shape.change().is_whole = false;
+    }
+
+    /// Sets the list of all groups. The caller holds the glock of `rindex`, or has exclusive use of the volume.
+    pub(crate) fn set_index(&self, index: Arc<Index>) {
+        let mut known = self.shape.change();
+        (known.index, known.is_whole) = (index, true);
+    }
+
+    /// Reads the index of resource groups.
+    pub(crate) fn read_index(&self, blocks: &dyn Blocks) -> Result<Arc<Index>, VolumeError> {
+        let bytes = System::group_index(blocks, &self.superblock)?;
+        let index = Index::decode(&bytes, self.geometry(), self.length())?;
+        Ok(Arc::new(index))
+    }
+
+    /// Reads the index without its glock, so that a replay can check pointers. The node stays in doubt.
+    pub(crate) fn glance_at_index(&self) -> Result<(), VolumeError> {
+        let index = self.read_index(&Uncached::new(self))?;
+        self.shape.change().index = index;
+        Ok(())
+    }
+
+    /// Reads the groups and journals that other nodes have added. The caller holds the glock of `rindex`.
+    pub(crate) fn catch_up(&self) -> Result<(), VolumeError> {
+        let (system, known) = (self.find_system()?, self.index());
+        let bytes = (known.groups().len() * IndexEntry::BYTES) as u64;
+        if inode(self, system.group_index)?.size == bytes {
+            self.set_index(known);
+            return Ok(());
+        }
+        // This reads the master directory, too, whose glock the caller lacks. The node that wrote the index last has
+        // written it in place, because this node knows the groups that it has added itself.
+        let index = self.read_index(&Uncached::new(self))?;
+        if !index.groups().starts_with(known.groups()) {
+            return Err(IndexError::Entry(known.groups().len()).into());
+        }
+        self.set_index(index);
+        Ok(())
+    }
+
+    /// Locates the system files, with all journals that a node can have by now. Needs no glock.
+    pub(crate) fn find_system(&self) -> Result<Arc<System>, Error> {
+        let find = || System::find(&Uncached::new(self), &self.superblock);
+        let mut last = find();
+        // A node that adds a journal frees the directories that this one may be reading.
+        let found = loop {
+            let found = find();
+            if found == last {
+                break Arc::new(found?);
+            }
+            last = found;
+        };
+        let mut known = self.shape.change();
+        let system = known.system.get_or_insert_with(|| Arc::clone(&found));
+        if system.journals.len() < found.journals.len() {
+            *system = found;
+        }
+        Ok(Arc::clone(system))
+    }
+
+    /// Stands in for system files that cannot be found, so that a rescue can still read the users' files.
+    pub(crate) fn do_without_system(&self) {
+        self.shape.change().system = Some(Arc::new(System {
+            journal_index: 0,
+            per_node: 0,
+            inum: 0,
+            statfs: 0,
+            group_index: 0,
+            quota: 0,
+            journals: Vec::new(),
+        }));
+    }
+}
