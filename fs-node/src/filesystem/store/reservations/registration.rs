@@ -10,7 +10,7 @@ use std::time::Duration;
 use dlm_admin::nodes::NODE_KEY;
 use dlm_locks::{Guard, LockError, Lockspace, Mode, SessionId};
 use fs_core::reservations::{self, Key};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{SharedDisk, to_error};
 
@@ -19,6 +19,8 @@ const REMOVING: &str = "removing keys";
 
 /// How long a node waits for its machine's former session to end. Covers a lease and a slow fence command.
 const PREDECESSOR_MAX: Duration = Duration::from_secs(60);
+
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// How often a refused write is repeated. Each time, another path may have appeared.
 const REPEATS_MAX: usize = 8;
@@ -82,14 +84,14 @@ impl Registration {
     /// Makes the disk refuse the writes of `dead`. Also removes the keys of all sessions that have ended, because a path
     /// of the dead node that was down when it mounted can still have one of those. Blocks its thread.
     pub(crate) async fn fence(&self, dead: Option<SessionId>) -> io::Result<()> {
-        let removing = self.nodes.lock(REMOVING, Mode::Ex).await;
+        let removing = patiently(|| self.nodes.lock(REMOVING, Mode::Ex)).await;
         let _removing = removing.map_err(io::Error::other)?;
         let paths = self.disk.paths()?;
         let state = reservations::state(&paths).map_err(to_error)?;
         // The dead node's lock may not be free yet.
         let mut victims = Vec::from_iter(dead.map(|dead| Key::of(self.tenure, dead.0)));
         for key in state.others(self.key) {
-            match self.nodes.try_lock(lock_of(key), Mode::Pr).await {
+            match patiently(|| self.nodes.try_lock(lock_of(key), Mode::Pr)).await {
                 Ok(_) => victims.push(key),
                 Err(LockError::TryFailed) => {}
                 Err(error) => return Err(io::Error::other(error)),
@@ -127,6 +129,19 @@ impl Registration {
     /// Returns why the node has lost the right to write, if it has.
     pub(crate) fn lost(&self) -> Option<&str> {
         self.lost.get().map(String::as_str)
+    }
+}
+
+/// Repeats a request while the session is busy, because a survivor whose fence fails has to withdraw.
+async fn patiently<F>(request: impl Fn() -> F) -> Result<Guard, LockError>
+where
+    F: Future<Output = Result<Guard, LockError>>,
+{
+    loop {
+        match request().await {
+            Err(LockError::QueueFull | LockError::InFlight) => sleep(ASK_AGAIN_AFTER).await,
+            answer => return answer,
+        }
     }
 }
 
