@@ -27,7 +27,7 @@ refused() {
 }
 
 # Checks that the report on the disk $1 has the pattern $2 so often.
-shows() { [ "$(fs-node reservations "$1" | grep -c -- "$2")" = "$3" ]; }
+shows() { fs-node reservations "$1" | awk -v pattern="$2" -v wanted="$3" '$0 ~ pattern { n++ } END { exit n != wanted }'; }
 
 # Writes the first block, which gfs2 does not use.
 write_raw() { dd if=/dev/zero of="$1" bs=4k count=1 oflag=direct status=none; }
@@ -161,6 +161,8 @@ test_commands() {
 
     echo "-- another program's reservation"
     fs-node reservations --off $one
+    # This takes any news of earlier keys, at which sg_persist would fail.
+    write_raw $two
     sg_persist -n --out --register --param-sark=0xf $two
     sg_persist -n --out --reserve --param-rk=0xf --prout-type=5 $two
     refused 'another program' fs-node reservations --on $one
@@ -168,8 +170,8 @@ test_commands() {
 
     echo '-- only machines with a key write'
     fs-node reservations --on $one
-    sg_persist -n --read-reservation $two | grep 'Write Exclusive, all registrants'
     refused 'Invalid exchange' write_raw $two
+    sg_persist -n --read-reservation $two | grep 'Write Exclusive, all registrants'
     refused CAP_SYS_RAWIO setpriv --bounding-set -sys_rawio fs-node mount $two /mnt/b
     mount_node a $one
     mount_node b $two
