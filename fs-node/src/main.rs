@@ -29,7 +29,7 @@ use crate::commands::host::sentinel;
 use crate::commands::service::{MountConfig, ServiceConfig};
 use crate::commands::spans::Export;
 use crate::commands::{
-    EXIT_INTERRUPTED, cli, config, growth, mount, mount_arguments, offline, service,
+    EXIT_INTERRUPTED, cli, config, freeze, growth, mount, mount_arguments, offline, service,
 };
 use crate::laboratory::bench::{self, BenchArgs, BenchOutcome};
 use crate::laboratory::demo::{self, DemoOutcome};
@@ -125,7 +125,8 @@ fn with_folders(filter: &str) -> String {
 fn run(command: Command) -> anyhow::Result<ExitCode> {
     let detaches =
         matches!(&command, Command::Mount(args) if !args.foreground && !args.fake && !args.remount);
-    let caller = detaches.then(Caller::fork).transpose()?;
+    let stays = matches!(&command, Command::Freeze(args) if args.command.is_empty());
+    let caller = (detaches || stays).then(Caller::fork).transpose()?;
     let _exporting = start_tracing(&command, detaches)?;
     glockwork_net::files::raise_limit();
     match command {
@@ -141,6 +142,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Mount(args) if args.remount && !args.fake => mount::remount(&args),
         Command::Mount(args) => mount(*args, caller),
         Command::Umount(args) => mount::umount(&args),
+        Command::Freeze(args) => runtime()?.block_on(freeze::freeze(&args, caller)),
+        Command::Thaw(args) => runtime()?.block_on(freeze::thaw(&args)),
         Command::Run(args) => node(&args),
         #[cfg(feature = "laboratory")]
         Command::Workload(args) => workload(&args),

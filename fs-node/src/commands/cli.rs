@@ -1,5 +1,6 @@
 //! The command line.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -76,6 +77,18 @@ Examples:
   fs-node umount /mnt
   fs-node umount --lazy /mnt   # even if files are open";
 
+const FREEZE_EXAMPLES: &str = "\
+Exit status:
+  With a command, its status if the volume was frozen for all of its run, and otherwise 1.
+
+Examples:
+  fs-node freeze volume.img -- cp --reflink volume.img copy.img
+  fs-node freeze --timeout 300 /dev/sdb   # until fs-node thaw, or for five minutes";
+
+const THAW_EXAMPLES: &str = "\
+Examples:
+  fs-node thaw /dev/sdb";
+
 const RUN_EXAMPLES: &str = "\
 Examples:
   fs-node run --volume volume.img --name node1
@@ -132,6 +145,12 @@ pub(crate) enum Command {
     /// Unmount a volume, and wait until its daemon has written everything and closed its journal
     #[command(after_long_help = UMOUNT_EXAMPLES)]
     Umount(UmountArgs),
+    /// Stop all nodes' writes to a volume and make its journals clean, so that its device can be copied
+    #[command(after_long_help = FREEZE_EXAMPLES)]
+    Freeze(Box<FreezeArgs>),
+    /// End a freeze; fails unless the volume has been frozen all the time
+    #[command(after_long_help = THAW_EXAMPLES)]
+    Thaw(Box<FrozenArgs>),
     /// Run a cluster node that shares a volume with other nodes and accepts commands over gRPC
     #[command(after_long_help = RUN_EXAMPLES)]
     Run(Box<RunArgs>),
@@ -421,6 +440,34 @@ pub(crate) struct UmountArgs {
     pub(crate) lenient: bool,
     #[command(flatten)]
     _ignored: IgnoredArgs,
+}
+
+/// Flags of `freeze`.
+#[derive(Debug, Args)]
+pub(crate) struct FreezeArgs {
+    /// Thaw after this many seconds at the latest, including the time that the nodes take to freeze
+    #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..=86_400))]
+    pub(crate) timeout: u32,
+    #[command(flatten)]
+    pub(crate) frozen: FrozenArgs,
+    /// Run this while the volume is frozen, and thaw when it ends [default: return, and stay frozen]
+    #[arg(last = true)]
+    pub(crate) command: Vec<OsString>,
+}
+
+/// Flags that `freeze` and `thaw` share.
+#[derive(Debug, Args)]
+pub(crate) struct FrozenArgs {
+    /// File or block device with a gfs2 volume
+    pub(crate) volume: PathBuf,
+    /// Connect to these lock servers, separated by commas; the others are discovered
+    #[arg(long, env = "GLOCKWORK_ENDPOINTS", default_value = dlm_locks::DEFAULT_ENDPOINT, value_name = "HOST:PORT,...")]
+    pub(crate) endpoints: Servers,
+    /// Look for the volume's nodes in this lockspace [default: the filesystem's name]
+    #[arg(long, env = "GLOCKWORK_LOCKSPACE")]
+    pub(crate) lockspace: Option<String>,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
 }
 
 /// Flags that mount(8) and umount(8) pass to every helper.

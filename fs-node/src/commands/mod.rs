@@ -5,6 +5,7 @@
 //! | `growth.rs` | `grow` and `add-journals` |
 //! | `mount.rs` | `mount` and `umount` |
 //! | `mount_arguments.rs` | the command lines of mount(8) and umount(8), and `-o` |
+//! | `freeze/` | `freeze` and `thaw` |
 //! | `offline/` | `mkfs`, `inspect`, `replay`, `quotacheck` and `reservations` |
 //! | `config.rs` | turns flags into settings |
 //! | `cli.rs` | the command line |
@@ -14,6 +15,7 @@
 
 pub(crate) mod cli;
 pub(crate) mod config;
+pub(crate) mod freeze;
 pub(crate) mod growth;
 pub(crate) mod host;
 pub(crate) mod mount;

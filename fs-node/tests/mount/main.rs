@@ -11,6 +11,7 @@ mod devices;
 mod durability;
 mod fence_agents;
 mod files;
+mod freeze;
 mod growth;
 mod handles;
 mod identity;

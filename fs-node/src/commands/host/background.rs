@@ -1,4 +1,4 @@
-//! Leaves the caller once the mount is usable.
+//! Leaves the caller once the mount is usable, or the volume frozen.
 //!
 //! Until then the daemon shares the caller's terminal and process group, so its errors and Ctrl-C need no forwarding.
 
@@ -31,7 +31,7 @@ impl Caller {
         let parent = getpid();
         let Some(child) = kernel::fork()? else {
             set_parent_process_death_signal(Some(Signal::TERM))?;
-            ensure!(getppid() == Some(parent), "interrupted; nothing is mounted");
+            ensure!(getppid() == Some(parent), "interrupted");
             return Ok(Self(writer));
         };
         drop(writer);
@@ -40,7 +40,7 @@ impl Caller {
         }
         let ended = waitpid(Some(child), WaitOptions::empty())?;
         match ended.and_then(|(_, status)| status.exit_status()) {
-            None | Some(0) => bail!("a signal ended the daemon before it had mounted; try again"),
+            None | Some(0) => bail!("a signal ended the daemon before it was ready; try again"),
             Some(code) => process::exit(code),
         }
     }

@@ -127,6 +127,8 @@ pub(super) struct InodeState {
     pub(super) jobs: HashMap<u64, Job>,
     /// The passes of the present recall.
     pub(super) passes: u32,
+    /// How often the loan has changed.
+    pub(super) loans: u64,
     /// The writes whose repairs run, each with the thread that does it once that has begun.
     pub(super) repairs: HashMap<u64, Option<u32>>,
     pub(super) names: Option<Box<NameCache>>,
@@ -230,6 +232,7 @@ impl Inodes {
                     pages: KernelCache::new(self.timing),
                     jobs: HashMap::new(),
                     passes: 0,
+                    loans: 0,
                     repairs: HashMap::new(),
                     names: None,
                     whereabouts: Whereabouts::default(),

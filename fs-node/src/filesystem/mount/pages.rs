@@ -108,6 +108,7 @@ impl Daemon {
             state.passes += u32::from(matches!(output, Output::Invalidate(Purpose::Pass, _)));
             if let Output::Lend(loan) = *output {
                 state.passes = 0;
+                state.loans += 1;
                 state.first_read.take_if(|_| loan == State::Un);
                 state.is_revoked &= loan != State::Ex;
                 self.filesystem
@@ -287,6 +288,10 @@ impl KernelCaches for Daemon {
             true => self.kernel().drop_pages(number, 0..u64::MAX),
             false => self.kernel().drop_attributes(number),
         }
+    }
+
+    fn save(self: Arc<Self>) {
+        self.save_stores();
     }
 
     fn recall(self: Arc<Self>, number: u64) {

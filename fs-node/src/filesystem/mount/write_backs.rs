@@ -53,8 +53,16 @@ impl Daemon {
             let start = |root: BorrowedFd<'_>| Ok(syncfs(root).and_then(|()| fstatfs(root))?);
             if !matches!(self.call_self(false, start).1.recv(), Ok(Ok(_))) {
                 // An invalidation needs no way to the mount, but costs the cache.
-                for inode in &files {
+                let recall = |inode: &Arc<Inode>| {
+                    let loans = inode.state().loans;
                     self.step(inode, Input::Recalled);
+                    loans
+                };
+                for (inode, loans) in files.iter().zip(Vec::from_iter(files.iter().map(recall))) {
+                    until(|| {
+                        let state = inode.state();
+                        state.loans != loans || state.pages.loan() != State::Ex
+                    });
                 }
             }
         }

@@ -6,6 +6,8 @@ mod claim;
 mod config;
 mod device_size;
 mod error;
+#[doc(hidden)]
+pub mod freeze;
 mod growth;
 mod membership;
 mod mount;
@@ -38,6 +40,7 @@ pub use quotas::{Quota, QuotaPage};
 pub use raw_page::RawPage;
 pub use task::{Open, Task};
 
+use self::freeze::Freezing;
 use self::membership::Membership;
 use self::mount::Mounted;
 use self::periodic::PeriodicThread;
@@ -99,6 +102,8 @@ pub(crate) struct Inner {
     mounted: Mounted,
     /// `None` without a cluster.
     membership: Option<Membership>,
+    /// `None` without a cluster.
+    freezing: Option<Freezing>,
     recovery: Recovery,
     /// `None` on a read-only volume.
     writers: Option<Writers>,
@@ -300,6 +305,7 @@ impl Node {
     pub fn stop(self) -> Result<(), NodeError> {
         let inner = &self.inner;
         let filesystem = &inner.filesystem;
+        inner.freezing.iter().for_each(Freezing::stop);
         filesystem.cache.revoke_mappings();
         if let Some((committer, publisher)) = &inner.writers {
             publisher.stop();

@@ -14,7 +14,7 @@ use dlm_locks::{
     Client, ClusterOptions, GlockName, GlockType, HolderFlags, LockError, Lockspace, Owner, Role,
     SessionId, State, ValueLength,
 };
-use fs_core::gfs2::disk::StatfsChange;
+use fs_core::gfs2::disk::{LogFlags, StatfsChange};
 use fs_core::gfs2::journal;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -42,7 +42,8 @@ pub(super) struct Mounted {
     /// Journals that were dirty and unowned at mount.
     found_dirty: u64,
     /// Whether an unowned journal had unpublished statfs changes at mount: the node that replayed it left too soon.
-    found_counts: bool,
+    /// Or whether it ended in a freeze, during which its node may have had removed files open.
+    found_left: bool,
 }
 
 /// The glocks that a journal's owner holds while the volume is mounted.
@@ -177,7 +178,7 @@ fn read_index(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<(), N
 fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, NodeError> {
     let until = Instant::now() + JOURNAL_WAIT_MAX;
     let mut own: Option<Mounted> = None;
-    let (mut found_dirty, mut found_counts) = (0, false);
+    let (mut found_dirty, mut found_left) = (0, false);
     let mut has_warned = false;
     loop {
         let system = volume.find_system().map_err(VolumeError::from)?;
@@ -189,10 +190,12 @@ fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, N
                 Err(GlockError::TryFailed) => continue,
                 Err(error) => return Err(IoError::from(error).into()),
             };
-            found_dirty += u64::from(super::recover::replay(volume, number)?);
+            let head = super::recover::replay(volume, number)?;
+            found_dirty += u64::from(!head.is_clean());
+            found_left |= head.is_clean() && head.flags.contains(LogFlags::FREEZE);
             if own.is_some() {
                 let left = journal::numbers(&Uncached::new(volume), files.statfs);
-                found_counts |= left.is_ok_and(|left| left != StatfsChange::default());
+                found_left |= left.is_ok_and(|left| left != StatfsChange::default());
             } else {
                 let hold = |file| {
                     let holder = lock(glocks, GlockName::inode(file), HolderFlags::empty(), cancel);
@@ -214,7 +217,7 @@ fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, N
             Some(own) => {
                 return Ok(Mounted {
                     found_dirty,
-                    found_counts,
+                    found_left,
                     ..own
                 });
             }
@@ -257,7 +260,7 @@ impl Mounted {
 
     /// Returns whether an unowned journal showed at mount that a dead node's work is unfinished.
     pub(super) const fn found_unfinished(&self) -> bool {
-        self.found_dirty > 0 || self.found_counts
+        self.found_dirty > 0 || self.found_left
     }
 
     /// Writes everything back, publishes the node's quota and statfs changes, and leaves a clean journal.

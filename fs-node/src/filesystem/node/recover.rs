@@ -257,15 +257,15 @@ async fn journal_of(lockspace: &Lockspace, dead: SessionId) -> Option<usize> {
     }
 }
 
-/// Replays the journal `number` if it is dirty, and returns whether it was. The journal must have no writer: its owner
+/// Replays the journal `number` if it is dirty, and returns its head from before. The journal must have no writer: its owner
 /// is dead and fenced, or has left.
-pub(super) fn replay(volume: &Volume, number: usize) -> Result<bool, VolumeError> {
+pub(super) fn replay(volume: &Volume, number: usize) -> Result<Head, VolumeError> {
     let raw = Uncached::new(volume);
     let files = volume.system().journals[number];
     let found = journal::Journal::find(&raw, files)?;
     let head = journal::look(&raw, &found)?;
     if head.is_clean() {
-        return Ok(false);
+        return Ok(head);
     }
     lone_session::check_ended(head.session)?;
     let replay = journal::replay(&raw, &found, &head, volume.length())?;
@@ -277,7 +277,7 @@ pub(super) fn replay(volume: &Volume, number: usize) -> Result<bool, VolumeError
         revoked = replay.revoked,
         "replayed a journal that was left dirty"
     );
-    Ok(true)
+    Ok(head)
 }
 
 /// Runs the replays assigned to this session when it opened the lockspace, before it takes a lock there. Returns the

@@ -11,6 +11,7 @@ use dlm_locks::{Client, ConnectOptions, SessionId, internal};
 use glockwork_volume::Usage;
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use super::freeze::{Freezing, Seat};
 use super::membership::Membership;
 use super::recover::{Recovery, look_before_replay, replay_owed};
 use super::{
@@ -202,6 +203,8 @@ fn join(
     let volume = &cache.volume;
     let client = retirement.client.clone();
     let name = config.lockspace_of(volume.superblock());
+    let seat = (sharing == Sharing::Cluster).then(|| Seat::take(&client, &name, cancel));
+    let seat = seat.transpose()?;
     let opening = mount::open_lockspace(&client, &name, config.fenced, volume);
     let lockspace = runtime.block_on(cancel.or_within(ANSWER_WAIT_MAX, opening))?;
     let lockspace = lockspace.map_err(|error| NodeError::opening(&client, error))?;
@@ -215,8 +218,8 @@ fn join(
     let recovery = Recovery::start(replayed, volume, &retirement, &lockspace);
     let (filesystem, mounted) = mount::mount(&config, cache, retirement, &lockspace, cancel)
         .inspect_err(|_| recovery.stop(runtime))?;
-    let (writers, read_ahead, faults) =
-        begin_work(&filesystem, mounted.journal()).inspect_err(|_| {
+    let (writers, read_ahead, faults, freezing) = begin_work(&filesystem, mounted.journal(), seat)
+        .inspect_err(|_| {
             // Report the first error. If the volume fails here, the node withdraws without a goodbye.
             let _ = mounted.leave(&filesystem);
             recovery.stop(runtime);
@@ -232,6 +235,7 @@ fn join(
         faults,
         mounted,
         membership: None,
+        freezing,
         recovery,
         writers,
         sharing,
@@ -245,7 +249,16 @@ fn join(
 fn begin_work(
     filesystem: &Arc<Filesystem>,
     journal: usize,
-) -> Result<(Option<Writers>, ReadAhead, PageFaultHandler), NodeError> {
+    seat: Option<Seat>,
+) -> Result<
+    (
+        Option<Writers>,
+        ReadAhead,
+        PageFaultHandler,
+        Option<Freezing>,
+    ),
+    NodeError,
+> {
     let no_thread = system("starting a thread");
     let mut writers = None;
     if !filesystem.volume.store().is_read_only() {
@@ -261,6 +274,8 @@ fn begin_work(
         ReadAhead::start(filesystem).map_err(no_thread)?,
         PageFaultHandler::start(Arc::clone(filesystem))
             .map_err(system("starting the fault handler"))?,
+        seat.map(|seat| Freezing::start(seat, filesystem, journal).map_err(no_thread))
+            .transpose()?,
     ))
 }
 

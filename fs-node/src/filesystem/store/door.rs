@@ -8,6 +8,7 @@ use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
 use super::lease_timer::{LeaseTimer, Permit};
 use super::reservations::Registration;
 use super::tenure::Tenure;
+use super::valve::Valve;
 use super::{DeviceFile, RawBuf, Store};
 
 /// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume.
@@ -19,6 +20,8 @@ pub(crate) struct Door {
     registration: OnceLock<Registration>,
     /// Why no write passes any more.
     closed: OnceLock<String>,
+    /// Shut while the volume is frozen. The tenure's sectors bypass it.
+    pub(crate) valve: Valve,
 }
 
 impl Door {
@@ -31,6 +34,7 @@ impl Door {
             tenure: OnceLock::new(),
             registration: OnceLock::new(),
             closed: OnceLock::new(),
+            valve: Valve::default(),
         })
     }
 
@@ -68,6 +72,7 @@ impl Door {
 
     /// Runs `write`, which changes the device from byte `offset` on, if the node may.
     fn pass<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        let _inside = (offset >= SUPERBLOCK_OFFSET).then(|| self.valve.enter());
         let _permit = self.is_shared.then(|| self.permit(offset)).transpose()?;
         if let Some(why) = self.closed.get() {
             return Err(io::Error::other(format!("the volume was withdrawn: {why}")));

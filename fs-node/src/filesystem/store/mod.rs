@@ -12,6 +12,7 @@ mod overlay;
 #[doc(hidden)]
 pub mod reservations;
 pub(crate) mod tenure;
+mod valve;
 
 pub(crate) use aligned::{Sectors, read_block, write_blocks};
 pub(crate) use door::Door;
@@ -23,6 +24,7 @@ pub use lease_timer::{LeaseTimer, Permit};
 pub use lone_session::is_lone_session;
 pub(crate) use overlay::Overlay;
 pub use tenure::live_owner;
+pub(crate) use valve::Valves;
 
 use std::io;
 

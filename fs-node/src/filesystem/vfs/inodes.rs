@@ -61,7 +61,9 @@ impl Filesystem {
         let is_stale = dinode.accessed <= dinode.modified
             || dinode.accessed <= dinode.changed
             || dinode.accessed.seconds + ACCESSED_SECONDS_MAX <= now.seconds;
-        if !is_stale || dinode.flags.contains(DinodeFlags::NO_ATIME) {
+        // A reader must not wait for a thaw.
+        let is_freezing = || self.volume.valves().removals.is_shut();
+        if !is_stale || is_freezing() || dinode.flags.contains(DinodeFlags::NO_ATIME) {
             return;
         }
         let holder = self.glocks.lock(HolderRequest {

@@ -237,6 +237,7 @@ impl Filesystem {
         is_directory: bool,
         changed: &dyn Fn(&[u64]),
     ) -> Result<Option<Inum>, IoError> {
+        let _inside = self.volume.valves().removals.enter();
         let gone = again(|| {
             let inode = self
                 .find(owner, parent, name)?
@@ -321,6 +322,7 @@ impl Filesystem {
         whiteout: Option<(u32, u32)>,
         changed: &dyn Fn(&[u64]),
     ) -> Result<Moved, IoError> {
+        let _inside = self.volume.valves().removals.enter();
         // No directory moves without this glock, so ancestry stays stable.
         let moves = (old != new).then(|| self.hold_renames(owner)).transpose()?;
         let moved = again(|| {

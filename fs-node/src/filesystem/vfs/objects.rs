@@ -35,10 +35,13 @@ pub(crate) trait KernelCaches: Send + Sync {
 
     /// Begins to drop an inode's pages, in order to return the loan of its glock.
     fn recall(self: Arc<Self>, inode: u64);
+
+    /// Waits until the node has all that programs have stored into mappings so far.
+    fn save(self: Arc<Self>);
 }
 
 impl Retirement {
-    fn kernel(&self) -> Option<Arc<dyn KernelCaches>> {
+    pub(crate) fn kernel(&self) -> Option<Arc<dyn KernelCaches>> {
         self.kernel.get()?.upgrade()
     }
 

@@ -54,6 +54,7 @@ impl Volume {
         segments: &[Segment],
         mut data: &[u8],
     ) -> io::Result<()> {
+        let _inside = self.valves.changes.enter();
         for segment in segments {
             let (part, rest) = data.split_at(length(segment) as usize);
             self.store
@@ -66,6 +67,7 @@ impl Volume {
     /// Queues zeros for new blocks. The caller holds `under` in EX.
     pub(crate) fn queue_zeros(&self, under: GlockName, extents: &[file::Extent]) -> io::Result<()> {
         let shift = self.geometry().block_shift();
+        let _inside = self.valves.changes.enter();
         extents.iter().try_for_each(|extent| {
             let at = extent.address.expect("its blocks are allocated") << shift;
             self.store

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 use std::{io, iter, thread};
 
 use dlm_locks::GlockName;
@@ -126,6 +127,10 @@ impl Log {
         data_of: Option<u64>,
         then: impl FnOnce(),
     ) -> io::Result<()> {
+        let is_counted = changes.statfs != StatfsChange::default()
+            && !changes.blocks.contains_key(&volume.system().statfs);
+        let _counted = is_counted.then(|| volume.valves.counts.enter());
+        let _inside = volume.valves.changes.enter();
         volume.alive()?;
         let bytes = volume.geometry().block_bytes();
         // Write these now: later, the page cache may have newer data for the same blocks.
@@ -156,6 +161,7 @@ impl Log {
         volume: &Volume,
         mut make: impl FnMut() -> Result<Changes, Error>,
     ) -> io::Result<()> {
+        let _inside = volume.valves.changes.enter();
         volume.alive()?;
         loop {
             let places = volume.change_places();
@@ -395,13 +401,35 @@ impl Log {
     /// Writes all blocks in place and marks the journal clean. The statfs changes must already be published. Returns
     /// false if another thread has added anything meanwhile, even just statfs changes.
     pub(crate) fn end(&self, volume: &Volume) -> io::Result<bool> {
-        self.flush(volume, LogFlags::SHUTDOWN)?;
+        self.end_with(volume, LogFlags::SHUTDOWN)
+    }
+
+    /// Works like [`Self::end`], and then keeps all other threads from the device. The caller has shut the valves.
+    pub(crate) fn freeze(&self, volume: &Volume) -> io::Result<bool> {
+        let is_clean = self.end_with(volume, LogFlags::FREEZE)?;
+        if is_clean {
+            volume.door().valve.shut(Duration::MAX);
+            volume.store().flush()?;
+        }
+        Ok(is_clean)
+    }
+
+    /// Undoes the clean header of [`Self::freeze`], if it got that far. The caller opens the valves afterwards.
+    pub(crate) fn thaw(&self, volume: &Volume) -> io::Result<()> {
+        match volume.door().valve.is_shut() {
+            true => self.claim(volume),
+            false => Ok(()),
+        }
+    }
+
+    fn end_with(&self, volume: &Volume, flags: LogFlags) -> io::Result<bool> {
+        self.flush(volume, flags)?;
         self.write_back(volume, Which::All)?;
         let _one = self.one();
         let end = {
             let machine = &mut self.state().machine;
             let is_clean = machine.is_clean();
-            is_clean.then(|| machine.begin_end(now(), LogFlags::SHUTDOWN))
+            is_clean.then(|| machine.begin_end(now(), flags))
         };
         let Some(end) = end else {
             return Ok(false);

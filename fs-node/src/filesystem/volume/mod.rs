@@ -31,7 +31,7 @@ pub(crate) use self::remembered::Remembered;
 use self::shape::Shape;
 pub(crate) use self::uncached::Uncached;
 use crate::filesystem::store::reservations::Registration;
-use crate::filesystem::store::{Door, Store, VolumeError, read_block, write_blocks};
+use crate::filesystem::store::{Door, Store, Valves, VolumeError, read_block, write_blocks};
 
 #[derive(Debug)]
 pub(crate) struct Volume {
@@ -46,6 +46,7 @@ pub(crate) struct Volume {
     places: RwLock<()>,
     log: OnceLock<Log>,
     withdrawn: OnceLock<String>,
+    valves: Valves,
 }
 
 impl Volume {
@@ -72,6 +73,7 @@ impl Volume {
             places: RwLock::new(()),
             log: OnceLock::new(),
             withdrawn: OnceLock::new(),
+            valves: Valves::default(),
         })
     }
 
@@ -99,6 +101,10 @@ impl Volume {
     /// Returns the node's key, if it is fenced by reservations.
     pub(crate) fn registration(&self) -> Option<&Registration> {
         self.door.as_ref()?.registration()
+    }
+
+    pub(crate) const fn valves(&self) -> &Valves {
+        &self.valves
     }
 
     /// Ends all writing, and waits for the writes under way. The session may say goodbye only after this.

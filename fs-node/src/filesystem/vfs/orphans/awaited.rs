@@ -147,6 +147,12 @@ impl Awaited {
         self.changed.notify_all();
     }
 
+    /// Waits for the next step, if any is expected, and returns whether there was one.
+    pub(crate) fn wait_for_next(&self) -> bool {
+        let mut seen = self.lock().steps;
+        self.wait(&mut seen)
+    }
+
     /// Waits for a step after the one `seen`, if any is expected, and returns whether there was one.
     pub(crate) fn wait(&self, seen: &mut u64) -> bool {
         let state = self.lock();

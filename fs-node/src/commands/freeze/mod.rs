@@ -1,0 +1,363 @@
+//! `fs-node freeze` and `fs-node thaw`. `filesystem/node/freeze.rs` has the protocol, and the nodes' side of it.
+
+mod journals;
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::{self, ExitCode, ExitStatus};
+use std::time::Duration;
+
+use anyhow::{anyhow, bail, ensure};
+use dlm_admin::inspect;
+use dlm_admin::nodes::nodes_lockspace;
+use dlm_admin::terminal::Stderr;
+use dlm_locks::{Client, ConnectOptions, Guard, LockError, Lockspace, Mode, Servers};
+use fs_node::node::freeze::{LIMIT, Step};
+use fs_node::store::is_lone_session;
+use glockwork_volume::{Access, Device};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::{Child, Command};
+use tokio::signal::unix::{self, SignalKind};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use self::journals::{Mark, Marks};
+use crate::commands::cli::{FreezeArgs, FrozenArgs};
+use crate::commands::host::background::Caller;
+use crate::commands::{EXIT_INTERRUPTED, config};
+
+/// The freezer holds this in EX. `thaw` asks for it, and reads from its value whether the freeze has held.
+const FREEZER: &str = "freezer";
+const HELD: [u8; 1] = [1];
+
+/// How long the freezer waits for the servers once the freeze is over, or has failed.
+const ASKING_MAX: Duration = Duration::from_secs(5);
+
+const DISTRUST: &str = "do not trust a copy that was taken meanwhile";
+
+/// A session with the lock servers of a volume.
+struct Session {
+    servers: Servers,
+    client: Client,
+    lockspace: String,
+    nodes: Lockspace,
+}
+
+/// Why a freeze ends.
+enum End {
+    /// The user's command has ended.
+    Done(ExitStatus),
+    /// `fs-node thaw` asks for it.
+    Thaw,
+    Signal,
+    Failed(anyhow::Error),
+}
+
+/// The time limit, and the signals that end a freeze.
+struct Bounds {
+    seconds: u32,
+    until: Instant,
+    signals: [unix::Signal; 3],
+}
+
+/// Freezes the volume, and runs the user's command, or lets the `caller` go and waits for `thaw`.
+pub(crate) async fn freeze(args: &FreezeArgs, caller: Option<Caller>) -> anyhow::Result<ExitCode> {
+    let lockspace = lockspace_of(&args.frozen)?;
+    // The background process leaves the caller's directory.
+    let before = Marks::read(&std::path::absolute(&args.frozen.volume)?)?;
+    ensure!(
+        !before
+            .all
+            .iter()
+            .any(|mark| !mark.is_clean && is_lone_session(mark.session)),
+        "{}: it is mounted with --alone, which cannot freeze; unmount it, or mount it with a lock server",
+        args.frozen.volume.display()
+    );
+    let session = Session::join(&args.frozen, lockspace).await?;
+    let mut child = None;
+    let end = hold(&session, args, &before, caller, &mut child).await;
+    // This thaws the nodes.
+    let _ = timeout(ASKING_MAX, session.client.close()).await;
+    let code = match end.unwrap_or_else(End::Failed) {
+        End::Done(status) => {
+            let code = status.code().or_else(|| Some(128 + status.signal()?));
+            return Ok(code.map_or(ExitCode::FAILURE, |code| ExitCode::from(code as u8)));
+        }
+        End::Thaw if child.is_none() => ExitCode::SUCCESS,
+        End::Thaw => {
+            Stderr::line(format_args!(
+                "fs-node: the volume was thawed before the command had ended; {DISTRUST}"
+            ));
+            ExitCode::FAILURE
+        }
+        End::Signal => {
+            Stderr::line("fs-node: interrupted; the volume is thawed");
+            if let Some(pid) = child
+                .as_ref()
+                .and_then(|child| Pid::from_raw(child.id()?.cast_signed()))
+            {
+                let _ = kill_process(pid, Signal::TERM);
+            }
+            ExitCode::from(EXIT_INTERRUPTED)
+        }
+        End::Failed(error) => {
+            Stderr::line(format_args!(
+                "fs-node: {}: {error}",
+                args.frozen.volume.display()
+            ));
+            ExitCode::FAILURE
+        }
+    };
+    if let Some(mut child) = child {
+        // A tool that is ended halfway through a snapshot may leave the device suspended.
+        let mut bounds = Bounds::new(0)?;
+        tokio::select! {
+            _ = child.wait() => {}
+            () = bounds.signalled() => {}
+        }
+    }
+    Ok(code)
+}
+
+/// Goes through a freeze, up to the moment at which the nodes may thaw.
+async fn hold(
+    session: &Session,
+    args: &FreezeArgs,
+    before: &Marks,
+    caller: Option<Caller>,
+    child: &mut Option<Child>,
+) -> anyhow::Result<End> {
+    let mut bounds = Bounds::new(args.timeout)?;
+    let (mut guards, mut next) = (Vec::new(), Step::Gather);
+    let mut freezer = tokio::select! {
+        frozen = session.freeze(args.timeout, &mut guards, &mut next) => frozen?,
+        end = bounds.reached() => return match end {
+            End::Failed(_) => Err(session.explain_delay(next, args.timeout).await),
+            end => Ok(end),
+        },
+    };
+    let frozen = before.again()?;
+    if let Some(mark) = frozen.all.iter().find(|mark| !mark.is_clean) {
+        return Err(session.explain_dirty(mark).await);
+    }
+    if let Some((program, arguments)) = args.command.split_first() {
+        let spawned = Command::new(program).args(arguments).spawn();
+        *child =
+            Some(spawned.map_err(|error| anyhow!("cannot run {}: {error}", program.display()))?);
+    }
+    caller.map(Caller::release).transpose()?;
+    let ended = async {
+        match child {
+            Some(child) => child.wait().await,
+            None => std::future::pending().await,
+        }
+    };
+    let end = tokio::select! {
+        // Ctrl-C reaches the command too.
+        biased;
+        end = bounds.reached() => return Ok(end),
+        status = ended => End::Done(status?),
+        asked = freezer.blocked() => match asked {
+            Some(_) => End::Thaw,
+            None => bail!("the freeze has ended early, because its session was lost; {DISTRUST}"),
+        },
+    };
+    ensure!(
+        frozen.again()? == frozen,
+        "a node has written to it during the freeze; {DISTRUST}"
+    );
+    // The nodes come first, so that the next freeze finds them thawed.
+    drop(guards);
+    if matches!(end, End::Thaw) {
+        let _ = timeout(ASKING_MAX, freezer.unlock_storing(HELD)).await;
+    }
+    Ok(end)
+}
+
+/// Ends a freeze, and fails unless it has held until now.
+pub(crate) async fn thaw(args: &FrozenArgs) -> anyhow::Result<ExitCode> {
+    let session = Session::join(args, lockspace_of(args)?).await?;
+    let asking = async {
+        match session.nodes.try_lock(FREEZER, Mode::Pr).await {
+            Err(LockError::TryFailed) => {}
+            Ok(_) => bail!(
+                "it is not frozen; if it was, the freeze has timed out or was interrupted, so {DISTRUST}"
+            ),
+            Err(error) => return Err(error.into()),
+        }
+        let guard = session.nodes.lock_with_value(FREEZER, Mode::Pr).await?;
+        let value = guard.value();
+        let has_held =
+            value.is_some_and(|value| value.valid().is_some_and(|it| it.starts_with(&HELD)));
+        ensure!(
+            has_held,
+            "it is thawed, but the freeze has not held until now; {DISTRUST}"
+        );
+        Ok(ExitCode::SUCCESS)
+    };
+    let mut bounds = Bounds::new(0)?;
+    let thawed = tokio::select! {
+        thawed = asking => thawed,
+        () = bounds.signalled() => Ok(ExitCode::from(EXIT_INTERRUPTED)),
+    };
+    let _ = timeout(ASKING_MAX, session.client.close()).await;
+    thawed.map_err(|error| anyhow!("{}: {error}", args.volume.display()))
+}
+
+fn lockspace_of(args: &FrozenArgs) -> anyhow::Result<String> {
+    ensure!(
+        !args.volume.is_dir(),
+        "{}: name the volume's device or file instead of a directory; findmnt shows it as the source",
+        args.volume.display()
+    );
+    let device = Device::find(&args.volume, Access::Read)?;
+    let named = args.lockspace.as_deref();
+    Ok(named
+        .unwrap_or_else(|| device.superblock().filesystem())
+        .into())
+}
+
+impl Session {
+    async fn join(args: &FrozenArgs, lockspace: String) -> anyhow::Result<Self> {
+        let mut servers = args.endpoints.clone();
+        if let Some(tls) = config::tls(&args.tls)? {
+            servers = servers.with_tls(tls);
+        }
+        let system = rustix::system::uname();
+        let client = Client::connect(ConnectOptions {
+            servers: servers.clone(),
+            // As for `dlm lock`, which a fence command may leave running.
+            name: format!(
+                "{:.56}:{}",
+                system.nodename().to_string_lossy(),
+                process::id()
+            ),
+        });
+        let client = client.await?;
+        match client.lockspace(&nodes_lockspace(&lockspace)).await {
+            Ok(nodes) => Ok(Self {
+                servers,
+                client,
+                lockspace,
+                nodes,
+            }),
+            Err(error) => {
+                let why = client
+                    .denial()
+                    .map_or_else(|| error.to_string(), |line| line.to_string());
+                client.close().await;
+                bail!(why)
+            }
+        }
+    }
+
+    /// Has all nodes take all steps, and returns the freezer's lock. `next` is the step under way.
+    async fn freeze(
+        &self,
+        seconds: u32,
+        guards: &mut Vec<Guard>,
+        next: &mut Step,
+    ) -> anyhow::Result<Guard> {
+        let mut freezer = match self.nodes.try_lock(FREEZER, Mode::Ex).await {
+            Err(LockError::TryFailed) => {
+                bail!("it is frozen already; wait for the end of that, or run fs-node thaw")
+            }
+            tried => tried?,
+        };
+        freezer.convert_storing(Mode::Ex, [0]).await?;
+        let mut limit = self.nodes.lock(LIMIT, Mode::Ex).await?;
+        limit
+            .convert_storing(Mode::Pr, seconds.to_be_bytes())
+            .await?;
+        guards.push(limit);
+        for step in Step::ALL {
+            *next = step;
+            let asking = self.nodes.lock(step.resource(), Mode::Ex);
+            tokio::select! {
+                granted = asking => guards.push(granted?),
+                Some(_) = freezer.blocked() => bail!("it was thawed before all nodes had frozen"),
+            }
+        }
+        Ok(freezer)
+    }
+
+    /// Names the nodes that have not taken a step.
+    async fn explain_delay(&self, step: Step, seconds: u32) -> anyhow::Error {
+        let is_step =
+            |one: &inspect::Resource| one.object.name.as_bytes() == step.resource().as_bytes();
+        let searching = inspect::search(&self.servers, self.nodes.name(), is_step);
+        let found = timeout(ASKING_MAX, searching)
+            .await
+            .ok()
+            .and_then(Result::ok);
+        let locks = found.iter().flatten().flat_map(|resource| &resource.locks);
+        let late = locks.filter(|lock| lock.granted == Some(Mode::Pr));
+        let names: Vec<&str> = late.map(|lock| lock.session_name.as_str()).collect();
+        let who = if names.is_empty() {
+            "its nodes".to_owned()
+        } else {
+            names.join(", ")
+        };
+        anyhow!(
+            "{who} did not freeze within {seconds} s; look for a dead node in dlm status, or give a longer --timeout"
+        )
+    }
+
+    /// Says why the owner of a journal has not frozen.
+    async fn explain_dirty(&self, mark: &Mark) -> anyhow::Error {
+        let status = timeout(ASKING_MAX, inspect::cluster(&self.servers)).await;
+        let mut sessions = status
+            .into_iter()
+            .flatten()
+            .flat_map(|status| status.sessions);
+        match sessions
+            .find(|one| one.session == mark.session && one.lockspaces.contains(&self.lockspace))
+        {
+            Some(node) if node.state == "live" => anyhow!(
+                "{} does not freeze; if it runs an earlier version, upgrade or unmount it, and otherwise see its log",
+                node.name
+            ),
+            Some(node) => anyhow!(
+                "{} has died, and its journal is not replayed yet; try again once dlm status no longer lists it",
+                node.name
+            ),
+            None => anyhow!(
+                "a journal is in use, but by no node of the lockspace {} at {}; give the --endpoints and --lockspace of \
+                 its mounts, or run fs-node replay if all of them have crashed",
+                self.lockspace,
+                self.servers
+            ),
+        }
+    }
+}
+
+impl Bounds {
+    fn new(seconds: u32) -> std::io::Result<Self> {
+        Ok(Self {
+            seconds,
+            until: Instant::now() + Duration::from_secs(seconds.into()),
+            signals: [
+                unix::signal(SignalKind::interrupt())?,
+                unix::signal(SignalKind::terminate())?,
+                unix::signal(SignalKind::hangup())?,
+            ],
+        })
+    }
+
+    async fn signalled(&mut self) {
+        let [interrupt, terminate, hangup] = &mut self.signals;
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = hangup.recv() => {}
+        }
+    }
+
+    async fn reached(&mut self) -> End {
+        let (until, seconds) = (self.until, self.seconds);
+        tokio::select! {
+            () = self.signalled() => End::Signal,
+            () = sleep_until(until) => End::Failed(anyhow!(
+                "it has thawed at the time limit of {seconds} s; {DISTRUST}, and give a longer --timeout"
+            )),
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! A node's part in a freeze, which stops all writes to the volume and leaves every journal clean.
+//!
+//! Every node holds one lock in PR for each [`Step`], in the nodes' lockspace. The freezer asks for them in EX, one
+//! after the other. A node answers the blocking callback by taking the step and unlocking. So a step begins only after
+//! all nodes have taken the one before, and never needs a glock that another node can no longer give up.
+//!
+//! Meanwhile each node waits for the first lock again, and thaws when it gets that, or at the freezer's time limit. A
+//! node that is about to mount waits for the same lock.
+//!
+//! The locks prove nothing to the freezer, because a node may be dead or not know them. The journals do: a mounted
+//! node's is clean only while it is frozen, and a node writes a new header before anything else when it thaws.
+
+use std::future::{pending, poll_fn};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
+use std::time::Duration;
+
+use dlm_admin::nodes::nodes_lockspace;
+use dlm_locks::{Client, Guard, LockError, Lockspace, Mode, Owner};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{Cancel, NodeError};
+use crate::filesystem::error::IoError;
+use crate::filesystem::vfs::{Filesystem, VitalThread};
+
+/// The resource whose value is the freezer's time limit in seconds, as four bytes with the highest first.
+pub const LIMIT: &str = "freeze limit";
+
+/// How long a step waits before the node looks whether the freeze is over.
+const PATIENCE: Duration = Duration::from_millis(250);
+/// How long a node waits for the removals under way. One may need a directory that a held call on another node keeps.
+const REMOVALS_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// What all nodes do in a freeze, in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Nothing. It waits for nodes that mount or unmount, and keeps further ones out.
+    Gather,
+    /// Writes what programs have stored into mappings.
+    Save,
+    /// Holds removals back, and frees the removed files.
+    Free,
+    /// Holds allocations back, and publishes the statfs counts.
+    Count,
+    /// Holds all changes back, and marks the journal clean.
+    Stop,
+}
+
+impl Step {
+    pub const ALL: [Self; 5] = [
+        Self::Gather,
+        Self::Save,
+        Self::Free,
+        Self::Count,
+        Self::Stop,
+    ];
+
+    /// Returns the name of the step's lock.
+    #[must_use]
+    pub const fn resource(self) -> &'static str {
+        match self {
+            Self::Gather => "freeze",
+            Self::Save => "freeze save",
+            Self::Free => "freeze free",
+            Self::Count => "freeze count",
+            Self::Stop => "freeze stop",
+        }
+    }
+}
+
+/// The locks that make a freezer wait for this node.
+pub(super) struct Seat {
+    nodes: Lockspace,
+    /// Those of the steps that the node has yet to take, the next one last.
+    guards: Vec<Guard>,
+}
+
+impl Seat {
+    /// Takes the locks, for a node that has not written to the volume yet. Waits while the volume is frozen.
+    pub(super) fn take(
+        client: &Client,
+        lockspace: &str,
+        cancel: &Cancel,
+    ) -> Result<Self, NodeError> {
+        let taking = async {
+            let nodes = client.lockspace(&nodes_lockspace(lockspace)).await?;
+            let first = match nodes.try_lock(Step::Gather.resource(), Mode::Pr).await {
+                Err(LockError::TryFailed) => {
+                    tracing::warn!("the volume is frozen; waiting until it thaws");
+                    nodes.lock(Step::Gather.resource(), Mode::Pr).await?
+                }
+                tried => tried?,
+            };
+            let guards = Vec::new();
+            let mut seat = Self { nodes, guards };
+            seat.renew(first).await.map(|()| seat)
+        };
+        let taken = Handle::current().block_on(cancel.or(taking))?;
+        taken.map_err(NodeError::Lockspace)
+    }
+
+    /// Replaces all locks, because one gets a callback only once. The `first` keeps freezers from the others meanwhile.
+    async fn renew(&mut self, first: Guard) -> Result<(), LockError> {
+        self.guards = vec![first];
+        for step in &Step::ALL[1..] {
+            let guard = self.nodes.lock(step.resource(), Mode::Pr).await?;
+            self.guards.insert(0, guard);
+        }
+        Ok(())
+    }
+
+    /// Waits until a freezer asks for the next step.
+    async fn asked(&mut self) -> Result<(), LockError> {
+        match self.guards.last_mut() {
+            Some(next) => next.blocked().await.map(drop).ok_or(LockError::Gone),
+            None => pending().await,
+        }
+    }
+
+    /// Reads the time limit, which is zero if the freezer has left.
+    async fn limit(&self) -> Result<Duration, LockError> {
+        let guard = self.nodes.lock_with_value(LIMIT, Mode::Pr).await?;
+        let value = guard.value();
+        let seconds = value.and_then(|value| value.whatever_it_is().first_chunk().copied());
+        Ok(Duration::from_secs(
+            seconds.map_or(0, u32::from_be_bytes).into(),
+        ))
+    }
+}
+
+/// The thread that freezes and thaws this node.
+pub(super) struct Freezing {
+    thread: VitalThread<watch::Sender<()>>,
+    /// Keeps the locks after the thread has ended, so that a freezer waits until the node has closed its journal.
+    _seat: Arc<Mutex<Seat>>,
+}
+
+impl Freezing {
+    /// Starts the thread, for the owner of `journal`.
+    pub(super) fn start(
+        seat: Seat,
+        filesystem: &Arc<Filesystem>,
+        journal: usize,
+    ) -> std::io::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_time().build()?;
+        let (stop, stopped) = watch::channel(());
+        let seat = Arc::new(Mutex::new(seat));
+        let kept = Arc::clone(&seat);
+        let thread = VitalThread::start("freeze", filesystem, stop, move |filesystem| {
+            let mut member = Member {
+                filesystem,
+                journal,
+                seat: &mut seat.lock().unwrap_or_else(PoisonError::into_inner),
+                stopped,
+            };
+            // The end of the session is reported elsewhere.
+            while let Ok(true) = runtime.block_on(member.take_part()) {}
+        })?;
+        Ok(Self {
+            thread,
+            _seat: kept,
+        })
+    }
+
+    /// Ends the thread. Waits for the thaw if the node is frozen.
+    pub(super) fn stop(&self) {
+        self.thread.stop();
+    }
+}
+
+struct Member<'a> {
+    filesystem: &'a Filesystem,
+    journal: usize,
+    seat: &'a mut Seat,
+    stopped: watch::Receiver<()>,
+}
+
+impl Member<'_> {
+    /// Waits for a freeze, and goes through it. Returns false if the node is leaving.
+    async fn take_part(&mut self) -> Result<bool, LockError> {
+        tokio::select! {
+            biased;
+            _ = self.stopped.changed() => return Ok(false),
+            asked = self.seat.asked() => asked?,
+        }
+        let nodes = self.seat.nodes.clone();
+        let mut over = pin!(nodes.lock(Step::Gather.resource(), Mode::Pr));
+        // This request goes out before the unlock, so that no second freezer can take the first one's steps for its own.
+        let mut first = poll_once(over.as_mut()).await;
+        if first.is_none() {
+            self.seat.guards.pop();
+            tokio::select! {
+                biased;
+                granted = &mut over => first = Some(granted),
+                _ = self.stopped.changed() => return Ok(false),
+                asked = self.seat.asked() => asked?,
+            }
+        }
+        if first.is_none() {
+            let until = Instant::now() + self.seat.limit().await?;
+            let frozen = async {
+                tokio::select! {
+                    biased;
+                    granted = &mut over => Some(granted),
+                    _ = self.take_steps() => None,
+                }
+            };
+            first = timeout_at(until, frozen).await.ok().flatten();
+            self.thaw();
+        }
+        let first = match first {
+            Some(first) => first,
+            None => tokio::select! {
+                granted = over => granted,
+                _ = self.stopped.changed() => return Ok(false),
+            },
+        };
+        self.seat.renew(first?).await.map(|()| true)
+    }
+
+    /// Takes each step after the first when it is asked for. Returns only if that fails.
+    async fn take_steps(&mut self) -> Option<()> {
+        for &step in &Step::ALL[1..] {
+            loop {
+                match self.attempt(step) {
+                    Ok(true) => break,
+                    Ok(false) | Err(IoError::Interrupted) => sleep(Duration::from_millis(1)).await,
+                    Err(error) => {
+                        tracing::warn!(%error, "the node cannot freeze");
+                        return None;
+                    }
+                }
+            }
+            self.seat.guards.pop()?.unlock().await.ok()?;
+            self.seat.asked().await.ok()?;
+        }
+        Some(())
+    }
+
+    /// Works on a step, and returns whether it is done. Once a valve is shut, no wait for another node is endless.
+    fn attempt(&self, step: Step) -> Result<bool, IoError> {
+        let (filesystem, volume) = (self.filesystem, &self.filesystem.volume);
+        let valves = volume.valves();
+        let publish = || filesystem.publish_numbers(Owner(0), self.journal, PATIENCE);
+        match step {
+            Step::Gather => Ok(true),
+            Step::Save => {
+                if let Some(kernel) = filesystem.retirement.kernel() {
+                    kernel.save();
+                }
+                filesystem.settle_all(Owner(0))?;
+                filesystem.sync_all().map(|()| true)
+            }
+            Step::Free => {
+                if !valves.removals.is_shut() {
+                    valves.removals.shut(REMOVALS_WAIT_MAX);
+                }
+                Ok(!filesystem.orphans.awaited.wait_for_next())
+            }
+            Step::Count => Ok(valves.counts.shut(PATIENCE) && publish()?),
+            Step::Stop => {
+                let stop = || {
+                    volume
+                        .log()
+                        .freeze(volume)
+                        .map_err(|error| filesystem.failed(&error))
+                };
+                Ok(valves.changes.shut(PATIENCE) && publish()? && stop()?)
+            }
+        }
+    }
+
+    fn thaw(&self) {
+        let (volume, valves) = (&self.filesystem.volume, self.filesystem.volume.valves());
+        if let Err(error) = volume.log().thaw(volume) {
+            self.filesystem.failed(&error);
+        }
+        for valve in [
+            &volume.door().valve,
+            &valves.changes,
+            &valves.counts,
+            &valves.removals,
+        ] {
+            valve.open();
+        }
+    }
+}
+
+/// Runs a future as far as it goes without waiting.
+async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::Output> {
+    poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Ready(output) => Poll::Ready(Some(output)),
+        Poll::Pending => Poll::Ready(None),
+    })
+    .await
+}
