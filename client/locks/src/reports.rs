@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use glockwork_proto::Name;
 use glockwork_proto::glocks::GlocksQuery;
 use glockwork_proto::holders::{HoldersReport, QueryId};
 use glockwork_proto::limits::REPORT_ENTRIES_MAX;
@@ -82,11 +81,7 @@ fn holders(shared: &Shared, query: QueryId) -> HoldersReport {
     let mut glocks = Vec::new();
     for table in GlockTable::all(shared) {
         let (named, held) = table.report();
-        tasks.extend(
-            named
-                .into_iter()
-                .map(|(owner, name)| (owner, Name::lossy(&name))),
-        );
+        tasks.extend(named);
         glocks.extend(held);
     }
     // More would not fit into a frame. Free the rest here rather than on a runtime thread.

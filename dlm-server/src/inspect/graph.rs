@@ -16,6 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::ask::{holders, others};
+use super::programs::Notes;
 use super::{Look, pieces, summary};
 use crate::access::{Access, Caller};
 use crate::aside::compute;
@@ -37,6 +38,8 @@ pub(super) struct Scope {
     pub(super) waited_for: bool,
     /// Whether a partial graph is acceptable if the whole is too large.
     pub(super) summary: bool,
+    /// Whether files have their paths. No rule covers the web page, so that gets none.
+    pub(super) paths: bool,
 }
 
 impl Scope {
@@ -48,6 +51,7 @@ impl Scope {
             pattern: None,
             waited_for: false,
             summary: true,
+            paths: false,
         }
     }
 
@@ -266,7 +270,7 @@ pub(super) async fn whole<L: Look>(look: &L, scope: &Scope) -> Result<Reply, Sta
         if scope.summary && summary::cut(&mut sight.joined.resources, &mut sight.graph) {
             sight.left_out = sight.left_out.max(LeftOut::Waits);
         }
-        let reply = render::graph_reply(GraphParts {
+        let mut reply = render::graph_reply(GraphParts {
             resources: &sight.joined.resources,
             reports: &sight.reports,
             graph: &sight.graph,
@@ -275,6 +279,11 @@ pub(super) async fn whole<L: Look>(look: &L, scope: &Scope) -> Result<Reply, Sta
             now: sight.now,
             coverage: &sight.coverage,
         });
+        let notes = Notes::new(&sight.reports);
+        notes.add_programs(&mut reply);
+        if scope.paths {
+            notes.add_paths(&mut reply);
+        }
         Ok((reply, sight.left_out))
     })
 }

@@ -12,6 +12,7 @@
 //! | `locks.rs`, `glocks.rs` | paged listings, which need not fit in memory |
 //! | `caches.rs` | the sessions' glock counters |
 //! | `graph.rs` | the cluster's lock graph, confirmed by a second snapshot |
+//! | `programs.rs` | the programs and paths in a graph |
 //! | `summary.rs` | trimming a large graph |
 //! | `watch.rs` | live events |
 //! | `cycles.rs` | deadlock detection for watchers |
@@ -30,6 +31,7 @@ mod history;
 mod locks;
 mod operate;
 mod pieces;
+mod programs;
 mod room;
 mod search;
 mod service;

@@ -117,6 +117,7 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
             pattern: given.transpose()?,
             waited_for: request.local && request.waited_for,
             summary: metadata.contains_key(SUMMARY_KEY),
+            paths: true,
         };
         let (reply, left_out) = match request.if_waited_us {
             _ if !request.local => graph::whole(&self.look, &scope).await?,

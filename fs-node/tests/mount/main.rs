@@ -12,6 +12,7 @@ mod durability;
 mod fence_agents;
 mod files;
 mod freeze;
+mod graph;
 mod growth;
 mod handles;
 mod identity;

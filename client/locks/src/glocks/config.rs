@@ -4,6 +4,7 @@ use dlm_core::ResourceName;
 use glock_core::glock::HoldTime;
 use glock_core::{GlockName, GlockType, State};
 
+use super::users::{Description, User};
 use crate::limits::GLOCKS_MAX_DEFAULT;
 
 /// The objects cached under the glocks: gfs2's glock operations.
@@ -64,6 +65,12 @@ pub trait Objects: Send + Sync + 'static {
     fn dump(&self, name: GlockName) -> Option<String> {
         let _ = name;
         None
+    }
+
+    /// Says which programs and files are behind the glocks' present users. It is called only when a server asks for
+    /// the lock graph, on a thread that may block briefly, and must not wait for a glock.
+    fn describe(&self, users: &[User], description: &mut Description) {
+        let _ = (users, description);
     }
 }
 

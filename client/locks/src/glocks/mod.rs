@@ -53,6 +53,7 @@ mod shard;
 mod sweep;
 mod table;
 mod timer;
+mod users;
 mod waiting;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -77,6 +78,7 @@ use shard::GrantResult;
 pub use shard::{GlockCounters, HolderRequest};
 pub(crate) use table::GlockTable;
 use table::{Enqueued, SHARDS};
+pub use users::{Description, User};
 
 use crate::limits::TASK_NAMES_MAX;
 use crate::session::Session;

@@ -15,27 +15,39 @@ use glockwork_proto::limits::CACHES_PER_REPORT_MAX;
 use glockwork_proto::{GLOCKS_PER_PAGE_MAX, Name};
 
 use super::shard::Entry;
+use super::users::{Description, User};
 use super::{GlockTable, Glocks};
 use crate::clock;
 
 impl GlockTable {
     /// Returns the named tasks, and every glock with a holder or waiter.
-    pub(crate) fn report(&self) -> (Vec<(Owner, String)>, Vec<GlockReport>) {
-        let tasks = self
+    pub(crate) fn report(&self) -> (Vec<(Owner, Name)>, Vec<GlockReport>) {
+        let mut tasks: BTreeMap<Owner, Name> = self
             .tasks()
             .iter()
-            .map(|(&owner, name)| (owner, name.clone()))
+            .map(|(&owner, name)| (owner, Name::lossy(name)))
             .collect();
-        let mut glocks = Vec::new();
+        let (mut glocks, mut users) = (Vec::new(), Vec::new());
         for shard in self.shards() {
             let used = shard
                 .glocks
                 .values()
                 .filter(|entry| !entry.slots.is_empty());
-            glocks.extend(used.map(|entry| self.report_glock(entry)));
+            for entry in used {
+                let report = self.report_glock(entry);
+                users.extend(report.holders.iter().map(|holder| User {
+                    name: entry.glock.name(),
+                    owner: holder.owner,
+                    granted: holder.granted,
+                }));
+                glocks.push(report);
+            }
         }
         glocks.sort_by(|a, b| a.name.cmp(&b.name));
-        (tasks, glocks)
+        let mut description = Description::default();
+        self.objects.describe(&users, &mut description);
+        tasks.extend(description.0);
+        (tasks.into_iter().collect(), glocks)
     }
 
     fn report_glock(&self, entry: &Entry) -> GlockReport {

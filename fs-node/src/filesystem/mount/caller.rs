@@ -284,6 +284,17 @@ pub(super) fn is_asleep_in(thread: u32, call: libc::c_long) -> bool {
     !*SEES_THREADS || read(thread, "syscall").is_none_or(is_in_call)
 }
 
+/// Returns the name and the id of a thread's process, such as `sqlite3[812]`, or only the id if it has ended.
+pub(super) fn program_of(thread: u32) -> Option<String> {
+    let process = || {
+        let status = read(thread, "status").filter(|_| *SEES_THREADS)?;
+        let id = status.lines().find_map(|line| line.strip_prefix("Tgid:"))?;
+        let id = id.trim().parse().ok()?;
+        Some(format!("{}[{id}]", read(id, "comm")?.strip_suffix('\n')?))
+    };
+    (thread != 0).then(|| process().unwrap_or_else(|| format!("[{thread}]")))
+}
+
 fn read(pid: u32, file: &str) -> Option<String> {
     let bytes = fs::read(format!("/proc/{pid}/task/{pid}/{file}")).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())

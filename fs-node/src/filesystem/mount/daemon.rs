@@ -28,6 +28,7 @@ use super::options::MountOptions;
 use super::own_calls::OwnCalls;
 use super::synchronous::SyncOption;
 use super::unapplied::Unapplied;
+use super::users::Users;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 use crate::filesystem::node::{Node, Sharing};
@@ -74,6 +75,7 @@ pub(super) struct Daemon {
     pub(super) is_shared: bool,
     pub(super) inodes: Inodes,
     pub(super) locks: FileLocks,
+    pub(super) users: Users,
     pub(super) kernel: OnceLock<Kernel>,
     pub(super) abilities: OnceLock<Abilities>,
     /// The id of the thread that reads the requests.
@@ -128,6 +130,7 @@ impl Daemon {
             is_shared,
             inodes,
             locks: FileLocks::new(node),
+            users: Users::default(),
             kernel: OnceLock::new(),
             abilities: OnceLock::new(),
             reader: OnceLock::new(),
@@ -205,6 +208,7 @@ impl Daemon {
             let idle = locked(&daemon.idle_owners).pop();
             let owner = idle.unwrap_or_else(|| daemon.filesystem.glocks.task("mount"));
             work(&daemon, owner);
+            daemon.users.end(owner);
             locked(&daemon.idle_owners).push(owner);
             daemon.busy.fetch_sub(1, Ordering::SeqCst);
         });
@@ -217,7 +221,10 @@ impl Daemon {
     }
 
     pub(super) fn call_on(self: &Arc<Self>, caller: Caller, inode: Arc<Inode>) -> Call {
-        let formal = inode.state().formal;
+        let mut state = inode.state();
+        state.thread = caller.pid;
+        let formal = state.formal;
+        drop(state);
         Call {
             daemon: Arc::clone(self),
             inode,
@@ -275,7 +282,10 @@ impl Call {
     /// Continues on a thread that may wait.
     pub(super) fn spawn(self, work: impl FnOnce(Self) + Send + 'static) {
         let daemon = Arc::clone(&self.daemon);
-        daemon.spawn(&daemon.requests, move |_, owner| work(self.by(owner)));
+        daemon.spawn(&daemon.requests, move |daemon, owner| {
+            daemon.users.begin(owner, self.caller.pid);
+            work(self.by(owner));
+        });
     }
 
     /// Hands the request to another task.

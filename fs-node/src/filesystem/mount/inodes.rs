@@ -18,6 +18,7 @@ use super::moved::{Places, Whereabouts};
 use super::own_calls::OwnCall;
 use super::pages::Loan;
 use super::sizes::KernelSize;
+use super::users::Link;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::WriteKind;
@@ -95,6 +96,9 @@ pub(super) struct Inode {
 
 pub(super) struct InodeState {
     pub(super) formal: u64,
+    /// For the lock graph: the name under which the mount last saw it, and the thread of the last request.
+    pub(super) link: Option<Link>,
+    pub(super) thread: u32,
     /// Answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
     /// When this node made the file, if no lookup has found it yet.
@@ -214,6 +218,8 @@ impl Inodes {
                 correcting: Mutex::default(),
                 state: Mutex::new(InodeState {
                     formal: inum.formal,
+                    link: None,
+                    thread: 0,
                     lookups: 0,
                     made_at: None,
                     handles: 0,
@@ -244,7 +250,7 @@ impl Inodes {
         state.lookups += 1;
         if state.formal != inum.formal {
             (state.formal, state.is_nameless) = (inum.formal, false);
-            (state.shown, state.size) = (None, KernelSize::default());
+            (state.shown, state.link, state.size) = (None, None, KernelSize::default());
             self.places.put(inum.address, &mut state.whereabouts, None);
             (state.made_at, state.whereabouts) = (None, Whereabouts::default());
         }

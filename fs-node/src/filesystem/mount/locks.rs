@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use dlm_locks::Owner;
 use tokio::sync::watch;
 
 use self::call::{Call, Table};
@@ -124,11 +125,17 @@ impl FileLocks {
         self.table.owners().clear();
     }
 
+    /// Lists up to `most` owners that have a lock or ask for one, each with its file and its process.
+    pub(super) fn users(&self, most: usize) -> Vec<(Owner, u64, u32)> {
+        self.table.owners().users(most)
+    }
+
     fn change(&self, who: Who, range: Range<u64>, request: LockRequest, done: Done<()>) {
         let call = Call::new(&self.table, request.inode, who);
         let Some(kind) = request.kind else {
             return self.spawn(call.unlock(range), done);
         };
+        self.table.owners().asks(request.inode, who, request.pid);
         let by = (request.handle, request.pid);
         if !request.wait {
             return self.spawn(call.lock(range, kind, IfHeld::Fail, by), done);

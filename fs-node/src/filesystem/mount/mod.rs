@@ -16,6 +16,7 @@
 //! | `own_calls.rs` | the daemon's system calls on its own mount |
 //! | `transfer.rs` | reads and writes, once that machine allows them |
 //! | `synchronous.rs` | whether the mount has the option `sync` now |
+//! | `users.rs` | the programs and paths in the lock graph |
 //! | `locks.rs` | `flock` and `fcntl` |
 //! | `growth.rs` | the ioctl that adds space or a journal |
 
@@ -40,6 +41,7 @@ mod synchronous;
 mod transfer;
 mod truncations;
 mod unapplied;
+mod users;
 mod write_backs;
 
 use std::path::Path;
@@ -81,6 +83,7 @@ impl Mount {
     /// If the kernel or `fusermount3` refuses, or if the node has had a mount before.
     pub fn start(node: &Node, at: &Path, options: &MountOptions) -> io::Result<Self> {
         let daemon = Arc::new(Daemon::new(node, options)?);
+        daemon.users.mount_point.get_or_init(|| at.into());
         let caches: Weak<dyn KernelCaches> = Arc::<Daemon>::downgrade(&daemon);
         let first = daemon.filesystem.retirement.kernel.set(caches);
         first.map_err(|_| io::Error::other("a node serves one mount; start another node"))?;

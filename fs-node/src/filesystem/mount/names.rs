@@ -76,6 +76,9 @@ impl Call {
                 owner => daemon.look_up_number(self.caller, owner, number),
             };
         }
+        daemon
+            .users
+            .found(self.owner, number, self.inode.number, name);
         let pin = match self.is_contended() {
             true if self.owner == Owner(0) => return Err(WOULD_WAIT),
             true => Some(filesystem.open_inode(number)?),
@@ -127,7 +130,10 @@ impl Call {
         // A new size makes the kernel lock pages before it begins the name's lifetime.
         let is_news = child.note_answer(&dinode);
         // A new file's first lookup is often that of its rename, which would take the name to another directory.
-        let made_at = child.inode.state().made_at.take();
+        let mut state = child.inode.state();
+        let made_at = state.made_at.take();
+        state.set_link(self.inode.number, name);
+        drop(state);
         let is_new = made_at.is_some_and(|at| at.elapsed() < NEW);
         if let Some(pin) = pin {
             daemon
@@ -161,6 +167,7 @@ impl Call {
         let child = self.remember(&dinode);
         let mut state = child.inode.state();
         state.is_nameless = name.is_none();
+        state.link = name.map(|name| (self.inode.number, name.into()));
         if let Some(name) = name.filter(|_| dinode.is_directory()) {
             let (places, place) = (&self.daemon.inodes.places, self.place(name));
             places.put(child.inode.number, &mut state.whereabouts, Some(place));
@@ -209,6 +216,13 @@ impl Call {
             })?;
             let places = (self.place(from), target.place(to.1));
             self.note_renamed(places, [moved.forth, moved.back]);
+            for (number, (directory, name)) in
+                [(moved.forth, to), (moved.back, (self.inode.number, from))]
+            {
+                if let Some(inode) = number.and_then(|number| self.daemon.inodes.get(number)) {
+                    inode.state().set_link(directory, name);
+                }
+            }
             self.daemon.lost_last_name(moved.gone);
             Ok(())
         })

@@ -7,6 +7,7 @@ use std::sync::{Arc, MutexGuard};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use dlm_locks::glocks::{Description, User};
 use dlm_locks::{GlockName, Owner, State};
 use fs_core::gfs2::disk::Dinode;
 use fs_core::kernel_cache::{Input, Kind, Output, Purpose, Request};
@@ -40,6 +41,11 @@ impl Daemon {
 
     /// Hands a request to its file's machine.
     pub(super) fn submit(self: &Arc<Self>, number: u64, job: Job) {
+        self.submit_for(0, number, job);
+    }
+
+    /// Works like [`Self::submit`], and notes the program's thread unless that is 0.
+    pub(super) fn submit_for(self: &Arc<Self>, thread: u32, number: u64, job: Job) {
         let (kind, bytes) = match &job {
             Job::Open(_) => (Kind::Open, 0..0),
             Job::Resize(_) => (Kind::Resize, 0..0),
@@ -63,6 +69,9 @@ impl Daemon {
             return job.end();
         };
         let mut state = inode.state();
+        if thread != 0 {
+            state.thread = thread;
+        }
         let is_lent = state.pages.loan() == State::Ex;
         if self.check_serving().is_err() && !(kind == Kind::WriteBack && is_lent) {
             drop(state);
@@ -149,6 +158,7 @@ impl Daemon {
                     reply(Ok(Loan { daemon, inode, id }));
                 }
                 job => self.spawn(&self.transfers, move |daemon, owner| {
+                    daemon.users.begin(owner, inode.state().thread);
                     daemon.serve(owner, &inode, (id, job), suspect, &patches);
                 }),
             },
@@ -200,6 +210,7 @@ impl Daemon {
         }
         self.spawn(&self.requests, move |daemon, owner| {
             let (filesystem, number) = (&daemon.filesystem, inode.number);
+            daemon.users.begin(owner, inode.state().thread);
             let held = daemon.counters.waits.time("glock", || {
                 // The access time needs EX, which would recall the loan if it came later.
                 if is_access && let Ok(dinode) = filesystem.attributes(owner, number) {
@@ -288,6 +299,10 @@ impl KernelCaches for Daemon {
             true => self.kernel().drop_pages(number, 0..u64::MAX),
             false => self.kernel().drop_attributes(number),
         }
+    }
+
+    fn describe(&self, users: &[User], description: &mut Description) {
+        self.describe_users(users, description);
     }
 
     fn save(self: Arc<Self>) {

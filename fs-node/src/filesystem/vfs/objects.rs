@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 
-use dlm_locks::glocks::Objects;
+use dlm_locks::glocks::{Description, Objects, User};
 use dlm_locks::{Client, GlockName, GlockType, State};
 
 use super::Duties;
@@ -38,6 +38,9 @@ pub(crate) trait KernelCaches: Send + Sync {
 
     /// Waits until the node has all that programs have stored into mappings so far.
     fn save(self: Arc<Self>);
+
+    /// See [`Objects::describe`].
+    fn describe(&self, users: &[User], description: &mut Description);
 }
 
 impl Retirement {
@@ -101,6 +104,12 @@ impl Objects for Hooks {
     fn wanted(&self, name: GlockName, to: State) {
         if name.kind == GlockType::Iopen && to == State::Un {
             self.wanted.tell(name.number);
+        }
+    }
+
+    fn describe(&self, users: &[User], description: &mut Description) {
+        if let Some(kernel) = self.retirement.kernel() {
+            kernel.describe(users, description);
         }
     }
 

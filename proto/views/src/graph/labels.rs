@@ -16,6 +16,21 @@ impl Object {
         GlockName::of_resource(&self.name)
     }
 
+    /// Returns the number of the file that the resource belongs to, if it is a file's glock or one of its ranges.
+    #[must_use]
+    pub fn inode(&self) -> Option<u64> {
+        if self.lockspace.ends_with(".ranges") {
+            let (file, _) = str::from_utf8(self.name.as_bytes()).ok()?.split_once(' ')?;
+            return u64::from_str_radix(file, 16).ok();
+        }
+        let glock = self.glock()?;
+        matches!(
+            glock.kind,
+            GlockType::Inode | GlockType::Iopen | GlockType::Flock
+        )
+        .then_some(glock.number)
+    }
+
     /// Formats a mode. For a glock, adds the glock state in parentheses if its name differs.
     #[must_use]
     pub fn mode(&self, mode: Mode) -> String {

@@ -350,7 +350,8 @@ impl fuser::Filesystem for Requests {
         }
         self.0.counters.requests.count("read");
         let bytes = offset..offset + u64::from(len);
-        self.0.submit(
+        self.0.submit_for(
+            request.pid(),
             node.0,
             Job::Read(bytes, Box::new(|data| reply.answer(data, 0))),
         );
@@ -391,7 +392,8 @@ impl fuser::Filesystem for Requests {
             append: flags & libc::O_APPEND != 0,
             drops_privileges: how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
-        self.0.submit(
+        self.0.submit_for(
+            caller.pid,
             node.0,
             Job::Write(write, self.accept_from(caller, name, reply)),
         );

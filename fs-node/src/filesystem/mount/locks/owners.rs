@@ -100,6 +100,8 @@ struct Entry {
     /// `None` if it holds no lock.
     handle: Option<u64>,
     pid: u32,
+    /// The process of the last request for a lock.
+    asker: u32,
     ranges: Ranges,
 }
 
@@ -121,6 +123,31 @@ impl Owners {
         let entry = file.entries.entry(who).or_default();
         entry.requests += 1;
         (Arc::clone(&entry.turns), file.releases.clone())
+    }
+
+    /// Notes the process behind a request that has entered.
+    pub(super) fn asks(&mut self, inode: u64, who: Who, pid: u32) {
+        if let Some(entry) = self
+            .0
+            .get_mut(&inode)
+            .and_then(|file| file.entries.get_mut(&who))
+        {
+            entry.asker = pid;
+        }
+    }
+
+    /// See [`super::FileLocks::users`]. Those with a request come first.
+    pub(super) fn users(&self, most: usize) -> Vec<(Owner, u64, u32)> {
+        let all = |asks: bool| {
+            self.0.iter().flat_map(move |(&inode, file)| {
+                let entries = file
+                    .entries
+                    .iter()
+                    .filter(move |(_, entry)| (entry.requests > 0) == asks);
+                entries.map(move |(who, entry)| (who.owner(), inode, entry.asker))
+            })
+        };
+        all(true).chain(all(false)).take(most).collect()
     }
 
     /// Copies the state at the end of a turn.

@@ -1,0 +1,137 @@
+//! Tells the lock graph which programs and files are behind the mount's locks.
+//!
+//! Requests leave only numbers and a file's last name. Paths and the programs' names are found when a server asks.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
+use std::sync::{Mutex, OnceLock};
+
+use dlm_locks::glocks::{Description, User};
+use dlm_locks::{GlockType, Owner};
+
+use super::caller::program_of;
+use super::daemon::Daemon;
+use super::inodes::{InodeState, locked};
+
+/// The most holders and waiters in a description. It bounds the reads of `/proc`.
+const DESCRIBED_MAX: usize = 1024;
+/// The most directories in a path. Old names can form a circle.
+const DEPTH_MAX: usize = 64;
+
+/// A name, and its directory.
+pub(super) type Link = (u64, Box<[u8]>);
+
+/// Whom the daemon's tasks work for.
+#[derive(Default)]
+pub(super) struct Users {
+    pub(super) mount_point: OnceLock<PathBuf>,
+    tasks: Mutex<HashMap<Owner, Served>>,
+}
+
+#[derive(Clone, Default)]
+struct Served {
+    thread: u32,
+    /// The inode that a lookup has found, which the kernel may not know yet.
+    found: Option<(u64, Link)>,
+}
+
+impl Users {
+    /// Notes that a task works for a program's thread, until [`Self::end`].
+    pub(super) fn begin(&self, owner: Owner, thread: u32) {
+        locked(&self.tasks).insert(
+            owner,
+            Served {
+                thread,
+                found: None,
+            },
+        );
+    }
+
+    /// Notes the name of an inode that a task is about to lock.
+    pub(super) fn found(&self, owner: Owner, number: u64, directory: u64, name: &[u8]) {
+        if owner != Owner(0)
+            && let Some(served) = locked(&self.tasks).get_mut(&owner)
+        {
+            served.found = Some((number, (directory, name.into())));
+        }
+    }
+
+    pub(super) fn end(&self, owner: Owner) {
+        locked(&self.tasks).remove(&owner);
+    }
+}
+
+impl InodeState {
+    pub(super) fn set_link(&mut self, directory: u64, name: &[u8]) {
+        let is_known = self
+            .link
+            .as_ref()
+            .is_some_and(|link| link.0 == directory && *link.1 == *name);
+        if !is_known && name != b"." {
+            self.link = Some((directory, name.into()));
+        }
+    }
+}
+
+impl Daemon {
+    pub(super) fn describe_users(&self, users: &[User], description: &mut Description) {
+        let tasks = locked(&self.users.tasks).clone();
+        let mut programs = HashMap::new();
+        let mut program = |thread| {
+            programs
+                .entry(thread)
+                .or_insert_with(|| program_of(thread))
+                .clone()
+        };
+        let mut files = BTreeMap::new();
+        // Every open file has a holder of its iopen glock, for no particular task.
+        let mut users = Vec::from_iter(
+            users
+                .iter()
+                .filter(|user| user.owner != Owner(0) || !user.granted),
+        );
+        users.sort_by_key(|user| user.granted);
+        for user in users.into_iter().take(DESCRIBED_MAX) {
+            let served = tasks.get(&user.owner);
+            if let Some(name) = served.and_then(|served| program(served.thread)) {
+                description.task(user.owner, &name);
+            }
+            if matches!(user.name.kind, GlockType::Inode | GlockType::Iopen) {
+                let found = served.and_then(|served| served.found.clone());
+                let link = files.entry(user.name.number).or_insert(None);
+                if let Some((_, found)) = found.filter(|found| found.0 == user.name.number) {
+                    *link = Some(found);
+                }
+            }
+        }
+        for (owner, number, process) in self.locks.users(DESCRIBED_MAX) {
+            description.program(owner, &program(process).unwrap_or_else(|| "?".into()));
+            files.entry(number).or_insert(None);
+        }
+        for (number, link) in files {
+            if let Some(path) = self.path_of(number, link) {
+                description.path(number, &path);
+            }
+        }
+    }
+
+    /// Builds a path from the names that this mount has last seen, without a lock or a read.
+    fn path_of(&self, mut number: u64, mut link: Option<Link>) -> Option<String> {
+        let (root, mut names) = (self.filesystem.root(), Vec::new());
+        while number != root && names.len() < DEPTH_MAX {
+            let last = || self.inodes.get(number)?.state().link.clone();
+            let Some((directory, name)) = link.take().or_else(last) else {
+                break;
+            };
+            names.push(String::from_utf8_lossy(&name).into_owned());
+            number = directory;
+        }
+        let top = match number == root {
+            true => self.users.mount_point.get()?.to_string_lossy(),
+            false => names.first().map(|_| "…".into())?,
+        };
+        names.push(top.into_owned());
+        names.reverse();
+        Some(names.join("/"))
+    }
+}
