@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 use crate::limits::{CONNECT_MAX, OPERATIONS_IN_FLIGHT_MAX, OPERATIONS_QUEUED_MAX};
 
 /// How a server's denial begins.
-const DENIAL: &str = "the certificate of ";
+const DENIALS: [&str; 2] = ["the certificate of ", "the lock servers cannot fence "];
 
 /// Why connecting failed.
 #[derive(Clone, Debug, Error)]
@@ -39,7 +39,7 @@ pub enum ConnectError {
     /// The certificates are unusable, or the servers' rules deny them a right.
     #[error(
         "{}{why}{}",
-        if why.starts_with(DENIAL) { "" } else { "TLS is not possible: " },
+        if is_denial(why) { "" } else { "TLS is not possible: " },
         advice(why, "; give readable PEM files")
     )]
     Tls {
@@ -204,8 +204,12 @@ fn not_opened(why: &CommandRefusal) -> String {
 
 /// Returns the server's message if it has denied a right. tonic also uses that code for a firewall and for HTTP 403.
 pub(crate) fn denial(status: &Status) -> Option<String> {
-    let is_denial = status.code() == Code::PermissionDenied && status.message().starts_with(DENIAL);
-    is_denial.then(|| status.message().into())
+    let is_denied = status.code() == Code::PermissionDenied && is_denial(status.message());
+    is_denied.then(|| status.message().into())
+}
+
+fn is_denial(message: &str) -> bool {
+    DENIALS.iter().any(|start| message.starts_with(start))
 }
 
 /// Returns an error's root cause, which usually comes from the operating system.

@@ -168,7 +168,7 @@ impl Fencer {
                 one.name, other.name
             )),
             (None, _) if self.command.is_none() => Err(format!(
-                "no [[fence]] table of the lock servers fits {session:?}; add one, or use a machine's name as --name"
+                "no [[fence]] table fits {session:?}; add one, or use a machine's name as --name"
             )),
             (found, _) => Ok(found.map(|(at, _)| at)),
         }

@@ -115,7 +115,13 @@ impl ServiceContext {
             .as_ref()
             .map(|fencer| fencer.machine_of(name.as_str()))
         {
-            Some(Err(why)) => Err(Status::permission_denied(why)),
+            Some(Err(why)) => {
+                // Clients know a denial by its first words. Older ones keep asking instead.
+                warn!("a session cannot be fenced: {why}");
+                Err(Status::permission_denied(format!(
+                    "the lock servers cannot fence this session: {why}"
+                )))
+            }
             _ => Ok(()),
         }
     }
