@@ -8,6 +8,10 @@ pub const AGENTS_KEY: &str = "glockwork-fence-agents";
 /// Its value if the server has no fence command beside them.
 pub const AGENTS_ALONE: &str = "alone";
 
+/// The length of value blocks in the lockspace of a volume that uses reservations. It differs from the default only so
+/// that the servers refuse the nodes of older releases, which would replay a journal without removing its owner's key.
+pub const RESERVED_VALUE_BYTES: usize = 40;
+
 /// The evidence that a dead session has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -17,6 +21,7 @@ pub enum Guard {
     Operator,
     FenceCommand,
     FenceAgents,
+    Reservations,
 }
 
 impl Guard {
@@ -28,6 +33,7 @@ impl Guard {
             Self::Operator => ["dlm fence confirm", "a wrong confirmation"],
             Self::FenceCommand => ["the fence command", "a command that succeeds wrongly"],
             Self::FenceAgents => ["fence agents", "a table with the wrong plug"],
+            Self::Reservations => ["the disk's reservations", "keys that were cleared"],
         }
     }
 }
@@ -45,7 +51,9 @@ pub fn of(reply: &wire::ClusterStatusReply, agents: Option<&str>) -> Vec<Protect
     let lockspaces = reply.state.iter().flat_map(|state| &state.lockspaces);
     let protection = |lockspace: &wire::LockspaceState| {
         let options = lockspace.options.unwrap_or_default();
+        let value_bytes = options.locks.unwrap_or_default().value_length as usize;
         let by = match (reply.fence_command, agents) {
+            _ if options.replayed && value_bytes == RESERVED_VALUE_BYTES => Guard::Reservations,
             (false, _) if options.fenced => Guard::Operator,
             (true, Some(_)) if options.fenced || options.replayed => Guard::FenceAgents,
             (false, _) | (true, Some(AGENTS_ALONE)) => Guard::Lease,
@@ -61,6 +69,21 @@ pub fn of(reply: &wire::ClusterStatusReply, agents: Option<&str>) -> Vec<Protect
 mod tests {
     use super::Guard::{FenceAgents, FenceCommand, Lease, Operator};
     use super::*;
+
+    #[test]
+    fn a_volume_with_reservations_needs_nothing_of_the_servers() {
+        let mut lockspace = wire::LockspaceState::default();
+        let options = lockspace.options.insert(Default::default());
+        options.replayed = true;
+        options.locks.insert(Default::default()).value_length = RESERVED_VALUE_BYTES as u32;
+        let mut reply = wire::ClusterStatusReply::default();
+        reply
+            .state
+            .insert(Default::default())
+            .lockspaces
+            .push(lockspace);
+        assert_eq!(of(&reply, None)[0].by, Guard::Reservations);
+    }
 
     #[test]
     fn agents_protect_only_lockspaces_that_guard_storage() {

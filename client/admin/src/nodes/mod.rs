@@ -32,9 +32,7 @@ pub use self::{WorkloadLedger as Ledger, WorkloadPhase as Phase};
 /// then its key.
 pub const NODE_KEY: &str = "key:";
 
-/// The length of value blocks in the lockspace of such a volume. It differs from the default only so that the servers
-/// refuse the nodes of older releases, which would replay a journal without removing its owner's key.
-pub const RESERVED_VALUE_BYTES: usize = 40;
+pub use glockwork_views::protection::RESERVED_VALUE_BYTES;
 
 /// The message size limit of a node's service. The largest message is a result with the ledgers of all tasks.
 const NODE_MESSAGE_BYTES_MAX: usize = 64 << 20;
