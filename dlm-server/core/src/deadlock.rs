@@ -30,6 +30,9 @@ use crate::mode::Mode;
 pub use edges::QUEUED_EDGES_PER_WAIT_MAX;
 pub use victims::{Victim, victim};
 
+/// An agent gives each `Hold` stream an owner of its own. If their names are equal and contain this, they are one task.
+const TASK_MARK: &str = " task ";
+
 /// The queue of its resource that a lock is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Queue {

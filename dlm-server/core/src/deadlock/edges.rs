@@ -59,6 +59,11 @@ pub(super) fn edges(
         place.local_edges(&mut edges);
         place.server_edges(&mut edges);
     }
+    for edge in &mut edges {
+        for task in [&mut edge.waiter, &mut edge.holder] {
+            task.owner = *reported.firsts.get(task).unwrap_or(&task.owner);
+        }
+    }
     let is_whole = edges.len() <= max;
     let order = |e: &Edge| {
         (

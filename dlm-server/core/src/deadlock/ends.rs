@@ -3,8 +3,8 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::{HolderReport, LockView, NodeReport, Role, Task};
-use crate::ids::{LockspaceId, ResourceName, SessionId};
+use super::{HolderReport, LockView, NodeReport, Role, TASK_MARK, Task};
+use crate::ids::{LockspaceId, Owner, ResourceName, SessionId};
 use crate::mode::Mode;
 
 /// The local queue of one glock: holders, and waiters in order.
@@ -20,6 +20,8 @@ pub(super) type ByNode<'a> = BTreeMap<SessionId, LocalQueue<'a>>;
 pub(super) struct Reported<'a> {
     pub(super) sessions: BTreeSet<SessionId>,
     pub(super) queues: BTreeMap<(LockspaceId, &'a ResourceName), ByNode<'a>>,
+    /// The first owner of each task that has several.
+    pub(super) firsts: BTreeMap<Task, Owner>,
 }
 
 impl<'a> Reported<'a> {
@@ -27,11 +29,18 @@ impl<'a> Reported<'a> {
         let mut reported = Self {
             sessions: BTreeSet::new(),
             queues: BTreeMap::new(),
+            firsts: BTreeMap::new(),
         };
         for report in reports {
             // An agent reports a name for owner 0. It caches no locks, so each lock's owner is the task that holds it.
             if report.tasks.iter().all(|(owner, _)| owner.0 != 0) {
                 reported.sessions.insert(report.session);
+            } else {
+                let (session, mut firsts) = (report.session, BTreeMap::new());
+                for (owner, name) in report.tasks.iter().filter(|it| it.1.contains(TASK_MARK)) {
+                    let (owner, first) = (*owner, *firsts.entry(name).or_insert(*owner));
+                    reported.firsts.insert(Task { session, owner }, first);
+                }
             }
             for glock in &report.glocks {
                 let nodes = reported
