@@ -29,8 +29,8 @@ pub(crate) struct AgentArguments {
     #[arg(long, global = true, value_name = "DIR", env = DIRECTORY_VARIABLE, default_value = DIRECTORY_DEFAULT)]
     directory: PathBuf,
 
-    /// Let a user (a name, a number, or * for all) create and use lockspaces whose names match the pattern. May be
-    /// repeated. Root and the agent's own user may use all lockspaces.
+    /// Let a user (a name, a number, or * for all) create and use lockspaces whose names match the pattern, or one of
+    /// several that commas separate. May be repeated. Root and the agent's own user may use all lockspaces.
     #[arg(long, value_name = "USER=PATTERN", value_parser = allowance)]
     allow: Vec<(Option<u32>, String)>,
 
@@ -81,6 +81,9 @@ fn allowance(text: &str) -> Result<(Option<u32>, String), String> {
         .filter(|(_, pattern)| !pattern.is_empty());
     let (user, pattern) =
         parts.ok_or("give a user and lockspaces, such as backup=jobs or '*=*'")?;
+    if pattern.split(',').skip(1).any(|part| part.contains('=')) {
+        return Err("repeat --allow for each user".into());
+    }
     let user = match user.parse() {
         _ if user == "*" => None,
         Ok(number) => Some(number),
@@ -95,6 +98,14 @@ fn allowance(text: &str) -> Result<(Option<u32>, String), String> {
         }
     };
     Ok((user, pattern.to_owned()))
+}
+
+/// Splits an allowance at its commas. The whole stays too, since a lockspace's name may have one.
+fn each_pattern(
+    (user, patterns): &(Option<u32>, String),
+) -> impl Iterator<Item = (Option<u32>, String)> {
+    let parts = patterns.split(',').map(str::trim).chain([&**patterns]);
+    parts.map(|pattern| (*user, pattern.to_owned()))
 }
 
 pub(crate) async fn run(servers: Servers, arguments: &AgentArguments) -> Result<(), CommandError> {
@@ -113,7 +124,7 @@ pub(crate) async fn run(servers: Servers, arguments: &AgentArguments) -> Result<
         directory: arguments.directory.clone(),
         cluster_name: arguments.cluster_name.clone(),
         policy: Policy {
-            allowed: arguments.allow.clone(),
+            allowed: arguments.allow.iter().flat_map(each_pattern).collect(),
             unfenced: arguments.unfenced.clone(),
         },
         stop_command: arguments.stop_command.clone(),

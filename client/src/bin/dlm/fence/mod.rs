@@ -54,7 +54,12 @@ pub(crate) async fn run(servers: &Servers, arguments: &FenceArguments) -> Result
 async fn confirm(servers: &Servers, arguments: &ConfirmArguments) -> Result<(), CommandError> {
     rights::require(servers, Right::Admin, "").await?;
     let status = inspect::status(servers).await?;
-    let session = purge::find(&arguments.node, &status.sessions)?;
+    // A machine that has rebooted has a live session of the same name.
+    let dead = Vec::from_iter(status.sessions.iter().filter(|one| one.dead).cloned());
+    let session = match purge::find(&arguments.node, &dead) {
+        Err(CommandError::NoSession { .. }) => purge::find(&arguments.node, &status.sessions)?,
+        found => found?,
+    };
     inspect::confirm_fence(servers, session.session).await?;
     let (name, number) = (&session.name, session.session);
     let said = format!("{name} ({number}) is fenced, and its locks are released.\n");
