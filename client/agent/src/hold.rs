@@ -1,6 +1,7 @@
-//! The gRPC stream `Hold`. Each stream is a task that uses the desk as a program would: it opens a handle, takes one
-//! lock, and closes the handle.
+//! The stream `Hold`, over gRPC or as lines. Each stream is a task that uses the desk as a program would: it opens a
+//! handle, takes one lock, and closes the handle.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -13,14 +14,33 @@ use glockwork_proto::wire::{HoldReply, HoldRequest};
 use rustix::io::Errno;
 use tokio::net::unix::UCred;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::callers::{self, Quota};
 
 /// How often a stream looks for a renewal of the lease.
 const RENEWAL_PERIOD: Duration = Duration::from_millis(100);
+
+/// How often a stream that others wait for asks whether they still do.
+const RECHECK_PERIOD: Duration = Duration::from_millis(500);
+
+/// Any address asks for the event.
+const ADDRESSES: Addresses = Addresses {
+    status_block: 0,
+    completion: 1,
+    completion_argument: 0,
+    blocking: 1,
+    blocking_argument: 0,
+};
+
+pub(crate) const DEADLOCK: &str =
+    "the request was chosen to break a deadlock; release other locks first";
+
+pub(crate) type Requests = Pin<Box<dyn Stream<Item = Result<HoldRequest, Status>> + Send>>;
+pub(crate) type Replies = ReceiverStream<Result<HoldReply, Status>>;
 
 /// The other end of a connection.
 #[derive(Clone)]
@@ -36,16 +56,18 @@ pub(crate) struct Peer {
 pub(crate) struct HoldCall {
     pub(crate) call: Call,
     pub(crate) peer: Peer,
+    pub(crate) task: u64,
     pub(crate) caller: HoldCaller,
 }
 
 pub(crate) struct HoldCaller {
-    /// Gets the last reply, and the session that it belongs to.
-    pub(crate) reply: oneshot::Sender<(Reply, Option<Client>)>,
+    /// Gets the last reply, the cause of a refusal, and the session.
+    pub(crate) reply: oneshot::Sender<(Reply, String, Option<Client>)>,
     /// Gets the events of the handle that the call opens, and is dropped when that is gone.
     pub(crate) events: Option<mpsc::UnboundedSender<Event>>,
 }
 
+#[derive(Clone)]
 pub(crate) struct Service {
     desk: mpsc::Sender<HoldCall>,
     streams: Quota,
@@ -56,32 +78,33 @@ impl Service {
         let streams = Quota::of_streams();
         Self { desk, streams }
     }
-}
 
-#[tonic::async_trait]
-impl Agent for Service {
-    type HoldStream = ReceiverStream<Result<HoldReply, Status>>;
-
-    async fn hold(
+    /// Starts a stream for a task of the peer, or for 0 if that is unknown.
+    pub(crate) fn start(
         &self,
-        request: Request<Streaming<HoldRequest>>,
-    ) -> Result<Response<Self::HoldStream>, Status> {
-        let peer = request.extensions().get::<Peer>().cloned();
-        let peer = peer.ok_or_else(|| Status::unauthenticated("the caller's user is unknown"))?;
+        peer: Peer,
+        task: u64,
+        requests: Requests,
+    ) -> Result<Replies, Status> {
         let account = callers::account(peer.credentials.uid(), peer.is_contained);
-        let permit = self.streams.take(account);
-        let permit = permit.ok_or_else(|| status(Errno::MFILE.raw_os_error()))?;
+        let permit = self.streams.take(account).ok_or_else(|| {
+            Status::resource_exhausted(
+                "this user or all ordinary users have too many Hold streams; see docs/limits.md",
+            )
+        })?;
         let (replies, stream) = mpsc::channel(2);
         let mut hold = Hold {
             desk: self.desk.clone(),
             peer,
             began: Duration::from_micros(glockwork_clock::boot_us()),
-            requests: request.into_inner(),
+            task,
+            requests,
             replies,
             opened: Reply::default(),
             state: HoldReply::default(),
             sent: None,
             value: None,
+            recheck: Recheck::Idle,
         };
         tokio::spawn(async move {
             let _permit = permit;
@@ -93,8 +116,32 @@ impl Agent for Service {
                 let _ = hold.replies.send(Err(status)).await;
             }
         });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        Ok(ReceiverStream::new(stream))
     }
+}
+
+#[tonic::async_trait]
+impl Agent for Service {
+    type HoldStream = Replies;
+
+    async fn hold(
+        &self,
+        request: Request<Streaming<HoldRequest>>,
+    ) -> Result<Response<Replies>, Status> {
+        let peer = request.extensions().get::<Peer>().cloned();
+        let peer = peer.ok_or_else(|| Status::unauthenticated("the caller's user is unknown"))?;
+        self.start(peer, 0, Box::pin(request.into_inner()))
+            .map(Response::new)
+    }
+}
+
+/// No server says that a waiter has left. But a conversion to the mode held makes it repeat the blocking callbacks for
+/// those that remain. The number is the strongest mode of the callbacks since then.
+#[derive(Clone, Copy)]
+enum Recheck {
+    Idle,
+    Converting(i32),
+    Listening(i32, Instant),
 }
 
 struct Hold {
@@ -102,17 +149,27 @@ struct Hold {
     peer: Peer,
     /// In boot time. The client started its call earlier, so a time counted from here ends earlier there.
     began: Duration,
-    requests: Streaming<HoldRequest>,
+    task: u64,
+    requests: Requests,
     replies: mpsc::Sender<Result<HoldReply, Status>>,
     /// The handle, and the lock's number once it has one.
     opened: Reply,
     state: HoldReply,
     sent: Option<HoldReply>,
     value: Option<prost::bytes::Bytes>,
+    recheck: Recheck,
 }
 
 fn lost() -> Status {
-    Status::aborted("the lock is lost with the agent's session; see the agent's log")
+    Status::aborted("the agent has lost its session, and the lock with it")
+}
+
+/// Turns an error number into a status, with the desk's words if it has any.
+fn refusal(errno: i32, why: String) -> Status {
+    match status(errno) {
+        status if why.is_empty() => status,
+        status => Status::new(status.code(), why),
+    }
 }
 
 fn status(errno: i32) -> Status {
@@ -123,20 +180,18 @@ fn status(errno: i32) -> Status {
         Errno::TIMEDOUT => {
             Status::unavailable("no lock server has answered the agent; see dlm status")
         }
-        Errno::DEADLK => {
-            Status::aborted("the request was chosen to break a deadlock; release other locks first")
-        }
+        Errno::DEADLK => Status::aborted(DEADLOCK),
         Errno::STALE => Status::aborted("the lock is lost: the agent has no lock with this ticket"),
         Errno::NOTCONN | Errno::NOENT => lost(),
         Errno::ACCESS | Errno::PERM => Status::permission_denied(
-            "this user may not use the lockspace; start the agent with --allow USER=LOCKSPACE, or see its log",
+            "this user may not use the lockspace; start the agent with --allow USER=LOCKSPACE",
         ),
         Errno::INVAL => Status::invalid_argument(
             "the lockspace needs a name of 1 to 64 bytes that no volume uses, and the value must fit its value blocks",
         ),
-        errno => Status::resource_exhausted(format!(
-            "the agent has reached a limit ({errno}); see its log"
-        )),
+        _ => Status::resource_exhausted(
+            "the servers have reached their limit of resources, of this machine's locks, or of this lock's waiters; see docs/limits.md",
+        ),
     }
 }
 
@@ -155,23 +210,20 @@ impl Hold {
                 ..call
             },
             peer: self.peer.clone(),
+            task: self.task,
             caller: HoldCaller { reply, events },
         };
         let stopping = || Status::unavailable("the agent is stopping");
         self.desk.send(call).await.map_err(|_| stopping())?;
-        match replied.await.map_err(|_| stopping())? {
-            (
-                Reply {
-                    errno: errno @ 1.., ..
-                },
-                _,
-            ) => Err(status(errno)),
-            replied => Ok(replied),
+        let (reply, why, session) = replied.await.map_err(|_| stopping())?;
+        match reply.errno {
+            0 => Ok((reply, session)),
+            errno => Err(refusal(errno, why)),
         }
     }
 
     async fn run(&mut self) -> Result<(), Status> {
-        let Some(first) = self.requests.message().await? else {
+        let Some(first) = self.requests.next().await.transpose()? else {
             return Err(Status::invalid_argument(
                 "the first message must name a lock",
             ));
@@ -179,7 +231,10 @@ impl Hold {
         let (session, mut events) = self.open(&first).await?;
         self.value.clone_from(&first.value);
         let mut waits = first.limit_ms != Some(0);
-        if !self.state.granted {
+        if self.state.granted {
+            // The callbacks went to the earlier agent.
+            self.convert().await;
+        } else {
             // Only a failed try tells that the request is going to wait.
             self.request(&first, RequestFlags::NOQUEUE).await?;
         }
@@ -192,21 +247,21 @@ impl Hold {
             }
             tokio::select! {
                 biased;
-                message = self.requests.message() => match message? {
+                message = self.requests.next() => match message.transpose()? {
                     Some(message) => self.value = message.value.or_else(|| self.value.take()),
-                    None => return self.give_back().await,
+                    None => return self.give_back(&mut events).await,
                 },
                 () = self.replies.closed() => return Ok(()),
                 event = events.recv() => {
                     let event = event.ok_or_else(lost)?;
-                    if event.status == Errno::AGAIN.raw_os_error() && std::mem::take(&mut waits) {
+                    if event.status == Errno::AGAIN.raw_os_error() && !self.state.granted && std::mem::take(&mut waits) {
                         self.request(&first, RequestFlags::TIMEOUT).await?;
                     } else {
                         self.hear(event)?;
                     }
                     is_known = true;
                 }
-                _ = renewals.tick(), if self.state.granted || self.sent.is_none() => {}
+                _ = renewals.tick(), if self.state.granted || self.sent.is_none() => self.recheck().await,
             }
         }
     }
@@ -255,6 +310,31 @@ impl Hold {
         Ok((session.ok_or_else(lost)?, events))
     }
 
+    async fn recheck(&mut self) {
+        match self.recheck {
+            Recheck::Listening(wanted, since) if since.elapsed() >= RECHECK_PERIOD => {
+                (self.state.wanted, self.recheck) = (wanted, Recheck::Idle);
+                if wanted != 0 {
+                    self.convert().await;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    async fn convert(&mut self) {
+        let call = Call {
+            flags: RequestFlags::CONVERT.bits(),
+            addresses: ADDRESSES,
+            ..Call::of(Kind::Lock)
+        };
+        // A refusal leaves the lock as it is, and the loop finds out by itself if that is lost.
+        self.recheck = match self.call(call, None).await {
+            Ok(_) => Recheck::Converting(0),
+            Err(_) => Recheck::Listening(self.state.wanted, Instant::now()),
+        };
+    }
+
     async fn request(&mut self, first: &HoldRequest, flags: RequestFlags) -> Result<(), Status> {
         let call = Call {
             name: first.name.to_vec(),
@@ -263,12 +343,7 @@ impl Hold {
             // The desk only checks its length.
             value: self.value.as_deref().map(<[u8]>::to_vec),
             timeout_ms: first.limit_ms.unwrap_or(0),
-            // Any address asks for the event.
-            addresses: Addresses {
-                completion: 1,
-                blocking: 1,
-                ..Addresses::default()
-            },
+            addresses: ADDRESSES,
             ..Call::of(Kind::Lock)
         };
         self.opened.lock = self.call(call, None).await?.0.lock;
@@ -277,7 +352,20 @@ impl Hold {
 
     fn hear(&mut self, event: Event) -> Result<(), Status> {
         if let Some(mode) = event.blocked_mode {
-            self.state.wanted = self.state.wanted.max(mode.cast_signed() + 1);
+            let mode = mode.cast_signed() + 1;
+            self.state.wanted = self.state.wanted.max(mode);
+            match &mut self.recheck {
+                Recheck::Idle => self.recheck = Recheck::Listening(mode, Instant::now()),
+                Recheck::Converting(wanted) | Recheck::Listening(wanted, _) => {
+                    *wanted = mode.max(*wanted)
+                }
+            }
+            return Ok(());
+        }
+        if self.state.granted {
+            if let Recheck::Converting(wanted) = self.recheck {
+                self.recheck = Recheck::Listening(wanted, Instant::now());
+            }
             return Ok(());
         }
         match event.status {
@@ -312,13 +400,21 @@ impl Hold {
         Ok(())
     }
 
-    async fn give_back(&mut self) -> Result<(), Status> {
+    async fn give_back(
+        &mut self,
+        events: &mut mpsc::UnboundedReceiver<Event>,
+    ) -> Result<(), Status> {
         if !self.state.granted {
             return Ok(());
+        }
+        while matches!(self.recheck, Recheck::Converting(_)) {
+            self.hear(events.recv().await.ok_or_else(lost)?)?;
         }
         let unlock = Call {
             value: self.value.as_deref().map(<[u8]>::to_vec),
             waits: true,
+            // A conversion has cleared the request's flag.
+            flags: RequestFlags::VALBLK.bits(),
             ..Call::of(Kind::Unlock)
         };
         let completion = self.call(unlock, None).await?.0.completion;

@@ -13,8 +13,8 @@ use std::{fs, io, thread};
 
 use glockwork_net::log::warn;
 use glockwork_proto::wire::agent_server::AgentServer;
-use rustix::net::SocketType;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use rustix::net::{RecvFlags, SendFlags, SocketType, recv, send};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,6 +24,7 @@ use tonic::{Request, Status};
 
 use crate::callers::{self, Permit, Quota};
 use crate::hold::{HoldCall, Peer, Service};
+use crate::hold_lines;
 use crate::options::{AgentError, at};
 use crate::sockets::listen;
 
@@ -96,10 +97,16 @@ async fn serve(
     desk: mpsc::Sender<HoldCall>,
 ) -> io::Result<()> {
     let (sender, accepted) = mpsc::channel(16);
+    let service = Service::new(desk);
     for (listener, is_contained) in listeners {
         let listener = UnixListener::from_std(listener.into())?;
         let (descriptors, sender) = (descriptors.clone(), sender.clone());
-        tokio::spawn(accept(listener, is_contained, descriptors, sender));
+        tokio::spawn(accept(
+            listener,
+            is_contained,
+            descriptors,
+            (service.clone(), sender),
+        ));
     }
     let reflection = || {
         let builder = tonic_reflection::server::Builder::configure();
@@ -108,7 +115,7 @@ async fn serve(
     let (new, old) = (reflection().build_v1(), reflection().build_v1alpha());
     tonic::transport::Server::builder()
         .initial_connection_window_size(WINDOW_BYTES)
-        .add_service(AgentServer::new(Service::new(desk)).max_decoding_message_size(4096))
+        .add_service(AgentServer::new(service).max_decoding_message_size(4096))
         .add_optional_service(new.ok().map(|it| InterceptedService::new(it, reflect)))
         .add_optional_service(old.ok().map(|it| InterceptedService::new(it, reflect)))
         .serve_with_incoming(ReceiverStream::new(accepted))
@@ -132,7 +139,7 @@ async fn accept(
     listener: UnixListener,
     is_contained: bool,
     descriptors: Quota,
-    accepted: mpsc::Sender<io::Result<Connection>>,
+    (service, grpc): (Service, mpsc::Sender<io::Result<Connection>>),
 ) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -153,8 +160,31 @@ async fn accept(
                 peer,
                 _permit: permit,
             };
-            let _ = accepted.send(Ok(connection)).await;
+            tokio::spawn(route(connection, service.clone(), grpc.clone()));
+        } else {
+            // A client of gRPC takes this line for a failed connection.
+            let why =
+                "this user or all users have too many connections to the agent; see docs/limits.md";
+            let line = hold_lines::end(&Status::resource_exhausted(why));
+            let _ = send(&stream, &line, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
         }
+    }
+}
+
+/// Chooses the protocol by the first byte. HTTP/2 begins with a letter.
+async fn route(
+    connection: Connection,
+    service: Service,
+    grpc: mpsc::Sender<io::Result<Connection>>,
+) {
+    let (stream, mut first) = (&connection.stream, [0]);
+    let peek = || Ok(recv(stream, &mut first, RecvFlags::PEEK).map(drop)?);
+    match stream.async_io(Interest::READABLE, peek).await {
+        Ok(()) if first == *b"{" => {
+            hold_lines::serve(connection.stream, connection.peer, service).await
+        }
+        Ok(()) => _ = grpc.send(Ok(connection)).await,
+        Err(_) => {}
     }
 }
 

@@ -19,7 +19,7 @@ const FORMAT: &str = "glockwork agent 1";
 const SLACK_BYTES: u64 = 4 << 20;
 
 /// The sum of all changes.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Saved {
     pub(crate) machine: Machine,
     pub(crate) handles: BTreeMap<u64, Handle>,
@@ -32,7 +32,7 @@ pub(crate) struct Saved {
 }
 
 impl Saved {
-    fn apply(&mut self, change: Change) {
+    pub(crate) fn apply(&mut self, change: Change) {
         if let Some(machine) = change.machine {
             self.machine = machine;
         }

@@ -6,7 +6,8 @@
 //! | `records.rs`, `journal.rs` | the machine's state, and the file from which the next agent continues |
 //! | `serve.rs` | the loop around the machine |
 //! | `sockets.rs` | calls and pipes of libdlm's programs |
-//! | `hold.rs` | the gRPC stream for one lock |
+//! | `hold.rs` | the stream for one lock, and its gRPC service |
+//! | `hold_lines.rs` | the same stream as lines of JSON |
 //! | `hold_sockets.rs` | its sockets, for the machine and for containers |
 //! | `callers.rs` | who is trusted, and the limits of each user |
 //! | `guard.rs`, `watchdog.rs` | what stops this machine's writing after a lost session |
@@ -16,6 +17,7 @@ mod callers;
 mod desk;
 mod guard;
 mod hold;
+mod hold_lines;
 mod hold_sockets;
 mod journal;
 mod options;

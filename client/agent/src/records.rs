@@ -1,8 +1,10 @@
 //! The desk's state. It is kept in memory in the form in which the journal stores it, as protocol buffers: an upgraded
 //! agent reads its predecessor's records. Tags are never reused.
+//!
+//! A field must be a plain number, so a method of the same name gives it its type.
 
 use dlm_core::recovery::KnownValue;
-use dlm_core::{LogIndex, Mode, RequestFlags, SessionId, Token, ValueBlock};
+use dlm_core::{LockId, LogIndex, Mode, Owner, RequestFlags, SessionId, Token, ValueBlock};
 use dlm_socket::{Addresses, Event, Reply};
 use glock_core::session::{self, Identity};
 use prost::Message;
@@ -42,6 +44,9 @@ pub(crate) struct ReplyTo {
     /// The caller has not connected again since the agent's restart.
     #[prost(bool, tag = "3")]
     pub(crate) is_unclaimed: bool,
+    /// The cause of a refusal, if the error number does not tell it.
+    #[prost(string, tag = "4")]
+    pub(crate) why: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -99,6 +104,10 @@ impl Session {
     }
 }
 
+/// Identifies a lockspace of this machine. Unlike its name and its number in the cluster, it is never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SpaceKey(pub(crate) u64);
+
 /// A lockspace of this machine.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Space {
@@ -131,6 +140,9 @@ pub(crate) struct Space {
     /// Storage may have depended on the lost locks.
     #[prost(bool, tag = "12")]
     pub(crate) is_alarming: bool,
+    /// The user whose share it counts against, unless a trusted one has joined or created it.
+    #[prost(uint32, optional, tag = "13")]
+    pub(crate) account: Option<u32>,
 }
 
 /// An open lockspace of one program, and the owner of its locks.
@@ -189,6 +201,12 @@ pub(crate) struct Lock {
     /// Storage may depend on it: it is libdlm's, in a fenced lockspace, and has or wants more than NL.
     #[prost(bool, tag = "13")]
     pub(crate) is_guarded: bool,
+    /// It was in NL when its session was lost. The desk requests it again before its next operation.
+    #[prost(bool, tag = "14")]
+    pub(crate) is_lost: bool,
+    /// Its resource may have lost its value with that session.
+    #[prost(bool, tag = "15")]
+    pub(crate) doubts_value: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -258,7 +276,35 @@ pub(crate) const fn flags(bits: u32) -> RequestFlags {
     RequestFlags::from_bits_retain(bits)
 }
 
+impl Space {
+    pub(crate) const fn key(&self) -> SpaceKey {
+        SpaceKey(self.key)
+    }
+}
+
+impl Handle {
+    pub(crate) const fn owner(&self) -> Owner {
+        Owner(self.owner)
+    }
+
+    pub(crate) const fn space(&self) -> SpaceKey {
+        SpaceKey(self.space)
+    }
+}
+
 impl Lock {
+    pub(crate) const fn id(&self) -> LockId {
+        LockId(self.id)
+    }
+
+    pub(crate) const fn owner(&self) -> Owner {
+        Owner(self.owner)
+    }
+
+    pub(crate) const fn space(&self) -> SpaceKey {
+        SpaceKey(self.space)
+    }
+
     pub(crate) fn held(&self) -> Option<Mode> {
         mode(self.grant.as_ref()?.mode)
     }
@@ -266,7 +312,12 @@ impl Lock {
     /// Returns whether the lock has or wants a mode that keeps others out.
     pub(crate) fn excludes(&self) -> bool {
         let wants = self.asking.as_ref().is_some_and(|op| op.mode > 0);
-        wants || self.held() > Some(Mode::Nl)
+        wants || self.is_above_nl()
+    }
+
+    /// Returns whether a program may rely on the lock to keep others out.
+    pub(crate) fn is_above_nl(&self) -> bool {
+        self.held() > Some(Mode::Nl)
     }
 
     /// Returns whether the lock would stay as an orphan if its owner ended.

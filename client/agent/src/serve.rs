@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use dlm_core::cluster::Attest;
 use dlm_core::{Owner, Tick};
 use dlm_locks::internal::{Beginning, Line, Report, draw};
-use dlm_locks::{ConnectError, ConnectOptions};
+use dlm_locks::{Client, ConnectError, ConnectOptions};
 use dlm_socket::{Call, Event, Kind, Reply, SOCKET};
 use glock_core::session::SavedSession;
 use glockwork_net::log::warn;
@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::callers::{self, Quota};
-use crate::desk::{Action, Caller, Desk, Input};
+use crate::desk::{Action, Caller, Desk, Input, NO_RIGHT};
 use crate::guard::Guard;
 use crate::hold::{HoldCall, HoldCaller};
 use crate::hold_sockets::{self, CONTAINERS_SOCKET, HOLD_SOCKET};
@@ -256,7 +256,9 @@ impl Agent {
         let with_pipes = agent.desk.handles().values().filter(|it| !it.is_hold);
         for (owner, account) in Vec::from_iter(with_pipes.map(|it| (it.owner, it.account))) {
             match agent.sockets.reopen_pipe(owner, account) {
-                Err(Errno::NXIO | Errno::NOENT) => agent.desk.step(now(), Input::Closed(owner)),
+                Err(Errno::NXIO | Errno::NOENT) => {
+                    agent.desk.step(now(), Input::Closed(Owner(owner)))
+                }
                 // Any other error says nothing about the program.
                 reopened => reopened.map_err(at(&agent.options.directory))?,
             }
@@ -297,7 +299,7 @@ impl Agent {
                 };
                 warn(&format!("the agent of {name} {verb} session {session}"));
                 for handle in self.desk.handles().values() {
-                    line.name(Owner(handle.owner), Some(&handle.program));
+                    line.name(handle.owner(), Some(&handle.program));
                 }
                 (self.line, self.joining) = (Some(line), None);
             }
@@ -323,7 +325,7 @@ impl Agent {
     fn arrived(&mut self, arrivals: Vec<Arrival>) {
         for arrival in arrivals {
             match arrival {
-                Arrival::Closed(owner) => self.desk.step(now(), Input::Closed(owner)),
+                Arrival::Closed(owner) => self.desk.step(now(), Input::Closed(Owner(owner))),
                 Arrival::Call(call, connection) => {
                     let credentials = connection.credentials;
                     let caller = Caller {
@@ -343,12 +345,13 @@ impl Agent {
         HoldCall {
             mut call,
             peer,
+            task,
             caller,
         }: HoldCall,
     ) {
         call.id = draw().map_or_else(|_| now().0, |drawn| drawn.seed);
         if call.kind() == Kind::Close && self.desk.handle_of(&call).is_some() {
-            self.desk.step(now(), Input::Closed(call.handle));
+            self.desk.step(now(), Input::Closed(Owner(call.handle)));
         }
         let credentials = peer.credentials;
         let who = Caller {
@@ -356,6 +359,7 @@ impl Agent {
             user: credentials.uid(),
             group: credentials.gid(),
             is_hold: true,
+            task,
             is_contained: peer.is_contained,
             ..Caller::default()
         };
@@ -377,7 +381,7 @@ impl Agent {
         match self.unclaimed.remove(&call.id) {
             // The pipe that came with the reply has gone with the earlier agent.
             Some((reply, _)) if waiting.opens && reply.errno == 0 => call.set_kind(Kind::Open),
-            Some((reply, _)) => return self.answer(call.id, waiting, reply),
+            Some((reply, _)) => return self.answer(call.id, waiting, reply, ""),
             None => {}
         }
         let is_crowded =
@@ -392,11 +396,17 @@ impl Agent {
             || (adds_work && self.sockets.is_overwhelmed(call.handle))
             || self.waiting.contains_key(&call.id)
         {
-            return self.answer(call.id, waiting, refusal(Errno::NOMEM));
+            let why = "too many calls wait in the agent; see docs/limits.md";
+            return self.answer(call.id, waiting, refusal(Errno::NOMEM), why);
         }
         if waiting.opens {
             let Ok(drawn) = draw() else {
-                return self.answer(call.id, waiting, refusal(Errno::IO));
+                return self.answer(
+                    call.id,
+                    waiting,
+                    refusal(Errno::IO),
+                    "the agent gets no random numbers",
+                );
             };
             let name = fs::read_to_string(format!("/proc/{}/comm", caller.process));
             (caller.program, caller.secret) = (
@@ -408,19 +418,19 @@ impl Agent {
         self.desk.step(now(), Input::Call(call, caller));
     }
 
-    fn answer(&mut self, call: u64, waiting: Waiting, mut reply: Reply) {
+    fn answer(&mut self, call: u64, waiting: Waiting, mut reply: Reply, why: &str) {
         let has_opened = waiting.opens && reply.errno == 0;
         let goes_on =
             waiting.waits_for_completion && reply.errno == 0 && reply.completion.is_none();
         match waiting.by {
             By::Socket(ref connection) => {
-                let handle = self.desk.handles().get(&reply.handle);
+                let handle = self.desk.handles().get(&Owner(reply.handle));
                 let account = handle.and_then(|handle| handle.account);
                 let pipe = has_opened
                     .then(|| self.sockets.new_pipe(reply.handle, account))
                     .transpose();
                 if let Err(errno) = pipe {
-                    self.desk.step(now(), Input::Closed(reply.handle));
+                    self.desk.step(now(), Input::Closed(Owner(reply.handle)));
                     reply = refusal(errno);
                 }
                 sockets::send(&connection.socket, &reply, pipe.ok().flatten().as_ref());
@@ -431,7 +441,11 @@ impl Agent {
                     self.holds.insert(reply.handle, events);
                 }
                 let session = self.line.as_ref().map(|line| line.client.clone());
-                let _ = caller.reply.send((reply, session));
+                let why = match session.as_ref().and_then(Client::denial) {
+                    Some(denial) if why.ends_with(NO_RIGHT) => format!("{why}: {denial}"),
+                    _ => why.to_owned(),
+                };
+                let _ = caller.reply.send((reply, why, session));
                 return;
             }
         }
@@ -462,9 +476,12 @@ impl Agent {
                 None => self.sockets.tell(handle, event),
             }
         }
-        for ReplyTo { call, reply, .. } in change.replies {
+        for ReplyTo {
+            call, reply, why, ..
+        } in change.replies
+        {
             match self.waiting.remove(&call) {
-                Some(waiting) => self.answer(call, waiting, reply),
+                Some(waiting) => self.answer(call, waiting, reply, &why),
                 None => _ = self.unclaimed.insert(call, (reply, now())),
             }
         }
@@ -479,17 +496,17 @@ impl Agent {
         match action {
             Action::Submit(ticket, request) => {
                 if let Some(line) = &self.line {
-                    line.submit(ticket, request);
+                    line.submit(ticket.0, request);
                 }
             }
             Action::Handle(owner) => {
                 let program = self.desk.handles().get(&owner).map(|it| &*it.program);
                 if let Some(line) = &self.line {
-                    line.name(Owner(owner), program);
+                    line.name(owner, program);
                 }
                 if program.is_none() {
-                    self.holds.remove(&owner);
-                    self.sockets.remove_pipe(owner);
+                    self.holds.remove(&owner.0);
+                    self.sockets.remove_pipe(owner.0);
                 }
             }
             Action::Log(line) => warn(&line),
@@ -559,6 +576,7 @@ impl Agent {
                 call,
                 reply: reply.clone(),
                 is_unclaimed: true,
+                why: String::new(),
             }));
         self.journal.rewrite(locks.chain([last]))
     }

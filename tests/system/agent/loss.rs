@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use dlm_core::{Mode, RequestFlags};
-use dlm_socket::Kind;
+use dlm_core::{Mode, RequestFlags, StatusFlags};
+use dlm_socket::{Call, Kind};
 use rustix::io::Errno;
 use tests::process::until;
 
@@ -111,6 +111,43 @@ async fn a_machine_without_locks_needs_no_fence() {
     stage.until_dead("one").await;
     agent.start_again().await;
     // The new session vouches for the old one.
+    stage.until_dlm_says("status", "1 live, 0 dead").await;
+}
+
+#[tokio::test]
+async fn locks_in_nl_outlast_the_session_but_not_their_values() {
+    let stage = Stage::new(1, SHORT_LEASE_MS).await;
+    let agent = stage.agent("one", &[]).await;
+    let handle = agent.open(Kind::Create, "disk").unwrap();
+    let lock = wait_for(&handle, request("a", Mode::Ex, RequestFlags::VALBLK)).unwrap();
+    let convert = |mode| Call {
+        lock,
+        value: Some(vec![7]),
+        waits: true,
+        ..request("a", mode, RequestFlags::CONVERT | RequestFlags::VALBLK)
+    };
+    wait_for(&handle, convert(Mode::Nl)).unwrap();
+    stage.cut("one").await;
+    stage.until_dead("one").await;
+    stage.heal().await;
+    stage.until_dlm_says("status", "1 live, 0 dead").await;
+    let granted = handle.call(convert(Mode::Pr), &mut |_| {}, None).unwrap();
+    let granted = granted.completion.unwrap();
+    let not_valid = StatusFlags::VALNOTVALID.bits().into();
+    assert_eq!((granted.status, granted.flags), (0, not_valid));
+    assert_eq!(try_lock(&handle, "a"), Err(Errno::AGAIN));
+}
+
+#[tokio::test]
+async fn a_confirmation_by_name_means_the_dead_session() {
+    let stage = Stage::new(1, SHORT_LEASE_MS).await;
+    let mut agent = stage.agent("one", &[]).await;
+    let handle = agent.open(Kind::Create, "disk").unwrap();
+    try_lock(&handle, "volume").unwrap();
+    agent.process.kill().await;
+    stage.until_dead("one").await;
+    agent.start_again().await;
+    run(&mut stage.dlm("fence confirm one")).await;
     stage.until_dlm_says("status", "1 live, 0 dead").await;
 }
 

@@ -245,7 +245,7 @@ async fn other_users_need_a_lockspaces_permissions_or_an_allowance() {
         return;
     }
     let strict = stage.agent("one", &[]).await;
-    let lax = stage.agent("two", &["--allow", "54321=te*"]).await;
+    let lax = stage.agent("two", &["--allow", "54321=jobs, te*"]).await;
     let as_user = async |agent, what| {
         let mut command = stage.program(agent, &program);
         text(&output(command.uid(54321).gid(54321).arg(what)).await)

@@ -125,7 +125,7 @@ async fn a_container_leaves_lockspaces_and_streams_for_the_machine() {
     while let Ok((_, stream)) = hold(&directory, &format!("jobs{}", streams.len()), &[]).await {
         streams.push(stream);
     }
-    assert_eq!(streams.len(), 56);
+    assert_eq!(streams.len(), 16);
     agent.open(Kind::Create, "lvm_data").unwrap();
     let mut client = client(&directory).await;
     let refusal = loop {

@@ -18,7 +18,7 @@ use rustix::io::Errno;
 
 use super::spaces::OWNER_STEP;
 use super::{Awaited, Caller, Desk, Outcome, Progress};
-use crate::records::{self, Grant, Lock, Operation};
+use crate::records::{self, Grant, Lock, Operation, SpaceKey};
 
 fn accepted(lock: u32) -> Progress {
     Progress::Replied(Reply {
@@ -68,7 +68,7 @@ impl Lock {
 impl Desk {
     pub(super) fn operate(&mut self, kind: Kind, call: &Call, caller: &Caller) -> Outcome {
         let handle = self.handle_of(call).filter(|handle| !handle.is_closing);
-        let space = self.space(handle.ok_or(Errno::NOTCONN)?.space);
+        let space = self.space(handle.ok_or(Errno::NOTCONN)?.space());
         let space = space
             .filter(|space| !space.is_leaving)
             .ok_or(Errno::NOENT)?;
@@ -85,14 +85,15 @@ impl Desk {
         {
             return Err(Errno::INVAL);
         }
-        let (space, flags) = (space.key, records::flags(call.flags));
+        let (space, flags) = (space.key(), records::flags(call.flags));
         match kind {
             Kind::Purge => return Ok(self.purge(space, call.process)),
             Kind::Lock if call.addresses.completion == 0 && !call.waits => {
                 return Err(Errno::INVAL);
             }
             Kind::Lock if self.awaited.len() >= OPERATIONS_IN_FLIGHT_MAX => {
-                return Err(Errno::NOMEM);
+                let what = format!("programs have {OPERATIONS_IN_FLIGHT_MAX} operations under way");
+                return Err(self.at_limit(Errno::NOMEM, &what));
             }
             Kind::Lock if !flags.contains(RequestFlags::CONVERT) => {
                 return self.request(space, call);
@@ -100,17 +101,25 @@ impl Desk {
             _ => {}
         }
         let lock = self.table.numbered(space, call.lock).ok_or(Errno::NOENT)?;
-        let owner = self.handles.get(&lock.owner).filter(|_| !lock.is_orphan);
-        if self.undoing.contains(&lock.id) || owner.is_some_and(|owner| owner.is_closing) {
+        let owner = self.handles.get(&lock.owner()).filter(|_| !lock.is_orphan);
+        if self.undoing.contains(&lock.id()) || owner.is_some_and(|owner| owner.is_closing) {
             return Ok(Progress::Parked);
         }
-        let is_own = lock.owner == call.handle && !lock.is_orphan;
+        let is_own = lock.owner() == Owner(call.handle) && !lock.is_orphan;
         if !is_own && owner.is_some_and(|owner| owner.is_hold) {
             return Err(Errno::PERM);
         }
+        if lock.is_lost {
+            self.undo(&lock.clone());
+            return Ok(Progress::Parked);
+        }
         let is_stranger = !is_own && lock.owner % OWNER_STEP != u64::from(caller.process);
-        let op = self.operation(call, is_stranger);
-        let mut lock = self.table.take(lock.id).ok_or(Errno::NOENT)?;
+        let mut op = self.operation(call, is_stranger);
+        if caller.is_hold {
+            // A stream converts only to hear its blocking callbacks again, and one with a ticket knows no mode.
+            op.mode = lock.grant.as_ref().map_or(0, |grant| grant.mode);
+        }
+        let mut lock = self.table.take(lock.id()).ok_or(Errno::NOENT)?;
         let outcome = match kind {
             Kind::Lock => self.convert(&mut lock, call, op),
             Kind::Unlock => self.unlock(&mut lock, call, op),
@@ -142,15 +151,17 @@ impl Desk {
     /// Puts a lock back into the table, unless it holds and awaits nothing.
     pub(super) fn keep(&mut self, mut lock: Box<Lock>) {
         if lock.grant.is_some() || lock.asking.is_some() || lock.unlocking.is_some() {
-            let is_fenced = self.space(lock.space).is_some_and(|space| space.is_fenced);
+            let is_fenced = self
+                .space(lock.space())
+                .is_some_and(|space| space.is_fenced);
             let is_hold =
-                !lock.is_orphan && self.handles.get(&lock.owner).is_some_and(|it| it.is_hold);
+                !lock.is_orphan && self.handles.get(&lock.owner()).is_some_and(|it| it.is_hold);
             lock.is_guarded = is_fenced && !is_hold && lock.excludes();
             self.table.put(lock);
         }
     }
 
-    fn request(&mut self, space: u64, call: &Call) -> Outcome {
+    fn request(&mut self, space: SpaceKey, call: &Call) -> Outcome {
         let flags = records::flags(call.flags);
         let adopts = flags.contains(RequestFlags::ORPHAN);
         let (Ok(_), Some(mode)) = (ResourceName::new(&call.name), records::mode(call.mode)) else {
@@ -165,11 +176,12 @@ impl Desk {
             return Err(Errno::INVAL);
         }
         if self.table.len() >= LOCKS_MAX {
-            return Err(Errno::NOMEM);
+            let what = format!("programs have {LOCKS_MAX} locks");
+            return Err(self.at_limit(Errno::NOMEM, &what));
         }
         let lock = Box::new(Lock {
             id: self.next_serial(),
-            space,
+            space: space.0,
             number: self.table.lowest_free(space),
             owner: call.handle,
             name: call.name.clone(),
@@ -185,7 +197,7 @@ impl Desk {
             return Ok(Progress::Submitted);
         }
         let number = lock.number;
-        self.submit_asking(&lock, Awaited::Ask(lock.id));
+        self.submit_asking(&lock, Awaited::Ask(lock.id()));
         self.keep(lock);
         Ok(accepted(number))
     }
@@ -193,7 +205,7 @@ impl Desk {
     /// Sends the lock's request or conversion.
     pub(super) fn submit_asking(&mut self, lock: &Lock, awaited: Awaited) {
         let Some(op) = &lock.asking else { return };
-        let (id, owner) = (LockId(lock.id), Owner(lock.owner));
+        let (id, owner) = (lock.id(), lock.owner());
         let mode = records::mode(op.mode).unwrap_or(Mode::Nl);
         let mut flags = records::flags(op.flags);
         let kind = if let Some(held) = lock.held() {
@@ -212,7 +224,7 @@ impl Desk {
                 value,
             }
         } else {
-            let lockspace = self.space(lock.space).and_then(|space| space.id);
+            let lockspace = self.space(lock.space()).and_then(|space| space.id);
             OperationKind::Request {
                 lockspace: LockspaceId(lockspace.unwrap_or(0)),
                 lock: id,
@@ -223,22 +235,22 @@ impl Desk {
             }
         };
         if op.deadline_us != 0 && matches!(awaited, Awaited::Ask(_)) {
-            self.timeouts.insert((Tick(op.deadline_us), lock.id));
+            self.timeouts.insert((Tick(op.deadline_us), lock.id()));
         }
         self.submit(awaited, Request::Lock(kind));
         if op.cancelled_as != 0 {
-            self.submit_cancel(lock.id);
+            self.submit_cancel(lock.id());
         }
     }
 
-    pub(super) fn submit_cancel(&mut self, id: u64) {
-        let kind = OperationKind::Cancel { lock: LockId(id) };
+    pub(super) fn submit_cancel(&mut self, id: LockId) {
+        let kind = OperationKind::Cancel { lock: id };
         self.submit(Awaited::Nothing, Request::Lock(kind));
     }
 
     pub(super) fn submit_unlock(&mut self, lock: &Lock, flags: u32, awaited: Awaited) {
         let kind = OperationKind::Unlock {
-            lock: LockId(lock.id),
+            lock: lock.id(),
             flags: records::flags(flags),
             value: lock.value().filter(|_| lock.grant.is_some()),
             quiet: false,
@@ -255,7 +267,7 @@ impl Desk {
             lock.buffer.get_or_insert_default();
         }
         lock.fill(call);
-        let mode = records::mode(call.mode).filter(|_| flags.fit_conversion());
+        let mode = records::mode(op.mode).filter(|_| flags.fit_conversion());
         let mode = mode.ok_or(Errno::INVAL)?;
         let is_idle = lock.asking.is_none() && lock.unlocking.is_none();
         let held = lock.held().filter(|_| is_idle).ok_or(Errno::BUSY)?;
@@ -263,7 +275,7 @@ impl Desk {
             return Err(Errno::INVAL);
         }
         (lock.flags, lock.asking) = (call.flags, Some(op));
-        self.submit_asking(lock, Awaited::Ask(lock.id));
+        self.submit_asking(lock, Awaited::Ask(lock.id()));
         Ok(accepted(lock.number))
     }
 
@@ -280,7 +292,12 @@ impl Desk {
             return self.cancel(lock, &op, ECANCEL);
         }
         // A `Hold` stream stores only what its client has given.
-        if call.value.is_none() && self.handles.get(&call.handle).is_some_and(|it| it.is_hold) {
+        if call.value.is_none()
+            && self
+                .handles
+                .get(&Owner(call.handle))
+                .is_some_and(|it| it.is_hold)
+        {
             lock.buffer = None;
         }
         lock.fill(call);
@@ -292,7 +309,7 @@ impl Desk {
             return Err(Errno::BUSY);
         }
         lock.unlocking = Some(op);
-        self.submit_unlock(lock, call.flags, Awaited::Unlock(lock.id));
+        self.submit_unlock(lock, call.flags, Awaited::Unlock(lock.id()));
         Ok(accepted(lock.number))
     }
 
@@ -316,8 +333,8 @@ impl Desk {
         };
         (op.cancelled_as, op.canceller) = (status, by.waits.then_some(by.call));
         lock.flags |= RequestFlags::CANCEL.bits();
-        if !self.undoing.contains(&lock.id) {
-            self.submit_cancel(lock.id);
+        if !self.undoing.contains(&lock.id()) {
+            self.submit_cancel(lock.id());
         }
         Ok(accepted(lock.number))
     }
@@ -335,7 +352,7 @@ impl Desk {
     }
 
     /// Unlocks the orphans of a process, or all. The call stays parked until they are gone.
-    fn purge(&mut self, space: u64, process: u32) -> Progress {
+    fn purge(&mut self, space: SpaceKey, process: u32) -> Progress {
         let is_meant = |lock: &&Lock| {
             lock.is_orphan && (process == 0 || lock.owner % OWNER_STEP == u64::from(process))
         };
@@ -343,7 +360,7 @@ impl Desk {
             self.table
                 .in_space(space)
                 .filter(is_meant)
-                .map(|lock| (lock.id, lock.unlocking.is_none())),
+                .map(|lock| (lock.id(), lock.unlocking.is_none())),
         );
         for &(id, _) in orphans.iter().filter(|(_, is_new)| *is_new) {
             if self.awaited.len() < OPERATIONS_IN_FLIGHT_MAX
@@ -373,7 +390,7 @@ impl Desk {
             lock: lock.number,
             ..event
         };
-        self.timeouts.remove(&(Tick(op.deadline_us), lock.id));
+        self.timeouts.remove(&(Tick(op.deadline_us), lock.id()));
         for call in op.canceller.into_iter().chain(op.waits.then_some(op.call)) {
             let reply = Reply {
                 lock: lock.number,
@@ -385,8 +402,8 @@ impl Desk {
         let handle = match op.stranger {
             _ if op.waits => return,
             0 if lock.is_orphan => return,
-            0 => lock.owner,
-            stranger => stranger,
+            0 => lock.owner(),
+            stranger => Owner(stranger),
         };
         let event = Event {
             status_block,
@@ -397,7 +414,7 @@ impl Desk {
         self.tell(handle, event);
     }
 
-    pub(super) fn asked(&mut self, id: u64, outcome: session::Outcome, grant: Option<Grant>) {
+    pub(super) fn asked(&mut self, id: LockId, outcome: session::Outcome, grant: Option<Grant>) {
         let Some(done) = completion(outcome) else {
             return;
         };
@@ -418,7 +435,7 @@ impl Desk {
         self.keep(lock);
     }
 
-    pub(super) fn unlocked(&mut self, id: u64, outcome: session::Outcome, grant: Option<Grant>) {
+    pub(super) fn unlocked(&mut self, id: LockId, outcome: session::Outcome, grant: Option<Grant>) {
         let Some(done) = completion(outcome) else {
             return;
         };
@@ -456,10 +473,10 @@ impl Desk {
         let (id, grant) = match done.status {
             // An earlier agent may have had it adopted, and died before it knew.
             Status::Refused(refusal) => match self.orphan_for(call) {
-                Some(lock) if refusal == Refusal::NoSuchOrphan => (lock.id, lock.grant.clone()),
+                Some(lock) if refusal == Refusal::NoSuchOrphan => (lock.id(), lock.grant.clone()),
                 _ => return self.refuse(call.id, errno(refusal)),
             },
-            _ => (done.lock.0, grant),
+            _ => (done.lock, grant),
         };
         let Some(mut lock) = self.table.take(id) else {
             return self.refuse(call.id, Errno::NOENT);
@@ -481,14 +498,16 @@ impl Desk {
 
     /// Returns the orphan that a call would adopt, if it is one that an earlier agent knew.
     fn orphan_for(&self, call: &Call) -> Option<&Lock> {
-        let mut locks = self.table.in_space(self.handles.get(&call.handle)?.space);
+        let mut locks = self
+            .table
+            .in_space(self.handles.get(&Owner(call.handle))?.space());
         locks.find(|lock| {
             let is_idle = lock.is_orphan && lock.unlocking.is_none() && lock.id <= self.inherited;
             is_idle && lock.name == call.name && lock.held() == records::mode(call.mode)
         })
     }
 
-    pub(super) fn blocking(&mut self, id: u64, mode: Mode) {
+    pub(super) fn blocking(&mut self, id: LockId, mode: Mode) {
         let listens = |lock: &&Lock| !lock.is_orphan && lock.addresses.blocking != 0;
         if let Some(lock) = self.table.get(id).filter(listens) {
             let event = Event {
@@ -498,11 +517,11 @@ impl Desk {
                 lock: lock.number,
                 ..Event::default()
             };
-            self.tell(lock.owner, event);
+            self.tell(lock.owner(), event);
         }
     }
 
-    pub(super) fn purged(&mut self, id: u64) {
+    pub(super) fn purged(&mut self, id: LockId) {
         if let Some(mut lock) = self.table.take(id) {
             lock.grant = None;
             self.keep(lock);
@@ -510,8 +529,8 @@ impl Desk {
     }
 
     /// Forgets a lockspace's locks, and completes their operations with `why`.
-    pub(super) fn drop_locks(&mut self, space: u64, why: Errno) {
-        for id in Vec::from_iter(self.table.in_space(space).map(|lock| lock.id)) {
+    pub(super) fn drop_locks(&mut self, space: SpaceKey, why: Errno) {
+        for id in Vec::from_iter(self.table.in_space(space).map(|lock| lock.id())) {
             self.undoing.remove(&id);
             let Some(lock) = self.table.take(id) else {
                 continue;
@@ -546,6 +565,13 @@ fn result(lock: &mut Lock, op: &Operation, before: Option<Mode>, done: Completio
         if is_weaker || asked.contains(RequestFlags::CONVDEADLK) {
             flags |= StatusFlags::DEMOTED;
         }
+    }
+    // A value that is still empty may be that of a new resource.
+    if let Some(value) = &done.value
+        && std::mem::take(&mut lock.doubts_value)
+        && value.as_bytes().iter().all(|&byte| byte == 0)
+    {
+        flags |= StatusFlags::VALNOTVALID;
     }
     if let (Some(value), Some(buffer)) = (done.value, &mut lock.buffer) {
         *buffer = value.as_bytes().to_vec();

@@ -6,6 +6,7 @@
 //! | `locks.rs` | operations on locks, and their completions |
 //! | `restart.rs` | continuing after another agent, and after a lost session |
 //! | `table.rs` | the locks and their indexes |
+//! | `simulation.rs` | random programs and restarts, against a real lock table |
 //!
 //! This file and the first three import each other: each has methods of [`Desk`] that need all of its state.
 //!
@@ -14,25 +15,33 @@
 
 mod locks;
 mod restart;
+#[cfg(test)]
+mod simulation;
 mod spaces;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 
-use dlm_core::Tick;
 use dlm_core::cluster::ClusterOptions;
+use dlm_core::{LockId, Owner, Tick};
 use dlm_locks::internal::Report;
 use dlm_socket::{Call, Event, Kind, Reply};
 use glock_core::session::Request;
 use rustix::io::Errno;
 
 use crate::options::Policy;
-use crate::records::{Change, EventFor, Handle, Machine, ReplyTo, Space};
+use crate::records::{Change, EventFor, Handle, Machine, ReplyTo, Space, SpaceKey};
 use table::Table;
 
 /// How long a call may stay parked. Creating a lockspace must end even if no server answers.
 const PARKED_US_MAX: u64 = 10_000_000;
+
+/// The least time between two lines in the log about calls that have met a limit.
+const LOG_PAUSE_US: u64 = 1_000_000;
+
+/// The end of a refusal's cause that the server can explain.
+pub(crate) const NO_RIGHT: &str = "the lock servers deny it to this machine";
 
 /// The process behind a call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,6 +58,8 @@ pub(crate) struct Caller {
     /// For a call that opens a handle: the program's name, and a random secret.
     pub(crate) program: String,
     pub(crate) secret: u64,
+    /// The thread or task of the process that takes the lock of a `Hold` stream, or 0 if that is unknown.
+    pub(crate) task: u64,
 }
 
 impl Caller {
@@ -61,7 +72,7 @@ impl Caller {
 pub(crate) enum Input {
     Call(Box<Call>, Caller),
     /// No process has this handle open any more.
-    Closed(u64),
+    Closed(Owner),
     Session(Report),
     SessionLost,
     Clock,
@@ -70,24 +81,30 @@ pub(crate) enum Input {
 /// What the loop does after it has journaled a step's [`Change`], besides sending its replies and events.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Action {
-    Submit(u64, Request),
+    Submit(Ticket, Request),
     /// A handle is new, or gone.
-    Handle(u64),
+    Handle(Owner),
     Log(String),
     /// Logs the server's words about the right that the certificate lacks.
     LogDenial,
 }
 
+/// Ties an answer of the session to its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Ticket(pub(crate) u64);
+
 /// What a ticket's answer is about.
 #[derive(Debug)]
 enum Awaited {
-    Open(u64),
-    Leave(u64),
-    OwnerEnd(u64),
-    Ask(u64),
-    Unlock(u64),
+    Open(SpaceKey),
+    Leave(SpaceKey),
+    OwnerEnd(Owner),
+    Ask(LockId),
+    Unlock(LockId),
     /// The removal of a request that an earlier agent may have sent.
-    Undo(u64),
+    Undo(LockId),
+    /// The request for a lock in NL that went with a session.
+    Revival(LockId),
     Adoption(Box<Call>),
     Nothing,
 }
@@ -110,27 +127,30 @@ pub(crate) struct Desk {
     /// `machine` as the journal has it.
     journaled: Machine,
     is_joined: bool,
-    handles: BTreeMap<u64, Handle>,
-    changed_handles: BTreeSet<u64>,
+    handles: BTreeMap<Owner, Handle>,
+    changed_handles: BTreeSet<Owner>,
     table: Table,
     serial: u64,
     /// The last serial number that an earlier agent gave out.
     inherited: u64,
     tickets: u64,
-    awaited: BTreeMap<u64, Awaited>,
+    awaited: BTreeMap<Ticket, Awaited>,
     /// Lockspaces that are being opened, with the options asked for.
-    opening: BTreeMap<u64, ClusterOptions>,
+    opening: BTreeMap<SpaceKey, ClusterOptions>,
     /// Lockspaces that could not be opened, until the parked calls have heard of it.
-    refused: BTreeMap<String, Errno>,
+    refused: BTreeMap<String, (Errno, String)>,
+    /// The cause of the refusal that is on its way to `try_call`.
+    why: String,
+    quiet_until: Tick,
     /// When each lockspace of `Hold` streams was last in use.
-    used: BTreeMap<u64, Tick>,
-    /// Locks that await an [`Awaited::Undo`].
-    undoing: BTreeSet<u64>,
+    used: BTreeMap<SpaceKey, Tick>,
+    /// Locks that await an [`Awaited::Undo`] or an [`Awaited::Revival`].
+    undoing: BTreeSet<LockId>,
     parked: VecDeque<(Tick, Call, Caller)>,
     /// The deadlines of waits, with their locks.
-    timeouts: BTreeSet<(Tick, u64)>,
+    timeouts: BTreeSet<(Tick, LockId)>,
     /// `Hold` streams of an earlier agent, and until when their clients may believe in their locks.
-    detached: BTreeMap<u64, Tick>,
+    detached: BTreeMap<Owner, Tick>,
     replies: Vec<ReplyTo>,
     events: Vec<EventFor>,
     actions: Vec<Action>,
@@ -143,21 +163,22 @@ impl Desk {
             Input::Call(call, caller) => self.try_call(now.plus(PARKED_US_MAX), *call, caller),
             Input::Closed(owner) => self.close(owner),
             Input::Session(Report::Joined(identity)) => self.joined(identity),
-            Input::Session(Report::Blocking { lock, mode }) => self.blocking(lock.0, mode),
-            Input::Session(Report::Purged(lock)) => self.purged(lock.0),
+            Input::Session(Report::Blocking { lock, mode }) => self.blocking(lock, mode),
+            Input::Session(Report::Purged(lock)) => self.purged(lock),
             Input::Session(Report::Answer {
                 ticket,
                 outcome,
                 grant,
             }) => {
                 let grant = grant.map(|grant| (*grant).into());
-                match self.awaited.remove(&ticket) {
+                match self.awaited.remove(&Ticket(ticket)) {
                     Some(Awaited::Open(space)) => self.opened(space, outcome),
                     Some(Awaited::Leave(space)) => self.forget_space(space),
                     Some(Awaited::OwnerEnd(owner)) => self.owner_ended(owner),
                     Some(Awaited::Ask(lock)) => self.asked(lock, outcome, grant),
                     Some(Awaited::Unlock(lock)) => self.unlocked(lock, outcome, grant),
                     Some(Awaited::Undo(lock)) => self.undone(lock),
+                    Some(Awaited::Revival(lock)) => self.revived(lock, grant),
                     Some(Awaited::Adoption(call)) => self.adopted(&call, outcome, grant),
                     Some(Awaited::Nothing) | None => {}
                 }
@@ -194,13 +215,13 @@ impl Desk {
             self.actions.push(Action::Handle(owner));
             match self.handles.get(&owner) {
                 Some(handle) => change.handles.push(handle.clone()),
-                None => change.handles_gone.push(owner),
+                None => change.handles_gone.push(owner.0),
             }
         }
         for id in self.table.take_changed() {
             match self.table.get(id) {
                 Some(lock) => change.locks.push(lock.clone()),
-                None => change.locks_gone.push(id),
+                None => change.locks_gone.push(id.0),
             }
         }
         (change, take(&mut self.actions))
@@ -226,7 +247,7 @@ impl Desk {
         self.timeouts.first().map(|&(at, _)| at)
     }
 
-    pub(crate) fn handles(&self) -> &BTreeMap<u64, Handle> {
+    pub(crate) fn handles(&self) -> &BTreeMap<Owner, Handle> {
         &self.handles
     }
 
@@ -276,7 +297,24 @@ impl Desk {
             call,
             reply,
             is_unclaimed: false,
+            why: take(&mut self.why),
         });
+    }
+
+    /// Notes the cause of the refusal that the caller returns.
+    fn because(&mut self, errno: Errno, why: String) -> Errno {
+        self.why = why;
+        errno
+    }
+
+    /// Works like [`Self::because`] for a limit, and logs it, since libdlm's programs get only the number.
+    fn at_limit(&mut self, errno: Errno, what: &str) -> Errno {
+        let why = format!("{what}, and the agent refuses more; see docs/limits.md");
+        if self.now >= self.quiet_until {
+            self.quiet_until = self.now.plus(LOG_PAUSE_US);
+            self.log(why.clone());
+        }
+        self.because(errno, why)
     }
 
     fn refuse(&mut self, call: u64, errno: Errno) {
@@ -287,18 +325,22 @@ impl Desk {
         self.reply(call, reply);
     }
 
-    fn tell(&mut self, handle: u64, event: Event) {
+    fn tell(&mut self, handle: Owner, event: Event) {
         if self.handles.get(&handle).is_some_and(|it| !it.is_closing) {
             let sequence = self.next_serial();
             let event = Event { sequence, ..event };
-            self.events.push(EventFor { handle, event });
+            self.events.push(EventFor {
+                handle: handle.0,
+                event,
+            });
         }
     }
 
     fn submit(&mut self, awaited: Awaited, request: Request) {
         self.tickets += 1;
-        self.awaited.insert(self.tickets, awaited);
-        self.actions.push(Action::Submit(self.tickets, request));
+        self.awaited.insert(Ticket(self.tickets), awaited);
+        self.actions
+            .push(Action::Submit(Ticket(self.tickets), request));
     }
 
     fn log(&mut self, line: String) {
@@ -310,20 +352,20 @@ impl Desk {
         self.serial
     }
 
-    fn space(&self, key: u64) -> Option<&Space> {
-        self.machine.spaces.iter().find(|space| space.key == key)
+    fn space(&self, key: SpaceKey) -> Option<&Space> {
+        self.machine.spaces.iter().find(|space| space.key() == key)
     }
 
-    fn space_mut(&mut self, key: u64) -> Option<&mut Space> {
+    fn space_mut(&mut self, key: SpaceKey) -> Option<&mut Space> {
         self.machine
             .spaces
             .iter_mut()
-            .find(|space| space.key == key)
+            .find(|space| space.key() == key)
     }
 
     /// Returns the handle that a call proves to have.
     pub(crate) fn handle_of(&self, call: &Call) -> Option<&Handle> {
-        let handle = self.handles.get(&call.handle);
+        let handle = self.handles.get(&Owner(call.handle));
         handle.filter(|handle| handle.secret == call.secret)
     }
 }

@@ -10,17 +10,37 @@
 //! | an unlock, or the end of its owner | NL | itself |
 //!
 //! A waiting lock loses its place in the queue that way.
+//!
+//! A lock in NL keeps nobody out, so it outlives its session. Before its next operation it is requested again, after an
+//! unlock as in the first row.
 
 use dlm_core::cluster::Attest;
 use dlm_core::recovery::surely_held;
-use dlm_core::{LockId, LockspaceId, Mode, Owner, RequestFlags, ResourceName, Tick, ValueLength};
+use dlm_core::{LockId, LockspaceId, Mode, RequestFlags, ResourceName, Tick, ValueLength};
 use dlm_socket::Reply;
 use glock_core::session::{self, Identity, SavedLock, SavedSession};
 use rustix::io::Errno;
 
 use super::{Awaited, Desk};
 use crate::options::Policy;
-use crate::records::{self, Handle, Lock, Machine, ReplyTo, Session};
+use crate::records::{self, Grant, Handle, Lock, Machine, Operation, ReplyTo, Session};
+
+impl Lock {
+    /// Prepares the repetition of a conversion whose owner's end the master may have applied too. The conversion's
+    /// flags have then decided whether the lock is an orphan, and no second end would cancel a wait.
+    fn outlive_owner(&mut self) {
+        let Some(op) = self.asking.as_mut().filter(|_| self.grant.is_some()) else {
+            return;
+        };
+        let flags = records::flags(op.flags);
+        if flags.contains(RequestFlags::PERSISTENT) {
+            op.flags = (flags.difference(RequestFlags::CONVDEADLK) | RequestFlags::NOQUEUE).bits();
+        } else {
+            self.unlocking.get_or_insert_default();
+            self.buffer = None;
+        }
+    }
+}
 
 impl Desk {
     /// Continues with an earlier agent's records, which may be empty.
@@ -41,13 +61,20 @@ impl Desk {
             policy,
             now,
             machine,
-            handles: handles.map(|handle| (handle.owner, handle)).collect(),
+            handles: handles.map(|handle| (handle.owner(), handle)).collect(),
             serial,
             inherited: serial,
             ..Self::default()
         };
         for mut lock in locks {
             lock.asking.iter_mut().for_each(|op| op.is_repeated = true);
+            if desk
+                .handles
+                .get(&lock.owner())
+                .is_some_and(|it| it.is_closing)
+            {
+                lock.outlive_owner();
+            }
             desk.table.put(lock);
         }
         desk.table.take_changed();
@@ -55,7 +82,7 @@ impl Desk {
             .handles
             .values()
             .filter(|it| it.is_hold && !it.is_closing);
-        for owner in Vec::from_iter(holds.map(|handle| handle.owner)) {
+        for owner in Vec::from_iter(holds.map(|handle| handle.owner())) {
             let mut locks = desk
                 .table
                 .owned_by(owner)
@@ -80,6 +107,7 @@ impl Desk {
                     ..Reply::default()
                 },
                 is_unclaimed: true,
+                why: String::new(),
             })
         })
     }
@@ -109,7 +137,7 @@ impl Desk {
         let owner_ends = !lock.is_orphan
             && self
                 .handles
-                .get(&lock.owner)
+                .get(&lock.owner())
                 .is_some_and(|it| it.is_closing);
         let goes = lock.unlocking.is_some() || (owner_ends && !lock.persists());
         let mut may_store = goes;
@@ -125,10 +153,10 @@ impl Desk {
         // If the master is lost before the operation is repeated, the value becomes invalid instead of stale.
         grant.value_sequence += u64::from(may_store && held >= Mode::Pw);
         Some(SavedLock {
-            lock: LockId(lock.id),
-            lockspace: LockspaceId(self.space(lock.space)?.id?),
+            lock: lock.id(),
+            lockspace: LockspaceId(self.space(lock.space())?.id?),
             name: ResourceName::new(&lock.name).ok()?,
-            owner: Owner(lock.owner),
+            owner: lock.owner(),
             orphan: lock.is_orphan || (owner_ends && lock.persists()),
             grant,
         })
@@ -144,42 +172,72 @@ impl Desk {
             self.repeat(&lock);
         }
         let closing = self.handles.values().filter(|handle| handle.is_closing);
-        for owner in Vec::from_iter(closing.map(|handle| handle.owner)) {
+        for owner in Vec::from_iter(closing.map(|handle| handle.owner())) {
             self.end_owner(owner);
         }
         for space in self.machine.spaces.clone() {
             if space.is_leaving {
-                self.leave(space.key);
+                self.leave(space.key());
             } else if space.id.is_none() && !space.is_lost {
-                self.start_opening(space.key, None);
+                self.start_opening(space.key(), None);
             }
         }
     }
 
     fn repeat(&mut self, lock: &Lock) {
         if let Some(op) = &lock.unlocking {
-            self.submit_unlock(lock, op.flags, Awaited::Unlock(lock.id));
+            self.submit_unlock(lock, op.flags, Awaited::Unlock(lock.id()));
         } else if lock.grant.is_some() {
-            self.submit_cancel(lock.id);
-            self.submit_asking(lock, Awaited::Ask(lock.id));
+            self.submit_cancel(lock.id());
+            self.submit_asking(lock, Awaited::Ask(lock.id()));
         } else {
-            self.undoing.insert(lock.id);
-            self.submit_unlock(lock, 0, Awaited::Undo(lock.id));
+            self.undo(lock);
         }
     }
 
-    pub(super) fn undone(&mut self, id: u64) {
+    /// Removes whatever the master has of a lock, in order to request it again.
+    pub(super) fn undo(&mut self, lock: &Lock) {
+        self.undoing.insert(lock.id());
+        self.submit_unlock(lock, 0, Awaited::Undo(lock.id()));
+    }
+
+    pub(super) fn undone(&mut self, id: LockId) {
         self.undoing.remove(&id);
         let Some(lock) = self.table.take(id) else {
             return;
         };
-        if !lock.is_orphan
-            && self
+        if lock.is_orphan
+            || self
                 .handles
-                .get(&lock.owner)
-                .is_some_and(|it| !it.is_closing)
+                .get(&lock.owner())
+                .is_none_or(|it| it.is_closing)
         {
+            return;
+        }
+        if lock.is_lost {
+            let request = Operation {
+                flags: RequestFlags::EXPEDITE.bits(),
+                ..Operation::default()
+            };
+            let new = Lock {
+                grant: None,
+                asking: Some(Box::new(request)),
+                ..*lock.clone()
+            };
+            self.undoing.insert(id);
+            self.submit_asking(&new, Awaited::Revival(id));
+        } else {
             self.submit_asking(&lock, Awaited::Ask(id));
+        }
+        self.keep(lock);
+    }
+
+    pub(super) fn revived(&mut self, id: LockId, grant: Option<Grant>) {
+        self.undoing.remove(&id);
+        if grant.is_some()
+            && let Some(mut lock) = self.table.take(id)
+        {
+            (lock.grant, lock.is_lost) = (grant, false);
             self.keep(lock);
         }
     }
@@ -187,7 +245,7 @@ impl Desk {
     /// Returns the session, if no program can have relied on it. The next one may then stand in for its fence.
     pub(crate) fn harmless_session(&self) -> Option<Attest> {
         let Identity { session, nonce, .. } = self.machine.session?.identity();
-        let is_harmless = !self.table.iter().any(Lock::excludes);
+        let is_harmless = !self.table.iter().any(Lock::is_above_nl);
         is_harmless.then_some(Attest { session, nonce })
     }
 
@@ -199,8 +257,8 @@ impl Desk {
             .all(|lock| lock.is_orphan && !lock.excludes())
     }
 
-    /// Gives up the session. A lockspace in which libdlm's programs had locks refuses them from now on, until it is
-    /// released. The others continue in the next session.
+    /// Gives up the session. A lockspace in which libdlm's programs had locks above NL refuses them from now on,
+    /// until it is released. The others continue in the next session.
     pub(super) fn lose(&mut self) {
         self.is_joined = false;
         self.machine.session = None;
@@ -211,16 +269,28 @@ impl Desk {
             }
         }
         for mut space in std::mem::take(&mut self.machine.spaces) {
-            for lock in self.table.in_space(space.key) {
-                let is_hold = self.handles.get(&lock.owner).is_some_and(|it| it.is_hold);
-                space.is_lost |= if lock.is_orphan {
-                    lock.excludes()
-                } else {
-                    !is_hold
-                };
-                space.is_alarming |= lock.is_guarded;
-            }
-            self.drop_locks(space.key, Errno::NOTCONN);
+            let is_libdlms = |lock: &&Lock| {
+                lock.is_orphan || self.handles.get(&lock.owner()).is_none_or(|it| !it.is_hold)
+            };
+            let locks = Vec::from_iter(self.table.in_space(space.key()).filter(is_libdlms));
+            space.is_lost |= locks.iter().any(|lock| lock.is_above_nl());
+            space.is_alarming |= space.is_lost && locks.iter().any(|lock| lock.is_guarded);
+            let goes_on = space.creations > 0 && !space.is_lost;
+            let kept = locks.into_iter().filter(|lock| {
+                goes_on && lock.grant.is_some() && lock.unlocking.is_none() && !lock.is_orphan
+            });
+            let kept = Vec::from_iter(kept.map(|lock| Lock {
+                grant: Some(Grant::default()),
+                asking: None,
+                flags: 0,
+                is_guarded: false,
+                is_lost: true,
+                doubts_value: true,
+                ..lock.clone()
+            }));
+            self.drop_locks(space.key(), Errno::NOTCONN);
+            kept.into_iter()
+                .for_each(|lock| self.table.put(Box::new(lock)));
             space.id = None;
             if space.creations > 0 {
                 self.machine.spaces.push(space);
@@ -232,7 +302,7 @@ impl Desk {
             .handles
             .values()
             .filter(|it| it.is_hold || it.is_closing);
-        for owner in Vec::from_iter(ended.map(|handle| handle.owner)) {
+        for owner in Vec::from_iter(ended.map(|handle| handle.owner())) {
             self.owner_ended(owner);
         }
     }

@@ -8,8 +8,8 @@ use dlm_socket::{ALL, Call, Description, Event, FORCE, NEW_EXCLUSIVE, Reply, VAL
 use glock_core::session::{self, Failure, Request};
 use rustix::io::Errno;
 
-use super::{Action, Awaited, Caller, Desk, Outcome, Progress};
-use crate::records::{Handle, Space};
+use super::{Action, Awaited, Caller, Desk, NO_RIGHT, Outcome, Progress};
+use crate::records::{Handle, Space, SpaceKey};
 
 /// The most open lockspaces and `Hold` streams of all programs. Each takes a file descriptor. Users that are not
 /// trusted get only the first half.
@@ -17,6 +17,9 @@ pub(crate) const HANDLES_MAX: usize = 8192;
 
 /// How many of the session's lockspaces only trusted users can join, so that lvmlockd always finds room.
 const SPACES_RESERVED: usize = 8;
+
+/// The most lockspaces that one user who is not trusted can make the machine join.
+const USER_SPACES_MAX: usize = 16;
 
 /// An owner is its process id, plus a multiple of this if that is taken. Linux's process ids are below 2^22.
 pub(super) const OWNER_STEP: u64 = 10_000_000;
@@ -65,31 +68,51 @@ impl Desk {
     }
 
     /// Returns the lockspace's key if the session has it open. Otherwise starts to open it.
-    fn join(&mut self, name: &Name, fenced: bool, caller: &Caller) -> Result<Option<u64>, Errno> {
-        if let Some(&errno) = self.refused.get(name.as_str()) {
-            return Err(errno);
+    fn join(
+        &mut self,
+        name: &Name,
+        fenced: bool,
+        caller: &Caller,
+    ) -> Result<Option<SpaceKey>, Errno> {
+        if let Some((errno, why)) = self.refused.get(name.as_str()).cloned() {
+            return Err(self.because(errno, why));
         }
         if let Some(space) = self.named(name) {
             if space.is_lost {
                 return Err(Errno::NOTCONN);
             }
             let is_open = self.is_joined && space.id.is_some() && !space.is_leaving;
-            return Ok(is_open.then_some(space.key));
+            return Ok(is_open.then_some(space.key()));
         }
-        let reserved = usize::from(!caller.is_trusted()) * SPACES_RESERVED;
-        if self.machine.spaces.len() + reserved >= LOCKSPACES_OF_SESSION_MAX {
-            // A lockspace that nothing uses makes room.
-            self.used.clear();
-            self.leave_idle();
-            let makes_room = self.machine.spaces.iter().any(|space| space.is_leaving);
-            return makes_room.then_some(None).ok_or(Errno::NOSPC);
+        let account = (!caller.is_trusted()).then_some(caller.user);
+        let own = self
+            .machine
+            .spaces
+            .iter()
+            .filter(|it| it.account == account);
+        let most = LOCKSPACES_OF_SESSION_MAX - account.map_or(0, |_| SPACES_RESERVED);
+        let full = match account {
+            Some(user) if own.count() >= USER_SPACES_MAX => Some((
+                account,
+                format!("user {user} uses {USER_SPACES_MAX} lockspaces"),
+            )),
+            _ if self.machine.spaces.len() >= most => {
+                Some((None, format!("this machine uses {most} lockspaces")))
+            }
+            _ => None,
+        };
+        match full {
+            Some((of, _)) if self.make_room(of) => return Ok(None),
+            Some((_, what)) => return Err(self.at_limit(Errno::NOSPC, &what)),
+            None => {}
         }
         if self.is_joined {
-            let key = self.next_serial();
+            let key = SpaceKey(self.next_serial());
             self.machine.spaces.push(Space {
-                key,
+                key: key.0,
                 name: name.as_str().to_owned(),
                 is_fenced: fenced,
+                account,
                 ..Space::default()
             });
             self.start_opening(key, None);
@@ -97,8 +120,38 @@ impl Desk {
         Ok(None)
     }
 
+    /// Leaves an unused lockspace of this user, or of any, and returns whether room is coming. One that a trusted user
+    /// has created stays until it is released, as in the kernel.
+    fn make_room(&mut self, of: Option<u32>) -> bool {
+        let spaces = self.machine.spaces.iter();
+        let spaces = spaces.filter(|space| of.is_none() || space.account == of);
+        if spaces.clone().any(|space| space.is_leaving) {
+            return true;
+        }
+        let unused =
+            spaces.filter(|it| (it.creations == 0 || it.account.is_some()) && self.is_vacant(it));
+        let oldest = unused.min_by_key(|space| (space.creations > 0, self.used.get(&space.key())));
+        let Some(key) = oldest.map(|space| space.key()) else {
+            return false;
+        };
+        self.space_mut(key)
+            .into_iter()
+            .for_each(|space| space.creations = 0);
+        self.leave(key);
+        true
+    }
+
+    /// Returns whether a lockspace is open, and has neither handles nor locks.
+    fn is_vacant(&self, space: &Space) -> bool {
+        self.is_joined
+            && space.id.is_some()
+            && !space.is_leaving
+            && self.handles.values().all(|it| it.space() != space.key())
+            && self.table.in_space(space.key()).next().is_none()
+    }
+
     /// Opens a lockspace in the cluster. It always names options, so that it never joins one that has journals.
-    pub(super) fn start_opening(&mut self, key: u64, options: Option<ClusterOptions>) {
+    pub(super) fn start_opening(&mut self, key: SpaceKey, options: Option<ClusterOptions>) {
         let Some(space) = self.space(key) else { return };
         let options = options.unwrap_or_else(|| ClusterOptions {
             fenced: space.is_fenced,
@@ -112,7 +165,7 @@ impl Desk {
         self.submit(Awaited::Open(key), request);
     }
 
-    pub(super) fn opened(&mut self, key: u64, outcome: session::Outcome) {
+    pub(super) fn opened(&mut self, key: SpaceKey, outcome: session::Outcome) {
         let (Some(asked), now) = (self.opening.remove(&key), self.now) else {
             return;
         };
@@ -139,10 +192,7 @@ impl Desk {
                 }
                 CommandRefusal::Options(actual) => return self.start_opening(key, Some(actual)),
                 // The session reports a denial this way.
-                CommandRefusal::LockspaceNotOpen => (
-                    Errno::ACCESS,
-                    "this machine's certificate lacks a right".to_owned(),
-                ),
+                CommandRefusal::LockspaceNotOpen => (Errno::ACCESS, NO_RIGHT.to_owned()),
                 why => (Errno::NOSPC, why.to_string()),
             },
             _ => (Errno::NOTCONN, "the session has ended".to_owned()),
@@ -153,10 +203,11 @@ impl Desk {
         } else {
             self.forget_space(key);
         }
-        self.log(format!("cannot join the lockspace {name}: {why}"));
+        let why = format!("cannot join the lockspace {name}: {why}");
+        self.log(why.clone());
         self.actions
             .extend((errno == Errno::ACCESS).then_some(Action::LogDenial));
-        self.refused.insert(name, errno);
+        self.refused.insert(name, (errno, why));
     }
 
     pub(super) fn create(&mut self, call: &Call, caller: &Caller) -> Outcome {
@@ -193,13 +244,14 @@ impl Desk {
         }
         space.creations = space.creations.saturating_add(1);
         space.permissions = call.mode;
+        space.account = space.account.filter(|_| !caller.is_trusted());
         Ok(opened)
     }
 
     pub(super) fn open(&mut self, call: &Call, caller: &Caller) -> Outcome {
         let name = name_of(call)?;
         let space = self.named(&name).filter(|space| space.creations > 0);
-        let key = space.ok_or(Errno::NOENT)?.key;
+        let key = space.ok_or(Errno::NOENT)?.key();
         if !self.may_open(caller, &name) {
             return Err(Errno::ACCESS);
         }
@@ -215,7 +267,15 @@ impl Desk {
         // A parked call is checked again once the cluster has said whether the lockspace is fenced.
         let is_roots = caller.is_privileged && !self.is_libdlms(&name);
         if !is_roots && !self.may_open(caller, &name) {
-            return Err(Errno::ACCESS);
+            let user = caller.user;
+            let who = match caller.is_privileged {
+                true => "is libdlm's, so a container".to_owned(),
+                false => format!("is not open to all, so user {user}"),
+            };
+            let why = format!(
+                "the lockspace {name} {who} may not use it; start the agent with --allow {user}={name}"
+            );
+            return Err(self.because(Errno::ACCESS, why));
         }
         match self.join(&name, false, caller)? {
             Some(key) => self.new_handle(key, caller),
@@ -224,20 +284,20 @@ impl Desk {
     }
 
     fn reattach(&mut self, call: &Call) -> Outcome {
-        if self.handle_of(call).is_none() || !self.detached.contains_key(&call.handle) {
+        if self.handle_of(call).is_none() || !self.detached.contains_key(&Owner(call.handle)) {
             return Err(Errno::STALE);
         }
         if !self.is_joined {
             return Ok(Progress::Parked);
         }
-        let id = self.table.owned_by(call.handle).next();
+        let id = self.table.owned_by(Owner(call.handle)).next();
         let lock = id.and_then(|id| self.table.get(id)).ok_or(Errno::STALE)?;
         let grant = Event {
             lock: lock.number,
             token: lock.grant.as_ref().map_or(0, |grant| grant.token),
             ..Event::default()
         };
-        self.detached.remove(&call.handle);
+        self.detached.remove(&Owner(call.handle));
         Ok(Progress::Replied(Reply {
             handle: call.handle,
             secret: call.secret,
@@ -246,22 +306,29 @@ impl Desk {
         }))
     }
 
-    fn new_handle(&mut self, space: u64, caller: &Caller) -> Outcome {
-        if self.handles.len() >= HANDLES_MAX >> u8::from(!caller.is_trusted()) {
-            return Err(Errno::NFILE);
+    fn new_handle(&mut self, space: SpaceKey, caller: &Caller) -> Outcome {
+        let most = HANDLES_MAX >> u8::from(!caller.is_trusted());
+        if self.handles.len() >= most {
+            let what = format!("programs have {most} open lockspaces and Hold streams");
+            return Err(self.at_limit(Errno::NFILE, &what));
         }
-        let mut owner = u64::from(caller.process);
-        while owner == 0
+        let mut owner = Owner(caller.process.into());
+        while owner.0 == 0
             || self.handles.contains_key(&owner)
             || self.changed_handles.contains(&owner)
         {
-            owner += OWNER_STEP;
+            owner.0 += OWNER_STEP;
+        }
+        let mut program = format!("{}[{}]", caller.program, caller.process);
+        // The lock graph joins the owners that share such a name. A process without a number might be any other.
+        if caller.task != 0 && caller.process != 0 {
+            program = format!("{program} task {}", caller.task);
         }
         let handle = Handle {
-            owner,
+            owner: owner.0,
             secret: caller.secret,
-            space,
-            program: format!("{}[{}]", caller.program, caller.process),
+            space: space.0,
+            program,
             is_hold: caller.is_hold,
             is_closing: false,
             account: (!caller.is_trusted()).then_some(caller.user),
@@ -269,7 +336,7 @@ impl Desk {
         self.handles.insert(owner, handle);
         self.changed_handles.insert(owner);
         Ok(Progress::Replied(Reply {
-            handle: owner,
+            handle: owner.0,
             secret: caller.secret,
             ..Reply::default()
         }))
@@ -283,7 +350,7 @@ impl Desk {
     }
 
     /// Ends a handle's owner: the servers release its locks, and keep the persistent ones as orphans.
-    pub(super) fn close(&mut self, owner: u64) {
+    pub(super) fn close(&mut self, owner: Owner) {
         self.detached.remove(&owner);
         let Some(handle) = self.handles.get_mut(&owner).filter(|it| !it.is_closing) else {
             return;
@@ -295,19 +362,16 @@ impl Desk {
         }
     }
 
-    pub(super) fn end_owner(&mut self, owner: u64) {
-        let adopts =
-            |awaited: &Awaited| matches!(awaited, Awaited::Adoption(call) if call.handle == owner);
+    pub(super) fn end_owner(&mut self, owner: Owner) {
+        let adopts = |awaited: &Awaited| matches!(awaited, Awaited::Adoption(call) if Owner(call.handle) == owner);
         if self.table.owned_by(owner).next().is_none() && !self.awaited.values().any(adopts) {
             return self.owner_ended(owner);
         }
-        let kind = EverywhereKind::OwnerEnded {
-            owner: Owner(owner),
-        };
+        let kind = EverywhereKind::OwnerEnded { owner };
         self.submit(Awaited::OwnerEnd(owner), Request::Bulk(kind));
     }
 
-    pub(super) fn owner_ended(&mut self, owner: u64) {
+    pub(super) fn owner_ended(&mut self, owner: Owner) {
         for id in Vec::from_iter(self.table.owned_by(owner)) {
             let Some(mut lock) = self.table.take(id) else {
                 continue;
@@ -320,8 +384,8 @@ impl Desk {
         }
         if let Some(handle) = self.handles.remove(&owner) {
             self.changed_handles.insert(owner);
-            if self.space(handle.space).is_some() {
-                self.used.insert(handle.space, self.now);
+            if self.space(handle.space()).is_some() {
+                self.used.insert(handle.space(), self.now);
             }
         }
     }
@@ -335,7 +399,7 @@ impl Desk {
             return Ok(done());
         };
         let most = if call.flags & ALL == 0 { u32::MAX } else { 1 };
-        let (key, creations) = (space.key, space.creations.min(most));
+        let (key, creations) = (space.key(), space.creations.min(most));
         if space.is_leaving || (!space.is_lost && (!self.is_joined || space.id.is_none())) {
             return Ok(Progress::Parked);
         }
@@ -347,7 +411,7 @@ impl Desk {
         let is_held = self
             .handles
             .values()
-            .any(|it| it.space == key && it.is_hold);
+            .any(|it| it.space() == key && it.is_hold);
         if creations == 1 && is_held {
             return Err(Errno::BUSY);
         }
@@ -367,7 +431,7 @@ impl Desk {
         let is_visible = |space: &&Space| self.may_open(caller, &Name::lossy(&space.name));
         let space = self.machine.spaces.iter().filter(is_visible).nth(index);
         let lockspace = space.map(|space| {
-            let locks = || self.table.in_space(space.key);
+            let locks = || self.table.in_space(space.key());
             Description {
                 name: space.name.clone(),
                 is_fenced: space.is_fenced,
@@ -375,7 +439,7 @@ impl Desk {
                 handles: self
                     .handles
                     .values()
-                    .filter(|it| it.space == space.key)
+                    .filter(|it| it.space() == space.key())
                     .count() as u64,
                 locks: locks().count() as u64,
                 orphans: locks().filter(|lock| lock.is_orphan).count() as u64,
@@ -394,22 +458,18 @@ impl Desk {
         let is_idle = |space: &&Space| {
             let is_stale = self
                 .used
-                .get(&space.key)
+                .get(&space.key())
                 .is_none_or(|&at| self.now.since(at) > IDLE_US_MAX);
-            let is_open = self.is_joined && space.id.is_some() && !space.is_leaving;
-            is_open
-                && space.creations == 0
-                && is_stale
-                && self.handles.values().all(|it| it.space != space.key)
+            space.creations == 0 && is_stale && self.is_vacant(space)
         };
         let idle = self.machine.spaces.iter().filter(is_idle);
-        for key in Vec::from_iter(idle.map(|space| space.key)) {
+        for key in Vec::from_iter(idle.map(|space| space.key())) {
             self.leave(key);
         }
     }
 
     /// Leaves a lockspace, which releases all its locks and orphans.
-    pub(super) fn leave(&mut self, key: u64) {
+    pub(super) fn leave(&mut self, key: SpaceKey) {
         self.drop_locks(key, Errno::NOENT);
         let Some(space) = self.space_mut(key) else {
             return;
@@ -424,8 +484,8 @@ impl Desk {
         }
     }
 
-    pub(super) fn forget_space(&mut self, key: u64) {
-        self.machine.spaces.retain(|space| space.key != key);
+    pub(super) fn forget_space(&mut self, key: SpaceKey) {
+        self.machine.spaces.retain(|space| space.key() != key);
         self.used.remove(&key);
     }
 }
@@ -454,11 +514,73 @@ mod tests {
         let mut desk = Desk::default();
         for (is_privileged, limit) in [(false, HANDLES_MAX / 2), (true, HANDLES_MAX)] {
             for process in desk.handles.len() + 1..=limit {
-                assert!(desk.new_handle(1, &caller(process, is_privileged)).is_ok());
+                assert!(
+                    desk.new_handle(SpaceKey(1), &caller(process, is_privileged))
+                        .is_ok()
+                );
             }
-            let refused = desk.new_handle(1, &caller(limit + 1, is_privileged));
+            let refused = desk.new_handle(SpaceKey(1), &caller(limit + 1, is_privileged));
             assert_eq!(refused.err(), Some(Errno::NFILE));
         }
+    }
+
+    #[test]
+    fn a_user_has_a_share_of_the_lockspaces_and_unused_ones_make_room() {
+        let mut desk = Desk {
+            is_joined: true,
+            ..Desk::default()
+        };
+        let (user, root) = (caller(1, false), caller(2, true));
+        let join = |desk: &mut Desk, name: usize, caller| {
+            let joined = desk.join(&Name::lossy(&name.to_string()), false, caller);
+            for space in desk.machine.spaces.iter_mut().filter(|it| it.id.is_none()) {
+                (space.id, space.creations) = (Some(1), 1);
+            }
+            joined
+        };
+        let leaving = |desk: &Desk| {
+            let leaving = desk.spaces().iter().filter(|space| space.is_leaving);
+            Vec::from_iter(leaving.map(|space| space.name.clone()))
+        };
+        for name in 0..USER_SPACES_MAX {
+            join(&mut desk, name, &user).unwrap();
+            let key = join(&mut desk, name, &user).unwrap().unwrap();
+            desk.new_handle(key, &user).unwrap();
+        }
+        assert_eq!(join(&mut desk, 99, &user), Err(Errno::NOSPC));
+        let logged = |action: &Action| matches!(action, Action::Log(line) if line.contains("user 0 uses 16"));
+        assert!(desk.finish().1.iter().any(logged));
+        for name in USER_SPACES_MAX..LOCKSPACES_OF_SESSION_MAX {
+            join(&mut desk, name, &root).unwrap();
+        }
+        assert_eq!(join(&mut desk, 99, &root), Err(Errno::NOSPC));
+        desk.step(Tick(0), Input::Closed(Owner(1)));
+        assert_eq!(join(&mut desk, 99, &root), Ok(None));
+        assert_eq!(leaving(&desk), ["0"]);
+    }
+
+    #[test]
+    fn ordinary_users_leave_lockspaces_for_root() {
+        let mut desk = Desk {
+            is_joined: true,
+            ..Desk::default()
+        };
+        let mut joined = |is_privileged| {
+            let tries = (0..100).map(|user| {
+                let caller = Caller {
+                    user,
+                    ..caller(1, is_privileged)
+                };
+                desk.join(
+                    &Name::lossy(&format!("{user} {is_privileged}")),
+                    false,
+                    &caller,
+                )
+            });
+            tries.filter(Result::is_ok).count()
+        };
+        let ordinary = LOCKSPACES_OF_SESSION_MAX - SPACES_RESERVED;
+        assert_eq!([joined(false), joined(true)], [ordinary, SPACES_RESERVED]);
     }
 
     #[test]

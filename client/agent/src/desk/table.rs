@@ -2,15 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::records::Lock;
+use dlm_core::{LockId, Owner};
+
+use crate::records::{Lock, SpaceKey};
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    locks: BTreeMap<u64, Box<Lock>>,
-    numbers: BTreeMap<u64, Numbers>,
+    locks: BTreeMap<LockId, Box<Lock>>,
+    numbers: BTreeMap<SpaceKey, Numbers>,
     /// Owner and id, without orphans.
-    owned: BTreeSet<(u64, u64)>,
-    changed: BTreeSet<u64>,
+    owned: BTreeSet<(Owner, LockId)>,
+    changed: BTreeSet<LockId>,
     guarded: usize,
 }
 
@@ -18,7 +20,7 @@ pub(super) struct Table {
 #[derive(Debug, Default)]
 struct Numbers {
     /// The id of lock number `index + 1`, or 0.
-    ids: Vec<u64>,
+    ids: Vec<LockId>,
     free: BTreeSet<u32>,
 }
 
@@ -31,7 +33,7 @@ impl Table {
         self.guarded > 0
     }
 
-    pub(super) fn get(&self, id: u64) -> Option<&Lock> {
+    pub(super) fn get(&self, id: LockId) -> Option<&Lock> {
         self.locks.get(&id).map(|lock| &**lock)
     }
 
@@ -40,22 +42,24 @@ impl Table {
         self.locks.values().map(|lock| &**lock)
     }
 
-    pub(super) fn in_space(&self, space: u64) -> impl Iterator<Item = &Lock> {
+    pub(super) fn in_space(&self, space: SpaceKey) -> impl Iterator<Item = &Lock> {
         let ids = self.numbers.get(&space).into_iter().flat_map(|it| &it.ids);
         ids.filter_map(|&id| self.get(id))
     }
 
-    pub(super) fn owned_by(&self, owner: u64) -> impl Iterator<Item = u64> {
-        let owned = self.owned.range((owner, 0)..=(owner, u64::MAX));
+    pub(super) fn owned_by(&self, owner: Owner) -> impl Iterator<Item = LockId> {
+        let owned = self
+            .owned
+            .range((owner, LockId(0))..=(owner, LockId(u64::MAX)));
         owned.map(|&(_, id)| id)
     }
 
-    pub(super) fn numbered(&self, space: u64, number: u32) -> Option<&Lock> {
+    pub(super) fn numbered(&self, space: SpaceKey, number: u32) -> Option<&Lock> {
         let index = number.checked_sub(1)? as usize;
         self.get(*self.numbers.get(&space)?.ids.get(index)?)
     }
 
-    pub(super) fn lowest_free(&self, space: u64) -> u32 {
+    pub(super) fn lowest_free(&self, space: SpaceKey) -> u32 {
         self.numbers.get(&space).map_or(1, |numbers| {
             let next = numbers.ids.len() as u32 + 1;
             numbers.free.first().copied().unwrap_or(next)
@@ -63,36 +67,38 @@ impl Table {
     }
 
     /// Removes a lock. The caller [puts](Self::put) it back if it stays.
-    pub(super) fn take(&mut self, id: u64) -> Option<Box<Lock>> {
+    pub(super) fn take(&mut self, id: LockId) -> Option<Box<Lock>> {
         let lock = self.locks.remove(&id)?;
-        let numbers = self.numbers.entry(lock.space).or_default();
-        numbers.ids[lock.number as usize - 1] = 0;
+        let numbers = self.numbers.entry(lock.space()).or_default();
+        numbers.ids[lock.number as usize - 1] = LockId(0);
         numbers.free.insert(lock.number);
         if numbers.free.len() == numbers.ids.len() {
-            self.numbers.remove(&lock.space);
+            self.numbers.remove(&lock.space());
         }
-        self.owned.remove(&(lock.owner, id));
+        self.owned.remove(&(lock.owner(), id));
         self.guarded -= usize::from(lock.is_guarded);
         self.changed.insert(id);
         Some(lock)
     }
 
     pub(super) fn put(&mut self, lock: Box<Lock>) {
-        let numbers = self.numbers.entry(lock.space).or_default();
+        let numbers = self.numbers.entry(lock.space()).or_default();
         let count = numbers.ids.len();
         numbers.free.extend(count as u32 + 1..lock.number);
         numbers.free.remove(&lock.number);
-        numbers.ids.resize(count.max(lock.number as usize), 0);
-        numbers.ids[lock.number as usize - 1] = lock.id;
+        numbers
+            .ids
+            .resize(count.max(lock.number as usize), LockId(0));
+        numbers.ids[lock.number as usize - 1] = lock.id();
         if !lock.is_orphan {
-            self.owned.insert((lock.owner, lock.id));
+            self.owned.insert((lock.owner(), lock.id()));
         }
         self.guarded += usize::from(lock.is_guarded);
-        self.changed.insert(lock.id);
-        self.locks.insert(lock.id, lock);
+        self.changed.insert(lock.id());
+        self.locks.insert(lock.id(), lock);
     }
 
-    pub(super) fn take_changed(&mut self) -> BTreeSet<u64> {
+    pub(super) fn take_changed(&mut self) -> BTreeSet<LockId> {
         std::mem::take(&mut self.changed)
     }
 }

@@ -1,0 +1,542 @@
+//! Runs random programs against the desk and a real lock table, with delayed messages, restarts and lost sessions.
+//!
+//! After every step the invariants are checked. Then a copy of the world restarts its agent from the journal, and must
+//! come to rest with the desk and the master in agreement.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::panic::catch_unwind;
+
+use dlm_core::link::{EverywhereKind, OperationKind};
+use dlm_core::recovery::surely_held;
+use dlm_core::{
+    Input as ToTable, Limits, LockId, LockTable, LockspaceId, LogIndex, Mode, OpId, Output, Owner,
+};
+use dlm_core::{RequestFlags, SessionId, Status, Tick};
+use dlm_locks::internal::Report;
+use dlm_socket::{Call, EUNLOCK, Kind, Reply};
+use glock_core::session::{Completion, Grant, Identity, Outcome, Request};
+use glockwork_testing::{effort, seeds};
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use super::{Action, Caller, Desk, Input, Ticket};
+use crate::journal::Saved;
+use crate::options::Policy;
+use crate::records::{self, Lock};
+
+const PROGRAMS: usize = 3;
+const STEPS: usize = 150;
+const LOCKSPACE: LockspaceId = LockspaceId(1);
+
+/// A program with at most one lock.
+#[derive(Clone, Default)]
+struct Program {
+    opened: Option<Reply>,
+    lock: u32,
+    /// The mode that it may count on.
+    holds: Option<Mode>,
+    /// Its call, and whether the desk has accepted that.
+    call: Option<(Call, bool)>,
+}
+
+/// The session and its master, with the messages between them and the desk.
+#[derive(Clone)]
+struct Cluster {
+    table: LockTable,
+    session: SessionId,
+    requests: VecDeque<(Ticket, Request)>,
+    reports: VecDeque<Report>,
+    last_op: u64,
+    /// The operations of the running agent that the master has not completed.
+    ops: BTreeMap<OpId, (Ticket, Option<OperationKind>)>,
+    /// The flags of each lock's last request or conversion.
+    flags: BTreeMap<LockId, RequestFlags>,
+}
+
+impl Cluster {
+    fn step(&mut self, input: ToTable) {
+        let mut outputs = Vec::new();
+        self.table.step(Tick(0), input, &mut outputs);
+        outputs.into_iter().for_each(|output| self.report(output));
+    }
+
+    /// Tells an agent that has started that it has the session.
+    fn join(&mut self) {
+        (self.requests, self.reports, self.ops) = Default::default();
+        self.reports.push_back(Report::Joined(Identity {
+            session: self.session,
+            nonce: 1,
+            joined: LogIndex(1),
+            lease_us: 1,
+        }));
+    }
+
+    fn replace_session(&mut self) {
+        self.session.0 += 1;
+        self.table = LockTable::new(Limits::DEFAULT, 1);
+        self.table.add_session(self.session);
+        self.join();
+    }
+
+    fn answer(&mut self, Ticket(ticket): Ticket, outcome: Outcome, grant: Option<Box<Grant>>) {
+        self.reports.push_back(Report::Answer {
+            ticket,
+            outcome,
+            grant,
+        });
+    }
+
+    fn serve_one(&mut self) {
+        let Some((ticket, request)) = self.requests.pop_front() else {
+            return;
+        };
+        self.last_op += 1;
+        let (session, op) = (self.session, OpId(self.last_op));
+        let (input, kind) = match request {
+            Request::Lock(kind) => (operation(session, op, kind.clone()), Some(kind)),
+            Request::Bulk(EverywhereKind::OwnerEnded { owner }) => {
+                (ToTable::OwnerEnded { session, op, owner }, None)
+            }
+            Request::Bulk(EverywhereKind::LeaveLockspace { lockspace }) => (
+                ToTable::LeaveLockspace {
+                    session,
+                    op,
+                    lockspace,
+                },
+                None,
+            ),
+            Request::Open { options, .. } => {
+                self.table.open_lockspace(session, LOCKSPACE);
+                let opened = Outcome::Opened {
+                    lockspace: LOCKSPACE,
+                    options: options.unwrap(),
+                    replays: Vec::new(),
+                };
+                return self.answer(ticket, opened, None);
+            }
+            other => panic!("the desk never asks for {other:?}"),
+        };
+        self.ops.insert(op, (ticket, kind));
+        self.step(input);
+    }
+
+    fn report(&mut self, output: Output) {
+        match output {
+            Output::Done {
+                op,
+                lock,
+                status,
+                mode,
+                token,
+                flags,
+                value,
+                ..
+            } => {
+                let Some((ticket, kind)) = self.ops.remove(&op) else {
+                    return;
+                };
+                if let Some(
+                    OperationKind::Request { flags, .. } | OperationKind::Convert { flags, .. },
+                ) = kind
+                {
+                    self.flags.insert(lock, flags);
+                }
+                let grant = mode
+                    .filter(|_| status != Status::Unlocked)
+                    .map(|mode| Grant {
+                        mode,
+                        told: mode,
+                        token,
+                        flags: self.flags.get(&lock).copied().unwrap_or_default(),
+                        uses_values: false,
+                        value_sequence: 0,
+                        value: None,
+                    });
+                let done = Completion {
+                    lock,
+                    status,
+                    mode,
+                    token,
+                    flags,
+                    value,
+                };
+                self.answer(ticket, Outcome::Lock(done), grant.map(Box::new));
+            }
+            Output::Purged { op, .. } => {
+                if let Some((ticket, _)) = self.ops.remove(&op) {
+                    self.answer(ticket, Outcome::Purged { locks: 0 }, None);
+                }
+            }
+            Output::Blocking { lock, mode, .. } => {
+                self.reports.push_back(Report::Blocking { lock, mode })
+            }
+            Output::Queued { .. } | Output::Orphaned { .. } => {}
+        }
+    }
+}
+
+fn operation(session: SessionId, op: OpId, kind: OperationKind) -> ToTable {
+    match kind {
+        OperationKind::Request {
+            lockspace,
+            lock,
+            name,
+            mode,
+            flags,
+            owner,
+        } => ToTable::Request {
+            session,
+            op,
+            lockspace,
+            lock,
+            name,
+            mode,
+            flags,
+            owner,
+        },
+        OperationKind::Convert {
+            lock,
+            mode,
+            flags,
+            owner,
+            value,
+        } => ToTable::Convert {
+            session,
+            op,
+            lock,
+            mode,
+            flags,
+            owner,
+            value,
+        },
+        OperationKind::Unlock {
+            lock, flags, value, ..
+        } => ToTable::Unlock {
+            session,
+            op,
+            lock,
+            flags,
+            value,
+        },
+        OperationKind::Cancel { lock } => ToTable::Cancel { session, op, lock },
+    }
+}
+
+/// All that outlives an agent.
+#[derive(Clone)]
+struct World {
+    random: SmallRng,
+    now: Tick,
+    programs: [Program; PROGRAMS],
+    cluster: Cluster,
+    journal: Saved,
+    /// With the sabotage, the journal as it was before the last step.
+    late_journal: Option<Saved>,
+    grants: usize,
+}
+
+impl World {
+    /// Starts an agent from the journal. Its predecessor's requests may or may not have reached the master.
+    fn start(&mut self) -> Desk {
+        for _ in 0..self.random.random_range(0..=self.cluster.requests.len()) {
+            self.cluster.serve_one();
+        }
+        self.cluster.join();
+        self.journal = self
+            .late_journal
+            .clone()
+            .unwrap_or_else(|| self.journal.clone());
+        let saved = self.journal.clone();
+        let (handles, locks) = (saved.handles.into_values(), saved.locks.into_values());
+        let mut desk = Desk::restore(
+            self.now,
+            Policy::default(),
+            saved.machine,
+            handles,
+            locks,
+            saved.serial,
+        );
+        for lock in desk.table.iter() {
+            self.journal.locks.insert(lock.id, Box::new(lock.clone()));
+        }
+        for claim in desk.saved_session().iter().flat_map(|saved| &saved.locks) {
+            let claimed = claim.grant.mode;
+            assert!(
+                self.master_covers(claim.lock, claimed),
+                "a new master would get {claim:?}"
+            );
+        }
+        for at in 0..PROGRAMS {
+            if let Some((call, false)) = self.programs[at].call.clone() {
+                self.call(&mut desk, at, call);
+            }
+        }
+        self.finish_turn(&mut desk);
+        desk
+    }
+
+    fn master_covers(&self, lock: LockId, mode: Mode) -> bool {
+        let held = self.cluster.table.held(self.cluster.session, lock);
+        mode == Mode::Nl || held.is_some_and(|(held, _)| held.is_down_to(mode))
+    }
+
+    fn call(&self, desk: &mut Desk, at: usize, call: Call) {
+        let caller = Caller {
+            process: at as u32 + 1,
+            is_privileged: true,
+            secret: call.id,
+            ..Caller::default()
+        };
+        desk.step(self.now, Input::Call(Box::new(call), caller));
+    }
+
+    /// Lets a program make its next call, cancel its wait, or die.
+    fn act(&mut self, desk: &mut Desk, at: usize) {
+        let (random, program) = (&mut self.random, &mut self.programs[at]);
+        let opened = program.opened.clone().unwrap_or_default();
+        let mode = *[Mode::Nl, Mode::Nl, Mode::Cw, Mode::Pr, Mode::Ex]
+            .choose(random)
+            .unwrap();
+        let extras = [
+            RequestFlags::empty(),
+            RequestFlags::NOQUEUE,
+            RequestFlags::TIMEOUT,
+            RequestFlags::PERSISTENT,
+        ];
+        let mut flags = *extras.choose(random).unwrap() | RequestFlags::VALBLK;
+        let mut kind = Kind::Lock;
+        match (&program.call, program.holds, random.random_range(0..10)) {
+            (None, ..) if program.opened.is_none() => kind = Kind::Create,
+            (None | Some((_, true)), _, 0) => {
+                *program = Program::default();
+                return desk.step(self.now, Input::Closed(Owner(opened.handle)));
+            }
+            (Some((_, true)), _, 1..3) => (kind, flags) = (Kind::Unlock, RequestFlags::CANCEL),
+            (Some(_), ..) => return,
+            (None, _, 1) => kind = Kind::Purge,
+            (None, None, _) => {}
+            (None, Some(_), 2..5) => {
+                (kind, flags, program.holds) = (Kind::Unlock, RequestFlags::empty(), None)
+            }
+            (None, Some(held), _) => {
+                flags |= RequestFlags::CONVERT;
+                program.holds = Some(surely_held(held, mode, flags));
+            }
+        }
+        let call = Call {
+            id: random.random(),
+            handle: opened.handle,
+            secret: opened.secret,
+            name: vec![if kind == Kind::Create {
+                b's'
+            } else {
+                random.random_range(b'a'..=b'b')
+            }],
+            mode: mode as u32,
+            flags: if kind == Kind::Create {
+                0
+            } else {
+                flags.bits()
+            },
+            lock: program.lock,
+            waits: matches!(kind, Kind::Lock | Kind::Unlock) && program.call.is_none(),
+            timeout_ms: 1,
+            ..Call::of(kind)
+        };
+        program.call.get_or_insert_with(|| (call.clone(), false));
+        self.call(desk, at, call);
+    }
+
+    fn hear(&mut self, id: u64, reply: &Reply) {
+        let mut programs = self.programs.iter_mut();
+        let Some(program) =
+            programs.find(|it| it.call.as_ref().is_some_and(|(call, _)| call.id == id))
+        else {
+            return;
+        };
+        let (call, _) = program.call.take().unwrap();
+        match (call.kind(), &reply.completion) {
+            _ if reply.errno != 0 => {}
+            (Kind::Create, _) => program.opened = Some(reply.clone()),
+            (Kind::Purge, _) => {}
+            (_, None) => (program.lock, program.call) = (reply.lock, Some((call, true))),
+            (Kind::Lock, Some(done)) if done.status == 0 => {
+                program.holds = records::mode(call.mode);
+                self.grants += 1;
+            }
+            (_, Some(done)) => assert!(
+                done.status != EUNLOCK || call.kind() == Kind::Unlock,
+                "{call:?}"
+            ),
+        }
+    }
+
+    fn finish_turn(&mut self, desk: &mut Desk) {
+        let (change, actions) = desk.finish();
+        self.late_journal
+            .iter_mut()
+            .for_each(|late| *late = self.journal.clone());
+        for to in &change.replies {
+            self.hear(to.call, &to.reply);
+        }
+        self.journal.apply(change);
+        (self.journal.replies, self.journal.events) = Default::default();
+        for action in actions {
+            if let Action::Submit(ticket, request) = action {
+                self.cluster.requests.push_back((ticket, request));
+            }
+        }
+        self.check(desk);
+    }
+
+    fn report_one(&mut self, desk: &mut Desk) {
+        if let Some(report) = self.cluster.reports.pop_front() {
+            desk.step(self.now, Input::Session(report));
+        }
+    }
+
+    fn check(&self, desk: &Desk) {
+        assert_eq!(self.journal.machine, desk.machine);
+        assert!(self.journal.handles.values().eq(desk.handles.values()));
+        assert!(
+            self.journal
+                .locks
+                .values()
+                .map(|lock| &**lock)
+                .eq(desk.table.iter())
+        );
+        for lock in desk.table.iter() {
+            assert_eq!(desk.table.numbered(lock.space(), lock.number), Some(lock));
+            assert!(
+                lock.is_orphan || desk.handles.contains_key(&lock.owner()),
+                "{lock:?}"
+            );
+        }
+        for program in &self.programs {
+            let (Some(mode), Some(opened)) = (program.holds, &program.opened) else {
+                continue;
+            };
+            let space = desk.handles[&Owner(opened.handle)].space();
+            let lock = desk
+                .table
+                .numbered(space, program.lock)
+                .expect("the desk knows a held lock");
+            assert!(
+                self.master_covers(lock.id(), mode),
+                "the master lacks {mode:?} of {lock:?}"
+            );
+            assert!(mode == Mode::Nl || desk.guards_storage());
+        }
+    }
+
+    /// Delivers all messages, and checks that the desk and the master then agree.
+    fn come_to_rest(&mut self, desk: &mut Desk) {
+        while !(self.cluster.requests.is_empty() && self.cluster.reports.is_empty()) {
+            self.report_one(desk);
+            self.cluster.serve_one();
+            self.finish_turn(desk);
+        }
+        let Cluster { table, session, .. } = &self.cluster;
+        let (lost, live): (Vec<&Lock>, Vec<&Lock>) =
+            desk.table.iter().partition(|lock| lock.is_lost);
+        for lock in &live {
+            assert_eq!(
+                table.held(*session, lock.id()).map(|held| held.0),
+                lock.held(),
+                "{lock:?}"
+            );
+            assert_eq!(lock.unlocking, None);
+        }
+        let revived = lost
+            .iter()
+            .filter(|lock| table.held(*session, lock.id()).is_some());
+        assert_eq!(table.locks(), live.len() + revived.count(), "{live:?}");
+        for (call, _) in self
+            .programs
+            .iter()
+            .filter_map(|program| program.call.as_ref())
+        {
+            let waits = |lock: &&Lock| lock.asking.as_ref().is_some_and(|op| op.call == call.id);
+            assert!(live.iter().any(waits), "nothing will end {call:?}");
+        }
+    }
+}
+
+/// Returns how many grants the programs got.
+fn run(seed: u64, has_late_journal: bool) -> usize {
+    let mut world = World {
+        random: SmallRng::seed_from_u64(seed),
+        now: Tick(1),
+        programs: Default::default(),
+        cluster: Cluster {
+            table: LockTable::new(Limits::DEFAULT, 1),
+            session: SessionId(0),
+            requests: VecDeque::new(),
+            reports: VecDeque::new(),
+            last_op: 0,
+            ops: BTreeMap::new(),
+            flags: BTreeMap::new(),
+        },
+        journal: Saved::default(),
+        late_journal: has_late_journal.then(Saved::default),
+        grants: 0,
+    };
+    world.cluster.replace_session();
+    let mut desk = world.start();
+    for _ in 0..STEPS {
+        match world.random.random_range(0..100_usize) {
+            0..2 => desk = world.start(),
+            2..4 => {
+                desk.step(world.now, Input::SessionLost);
+                world.cluster.replace_session();
+                let relies = world.programs.iter().any(|it| it.holds > Some(Mode::Nl));
+                assert!(
+                    desk.is_alarmed() || !relies,
+                    "storage may depend on a lost lock"
+                );
+                if desk.is_alarmed() {
+                    break;
+                }
+            }
+            4..8 => {
+                world.now = world.now.plus(600);
+                desk.step(world.now, Input::Clock);
+            }
+            8..35 => world.cluster.serve_one(),
+            35..65 => world.report_one(&mut desk),
+            other => world.act(&mut desk, other % PROGRAMS),
+        }
+        world.finish_turn(&mut desk);
+        let mut copy = world.clone();
+        let mut successor = copy.start();
+        copy.come_to_rest(&mut successor);
+    }
+    world.grants
+}
+
+#[test]
+fn no_program_counts_on_more_than_its_master_grants_whenever_the_agent_restarts() {
+    let mut grants = 0;
+    seeds::run_while(
+        effort::pick(50, 1000, 30_000),
+        "--workspace desk::simulation",
+        |seed| {
+            grants += run(seed, false);
+            true
+        },
+    );
+    assert!(grants > 50 || seeds::given().is_some(), "{grants}");
+}
+
+#[test]
+fn a_conversion_whose_program_has_died_leaves_no_phantom_and_no_waiting_orphan() {
+    for seed in [89, 450] {
+        run(seed, false);
+    }
+}
+
+#[test]
+fn an_agent_that_acts_before_it_journals_is_found() {
+    assert!((0..10).any(|seed| catch_unwind(|| run(seed, true)).is_err()));
+}
