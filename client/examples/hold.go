@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
-	pb "hold" // protoc's output for hold.proto
+	pb "glockwork/hold" // protoc's output for hold.proto
 )
 
 func must[T any](value T, err error) T {

@@ -118,9 +118,9 @@ step "the Python package"
 python=$target/python
 rm -rf "$python"
 python3 -m venv "$python"
-cp -r client/python "$python/package"
+cp -rL client/python "$python/package"
 "$python/bin/pip" wheel --quiet --no-deps --wheel-dir "$python" "$python/package"
-"$python/bin/pip" install --quiet "$python"/glockwork-*.whl
+"$python/bin/pip" install --quiet "$python"/glockwork-*.whl pytest gevent eventlet
 export GLOCKWORK_PYTHON=$python/bin/python
 required=$required,libdlm-dev,python,go
 if [[ $required = *,loop* && $required = *,mount* ]]; then

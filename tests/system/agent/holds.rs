@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::{env, fs};
 
 use glockwork_testing::needs::has_program;
+use glockwork_testing::programs::program;
 use glockwork_testing::repository;
 use rustix::process::Signal;
 use tests::process::{Process, until};
@@ -28,8 +29,8 @@ async fn go(stage: &Stage) -> Option<Vec<PathBuf>> {
         return None;
     }
     // Flags that also applied to the standard library would have Go compile it again.
-    let build = "mkdir src; to=Mhold.proto=hold/\\;hold
-        protoc -I \"$1\" --go_out=$to:src --go-grpc_out=$to:src hold.proto
+    let build = "mkdir src
+        protoc -I \"$1\" --go_out=src --go-grpc_out=src hold.proto
         GOGC=800 GO111MODULE=off GOPATH=$PWD:/usr/share/gocode go build -gcflags='google.golang.org/...=-N -l' -o hold \"$2\"";
     let sources = [
         repository("proto/proto"),
@@ -155,13 +156,11 @@ async fn the_go_example_never_reports_a_lock_that_another_holds() {
 
 #[tokio::test]
 async fn the_package_keeps_its_lock_through_a_restart_and_reports_a_loss() {
-    let Some(mut line) = python("tests/system/agent/package.py") else {
+    let Some(line) = python("tests/system/agent/package.py") else {
         return;
     };
     let stage = Stage::new(1, LEASE_MS).await;
     let (mut one, mut two) = (stage.agent("one", &[]).await, stage.agent("two", &[]).await);
-    run(stage.program(&one, &line[0]).args(&line[1..])).await;
-    line.push("holds".into());
     let first = Worker::start(&stage, &one, &line, "first");
     first.works_for(0.0).await;
     let mut second = Worker::start(&stage, &two, &line, "second");
@@ -180,6 +179,58 @@ async fn the_package_keeps_its_lock_through_a_restart_and_reports_a_loss() {
     second.0.kill().await;
     // A killed program's lock becomes free.
     stage.until_dlm_says("locks", "no locks").await;
+}
+
+#[test]
+fn the_package_passes_its_own_tests() {
+    let Some(line) = python("client/python/tests") else {
+        return;
+    };
+    let programs = ["dlm", "dlm-server"].map(program);
+    let mut pytest = std::process::Command::new(&line[0]);
+    pytest
+        .args(["-B", "-m", "pytest", "-p", "no:cacheprovider"])
+        .arg(&line[1]);
+    pytest.env("GLOCKWORK_PROGRAMS", programs[0].parent().unwrap());
+    assert!(pytest.status().unwrap().success());
+}
+
+#[tokio::test]
+async fn a_newcomer_follows_the_manual_without_root() {
+    let Some(line) = python("") else { return };
+    if !has_program("root", "unshare -n true") {
+        return;
+    }
+    let manual = fs::read_to_string(repository("docs/other-languages.md")).unwrap();
+    let block = |kind: &str| {
+        manual
+            .split(kind)
+            .nth(1)
+            .unwrap()
+            .split("```")
+            .next()
+            .unwrap()
+    };
+    let home = tempfile::tempdir().unwrap();
+    fs::write(home.path().join("example.py"), block("```python\n")).unwrap();
+    // The page's server has a fixed port, and the user may not be able to reach the repository.
+    let as_root = r#"ip link set lo up
+        cp "$1" "$2" .
+        cp -r "$("$3" -c 'import glockwork; print(*glockwork.__path__)')" .
+        chown -R 54321 .
+        export HOME=$PWD PATH=$PWD:$PATH
+        unset XDG_STATE_HOME XDG_RUNTIME_DIR
+        exec setpriv --reuid 54321 --regid 54321 --clear-groups bash -ec "$4""#;
+    let typed = block("```console\n").replace("$ ", "")
+        + "trap 'kill $(jobs -p); wait' EXIT; /usr/bin/python3 example.py";
+    let mut shell = Command::new("unshare");
+    shell.args(["-n", "sh", "-ec", as_root, "sh"]);
+    shell
+        .args(["dlm", "dlm-server"].map(program))
+        .arg(&line[0])
+        .arg(typed);
+    let said = run(shell.current_dir(&home)).await;
+    assert!(said.contains("writing 2 with token"), "{said}");
 }
 
 #[tokio::test]

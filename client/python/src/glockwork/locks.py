@@ -2,32 +2,48 @@
 
     from glockwork import locks
 
-    with locks.hold("nightly") as lock:
+    with locks.hold("nightly") as lock:  # or: async with
         for item in work:
             lock.check()
             storage.write(item, token=lock.token)
+
+Each lock has one connection to the agent, and one thread that reads it. Both come from the standard library, so gevent
+and eventlet make them green.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import contextvars
+import functools
+import inspect
+import itertools
+import json
 import math
 import os
-import queue
+import socket
+import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from typing import Any, TypeVar, cast
 
-import grpc
-
-from .hold_pb2 import HoldReply, HoldRequest
-
-__all__ = ["AgentUnavailable", "Lock", "LockBusy", "LockError", "LockLost", "hold"]
+__all__ = ["AgentUnavailable", "Lock", "LockBusy", "LockError", "LockLost", "OwnLock", "hold"]
 
 _MODES = ("NL", "CR", "CW", "PR", "PW", "EX")
+_EXCLUDES = {"NL": "", "CR": "EX", "CW": "PR PW EX", "PR": "CW PW EX", "PW": "CW PR PW EX", "EX": "CR CW PR PW EX"}
 _RETRY_SECONDS = 0.05
-# How long a waiting request waits for an agent that has gone to come back.
+# How long a request without a timeout waits for an agent that has gone, or has no servers.
 _RESTART_SECONDS = 20.0
+# The time that the agent gets for its answer, however short the timeout is.
+_ANSWER_SECONDS = 1.5
+# The longest sleep of a lock's thread. The clock of a sleep stops during suspend.
+_LOOK_SECONDS = 0.25
+# How long a process that was stalled past its lease waits for the agent's word.
+_CATCH_UP_SECONDS = 1.0
+
+_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
 class LockError(Exception):
@@ -38,6 +54,10 @@ class LockBusy(LockError, TimeoutError):
     """Others held the lock for the whole timeout."""
 
 
+class OwnLock(LockBusy):
+    """The caller would wait for a lock that only it can release."""
+
+
 class LockLost(LockError):
     """The lock was lost while it was held. Another holder may have it now."""
 
@@ -46,199 +66,431 @@ class AgentUnavailable(LockError):
     """No agent runs, or it reaches no lock server."""
 
 
+class _Broken(Exception):
+    """A connection has ended for a reason that may pass."""
+
+
+_locks: set[Lock] = set()
+_sockets: set[socket.socket] = set()
+_forks = 0
+_task_numbers = itertools.count(1)
+_known_task: contextvars.ContextVar[tuple[tuple[int, int], int]] = contextvars.ContextVar("glockwork")
+
+
+def _count_fork() -> None:
+    global _forks
+    _forks += 1
+
+
+def _forget_parent() -> None:
+    """Closes the child's copies of the connections, which would keep the locks after the parent's death."""
+    _locks.clear()
+    while _sockets:
+        with contextlib.suppress(OSError):
+            os.close(_sockets.pop().detach())
+
+
+os.register_at_fork(after_in_parent=_count_fork, after_in_child=_forget_parent)
+
+
+def _new_socket() -> socket.socket:
+    while True:
+        forks, new = _forks, socket.socket(socket.AF_UNIX)
+        _sockets.add(new)
+        if forks == _forks:
+            return new
+        # A child may have a copy that it knows nothing of.
+        _close(new)
+
+
+def _close(connection: socket.socket) -> None:
+    _sockets.discard(connection)
+    connection.close()
+
+
 def _now() -> float:
     # Unlike time.monotonic, this clock counts while the machine is suspended.
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
+def _loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+def _task() -> int:
+    """Returns a number for the calling thread, greenlet or asyncio task.
+
+    It is kept in the context, so that a pool's thread gets a new one for each request that brings its own context.
+    """
+    place = (threading.get_ident(), id(asyncio.current_task()) if _loop() else 0)
+    known = _known_task.get(None)
+    if known is None or known[0] != place:
+        known = (place, next(_task_numbers))
+        _known_task.set(known)
+    return known[1]
+
+
 class Lock:
-    """A lock that `hold` has taken. Any thread may use it."""
+    """A lock that `hold` has taken. Any thread of the process may use it."""
 
     token: int
     """The fencing token. Storage that rejects smaller tokens than it has seen is safe from late writers."""
     value: bytes | None
     """The value block as of the grant, padded with zeros; None if its last writer was lost."""
 
-    def __init__(self, request: HoldRequest, socket: str) -> None:
-        self._request, self._socket = request, socket
-        self._name = request.name.decode(errors="backslashreplace")
+    def __init__(self, asked: hold) -> None:
+        self._mode, self._timeout, self._on_lost = asked._mode.upper(), asked._timeout, asked._on_lost
+        if self._mode not in _MODES:
+            raise ValueError(f"there is no mode {asked._mode!r}; choose one of {', '.join(_MODES)}")
+        if self._timeout is not None and not self._timeout >= 0:
+            raise ValueError("the timeout must be 0 or more seconds, or None")
+        name = asked._name.encode() if isinstance(asked._name, str) else bytes(memoryview(asked._name))
+        self._name = name.decode(errors="backslashreplace")
+        directory = asked._directory or os.environ.get("GLOCKWORK_AGENT") or "/run/glockwork"
+        self._path = os.path.abspath(os.path.join(directory, "hold"))
+        self._resource = (self._path, asked._lockspace or "default", name)
+        self._process, self._task, self._loop = os.getpid(), _task(), _loop()
         self._changed = threading.Condition()
-        self._messages: queue.SimpleQueue[HoldRequest | None] = queue.SimpleQueue()
-        self._until = 0.0
+        self._wake: Callable[[], object] | None = None
+        self._connection: socket.socket | None = None
+        self._began = self._looked = _now()
+        self._until = self._catch_up_until = 0.0
         self._wanted = 0
-        self._was_queued = self._is_granted = self._is_ending = self._has_ended = False
+        self._ticket: list[int] = []
+        self._stored: list[int] | None = None
+        self._is_queued = self._is_granted = self._is_ending = self._has_ended = False
         self._error: Exception | None = None
 
     @property
     def wanted(self) -> str | None:
-        """The strongest mode that others wait for, if any."""
+        """The strongest mode that others wait for, if any. A waiter that has left counts for about a second more."""
         return _MODES[self._wanted - 1] if self._wanted else None
 
     def remaining(self) -> float:
         """Returns for how many seconds the lock is certain to be held. Once that is 0, it stays 0."""
+        if os.getpid() != self._process:
+            return 0.0
         with self._changed:
-            left = self._until - _now()
-            if left <= 0 and self._is_granted and not self._is_ending:
+            # If the process was stalled, the lock's thread has yet to read the renewals.
+            if not self._changed.wait_for(lambda: self._is_over() or self._until > _now(), 2 * _CATCH_UP_SECONDS):
                 self._fail(self._lost("its lease was not renewed in time"))
-            return 0.0 if self._error or self._is_ending else max(left, 0.0)
+            left = self._until - _now()
+            if self._is_over():
+                return 0.0
+        return left if left > 0 else self.remaining()
 
     def check(self) -> None:
-        """Raises LockLost unless the lock is still held. Call it before each write that the lock protects."""
+        """Raises LockLost unless this process still holds the lock. Call it before each write that it protects."""
+        if os.getpid() != self._process:
+            raise self._lost(f"it belongs to process {self._process}, and a forked child must take its own")
         if not self.remaining():
             raise self._error or self._lost("its block has ended")
 
     def store(self, value: bytes) -> None:
         """Leaves a value for the next holder. It needs the mode PW or EX, and is stored when the block ends."""
-        if self._request.mode not in (HoldRequest.PW, HoldRequest.EX):
+        if self._mode not in ("PW", "EX"):
             raise ValueError("only a lock in PW or EX can store a value")
-        with self._changed:
-            self._request.value = value
-            self._messages.put(HoldRequest(value=value))
+        if os.getpid() != self._process:
+            self.check()
+        self._stored = list(bytes(memoryview(value)))
+
+    def _is_over(self) -> bool:
+        return bool(self._error) or self._is_ending
+
+    def _is_decided(self) -> bool:
+        return bool(self._error) or self._is_granted
 
     def _lost(self, why: str) -> LockLost:
         return LockLost(f'the lock "{self._name}" is lost: {why}')
 
+    def _failure(self, kind: type[LockError], why: str) -> LockError:
+        return self._lost(why) if self._is_granted else kind(f'cannot take the lock "{self._name}": {why}')
+
+    def _notify(self) -> None:
+        self._changed.notify_all()
+        if wake := self._wake:
+            with contextlib.suppress(RuntimeError):  # the event loop is closed
+                wake()
+
     def _fail(self, error: Exception) -> None:
         with self._changed:
+            if self._on_lost and self._is_granted and not self._is_over():
+                threading.Thread(target=self._on_lost, name="glockwork", daemon=True).start()
             self._error = self._error or error
-            self._changed.notify_all()
+            self._notify()
 
-    def _stream(self) -> None:
-        """Makes one call, and follows its replies."""
-        with self._changed:
-            messages = self._messages = queue.SimpleQueue()
-            messages.put(HoldRequest.FromString(self._request.SerializeToString()))
-            if self._is_ending:
-                messages.put(None)
-        started = _now()
+    async def _await(self, is_so: Callable[[], bool]) -> None:
+        changed = asyncio.Event()
+        self._wake = functools.partial(asyncio.get_running_loop().call_soon_threadsafe, changed.set)
         try:
-            # The default authority of a Unix socket is its path, which is not valid HTTP/2.
-            with grpc.insecure_channel(f"unix:{self._socket}", [
-                ("grpc.default_authority", "localhost"),
-                ("grpc.use_local_subchannel_pool", 1),
-            ]) as channel:
-                call = channel.stream_stream(
-                    "/glockwork.v1.Agent/Hold", HoldRequest.SerializeToString, HoldReply.FromString
-                )
-                for reply in call(iter(messages.get, None)):
-                    self._hear(reply, started)
+            while not is_so():
+                await changed.wait()
+                changed.clear()
         finally:
-            messages.put(None)
+            self._wake = None
 
-    def _hear(self, reply: HoldReply, started: float) -> None:
-        with self._changed:
-            self._was_queued = True
-            if not reply.granted:
-                return
-            if self._is_granted:
-                # A lock that has lapsed stays lost, even if a renewal comes late.
-                self.remaining()
-            else:
-                self.token, self.value = reply.token, reply.value if reply.value_valid else None
-                self._request.ticket, self._is_granted = reply.ticket, True
-            self._until = max(self._until, started + reply.believe_ms / 1000)
-            self._wanted = reply.wanted
-            self._changed.notify_all()
+    def _begin(self, blocks_loop: bool) -> None:
+        for other in list(_locks) if self._timeout != 0 else []:
+            if other._resource != self._resource or other._mode not in _EXCLUDES[self._mode] or other._is_ending:
+                continue
+            if other._task == self._task:
+                raise self._failure(OwnLock, "this thread or task holds it already; pass that lock on instead")
+            if blocks_loop and self._loop and other._loop is self._loop:
+                raise self._failure(OwnLock, "`with` would stop the task that has it; use `async with`")
+        _locks.add(self)
+        threading.Thread(target=self._run, name="glockwork", daemon=True).start()
+
+    def _end(self) -> bool:
+        """Starts to give the lock back, or to leave its queue. Returns whether to wait for the agent's answer."""
+        # At the interpreter's end, the lock's thread may have been stopped while it held the condition.
+        with contextlib.nullcontext() if sys.is_finalizing() else self._changed:
+            _locks.discard(self)
+            self._is_ending = True
+            if not self._error:
+                self._send({"value": self._stored})
+            waits = self._is_granted and not self._error and not sys.is_finalizing()
+            if self._connection and not waits:
+                with contextlib.suppress(OSError):
+                    self._connection.shutdown(socket.SHUT_RDWR)
+            return waits
+
+    def _send(self, message: dict[str, object]) -> None:
+        if self._connection:
+            with contextlib.suppress(OSError):  # the lock's thread finds out why
+                self._connection.sendall(json.dumps(message).encode() + b"\n", socket.MSG_NOSIGNAL)
 
     def _run(self) -> None:
-        """Repeats the call while the agent restarts."""
-        limit = _now() + self._request.limit_ms / 1000
-        give_up = 0.0
         try:
-            while True:
-                try:
-                    return self._stream()
-                except grpc.RpcError as error:
-                    if self._was_queued:
-                        self._was_queued, give_up = False, _now() + _RESTART_SECONDS
-                    goes_on = _now() < (self._until if self._is_granted else give_up)
-                    if error.code() != grpc.StatusCode.UNAVAILABLE or not goes_on:
-                        return self._fail(self._explain(error))
-                if self._request.HasField("limit_ms"):
-                    self._request.limit_ms = max(0, math.ceil((limit - _now()) * 1000))
-                time.sleep(_RETRY_SECONDS)
+            self._repeat_call()
+        except Exception as error:  # noqa: BLE001 - the caller's thread raises it
+            self._fail(error)
         finally:
             with self._changed:
                 self._has_ended = True
-                if not self._is_ending:
-                    self._fail(self._lost("the agent has ended its stream"))
-                self._changed.notify_all()
+                self._notify()
 
-    def _explain(self, error: grpc.RpcError) -> Exception:
-        code, why = error.code(), error.details() or ""
-        if code == grpc.StatusCode.INVALID_ARGUMENT:
-            return ValueError(why)
-        if code == grpc.StatusCode.UNAVAILABLE and "dlm status" not in why:
-            why = f"no agent answers at {self._socket}; start dlm agent, or set GLOCKWORK_AGENT"
-        if self._is_granted:
-            return self._lost(why)
-        kinds = {grpc.StatusCode.ALREADY_EXISTS: LockBusy, grpc.StatusCode.UNAVAILABLE: AgentUnavailable}
-        return kinds.get(code, LockError)(f'cannot take the lock "{self._name}": {why}')
-
-    def _watch(self, on_lost: Callable[[], object]) -> None:
-        with self._changed:
-            while left := self.remaining():
-                # The wait's own clock stops during suspend.
-                self._changed.wait(min(left, 0.1))
-            if self._is_ending:
+    def _repeat_call(self) -> None:
+        """Calls again while the agent restarts or has no servers."""
+        # Without its directory, no agent has run here since the machine started.
+        give_up = self._began + (_RESTART_SECONDS if os.path.isdir(os.path.dirname(self._path)) else 0)
+        while True:
+            try:
+                return self._call()
+            except _Broken as broken:
+                why = str(broken)
+            if self._error or (self._is_ending and not self._is_granted):
                 return
-        on_lost()
+            if self._timeout is not None:
+                give_up = self._began + self._timeout
+            elif self._is_queued:
+                give_up = _now() + _RESTART_SECONDS
+            self._is_queued = False
+            if self._has_lapsed() if self._is_granted else _now() >= give_up:
+                raise self._failure(AgentUnavailable, why)
+            time.sleep(_RETRY_SECONDS)
 
-    def _end(self) -> None:
-        """Gives the lock back, and waits for that as long as the lease lasts."""
+    def _has_lapsed(self) -> bool:
+        """Returns whether the lease is over, given that the agent has said nothing new."""
+        now, looked, self._looked = _now(), self._looked, _now()
+        if now - looked > 2 * _LOOK_SECONDS:
+            self._catch_up_until = now + _CATCH_UP_SECONDS
+        return now >= max(self._until, self._catch_up_until)
+
+    def _call(self) -> None:
+        connection = _new_socket()
+        try:
+            started = _now()
+            connection.settimeout(_LOOK_SECONDS)
+            connection.connect(self._path)
+            left = None if self._timeout is None else max(self._began + self._timeout - started, 0)
+            request: dict[str, object] = {
+                "lockspace": self._resource[1],
+                "name": list(self._resource[2]),
+                "mode": _MODES.index(self._mode) + 1,
+                "limit_ms": None if left is None else math.ceil(min(left * 1000, 2.0**53)),
+                "ticket": self._ticket,
+                "task": self._task,
+            }
+            with self._changed:
+                if self._is_ending and not self._is_granted:
+                    return
+                self._connection = connection
+                self._send(request)
+                if self._is_ending:
+                    self._send({"value": self._stored})
+            self._read(connection, started)
+        except LockError:  # LockBusy is an OSError too
+            raise
+        except OSError:
+            raise _Broken(f"no agent answers at {self._path}; start dlm agent, or set GLOCKWORK_AGENT") from None
+        finally:
+            with self._changed:
+                self._connection = None
+                _close(connection)
+
+    def _read(self, connection: socket.socket, started: float) -> None:
+        """Follows the agent's replies until the last."""
+        rest = b""
+        while True:
+            left = self._until - _now()
+            connection.settimeout(min(left, _LOOK_SECONDS) if left > 0 else _RETRY_SECONDS)
+            try:
+                more = connection.recv(65536)
+            except socket.timeout:
+                self._bear_silence()
+                continue
+            if not more:
+                raise ConnectionResetError
+            if not (rest + more).startswith(b"{"):
+                raise self._failure(AgentUnavailable, "the agent is older than this package; upgrade it")
+            *lines, rest = (rest + more).split(b"\n")
+            for reply in map(json.loads, lines):
+                if "end" in reply:
+                    return self._conclude(reply["end"], reply["why"])
+                self._hear(reply, started)
+            # This notes a stall, after which the replies may have been old ones.
+            self._has_lapsed()
+
+    def _bear_silence(self) -> None:
+        if self._has_lapsed() and self._is_granted:
+            # The connection stays until the block ends, since the agent may still keep others out.
+            self._fail(self._lost("its lease was not renewed in time"))
+            if self._is_ending:
+                raise ConnectionAbortedError
+        elif not self._is_granted and self._timeout is not None:
+            patience = self._timeout + _LOOK_SECONDS
+            if self._is_queued and _now() > self._began + patience:
+                raise self._failure(LockBusy, "the lock is held by others; try again later, or wait longer")
+            if _now() > self._began + max(patience, _ANSWER_SECONDS):
+                raise self._failure(AgentUnavailable, "the agent or its servers do not answer; see dlm status")
+
+    def _hear(self, reply: dict[str, Any], started: float) -> None:
         with self._changed:
-            left, self._is_ending = self.remaining(), True
-            self._messages.put(None)
-            self._changed.notify_all()
-            self._changed.wait_for(lambda: self._has_ended, left)
+            self._is_queued = True
+            if not reply["granted"]:
+                return
+            if not self._is_granted:
+                self.token = reply["token"]
+                self.value = None if reply["value"] is None else bytes(reply["value"])
+                self._ticket = reply["ticket"]
+            self._until = max(self._until, started + reply["believe_ms"] / 1000)
+            self._wanted, self._is_granted = reply["wanted"], True
+            self._notify()
+
+    def _conclude(self, end: str, why: str) -> None:
+        if end == "unavailable" or (end == "lost" and not self._is_granted):
+            raise _Broken(why)
+        if end == "invalid":
+            raise ValueError(why)
+        if end != "released":
+            raise self._failure(LockBusy if end == "busy" else LockError, why)
 
 
-@contextlib.contextmanager
-def hold(
-    name: str | bytes,
-    *,
-    lockspace: str = "default",
-    mode: str = "EX",
-    timeout: float | None = None,
-    on_lost: Callable[[], object] | None = None,
-    directory: str | os.PathLike[str] | None = None,
-) -> Iterator[Lock]:
-    """Waits for a lock, and holds it until the block ends.
+class hold:
+    """Waits for a lock, and holds it until the block ends. Use it in `with`, in `async with`, or as a decorator.
 
     Args:
         name: The lock's name, 1 to 64 bytes.
         mode: "EX" excludes all others and "PR" only writers. NL, CR, CW and PW are as in fs/dlm.
-        timeout: Seconds to wait in the lock's queue. 0 only tries; None has no limit.
+        timeout: Seconds to wait for the agent, its servers and the lock. 0 only tries; None has no limit.
         on_lost: Is called on another thread as soon as the lock is lost.
         directory: The agent's directory. The default is $GLOCKWORK_AGENT, or /run/glockwork.
 
     Raises:
-        LockBusy, AgentUnavailable, LockError: The lock was not granted.
+        LockBusy, OwnLock, AgentUnavailable, LockError: The lock was not granted.
         LockLost: The lock was lost before the block ended.
     """
-    if mode.upper() not in _MODES:
-        raise ValueError(f"there is no mode {mode!r}; choose one of {', '.join(_MODES)}")
-    if timeout is not None and not timeout >= 0:
-        raise ValueError("the timeout must be 0 or more seconds, or None")
-    request = HoldRequest(
-        lockspace=lockspace,
-        name=name.encode() if isinstance(name, str) else name,
-        mode=mode.upper(),
-        limit_ms=None if timeout is None else math.ceil(min(timeout * 1000, 2.0**53)),
-    )
-    directory = directory or os.environ.get("GLOCKWORK_AGENT") or "/run/glockwork"
-    lock = Lock(request, os.path.abspath(os.path.join(directory, "hold")))
-    threading.Thread(target=lock._run, name="glockwork", daemon=True).start()
-    try:
-        with lock._changed:
-            lock._changed.wait_for(lambda: lock._is_granted or lock._error)
-        lock.check()
-        if on_lost:
-            threading.Thread(target=lock._watch, args=[on_lost], name="glockwork", daemon=True).start()
-        yield lock
-        lock.check()
-    finally:
-        lock._end()
-    # The agent refuses a value that is too long only when it is to store it.
-    if isinstance(lock._error, ValueError):
-        raise lock._error
+
+    def __init__(
+        self,
+        name: str | bytes,
+        *,
+        lockspace: str = "default",
+        mode: str = "EX",
+        timeout: float | None = None,
+        on_lost: Callable[[], object] | None = None,
+        directory: str | os.PathLike[str] | None = None,
+    ) -> None:
+        self._name, self._lockspace, self._mode = name, lockspace, mode
+        self._timeout, self._on_lost, self._directory = timeout, on_lost, directory
+        self._unused = [True]
+
+    def _new_lock(self) -> Lock:
+        try:
+            self._unused.pop()
+        except IndexError:
+            raise RuntimeError("this hold has been used; call hold() for each block") from None
+        self._lock = Lock(self)
+        return self._lock
+
+    def __enter__(self) -> Lock:
+        lock = self._new_lock()
+        try:
+            lock._begin(blocks_loop=True)
+            with lock._changed:
+                lock._changed.wait_for(lock._is_decided)
+            lock.check()
+        except BaseException:
+            lock._end()
+            raise
+        return lock
+
+    async def __aenter__(self) -> Lock:
+        lock = self._new_lock()
+        try:
+            lock._begin(blocks_loop=False)
+            await lock._await(lock._is_decided)
+            lock.check()
+        except BaseException:
+            lock._end()
+            raise
+        return lock
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        lock = self._lock
+        try:
+            if kind is None and not sys.is_finalizing():
+                lock.check()
+        finally:
+            if os.getpid() == lock._process and lock._end():
+                with lock._changed:
+                    lock._changed.wait_for(lambda: lock._has_ended)
+        self._raise_refusal(kind)
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        lock = self._lock
+        try:
+            if kind is None:
+                lock.check()
+        finally:
+            # A coroutine that is being closed may not wait.
+            if os.getpid() == lock._process and lock._end() and kind is not GeneratorExit:
+                await lock._await(lambda: lock._has_ended)
+        self._raise_refusal(kind)
+
+    def _raise_refusal(self, kind: type[BaseException] | None) -> None:
+        # The agent refuses a value that is too long only when it is to store it.
+        if kind is None and isinstance(self._lock._error, ValueError):
+            raise self._lock._error
+
+    def _another(self) -> hold:
+        another = object.__new__(hold)
+        vars(another).update(vars(self), _unused=[True])
+        return another
+
+    def __call__(self, function: _Function) -> _Function:
+        """Returns a function that holds the lock during each call of `function`."""
+
+        def blocking(*arguments: object, **keywords: object) -> object:
+            with self._another():
+                return function(*arguments, **keywords)
+
+        async def awaiting(*arguments: object, **keywords: object) -> object:
+            async with self._another():
+                return await function(*arguments, **keywords)
+
+        wrapper = awaiting if inspect.iscoroutinefunction(function) else blocking
+        return cast(_Function, functools.wraps(function)(wrapper))

@@ -1,0 +1,373 @@
+"""Uses the package as its users do, against a real lock server and two agents.
+
+GLOCKWORK_PROGRAMS names the directory of dlm and dlm-server, if they are not in PATH.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import textwrap
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from glockwork import locks
+
+LEASE_SECONDS = 5
+PATIENCE_SECONDS = 60
+
+
+def until(is_so: Callable[[], object]) -> None:
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while not is_so():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+def program(name: str) -> str:
+    found = shutil.which(name, path=os.environ.get("GLOCKWORK_PROGRAMS"))
+    assert found, f"set GLOCKWORK_PROGRAMS to the directory of {name}"
+    return found
+
+
+class Cluster:
+    """A lock server, and the agents "one" and "two"."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.processes: list[subprocess.Popen[str]] = []
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            self.endpoint = f"127.0.0.1:{free.getsockname()[1]}"
+        self.environment = {**os.environ, "GLOCKWORK_ENDPOINTS": self.endpoint}
+
+    def start(self, *line: str, **arguments: Any) -> subprocess.Popen[str]:
+        self.processes.append(subprocess.Popen(line, env=self.environment, text=True, **arguments))
+        return self.processes[-1]
+
+    def start_server(self) -> None:
+        flags = ["--listen", self.endpoint, "--session-lease-ms", f"{LEASE_SECONDS}000", "--log", "warn"]
+        self.server = self.start(program("dlm-server"), "--data", str(self.directory / "data"), *flags)
+
+    def start_agent(self, name: str) -> subprocess.Popen[str]:
+        flags = ["--directory", str(self.directory / name)]
+        agent = self.start(program("dlm"), "agent", "--name", name, *flags)
+        until(lambda: (said := self.dlm("agent", "status", *flags)) and "session     none" not in said)
+        return agent
+
+    def dlm(self, *words: str) -> str:
+        line = [program("dlm"), *words]
+        return subprocess.run(line, env=self.environment, text=True, capture_output=True, check=False).stdout
+
+    def python(self, code: str, agent: str = "one", first: str = "") -> subprocess.Popen[str]:
+        self.environment["GLOCKWORK_AGENT"] = str(self.directory / agent)
+        code = f"{first}\nimport os, sys, time\nfrom glockwork import locks\n{textwrap.dedent(code)}"
+        return self.start(sys.executable, "-uc", code, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+
+    def is_free(self, name: str) -> bool:
+        try:
+            with locks.hold(name, timeout=0, directory=self.directory / "two"):
+                return True
+        except locks.LockBusy:
+            return False
+
+    def waiters(self) -> int:
+        return self.dlm("locks", "--waiting", "--json").count('"waiting"')
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    # A socket's path has at most 107 bytes, and pytest's directories are long.
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = Cluster(Path(directory))
+        monkeypatch.setenv("GLOCKWORK_AGENT", f"{directory}/one")
+        signal.alarm(2 * PATIENCE_SECONDS)
+        signal.signal(signal.SIGALRM, lambda *_: pytest.fail("the test hangs"))
+        try:
+            cluster.start_server()
+            cluster.start_agent("one")
+            cluster.start_agent("two")
+            yield cluster
+        finally:
+            signal.alarm(0)
+            for process in cluster.processes:
+                process.kill()
+                process.wait()
+
+
+def agent(cluster: Cluster) -> subprocess.Popen[str]:
+    return cluster.processes[1]
+
+
+def line(process: subprocess.Popen[str]) -> str:
+    assert process.stdout
+    return process.stdout.readline().strip()
+
+
+def go_on(process: subprocess.Popen[str]) -> None:
+    assert process.stdin
+    print(file=process.stdin, flush=True)
+
+
+def take(name: str = "a", **arguments: Any) -> locks.Lock:
+    with locks.hold(name, **arguments) as lock:
+        return lock
+
+
+def test_a_lock_excludes_others_and_passes_its_value_on(cluster: Cluster) -> None:
+    with locks.hold("a", mode="NL"), ThreadPoolExecutor() as pool:
+        with locks.hold("a") as first:
+            assert first.value == b"" and first.wanted is None and first.remaining() > 0
+            for timeout in (0, 0.05):
+                with pytest.raises(locks.LockBusy, match="held by others"):
+                    pool.submit(take, timeout=timeout).result()
+            waiter = pool.submit(take, mode="pr")
+            until(lambda: first.wanted == "PR")
+            # The agent asks meanwhile whether the waiter is still there.
+            time.sleep(1)
+            first.store(b"done")
+        assert waiter.result().token > first.token and first.remaining() == 0
+        # A holder that stores nothing leaves the value.
+        for lock in (waiter.result(), take(timeout=0), take(timeout=0)):
+            assert lock.value and lock.value.rstrip(b"\0") == b"done"
+
+
+def test_a_killed_writer_leaves_no_valid_value(cluster: Cluster) -> None:
+    with locks.hold("a", mode="NL"):
+        with locks.hold("a") as lock:
+            lock.store(b"whole")
+        holder = cluster.python("with locks.hold('a') as lock: lock.store(b'half'); print('held'); input()")
+        assert line(holder) == "held"
+        holder.kill()
+        assert take().value is None
+
+
+def test_mistakes_are_named(cluster: Cluster) -> None:
+    for size in (33, 5000):
+        with pytest.raises(ValueError, match="value"), locks.hold("a") as lock:
+            lock.store(bytes(size))
+    for name, lockspace in [("", "default"), ("x" * 65, "default"), ("a", "x" * 65)]:
+        with pytest.raises(ValueError, match="1 to 64 bytes"):
+            take(name, lockspace=lockspace)
+    with pytest.raises(ValueError, match="choose one of"):
+        take(mode="exclusive")
+    with pytest.raises(locks.AgentUnavailable, match="start dlm agent"):
+        take(directory="nowhere")
+
+
+def test_a_limit_or_a_right_that_refuses_is_named(cluster: Cluster) -> None:
+    containers = cluster.directory / "one/containers"
+    with pytest.raises(locks.LockError, match="libdlm's"):
+        take(lockspace="lvm_data", directory=containers)
+    with contextlib.ExitStack() as stack, pytest.raises(locks.LockError, match="uses 16 lockspaces"):
+        for number in range(17):
+            stack.enter_context(locks.hold("a", lockspace=f"space {number}", directory=containers))
+    # Unused ones make room.
+    for number in range(70):
+        take(lockspace=f"other {number}")
+
+
+def test_hold_is_a_decorator_too(cluster: Cluster) -> None:
+    @locks.hold("a")
+    def blocking() -> bool:
+        return cluster.is_free("a")
+
+    @locks.hold("a")
+    async def awaiting() -> bool:
+        return cluster.is_free("a")
+
+    assert [blocking(), blocking(), asyncio.run(awaiting()), cluster.is_free("a")] == [False, False, False, True]
+
+
+def test_a_forked_child_neither_has_nor_releases_nor_keeps_the_lock(cluster: Cluster) -> None:
+    parent = cluster.python("""
+        with locks.hold("a") as lock:
+            if not os.fork():
+                try:
+                    lock.check()
+                except locks.LockLost:
+                    with locks.hold("b"):
+                        print("refused", lock.remaining())
+                sys.exit()
+            os.wait()
+            lock.check()
+            if not os.fork():
+                print("forked")
+            input()
+    """)
+    assert [line(parent), line(parent)] == ["refused 0.0", "forked"]
+    assert not cluster.is_free("a")
+    parent.kill()
+    until(lambda: cluster.is_free("a"))
+    go_on(parent)
+
+
+def test_tasks_take_turns_and_a_cancelled_one_leaves_the_queue(cluster: Cluster) -> None:
+    tokens = []
+
+    async def turn() -> None:
+        async with locks.hold("a") as lock:
+            tokens.append(lock.token)
+            await asyncio.sleep(0.01)
+            assert tokens[-1] == lock.token
+
+    async def main() -> None:
+        await asyncio.gather(*(turn() for _ in range(10)))
+        async with locks.hold("a"):
+            waiter = asyncio.create_task(turn())
+            await asyncio.to_thread(until, cluster.waiters)
+            waiter.cancel()
+            await asyncio.to_thread(until, lambda: not cluster.waiters())
+
+    asyncio.run(main())
+    assert len(tokens) == 10 and tokens == sorted(tokens)
+
+
+def test_a_task_that_would_stop_the_holders_loop_is_refused(cluster: Cluster) -> None:
+    async def turn() -> None:
+        with locks.hold("a"):
+            await asyncio.sleep(0)
+
+    async def main() -> None:
+        await asyncio.gather(turn(), turn())
+
+    with pytest.raises(locks.LockBusy, match="async with"):
+        asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    "patch", ["import gevent.monkey; gevent.monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"]
+)
+def test_green_threads_take_turns(cluster: Cluster, patch: str) -> None:
+    code = """
+        import threading
+        count = 0
+        def turn():
+            global count
+            with locks.hold("a", timeout=60):
+                seen = count
+                time.sleep(0.05)
+                count = seen + 1
+        threads = [threading.Thread(target=turn) for _ in range(10)]
+        [thread.start() for thread in threads]
+        [thread.join() for thread in threads]
+        print(count)
+    """
+    assert line(cluster.python(code, first=patch)) == "10"
+
+
+def test_a_stalled_program_keeps_a_lock_that_the_agent_has_kept(cluster: Cluster) -> None:
+    code = """
+        import ctypes
+        with locks.hold("{}", on_lost=lambda: print("lost")) as lock:
+            print("held")
+            {}
+            lock.check()
+        print("kept")
+    """
+    keeps_gil = cluster.python(code.format("a", f"ctypes.PyDLL(None).sleep({LEASE_SECONDS + 1})"))
+    stopped = cluster.python(code.format("b", "input()"))
+    assert line(stopped) == "held"
+    stopped.send_signal(signal.SIGSTOP)
+    go_on(stopped)
+    assert [line(keeps_gil), line(keeps_gil)] == ["held", "kept"]
+    time.sleep(1)
+    stopped.send_signal(signal.SIGCONT)
+    assert line(stopped) == "kept"
+
+
+def test_a_hanging_agent_costs_the_lock(cluster: Cluster) -> None:
+    told = threading.Event()
+    with pytest.raises(locks.LockLost), locks.hold("a", on_lost=told.set) as lock:
+        agent(cluster).send_signal(signal.SIGSTOP)
+        take(directory=cluster.directory / "two")
+        assert lock.remaining() == 0 and told.wait(PATIENCE_SECONDS)
+
+
+@pytest.mark.parametrize("stopped", [0, 1], ids=["server", "agent"])
+def test_the_timeout_covers_the_whole_call(cluster: Cluster, stopped: int) -> None:
+    cluster.processes[stopped].send_signal(signal.SIGSTOP)
+    for timeout in (0, 1):
+        began = time.monotonic()
+        with pytest.raises(locks.AgentUnavailable):
+            take(timeout=timeout)
+        # The agent itself gives up after 10 s.
+        assert timeout <= time.monotonic() - began < 9
+
+
+def test_a_call_with_a_timeout_waits_for_the_agent_and_for_its_server(cluster: Cluster) -> None:
+    for process in (agent(cluster), cluster.server):
+        process.terminate()
+        process.wait()
+    with ThreadPoolExecutor() as pool:
+        waiter = pool.submit(take, timeout=PATIENCE_SECONDS)
+        time.sleep(0.5)
+        cluster.start_server()
+        cluster.start_agent("one")
+        assert waiter.result().token
+
+
+def test_the_graph_shows_a_deadlock_of_two_programs_and_none_of_two_threads(cluster: Cluster) -> None:
+    with ThreadPoolExecutor() as pool, locks.hold("c"):
+        pool.submit(take, "c")
+        until(cluster.waiters)
+        assert "no deadlock" in cluster.dlm("graph")
+    code = "with locks.hold('{}'):\n print('held'); input()\n with locks.hold('{}'): pass"
+    programs = [cluster.python(code.format("a", "b")), cluster.python(code.format("b", "a"), "two")]
+    assert [line(one) for one in programs] == ["held"] * 2
+    for one in programs:
+        go_on(one)
+    until(lambda: "deadlock" in (graph := cluster.dlm("graph").lower()) and "no deadlock" not in graph)
+
+
+def test_taking_ones_own_lock_again_is_an_error(cluster: Cluster) -> None:
+    with locks.hold("a", mode="PR"):
+        take(mode="PR")
+        with pytest.raises(locks.LockBusy, match="holds it already"):
+            take()
+
+
+def test_a_pools_thread_may_take_a_lock_for_two_requests(cluster: Cluster) -> None:
+    first = locks.hold("a")
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(contextvars.copy_context().run, first.__enter__).result()
+        second = pool.submit(contextvars.copy_context().run, take)
+        until(cluster.waiters)
+        first.__exit__(None, None, None)
+        assert second.result().token
+
+
+def test_wanted_follows_the_waiters(cluster: Cluster) -> None:
+    with locks.hold("a") as lock:
+        for _ in range(2):
+            waiter = cluster.python("with locks.hold('a'): pass", "two")
+            until(lambda: lock.wanted == "EX")
+            waiter.kill()
+            until(lambda: lock.wanted is None)
+
+
+def test_a_program_that_ends_inside_the_block_does_not_wait_for_its_lease(cluster: Cluster) -> None:
+    code = """
+        def holder():
+            with locks.hold("a") as lock:
+                yield lock
+        unfinished = holder()
+        print(time.monotonic() + next(unfinished).remaining() - 0.5)
+    """
+    process = cluster.python(code)
+    lease_ends = float(line(process))
+    assert process.wait() == 0 and time.monotonic() < lease_ends
+    until(lambda: cluster.is_free("a"))
