@@ -240,7 +240,7 @@ fn a_freeze_that_ends_early_fails_and_thaws() {
         "{said}"
     );
 
-    let freezer = begin(&stage, "4");
+    let freezer = begin(&stage, "8");
     writes("timed out");
     let (code, said) = end(&stage, freezer);
     assert!(code == Some(1) && said.contains("do not trust"), "{said}");
@@ -264,7 +264,7 @@ fn nodes_thaw_at_the_limit_if_a_dead_freezer_is_never_fenced() {
         return;
     };
     let one = stage.mount("one", &[]);
-    let mut freezer = begin(&stage, "4");
+    let mut freezer = begin(&stage, "8");
     freezer.kill().unwrap();
     fs::write(one.path("file"), "thawed").unwrap();
     end(&stage, freezer);
