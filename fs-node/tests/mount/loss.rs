@@ -11,7 +11,7 @@ use glockwork_testing::wait::until;
 use rustix::process::Signal;
 
 use crate::page::{PAGE_BYTES, Page};
-use crate::stage::{Mounted, Stage, run, umount};
+use crate::stage::{Mounted, Plan, Stage, run, umount};
 
 /// Shortens the lease, because the survivor waits for its end.
 fn stage() -> Option<Stage> {
@@ -64,6 +64,25 @@ fn the_survivor_replays_what_a_killed_daemon_synced() {
     let one = stage.mount("one", &[]);
     check(&one);
     stage.finish([one, other]);
+}
+
+#[test]
+fn a_volume_comes_back_after_its_server_and_all_its_nodes_have_died_together() {
+    let Some(stage) = Stage::with(Plan {
+        session_lease_ms: 5_000,
+        server_flags: &["--data", "server"],
+        ..Plan::default()
+    }) else {
+        return;
+    };
+    let mut one = stage.mount("one", &[]);
+    stage.sh(&one.dir, "echo synced >file; sync file");
+    stage.crash_server(0, || one.crash());
+    drop(one);
+    // It joins before the dead session's lease is over, so their lockspaces never end.
+    let other = stage.mount("other", &["--wait", "60"]);
+    assert_eq!(fs::read(other.path("file")).unwrap(), b"synced\n");
+    stage.finish([other]);
 }
 
 /// A node's open file, of which the kernel has one cached and one mapped page.

@@ -329,6 +329,12 @@ impl SlotMaster {
                     recovering.claims.leave(session, lockspace);
                 }
                 self.sweep(session, Scope::Lockspace(lockspace));
+                // Its purge may wait for a replay, and the replayer for a lock here.
+                if self.unknown.leave(session, lockspace)
+                    && matches!(self.phase, MasterPhase::Serving)
+                {
+                    self.table.start_set_closed(lockspace, false);
+                }
             }
             SlotInput::LockspaceEnded { lockspace } => {
                 self.table.end_lockspace(lockspace);

@@ -124,6 +124,20 @@ fn conflicting_claims_evict_the_session_with_the_older_token() {
 }
 
 #[test]
+fn a_lockspace_opens_when_the_session_with_unknown_locks_has_left_it() {
+    let mut master = recovering();
+    step(&mut master, SlotInput::Died { session: A });
+    step(&mut master, claims(B, Vec::new()));
+    let asked = step(&mut master, request(B, 2, Mode::Pr, F::empty()));
+    assert_eq!(answers(&asked), []);
+    let left = SlotInput::LockspaceLeft {
+        session: A,
+        lockspace: LOCKSPACE,
+    };
+    assert_eq!(answers(&step(&mut master, left)), [(2, Status::Granted)]);
+}
+
+#[test]
 fn invalid_claims_evict_their_session() {
     let good = granted(1, Mode::Ex, token(1));
     let other_name =

@@ -151,6 +151,16 @@ impl Unknown {
         open
     }
 
+    /// Removes a session from one lockspace, and returns whether that has thereby lost its last unknown locks.
+    pub(super) fn leave(&mut self, session: SessionId, lockspace: LockspaceId) -> bool {
+        let Some(mut open) = self.sessions.get(&session).cloned() else {
+            return false;
+        };
+        let was_there = open.remove(&lockspace);
+        self.insert(session, open);
+        was_there && !self.counts.contains_key(&lockspace)
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = (&SessionId, &BTreeSet<LockspaceId>)> {
         self.sessions.iter()
     }
