@@ -53,9 +53,14 @@ fn a_fence_agent_switches_off_a_dead_node_and_no_dead_lock_holder() {
         "{status}"
     );
 
-    let mut holder = stage.dlm(&["lock", "job", "--", "sh", "-c", "kill -9 $PPID"]);
-    assert_eq!(holder.status().unwrap().code(), None);
+    let mut holder = stage.dlm(&["lock", "job", "--", "sh", "-c", ">held; exec sleep 100"]);
+    let mut holder = holder.spawn().unwrap();
+    until("it has the lock", || stage.path("held").exists());
+    holder.kill().unwrap();
+    holder.wait().unwrap();
     run(&mut stage.dlm(&["lock", "job", "--", "true"]));
+    let log = fs::read_to_string(stage.path("server1.log")).unwrap();
+    assert!(log.contains("fencing"), "{log}");
     assert_eq!(power("one"), "on");
 
     stage.sh(&one.dir, "echo data >file; sync file");
