@@ -30,7 +30,7 @@ impl Guard {
     pub const fn words(self) -> [&'static str; 2] {
         match self {
             Self::Lease => ["the lease only", "a paused machine, a delayed write"],
-            Self::Operator => ["dlm fence confirm", "a wrong confirmation"],
+            Self::Operator => ["an operator's word", "a wrong confirmation"],
             Self::FenceCommand => ["the fence command", "a command that succeeds wrongly"],
             Self::FenceAgents => ["fence agents", "a table with the wrong plug"],
             Self::Reservations => ["the disk's reservations", "keys that were cleared"],
