@@ -555,9 +555,9 @@ fn result(lock: &mut Lock, op: &Operation, before: Option<Mode>, done: Completio
     };
     let (asked, mut flags) = (records::flags(op.flags), done.flags);
     let transfer = done.mode.map(|mode| Transfer::of(before, mode));
+    let reads = asked.contains(RequestFlags::VALBLK) && transfer == Some(Transfer::Read);
     if op.is_repeated && before.is_some() {
         // The answer to the earlier agent may have had the value, or the news of a demotion.
-        let reads = asked.contains(RequestFlags::VALBLK) && transfer == Some(Transfer::Read);
         if status == 0 && reads && done.value.is_none() {
             flags |= StatusFlags::VALNOTVALID;
         }
@@ -566,11 +566,8 @@ fn result(lock: &mut Lock, op: &Operation, before: Option<Mode>, done: Completio
             flags |= StatusFlags::DEMOTED;
         }
     }
-    // A value that is still empty may be that of a new resource.
-    if let Some(value) = &done.value
-        && std::mem::take(&mut lock.doubts_value)
-        && value.as_bytes().iter().all(|&byte| byte == 0)
-    {
+    // A resource without a value may be a new one.
+    if status == 0 && reads && std::mem::take(&mut lock.doubts_value) && done.value.is_none() {
         flags |= StatusFlags::VALNOTVALID;
     }
     if let (Some(value), Some(buffer)) = (done.value, &mut lock.buffer) {
