@@ -50,6 +50,14 @@ pub fn fill(slot: Slot, cell: usize, generation: u64, bytes: &mut [u8]) {
 /// # Errors
 /// If a word does not belong at its position or follows zeros, or if an atomic write is only partly visible.
 pub fn judge(slot: Slot, cell: usize, bytes: &[u8]) -> Result<Found, String> {
+    judge_read(slot, cell, bytes, true)
+}
+
+/// Works like [`judge`]. Loads from a mapping are not `at_once`: a whole write may come between two of them.
+///
+/// # Errors
+/// As [`judge`].
+pub fn judge_read(slot: Slot, cell: usize, bytes: &[u8], at_once: bool) -> Result<Found, String> {
     let words = bytes.chunks_exact(8);
     let words = words.map(|bytes| u64::from_le_bytes(bytes.try_into().expect("eight bytes")));
     let (mut oldest, mut newest, mut count, mut ended) = (u64::MAX, 0, 0, false);
@@ -72,7 +80,7 @@ pub fn judge(slot: Slot, cell: usize, bytes: &[u8]) -> Result<Found, String> {
     if count == 0 {
         return Ok(Found::default());
     }
-    if oldest != newest && !is_stored(newest) {
+    if at_once && oldest != newest && !is_stored(newest) {
         return Err(format!(
             "cell {cell} of {} has words of generation {oldest} beside those of {newest}, which was written whole",
             slot.name()

@@ -6,10 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use fs_node::gfs2::Error;
 use fs_node::{AlignedBuf, IoError, Protection, Share, Task, UserBuf};
 use tests::sim::Random;
-use tests::spool::content::{CELL_BYTES, CELL_WORDS, judge};
+use tests::spool::content::{CELL_BYTES, CELL_WORDS, judge_read};
 use tests::spool::{CELLS, Slot, offset};
 
 use crate::desk::{self, Desk};
+
+const BY_MAPPING: u64 = 1;
 
 /// The generations that this reader saw last, with the count of losses under which that was.
 type Seen = BTreeMap<(Slot, usize), (u64, u64)>;
@@ -23,7 +25,8 @@ pub(crate) fn read(desk: &Desk<'_>, seed: u64, stop: &AtomicBool) {
         let before = desk.board.look(slot);
         for _ in 0..4 {
             let cell = random.below(CELLS as u64) as usize;
-            let found = look(desk, &task, slot, cell, random.below(4));
+            let way = random.below(4);
+            let found = look(desk, &task, slot, cell, way);
             let after = desk.board.look(slot);
             if after.losses != before.losses || !before.losses.is_multiple_of(2) {
                 break;
@@ -37,7 +40,7 @@ pub(crate) fn read(desk: &Desk<'_>, seed: u64, stop: &AtomicBool) {
             let expected = known.max(if lives { before.cells[cell] } else { 0 });
             let judged = found
                 .map_err(|error| error.to_string())
-                .and_then(|bytes| judge(slot, cell, &bytes));
+                .and_then(|bytes| judge_read(slot, cell, &bytes, way != BY_MAPPING));
             let (oldest, wrong) = match judged {
                 Ok(found) => (found.oldest, None),
                 // A file without a name, as its owner had it before he died.
@@ -47,7 +50,7 @@ pub(crate) fn read(desk: &Desk<'_>, seed: u64, stop: &AtomicBool) {
             if oldest < expected || (wrong.is_some() && lives && expected > 0) {
                 desk.wrong(&format!(
                     "cell {cell} of {} is of generation {oldest}, and {expected} was there before (seen here: {known}): \
-                     {wrong:?}, {before:?}",
+                     {wrong:?}, {before:?}, way {way}",
                     slot.name()
                 ));
             }
@@ -75,7 +78,7 @@ fn look(
             let read = task.direct_read(inode, offset(cell), &[UserBuf::of(&mut buf)])?;
             Ok(buf[..read.bytes].to_vec())
         }
-        1 if task.attributes(inode)?.size > offset(cell) => {
+        BY_MAPPING if task.attributes(inode)?.size > offset(cell) => {
             let mapping = desk.node.map(
                 inode,
                 offset(cell),
