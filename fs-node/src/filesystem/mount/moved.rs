@@ -14,12 +14,14 @@
 //! Any other call gets the directory itself. The daemon also looks the new name up on a thread of its own, and holds
 //! the call's retry back until that has worked.
 //!
-//! After a `rename` the kernel moves what it had looked up, even if another node has put something else there since.
+//! After a `rename` the kernel moves what it had looked up, even if another node has put something else there since. A
+//! lookup that only revalidates a name takes no lock, so it can confirm an entry that such a rename is moving away. The
+//! daemon's own lookup therefore waits for renames under way, and begins again if one has overtaken it.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::fd::BorrowedFd;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -56,7 +58,11 @@ impl Place {
 /// The directory that the kernel has last found at each place. A known directory without an entry may be anywhere. Lock
 /// this after an inode.
 #[derive(Default)]
-pub(super) struct Places(Mutex<HashMap<Place, u64>>);
+pub(super) struct Places {
+    directories: Mutex<HashMap<Place, u64>>,
+    /// Counts this node's renames of a directory that the kernel may have had elsewhere.
+    blind_renames: Arc<AtomicU64>,
+}
 
 impl Places {
     /// Notes where the kernel has the directory `number`, or that it has forgotten it.
@@ -65,7 +71,7 @@ impl Places {
         if old.or(place).is_none() {
             return;
         }
-        let mut all = locked(&self.0);
+        let mut all = locked(&self.directories);
         if let Some(old) = old.filter(|old| all.get(old) == Some(&number)) {
             all.remove(&old);
         }
@@ -76,13 +82,13 @@ impl Places {
     fn is_elsewhere(&self, number: u64, whereabouts: &Whereabouts, place: Place) -> bool {
         // The name may belong to another inode by the time of the daemon's lookup.
         let has_arrived =
-            |one: &Move| one.call.has_found(number) || one.is_shown && one.call.has_ended();
-        whereabouts.place.is_some() && locked(&self.0).get(&place) != Some(&number)
+            |one: &Move| one.call.has_found(number) || one.is_shown && one.call.has_failed();
+        whereabouts.place.is_some() && locked(&self.directories).get(&place) != Some(&number)
             || !whereabouts.moving.iter().all(has_arrived)
     }
 
     fn clear(&self, place: Place) {
-        locked(&self.0).remove(&place);
+        locked(&self.directories).remove(&place);
     }
 }
 
@@ -187,9 +193,12 @@ impl Call {
             for find in whereabouts.finds.iter_mut().filter(|find| find.1 == from) {
                 (find.1, find.2) = (to, Instant::now());
             }
-            let is_followed = whereabouts.place.is_some()
-                && !inodes.places.is_elsewhere(inode.number, whereabouts, from);
-            is_followed.then(|| (Arc::clone(&inode), to))
+            whereabouts.place?;
+            if inodes.places.is_elsewhere(inode.number, whereabouts, from) {
+                inodes.places.blind_renames.fetch_add(1, Ordering::SeqCst);
+                return None;
+            }
+            Some((Arc::clone(&inode), to))
         });
         inodes.places.clear(old);
         inodes.places.clear(new);
@@ -234,7 +243,9 @@ impl Call {
     fn look_up_again(&self, name: &[u8]) -> Arc<OwnCall> {
         let (formal, address, name) = (self.formal, self.inode.number, name.to_vec());
         let directory = (address != self.filesystem().root()).then_some(Inum { formal, address });
-        let moves = move |root: BorrowedFd<'_>| look_up(root, directory, &name, RETRY_MAX);
+        let renames = Arc::clone(&self.daemon.inodes.places.blind_renames);
+        let moves =
+            move |root: BorrowedFd<'_>| look_up(root, directory, &name, &renames, RETRY_MAX);
         self.daemon.call_self(false, moves).0
     }
 

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use std::{io, ptr, thread};
 
 use fs_core::gfs2::disk::Inum;
+use fs_core::gfs2::limits::NAME_BYTES_MAX;
 use rustix::fs::{
     AtFlags, Mode, OFlags, StatxFlags, Timespec, Timestamps, UTIME_OMIT, openat, statx, utimensat,
 };
@@ -59,6 +60,10 @@ impl OwnCall {
     /// Returns whether it has ended with a lookup of this inode that the kernel accepted.
     pub(super) fn has_found(&self, number: u64) -> bool {
         self.has_worked.load(Ordering::SeqCst) && self.last_found.load(Ordering::SeqCst) == number
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_ended() && !self.has_worked.load(Ordering::SeqCst)
     }
 
     pub(super) fn is_answered(&self) -> bool {
@@ -178,24 +183,36 @@ pub(super) fn ask_for_size(root: BorrowedFd<'_>, inum: Inum) -> io::Result<()> {
     Ok(())
 }
 
-/// Looks a name up in a directory, or in the root, until the kernel has accepted the answer.
+/// Looks a name up in a directory, or in the root, until the kernel has accepted an answer and `renames` has stood
+/// still meanwhile.
 pub(super) fn look_up(
     root: BorrowedFd<'_>,
     directory: Option<Inum>,
     name: &[u8],
+    renames: &AtomicU64,
     patience: Duration,
 ) -> io::Result<()> {
     let opened = directory
         .map(|inum| open(root, inum, libc::O_PATH))
         .transpose()?;
     let (directory, since) = (opened.as_ref().map_or(root, AsFd::as_fd), Instant::now());
-    loop {
-        match openat(
+    let open = |name: &[u8]| {
+        openat(
             directory,
             name,
             OFlags::PATH | OFlags::NOFOLLOW,
             Mode::empty(),
-        ) {
+        )
+    };
+    loop {
+        let before = renames.load(Ordering::SeqCst);
+        // No entry can have this name, so the kernel takes the directory's lock to ask for it.
+        let _ = open(&[b'x'; NAME_BYTES_MAX + 1]);
+        let found = match open(name) {
+            Ok(_) if renames.load(Ordering::SeqCst) != before => Err(Errno::STALE),
+            found => found,
+        };
+        match found {
             Err(Errno::STALE) if since.elapsed() < patience => thread::sleep(LOOK),
             found => return Ok(found.map(drop)?),
         }
