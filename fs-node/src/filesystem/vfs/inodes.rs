@@ -55,7 +55,7 @@ impl Filesystem {
     }
 
     /// Updates the access time after a read, if it is no later than the last change or is a day old. Skips the update
-    /// instead of waiting if another node holds the glock.
+    /// if another node has the glock, because taking it would cost that node its cache.
     pub(crate) fn accessed(&self, owner: Owner, dinode: &Dinode) {
         let (now, number) = (now(), dinode.inum.address);
         let is_stale = dinode.accessed <= dinode.modified
@@ -69,7 +69,7 @@ impl Filesystem {
         let holder = self.glocks.lock(HolderRequest {
             name: GlockName::inode(number),
             state: State::Ex,
-            flags: HolderFlags::TRY_1CB,
+            flags: HolderFlags::TRY,
             owner,
             role: Role::Operation,
         });
