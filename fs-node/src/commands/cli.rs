@@ -516,7 +516,8 @@ pub(crate) struct NodeArgs {
     /// Set the mode of user and group quotas: off, account (count blocks), on (also enforce limits)
     #[arg(long, env = "GLOCKWORK_QUOTA", value_name = "MODE", default_value_t = QuotaMode::Off)]
     pub(crate) quota: QuotaMode,
-    /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms; 10 ms for the pages of a mount]
+    /// Use a fixed minimum hold time for glocks [default: adaptive, starting at 2 ms; 10 ms for the pages of a mount,
+    /// and for a directory that it keeps changing]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=10_000))]
     pub(crate) hold_ms: Option<u64>,
     /// Export spans to this OTLP/gRPC collector, such as http://127.0.0.1:4317. A trace covers a page fault and its

@@ -24,7 +24,7 @@ pub struct Demand {
 }
 
 /// When a demand must run. The time is fixed on arrival, so a stream of local holders cannot starve other nodes. Only
-/// `Glock::keep` can postpone it, a few times per state change.
+/// `Glock::keep` and [`Glock::linger`] can postpone it, each within a bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Due {
     /// From this moment on.
@@ -111,6 +111,21 @@ impl Glock {
             demand.due = Due::At(until);
         }
         self.kept = Some(until);
+    }
+
+    /// Keeps the glock for `pause` more microseconds, in case the holder that is about to leave has a successor. Another
+    /// node waits `turn` microseconds at most for such a series. The caller must then step the glock with
+    /// [`super::Input::Timer`].
+    pub fn linger(&mut self, now: Tick, pause: u64, turn: u64) {
+        if !self.queue.any_granted() {
+            return;
+        }
+        let until = now.plus(pause.min(turn));
+        self.kept = Some(until);
+        if let Some(demand) = &mut self.demand {
+            let end = demand.since.max(self.changed_at).plus(turn);
+            demand.due = Due::At(until.min(end));
+        }
     }
 
     /// Demands UN on behalf of this node, ignoring all hold times.

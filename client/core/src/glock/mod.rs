@@ -10,6 +10,7 @@
 //!   grants meanwhile.
 //! - The glocks of an operation that needs several are kept together for a time (`Input::Keep`), and longer if they
 //!   stay in use.
+//! - A glock can linger between the operations of a series ([`Glock::linger`]), for a bounded turn.
 //! - A holder that yields ([`Release::Yield`]) ends these delays.
 //! - A demotion never waits at the master: between SH and DF it is a try that falls back to UN (`plan.rs`).
 //! - A try waits for hooks and immediate replies, but never for another task. So it also fails while a due demotion

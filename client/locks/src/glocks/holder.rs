@@ -3,14 +3,16 @@
 use std::fmt;
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use dlm_core::Token;
 use dlm_core::deadlock::Role;
-use glock_core::{GlockName, GlockValue, HolderId, Release, State, VALUE_BYTES};
+use glock_core::{Glock, GlockName, GlockValue, HolderId, Release, State, VALUE_BYTES};
 
 use super::error::GlockError;
 use super::shard::HolderLabel;
 use super::table::GlockTable;
+use crate::clock;
 
 /// Each clone of `Glocks` has its own outer `Arc`, which its holders clone. So tasks on different processors do not
 /// contend for one reference count.
@@ -100,6 +102,14 @@ impl Holder {
             self.inner.label(self.name, self.id, Arc::clone(&label));
             label
         })
+    }
+
+    /// Keeps the glock on this node for `pause` from now, for the next operation of a series. Call it just before the
+    /// release. However long the series is, it delays another node by `turn` at most.
+    pub fn linger(&self, pause: Duration, turn: Duration) {
+        let [pause, turn] = [pause, turn].map(|it| it.as_micros().try_into().unwrap_or(u64::MAX));
+        let linger = |glock: &mut Glock| glock.linger(clock::now(), pause, turn);
+        self.inner.adjust(self.name, &linger);
     }
 
     /// Releases the hold in the given way.

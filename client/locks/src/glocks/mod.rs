@@ -271,13 +271,13 @@ impl Glocks {
     ///
     /// A lent glock keeps that state and goes on granting holders. If it has to change, it calls [`Objects::recall`].
     pub fn lend(&self, name: GlockName, state: State) {
-        self.inner.lend(name, &|glock| glock.lend(state));
+        self.inner.adjust(name, &|glock| glock.lend(state));
     }
 
     /// Lends a glock in SH to a cache that this node's own changes keep right, so that a promotion needs no recall.
     /// [`Glocks::lend`] with UN ends the loan.
     pub fn lend_to_reader(&self, name: GlockName) {
-        self.inner.lend(name, &|glock| glock.lend_to_reader());
+        self.inner.adjust(name, &|glock| glock.lend_to_reader());
     }
 
     /// Demotes a glock to UN, with its hooks, as soon as it has no holder.

@@ -190,11 +190,12 @@ impl GlockTable {
         self.finish(effects);
     }
 
-    pub(super) fn lend(self: &Arc<Self>, name: GlockName, lend: &dyn Fn(&mut Glock)) {
+    /// Changes a glock's loan or its deadlines, and lets it act on that.
+    pub(super) fn adjust(self: &Arc<Self>, name: GlockName, change: &dyn Fn(&mut Glock)) {
         let mut effects = Effects::default();
         let mut shard = self.shard(name);
         if let Some(entry) = shard.glocks.get_mut(&name) {
-            lend(&mut entry.glock);
+            change(&mut entry.glock);
         }
         self.step_locked(&mut shard, name, Input::Timer, None, &mut effects);
         drop(shard);

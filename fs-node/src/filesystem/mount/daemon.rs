@@ -119,6 +119,9 @@ impl Daemon {
             hold: if is_shared { hold } else { 0 },
             ..Timing::DEFAULT
         });
+        if is_shared {
+            filesystem.directory_turn.get_or_init(|| options.hold);
+        }
         inodes.remember(filesystem.volume.superblock().root);
         let mut options = options.clone();
         options.read_only |= node.sharing() == Sharing::ReadOnly;

@@ -27,7 +27,8 @@ pub struct MountOptions {
     pub dirsync: bool,
     /// Whether the kernel may cache names.
     pub name_cache: bool,
-    /// How long a file's pages stay in the kernel at least, before another node gets the file.
+    /// How long a file's pages stay in the kernel at least, before another node gets the file. A directory stays that
+    /// long at most, while its changes follow each other closely.
     pub hold: Duration,
 }
 

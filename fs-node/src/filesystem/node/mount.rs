@@ -5,7 +5,7 @@
 //! mounts. A node runs the replays assigned to it on opening the lockspace before it takes any lock
 //! ([`super::recover`]).
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use dlm_admin::nodes::RESERVED_VALUE_BYTES;
@@ -127,6 +127,7 @@ pub(super) fn mount(
         cache,
         glocks,
         orphans,
+        directory_turn: OnceLock::new(),
         retirement,
     });
     let written = Arc::clone(&filesystem.cache);

@@ -3,17 +3,24 @@
 //! Every node begins in a part of the volume of its own, so that nodes that write at the same time do not want the same
 //! group; a file's blocks stay near each other all the same, since each has a goal.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use super::damage::Damage;
+use super::quotas::locked;
 use crate::filesystem::volume::Volume;
+
+/// How long the node assumes that a group is still another node's.
+const REFUSAL_LASTS: Duration = Duration::from_secs(1);
 
 /// What the node remembers of the groups.
 #[derive(Debug)]
 pub(crate) struct Groups {
     /// The groups that were full when they were last looked at. Others may have changed that.
     full: Mutex<BTreeSet<usize>>,
+    /// When other nodes last had these groups.
+    refused: Mutex<BTreeMap<usize, Instant>>,
     /// Where this node begins.
     home: usize,
     pub(super) damage: Damage,
@@ -24,9 +31,23 @@ impl Groups {
     pub(crate) fn new(groups: usize, journal: usize, journals: usize) -> Self {
         Self {
             full: Mutex::default(),
+            refused: Mutex::default(),
             home: groups * journal / journals.max(1),
             damage: Damage::default(),
         }
+    }
+
+    pub(super) const fn is_home(&self, group: usize) -> bool {
+        group == self.home
+    }
+
+    pub(super) fn note_refusal(&self, group: usize) {
+        locked(&self.refused).insert(group, Instant::now());
+    }
+
+    pub(super) fn was_refused(&self, group: usize) -> bool {
+        let at = locked(&self.refused).get(&group).copied();
+        at.is_some_and(|at| at.elapsed() < REFUSAL_LASTS)
     }
 
     /// A group has so many free blocks now.

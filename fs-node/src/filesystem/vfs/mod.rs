@@ -27,7 +27,8 @@ mod vital;
 mod write;
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use dlm_locks::glocks::{Glocks, Holder, HolderRequest};
 use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
@@ -56,6 +57,8 @@ pub(crate) struct Filesystem {
     pub(crate) glocks: Glocks,
     pub(crate) groups: Groups,
     pub(crate) orphans: Orphans,
+    /// How long a series of changes keeps its directory from other nodes. A mount sets it.
+    pub(crate) directory_turn: OnceLock<Duration>,
     /// `None` if quotas are off.
     pub(crate) quotas: Option<Quotas>,
     /// Withdraws the node after a fatal error.

@@ -5,6 +5,7 @@
 //! starts over.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dlm_locks::glocks::{Holder, HolderRequest};
 use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
@@ -33,7 +34,28 @@ pub(crate) struct Moved {
     pub(crate) gone: Option<Inum>,
 }
 
+/// A directory lingers for this fraction of its turn after each change.
+const PAUSES_PER_TURN: u32 = 5;
+
+/// Holds a directory for a change. Moving it to another node costs a commit and a write-back, so it stays while further
+/// changes follow closely.
+struct Changing(Holder, Duration);
+
+impl Drop for Changing {
+    fn drop(&mut self) {
+        let Self(holder, turn) = self;
+        if !turn.is_zero() {
+            holder.linger(*turn / PAUSES_PER_TURN, *turn);
+        }
+    }
+}
+
 impl Filesystem {
+    fn hold_directory(&self, owner: Owner, number: u64) -> Result<Changing, IoError> {
+        let turn = self.directory_turn.get().copied().unwrap_or_default();
+        Ok(Changing(self.hold(owner, number, State::Ex)?, turn))
+    }
+
     pub(crate) fn root(&self) -> u64 {
         self.volume.superblock().root.address
     }
@@ -131,7 +153,7 @@ impl Filesystem {
         name: &[u8],
         new: &New<'_>,
     ) -> Result<Dinode, IoError> {
-        let _parent = self.hold(owner, parent, State::Ex)?;
+        let _parent = self.hold_directory(owner, parent)?;
         let goal = self.inode_for(owner, parent)?.goal_metadata;
         self.grow(owner, goal, |transaction| {
             namespace::create(transaction, parent, name, new)
@@ -151,7 +173,7 @@ impl Filesystem {
         umask: u32,
     ) -> Result<(Dinode, Option<Arc<CachedInode>>), IoError> {
         loop {
-            let holder = self.hold(owner, parent, State::Ex)?;
+            let holder = self.hold_directory(owner, parent)?;
             let directory = self.inode_for(owner, parent)?;
             let made = self.grow(owner, directory.goal_metadata, |transaction| {
                 let mut made = match name {
@@ -182,7 +204,7 @@ impl Filesystem {
         parent: u64,
         name: &[u8],
     ) -> Result<(), IoError> {
-        let _parent = self.hold(owner, parent, State::Ex)?;
+        let _parent = self.hold_directory(owner, parent)?;
         if number == parent {
             return Err(IoError::Filesystem(Error::NotPermitted));
         }
@@ -242,7 +264,7 @@ impl Filesystem {
             let inode = self
                 .find(owner, parent, name)?
                 .map(|found| found.inum.address);
-            let _parent = self.hold(owner, parent, State::Ex)?;
+            let _parent = self.hold_directory(owner, parent)?;
             let _inode = self.hold_other(owner, inode, &[parent])?;
             let dentry = Dentry {
                 directory: parent,
@@ -330,9 +352,9 @@ impl Filesystem {
             let inode = number(self.find(owner, old, from)?);
             let target = number(self.find(owner, new, to)?);
             let parents = self.parents_in_order(owner, (old, inode), (new, target), mode)?;
-            let mut holders = Vec::with_capacity(4);
+            let (mut directories, mut holders) = (Vec::new(), Vec::new());
             for parent in &parents {
-                holders.push(self.hold(owner, *parent, State::Ex)?);
+                directories.push(self.hold_directory(owner, *parent)?);
             }
             let mut inodes: Vec<u64> = inode.into_iter().chain(target).collect();
             inodes.sort_unstable();

@@ -32,9 +32,10 @@ impl Change<'_> {
     }
 
     /// Locks another group with free blocks: the goal's, then this node's preferred ones, then any. The first pass uses
-    /// only trylocks.
+    /// only trylocks, and leaves the goal's group to a node that has it: both may be adding files to one directory.
     pub(super) fn find_space(&mut self) -> Result<(), IoError> {
         let filesystem = self.filesystem;
+        let near = filesystem.volume.index().group_of(self.goal);
         loop {
             for group in filesystem.groups.order(&filesystem.volume, self.goal) {
                 if self.full.contains(&group) {
@@ -43,13 +44,11 @@ impl Change<'_> {
                 if self.patient {
                     self.take(group)?;
                 } else if !self.held.contains_key(&group) {
-                    match self.lock(group, HolderFlags::TRY_1CB) {
-                        Ok(holder) => {
-                            self.held.insert(group, holder);
-                        }
-                        Err(GlockError::TryFailed) => continue,
-                        Err(error) => return Err(error.into()),
-                    }
+                    let is_polite = Some(group) == near && !filesystem.groups.is_home(group);
+                    let Some(holder) = self.try_group(group, is_polite)? else {
+                        continue;
+                    };
+                    self.held.insert(group, holder);
                 }
                 if self.has_room(group)? {
                     self.source = Some(group);
@@ -63,6 +62,26 @@ impl Change<'_> {
                 continue;
             }
             return self.last_resort();
+        }
+    }
+
+    /// Tries a group. If `is_polite`, it asks no node to give the group up, and does not repeat a recent question.
+    fn try_group(&self, group: usize, is_polite: bool) -> Result<Option<Holder>, IoError> {
+        let groups = &self.filesystem.groups;
+        let flags = match is_polite {
+            true if groups.was_refused(group) => HolderFlags::NOBLOCK,
+            true => HolderFlags::TRY,
+            false => HolderFlags::TRY_1CB,
+        };
+        match self.lock(group, flags) {
+            Err(GlockError::TryFailed) => {
+                let glock = self.filesystem.volume.index().glock(group);
+                if flags == HolderFlags::TRY && self.filesystem.glocks.cached(glock) != State::Ex {
+                    groups.note_refusal(group);
+                }
+                Ok(None)
+            }
+            tried => Ok(Some(tried?)),
         }
     }
 
