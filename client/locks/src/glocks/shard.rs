@@ -76,6 +76,8 @@ pub(super) struct HolderSlot {
     pub(super) waiting: Option<oneshot::Sender<GrantResult>>,
     /// Whether the wait has a timeout.
     pub(super) is_timed: bool,
+    /// Whether the holder only brings the glock into the cache, and leaves when it is granted.
+    pub(super) is_passing: bool,
 }
 
 impl Shard {
@@ -140,6 +142,7 @@ impl HolderSlot {
             trace: None,
             waiting: None,
             is_timed: false,
+            is_passing: false,
         }
     }
 }

@@ -353,6 +353,13 @@ impl GlockTable {
                 Output::Granted { holder, token } => {
                     counters.granted += 1;
                     effects.answer(entry.waiting(holder), Ok(token));
+                    if (entry.slots.iter()).any(|slot| slot.id == holder && slot.is_passing) {
+                        entry.take_slot(holder);
+                        let release = Release::Normal;
+                        entry
+                            .glock
+                            .step(now, Input::Dequeue { holder, release }, outputs);
+                    }
                 }
                 Output::Failed { holder, why } => {
                     counters.failed(why);

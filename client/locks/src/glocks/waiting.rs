@@ -8,7 +8,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use super::table::Enqueued;
-use super::{GlockError, Glocks, Holder, HolderRequest, span};
+use super::{GlockError, Glocks, Holder, HolderFlags, HolderRequest, span};
 
 /// Wakes the thread that waits.
 struct Unpark(Thread);
@@ -79,6 +79,36 @@ impl Glocks {
         // After a failure the remaining holders are dropped, which dequeues them.
         let waits = |(holder, enqueued)| self.wait(holder, enqueued, until);
         asked.into_iter().map(waits).collect()
+    }
+
+    /// Brings glocks into the cache ahead of their use, and holds none of them. Their requests share frames, so they
+    /// cost one round trip together.
+    ///
+    /// Waits for at most `within`, and returns for each glock whether it was granted by then. The other requests stay
+    /// queued. Unless `within` is zero, it blocks the calling thread, which must not be a runtime thread.
+    #[allow(clippy::must_use_candidate)] // A caller that does not wait has no use for the result.
+    pub fn fetch(&self, requests: &[HolderRequest], within: Duration) -> Vec<bool> {
+        let until = Instant::now().checked_add(within);
+        let ask = |&request: &HolderRequest| {
+            let (mut holder, enqueued) = self.enqueue(request);
+            let is_try = (request.flags).intersects(HolderFlags::TRY | HolderFlags::TRY_1CB);
+            // A try needs no waiter for its answer, and would be in the way of the next one.
+            let stays = !(is_try && within.is_zero());
+            if stays
+                && let Some(entry) = self.inner.shard(holder.name).glocks.get_mut(&holder.name)
+                && let Some(slot) = entry.slots.iter_mut().find(|slot| slot.id == holder.id)
+                && slot.waiting.is_some()
+            {
+                (slot.is_timed, slot.is_passing, holder.release) = (true, true, None);
+            }
+            enqueued
+        };
+        let is_granted = |enqueued| match enqueued {
+            Enqueued::Answered(answer) => answer.is_ok(),
+            Enqueued::Waits(answer) => matches!(run_until(answer, until), Some(Ok(Ok(_)))),
+        };
+        let asked = Vec::from_iter(requests.iter().map(ask));
+        asked.into_iter().map(is_granted).collect()
     }
 
     /// Puts a holder into the queue, and notes for the lock graph whether its wait has an end.
