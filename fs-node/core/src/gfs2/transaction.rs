@@ -28,6 +28,7 @@ pub struct Transaction<'a> {
     pub(super) new_inodes: BTreeSet<u64>,
     /// The inodes that existed before this transaction, and that it freed.
     pub(super) freed_inodes: Vec<u64>,
+    pub(super) inode_goal: Option<u64>,
 }
 
 /// A block's new version.
@@ -79,7 +80,13 @@ impl<'a> Transaction<'a> {
             longest: BTreeMap::new(),
             new_inodes: BTreeSet::new(),
             freed_inodes: Vec::new(),
+            inode_goal: None,
         }
+    }
+
+    /// Puts the next new inode into this block if that can be allocated, whatever goal the operation has for it.
+    pub const fn prefer_inode_block(&mut self, number: u64) {
+        self.inode_goal = Some(number);
     }
 
     /// Returns the underlying blocks, without this transaction's changes.

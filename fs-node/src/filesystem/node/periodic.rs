@@ -99,6 +99,7 @@ fn publish(filesystem: &Filesystem, journal: usize, stopped: &Receiver<()>) {
                 tracing::warn!(%error, "cannot read what other nodes have added to the volume")
             }
         }
+        filesystem.age_spares();
         let volume = &filesystem.volume;
         let before = std::mem::replace(&mut unpublished, volume.log().local().free);
         let blocks = unpublished.unsigned_abs();

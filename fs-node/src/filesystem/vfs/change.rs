@@ -7,6 +7,7 @@
 
 mod groups;
 mod quotas;
+mod spares;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,6 +19,7 @@ use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Changes, Error, Need, Progress, Transaction, file, inode};
 
+pub(crate) use self::spares::Spares;
 use super::Filesystem;
 use super::orphans::Asking;
 use super::quotas::{HeldQuota, locked};
@@ -37,6 +39,8 @@ pub(crate) struct Change<'a> {
     full: BTreeSet<usize>,
     /// Blocks whose former inode's glock is still held elsewhere.
     avoided: BTreeSet<u64>,
+    /// The block for a new inode, whose glocks the node has asked for already.
+    spare: Option<u64>,
     /// Whether the operation now waits for groups instead of only trying them.
     patient: bool,
     /// Whether the current search for space began with all frees committed.
@@ -139,6 +143,7 @@ impl<'a> Change<'a> {
             source: None,
             full: BTreeSet::new(),
             avoided: BTreeSet::new(),
+            spare: None,
             patient: false,
             is_last_search: false,
             freed: 0,
@@ -221,14 +226,20 @@ impl<'a> Change<'a> {
         let others = self.held.keys().copied();
         let others = others.filter(|&group| Some(group) != self.source);
         let held: Vec<usize> = self.source.into_iter().chain(others).collect();
-        let is_pending =
-            |block: u64| self.avoided.contains(&block) || volume.log().is_pending(block);
+        let is_pending = |block: u64| {
+            self.avoided.contains(&block)
+                || self.filesystem.spares.contains(block)
+                || volume.log().is_pending(block)
+        };
         let space = Space {
             index: &volume.index(),
             held: &held,
             is_pending: &is_pending,
         };
         let mut transaction = Transaction::new(&**volume, space, now());
+        if let Some(spare) = self.spare {
+            transaction.prefer_inode_block(spare);
+        }
         let value = operation(&mut transaction)?;
         let used = match self.filesystem.quotas {
             Some(_) => quota::used(&transaction)?,
@@ -280,6 +291,7 @@ impl<'a> Change<'a> {
             Need::Inode(_) => unreachable!("the caller's"),
             Need::Truncation(number) => self.finish_truncation(number),
             Need::Group(group) => self.take(group),
+            Need::Space { .. } if self.filesystem.end_spares() => Ok(()),
             Need::Space { .. } => {
                 self.full.extend(self.source.take());
                 self.full.extend(self.held.keys());

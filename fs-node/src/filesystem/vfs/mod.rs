@@ -34,6 +34,7 @@ use dlm_locks::glocks::{Glocks, Holder, HolderRequest};
 use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::{Corrupt, Error, Flaw};
 
+pub(crate) use self::change::Spares;
 pub use self::data::SetAttributes;
 pub(crate) use self::duties::Duties;
 pub(crate) use self::flags::check_writable;
@@ -57,6 +58,7 @@ pub(crate) struct Filesystem {
     pub(crate) glocks: Glocks,
     pub(crate) groups: Groups,
     pub(crate) orphans: Orphans,
+    pub(crate) spares: Spares,
     /// How long a series of changes keeps its directory from other nodes. A mount sets it.
     pub(crate) directory_turn: OnceLock<Duration>,
     /// `None` if quotas are off.

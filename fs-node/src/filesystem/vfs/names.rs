@@ -175,7 +175,7 @@ impl Filesystem {
         loop {
             let holder = self.hold_directory(owner, parent)?;
             let directory = self.inode_for(owner, parent)?;
-            let made = self.grow(owner, directory.goal_metadata, |transaction| {
+            let made = self.add_inode(owner, directory.goal_metadata, |transaction| {
                 let mut made = match name {
                     Some(name) => namespace::create(transaction, parent, name, new)?,
                     None => namespace::create_unnamed(transaction, parent, new)?,

@@ -30,6 +30,7 @@ impl Transaction<'_> {
 
     /// Allocates a block for an inode. Fails like [`Self::allocate`].
     pub fn allocate_dinode(&mut self, goal: u64) -> Result<NewDinode, Error> {
+        let goal = self.inode_goal.take().unwrap_or(goal);
         let (range, generation) = self.take(goal, 1, BlockState::Dinode)?;
         self.new_inodes.insert(range.start);
         Ok(NewDinode {

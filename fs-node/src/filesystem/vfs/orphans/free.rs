@@ -196,7 +196,7 @@ impl Filesystem {
 
     /// Releases the glocks of an inode that is being freed, unless this node has it cached: its block may hold a new
     /// file by now.
-    pub(super) fn free_glocks(&self, number: u64) {
+    pub(in crate::filesystem::vfs) fn free_glocks(&self, number: u64) {
         if self.cache.cached(number).is_none() {
             self.glocks.free(GlockName::inode(number));
             self.glocks.free(iopen(number));

@@ -1,0 +1,116 @@
+//! Free blocks that a node sets aside for new inodes, so that it can ask for their glocks ahead.
+//!
+//! Nothing depends on this: the blocks stay free on the volume, and any node may take them and their glocks.
+
+use std::collections::BTreeSet;
+use std::mem::take;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use dlm_locks::glocks::HolderRequest;
+use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use fs_core::gfs2::{Error, Transaction};
+
+use super::Change;
+use crate::filesystem::error::IoError;
+use crate::filesystem::vfs::Filesystem;
+use crate::filesystem::vfs::inodes::iopen;
+use crate::filesystem::vfs::quotas::locked;
+
+/// A node sets blocks aside once it has made this many inodes without a pause of a second or two.
+const SERIES_MIN: u32 = 16;
+/// How many blocks it adds once a group has fewer than that left.
+const BATCH: u32 = 32;
+/// The most blocks in all groups together.
+const SPARES_MAX: usize = 512;
+
+#[derive(Default)]
+pub(crate) struct Spares(Mutex<Series>);
+
+#[derive(Default)]
+struct Series {
+    blocks: BTreeSet<u64>,
+    made: u32,
+    /// Whether an inode was made since the last call of [`Filesystem::age_spares`].
+    goes_on: bool,
+}
+
+impl Spares {
+    pub(super) fn contains(&self, block: u64) -> bool {
+        locked(&self.0).blocks.contains(&block)
+    }
+}
+
+impl Filesystem {
+    /// Works like [`Self::grow`] for an operation that makes an inode.
+    pub(in crate::filesystem::vfs) fn add_inode<T>(
+        &self,
+        owner: Owner,
+        goal: u64,
+        operation: impl Fn(&mut Transaction<'_>) -> Result<T, Error>,
+    ) -> Result<T, IoError> {
+        let mut change = Change::new(self, owner, goal);
+        change.find_space()?;
+        change.spare = change.take_spare();
+        change.run(None, operation, |_| {})
+    }
+
+    /// Gives the blocks up if no inode was made since the last call.
+    pub(crate) fn age_spares(&self) {
+        if !take(&mut locked(&self.spares.0).goes_on) {
+            self.end_spares();
+        }
+    }
+
+    /// Gives the blocks up, and returns whether there were any.
+    pub(super) fn end_spares(&self) -> bool {
+        let blocks = take(&mut *locked(&self.spares.0)).blocks;
+        blocks.iter().for_each(|&number| self.free_glocks(number));
+        !blocks.is_empty()
+    }
+}
+
+impl Change<'_> {
+    /// Takes a block of the source group, and sets further ones aside if few are left.
+    fn take_spare(&self) -> Option<u64> {
+        let filesystem = self.filesystem;
+        let group = filesystem.volume.index().groups()[self.source?];
+        let within = group.data_start..group.data_start + u64::from(group.data_blocks);
+        let mut series = locked(&filesystem.spares.0);
+        (series.made, series.goes_on) = (series.made.saturating_add(1), true);
+        let spare = series.blocks.range(within.clone()).next().copied();
+        let is_short = series.made >= SERIES_MIN
+            && series.blocks.len() < SPARES_MAX
+            && series.blocks.range(within).nth(BATCH as usize).is_none();
+        drop(series);
+        if is_short {
+            self.set_aside(spare.unwrap_or(self.goal));
+        }
+        spare.filter(|spare| locked(&filesystem.spares.0).blocks.remove(spare))
+    }
+
+    fn set_aside(&self, goal: u64) {
+        // The attempt is never committed.
+        let Ok(found) = self.attempt(&|transaction| transaction.allocate(goal, BATCH)) else {
+            return;
+        };
+        locked(&self.filesystem.spares.0)
+            .blocks
+            .extend(found.value.clone());
+        let request = |name, state| HolderRequest {
+            name,
+            state,
+            flags: HolderFlags::TRY_1CB | HolderFlags::EXACT,
+            owner: Owner(0),
+            role: Role::Operation,
+        };
+        let both = |number| {
+            [
+                request(GlockName::inode(number), State::Ex),
+                request(iopen(number), State::Sh),
+            ]
+        };
+        let requests = Vec::from_iter(found.value.flat_map(both));
+        self.filesystem.glocks.fetch(&requests, Duration::ZERO);
+    }
+}
