@@ -29,6 +29,7 @@ use super::own_calls::OwnCalls;
 use super::synchronous::SyncOption;
 use super::unapplied::Unapplied;
 use super::users::Users;
+use super::walks::Walks;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
 use crate::filesystem::node::{Node, Sharing};
@@ -76,6 +77,7 @@ pub(super) struct Daemon {
     pub(super) inodes: Inodes,
     pub(super) locks: FileLocks,
     pub(super) users: Users,
+    pub(super) walks: Walks,
     pub(super) kernel: OnceLock<Kernel>,
     pub(super) abilities: OnceLock<Abilities>,
     /// The id of the thread that reads the requests.
@@ -128,6 +130,7 @@ impl Daemon {
         options.atime &= !options.read_only;
         Ok(Self {
             node: node.clone(),
+            walks: Walks::new(filesystem.glocks.task("read-ahead")),
             filesystem,
             options,
             is_shared,

@@ -99,6 +99,8 @@ pub(super) struct InodeState {
     /// For the lock graph: the name under which the mount last saw it, and the thread of the last request.
     pub(super) link: Option<Link>,
     pub(super) thread: u32,
+    /// The last thread that has listed a directory.
+    pub(super) lister: u32,
     /// Answers that gave the kernel this inode, less those that it has forgotten.
     pub(super) lookups: u64,
     /// When this node made the file, if no lookup has found it yet.
@@ -220,6 +222,7 @@ impl Inodes {
                     formal: inum.formal,
                     link: None,
                     thread: 0,
+                    lister: 0,
                     lookups: 0,
                     made_at: None,
                     handles: 0,

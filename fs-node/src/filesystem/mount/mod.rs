@@ -8,6 +8,7 @@
 //! | `names.rs`, `attributes.rs`, `files.rs` | requests about names, attributes and open files |
 //! | `pages.rs` | the loop around [`fs_core::kernel_cache`], which keeps pages coherent |
 //! | `directories.rs` | the loop around [`fs_core::name_cache`], which keeps names coherent |
+//! | `walks.rs` | fetches inodes ahead of a program that goes through a listing |
 //! | `moved.rs` | files and directories that another node has moved |
 //! | `sizes.rs`, `truncations.rs` | the kernel's size of a file that another node has changed |
 //! | `appends.rs` | keeps appended records whole |
@@ -42,6 +43,7 @@ mod transfer;
 mod truncations;
 mod unapplied;
 mod users;
+mod walks;
 mod write_backs;
 
 use std::path::Path;

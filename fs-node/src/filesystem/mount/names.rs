@@ -76,6 +76,14 @@ impl Call {
                 owner => daemon.look_up_number(self.caller, owner, number),
             };
         }
+        if self.walks_to(found, false) {
+            if self.owner == Owner(0) {
+                return Err(WOULD_WAIT);
+            }
+            drop(holder);
+            self.fetch_from(name, found);
+            return self.look_up_with(name, is_patient, name_use);
+        }
         daemon
             .users
             .found(self.owner, number, self.inode.number, name);
@@ -192,6 +200,14 @@ impl Call {
     }
 
     pub(super) fn remove(&self, name: &[u8], is_directory: bool) -> Result<(), Errno> {
+        if self.is_walking()
+            && let Ok(found) = self
+                .filesystem()
+                .look_up(self.owner, self.inode.number, name)
+            && self.walks_to(found, true)
+        {
+            self.fetch_from(name, found);
+        }
         let hide = |inodes: &[u64]| self.daemon.hide_change(&[(&self.inode, name)], inodes);
         let gone = self
             .change(|fs, owner, parent| fs.remove_name(owner, parent, name, is_directory, &hide))?;
@@ -241,6 +257,7 @@ impl Call {
             }
         };
         drop(holder);
+        self.inode.state().lister = self.caller.pid;
         if self.daemon.options.atime && names.is_empty() && !self.is_contended() {
             // A removed directory can be listed but not changed.
             if let Ok(_pin) = self.pin() {

@@ -4,6 +4,7 @@
 //! A file handle names an inode by its number alone. Such a number comes from outside and may name any block.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dlm_locks::glocks::{Holder, HolderRequest};
 use dlm_locks::{GlockName, GlockType, HolderFlags, Owner, Role, State};
@@ -17,6 +18,9 @@ use crate::filesystem::volume::now;
 
 /// An access time older than this is always updated: a day, as with the kernel's `relatime`.
 const ACCESSED_SECONDS_MAX: i64 = 24 * 60 * 60;
+
+/// How long a task waits for glocks that it asks for ahead. A busy or dead node may have one of them.
+const FETCH_MAX: Duration = Duration::from_millis(20);
 
 /// Returns the glock that nodes hold while they have the inode open.
 pub(super) const fn iopen(number: u64) -> GlockName {
@@ -52,6 +56,45 @@ impl Filesystem {
             self.cache.reclaim(number);
         }
         Ok(cached)
+    }
+
+    /// Caches the glocks of inodes that are about to be used, and their blocks. If `opens`, also their iopen glocks.
+    /// The caller holds no glock. `asker` is a task that never holds one, since the requests may outlast this call.
+    pub(crate) fn fetch_inodes(
+        &self,
+        asker: Owner,
+        mut numbers: Vec<u64>,
+        state: State,
+        opens: bool,
+    ) {
+        // A damaged entry must not ask for a glock that its node never gives up.
+        numbers.retain(|&number| self.volume.contains(number) && !self.is_system_file(number));
+        numbers.sort_unstable();
+        let requests = |glock: fn(u64) -> GlockName, state, flags, owner| {
+            Vec::from_iter(numbers.iter().map(|&number| HolderRequest {
+                name: glock(number),
+                state,
+                flags,
+                owner,
+                role: Role::Operation,
+            }))
+        };
+        if opens {
+            let tries = requests(
+                iopen,
+                State::Sh,
+                HolderFlags::TRY | HolderFlags::EXACT,
+                Owner(0),
+            );
+            self.glocks.fetch(&tries, Duration::ZERO);
+        }
+        let waits = requests(GlockName::inode, state, HolderFlags::empty(), asker);
+        self.glocks.fetch(&waits, FETCH_MAX);
+        let looks = requests(GlockName::inode, State::Sh, HolderFlags::NOBLOCK, Owner(0));
+        let holders = Vec::from_iter(looks.into_iter().flat_map(|look| self.glocks.lock(look)));
+        self.volume.read_inodes(Vec::from_iter(
+            holders.iter().map(|holder| holder.name().number),
+        ));
     }
 
     /// Updates the access time after a read, if it is no later than the last change or is a day old. Skips the update

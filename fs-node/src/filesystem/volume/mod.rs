@@ -24,6 +24,7 @@ use fs_core::gfs2::{Block, Blocks, Changed, Changes, Corrupt, Error, Flaw, inode
 
 use self::behind::WriteBehind;
 use self::blocks::BlockCache;
+use self::buffer::BUFFER_BYTES;
 pub(crate) use self::buffer::Buffer;
 pub(crate) use self::data::{is_plain, segments};
 pub(crate) use self::log::Log;
@@ -138,6 +139,39 @@ impl Volume {
             }) if block == number => Error::NotFound,
             error => error,
         })
+    }
+
+    /// Caches the blocks of these inodes, with one read for those that lie close together. The caller holds their
+    /// glocks, and the numbers are sorted. Any error is left to the read of a single block.
+    pub(crate) fn read_inodes(&self, mut numbers: Vec<u64>) {
+        /// A longer gap takes a device longer than another request.
+        const GAP_BYTES_MAX: u64 = 64 << 10;
+        let is_journaled = |number| {
+            self.log
+                .get()
+                .is_some_and(|log| log.latest(number).is_some())
+        };
+        let is_cached = |number| self.blocks.get(GlockName::inode(number), number).is_some();
+        numbers
+            .retain(|&number| self.reaches(number) && !is_cached(number) && !is_journaled(number));
+        let bytes = self.geometry().block_bytes();
+        let offset = |number: u64| number * bytes as u64;
+        let window = |number| offset(number) / BUFFER_BYTES as u64;
+        let are_close = |&one: &u64, &next: &u64| {
+            offset(next - one) <= GAP_BYTES_MAX && window(one) == window(next)
+        };
+        let mut buffer = Buffer::at_least(BUFFER_BYTES);
+        for run in numbers.chunk_by(are_close) {
+            let place = |number: u64| offset(number - run[0]) as usize;
+            let all = &mut buffer[..place(run[run.len() - 1]) + bytes];
+            if self.store.read_exact(offset(run[0]), all).is_err() {
+                return;
+            }
+            for &number in run.iter().filter(|&&number| !is_cached(number)) {
+                let block = Block::from(&all[place(number)..][..bytes]);
+                self.blocks.put(GlockName::inode(number), number, block);
+            }
+        }
     }
 
     /// Prepares a glock's release to another node, which may read or change its blocks: writes them in place, and

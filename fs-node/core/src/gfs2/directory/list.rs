@@ -86,6 +86,12 @@ fn second_hash(name: &[u8]) -> u32 {
     (SECOND.checksum(name) >> 1).max(1)
 }
 
+/// Returns a cookie from which a listing reaches `name` at once, or the names after it if it does not exist.
+#[must_use]
+pub fn cookie_at(name: &[u8]) -> u64 {
+    Cookie::at(crate::gfs2::disk::name_hash(name) >> 1).number()
+}
+
 /// Lists at most `names_max` names of `directory`, starting at `cookie`. Cookie 0 is the start, and a `names_max` of 0
 /// counts as 1. The listing includes `.` and `..`.
 ///

@@ -10,7 +10,7 @@ mod table;
 
 pub(super) use change::add;
 pub use change::{insert, put_first_entries, remove, replace};
-pub use list::{Batch, Listed, list, list_from};
+pub use list::{Batch, Listed, cookie_at, list, list_from};
 pub use read::{Found, look_up};
 pub(super) use records::fill;
 pub use release::release;

@@ -1,0 +1,146 @@
+//! Fetches the glocks and blocks of a directory's inodes together, for a thread that goes through its listing.
+//!
+//! That takes them from other nodes, so a thread has to earn it: each name that it uses allows a few more ahead. It
+//! gets EX only while it removes every file that it finds.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+
+use dlm_locks::{GlockName, Owner, State};
+use fs_core::gfs2::directory::{self, Found, Listed};
+use fs_core::gfs2::disk::FileType;
+
+use super::daemon::Call;
+use super::inodes::locked;
+
+/// The most inodes that are fetched for each one that is used.
+const CREDIT_PER_NAME: usize = 4;
+/// The least and the most inodes that a thread may fetch at once.
+const AHEAD_MIN: usize = 16;
+const AHEAD_MAX: usize = 256;
+/// After this many removals in a row, a thread is taken to remove the rest too.
+const REMOVALS_MIN: u32 = 4;
+/// With more threads, all begin again.
+const WALKS_MAX: usize = 256;
+
+pub(super) struct Walks {
+    threads: Mutex<HashMap<u32, Walk>>,
+    /// The task in whose name the glocks are requested.
+    asker: Owner,
+}
+
+#[derive(Default)]
+struct Walk {
+    /// How many files, and how many directories, may be fetched.
+    credits: [usize; 2],
+    /// The last inode that the thread has used, and the last that has caused a fetch.
+    last: u64,
+    missed: u64,
+    /// Whether it has left the last file in place so far.
+    has_spared: bool,
+    removals: u32,
+}
+
+impl Walks {
+    pub(super) fn new(asker: Owner) -> Self {
+        Self {
+            threads: Mutex::default(),
+            asker,
+        }
+    }
+}
+
+impl Walk {
+    fn state(&self) -> State {
+        match self.removals >= REMOVALS_MIN {
+            true => State::Ex,
+            false => State::Sh,
+        }
+    }
+
+    fn note(&mut self, found: Found, removes: bool) {
+        let is_directory = found.kind == FileType::Directory;
+        if std::mem::replace(&mut self.last, found.inum.address) != self.last {
+            let credit = &mut self.credits[usize::from(is_directory)];
+            *credit = AHEAD_MAX.min(*credit + CREDIT_PER_NAME);
+            if !is_directory && std::mem::replace(&mut self.has_spared, true) {
+                self.removals = 0;
+            }
+        }
+        if removes && std::mem::take(&mut self.has_spared) {
+            self.removals = self.removals.saturating_add(1);
+        }
+    }
+}
+
+impl Call {
+    /// Returns whether the caller is the last thread that has listed this directory.
+    pub(super) fn is_walking(&self) -> bool {
+        self.daemon.is_shared
+            && self.caller.pid != 0
+            && self.inode.state().lister == self.caller.pid
+    }
+
+    /// Notes that the caller uses an inode of this directory, and returns whether to call [`Self::fetch_from`].
+    pub(super) fn walks_to(&self, found: Found, removes: bool) -> bool {
+        if !self.is_walking() {
+            return false;
+        }
+        let (number, is_directory) = (found.inum.address, found.kind == FileType::Directory);
+        let cached = self.filesystem().glocks.cached(GlockName::inode(number));
+        self.with_walk(|walk| {
+            walk.note(found, removes && !is_directory);
+            let has_credit = walk.credits[usize::from(is_directory)] >= AHEAD_MIN;
+            has_credit && walk.missed != number && !cached.covers(walk.state())
+        })
+    }
+
+    /// Fetches the inode under `name`, and the next ones of its sort: directories, or all others. The caller has no
+    /// holder. Errors are left to the requests that need those inodes.
+    pub(super) fn fetch_from(&self, name: &[u8], found: Found) {
+        let (filesystem, is_directory) = (self.filesystem(), found.kind == FileType::Directory);
+        let (state, credit) = self.with_walk(|walk| {
+            walk.missed = found.inum.address;
+            (walk.state(), walk.credits[usize::from(is_directory)])
+        });
+        let Ok((holder, dinode)) = self.look() else {
+            return;
+        };
+        // Some programs sort the names first.
+        let cookie = match dinode.entries as usize <= AHEAD_MAX {
+            true => 0,
+            false => directory::cookie_at(name),
+        };
+        let listed = directory::list_from(&*filesystem.volume, &dinode, cookie, AHEAD_MAX);
+        drop(holder);
+        let is_wanted = |one: &&Listed| {
+            let cached = || {
+                filesystem
+                    .glocks
+                    .cached(GlockName::inode(one.found.inum.address))
+            };
+            (one.found.kind == FileType::Directory) == is_directory
+                && !matches!(&one.name[..], b"." | b"..")
+                && !cached().covers(state)
+        };
+        let names = listed.map(|batch| batch.names).unwrap_or_default();
+        let numbers = names
+            .iter()
+            .filter(is_wanted)
+            .map(|one| one.found.inum.address);
+        let numbers = Vec::from_iter(numbers.take(credit));
+        self.with_walk(|walk| {
+            let credit = &mut walk.credits[usize::from(is_directory)];
+            *credit = credit.saturating_sub(numbers.len());
+        });
+        filesystem.fetch_inodes(self.daemon.walks.asker, numbers, state, is_directory);
+    }
+
+    fn with_walk<T>(&self, work: impl FnOnce(&mut Walk) -> T) -> T {
+        let mut threads = locked(&self.daemon.walks.threads);
+        if threads.len() >= WALKS_MAX && !threads.contains_key(&self.caller.pid) {
+            threads.clear();
+        }
+        work(threads.entry(self.caller.pid).or_default())
+    }
+}
