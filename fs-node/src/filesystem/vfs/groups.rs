@@ -4,11 +4,11 @@
 //! group; a file's blocks stay near each other all the same, since each has a goal.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::damage::Damage;
-use super::quotas::locked;
+use super::locked;
 use crate::filesystem::volume::Volume;
 
 /// How long the node assumes that a group is still another node's.
@@ -59,7 +59,7 @@ impl Groups {
     }
 
     fn full(&self) -> MutexGuard<'_, BTreeSet<usize>> {
-        self.full.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.full)
     }
 
     /// All groups, the best ones first: the goal's, then from this node's home on; and last, in the same order, those

@@ -27,7 +27,7 @@ mod vital;
 mod write;
 
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use dlm_locks::glocks::{Glocks, Holder, HolderRequest};
@@ -115,4 +115,8 @@ impl Filesystem {
         self.retirement.withdraw(&self.volume, &why);
         IoError::Withdrawn(why)
     }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -15,7 +15,7 @@ use super::Change;
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 use crate::filesystem::vfs::inodes::iopen;
-use crate::filesystem::vfs::quotas::locked;
+use crate::filesystem::vfs::locked;
 
 /// A node sets blocks aside once it has made this many inodes without a pause of a second or two.
 const SERIES_MIN: u32 = 16;

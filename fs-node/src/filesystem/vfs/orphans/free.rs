@@ -1,6 +1,7 @@
 //! Finding unlinked inodes, and a single attempt to free one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
 use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
@@ -54,6 +55,30 @@ impl Filesystem {
         // Without the iopen glock, this node would get no callback when another one frees the inode.
         self.evict_idle(number);
         attempt
+    }
+
+    /// Tries the iopen glocks of several inodes in one round trip, ahead of [`Self::try_to_free`]. Returns the inodes
+    /// that other nodes hold, and have now been asked to give up.
+    pub(super) fn find_held(&self, owner: Owner, mut numbers: Vec<u64>) -> Vec<u64> {
+        numbers.retain(|&number| {
+            self.cache.is_idle(number)
+                && self.settle(owner, number).is_ok()
+                && self.close_idle(number)
+        });
+        let request = |&number: &u64| HolderRequest {
+            name: iopen(number),
+            state: State::Ex,
+            flags: HolderFlags::TRY_1CB,
+            owner,
+            role: Role::Operation,
+        };
+        let requests = Vec::from_iter(numbers.iter().map(request));
+        let mut granted = self.glocks.fetch(&requests, Duration::MAX).into_iter();
+        numbers.retain(|_| granted.next() == Some(false));
+        for &number in &numbers {
+            self.evict_idle(number);
+        }
+        numbers
     }
 
     /// Writes an inode back and evicts it, unless a task uses it. Returns whether it was evicted.

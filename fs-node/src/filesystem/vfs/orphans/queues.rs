@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use fs_core::gfs2::disk::Inum;
 
 use super::awaited::Awaited;
 use crate::filesystem::cache::CachedInode;
+use crate::filesystem::vfs::locked;
 
 /// How often to recheck inodes that are still in use on this node.
 pub(super) const USERS_LOOK: Duration = Duration::from_millis(200);
@@ -79,10 +80,6 @@ impl<T: Send + 'static> Worker<T> {
             let _ = thread.join();
         }
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A job for the thread that frees inodes.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
 
+use super::BACKLOG_MAX;
 use super::free::Attempt;
 use super::inheritance::Inheritance;
 use super::queues::{DOUBTFUL_MAX, USERS_LOOK, Work, next};
@@ -21,8 +22,9 @@ const PAUSES_MS: [u64; 6] = [4, 16, 64, 256, 1024, 4096];
 /// How many of those pauses are short. A node that leaves makes only these.
 const PAUSES_SHORT: usize = 4;
 
-/// Retries of older inodes per new one: enough that they do not pile up, but few, because unlinks may be waiting.
-const RETRIES_IN_A_ROW: usize = 3;
+/// Retries of older inodes after a batch of new ones: enough that they do not pile up, but not all, because unlinks may
+/// be waiting.
+const RETRIES_IN_A_ROW: usize = 2 * BACKLOG_MAX;
 
 /// Releasing a freed inode's glock flushes the journal. So these glocks go together: when there are this many, or the
 /// first has waited this long.
@@ -69,21 +71,29 @@ impl Sweeper {
     pub(super) fn run(
         mut self,
         filesystem: &Weak<Filesystem>,
-        work: &Receiver<Work>,
+        queue: &Receiver<Work>,
         backlog: &Receiver<()>,
     ) {
-        while let Some(work) = next(work, self.pause(), Work::Look)
+        let mut postponed = None;
+        while let Some(work) = (postponed.take()).or_else(|| next(queue, self.pause(), Work::Look))
             && let Some(filesystem) = filesystem.upgrade()
         {
             let _duty = filesystem.retirement.duties.begin("freeing unlinked files");
             match work {
-                Work::Free(inum) => {
-                    let orphan = Orphan {
-                        formal: Some(inum.formal),
-                        refusals: 0,
-                    };
-                    self.attempt(&filesystem, inum.address, orphan);
-                    let _ = backlog.try_recv();
+                Work::Free(_) => {
+                    let mut batch = Vec::new();
+                    postponed = Some(work);
+                    while let Some(Work::Free(inum)) = postponed {
+                        let orphan = Orphan {
+                            formal: Some(inum.formal),
+                            refusals: 0,
+                        };
+                        batch.push((inum.address, orphan));
+                        postponed = queue.try_recv().ok();
+                    }
+                    self.attempt_all(&filesystem, batch, || {
+                        let _ = backlog.try_recv();
+                    });
                 }
                 Work::Left(number) => {
                     self.plan(number, Orphan::default(), Duration::ZERO);
@@ -142,19 +152,36 @@ impl Sweeper {
 
     fn retry(&mut self, filesystem: &Filesystem) {
         let now = Instant::now();
-        let mut retries = 0;
-        while retries < RETRIES_IN_A_ROW
-            && let Some(&(at, number)) = self.due.first()
-            && at <= now
-        {
+        let (mut batch, mut retries) = (Vec::new(), 0);
+        for &(_, number) in self.due.iter().take_while(|&&(at, _)| at <= now) {
+            batch.push((number, self.orphans[&number].1));
             // An inode in use on this node does not count, because checking it costs no message.
             retries += usize::from(filesystem.cache.is_idle(number));
-            self.attempt(filesystem, number, self.orphans[&number].1);
+            if retries == RETRIES_IN_A_ROW {
+                break;
+            }
+        }
+        self.attempt_all(filesystem, batch, || ());
+    }
+
+    /// Makes an attempt at each inode, and calls `done` after each. Those that this node has just unlinked share a
+    /// round trip.
+    fn attempt_all(&mut self, filesystem: &Filesystem, batch: Vec<(u64, Orphan)>, done: impl Fn()) {
+        let recent = batch
+            .iter()
+            .filter(|(_, orphan)| orphan.formal.is_some() && orphan.refusals < PAUSES_SHORT);
+        let held = filesystem.find_held(
+            self.owner,
+            Vec::from_iter(recent.map(|&(number, _)| number)),
+        );
+        for (number, orphan) in batch {
+            self.attempt(filesystem, number, orphan, held.contains(&number));
+            done();
         }
     }
 
-    /// Tries to free an inode, and plans the next attempt if it needs one.
-    fn attempt(&mut self, filesystem: &Filesystem, number: u64, mut orphan: Orphan) {
+    /// Tries to free an inode unless it `is_held` elsewhere, and plans the next attempt if it needs one.
+    fn attempt(&mut self, filesystem: &Filesystem, number: u64, mut orphan: Orphan, is_held: bool) {
         self.forget(number);
         let pauses = if self.is_leaving {
             PAUSES_SHORT
@@ -166,7 +193,11 @@ impl Sweeper {
             let placed = filesystem.volume.log().place_all(&filesystem.volume);
             let _ = placed.map_err(|error| filesystem.failed(&error));
         }
-        match self.try_to_free(filesystem, number, orphan) {
+        let attempt = match is_held {
+            true => Ok(Attempt::HeldElsewhere),
+            false => self.try_to_free(filesystem, number, orphan),
+        };
+        match attempt {
             Ok(Attempt::Freed) => {
                 filesystem.orphans.end_doubt(number);
                 self.freed.push((Instant::now() + FREED_WAIT, number));
