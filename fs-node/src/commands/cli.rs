@@ -361,6 +361,12 @@ pub(crate) struct MountArgs {
     /// invalidated
     #[arg(long)]
     pub(crate) no_name_cache: bool,
+    /// For disk images and databases: run O_DIRECT I/O at any queue depth, on all nodes at once, without caching. In
+    /// return, such a read fails with EINVAL if its buffer may be a shared mapping of the volume; AIO and
+    /// io_uring reads of a file that is open for writing see another node's growth only after fstat or a lock; and
+    /// modification times can be a second too old
+    #[arg(long)]
+    pub(crate) async_direct_io: bool,
     /// Set mount options as in /etc/fstab, separated by commas. Every long flag also works as an option, such as
     /// quota=on
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]

@@ -29,6 +29,7 @@ pub(crate) fn mount(
     options.allow_other |= args.allow_other;
     options.read_only |= args.read_only;
     options.name_cache &= !args.no_name_cache;
+    options.async_direct_io = args.async_direct_io;
     let mount = config.mount.insert(MountConfig {
         sharing: args.sharing(),
         is_dedicated: true,

@@ -187,6 +187,12 @@ impl KernelCache {
         !self.requests.is_empty()
     }
 
+    /// Returns whether the kernel may have a page with any of these bytes.
+    #[must_use]
+    pub fn may_have_bytes(&self, bytes: &Range<u64>) -> bool {
+        self.may_have(&touched(bytes))
+    }
+
     /// Notes that an invalidation has dropped its pages, and now waits for the write-backs that it has overtaken. No
     /// locked page is in its way any more.
     pub fn drain(&mut self, purpose: Purpose) {

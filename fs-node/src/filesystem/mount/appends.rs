@@ -4,15 +4,14 @@
 //! parts. So a handle that is opened with `O_APPEND` bypasses the cache, and its reads do too. Only an `O_APPEND` that
 //! `fcntl` sets later goes through the cache. Then the file stays on this node until the last part has arrived.
 
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Instant;
 
 use super::caller::{Caller, Progress};
-use super::daemon::{ASLEEP_MAX, Call, Daemon, LOOK};
-use super::inodes::{Errno, Inode, Reply, locked};
+use super::daemon::{ASLEEP_MAX, Daemon, LOOK};
+use super::inodes::{Inode, Reply};
 use super::pages::Loan;
-use super::sizes::Patience;
 
 impl Daemon {
     /// Keeps the append and its loan after the answer, until the thread has sent the next part or has left the call.
@@ -47,36 +46,5 @@ impl Daemon {
             }
             sleep(LOOK);
         }
-    }
-}
-
-impl Call {
-    /// Reads through a handle that bypasses the cache.
-    pub(super) fn read_past_cache(&self, offset: u64, len: usize) -> Result<Vec<u8>, Errno> {
-        let daemon = &self.daemon;
-        let mappable = Vec::from_iter(locked(&daemon.inodes.mappable).values().cloned());
-        let may_be_mapped = mappable.iter().any(|file| file.state().had_pages);
-        if may_be_mapped
-            && self
-                .caller
-                .reads_into_mapping(daemon.kernel().place().device)
-        {
-            // The kernel has pinned the buffer's pages, and a recall would drop them together with the data.
-            static WARNING: Once = Once::new();
-            WARNING.call_once(|| {
-                tracing::warn!(
-                    pid = self.caller.pid,
-                    "a read into a shared mapping of the volume fails with EINVAL, because its file was opened with O_APPEND; open it without that flag for such reads"
-                );
-            });
-            return Err(Errno(libc::EINVAL));
-        }
-        if !daemon.abilities().maps_any_handle {
-            // The same kernels write no mapped page back before such a read.
-            self.collect_stores();
-        }
-        daemon.refresh_size(self.owner, &self.inode, Patience::Short(&(0..0)));
-        let file = self.pin()?;
-        daemon.contents(self.owner, &file, offset, len)
     }
 }

@@ -111,6 +111,7 @@ impl Call {
         let mut state = self.inode.state();
         state.size.impose(self.caller, dinode.size);
         state.shown = Some(dinode.clone());
+        state.attributes_shown += 1;
         drop(state);
         if self.daemon.is_shared {
             let subject = Subject::Attributes(self.inode.number);

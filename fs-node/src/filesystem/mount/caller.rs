@@ -73,8 +73,9 @@ impl Caller {
         file.file_type() == Some(FileType::Regular) && allows && !is_protected
     }
 
-    /// Returns whether the buffer of the thread's read may be a shared mapping of a file on `device`.
-    pub(super) fn reads_into_mapping(self, (major, minor): (u32, u32)) -> bool {
+    /// Returns whether the buffer of the thread's read may be a shared mapping of a file on `device`. If the read
+    /// `may_be_async` and the process uses AIO, the thread's present call says nothing about the buffer.
+    pub(super) fn reads_into_mapping(self, (major, minor): (u32, u32), may_be_async: bool) -> bool {
         let number = |text: &str| u64::from_str_radix(text.trim_start_matches("0x"), 16).ok();
         let device = format!("{major:02x}:{minor:02x}");
         let mapping = |line: &str| {
@@ -87,15 +88,19 @@ impl Caller {
         };
         let maps = read(self.pid, "maps").unwrap_or_default();
         let mappings = Vec::from_iter(maps.lines().filter_map(mapping));
+        let waits = !(may_be_async && maps.contains("/[aio]"));
         !mappings.is_empty()
-            && self.buffers().is_none_or(|buffers| {
-                let overlap = |one: &Range<u64>, other: &Range<u64>| {
-                    one.start.max(other.start) < one.end.min(other.end)
-                };
-                buffers
-                    .iter()
-                    .any(|one| mappings.iter().any(|other| overlap(one, other)))
-            })
+            && waits
+                .then(|| self.buffers())
+                .flatten()
+                .is_none_or(|buffers| {
+                    let overlap = |one: &Range<u64>, other: &Range<u64>| {
+                        one.start.max(other.start) < one.end.min(other.end)
+                    };
+                    buffers
+                        .iter()
+                        .any(|one| mappings.iter().any(|other| overlap(one, other)))
+                })
     }
 
     /// Returns whether the thread that asks for a file's attributes may hold the kernel's lock on it, as `lseek` does.

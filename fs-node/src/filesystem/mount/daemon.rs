@@ -243,7 +243,21 @@ impl Daemon {
 
     /// Takes an inode's glock. The reading thread passes owner 0, and gets [`WOULD_WAIT`] unless it is cached.
     pub(super) fn hold(&self, owner: Owner, number: u64, state: State) -> Result<Holder, Errno> {
-        let mut flags = HolderFlags::empty();
+        self.hold_with(owner, number, state, HolderFlags::empty())
+    }
+
+    /// Works like [`Self::hold`] in SH, but makes do with DF, under which no attribute changes either.
+    pub(super) fn hold_attributes(&self, owner: Owner, number: u64) -> Result<Holder, Errno> {
+        self.hold_with(owner, number, State::Sh, HolderFlags::ANY)
+    }
+
+    fn hold_with(
+        &self,
+        owner: Owner,
+        number: u64,
+        state: State,
+        mut flags: HolderFlags,
+    ) -> Result<Holder, Errno> {
         flags.set(HolderFlags::NOBLOCK, owner == Owner(0));
         let held = self.filesystem.glocks.lock(HolderRequest {
             name: GlockName::inode(number),
@@ -327,7 +341,7 @@ impl Call {
     /// Works like [`Self::look`], but also returns an inode without links, which may be free.
     pub(super) fn look_at_any(&self) -> Result<(Holder, Dinode), Errno> {
         let number = self.inode.number;
-        let holder = self.daemon.hold(self.owner, number, State::Sh)?;
+        let holder = self.daemon.hold_attributes(self.owner, number)?;
         let read = match self.filesystem().inode(number) {
             // Only the bitmap tells a freed inode from a damaged one.
             Err(IoError::Filesystem(Error::NotFound)) => match self.owner {

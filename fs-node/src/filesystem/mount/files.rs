@@ -17,12 +17,13 @@ use crate::filesystem::cache::CachedInode;
 use crate::filesystem::vfs::SetAttributes;
 
 /// The low bits of a handle say how it was opened: for writing, past the kernel's cache, with `O_SYNC` or `O_DSYNC`, so
-/// that it can be mapped for stores.
+/// that it can be mapped for stores, for direct writes that run at once.
 const WRITES: u64 = 1;
 const BYPASSES_CACHE: u64 = 2;
 const SYNCS: u64 = 4;
 const MAPS: u64 = 8;
-const HANDLE_BITS: u32 = 4;
+const WRITES_AT_ONCE: u64 = 16;
+const HANDLE_BITS: u32 = 5;
 
 impl Call {
     /// Opens the file with the flags of `open(2)`, and answers with a handle.
@@ -53,6 +54,10 @@ impl Call {
         let mut handle = self.daemon.new_id() << HANDLE_BITS;
         handle |= u64::from(can_write(flags)) * WRITES;
         handle |= u64::from(self.daemon.bypasses_cache(flags)) * BYPASSES_CACHE;
+        // A reader keeps its cache, because only then does the kernel ask for the size before it reports the end.
+        if self.daemon.options.async_direct_io && flags & libc::O_DIRECT != 0 && can_write(flags) {
+            handle |= BYPASSES_CACHE | WRITES_AT_ONCE;
+        }
         handle |= u64::from(asks_for_sync(flags)) * SYNCS;
         handle |= u64::from(flags & libc::O_ACCMODE == libc::O_RDWR) * MAPS;
         // From here on, no answer changes the kernel's size.
@@ -375,8 +380,12 @@ pub(super) const fn bypasses_cache(handle: u64) -> bool {
     handle & BYPASSES_CACHE != 0
 }
 
+pub(super) const fn writes_at_once(handle: u64) -> bool {
+    handle & WRITES_AT_ONCE != 0
+}
+
 /// Covers `O_SYNC` too, which includes the bit of `O_DSYNC`.
-const fn asks_for_sync(flags: i32) -> bool {
+pub(super) const fn asks_for_sync(flags: i32) -> bool {
     flags & libc::O_DSYNC != 0
 }
 

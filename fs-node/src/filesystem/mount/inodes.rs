@@ -114,6 +114,9 @@ pub(super) struct InodeState {
     pub(super) is_nameless: bool,
     /// Whether an answer has had attributes or an access list since they were last dropped.
     pub(super) has_attributes: bool,
+    /// Counts the answers with attributes, and notes the count when a direct write has last dropped them.
+    pub(super) attributes_shown: u64,
+    pub(super) attributes_dropped: u64,
     /// The attributes of the last answer.
     pub(super) shown: Option<Dinode>,
     pub(super) size: KernelSize,
@@ -133,8 +136,9 @@ pub(super) struct InodeState {
     pub(super) jobs: HashMap<u64, Job>,
     /// The passes of the present recall.
     pub(super) passes: u32,
-    /// How often the loan has changed.
+    /// How often the loan has changed, and how often it has ended.
     pub(super) loans: u64,
+    pub(super) returns: u64,
     /// The writes whose repairs run, each with the thread that does it once that has begun.
     pub(super) repairs: HashMap<u64, Option<u32>>,
     pub(super) names: Option<Box<NameCache>>,
@@ -230,6 +234,8 @@ impl Inodes {
                     pins: Vec::new(),
                     is_nameless: false,
                     has_attributes: false,
+                    attributes_shown: 1,
+                    attributes_dropped: 0,
                     shown: None,
                     size: KernelSize::default(),
                     had_pages: false,
@@ -242,6 +248,7 @@ impl Inodes {
                     jobs: HashMap::new(),
                     passes: 0,
                     loans: 0,
+                    returns: 0,
                     repairs: HashMap::new(),
                     names: None,
                     whereabouts: Whereabouts::default(),

@@ -16,6 +16,7 @@
 //! | `caller.rs`, `unapplied.rs` | the threads behind requests, and whether they have applied their answers |
 //! | `own_calls.rs` | the daemon's system calls on its own mount |
 //! | `transfer.rs` | reads and writes, once that machine allows them |
+//! | `direct.rs` | reads and writes past the kernel's cache |
 //! | `synchronous.rs` | whether the mount has the option `sync` now |
 //! | `users.rs` | the programs and paths in the lock graph |
 //! | `locks.rs` | `flock` and `fcntl` |
@@ -26,6 +27,7 @@ mod attributes;
 mod caller;
 mod counters;
 mod daemon;
+mod direct;
 mod directories;
 mod files;
 mod fuse;

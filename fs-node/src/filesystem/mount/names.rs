@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dlm_locks::{Owner, State};
+use dlm_locks::Owner;
 use fs_core::gfs2::directory::{self, Listed};
 use fs_core::gfs2::disk::{Dinode, Inum};
 use fs_core::gfs2::limits::NAME_BYTES_MAX;
@@ -92,7 +92,7 @@ impl Call {
             true => Some(filesystem.open_inode(number)?),
             false => None,
         };
-        let held = daemon.hold(self.owner, number, State::Sh)?;
+        let held = daemon.hold_attributes(self.owner, number)?;
         let dinode = daemon.with_times(filesystem.named_inode(parent.inum.address, found)?);
         let known = self.with(number).ok();
         if let Some(known) = &known

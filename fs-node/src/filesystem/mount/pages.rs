@@ -118,6 +118,7 @@ impl Daemon {
             if let Output::Lend(loan) = *output {
                 state.passes = 0;
                 state.loans += 1;
+                state.returns += u64::from(loan == State::Un);
                 state.first_read.take_if(|_| loan == State::Un);
                 state.is_revoked &= loan != State::Ex;
                 self.filesystem

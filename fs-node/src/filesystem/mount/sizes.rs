@@ -16,8 +16,8 @@ use std::sync::{Arc, OnceLock};
 use std::thread::sleep;
 use std::time::Instant;
 
+use dlm_locks::Owner;
 use dlm_locks::glocks::Holder;
-use dlm_locks::{Owner, State};
 use fs_core::gfs2::disk::{Dinode, FileType};
 use fs_core::kernel_cache::Patch;
 
@@ -81,6 +81,14 @@ impl KernelSize {
         let end = self.coming.map_or(end, |(_, earlier)| end.max(earlier));
         self.set(least, most.max(end));
         self.coming = Some((caller.pid, end));
+    }
+
+    /// Notes a write up to `end`, which the kernel may or may not take for its size.
+    pub(super) fn may_extend(&mut self, end: u64) {
+        if let Some((least, most)) = self.bounds.filter(|&(least, _)| least < end) {
+            self.set(least, most.max(end));
+            self.is_right = false;
+        }
     }
 
     /// Notes that a thread has left its last call. `None` stands for all threads.
@@ -179,7 +187,7 @@ impl Daemon {
     }
 
     pub(super) fn look(&self, owner: Owner, number: u64) -> Result<(Holder, Dinode), Errno> {
-        let holder = self.hold(owner, number, State::Sh)?;
+        let holder = self.hold_attributes(owner, number)?;
         Ok((holder, self.with_times(self.filesystem.inode(number)?)))
     }
 
@@ -379,6 +387,7 @@ impl Call {
             dinode.file_type() == Some(FileType::Regular) && state.size.offer(dinode.size);
         let is_news = self.daemon.is_shared && (has_other_size || state.has_other_rights(dinode));
         (state.shown, state.has_attributes) = (Some(dinode.clone()), true);
+        state.attributes_shown += 1;
         if is_news {
             let subject = Subject::Attributes(self.inode.number);
             self.daemon.unapplied.expect(self.caller, subject);

@@ -65,7 +65,7 @@ impl Filesystem {
     }
 
     /// Checks whether a file has capabilities. Reads no block if it has no extended attributes.
-    fn is_capable(&self, dinode: &Dinode) -> Result<bool, IoError> {
+    pub(super) fn is_capable(&self, dinode: &Dinode) -> Result<bool, IoError> {
         match attribute::get(&*self.volume, dinode, AttributeClass::Security, CAPABILITY) {
             Ok(_) => Ok(true),
             Err(Error::NoAttribute) => Ok(false),

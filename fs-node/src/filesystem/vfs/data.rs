@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use dlm_locks::{GlockName, Owner, State};
+use dlm_locks::{GlockName, HolderFlags, Owner, State};
 use fs_core::gfs2::disk::{Dinode, DinodeFlags, FileType, LogFlags, Time};
 use fs_core::gfs2::{Error, Progress, Transaction, file, inode};
 
@@ -282,7 +282,8 @@ impl Filesystem {
         is_exact: bool,
     ) -> Result<(), IoError> {
         let cached = self.open_inode(number)?;
-        let _holder = self.hold(owner, number, State::Sh)?;
+        // Direct I/O on other nodes need not stop for this.
+        let _holder = self.hold_with(owner, number, State::Sh, HolderFlags::ANY)?;
         let written = cached.write_back(ALL);
         written.map_err(|error| self.failed(&error))?;
         let touched = *cached.touched();

@@ -70,10 +70,20 @@ pub(crate) struct Filesystem {
 impl Filesystem {
     /// Waits for an inode's glock.
     pub(crate) fn hold(&self, owner: Owner, number: u64, state: State) -> Result<Holder, IoError> {
+        self.hold_with(owner, number, state, HolderFlags::empty())
+    }
+
+    fn hold_with(
+        &self,
+        owner: Owner,
+        number: u64,
+        state: State,
+        flags: HolderFlags,
+    ) -> Result<Holder, IoError> {
         Ok(self.glocks.lock(HolderRequest {
             name: GlockName::inode(number),
             state,
-            flags: HolderFlags::empty(),
+            flags,
             owner,
             role: Role::Operation,
         })?)

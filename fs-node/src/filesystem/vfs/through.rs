@@ -1,16 +1,18 @@
 //! File data that bypass the node's page cache: the kernel above a mount has its own, and a memory file cannot be as
 //! long as a sparse file.
 
+use std::io;
 use std::ops::Range;
 
-use dlm_locks::{GlockName, Owner, State};
-use fs_core::gfs2::disk::Dinode;
+use dlm_locks::{GlockName, HolderFlags, Owner, State};
+use fs_core::gfs2::disk::{Dinode, DinodeFlags, Time};
 use fs_core::gfs2::{Transaction, file, inode};
 use fs_core::limits::PAGE_BYTES;
 
 use super::Filesystem;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
+use crate::filesystem::store::RawBuf;
 use crate::filesystem::volume::{Buffer, is_plain, now, segments};
 
 impl Filesystem {
@@ -24,6 +26,74 @@ impl Filesystem {
         with: impl FnOnce(&[u8]),
     ) -> Result<(), IoError> {
         let _holder = self.hold(owner, cached.number(), State::Sh)?;
+        self.read_held(cached, offset, len, with)
+    }
+
+    /// Works like [`Self::read_bytes`] for a reader that caches nothing, and so can run beside [`Self::overwrite`].
+    pub(crate) fn read_direct(
+        &self,
+        owner: Owner,
+        cached: &CachedInode,
+        offset: u64,
+        len: usize,
+        with: impl FnOnce(&[u8]),
+    ) -> Result<(), IoError> {
+        let _holder = self.hold_with(owner, cached.number(), State::Df, HolderFlags::ANY)?;
+        self.read_held(cached, offset, len, with)
+    }
+
+    /// Writes to the device under DF, which any number of tasks and nodes can hold. Returns false, and does nothing, if
+    /// the write would have to change the inode.
+    ///
+    /// No node can set a time under DF, so the modification time counts as current for a second.
+    pub(crate) fn overwrite(
+        &self,
+        owner: Owner,
+        cached: &CachedInode,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<bool, IoError> {
+        let holder = self.hold(owner, cached.number(), State::Df)?;
+        let dinode = self.regular(cached.number())?;
+        self.volume.writable()?;
+        let (range, time) = (offset..offset + data.len() as u64, now());
+        let sets_time = holder.cached_state() == State::Ex && dinode.modified <= time;
+        let is_aligned =
+            (range.start | range.end).is_multiple_of(self.volume.store().alignment() as u64);
+        let flags = DinodeFlags::IMMUTABLE | DinodeFlags::APPEND_ONLY | DinodeFlags::SYNC;
+        let is_special = dinode.flags.intersects(flags)
+            || dinode.mode & (libc::S_ISUID | libc::S_ISGID) != 0
+            || self.is_capable(&dinode)?;
+        let is_timely = sets_time || are_within_a_second(dinode.modified, time);
+        if is_special || !is_timely || !is_aligned || !self.is_placed(&dinode, range.clone())? {
+            return Ok(false);
+        }
+        cached.clear(pages(&range))?;
+        let mut buffer = Buffer::at_least(data.len());
+        buffer[..data.len()].copy_from_slice(data);
+        let (addr, len) = (buffer.as_ptr() as usize, data.len());
+        let _inside = self.volume.valves().changes.enter();
+        match self
+            .volume
+            .write_data(&dinode, offset, &[RawBuf { addr, len }])
+        {
+            Ok(written) if written == len => {}
+            Ok(_) => return Err(self.failed(&io::ErrorKind::WriteZero.into())),
+            Err(error) => return Err(self.failed(&error)),
+        }
+        if sets_time {
+            cached.touch(now());
+        }
+        Ok(true)
+    }
+
+    fn read_held(
+        &self,
+        cached: &CachedInode,
+        offset: u64,
+        len: usize,
+        with: impl FnOnce(&[u8]),
+    ) -> Result<(), IoError> {
         let dinode = self.regular(cached.number())?;
         let len = dinode.size.saturating_sub(offset).min(len as u64);
         if len == 0 {
@@ -142,6 +212,13 @@ impl Filesystem {
         buffer[skip..][..data.len()].copy_from_slice(data);
         Ok(buffer)
     }
+}
+
+fn are_within_a_second(one: Time, other: Time) -> bool {
+    const SECOND: u32 = 1_000_000_000;
+    let nanos =
+        |time: Time| i128::from(time.seconds) * i128::from(SECOND) + i128::from(time.nanoseconds);
+    nanos(one).abs_diff(nanos(other)) < SECOND.into()
 }
 
 const fn pages(bytes: &Range<u64>) -> Range<usize> {

@@ -235,7 +235,7 @@ impl Filesystem {
         Ok((written? - offset) as usize)
     }
 
-    fn is_placed(&self, dinode: &Dinode, range: Range<u64>) -> Result<bool, IoError> {
+    pub(super) fn is_placed(&self, dinode: &Dinode, range: Range<u64>) -> Result<bool, IoError> {
         let there = self.volume.is_writable_in_place(dinode, range);
         there.map_err(|error| self.broken(error))
     }

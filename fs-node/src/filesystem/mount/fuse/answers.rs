@@ -15,7 +15,7 @@ use fuser::{
 };
 
 use crate::filesystem::advisory::LockKind;
-use crate::filesystem::mount::files::bypasses_cache;
+use crate::filesystem::mount::files::{bypasses_cache, writes_at_once};
 use crate::filesystem::mount::inodes::Errno;
 use crate::filesystem::mount::names::{CACHED, Entry};
 
@@ -88,6 +88,10 @@ answers! {
 fn open_flags(handle: u64) -> FopenFlags {
     let mut chosen = FopenFlags::FOPEN_KEEP_CACHE;
     chosen.set(FopenFlags::FOPEN_DIRECT_IO, bypasses_cache(handle));
+    chosen.set(
+        FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES,
+        writes_at_once(handle),
+    );
     chosen
 }
 

@@ -109,6 +109,22 @@ impl Requests {
         self.begin(request, kind, node, reply, |call, reply| reply(work(&call)));
     }
 
+    /// Works like [`Self::serve`] for a request whose thread may not be waiting for it.
+    pub(super) fn serve_direct<T: 'static>(
+        &self,
+        request: &Request,
+        kind: &'static str,
+        node: INodeNo,
+        reply: impl Answer<T>,
+        work: impl FnOnce(&Call) -> Result<T, Errno> + Send + 'static,
+    ) {
+        let reply = self.accept_from(Caller::default(), kind, reply);
+        match self.0.call(caller(request), node.0) {
+            Ok(call) => call.spawn(|call| reply(work(&call))),
+            Err(errno) => reply(Err(errno)),
+        }
+    }
+
     /// Serves a request on this thread if its glocks are cached, which saves waking another.
     pub(super) fn serve_cached<T: 'static>(
         &self,

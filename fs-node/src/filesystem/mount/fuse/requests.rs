@@ -24,13 +24,13 @@ use super::dispatch::{Requests, caller};
 use super::notify::Abilities;
 use crate::filesystem::mount::caller::Caller;
 use crate::filesystem::mount::daemon::Call;
-use crate::filesystem::mount::files::{bypasses_cache, must_sync};
+use crate::filesystem::mount::files::{asks_for_sync, bypasses_cache, must_sync};
 use crate::filesystem::mount::inodes::{ENOENT, Errno, Job, Write};
 use crate::filesystem::mount::own_calls::OWN_HANDLE;
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
 
-/// Linux 6.1 has all of these. Two others must stay off: with `WRITEBACK_CACHE` the kernel ignores another node's
-/// size, and with `ASYNC_DIO` it takes the empty answer to a direct read for the end of the file.
+/// Linux 6.1 has all of these. With `WRITEBACK_CACHE` the kernel would ignore another node's size. `ASYNC_DIO` is an
+/// option, because the kernel then takes the empty answer to a direct read for the end of the file.
 const CAPABILITIES: InitFlags = InitFlags::FUSE_PARALLEL_DIROPS
     .union(InitFlags::FUSE_EXPLICIT_INVAL_DATA)
     .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
@@ -49,7 +49,9 @@ const LISTED_BYTES_MIN: usize = 32;
 
 impl fuser::Filesystem for Requests {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        let added = config.add_capabilities(CAPABILITIES);
+        let mut needed = CAPABILITIES;
+        needed.set(InitFlags::FUSE_ASYNC_DIO, self.0.options.async_direct_io);
+        let added = config.add_capabilities(needed);
         added.map_err(|missing| {
             io::Error::other(format!(
                 "the kernel lacks {missing:?}; use Linux 6.1 or later"
@@ -337,10 +339,12 @@ impl fuser::Filesystem for Requests {
         direct: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        let past_cache = move |call: &Call| call.read_past_cache(offset, len as usize);
+        if direct.is_some() && self.0.options.async_direct_io {
+            return self.serve_direct(request, "direct_read", node, reply, past_cache);
+        }
         if direct.is_some() && bypasses_cache(handle.0) {
-            return self.serve(request, "direct_read", node, reply, move |call| {
-                call.read_past_cache(offset, len as usize)
-            });
+            return self.serve(request, "direct_read", node, reply, past_cache);
         }
         if direct.is_some() {
             // The buffer may be pinned pages of another file, which an invalidation takes away with the data in them.
@@ -369,9 +373,11 @@ impl fuser::Filesystem for Requests {
         uncached: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let is_async =
+            self.0.options.async_direct_io && uncached.is_some() && flags & libc::O_APPEND == 0;
         let (name, kind) = if how.contains(WriteFlags::FUSE_WRITE_CACHE) {
             ("write_back", WriteKind::WriteBack)
-        } else if must_sync(handle.0, flags) {
+        } else if must_sync(handle.0, flags) || is_async && asks_for_sync(flags) {
             ("write", WriteKind::Durable)
         } else if flags & libc::O_DIRECT != 0 {
             ("direct_write", WriteKind::Direct)
@@ -392,6 +398,11 @@ impl fuser::Filesystem for Requests {
             append: flags & libc::O_APPEND != 0,
             drops_privileges: how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
+        if is_async && kind != WriteKind::WriteBack {
+            return self.serve_direct(request, name, node, reply, move |call| {
+                call.write_past_cache(&write)
+            });
+        }
         self.0.submit_for(
             caller.pid,
             node.0,
