@@ -216,7 +216,7 @@ pub struct GlockCounters {
     pub granted: u64,
     /// Of those, granted at once from the cached state, without a message.
     pub cached: u64,
-    /// Holders that had to wait for any reason.
+    /// Holders that had to wait for any reason. Those of one [`super::Glocks::fetch`] count once.
     pub waits: u64,
     /// Tries that failed.
     pub try_failed: u64,

@@ -213,6 +213,15 @@ impl GlockTable {
 
     /// Adds a holder, which is granted or refused at once, or waits.
     pub(super) fn enqueue(self: &Arc<Self>, request: HolderRequest) -> (HolderId, Enqueued) {
+        self.enqueue_counting(request, 1)
+    }
+
+    /// Works like [`Self::enqueue`], and counts so many `waits` if the holder has to wait.
+    pub(super) fn enqueue_counting(
+        self: &Arc<Self>,
+        request: HolderRequest,
+        waits: u64,
+    ) -> (HolderId, Enqueued) {
         let HolderRequest {
             name,
             state,
@@ -263,7 +272,7 @@ impl GlockTable {
                 Enqueued::Answered(answer)
             }
             None => {
-                shard.counters.waits += 1;
+                shard.counters.waits += waits;
                 Enqueued::Waits(shard.wait_for(name, id))
             }
         };

@@ -8,7 +8,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use super::table::Enqueued;
-use super::{GlockError, Glocks, Holder, HolderFlags, HolderRequest, span};
+use super::{GlockError, Glocks, Holder, HolderFlags, HolderRequest, Release, span};
 
 /// Wakes the thread that waits.
 struct Unpark(Thread);
@@ -89,18 +89,22 @@ impl Glocks {
     #[allow(clippy::must_use_candidate)] // A caller that does not wait has no use for the result.
     pub fn fetch(&self, requests: &[HolderRequest], within: Duration) -> Vec<bool> {
         let until = Instant::now().checked_add(within);
+        let mut waits = u64::from(!within.is_zero());
         let ask = |&request: &HolderRequest| {
-            let (mut holder, enqueued) = self.enqueue(request);
+            let (name, (id, enqueued)) =
+                (request.name, self.inner.enqueue_counting(request, waits));
+            waits *= u64::from(matches!(enqueued, Enqueued::Answered(_)));
             let is_try = (request.flags).intersects(HolderFlags::TRY | HolderFlags::TRY_1CB);
             // A try needs no waiter for its answer, and would be in the way of the next one.
-            let stays = !(is_try && within.is_zero());
-            if stays
-                && let Some(entry) = self.inner.shard(holder.name).glocks.get_mut(&holder.name)
-                && let Some(slot) = entry.slots.iter_mut().find(|slot| slot.id == holder.id)
+            if !(is_try && within.is_zero())
+                && let Some(entry) = self.inner.shard(name).glocks.get_mut(&name)
+                && let Some(slot) = entry.slots.iter_mut().find(|slot| slot.id == id)
                 && slot.waiting.is_some()
             {
-                (slot.is_timed, slot.is_passing, holder.release) = (true, true, None);
+                (slot.is_timed, slot.is_passing) = (true, true);
+                return enqueued;
             }
+            self.inner.dequeue(name, id, Release::Normal);
             enqueued
         };
         let is_granted = |enqueued| match enqueued {

@@ -341,3 +341,33 @@ fn what_nobody_holds_is_not_kept() {
     play.step(Input::Keep { until });
     assert_eq!(play.callback(Mode::Ex), vec![invalidate(State::Un)]);
 }
+
+/// Runs an operation that lingers for 10 microseconds, in turns of 100. Returns whether it was granted.
+fn operate_and_linger(play: &mut Play, id: u64) -> bool {
+    let is_granted = play.enqueue(id, State::Ex, PLAIN) == vec![granted(id)];
+    if is_granted {
+        play.glock.linger(play.now, 10, 100);
+        play.step(Input::Timer);
+        play.release(id);
+    }
+    is_granted
+}
+
+#[test]
+fn a_series_of_operations_delays_another_node_by_one_turn() {
+    let mut play = Play::cached(State::Ex);
+    assert!(operate_and_linger(&mut play, 1));
+    play.callback(Mode::Ex);
+    let operations = (2..100).take_while(|&id| operate_and_linger(play.after(5), id));
+    assert_eq!(operations.count(), 19);
+    assert!(matches!(play.glock.phase(), GlockPhase::Syncing(_)));
+}
+
+#[test]
+fn a_lingering_glock_goes_in_the_first_pause() {
+    let mut play = Play::cached(State::Ex);
+    assert!(operate_and_linger(&mut play, 1));
+    play.callback(Mode::Ex);
+    assert_eq!(play.after(9).step(Input::Timer), vec![]);
+    assert_eq!(play.after(1).step(Input::Timer), vec![Output::Sync]);
+}
