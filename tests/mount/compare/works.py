@@ -1,0 +1,281 @@
+"""The works to measure, and the rows of the table that they fill."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import io
+import json
+import os
+import random
+import tarfile
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from options import Options
+from peers import Peer, uncache
+from processes import expect, now, run, together, wait_for
+
+# One operation, which gets the number of those before it.
+Step = Callable[[int], None]
+# How often each kind of event happened for one operation.
+Counts = dict[str, float]
+
+ROWS = {
+    "untar": "untar on A, files/s",
+    "ls-cold": "`ls -lR` on B, cold, files/s",
+    "read-cold": "read all on B, cold, files/s",
+    "ls-warm": "`ls -lR` on B again, files/s",
+    "read-warm": "read all on B again, files/s",
+    "rm": "`rm -r` on B, files/s",
+    "create-4": "4 processes create in 4 directories on A, files/s",
+    "create-both": "A and B create in one directory, files/s",
+    "maildir": "write 4 KiB, fsync and rename, files/s",
+    "write": "sequential write and fsync on A, MiB/s",
+    "read": "sequential read on B, cold, MiB/s",
+    "randread-1": "4 KiB direct reads, depth 1, per s",
+    "randread-16": "4 KiB direct reads, depth 16, per s",
+    "randwrite-1": "4 KiB direct writes, depth 1, per s",
+    "randwrite-16": "4 KiB direct writes, depth 16, per s",
+    "halves": "A and B write direct to halves of a file, per s",
+    "halves-ms": "... the longest write, ms",
+    "append": "A appends while B tails, records/s",
+    "append-ms": "... until B has a record, median ms",
+    "fcntl": "A and B pass fcntl locks on, locks/s",
+    "stale": "stale answers on B after a change on A, % of probes",
+}
+
+
+def is_cost(row: str) -> bool:
+    return row.endswith("-ms") or row == "stale"
+
+
+class Works:
+    """Each group of works is a method. It runs in a new directory, which the two mounts see as `a` and `b`."""
+
+    GROUPS = ["tree", "create", "maildir", "large", "tail", "fcntl", "stale"]
+    operations: int
+
+    def __init__(self, peer: Peer, name: str) -> None:
+        self.peer, self.options = peer, peer.options
+        self.a, self.b = peer.a / name, peer.b / name
+        self.values: dict[str, float] = {}
+        self.counts: dict[str, Counts] = {}
+        self.a.mkdir()
+
+    @contextlib.contextmanager
+    def counted(self, row: str) -> Iterator[None]:
+        """Notes the mounts' counters for each operation. The block sets `operations`."""
+        before = self.peer.counters()
+        yield
+        change = {name: value - before.get(name, 0) for name, value in self.peer.counters().items()}
+        self.counts[row] = {name: value / max(self.operations, 1) for name, value in change.items() if value > 0}
+
+    def command(self, row: str, directory: Path, *command: str | Path) -> bytes:
+        with self.counted(row):
+            start = now()
+            output = run(*command, cwd=directory)
+            self.values[row] = self.options.files / (now() - start)
+            self.operations = self.options.files
+        return output
+
+    def repeat(self, row: str, *steps: Step, most: int = 10**9) -> None:
+        """Calls each step with 0, 1, 2 and so on, in a process of its own, for --seconds or `most` times."""
+        def loop(step: Step) -> tuple[int, float]:
+            time.sleep(max(0, start - now()))
+            count = 0
+            while not count or count < most and now() < start + self.options.seconds:
+                step(count)
+                count += 1
+            return count, now()
+
+        with self.counted(row):
+            start = now() + 0.05
+            counts, ends = zip(*together(*(partial(loop, step) for step in steps)))
+            self.operations = sum(counts)
+            self.values[row] = self.operations / (max(ends) - start)
+
+    def fio(self, row: str, options: str, *paths: tuple[Path, str]) -> list[dict[str, Any]]:
+        jobs = [word for path, extra in paths for word in ["--name=job", f"--filename={path}", *extra.split()]]
+        with self.counted(row):
+            report = run("fio", "--output-format=json", "--invalidate=0", "--fallocate=none", "--fadvise_hint=0",
+                         "--clocksource=clock_gettime", "--randrepeat=0", "--disk_util=0", "--thread",
+                         *options.split(), *jobs)
+            results = json.loads(report[report.index(b"{"):])["jobs"]
+            sides = [job[side] for job in results for side in ("read", "write")]
+            self.operations = sum(side["total_ios"] for side in sides)
+            self.values[row] = sum(side["iops"] for side in sides)
+        return sides
+
+    def tree(self) -> None:
+        options = self.options
+        self.command("untar", self.a, "tar", "-xf", options.archive)
+        for state in "cold", "warm":
+            if state == "cold":
+                self.peer.evict(self.a.name)
+            listing = self.command(f"ls-{state}", self.b, "ls", "-lR", "tree")
+            expect(listing.count(b"\n-") == options.files, "B does not list all files")
+            data = self.command(f"read-{state}", self.b, "find", "tree", "-type", "f", "-exec", "cat", "{}", "+")
+            expect(len(data) == options.bytes and b"\0" not in data, "B reads other bytes than A wrote")
+        self.command("rm", self.b, "rm", "-r", "tree")
+
+    def create(self) -> None:
+        def creator(directory: Path, prefix: str) -> Step:
+            def step(n: int) -> None:
+                if n == 0:
+                    os.chdir(directory)
+                write(f"{prefix}{n}", 100)
+            return step
+
+        for name in "0", "1", "2", "3", "both":
+            (self.a / name).mkdir()
+        self.repeat("create-4", *(creator(self.a / name, "a") for name in "0123"), most=10_000)
+        self.repeat("create-both", creator(self.a / "both", "a"), creator(self.b / "both", "b"), most=10_000)
+
+    def maildir(self) -> None:
+        def deliver(n: int) -> None:
+            write(f"tmp/{n}", 4096, sync=True)
+            os.rename(f"tmp/{n}", f"new/{n}")
+
+        os.chdir(self.a)
+        for name in "tmp", "new":
+            os.mkdir(name)
+        self.repeat("maildir", deliver)
+
+    def large(self) -> None:
+        def cold() -> None:
+            for path in a, b:
+                uncache(path)
+            self.peer.evict(self.a.name)
+
+        a, b, mib = self.a / "large", self.b / "large", self.options.mib
+        self.fio("write", f"--size={mib}m --rw=write --bs=1m --end_fsync=1", (a, ""))
+        cold()
+        self.fio("read", f"--size={mib}m --rw=read --bs=1m --readonly", (b, ""))
+        direct = f"--bs=4k --direct=1 --ioengine=libaio --runtime={int(self.options.seconds * 1000)}ms"
+        for kind in "randread", "randwrite":
+            for depth in 1, 16:
+                cold()
+                self.fio(f"{kind}-{depth}", f"{direct} --size={mib}m --rw={kind} --iodepth={depth}", (a, ""))
+        cold()
+        sides = self.fio("halves", f"{direct} --size={mib // 2}m --rw=randwrite", (a, ""), (b, f"--offset={mib // 2}m"))
+        self.values["halves-ms"] = max(side["lat_ns"]["max"] for side in sides) / 1e6
+        a.unlink()
+
+    def tail(self) -> None:
+        size, end = 128, b"end".ljust(128)
+
+        def append() -> tuple[int, float]:
+            file, count = os.open(self.a / "log", os.O_WRONLY | os.O_APPEND), 0
+            time.sleep(max(0, start - now()))
+            while now() < start + self.options.seconds:
+                os.write(file, f"{count} {now()}".encode().ljust(size))
+                count += 1
+            os.write(file, end)
+            os.close(file)
+            return count, now() - start
+
+        def follow() -> float:
+            file, data, arrivals = os.open(self.b / "log", os.O_RDONLY), bytearray(), []
+            while not data.endswith(end):
+                expect(now() < start + self.options.seconds + 20, "B does not see the last record")
+                if os.fstat(file).st_size > len(data) and (piece := os.read(file, 1 << 20)):
+                    data += piece
+                    arrivals.append((len(data) // size, now()))
+                else:
+                    time.sleep(0.001)
+            lags: list[float] = []
+            for records, at in arrivals:
+                for n in range(len(lags), min(records, len(data) // size - 1)):
+                    words = data[n * size:(n + 1) * size].split()
+                    expect(len(words) == 2 and words[0] == b"%d" % n and b"\0" not in words[1],
+                           f"record {n} is damaged on B")
+                    lags.append(at - float(words[1]))
+            return median(lags)
+
+        (self.a / "log").touch()
+        with self.counted("append"):
+            start = now() + 0.05
+            (self.operations, seconds), lag = together(append, follow)
+        self.values.update({"append": self.operations / seconds, "append-ms": lag * 1000})
+
+    def fcntl(self) -> None:
+        """Each side takes the next of three bytes before it unlocks its own, so neither can run ahead of the other."""
+        def side(path: Path, first: int) -> Step:
+            files: list[int] = []
+
+            def step(n: int) -> None:
+                if not files:
+                    files.append(os.open(path, os.O_RDWR))
+                    fcntl.lockf(files[0], fcntl.LOCK_EX, 1, first)
+                fcntl.lockf(files[0], fcntl.LOCK_EX, 1, (first + n + 1) % 3)
+                fcntl.lockf(files[0], fcntl.LOCK_UN, 1, (first + n) % 3)
+            return step
+
+        def is_refused() -> bool:
+            try:
+                fcntl.lockf(os.open(self.b / "lock", os.O_RDWR), fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except (BlockingIOError, PermissionError):
+                return True
+            return False
+
+        with open(self.a / "lock", "w") as held:
+            fcntl.lockf(held, fcntl.LOCK_EX)
+            expect(together(is_refused)[0], "a lock on A does not keep B out")
+        self.repeat("fcntl", side(self.a / "lock", 0), side(self.b / "lock", 1))
+
+    def stale(self) -> None:
+        """B looks, A changes, and B looks again at once."""
+        wrong: Counter[str] = Counter()
+        times = 5
+        for n in range(times):
+            a, b = self.a / str(n), self.b / str(n)
+            b.exists(), os.listdir(self.b)
+            a.write_bytes(b"old")
+            wrong["new name"] += not b.exists()
+            wrong["listing"] += b.name not in os.listdir(self.b)
+            wait_for(b.exists, "file on B")
+            with open(b, "rb", 0) as reader, open(a, "r+b", 0) as writer:
+                reader.read(), b.stat()
+                writer.write(b"new")
+                wrong["data of an open file"] += os.pread(reader.fileno(), 3, 0) != b"new"
+                writer.write(b"more")
+                wrong["size"] += b.stat().st_size != 7
+            wrong["data after close and open"] += b.read_bytes() != b"newmore"
+            b.stat()
+            a.chmod(0o600)
+            wrong["mode"] += b.stat().st_mode & 0o777 != 0o600
+            a.unlink()
+            wrong["removed name"] += b.exists()
+        self.values["stale"] = 100 * sum(wrong.values()) / (times * len(wrong))
+        self.counts["stale"] = {kind: count / times for kind, count in wrong.items() if count}
+
+
+def write(path: str, size: int, sync: bool = False) -> None:
+    file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
+    os.write(file, b"x" * size)
+    if sync:
+        os.fsync(file)
+    os.close(file)
+
+
+def make_archive(options: Options) -> None:
+    """Fifty files to a directory, of 8 KiB on average."""
+    options.archive, options.bytes, dice = options.work / "tree.tar", 0, random.Random(1)
+    with tarfile.open(options.archive, "w") as archive:
+        for number in range(options.files):
+            directory = f"tree/{number // 50}"
+            if number % 50 == 0:
+                entry = tarfile.TarInfo(directory)
+                entry.type, entry.mode, entry.mtime = tarfile.DIRTYPE, 0o755, 1_700_000_000
+                archive.addfile(entry)
+            data = b"line %10d\n" % number * (1 + int(dice.expovariate(1 / 512)))
+            entry = tarfile.TarInfo(f"{directory}/{number}")
+            entry.size, entry.mtime = len(data), 1_700_000_000
+            archive.addfile(entry, io.BytesIO(data))
+            options.bytes += len(data)
