@@ -17,7 +17,7 @@
 //! |---|---|
 //! | `GLOCKWORK_SEED=7` | begins with that round, and repeats its choices, though not its timing |
 //! | `GLOCKWORK_AGAIN=1` | plays the same round again and again |
-//! | `GLOCKWORK_LONG=1` | runs for an hour on the mounts: a third of it idle, the rest starved |
+//! | `GLOCKWORK_LONG=1` | runs for an hour on the mounts: a third of it idle, the rest starved; and ten minutes with `--async-direct-io` |
 //! | `GLOCKWORK_SECONDS=100` | runs each test for that long |
 //! | `GLOCKWORK_GAME=Names` | plays only that game |
 //! | `GLOCKWORK_LOUD=1` | shows all the calls that the programs remember before a violation |
@@ -81,12 +81,17 @@ fn a_local_directory_passes() {
 
 #[test]
 fn two_mounts_pass() {
-    check_mounts(time(12, 1200), false);
+    check_mounts(time(12, 1200), false, &[]);
 }
 
 #[test]
 fn two_starved_mounts_pass() {
-    check_mounts(time(20, 2400), true);
+    check_mounts(time(20, 2400), true, &[]);
+}
+
+#[test]
+fn two_mounts_with_async_direct_io_pass() {
+    check_mounts(time(12, 600), false, &["--async-direct-io"]);
 }
 
 fn time(short_seconds: u64, long_seconds: u64) -> Duration {
@@ -98,11 +103,11 @@ fn time(short_seconds: u64, long_seconds: u64) -> Duration {
     Duration::from_secs(number("GLOCKWORK_SECONDS").unwrap_or(usual))
 }
 
-fn check_mounts(time: Duration, starves: bool) {
+fn check_mounts(time: Duration, starves: bool, flags: &[&str]) {
     let Some(stage) = Stage::with(plan(time)) else {
         return;
     };
-    let mounts = stage.pair(&[]);
+    let mounts = stage.pair(flags);
     let mut series = Series::on(&stage, &mounts);
     play(&mut series, time, starves);
     series.finish();

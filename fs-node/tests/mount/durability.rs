@@ -168,6 +168,14 @@ fn synchronous_writes_survive_on_every_handle() {
 }
 
 #[test]
+fn durable_writes_survive_with_async_direct_io() {
+    Trial::run("async-direct-io", |trial| {
+        on_every_handle(trial, "O_DSYNC", (O_DSYNC, PLAIN), |_| Ok(()));
+        on_every_handle(trial, "fsync", (0, PLAIN), File::sync_all);
+    });
+}
+
+#[test]
 fn synced_writes_and_stores_survive_on_every_handle() {
     Trial::run("rw", |trial| {
         on_every_handle(trial, "fsync", (0, PLAIN), File::sync_all);

@@ -80,7 +80,11 @@ impl<'a> Node<'a> {
         self.unmount();
         for _ in 0..ATTEMPTS_MAX {
             let name = format!("{}{}", self.directory, self.mounts.fetch_add(1, SeqCst));
-            let flags = ["--allow-faults", "--wait", "30", "--name", &name];
+            let mut flags = vec!["--allow-faults", "--wait", "30", "--name", &name];
+            // Every second life of a node has it, and so does the first of one node.
+            if (self.mounts.load(SeqCst) % 2 == 1) == (self.directory == "b") {
+                flags.push("--async-direct-io");
+            }
             let mut command = self
                 .stage
                 .mount_command(self.directory, &self.device.path, &flags);

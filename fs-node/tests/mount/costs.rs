@@ -1,0 +1,139 @@
+//! What common works cost for each file, in counts that do not depend on the machine's speed.
+//!
+//! A wait for a glock is a round trip that a task sits through. The bounds leave room for a node's periodic work.
+
+use std::fs;
+
+use glockwork_testing::net::{free_address, get};
+
+use crate::site::{Site, together};
+use crate::stage::Stage;
+
+const FILES: u64 = 600;
+
+const WAITS: &str = "glock_waits_total";
+const COMMITS: &str = "log_flushes_total";
+const REQUESTS: &str = "mount_requests_total";
+pub(crate) const READS: &str = "mount_requests_total{kind=\"read\"}";
+
+/// The metrics of two mounts.
+pub(crate) struct Meters([String; 2]);
+
+impl Meters {
+    /// Sums a side's samples whose names begin with `metric`.
+    pub(crate) fn read(&self, side: usize, metric: &str) -> u64 {
+        let (all, name) = (
+            get(&self.0[side], "/metrics").unwrap(),
+            format!("glockwork_node_{metric}"),
+        );
+        let samples = all.lines().filter(|line| line.starts_with(&name));
+        samples
+            .map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap())
+            .sum()
+    }
+
+    /// Runs `work`, and checks that it has raised each of a side's metrics by its bound at most.
+    #[track_caller]
+    fn bound(&self, side: usize, bounds: &[(&str, u64)], work: impl FnOnce()) {
+        let before = Vec::from_iter(bounds.iter().map(|(metric, _)| self.read(side, metric)));
+        work();
+        for (&(metric, most), before) in bounds.iter().zip(before) {
+            let cost = self.read(side, metric) - before;
+            println!("{metric}: {cost} of {most}");
+            assert!(cost <= most, "{metric}: {cost} is more than {most}");
+            assert!(self.read(side, metric) > 0, "{metric} has no sample");
+        }
+    }
+}
+
+pub(crate) fn on_metered_mounts(flags: &[&str], workload: impl FnOnce(&Site<'_>, &Meters)) {
+    let Some(stage) = Stage::new() else { return };
+    let meters = Meters([free_address(), free_address()]);
+    let mounts = [(0, "one"), (1, "other")].map(|(side, name)| {
+        stage.mount(name, &[flags, &["--http-listen", &meters.0[side]]].concat())
+    });
+    workload(&Site::new(&stage, &mounts, "site"), &meters);
+    stage.finish(mounts);
+}
+
+fn fill(site: &Site<'_>, side: usize, prefix: &str) {
+    for number in 0..FILES {
+        fs::write(site.path(side, &format!("{prefix}{number}")), [1; 5000]).unwrap();
+    }
+}
+
+#[test]
+fn a_new_file_costs_no_round_trip_and_no_commit() {
+    on_metered_mounts(&[], |site, meters| {
+        let bounds = [
+            (WAITS, FILES / 2),
+            (COMMITS, FILES / 10),
+            (REQUESTS, 11 * FILES),
+        ];
+        meters.bound(0, &bounds, || fill(site, 0, "file"));
+    });
+}
+
+#[test]
+fn a_long_listing_on_the_other_node_shares_its_round_trips() {
+    on_metered_mounts(&[], |site, meters| {
+        fill(site, 0, "file");
+        meters.bound(1, &[(WAITS, FILES / 2), (REQUESTS, 6 * FILES)], || {
+            assert_eq!(
+                site.sh(1, "ls -l | grep -c ' 5000 '").trim(),
+                FILES.to_string()
+            );
+        });
+    });
+}
+
+#[test]
+fn a_plain_listing_takes_no_file_from_the_other_node() {
+    on_metered_mounts(&[], |site, meters| {
+        fill(site, 0, "file");
+        meters.bound(1, &[("lock_messages_total", FILES / 4)], || {
+            for entry in fs::read_dir(site.path(1, "")).unwrap().take(3) {
+                assert_eq!(entry.unwrap().metadata().unwrap().len(), 5000);
+            }
+        });
+    });
+}
+
+#[test]
+fn removals_on_the_other_node_share_their_round_trips() {
+    on_metered_mounts(&[], |site, meters| {
+        site.sh(0, "mkdir tree");
+        fill(site, 0, "tree/file");
+        // The node frees the files in the background, and that waits about once for each if it keeps up.
+        meters.bound(1, &[(WAITS, 2 * FILES), (REQUESTS, 5 * FILES)], || {
+            site.sh(1, "rm -r tree");
+        });
+    });
+}
+
+#[test]
+fn two_nodes_that_fill_one_directory_take_turns() {
+    on_metered_mounts(&["--hold-ms", "2000"], |site, meters| {
+        meters.bound(0, &[(COMMITS, FILES / 4)], || {
+            together::<2, _>(|side, _| fill(site, side, &format!("{side}.")));
+        });
+        assert_eq!(
+            fs::read_dir(site.path(0, "")).unwrap().count() as u64,
+            2 * FILES
+        );
+    });
+}
+
+#[test]
+fn a_first_read_costs_the_writer_no_page() {
+    on_metered_mounts(&[], |site, meters| {
+        site.sh(
+            0,
+            "head -c 1M /dev/urandom >file; cat file >/dev/null; touch -a -d 2020-01-01 file",
+        );
+        let before = meters.read(0, READS);
+        site.sh(1, "cat file >/dev/null; cat file >/dev/null");
+        site.read("file");
+        assert_eq!(meters.read(0, READS), before);
+    });
+}

@@ -1,0 +1,178 @@
+//! Mounts with `--async-direct-io`.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::sync::atomic::Ordering;
+
+use glockwork_testing::needs::has_installed;
+use glockwork_testing::wait::until;
+
+use crate::costs::{Meters, READS, on_metered_mounts};
+use crate::page::{PAGE_BYTES, Page};
+use crate::programs::has_io_uring;
+use crate::site::Site;
+use crate::stage::{appender, run};
+
+#[repr(align(4096))]
+struct Aligned([u8; PAGE_BYTES]);
+
+/// Runs a workload beside `file`, which has 2 MiB of zeros and no cached page.
+fn with_a_file(workload: impl FnOnce(&Site<'_>, &Meters)) {
+    on_metered_mounts(&["-o", "async-direct-io"], |site, meters| {
+        site.sh(
+            0,
+            "dd if=/dev/zero of=file bs=1M count=2 oflag=direct status=none",
+        );
+        workload(site, meters);
+    });
+}
+
+fn open_direct(site: &Site<'_>, side: usize) -> File {
+    let mut options = File::options();
+    options.read(true).write(true).custom_flags(libc::O_DIRECT);
+    options.open(site.path(side, "file")).unwrap()
+}
+
+fn write_page(file: &File, page: usize, byte: u8) {
+    let bytes = Aligned([byte; PAGE_BYTES]);
+    file.write_all_at(&bytes.0, (page * PAGE_BYTES) as u64)
+        .unwrap();
+}
+
+/// Prepares fio for random direct writes of 1 MiB at depth 16, which it then reads back.
+fn fio(site: &Site<'_>, engine: &str) -> std::process::Command {
+    let options = "--direct=1 --iodepth=16 --size=1m --rw=randwrite --bs=4k --invalidate=0 --fallocate=none \
+                   --verify=crc32c --verify_fatal=1 --verify_state_save=0";
+    let mut fio = site.stage.command("fio");
+    fio.args(["--ioengine", engine]).args(options.split(' '));
+    fio
+}
+
+#[test]
+fn both_nodes_write_and_verify_at_depth_and_cache_nothing() {
+    with_a_file(|site, meters| {
+        if !has_installed("fio", "fio") {
+            return;
+        }
+        let engines = [
+            Some("libaio"),
+            has_io_uring(site.stage).then_some("io_uring"),
+        ];
+        // The second round of each fills holes.
+        for (engine, script) in engines
+            .into_iter()
+            .flatten()
+            .flat_map(|it| [(it, ":"), (it, ": >file; truncate -s 2M file")])
+        {
+            site.sh(0, script);
+            let mut fio = fio(site, engine);
+            for side in [0, 1] {
+                fio.args(["--name=half", &format!("--offset={side}m"), "--filename"]);
+                fio.arg(site.path(side, "file"));
+            }
+            let report = run(&mut fio);
+            assert_eq!(report.matches("total=256,256,").count(), 2, "{report}");
+        }
+        assert_eq!([0, 1].map(|side| meters.read(side, READS)), [0; 2]);
+    });
+}
+
+#[test]
+fn overwrites_on_both_nodes_need_no_lock_messages() {
+    with_a_file(|site, meters| {
+        let files = [0, 1].map(|side| open_direct(site, side));
+        let given_up = || [0, 1].map(|side| meters.read(side, "glock_demotions_total"));
+        // Once a second, a write needs the file alone, in order to set its time.
+        until(
+            "the nodes write by turns, and neither gives the file up",
+            || {
+                let before = given_up();
+                (0..4).for_each(|page| write_page(&files[page % 2], page, 1));
+                given_up() == before
+            },
+        );
+    });
+}
+
+#[test]
+fn cached_pages_and_sizes_follow_direct_writes() {
+    with_a_file(|site, _| {
+        let writer = open_direct(site, 0);
+        let readers = [0, 1].map(|side| File::open(site.path(side, "file")).unwrap());
+        let mappings = [0, 1].map(|side| Page::map(&site.path(side, "file")));
+        for byte in 1..20 {
+            write_page(&writer, 0, byte);
+            write_page(&writer, 512 + usize::from(byte), byte);
+            for side in [0, 1] {
+                let word = mappings[side].word().load(Ordering::SeqCst);
+                assert_eq!(word.to_ne_bytes(), [byte; 8]);
+                let (mut last, size) = ([0], readers[side].metadata().unwrap().len());
+                assert_eq!(size, (513 + u64::from(byte)) * PAGE_BYTES as u64);
+                readers[side].read_exact_at(&mut last, size - 1).unwrap();
+                assert_eq!(last, [byte]);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_direct_read_sees_the_other_nodes_buffered_writes() {
+    with_a_file(|site, _| {
+        let (reader, mut other) = (open_direct(site, 0), appender(&site.path(1, "file")));
+        for byte in 1..10 {
+            other.write_all(&[byte; PAGE_BYTES]).unwrap();
+            let (mut page, at) = (
+                Aligned([0; PAGE_BYTES]),
+                (511 + u64::from(byte)) * PAGE_BYTES as u64,
+            );
+            reader.read_exact_at(&mut page.0, at).unwrap();
+            assert_eq!(page.0, [byte; PAGE_BYTES]);
+        }
+    });
+}
+
+#[test]
+fn an_overwrite_renews_an_old_time_and_heeds_the_files_flags() {
+    with_a_file(|site, _| {
+        let (writer, path) = (open_direct(site, 0), site.path(1, "file"));
+        site.sh(1, "touch -d @1000 file");
+        assert_eq!(writer.metadata().unwrap().mtime(), 1000);
+        write_page(&writer, 0, 1);
+        assert!(writer.metadata().unwrap().mtime() > 1000);
+        assert!(fs::metadata(&path).unwrap().mtime() > 1000);
+        site.sh(1, "chattr +i file");
+        let refused = writer.write_at(&Aligned([2; PAGE_BYTES]).0, 0);
+        assert_eq!(refused.unwrap_err().raw_os_error(), Some(libc::EPERM));
+        assert_eq!(site.read("file")[0], 1);
+    });
+}
+
+#[test]
+fn a_direct_read_into_a_shared_mapping_of_the_volume_is_refused() {
+    with_a_file(|site, _| {
+        if !has_installed("fio", "fio") {
+            return;
+        }
+        let engines = [
+            Some("psync"),
+            Some("libaio"),
+            has_io_uring(site.stage).then_some("io_uring"),
+        ];
+        for engine in engines.into_iter().flatten() {
+            fs::write(site.path(0, "buffer"), vec![0; 1 << 20]).unwrap();
+            let mut fio = fio(site, engine);
+            fio.arg(format!(
+                "--iomem=mmapshared:{}",
+                site.path(0, "buffer").display()
+            ));
+            let output = fio
+                .args(["--name=mapped", "--filename"])
+                .arg(site.path(0, "file"))
+                .output()
+                .unwrap();
+            let said = String::from_utf8_lossy(&output.stderr);
+            assert!(said.contains("Invalid argument: read"), "{engine}: {said}");
+        }
+    });
+}
