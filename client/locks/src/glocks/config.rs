@@ -9,7 +9,7 @@ use crate::limits::GLOCKS_MAX_DEFAULT;
 
 /// The objects cached under the glocks: gfs2's glock operations.
 ///
-/// [`Objects::resource`], [`Objects::freed`] and [`Objects::dump`] must be quick and must not call [`super::Glocks`].
+/// [`Objects::caches`], [`Objects::resource`], [`Objects::freed`] and [`Objects::dump`] must be quick and must not call [`super::Glocks`].
 /// The hooks `sync`, `invalidate` and `instantiate` run on threads that may block, outside the table's mutexes, and one
 /// at a time per glock. They must not wait for a glock. A panic in a hook ends the session, because the state of the
 /// cache is then unknown.
@@ -21,6 +21,13 @@ pub trait Objects: Send + Sync + 'static {
     /// before the change is sent to the server. If the session is lost it is called without a sync, because dirty data
     /// must not be written any more.
     fn invalidate(&self, name: GlockName, to: State);
+
+    /// Returns whether anything can be cached under this glock. If not, the table skips [`Objects::sync`] and
+    /// [`Objects::invalidate`], which saves a thread switch for each.
+    fn caches(&self, name: GlockName) -> bool {
+        let _ = name;
+        true
+    }
 
     /// Reads the object in, on its first use after UN.
     ///

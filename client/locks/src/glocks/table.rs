@@ -181,12 +181,8 @@ impl GlockTable {
 
     /// Steps one glock. Does nothing if it is not in the table.
     pub(super) fn step(self: &Arc<Self>, name: GlockName, input: Input) {
-        self.step_with(name, input, None);
-    }
-
-    pub(super) fn step_with(self: &Arc<Self>, name: GlockName, input: Input, io: Option<&str>) {
         let mut effects = Effects::default();
-        self.step_locked(&mut self.shard(name), name, input, io, &mut effects);
+        self.step_locked(&mut self.shard(name), name, input, None, &mut effects);
         self.finish(effects);
     }
 
@@ -378,6 +374,9 @@ impl GlockTable {
                     let error = from_failure(why, name, owner, lost, io);
                     effects.answer(slot.and_then(|slot| slot.waiting), Err(error));
                 }
+                Output::Sync | Output::Invalidate { .. } if !self.objects.caches(name) => {
+                    entry.glock.step(now, Input::HookDone, outputs);
+                }
                 Output::Sync => effects.hooks.push((name, Hook::Sync)),
                 Output::Invalidate { to } => effects.hooks.push((name, Hook::Invalidate(to))),
                 Output::Instantiate if self.config.instantiate => {
@@ -487,11 +486,16 @@ impl GlockTable {
     /// Starts a hook on a thread that may block. Its result is the glock's next input.
     fn call(self: &Arc<Self>, name: GlockName, hook: Hook) {
         let inner = Arc::clone(self);
-        self.runtime
-            .spawn_blocking(move || inner.run_hook(name, hook));
+        self.runtime.spawn_blocking(move || {
+            let mut next = Some(hook);
+            while let Some(hook) = next {
+                next = inner.run_hook(name, hook);
+            }
+        });
     }
 
-    fn run_hook(self: Arc<Self>, name: GlockName, hook: Hook) {
+    /// Runs a hook, and returns the glock's next one.
+    fn run_hook(self: &Arc<Self>, name: GlockName, hook: Hook) -> Option<Hook> {
         let objects = &*self.objects;
         let run = || match hook {
             Hook::Sync => {
@@ -509,11 +513,25 @@ impl GlockTable {
         };
         let run_and_step = || {
             let (input, error) = run();
-            self.step_with(name, input, error.as_deref());
+            let mut effects = Effects::default();
+            self.step_locked(
+                &mut self.shard(name),
+                name,
+                input,
+                error.as_deref(),
+                &mut effects,
+            );
+            let next = effects.hooks.pop();
+            self.finish(effects);
+            next
         };
         // Unwind safety does not matter, because a panic ends the session.
-        if catch_unwind(AssertUnwindSafe(run_and_step)).is_err() {
-            self.broken(name);
+        match catch_unwind(AssertUnwindSafe(run_and_step)) {
+            Ok(next) => next.map(|(_, hook)| hook),
+            Err(_) => {
+                self.broken(name);
+                None
+            }
         }
     }
 

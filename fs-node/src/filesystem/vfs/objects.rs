@@ -95,6 +95,10 @@ impl Objects for Hooks {
         }
     }
 
+    fn caches(&self, name: GlockName) -> bool {
+        name.kind != GlockType::Iopen || self.volume.withdrawn().is_some()
+    }
+
     fn recall(&self, name: GlockName) {
         if let Some(kernel) = self.retirement.kernel() {
             kernel.recall(name.number);

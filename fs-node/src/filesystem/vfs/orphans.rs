@@ -21,6 +21,7 @@ pub(super) use self::awaited::Asking;
 pub(crate) use self::queues::{Orphans, Wanted};
 use self::queues::{USERS_LOOK, Work, next};
 use self::sweeper::Sweeper;
+use super::inodes::iopen;
 use super::{Filesystem, Vital};
 use crate::filesystem::error::IoError;
 
@@ -72,6 +73,10 @@ fn give_up(wanted: &Receiver<Option<u64>>, filesystem: &Weak<Filesystem>) {
         // No inode is in block 0.
         if number == 0 {
             continue;
+        }
+        if filesystem.cache.is_idle(number) {
+            // It then goes in one message, without a stop in UN.
+            filesystem.glocks.free(iopen(number));
         }
         if filesystem.evict_idle(number) {
             filesystem.free_glocks(number);

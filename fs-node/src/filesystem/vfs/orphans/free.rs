@@ -48,7 +48,11 @@ impl Filesystem {
             role: Role::Operation,
         });
         let attempt = match alone {
-            Ok(_alone) => self.free(owner, number, formal),
+            Ok(_alone) => {
+                // It then goes in one message, without a stop in UN.
+                self.glocks.free(iopen(number));
+                self.free(owner, number, formal)
+            }
             Err(GlockError::TryFailed) => Ok(Attempt::HeldElsewhere),
             Err(error) => Err(error.into()),
         };
