@@ -193,6 +193,14 @@ impl KernelCache {
         self.may_have(&touched(bytes))
     }
 
+    /// Cuts the hold time of a loan in SH to a fifth, from now. Call it before the next step if a program has caught up
+    /// with a file's writer: it has nothing more to read, and the writer is waiting.
+    pub fn shorten_hold(&mut self, now: Tick) {
+        if self.loan == State::Sh {
+            self.held_until = self.held_until.min(now.plus(self.timing.hold / 5));
+        }
+    }
+
     /// Notes that an invalidation has dropped its pages, and now waits for the write-backs that it has overtaken. No
     /// locked page is in its way any more.
     pub fn drain(&mut self, purpose: Purpose) {

@@ -43,7 +43,7 @@ impl Daemon {
         match job {
             Job::Resize(run) => run(Ok(owner)),
             Job::Read(bytes, reply) => match file {
-                Ok(file) => self.read(owner, &file, bytes, reply),
+                Ok(file) => self.read(owner, inode, &file, bytes, reply),
                 Err(errno) => reply(Err(errno)),
             },
             Job::Write(mut write, reply) => {
@@ -78,7 +78,14 @@ impl Daemon {
         self.step(inode, Input::Served(id));
     }
 
-    fn read(&self, owner: Owner, file: &CachedInode, bytes: Range<u64>, reply: DataReply) {
+    fn read(
+        &self,
+        owner: Owner,
+        inode: &Inode,
+        file: &CachedInode,
+        bytes: Range<u64>,
+        reply: DataReply,
+    ) {
         let mut reply = Some(reply);
         let mut answer = |result: Result<&[u8], Errno>| {
             if let Some(reply) = reply.take() {
@@ -86,9 +93,16 @@ impl Daemon {
             }
         };
         let len = (bytes.end - bytes.start) as usize;
+        let mut has_caught_up = false;
         let read = self
             .filesystem
-            .read_bytes(owner, file, bytes.start, len, |data| answer(Ok(data)));
+            .read_bytes(owner, file, bytes.start, len, |data| {
+                has_caught_up = bytes.start > 0 && data.len() < len;
+                answer(Ok(data));
+            });
+        if has_caught_up {
+            inode.state().pages.shorten_hold(self.now());
+        }
         if let Err(error) = read {
             answer(Err(error.into()));
         }
