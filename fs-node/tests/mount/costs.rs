@@ -88,6 +88,17 @@ fn a_long_listing_on_the_other_node_shares_its_round_trips() {
 }
 
 #[test]
+fn a_first_read_on_the_other_node_costs_one_round_trip() {
+    on_metered_mounts(&[], |site, meters| {
+        fill(site, 0, "file");
+        site.sh(1, "ls -l");
+        meters.bound(1, &[(WAITS, 3 * FILES / 2), (COMMITS, FILES / 10)], || {
+            site.sh(1, "cat file* >/dev/null");
+        });
+    });
+}
+
+#[test]
 fn a_plain_listing_takes_no_file_from_the_other_node() {
     on_metered_mounts(&[], |site, meters| {
         fill(site, 0, "file");

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dlm_locks::State;
 use fs_core::gfs2::disk::DinodeFlags;
@@ -28,6 +29,9 @@ const HANDLE_BITS: u32 = 5;
 impl Call {
     /// Opens the file with the flags of `open(2)`, and answers with a handle.
     pub(super) fn open(&self, flags: i32, reply: Reply<u64>) {
+        if !can_write(flags) {
+            self.prepare_access();
+        }
         let pin = self
             .pin()
             .and_then(|pin| self.check_open(flags).map(|()| pin));
@@ -35,6 +39,20 @@ impl Call {
             Ok(pin) => self.open_pinned(pin, flags, reply),
             Err(errno) => reply(Err(errno)),
         }
+    }
+
+    /// Sends the try for the access time now, so that the first read does not wait a round trip for it.
+    fn prepare_access(&self) {
+        let (filesystem, mut state) = (self.filesystem(), self.inode.state());
+        let is_first = state.pages.loan() == State::Un && !state.is_contended();
+        let shown = state
+            .shown
+            .as_ref()
+            .filter(|_| is_first && self.daemon.options.atime);
+        let request = shown.and_then(|dinode| filesystem.try_for_access(self.owner, dinode));
+        state.has_tried_for_access = request.is_some();
+        drop(state);
+        filesystem.glocks.fetch(request.as_slice(), Duration::ZERO);
     }
 
     /// Checks the inode's flags, which the kernel does not know.

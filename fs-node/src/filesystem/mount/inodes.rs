@@ -122,6 +122,8 @@ pub(super) struct InodeState {
     pub(super) size: KernelSize,
     /// Whether the kernel has ever had a page of it.
     pub(super) had_pages: bool,
+    /// Whether the last open has tried for EX, in order to set the access time.
+    pub(super) has_tried_for_access: bool,
     /// The last request of an append that is under way in the kernel's cache.
     pub(super) append: Option<u64>,
     /// When a request last changed it.
@@ -239,6 +241,7 @@ impl Inodes {
                     shown: None,
                     size: KernelSize::default(),
                     had_pages: false,
+                    has_tried_for_access: false,
                     append: None,
                     first_read: None,
                     changed_at: None,

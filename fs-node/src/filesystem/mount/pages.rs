@@ -215,7 +215,11 @@ impl Daemon {
             let held = daemon.counters.waits.time("glock", || {
                 // The access time needs EX, which would recall the loan if it came later.
                 if is_access && let Ok(dinode) = filesystem.attributes(owner, number) {
-                    filesystem.accessed(owner, &dinode);
+                    let has_tried = take(&mut inode.state().has_tried_for_access);
+                    if !has_tried || filesystem.glocks.cached(GlockName::inode(number)) == State::Ex
+                    {
+                        filesystem.accessed(owner, &dinode);
+                    }
                 }
                 daemon.hold(owner, number, state)
             });

@@ -97,26 +97,31 @@ impl Filesystem {
         ));
     }
 
-    /// Updates the access time after a read, if it is no later than the last change or is a day old. Skips the update
-    /// if another node has the glock, because taking it would cost that node its cache.
-    pub(crate) fn accessed(&self, owner: Owner, dinode: &Dinode) {
-        let (now, number) = (now(), dinode.inum.address);
+    /// Returns the try that a read has to make, if the access time is no later than the last change or is a day old.
+    /// It fails if another node has the glock, because taking it would cost that node its cache.
+    pub(crate) fn try_for_access(&self, owner: Owner, dinode: &Dinode) -> Option<HolderRequest> {
         let is_stale = dinode.accessed <= dinode.modified
             || dinode.accessed <= dinode.changed
-            || dinode.accessed.seconds + ACCESSED_SECONDS_MAX <= now.seconds;
+            || dinode.accessed.seconds + ACCESSED_SECONDS_MAX <= now().seconds;
         // A reader must not wait for a thaw.
         let is_freezing = || self.volume.valves().removals.is_shut();
-        if !is_stale || is_freezing() || dinode.flags.contains(DinodeFlags::NO_ATIME) {
-            return;
-        }
-        let holder = self.glocks.lock(HolderRequest {
-            name: GlockName::inode(number),
+        let is_due = is_stale && !is_freezing() && !dinode.flags.contains(DinodeFlags::NO_ATIME);
+        is_due.then_some(HolderRequest {
+            name: GlockName::inode(dinode.inum.address),
             state: State::Ex,
             flags: HolderFlags::TRY,
             owner,
             role: Role::Operation,
-        });
-        if holder.is_ok() {
+        })
+    }
+
+    /// Updates the access time after a read, if [`Self::try_for_access`] succeeds.
+    pub(crate) fn accessed(&self, owner: Owner, dinode: &Dinode) {
+        let (now, number) = (now(), dinode.inum.address);
+        let holder = self
+            .try_for_access(owner, dinode)
+            .map(|request| self.glocks.lock(request));
+        if let Some(Ok(_holder)) = holder {
             // A failure that withdraws the node is reported by the withdrawal.
             let _ = self.change(owner, number, |transaction| {
                 let mut dinode = inode(transaction, number)?;
