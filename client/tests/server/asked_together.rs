@@ -1,4 +1,4 @@
-//! Several glocks at once, in no order, and given up together: what a rename does.
+//! Several glocks at once, in no order, as for a rename or ahead of a listing.
 
 use std::time::Duration;
 
@@ -67,4 +67,26 @@ async fn a_timeout_breaks_a_deadlock_between_two_nodes() {
     drop(of_b);
     drop(within(waits).await.unwrap().unwrap());
     drop(of_a);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fetched_glocks_are_cached_and_held_by_nobody() {
+    let (_server, a, b) = two_nodes().await;
+    let fetch = |numbers: [u64; 2], ms| {
+        let glocks = a.glocks.clone();
+        let asks = move || glocks.fetch(&numbers.map(ex), Duration::from_millis(ms));
+        within(tokio::task::spawn_blocking(asks))
+    };
+    drop(b.glocks.lock_async(ex(1)).await.unwrap());
+    assert_eq!(fetch([1, 2], 3_600_000).await.unwrap(), [true; 2]);
+    assert_eq!(a.glocks.cached(GlockName::inode(1)), State::Ex);
+    assert_eq!(a.glocks.round_trips(), 1);
+
+    let held = within(b.glocks.lock_async(ex(1))).await.unwrap();
+    assert_eq!(fetch([1, 2], 20).await.unwrap(), [false, true]);
+    drop(held);
+    // The late grant passes too.
+    for node in [&a, &b] {
+        drop(within(node.glocks.lock_async(ex(1))).await.unwrap());
+    }
 }

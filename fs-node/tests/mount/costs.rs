@@ -1,6 +1,6 @@
 //! What common works cost for each file, in counts that do not depend on the machine's speed.
 //!
-//! A wait for a glock is a round trip that a task sits through. The bounds leave room for a node's periodic work.
+//! The bounds leave room for a node's periodic work.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ use crate::stage::Stage;
 
 const FILES: u64 = 600;
 
-const WAITS: &str = "glock_waits_total";
+const ROUND_TRIPS: &str = "glock_round_trips_total";
 const COMMITS: &str = "log_flushes_total";
 const REQUESTS: &str = "mount_requests_total";
 pub(crate) const READS: &str = "mount_requests_total{kind=\"read\"}";
@@ -66,7 +66,7 @@ fn fill(site: &Site<'_>, side: usize, prefix: &str) {
 fn a_new_file_costs_no_round_trip_and_no_commit() {
     on_metered_mounts(&[], |site, meters| {
         let bounds = [
-            (WAITS, FILES / 2),
+            (ROUND_TRIPS, FILES / 3),
             (COMMITS, FILES / 10),
             (REQUESTS, 11 * FILES),
         ];
@@ -78,12 +78,16 @@ fn a_new_file_costs_no_round_trip_and_no_commit() {
 fn a_long_listing_on_the_other_node_shares_its_round_trips() {
     on_metered_mounts(&[], |site, meters| {
         fill(site, 0, "file");
-        meters.bound(1, &[(WAITS, FILES / 2), (REQUESTS, 6 * FILES)], || {
-            assert_eq!(
-                site.sh(1, "ls -l | grep -c ' 5000 '").trim(),
-                FILES.to_string()
-            );
-        });
+        meters.bound(
+            1,
+            &[(ROUND_TRIPS, FILES / 3), (REQUESTS, 6 * FILES)],
+            || {
+                assert_eq!(
+                    site.sh(1, "ls -l | grep -c ' 5000 '").trim(),
+                    FILES.to_string()
+                );
+            },
+        );
     });
 }
 
@@ -92,9 +96,13 @@ fn a_first_read_on_the_other_node_costs_one_round_trip() {
     on_metered_mounts(&[], |site, meters| {
         fill(site, 0, "file");
         site.sh(1, "ls -l");
-        meters.bound(1, &[(WAITS, 3 * FILES / 2), (COMMITS, FILES / 10)], || {
-            site.sh(1, "cat file* >/dev/null");
-        });
+        meters.bound(
+            1,
+            &[(ROUND_TRIPS, 3 * FILES / 2), (COMMITS, FILES / 10)],
+            || {
+                site.sh(1, "cat file* >/dev/null");
+            },
+        );
     });
 }
 
@@ -115,10 +123,14 @@ fn removals_on_the_other_node_share_their_round_trips() {
     on_metered_mounts(&[], |site, meters| {
         site.sh(0, "mkdir tree");
         fill(site, 0, "tree/file");
-        // The node frees the files in the background, and that waits about once for each if it keeps up.
-        meters.bound(1, &[(WAITS, 2 * FILES), (REQUESTS, 5 * FILES)], || {
-            site.sh(1, "rm -r tree");
-        });
+        // The node frees the files in the background, which takes up to two round trips for each if it keeps up.
+        meters.bound(
+            1,
+            &[(ROUND_TRIPS, 5 * FILES / 2), (REQUESTS, 5 * FILES)],
+            || {
+                site.sh(1, "rm -r tree");
+            },
+        );
     });
 }
 

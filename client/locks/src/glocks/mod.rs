@@ -254,6 +254,12 @@ impl Glocks {
         self.inner.counters().0
     }
 
+    /// Returns how often a task has waited for a state that was not cached. A [`Glocks::fetch`] counts once.
+    #[must_use]
+    pub fn round_trips(&self) -> u64 {
+        self.inner.shards().map(|shard| shard.round_trips).sum()
+    }
+
     /// Keeps the glocks of one operation together: for the minimum hold time, or until the first must be demoted. Call
     /// it when the operation holds them all. Nodes then pass the whole set to each other, and each completes several
     /// operations before losing it.

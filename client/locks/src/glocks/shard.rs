@@ -43,6 +43,8 @@ pub(super) struct Shard {
     /// Uses a fast hash: lookups are most of the cost of a cached hold.
     pub(super) glocks: HashMap<GlockName, Entry, RandomState>,
     pub(super) counters: GlockCounters,
+    /// See [`super::Glocks::round_trips`].
+    pub(super) round_trips: u64,
     /// A reused buffer for the outputs of a step.
     pub(super) outputs: Vec<Output>,
     /// Requests that the cache could not grant at once, since the shard last shrank.
@@ -216,7 +218,7 @@ pub struct GlockCounters {
     pub granted: u64,
     /// Of those, granted at once from the cached state, without a message.
     pub cached: u64,
-    /// Holders that had to wait for any reason. Those of one [`super::Glocks::fetch`] count once.
+    /// Holders that had to wait for any reason.
     pub waits: u64,
     /// Tries that failed.
     pub try_failed: u64,

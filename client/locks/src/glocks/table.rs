@@ -212,11 +212,11 @@ impl GlockTable {
         self.enqueue_counting(request, 1)
     }
 
-    /// Works like [`Self::enqueue`], and counts so many `waits` if the holder has to wait.
+    /// Works like [`Self::enqueue`], and counts so many `round_trips` if the holder has to wait for a server.
     pub(super) fn enqueue_counting(
         self: &Arc<Self>,
         request: HolderRequest,
-        waits: u64,
+        round_trips: u64,
     ) -> (HolderId, Enqueued) {
         let HolderRequest {
             name,
@@ -268,7 +268,14 @@ impl GlockTable {
                 Enqueued::Answered(answer)
             }
             None => {
-                shard.counters.waits += waits;
+                shard.counters.waits += 1;
+                if shard
+                    .glocks
+                    .get(&name)
+                    .is_some_and(|entry| !entry.glock.state().covers(state))
+                {
+                    shard.round_trips += round_trips;
+                }
                 Enqueued::Waits(shard.wait_for(name, id))
             }
         };

@@ -89,11 +89,13 @@ impl Glocks {
     #[allow(clippy::must_use_candidate)] // A caller that does not wait has no use for the result.
     pub fn fetch(&self, requests: &[HolderRequest], within: Duration) -> Vec<bool> {
         let until = Instant::now().checked_add(within);
-        let mut waits = u64::from(!within.is_zero());
+        let mut round_trips = u64::from(!within.is_zero());
         let ask = |&request: &HolderRequest| {
-            let (name, (id, enqueued)) =
-                (request.name, self.inner.enqueue_counting(request, waits));
-            waits *= u64::from(matches!(enqueued, Enqueued::Answered(_)));
+            let (name, (id, enqueued)) = (
+                request.name,
+                self.inner.enqueue_counting(request, round_trips),
+            );
+            round_trips *= u64::from(matches!(enqueued, Enqueued::Answered(_)));
             let is_try = (request.flags).intersects(HolderFlags::TRY | HolderFlags::TRY_1CB);
             // A try needs no waiter for its answer, and would be in the way of the next one.
             if !(is_try && within.is_zero())

@@ -59,7 +59,7 @@ impl Collector for Counted {
         let (node, glocks) = (self.0.counters(), self.0.glock_counters());
         let counts = counts_of_node(node)
             .into_iter()
-            .chain(counts_of_glocks(glocks));
+            .chain(counts_of_glocks(glocks, self.0.glock_round_trips()));
         for (name, help, count) in counts {
             let metric = ConstCounter::new(count);
             metric.encode(to.encode_descriptor(name, help, None, metric.metric_type())?)?;
@@ -162,7 +162,7 @@ fn counts_of_node(node: NodeCounters) -> [Count; 10] {
     ]
 }
 
-fn counts_of_glocks(glocks: GlockCounters) -> [Count; 5] {
+fn counts_of_glocks(glocks: GlockCounters, round_trips: u64) -> [Count; 6] {
     [
         ("glock_requests", "Glocks that tasks got", glocks.granted),
         (
@@ -174,6 +174,11 @@ fn counts_of_glocks(glocks: GlockCounters) -> [Count; 5] {
             "glock_waits",
             "Requests for glocks that had to wait",
             glocks.waits,
+        ),
+        (
+            "glock_round_trips",
+            "Waits for a lock server, for one glock or for several together",
+            round_trips,
         ),
         (
             "glock_trylocks_failed",

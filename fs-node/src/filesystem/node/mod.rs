@@ -280,6 +280,12 @@ impl Node {
         self.inner.filesystem.glocks.counters()
     }
 
+    /// Returns how often a task has waited for a lock server.
+    #[must_use]
+    pub fn glock_round_trips(&self) -> u64 {
+        self.inner.filesystem.glocks.round_trips()
+    }
+
     /// Lists the node's glocks in the format of gfs2's debugfs file.
     #[must_use]
     pub fn dump(&self) -> String {
