@@ -78,7 +78,6 @@ impl Sweeper {
         while let Some(work) = (postponed.take()).or_else(|| next(queue, self.pause(), Work::Look))
             && let Some(filesystem) = filesystem.upgrade()
         {
-            let _duty = filesystem.retirement.duties.begin("freeing unlinked files");
             match work {
                 Work::Free(_) => {
                     let mut batch = Vec::new();
@@ -100,14 +99,14 @@ impl Sweeper {
                     // Many may arrive at once, and queued unlinks should not wait for an attempt at each.
                     continue;
                 }
-                Work::Inherit => self.inherit(&filesystem),
+                Work::Inherit => on_duty(&filesystem, || self.inherit(&filesystem)),
                 // The search only fills gaps, because unlinks wait for this thread.
-                Work::Look => self.search(&filesystem),
-                Work::End => return self.leave(&filesystem),
+                Work::Look => on_duty(&filesystem, || self.search(&filesystem)),
+                Work::End => return on_duty(&filesystem, || self.leave(&filesystem)),
             }
-            self.inheritance.publish(&filesystem);
+            on_duty(&filesystem, || self.inheritance.publish(&filesystem));
             self.retry(&filesystem);
-            self.release_freed(&filesystem);
+            on_duty(&filesystem, || self.release_freed(&filesystem));
         }
     }
 
@@ -170,12 +169,12 @@ impl Sweeper {
         let recent = batch
             .iter()
             .filter(|(_, orphan)| orphan.formal.is_some() && orphan.refusals < PAUSES_SHORT);
-        let held = filesystem.find_held(
-            self.owner,
-            Vec::from_iter(recent.map(|&(number, _)| number)),
-        );
+        let recent = Vec::from_iter(recent.map(|&(number, _)| number));
+        let held = on_duty(filesystem, || filesystem.find_held(self.owner, recent));
         for (number, orphan) in batch {
-            self.attempt(filesystem, number, orphan, held.contains(&number));
+            on_duty(filesystem, || {
+                self.attempt(filesystem, number, orphan, held.contains(&number))
+            });
             done();
         }
     }
@@ -288,4 +287,10 @@ impl Sweeper {
             self.retry(filesystem);
         }
     }
+}
+
+/// Runs one step under the node's watch for work that hangs. A whole batch may rightly take longer than that allows.
+fn on_duty<T>(filesystem: &Filesystem, step: impl FnOnce() -> T) -> T {
+    let _duty = filesystem.retirement.duties.begin("freeing unlinked files");
+    step()
 }
