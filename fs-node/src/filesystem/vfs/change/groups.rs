@@ -104,6 +104,8 @@ impl Change<'_> {
         let flushed = volume.log().flush(volume, LogFlags::NORMAL);
         flushed.map_err(|error| self.filesystem.failed(&error))?;
         self.full.clear();
+        // Their glocks were asked for, and another node may only have taken them ahead.
+        self.avoided.clear();
         Ok(())
     }
 
