@@ -84,14 +84,15 @@ impl Change<'_> {
             && series.blocks.range(within).nth(BATCH as usize).is_none();
         drop(series);
         if is_short {
-            self.set_aside(spare.unwrap_or(self.goal));
+            self.set_aside();
         }
         spare.filter(|spare| locked(&filesystem.spares.0).blocks.remove(spare))
     }
 
-    fn set_aside(&self, goal: u64) {
+    /// Searches from the directory on, and not from the last block, so that freed blocks are used again.
+    fn set_aside(&self) {
         // The attempt is never committed.
-        let Ok(found) = self.attempt(&|transaction| transaction.allocate(goal, BATCH)) else {
+        let Ok(found) = self.attempt(&|transaction| transaction.allocate(self.goal, BATCH)) else {
             return;
         };
         locked(&self.filesystem.spares.0)
