@@ -100,6 +100,8 @@ pub(super) struct Whereabouts {
     /// Where the kernel has a directory, or will have it after the move.
     place: Option<Place>,
     moving: Option<Move>,
+    /// Whether the next rename may move a stand-in, and leave the directory itself behind.
+    has_stand_in: bool,
     /// A bit for each place from which this node has renamed it. Places that share a bit only lose their caching.
     left: u64,
 }
@@ -152,6 +154,7 @@ impl Call {
     /// Makes the attributes of a stand-in. Any request about it gets `ESTALE`.
     pub(super) fn stand_in(&self, child: &Inode, name: &[u8], mut dinode: Dinode) -> Dinode {
         if dinode.is_directory() {
+            child.state().whereabouts.has_stand_in = true;
             self.found_directory(child, name, false);
         }
         dinode.inum.address = STAND_IN | self.daemon.new_id();
@@ -194,7 +197,8 @@ impl Call {
                 (find.1, find.2) = (to, Instant::now());
             }
             whereabouts.place?;
-            if inodes.places.is_elsewhere(inode.number, whereabouts, from) {
+            let has_stand_in = std::mem::take(&mut whereabouts.has_stand_in);
+            if has_stand_in || inodes.places.is_elsewhere(inode.number, whereabouts, from) {
                 inodes.places.blind_renames.fetch_add(1, Ordering::SeqCst);
                 return None;
             }
