@@ -24,7 +24,7 @@ use super::{Cancel, NodeConfig, NodeError};
 use crate::filesystem::cache::{ALL, Cache};
 use crate::filesystem::error::IoError;
 use crate::filesystem::store::VolumeError;
-use crate::filesystem::vfs::{Filesystem, Groups, Hooks, Orphans, Quotas, Retirement, Spares};
+use crate::filesystem::vfs::{Filesystem, Groups, Hooks, Orphans, Quotas, Retirement};
 use crate::filesystem::volume::{Log, Uncached, Volume};
 
 /// Above this many glocks, a node drops the least recently used. A file has two, and each takes about 1 KiB.
@@ -127,7 +127,6 @@ pub(super) fn mount(
         cache,
         glocks,
         orphans,
-        spares: Spares::default(),
         directory_turn: OnceLock::new(),
         retirement,
     });

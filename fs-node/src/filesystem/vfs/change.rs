@@ -19,7 +19,6 @@ use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Changes, Error, Need, Progress, Transaction, file, inode};
 
-pub(crate) use self::spares::Spares;
 use super::Filesystem;
 use super::orphans::Asking;
 use super::quotas::{HeldQuota, locked};
@@ -228,7 +227,7 @@ impl<'a> Change<'a> {
         let held: Vec<usize> = self.source.into_iter().chain(others).collect();
         let is_pending = |block: u64| {
             self.avoided.contains(&block)
-                || self.filesystem.spares.contains(block)
+                || self.filesystem.groups.spares().blocks.contains(&block)
                 || volume.log().is_pending(block)
         };
         let space = Space {

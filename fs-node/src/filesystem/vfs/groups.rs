@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use super::damage::Damage;
-use super::locked;
+use crate::filesystem::locked;
 use crate::filesystem::volume::Volume;
 
 /// How long the node assumes that a group is still another node's.
@@ -21,9 +21,19 @@ pub(crate) struct Groups {
     full: Mutex<BTreeSet<usize>>,
     /// When other nodes last had these groups.
     refused: Mutex<BTreeMap<usize, Instant>>,
+    spares: Mutex<Spares>,
     /// Where this node begins.
     home: usize,
     pub(super) damage: Damage,
+}
+
+/// Free blocks that are set aside for a series of new inodes.
+#[derive(Debug, Default)]
+pub(super) struct Spares {
+    pub(super) blocks: BTreeSet<u64>,
+    pub(super) made: u32,
+    /// Whether an inode was made since the node last looked.
+    pub(super) goes_on: bool,
 }
 
 impl Groups {
@@ -32,9 +42,14 @@ impl Groups {
         Self {
             full: Mutex::default(),
             refused: Mutex::default(),
+            spares: Mutex::default(),
             home: groups * journal / journals.max(1),
             damage: Damage::default(),
         }
+    }
+
+    pub(super) fn spares(&self) -> MutexGuard<'_, Spares> {
+        locked(&self.spares)
     }
 
     pub(super) const fn is_home(&self, group: usize) -> bool {

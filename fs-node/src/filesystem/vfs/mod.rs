@@ -27,14 +27,13 @@ mod vital;
 mod write;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dlm_locks::glocks::{Glocks, Holder, HolderRequest};
 use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::{Corrupt, Error, Flaw};
 
-pub(crate) use self::change::Spares;
 pub use self::data::SetAttributes;
 pub(crate) use self::duties::Duties;
 pub(crate) use self::flags::check_writable;
@@ -58,7 +57,6 @@ pub(crate) struct Filesystem {
     pub(crate) glocks: Glocks,
     pub(crate) groups: Groups,
     pub(crate) orphans: Orphans,
-    pub(crate) spares: Spares,
     /// How long a series of changes keeps its directory from other nodes. A mount sets it.
     pub(crate) directory_turn: OnceLock<Duration>,
     /// `None` if quotas are off.
@@ -125,8 +123,4 @@ impl Filesystem {
         self.retirement.withdraw(&self.volume, &why);
         IoError::Withdrawn(why)
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

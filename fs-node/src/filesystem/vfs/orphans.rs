@@ -18,16 +18,12 @@ use dlm_locks::{Owner, State};
 use fs_core::gfs2::disk::Inum;
 
 pub(super) use self::awaited::Asking;
+use self::queues::{BACKLOG_MAX, USERS_LOOK, Work, next};
 pub(crate) use self::queues::{Orphans, Wanted};
-use self::queues::{USERS_LOOK, Work, next};
 use self::sweeper::Sweeper;
 use super::inodes::iopen;
 use super::{Filesystem, Vital};
 use crate::filesystem::error::IoError;
-
-/// The most inodes that wait to be freed. Further unlinks block, as on gfs2, where the caller frees the inode itself.
-/// Otherwise unlinked inodes would fill the volume, and unmounting would take minutes.
-const BACKLOG_MAX: usize = 128;
 
 impl Orphans {
     /// Starts both threads.

@@ -2,9 +2,7 @@
 //!
 //! Nothing depends on this: the blocks stay free on the volume, and any node may take them and their glocks.
 
-use std::collections::BTreeSet;
 use std::mem::take;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use dlm_locks::glocks::HolderRequest;
@@ -15,7 +13,6 @@ use super::Change;
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 use crate::filesystem::vfs::inodes::iopen;
-use crate::filesystem::vfs::locked;
 
 /// A node sets blocks aside once it has made this many inodes without a pause of a second or two.
 const SERIES_MIN: u32 = 16;
@@ -23,23 +20,6 @@ const SERIES_MIN: u32 = 16;
 const BATCH: u32 = 32;
 /// The most blocks in all groups together.
 const SPARES_MAX: usize = 512;
-
-#[derive(Default)]
-pub(crate) struct Spares(Mutex<Series>);
-
-#[derive(Default)]
-struct Series {
-    blocks: BTreeSet<u64>,
-    made: u32,
-    /// Whether an inode was made since the last call of [`Filesystem::age_spares`].
-    goes_on: bool,
-}
-
-impl Spares {
-    pub(super) fn contains(&self, block: u64) -> bool {
-        locked(&self.0).blocks.contains(&block)
-    }
-}
 
 impl Filesystem {
     /// Works like [`Self::grow`] for an operation that makes an inode.
@@ -57,14 +37,14 @@ impl Filesystem {
 
     /// Gives the blocks up if no inode was made since the last call.
     pub(crate) fn age_spares(&self) {
-        if !take(&mut locked(&self.spares.0).goes_on) {
+        if !take(&mut self.groups.spares().goes_on) {
             self.end_spares();
         }
     }
 
     /// Gives the blocks up, and returns whether there were any.
     pub(super) fn end_spares(&self) -> bool {
-        let blocks = take(&mut *locked(&self.spares.0)).blocks;
+        let blocks = take(&mut *self.groups.spares()).blocks;
         blocks.iter().for_each(|&number| self.free_glocks(number));
         !blocks.is_empty()
     }
@@ -76,7 +56,7 @@ impl Change<'_> {
         let filesystem = self.filesystem;
         let group = filesystem.volume.index().groups()[self.source?];
         let within = group.data_start..group.data_start + u64::from(group.data_blocks);
-        let mut series = locked(&filesystem.spares.0);
+        let mut series = filesystem.groups.spares();
         (series.made, series.goes_on) = (series.made.saturating_add(1), true);
         let spare = series.blocks.range(within.clone()).next().copied();
         let is_short = series.made >= SERIES_MIN
@@ -86,7 +66,7 @@ impl Change<'_> {
         if is_short {
             self.set_aside();
         }
-        spare.filter(|spare| locked(&filesystem.spares.0).blocks.remove(spare))
+        spare.filter(|spare| filesystem.groups.spares().blocks.remove(spare))
     }
 
     /// Searches from the directory on, and not from the last block, so that freed blocks are used again.
@@ -95,7 +75,9 @@ impl Change<'_> {
         let Ok(found) = self.attempt(&|transaction| transaction.allocate(self.goal, BATCH)) else {
             return;
         };
-        locked(&self.filesystem.spares.0)
+        self.filesystem
+            .groups
+            .spares()
             .blocks
             .extend(found.value.clone());
         let request = |name, state| HolderRequest {

@@ -10,10 +10,14 @@ use fs_core::gfs2::disk::Inum;
 
 use super::awaited::Awaited;
 use crate::filesystem::cache::CachedInode;
-use crate::filesystem::vfs::locked;
+use crate::filesystem::locked;
 
 /// How often to recheck inodes that are still in use on this node.
 pub(super) const USERS_LOOK: Duration = Duration::from_millis(200);
+
+/// The most inodes that wait to be freed. Further unlinks block, as on gfs2, where the caller frees the inode itself.
+/// Otherwise unlinked inodes would fill the volume, and unmounting would take minutes.
+pub(super) const BACKLOG_MAX: usize = 128;
 
 /// The most inodes that a node remembers for its unmount. With more, it searches all groups then.
 pub(super) const DOUBTFUL_MAX: usize = 16_384;

@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
 
-use super::BACKLOG_MAX;
 use super::free::Attempt;
 use super::inheritance::Inheritance;
-use super::queues::{DOUBTFUL_MAX, USERS_LOOK, Work, next};
+use super::queues::{BACKLOG_MAX, DOUBTFUL_MAX, USERS_LOOK, Work, next};
 use crate::filesystem::error::IoError;
 use crate::filesystem::vfs::Filesystem;
 
