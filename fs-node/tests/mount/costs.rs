@@ -7,7 +7,7 @@ use std::fs;
 use glockwork_testing::net::{free_address, get};
 
 use crate::site::{Site, together};
-use crate::stage::Stage;
+use crate::stage::{Mounted, Stage};
 
 const FILES: u64 = 600;
 
@@ -20,6 +20,14 @@ pub(crate) const READS: &str = "mount_requests_total{kind=\"read\"}";
 pub(crate) struct Meters([String; 2]);
 
 impl Meters {
+    pub(crate) fn on_pair(stage: &Stage, flags: &[&str]) -> (Self, [Mounted; 2]) {
+        let meters = Self([free_address(), free_address()]);
+        let mounts = [(0, "one"), (1, "other")].map(|(side, name)| {
+            stage.mount(name, &[flags, &["--http-listen", &meters.0[side]]].concat())
+        });
+        (meters, mounts)
+    }
+
     /// Sums a side's samples whose names begin with `metric`.
     pub(crate) fn read(&self, side: usize, metric: &str) -> u64 {
         let (all, name) = (
@@ -48,10 +56,7 @@ impl Meters {
 
 pub(crate) fn on_metered_mounts(flags: &[&str], workload: impl FnOnce(&Site<'_>, &Meters)) {
     let Some(stage) = Stage::new() else { return };
-    let meters = Meters([free_address(), free_address()]);
-    let mounts = [(0, "one"), (1, "other")].map(|(side, name)| {
-        stage.mount(name, &[flags, &["--http-listen", &meters.0[side]]].concat())
-    });
+    let (meters, mounts) = Meters::on_pair(&stage, flags);
     workload(&Site::new(&stage, &mounts, "site"), &meters);
     stage.finish(mounts);
 }

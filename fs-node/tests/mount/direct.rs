@@ -1,18 +1,22 @@
 //! Mounts with `--async-direct-io`.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{Read, Write};
+use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::sync::atomic::Ordering;
+use std::{mem, ptr};
 
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::wait::until;
+use rustix::process::Signal;
 
 use crate::costs::{Meters, READS, on_metered_mounts};
 use crate::page::{PAGE_BYTES, Page};
 use crate::programs::has_io_uring;
-use crate::site::Site;
-use crate::stage::{appender, run};
+use crate::site::{Site, together};
+use crate::stage::{Stage, appender, run};
 
 #[repr(align(4096))]
 struct Aligned([u8; PAGE_BYTES]);
@@ -38,6 +42,40 @@ fn write_page(file: &File, page: usize, byte: u8) {
     let bytes = Aligned([byte; PAGE_BYTES]);
     file.write_all_at(&bytes.0, (page * PAGE_BYTES) as u64)
         .unwrap();
+}
+
+/// Submits reads of these pages with AIO, calls `meanwhile`, and returns how many bytes they have read together.
+fn read_at_once(file: &File, pages: Range<usize>, meanwhile: impl FnOnce()) -> usize {
+    let count = pages.len();
+    // A panic must not free what the kernel still writes to.
+    let buffers = Vec::from_iter(pages.clone().map(|_| Aligned([0; PAGE_BYTES]))).leak();
+    let (mut context, mut events) = (0_usize, vec![[0_i64; 4]; count]);
+    // SAFETY: zeros are a valid read request, and each pointer is to as much memory as its call is told.
+    unsafe {
+        let mut reads = Vec::from_iter(pages.zip(buffers).map(|(page, buffer)| {
+            let mut read: libc::iocb = mem::zeroed();
+            (read.aio_fildes, read.aio_buf) =
+                (file.as_raw_fd() as u32, buffer.0.as_mut_ptr() as u64);
+            (read.aio_offset, read.aio_nbytes) = ((page * PAGE_BYTES) as i64, PAGE_BYTES as u64);
+            read
+        }));
+        let list = Vec::from_iter(reads.iter_mut().map(ptr::from_mut));
+        assert_eq!(
+            libc::syscall(libc::SYS_io_setup, count, &raw mut context),
+            0
+        );
+        let submitted = libc::syscall(libc::SYS_io_submit, context, count, list.as_ptr());
+        assert_eq!(submitted, count as i64);
+        meanwhile();
+        let (to, forever) = (events.as_mut_ptr(), ptr::null::<libc::timespec>());
+        let ended = libc::syscall(libc::SYS_io_getevents, context, count, count, to, forever);
+        assert_eq!(ended, submitted);
+        libc::syscall(libc::SYS_io_destroy, context);
+    }
+    let bytes = events
+        .iter()
+        .map(|event| usize::try_from(event[2]).unwrap());
+    bytes.sum()
 }
 
 /// Prepares fio for random direct writes of 1 MiB at depth 16, which it then reads back.
@@ -76,6 +114,84 @@ fn both_nodes_write_and_verify_at_depth_and_cache_nothing() {
         }
         assert_eq!([0, 1].map(|side| meters.read(side, READS)), [0; 2]);
     });
+}
+
+#[test]
+fn sixteen_reads_wait_for_the_other_node_at_once() {
+    let Some(stage) = Stage::new() else { return };
+    let (meters, mounts) = Meters::on_pair(&stage, &["--async-direct-io"]);
+    let site = Site::new(&stage, &mounts, "site");
+    site.sh(0, "head -c 64K /dev/zero >file");
+    let (file, other) = (open_direct(&site, 0), appender(&site.path(1, "file")));
+    (&other).write_all(b"it takes the file").unwrap();
+    let reads = || meters.read(0, "mount_requests_total{kind=\"direct_read\"}");
+    mounts[1].signal(Signal::STOP);
+    let bytes = read_at_once(&file, 0..16, || {
+        until("the daemon has all reads", || reads() == 16);
+        mounts[1].signal(Signal::CONT);
+    });
+    assert_eq!(bytes, 16 * PAGE_BYTES);
+    drop((file, other));
+    stage.finish(mounts);
+}
+
+#[test]
+fn an_asynchronous_read_finds_the_other_nodes_growth_after_fstat() {
+    with_a_file(|site, _| {
+        let (file, mut other) = (open_direct(site, 0), appender(&site.path(1, "file")));
+        for page in 512..520 {
+            other.write_all(&[1; PAGE_BYTES]).unwrap();
+            file.metadata().unwrap();
+            assert_eq!(read_at_once(&file, page..page + 1, || ()), PAGE_BYTES);
+        }
+    });
+}
+
+#[test]
+fn stores_into_the_rest_of_its_page_undo_no_direct_write() {
+    with_a_file(|site, _| {
+        let file = open_direct(site, 0);
+        let [_, stores] = together(|side, goes_on| {
+            let (page, mut count) = (Page::map(&site.path(0, "file")), 0);
+            while goes_on(side == 1 || count >= 100) {
+                count += 1;
+                if side == 1 {
+                    page.word().fetch_add(1, Ordering::SeqCst);
+                    continue;
+                }
+                let (written, mut found) =
+                    (Aligned([count as u8; PAGE_BYTES]), Aligned([0; PAGE_BYTES]));
+                file.write_all_at(&written.0[..512], 2048).unwrap();
+                file.read_exact_at(&mut found.0, 0).unwrap();
+                assert_eq!(found.0[2048], count as u8);
+            }
+            count
+        });
+        assert_eq!(site.read("file")[..8], u64::to_ne_bytes(stores));
+    });
+}
+
+/// Checks what the daemon has to do by itself on old kernels. The kernel has the page without having read it.
+pub(crate) fn read_past_a_store(site: &Site<'_>) {
+    let mut options = File::options();
+    let path = site.path(0, "stored");
+    let mut file = options
+        .read(true)
+        .append(true)
+        .create(true)
+        .open(&path)
+        .unwrap();
+    let writer = File::options().write(true).open(&path).unwrap();
+    writer.write_all_at(&[1; PAGE_BYTES], 0).unwrap();
+    let (page, mut found) = (Page::map(&path), [0; 8]);
+    page.word().store(7, Ordering::SeqCst);
+    file.read_exact(&mut found).unwrap();
+    assert_eq!(u64::from_ne_bytes(found), 7);
+}
+
+#[test]
+fn a_read_past_the_cache_sees_a_store() {
+    on_metered_mounts(&[], |site, _| read_past_a_store(site));
 }
 
 #[test]

@@ -30,6 +30,7 @@ const UNSAFE: &[&str] = &[
     "fs-node/src/filesystem/store/lease_timer.rs",
     "fs-node/src/filesystem/store/reservations/kernel.rs",
     "fs-node/tests/mount/checker/calls.rs",
+    "fs-node/tests/mount/direct.rs",
     "fs-node/tests/mount/durability.rs",
     "fs-node/tests/mount/locks/program.rs",
     "fs-node/tests/mount/page.rs",

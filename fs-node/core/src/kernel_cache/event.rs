@@ -40,7 +40,8 @@ pub enum Input {
     Granted,
     /// The driver did not get the holder.
     Refused,
-    /// The driver has answered a request other than a write. For a write-back it may send `Written` instead.
+    /// The driver has answered a request other than a write, or has ended a bypass. For a write-back it may send
+    /// `Written` instead.
     Served(u64),
     /// The driver has applied a write, or failed to, and waits for [`Output::Answer`].
     Written {

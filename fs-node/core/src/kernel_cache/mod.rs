@@ -14,6 +14,8 @@
 //! | A write is suspect if its pages were read since an invalidation. They are dropped again, and patched until then. | The kernel copies a write into a page before it sends it. If that page is dropped and refilled in between, its write-back undoes the write. |
 //! | A write-back that ends before both its page and the file is repaired in the same way. | Since Linux 6.17 the kernel zeroes the page beyond the size that it knows, and with it what another node appended. |
 //! | While the driver keeps the loan, a recall neither begins nor parks a request. | The kernel zeroes the last page past a lowered size, and waits for a parked read to do so. By then another node may have appended there. |
+//! | Direct I/O that needs no loan ([`KernelCache::bypass`]) begins once the kernel has none of its pages, and recalls the loan if necessary. Overlapping requests wait for its end. | A page would keep the old bytes, and its write-back would undo a direct write. |
+//! | After such I/O, a write is suspect if its pages were read since the last write. | The kernel may drop pages by itself when asynchronous I/O ends, and with them another write's copy. |
 //!
 //! A recall, while a program stores into page 0 and another faults on page 1:
 //!
@@ -101,6 +103,14 @@ struct Invalidation {
     is_draining: bool,
 }
 
+/// Direct I/O that needs no loan.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Bypass {
+    id: u64,
+    pages: Range<u64>,
+    is_serving: bool,
+}
+
 const NEVER: Tick = Tick(u64::MAX);
 
 /// The state of one file's pages in the kernel. The module's documentation has the rules.
@@ -119,6 +129,9 @@ pub struct KernelCache {
     writers: u32,
     /// In the order of arrival.
     requests: Vec<(Request, Stage)>,
+    bypasses: Vec<Bypass>,
+    /// Whether there was one since the file last had no writer.
+    had_bypass: bool,
     invalidations: Vec<Invalidation>,
     /// The patches of ended repairs, for write-backs that had arrived by then and are not yet served.
     late_patches: Vec<Patch>,
@@ -145,6 +158,8 @@ impl KernelCache {
             has_passed: false,
             writers: 0,
             requests: Vec::new(),
+            bypasses: Vec::new(),
+            had_bypass: false,
             invalidations: Vec::new(),
             late_patches: Vec::new(),
             filled: PageSet::default(),
@@ -165,6 +180,7 @@ impl KernelCache {
         self.loan == State::Un
             && self.acquiring.is_none()
             && self.requests.is_empty()
+            && self.bypasses.is_empty()
             && self.invalidations.is_empty()
     }
 
@@ -187,10 +203,18 @@ impl KernelCache {
         !self.requests.is_empty()
     }
 
-    /// Returns whether the kernel may have a page with any of these bytes.
-    #[must_use]
-    pub fn may_have_bytes(&self, bytes: &Range<u64>) -> bool {
-        self.may_have(&touched(bytes))
+    /// Adds direct I/O through a handle that can write. Any number may run at once, also on several nodes. The caller
+    /// must then step the machine with [`Input::Timer`].
+    ///
+    /// It gets one [`Output::Serve`], whose holder may wait for other nodes, and ends with [`Input::Served`].
+    pub fn bypass(&mut self, id: u64, bytes: &Range<u64>) {
+        self.had_bypass = true;
+        self.refilled.get_or_insert_default();
+        self.bypasses.push(Bypass {
+            id,
+            pages: touched(bytes),
+            is_serving: false,
+        });
     }
 
     /// Cuts the hold time of a loan in SH to a fifth, from now. Call it before the next step if a program has caught up
@@ -218,9 +242,15 @@ impl KernelCache {
                 self.acquiring = None;
                 self.fail(|stage| matches!(stage, Stage::Waiting { .. }), out);
             }
-            Input::Served(id) => self.requests.retain(|(one, _)| one.id != id),
+            Input::Served(id) => {
+                self.requests.retain(|(one, _)| one.id != id);
+                self.bypasses.retain(|one| one.id != id);
+            }
             Input::Written { id, patches } => self.written(now, id, patches, out),
-            Input::Closed => self.writers = self.writers.saturating_sub(1),
+            Input::Closed => {
+                self.writers = self.writers.saturating_sub(1);
+                self.had_bypass &= self.writers > 0;
+            }
             Input::Recalled => self.is_recalled = self.loan != State::Un,
             Input::Invalidated(purpose) => self.invalidated(now, purpose, out),
             Input::Evicted => {
@@ -236,7 +266,10 @@ impl KernelCache {
         if self.is_lost {
             self.fail(|stage| stage != Stage::Serving, out);
         }
+        self.serve_bypasses(out);
         let due = self.end_patience(now, out).min(self.recall(now, out));
+        // The recall may just have found that the kernel has no page.
+        self.serve_bypasses(out);
         let was_kept = self.is_kept();
         let due = due.min(self.admit(now));
         self.serve(out);
@@ -271,6 +304,12 @@ impl KernelCache {
         assert!(
             self.loan != State::Un || self.requests.is_empty() || self.acquiring.is_some(),
             "a request without a loan waits for one"
+        );
+        assert!(
+            self.is_recalled
+                || self.acquiring.is_some()
+                || self.bypasses.iter().all(|one| one.is_serving),
+            "a bypass waits only for a recall"
         );
         let passes = self.invalidations.iter();
         let passes = passes.filter(|one| one.purpose == Purpose::Pass);
@@ -396,7 +435,8 @@ impl KernelCache {
     }
 
     fn answer(&mut self, id: u64, out: &mut Vec<Output>) {
-        self.refilled = (!self.invalidations.is_empty()).then(PageSet::default);
+        let may_drop = self.had_bypass || !self.invalidations.is_empty();
+        self.refilled = may_drop.then(PageSet::default);
         out.push(Output::Answer(id));
     }
 
@@ -552,6 +592,26 @@ impl KernelCache {
         }
     }
 
+    /// Serves each bypass whose pages the kernel lacks, and recalls the loan for the others.
+    fn serve_bypasses(&mut self, out: &mut Vec<Output>) {
+        for at in 0..self.bypasses.len() {
+            let bypass = &self.bypasses[at];
+            if bypass.is_serving {
+                continue;
+            }
+            if self.may_have(&bypass.pages) {
+                self.is_recalled = self.loan != State::Un;
+                continue;
+            }
+            out.push(Output::Serve {
+                id: bypass.id,
+                suspect: false,
+                patches: Vec::new(),
+            });
+            self.bypasses[at].is_serving = true;
+        }
+    }
+
     /// Serves each admitted request that overlaps none in service and none admitted before it.
     fn serve(&mut self, out: &mut Vec<Output>) {
         for at in 0..self.requests.len() {
@@ -563,7 +623,9 @@ impl KernelCache {
                     *stage == Stage::Serving || (*stage == Stage::Admitted && index < at);
                 is_ahead && conflict(other, &request)
             };
-            if !self.requests.iter().enumerate().any(blocks) {
+            let overtakes = |one: &Bypass| one.is_serving && overlap(&one.pages, &reach(&request));
+            if !self.requests.iter().enumerate().any(blocks) && !self.bypasses.iter().any(overtakes)
+            {
                 self.requests[at].1 = Stage::Serving;
                 out.push(self.begin(&request));
             }
@@ -672,10 +734,14 @@ fn locked(request: &Request) -> Range<u64> {
     }
 }
 
-fn conflict(one: &Request, other: &Request) -> bool {
-    let reach = |request: &Request| match request.kind {
+/// Returns the pages that a request may read or change.
+fn reach(request: &Request) -> Range<u64> {
+    match request.kind {
         Kind::Resize | Kind::Write { append: true, .. } => ALL,
         _ => touched(&request.bytes),
-    };
+    }
+}
+
+fn conflict(one: &Request, other: &Request) -> bool {
     (one.kind, other.kind) != (Kind::Read, Kind::Read) && overlap(&reach(one), &reach(other))
 }

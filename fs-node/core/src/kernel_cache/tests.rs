@@ -179,3 +179,26 @@ fn a_write_back_that_is_served_after_a_repair_is_still_patched() {
         }]
     );
 }
+
+#[test]
+fn a_reader_that_has_caught_up_keeps_a_writer_waiting_for_less() {
+    let cache = &mut with_first_page();
+    cache.shorten_hold(Tick(0));
+    let out = play(cache, [Input::Recalled]);
+    assert_eq!(out, [Output::ArmTimer(Tick(Timing::DEFAULT.hold / 5))]);
+}
+
+#[test]
+fn bypasses_run_at_once_and_recall_only_for_their_own_pages() {
+    let cache = &mut with_first_page();
+    let open = [arrived(2, Kind::Open, 0..0), Input::Granted];
+    play(cache, open.into_iter().chain([Input::Served(2)]));
+    for id in 3..100 {
+        cache.bypass(id, &(PAGE..2 * PAGE));
+        let out = play(cache, [Input::Timer]);
+        assert!(matches!(out[..], [Output::Serve { id: it, .. }] if it == id));
+    }
+    cache.bypass(100, &(0..1));
+    let out = play(cache, [Input::Timer]);
+    assert_eq!(out, [Output::ArmTimer(Tick(Timing::DEFAULT.hold))]);
+}

@@ -11,7 +11,7 @@ use std::time::Instant;
 use super::caller::{Caller, Progress};
 use super::daemon::{ASLEEP_MAX, Daemon, LOOK};
 use super::inodes::{Inode, Reply};
-use super::pages::Loan;
+use super::pages::InService;
 
 impl Daemon {
     /// Keeps the append and its loan after the answer, until the thread has sent the next part or has left the call.
@@ -19,7 +19,7 @@ impl Daemon {
         self: &Arc<Self>,
         caller: Caller,
         inode: Arc<Inode>,
-        loan: Option<Loan>,
+        loan: Option<InService>,
         reply: Reply<u32>,
     ) -> Reply<u32> {
         let daemon = Arc::clone(self);

@@ -1,24 +1,40 @@
 //! Reads and writes that bypass the kernel's cache, and so need no loan.
 //!
 //! By default these are only the reads of a handle with `O_APPEND`. With [`super::MountOptions::async_direct_io`] they
-//! are all direct I/O but appends, and any number of them run at once. They are in no order with the requests of the
-//! file's machine, so a write recalls the kernel's pages afterwards.
+//! are all direct I/O but appends, and any number of them run at once. The file's machine keeps them apart from the
+//! kernel's pages ([`fs_core::kernel_cache::KernelCache::bypass`]). `tests/model/src/mount/` restates the rest.
 
 use std::ops::Range;
-use std::sync::Once;
+use std::sync::mpsc::channel;
+use std::sync::{Arc, Once};
 
-use fs_core::kernel_cache::Input;
-
-use super::daemon::{Call, until};
-use super::inodes::{Errno, Write, locked};
+use super::daemon::Call;
+use super::inodes::locked;
+use super::inodes::{EIO, Errno, Job, Reply, Write};
+use super::pages::InService;
 use super::sizes::Patience;
 use crate::filesystem::vfs::{WriteKind, WritePosition};
 
 impl Call {
-    pub(super) fn read_past_cache(&self, offset: u64, len: usize) -> Result<Vec<u8>, Errno> {
+    /// Reads for a handle that bypasses the cache, or else for `O_DIRECT`.
+    pub(super) fn read_past_cache(
+        &self,
+        offset: u64,
+        len: usize,
+        bypasses_cache: bool,
+    ) -> Result<Vec<u8>, Errno> {
         let daemon = &self.daemon;
         self.check_buffer()?;
-        self.collect_unflushed_stores();
+        // Such kernels do not write the stores into mappings back first.
+        if bypasses_cache && !daemon.abilities().maps_any_handle {
+            let (done, dropped) = channel();
+            let reply = Box::new(move |it: Result<InService, Errno>| {
+                let _ = done.send(it.map(drop));
+            });
+            let bytes = offset..offset + len as u64;
+            daemon.submit(self.inode.number, Job::Bypass(bytes, reply));
+            dropped.recv().unwrap_or(Err(EIO))?;
+        }
         daemon.refresh_size(self.owner, &self.inode, Patience::Short(&(0..0)));
         let file = self.pin()?;
         if !daemon.options.async_direct_io {
@@ -30,10 +46,20 @@ impl Call {
         Ok(copy)
     }
 
-    pub(super) fn write_past_cache(&self, write: &Write) -> Result<u32, Errno> {
+    pub(super) fn write_past_cache(self, write: Write, reply: Reply<u32>) {
+        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
+        let bytes = write.offset..write.offset + write.data.len() as u64;
+        let begin = move |bypass: Result<InService, Errno>| match bypass {
+            Ok(bypass) => self.spawn(move |call| reply(call.write_direct(&write, bypass))),
+            Err(errno) => reply(Err(errno)),
+        };
+        daemon.submit(number, Job::Bypass(bytes, Box::new(begin)));
+    }
+
+    fn write_direct(&self, write: &Write, bypass: InService) -> Result<u32, Errno> {
         let (filesystem, owner, file) = (self.filesystem(), self.owner, self.pin()?);
         let mut landed = write.offset..write.offset + write.data.len() as u64;
-        self.collect_unflushed_stores();
+        self.inode.state().size.announce(landed.end);
         if !filesystem.overwrite(owner, &file, write.offset, &write.data)? {
             if write.drops_privileges {
                 filesystem.drop_privileges(owner, file.number())?;
@@ -42,38 +68,28 @@ impl Call {
             landed =
                 filesystem.write_from_kernel(owner, &file, at, &write.data, WriteKind::Direct)?;
         }
-        self.drop_outdated(&landed);
+        self.drop_outdated(&landed, bypass);
         if write.kind == WriteKind::Durable {
             filesystem.sync_file(owner, file.number())?;
         }
         Ok((landed.end - landed.start) as u32)
     }
 
-    /// Waits until the kernel has no attributes and pages from before a write of these bytes. It drops them itself only
-    /// around a call that waits for the write.
-    fn drop_outdated(&self, bytes: &Range<u64>) {
+    /// Drops the kernel's attributes from before a write of these bytes. It does so itself only after a call that waits
+    /// for the write.
+    fn drop_outdated(&self, bytes: &Range<u64>, bypass: InService) {
         let (daemon, inode) = (&self.daemon, &self.inode);
         let mut state = inode.state();
         state.size.may_extend(bytes.end);
-        let (shown, returns) = (state.attributes_shown, state.returns);
+        let shown = state.attributes_shown;
         let has_attributes = state.attributes_dropped != shown;
-        if state.pages.may_have_bytes(bytes) {
-            daemon.step_locked(inode, state, Input::Recalled);
-            until(|| inode.state().returns != returns);
-        } else {
-            drop(state);
-        }
+        drop(state);
+        // A thread that applies an answer may wait for the page of a read that waits for this write.
+        drop(bypass);
         if has_attributes {
             daemon.await_attributes(inode.number);
             daemon.kernel().drop_attributes(inode.number);
             inode.state().attributes_dropped = shown;
-        }
-    }
-
-    /// Writes the stores into mappings back, on kernels that do not do so before I/O past the cache.
-    fn collect_unflushed_stores(&self) {
-        if !self.daemon.abilities().maps_any_handle {
-            self.collect_stores();
         }
     }
 

@@ -333,7 +333,7 @@ impl Call {
 
     /// Waits until stores into mappings have their blocks, and returns whether there could be any. The kernel does not
     /// write them back before a seek, so `cp` would skip them as holes.
-    pub(super) fn collect_stores(&self) -> bool {
+    fn collect_stores(&self) -> bool {
         let state = self.inode.state();
         let first_read = state.first_read;
         if first_read.is_none() || state.pages.loan() != State::Ex {

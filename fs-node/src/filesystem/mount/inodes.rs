@@ -16,7 +16,7 @@ use fs_core::name_cache::NameCache;
 use super::caller::{Caller, Progress};
 use super::moved::{Places, Whereabouts};
 use super::own_calls::OwnCall;
-use super::pages::Loan;
+use super::pages::InService;
 use super::sizes::KernelSize;
 use super::users::Link;
 use crate::filesystem::cache::CachedInode;
@@ -53,7 +53,9 @@ pub(super) enum Job {
     Open(Reply<()>),
     /// Does the work as the given task, and answers.
     Resize(Reply<Owner>),
-    Keep(Reply<Loan>),
+    Keep(Reply<InService>),
+    /// Keeps the kernel from having the pages of these bytes.
+    Bypass(Range<u64>, Reply<InService>),
     Read(Range<u64>, DataReply),
     Write(Write, Reply<u32>),
     /// Drops the pages of overlong reads, as the repair of a write of these bytes that changes nothing.
@@ -68,7 +70,7 @@ impl Job {
         match self {
             Self::Open(reply) => reply(Err(EIO)),
             Self::Resize(reply) => reply(Err(EIO)),
-            Self::Keep(reply) => reply(Err(EIO)),
+            Self::Keep(reply) | Self::Bypass(_, reply) => reply(Err(EIO)),
             Self::Read(_, reply) => reply(Err(EIO)),
             Self::Write(_, reply) | Self::Repair(_, reply) => reply(Err(EIO)),
             Self::Answer(result, reply) => reply(result),
@@ -138,9 +140,8 @@ pub(super) struct InodeState {
     pub(super) jobs: HashMap<u64, Job>,
     /// The passes of the present recall.
     pub(super) passes: u32,
-    /// How often the loan has changed, and how often it has ended.
+    /// How often the loan has changed.
     pub(super) loans: u64,
-    pub(super) returns: u64,
     /// The writes whose repairs run, each with the thread that does it once that has begun.
     pub(super) repairs: HashMap<u64, Option<u32>>,
     pub(super) names: Option<Box<NameCache>>,
@@ -251,7 +252,6 @@ impl Inodes {
                     jobs: HashMap::new(),
                     passes: 0,
                     loans: 0,
-                    returns: 0,
                     repairs: HashMap::new(),
                     names: None,
                     whereabouts: Whereabouts::default(),

@@ -18,22 +18,23 @@ use super::inodes::{EIO, Errno, Inode, InodeState, Job};
 use super::own_calls::own_thread;
 use crate::filesystem::vfs::{KernelCaches, WriteKind};
 
-/// Keeps a file on this node, and its requests served, until it is dropped.
-pub(super) struct Loan {
+/// Ends a [`Job::Keep`] or a [`Job::Bypass`] when it is dropped.
+pub(super) struct InService {
     daemon: Arc<Daemon>,
     inode: Arc<Inode>,
     id: u64,
 }
 
-impl Drop for Loan {
+impl Drop for InService {
     fn drop(&mut self) {
         self.daemon.step(&self.inode, Input::Served(self.id));
     }
 }
 
 impl Daemon {
-    /// Waits for a file's loan, and keeps it. The caller has no holder of its glock.
-    pub(super) fn keep(self: &Arc<Self>, number: u64) -> Result<Loan, Errno> {
+    /// Waits for a file's loan, and keeps the file on this node, with its requests served, while the result lives. The
+    /// caller has no holder of its glock.
+    pub(super) fn keep(self: &Arc<Self>, number: u64) -> Result<InService, Errno> {
         let (done, loan) = channel();
         self.submit(number, Job::Keep(Box::new(move |it| drop(done.send(it)))));
         loan.recv().unwrap_or(Err(EIO))
@@ -49,7 +50,7 @@ impl Daemon {
         let (kind, bytes) = match &job {
             Job::Open(_) => (Kind::Open, 0..0),
             Job::Resize(_) => (Kind::Resize, 0..0),
-            Job::Keep(_) => (Kind::Read, 0..0),
+            Job::Keep(_) | Job::Bypass(..) => (Kind::Read, 0..0),
             Job::Read(bytes, _) => (Kind::Read, bytes.clone()),
             Job::Write(write, _) => {
                 let (cached, append) = (write.cached, write.append);
@@ -96,8 +97,15 @@ impl Daemon {
         let fills = matches!(kind, Kind::Read | Kind::Write { cached: true, .. });
         state.had_pages |= fills && !bytes.is_empty();
         let id = self.new_id();
+        let input = match &job {
+            Job::Bypass(bytes, _) => {
+                state.pages.bypass(id, bytes);
+                Input::Timer
+            }
+            _ => Input::Arrived(Request { id, kind, bytes }),
+        };
         state.jobs.insert(id, job);
-        self.step_locked(&inode, state, Input::Arrived(Request { id, kind, bytes }));
+        self.step_locked(&inode, state, input);
     }
 
     pub(super) fn step(self: &Arc<Self>, inode: &Arc<Inode>, input: Input) {
@@ -118,7 +126,6 @@ impl Daemon {
             if let Output::Lend(loan) = *output {
                 state.passes = 0;
                 state.loans += 1;
-                state.returns += u64::from(loan == State::Un);
                 state.first_read.take_if(|_| loan == State::Un);
                 state.is_revoked &= loan != State::Ex;
                 self.filesystem
@@ -154,9 +161,9 @@ impl Daemon {
                     self.step(&inode, Input::Served(id));
                     reply(Ok(()));
                 }
-                Job::Keep(reply) => {
+                Job::Keep(reply) | Job::Bypass(_, reply) => {
                     let daemon = Arc::clone(self);
-                    reply(Ok(Loan { daemon, inode, id }));
+                    reply(Ok(InService { daemon, inode, id }));
                 }
                 job => self.spawn(&self.transfers, move |daemon, owner| {
                     daemon.users.begin(owner, inode.state().thread);

@@ -23,7 +23,8 @@ use fs_core::kernel_cache::Patch;
 
 use super::caller::{Caller, is_asleep_in};
 use super::daemon::{Call, Daemon, LOOK, WOULD_WAIT};
-use super::inodes::{Errno, Inode, Job, Reply, Write, locked};
+use super::inodes::locked;
+use super::inodes::{Errno, Inode, Job, Reply, Write};
 use super::own_calls::{OwnCall, own_thread};
 use super::truncations::LOCKED_MAX;
 use super::unapplied::Subject;
@@ -83,7 +84,15 @@ impl KernelSize {
         self.coming = Some((caller.pid, end));
     }
 
-    /// Notes a write up to `end`, which the kernel may or may not take for its size.
+    /// Notes a direct write up to `end` before it lands. It has no loan, so another node may truncate the file before the
+    /// kernel takes that for its size.
+    pub(super) fn announce(&mut self, end: u64) {
+        if let Some((least, _)) = self.bounds.filter(|&(_, most)| most < end) {
+            self.set(least, end);
+        }
+    }
+
+    /// Notes that such a write has landed. The kernel may or may not take its end for the size.
     pub(super) fn may_extend(&mut self, end: u64) {
         if let Some((least, most)) = self.bounds.filter(|&(least, _)| least < end) {
             self.set(least, most.max(end));

@@ -73,7 +73,9 @@ impl Daemon {
             Job::Repair(_, reply) => {
                 return answer_after(inode.take_overlong_reads(), Ok(0), reply);
             }
-            Job::Open(_) | Job::Keep(_) | Job::Answer(..) => unreachable!("they need no thread"),
+            Job::Open(_) | Job::Keep(_) | Job::Bypass(..) | Job::Answer(..) => {
+                unreachable!("they need no thread")
+            }
         }
         self.step(inode, Input::Served(id));
     }

@@ -27,7 +27,7 @@ use fs_core::limits::PAGE_BYTES;
 use super::daemon::{ASLEEP_MAX, Daemon, until};
 use super::inodes::{Errno, Inode, InodeState, Job, Reply, locked};
 use super::own_calls::{OwnCall, ask_for_attributes, ask_for_size};
-use super::pages::Loan;
+use super::pages::InService;
 use crate::filesystem::vfs::WriteKind;
 
 /// How long a read waits for the size if a write may be waiting for its pages.
@@ -39,7 +39,7 @@ impl Inode {
         let mut state = self.state();
         let has_lock = |job: &Job| match job {
             Job::Write(write, _) => write.kind != WriteKind::WriteBack,
-            job => matches!(job, Job::Resize(_)),
+            job => matches!(job, Job::Resize(_) | Job::Bypass(..)),
         };
         let mut calls = state.size.lowering_under_lock.iter();
         // A writer that waits for the page has sent no request yet, and looks like any other thread with the lock.
@@ -120,7 +120,11 @@ impl Daemon {
     }
 
     /// Lowers the size while a thread that writes no page has the file locked. Returns the loan under which it did.
-    pub(super) fn lower_under_lock(self: &Arc<Self>, inode: &Inode, inum: Inum) -> Option<Loan> {
+    pub(super) fn lower_under_lock(
+        self: &Arc<Self>,
+        inode: &Inode,
+        inum: Inum,
+    ) -> Option<InService> {
         let loan = self.keep(inode.number).ok()?;
         let (call, result) = self.call_self(false, move |root| ask_for_size(root, inum));
         inode.state().size.lowering_under_lock = Some(call);

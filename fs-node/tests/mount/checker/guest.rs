@@ -10,6 +10,8 @@ use glockwork_testing::programs::program;
 
 use super::round::Game;
 use super::series::{Series, first_seed, number, plan};
+use crate::direct::read_past_a_store;
+use crate::site::Site;
 use crate::stage::{Plan, Stage};
 
 const INSIDE: &str = "GLOCKWORK_TEST_INSIDE";
@@ -65,7 +67,11 @@ fn check_inside() {
         ..plan(time)
     };
     let stage = Stage::with(plan).expect("FUSE");
-    let mounts = stage.pair(&[]);
+    let mounts = [
+        stage.mount("one", &[]),
+        stage.mount("other", &["--async-direct-io"]),
+    ];
+    read_past_a_store(&Site::new(&stage, &mounts, "site"));
     let mut series = Series::on(&stage, &mounts);
     let passes = time.as_secs().div_ceil(SECONDS);
     let part = time / passes as u32 / 10;

@@ -1,5 +1,5 @@
 //! One node's mount: the kernel, its programs, and a driver of the real machine as in
-//! `fs-node/src/filesystem/mount/pages.rs`.
+//! `pages.rs` and `direct.rs` of `fs-node/src/filesystem/mount/`.
 
 use std::ops::Range;
 
@@ -32,6 +32,10 @@ pub enum Sabotage {
     HiddenAppend,
     /// Reports a resize as a request that no invalidation waits for.
     HiddenResize,
+    /// Tells the machine of no direct I/O.
+    HiddenBypass,
+    /// Reports direct I/O as ended when it begins.
+    ShortBypass,
 }
 
 /// What can happen next in a mount, apart from its timer. The numbers are positions in lists.
@@ -49,7 +53,7 @@ pub enum Step {
 /// What the mount wants of its glock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Call {
-    Hold(HolderId, State),
+    Hold(HolderId, State, HolderFlags),
     Release(HolderId),
     Lend(State),
 }
@@ -58,10 +62,10 @@ impl Call {
     /// Begins the call, and returns the input with which to step the glock.
     pub fn begin(self, glock: &mut Glock) -> glock_core::Input {
         match self {
-            Self::Hold(holder, state) => glock_core::Input::Enqueue {
+            Self::Hold(holder, state, flags) => glock_core::Input::Enqueue {
                 holder,
                 state,
-                flags: HolderFlags::empty(),
+                flags,
                 owner: dlm_core::Owner(0),
             },
             Self::Release(holder) => glock_core::Input::Dequeue {
@@ -85,6 +89,8 @@ struct Job {
     is_suspect: bool,
     /// Whether the glock has granted or failed its holder.
     is_ready: bool,
+    /// The holder for which direct I/O has yet to ask. No loan covers it, so other requests may overtake it.
+    unasked: Option<(State, HolderFlags)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -292,11 +298,12 @@ impl Mount {
         let input = match self.programs[at].step(&mut self.kernel, judge)? {
             Asks::Nothing => return Some(()),
             Asks::Request(sent) => self.arrive(sent, Some(at)),
+            Asks::Direct(sent) => self.bypass(sent, at),
             Asks::Release => Input::Closed,
             Asks::Forget => Input::Evicted,
             Asks::Size => {
                 let id = self.add_job(None, Some(at));
-                self.calls.push(Call::Hold(HolderId(id), State::Sh));
+                self.hold(id, State::Sh, HolderFlags::ANY);
                 return Some(());
             }
         };
@@ -324,6 +331,7 @@ impl Mount {
             program,
             is_suspect: false,
             is_ready: false,
+            unasked: None,
         });
         self.jobs.sort_by_key(|job| job.id);
         id
@@ -351,13 +359,13 @@ impl Mount {
     }
 
     fn tell(&mut self, now: Tick, input: Input, file: &mut File) {
-        let mut outputs = Vec::new();
+        let (mut outputs, mut ended) = (Vec::new(), Vec::new());
         self.cache.step(now, input, &mut outputs);
         for output in outputs {
             match output {
                 Output::Acquire(state) => {
                     let id = self.add_job(None, None);
-                    self.calls.push(Call::Hold(HolderId(id), state));
+                    self.hold(id, state, HolderFlags::empty());
                 }
                 Output::Lend(_) if self.has(Sabotage::NoLoan) => {}
                 Output::Lend(state) => self.calls.push(Call::Lend(state)),
@@ -365,7 +373,12 @@ impl Mount {
                     id,
                     suspect,
                     patches,
-                } => self.serve(id, suspect, &patches),
+                } => {
+                    self.serve(id, suspect, &patches);
+                    let op = self.direct_op(id);
+                    let is_short = op.is_some() && self.has(Sabotage::ShortBypass);
+                    ended.extend((is_short || matches!(op, Some(Op::ReadDirect(_)))).then_some(id));
+                }
                 Output::Answer(id) => self.answer(id, file),
                 Output::Fail(id) => {
                     assert!(self.is_lost, "only a lost node fails a request");
@@ -385,6 +398,10 @@ impl Mount {
                 Output::ArmTimer(at) => self.timer = Some(at),
             }
         }
+        // A direct read only waits until the pages have gone once.
+        for id in ended {
+            self.tell(now, Input::Served(id), file);
+        }
     }
 
     fn serve(&mut self, id: u64, is_suspect: bool, patches: &[Patch]) {
@@ -397,15 +414,43 @@ impl Mount {
                 patch.apply(offset(cell), &mut sent.data[cell..=cell]);
             }
         }
-        let state = match sent.kind {
-            Kind::Read | Kind::Open => State::Sh,
-            _ => State::Ex,
+        let (kind, none) = (sent.kind, HolderFlags::empty());
+        let holder = match (self.direct_op(id), kind) {
+            (Some(Op::WriteDirect(.., state)), _) => (state, none),
+            (Some(_), _) => (State::Df, HolderFlags::ANY),
+            (None, Kind::Read | Kind::Open) => return self.hold(id, State::Sh, none),
+            (None, _) => return self.hold(id, State::Ex, none),
         };
-        self.calls.push(Call::Hold(HolderId(id), state));
+        (self.jobs[at].unasked, self.jobs[at].is_ready) = (Some(holder), true);
+    }
+
+    fn hold(&mut self, id: u64, state: State, flags: HolderFlags) {
+        self.calls.push(Call::Hold(HolderId(id), state, flags));
+    }
+
+    /// Begins direct I/O. A read needs the machine only if the kernel has not written its page back.
+    fn bypass(&mut self, sent: Sent, program: usize) -> Input {
+        let bytes = offset(sent.cells.start)..offset(sent.cells.end);
+        let is_flushed = sent.kind == Kind::Read && self.kernel.linux != Linux::V6_1;
+        let id = self.add_job(Some(sent), Some(program));
+        match is_flushed || self.has(Sabotage::HiddenBypass) {
+            true => self.serve(id, false, &[]),
+            false => self.cache.bypass(id, &bytes),
+        }
+        Input::Timer
+    }
+
+    /// Returns the direct I/O that a job is for.
+    fn direct_op(&self, id: u64) -> Option<Op> {
+        let op = self.programs[self.jobs[self.position(id)].program?].op();
+        op.filter(|op| matches!(op, Op::WriteDirect(..) | Op::ReadDirect(_)))
     }
 
     fn work(&mut self, now: Tick, at: usize, file: &mut File) {
         self.jobs[at].is_ready = false;
+        if let Some((state, flags)) = self.jobs[at].unasked.take() {
+            return self.hold(self.jobs[at].id, state, flags);
+        }
         let job = self.jobs[at].clone();
         let (id, release) = (job.id, Call::Release(HolderId(job.id)));
         let Some(sent) = job.sent else {
@@ -426,7 +471,11 @@ impl Mount {
         if self.has(Sabotage::NoRepair) {
             patches.clear();
         }
-        if matches!(sent.kind, Kind::Write { .. } | Kind::WriteBack) {
+        let direct = self.direct_op(id);
+        if let Some(Op::ReadDirect(cell)) = direct {
+            file.end_read(cell, !self.is_lost);
+        }
+        if direct.is_none() && matches!(sent.kind, Kind::Write { .. } | Kind::WriteBack) {
             return self.tell(now, Input::Written { id, patches }, file);
         }
         self.answer(id, file);

@@ -40,6 +40,9 @@ struct Allowed {
     settled: u64,
     racing: u64,
     writes: u8,
+    /// The values since the first of the running direct reads began, and how many those are.
+    recent: u64,
+    reads: u8,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -59,6 +62,8 @@ impl File {
             settled: 1,
             racing: 0,
             writes: 0,
+            recent: 0,
+            reads: 0,
         };
         Self {
             cells: [0; CELLS],
@@ -93,10 +98,28 @@ impl File {
 
     pub(super) const fn stored(&mut self, cell: usize, value: u8) {
         let allowed = &mut self.allowed[cell];
+        if allowed.reads > 0 {
+            allowed.recent |= 1 << value;
+        }
         match allowed.writes {
             0 => allowed.settled = 1 << value,
             _ => allowed.racing |= 1 << value,
         }
+    }
+
+    pub(super) const fn begin_read(&mut self, cell: usize) {
+        let allowed = &mut self.allowed[cell];
+        allowed.recent |= allowed.settled | allowed.racing;
+        allowed.reads += 1;
+    }
+
+    /// Ends a direct read, and checks the stored value unless the read has failed.
+    pub(super) fn end_read(&mut self, cell: usize, is_ok: bool) {
+        let Allowed { recent, reads, .. } = self.allowed[cell];
+        let is_allowed = recent & (1 << self.cells[cell]) != 0;
+        self.require(is_allowed || !is_ok, Broken::StaleValue);
+        let allowed = &mut self.allowed[cell];
+        (allowed.recent, allowed.reads) = (recent * u64::from(reads > 1), reads - 1);
     }
 
     pub(super) const fn begin_write(&mut self, cell: usize, value: u8) {
@@ -116,6 +139,9 @@ impl File {
     pub(super) const fn forgive(&mut self, cell: usize) {
         let allowed = &mut self.allowed[cell];
         allowed.settled |= 1 << self.cells[cell];
+        if allowed.reads > 0 {
+            allowed.recent |= allowed.settled;
+        }
         if allowed.writes > 0 {
             allowed.racing |= allowed.settled;
         }

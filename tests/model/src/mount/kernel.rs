@@ -217,6 +217,25 @@ impl Kernel {
         Some(())
     }
 
+    /// Writes a page back for a direct read, if the kernel does that. Returns whether the read can be sent.
+    pub(super) fn prepare_direct_read(&mut self, index: usize) -> Option<bool> {
+        let page = self.pages[index];
+        if self.linux == Linux::V6_1 || !(page.is_dirty || page.is_saving) {
+            return Some(true);
+        }
+        self.flush(index).map(|()| false)
+    }
+
+    /// Drops the clean pages of a direct write that has ended, as the newest kernels do without a lock on the file.
+    pub(super) fn end_direct_write(&mut self, cells: &Range<usize>) {
+        for index in pages_of(cells) {
+            let page = self.pages[index];
+            if self.linux != Linux::V6_1 && !(page.is_locked || page.is_dirty || page.is_saving) {
+                self.drop_page(index);
+            }
+        }
+    }
+
     /// Drops what lies beyond the size.
     pub(super) fn truncate(&mut self) -> Option<()> {
         let mut pages = self.pages[self.size / 2..].iter();

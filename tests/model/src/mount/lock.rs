@@ -1,6 +1,6 @@
 //! One real glock on two nodes, with its lock table, for the models of names and sizes.
 
-use glock_core::{GlockName, HolderId, Input, State};
+use glock_core::{GlockName, HolderFlags, HolderId, Input, State};
 
 use super::daemon::Call;
 use crate::master::{Master, Masters};
@@ -46,7 +46,8 @@ impl Lock {
     }
 
     pub(super) fn hold(&mut self, masters: &Masters, node: usize, thread: usize, state: State) {
-        self.call(masters, node, Call::Hold(HolderId(thread as u64), state));
+        let (holder, flags) = (HolderId(thread as u64), HolderFlags::empty());
+        self.call(masters, node, Call::Hold(holder, state, flags));
     }
 
     pub(super) fn release(&mut self, masters: &Masters, node: usize, thread: usize) {

@@ -3,9 +3,15 @@
 use std::ops::Range;
 
 use fs_core::kernel_cache::Kind;
+use glock_core::State;
 
 use super::file::{CELLS, File, PAGES};
 use super::kernel::{Kernel, Sent, only_if};
+
+const DIRECT_WRITE: Kind = Kind::Write {
+    cached: false,
+    append: false,
+};
 
 /// One thing that a program does. Places and lengths count cells. A load or store beyond the end does nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -21,6 +27,11 @@ pub enum Op {
     Add(usize),
     /// Fills the cells from the first place up to the second.
     Write(usize, usize, u8),
+    /// Works like `Write` with `--async-direct-io`, within the file's size. The daemon takes DF, or EX to change the
+    /// inode as well.
+    WriteDirect(usize, usize, u8, State),
+    /// Reads a cell with `--async-direct-io`, through a handle that can write.
+    ReadDirect(usize),
     /// Appends a record of this length. Its value must be unique.
     Append(usize, u8),
     Truncate(usize),
@@ -33,6 +44,7 @@ pub enum Op {
 pub(super) enum Asks {
     Nothing,
     Request(Sent),
+    Direct(Sent),
     Size,
     Release,
     Forget,
@@ -46,6 +58,7 @@ enum Stage {
     Sends,
     Waits,
     Truncates,
+    Completes,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -77,7 +90,11 @@ impl Program {
     /// Returns the cells of a running write with a fixed place.
     pub(super) fn writing(&self) -> Range<usize> {
         match self.op() {
-            Some(Op::Write(from, to, _)) if self.stage != Stage::Begins => from..to,
+            Some(Op::Write(from, to, _) | Op::WriteDirect(from, to, ..))
+                if self.stage != Stage::Begins =>
+            {
+                from..to
+            }
             _ => 0..0,
         }
     }
@@ -101,6 +118,10 @@ impl Program {
                 self.touch(cell, kernel, judge)
             }
             Op::Write(from, to, value) => self.write(from..to, value, kernel, judge),
+            Op::WriteDirect(from, to, value, _) => {
+                self.write_direct(from..to, value, kernel, judge)
+            }
+            Op::ReadDirect(cell) => self.read_direct(cell, kernel, judge),
             Op::Append(len, value) => {
                 self.write(kernel.size..kernel.size + len, value, kernel, None)
             }
@@ -171,6 +192,46 @@ impl Program {
         Some(Asks::Nothing)
     }
 
+    /// Submits a write and unlocks the file again, or completes it.
+    fn write_direct(
+        &mut self,
+        cells: Range<usize>,
+        value: u8,
+        kernel: &mut Kernel,
+        judge: Option<&mut File>,
+    ) -> Option<Asks> {
+        if self.stage == Stage::Completes {
+            kernel.end_direct_write(&cells);
+            if let Some(file) = judge {
+                cells.for_each(|cell| file.end_write(cell));
+            }
+            return Some(self.finish(Asks::Nothing));
+        }
+        only_if(!kernel.is_inode_locked)?;
+        let mut sent = Sent::new(DIRECT_WRITE, cells.clone());
+        sent.data[cells.clone()].fill(value);
+        if let Some(file) = judge {
+            cells.for_each(|cell| file.begin_write(cell, value));
+        }
+        Some(self.ask(Asks::Direct(sent)))
+    }
+
+    fn read_direct(
+        &mut self,
+        cell: usize,
+        kernel: &mut Kernel,
+        judge: Option<&mut File>,
+    ) -> Option<Asks> {
+        if !kernel.prepare_direct_read(cell / 2)? {
+            return Some(Asks::Nothing);
+        }
+        let Some(file) = judge else {
+            return Some(self.finish(Asks::Nothing));
+        };
+        file.begin_read(cell);
+        Some(self.ask(Asks::Direct(Sent::new(Kind::Read, cell..cell + 1))))
+    }
+
     fn truncate(&mut self, size: usize, kernel: &mut Kernel) -> Option<Asks> {
         match (self.stage, &kernel.held) {
             (Stage::Begins, _) => {
@@ -202,6 +263,10 @@ impl Program {
             Some(Op::Truncate(size)) => {
                 kernel.size = if is_ok { size } else { kernel.size };
                 self.stage = Stage::Truncates;
+                return;
+            }
+            Some(Op::WriteDirect(..)) if is_ok => {
+                self.stage = Stage::Completes;
                 return;
             }
             Some(Op::Write(..) | Op::Append(..)) => {

@@ -5,7 +5,8 @@
 //! cuts the page off there, later again. A write's bytes lie in that page until the daemon reads them.
 //!
 //! The glocks and the lock table are the real ones. The driver's rules have no pure machine, so they are **restated**
-//! here, from `sizes.rs`, `truncations.rs` and `invalidate` in `fs-node/src/filesystem/mount/`. Change both together.
+//! here, from `sizes.rs`, `truncations.rs`, `direct.rs` and `invalidate` in `fs-node/src/filesystem/mount/`. Change both
+//! together.
 //!
 //! # Abstractions
 //!
@@ -35,6 +36,8 @@ pub enum Op {
     /// Seeks to the end, and writes a record there. The program has the lock.
     Record,
     Write(u8),
+    /// Submits a write with `--async-direct-io`, and waits for its completion.
+    WriteDirect(u8),
     /// Reads to the end.
     Read,
     Load(u8),
@@ -51,6 +54,10 @@ pub enum Sabotage {
     UnlockedLowering,
     /// Waits for no answer that changes the size.
     NoAwait,
+    /// Leaves the kernel its attributes after a direct write.
+    KeepsAttributes,
+    /// Notes only after a direct write that it may raise the kernel's size.
+    LateExtension,
 }
 
 /// The programs of two nodes, and their circumstances.
@@ -145,6 +152,13 @@ enum Step {
         is_record: bool,
     },
     EndWrite(u8),
+    /// Sends a direct write. The kernel keeps the file locked only if the write ends beyond its size.
+    Submit(u8),
+    Announce(u8),
+    StoreDirect(u8),
+    Extend(u8),
+    DropAttributes,
+    Complete,
     LockToResize,
     Resize(u8),
     /// Applies an answer that is never discarded.
@@ -179,6 +193,7 @@ impl Thread {
             Op::Unlock => vec![Step::Unflock],
             Op::Record => vec![Step::Ask, Step::EndSeek],
             Op::Write(at) => vec![Step::Copy { at, is_record }],
+            Op::WriteDirect(at) => vec![Step::Submit(at)],
             Op::Read => vec![Step::Ask, Step::EndRead],
             Op::Load(at) => vec![Step::Load(at)],
             Op::Truncate(size) => vec![
@@ -244,6 +259,10 @@ impl Pair {
     /// Sets the kernel's size with a new version, and outdates its other attributes.
     fn touch(&mut self, node: usize, size: u8) {
         (self.nodes[node].size, self.nodes[node].caches_attributes) = (size, false);
+        self.renew_version(node);
+    }
+
+    fn renew_version(&mut self, node: usize) {
         for thread in self.threads.iter_mut().filter(|it| it.node == node) {
             thread.is_current = false;
         }
@@ -275,6 +294,24 @@ impl Pair {
             Fault::StaleSize
         };
         self.require(allowed & bit != 0, fault);
+    }
+
+    fn submit(&mut self, id: usize, at: u8) -> Option<()> {
+        let here = &mut self.nodes[self.threads[id].node];
+        only_if(!here.is_locked)?;
+        here.is_locked = at >= here.size;
+        let end = match here.is_locked {
+            true => Step::EndWrite(at + 1),
+            false => Step::Complete,
+        };
+        let store = [
+            Step::Announce(at + 1),
+            Step::Hold(State::Ex),
+            Step::StoreDirect(at),
+        ];
+        self.then(id, &[Step::Extend(at + 1), Step::DropAttributes, end]);
+        self.then(id, &store);
+        Some(())
     }
 
     fn step_kernel(&mut self, id: usize, step: Step) -> Option<()> {
@@ -320,6 +357,11 @@ impl Pair {
             Step::EndWrite(end) => {
                 self.touch(node, here.size.max(end));
                 self.unlock(id);
+            }
+            Step::Submit(at) => self.submit(id, at)?,
+            Step::Complete => {
+                self.renew_version(node);
+                self.threads[id].replaced = 0;
             }
             Step::LockToResize => {
                 only_if(!here.is_locked)?;
@@ -416,6 +458,13 @@ impl Pair {
                 (here.bounds, here.written) = ((least, most.max(at + 1)), None);
                 self.then(id, &[Step::EndWrite(at + 1)]);
             }
+            Step::StoreDirect(at) => {
+                self.resize(id, size.max(at + 1));
+                // A call that may see a smaller size may also see this write before the one that has overtaken it.
+                for thread in &mut self.threads {
+                    thread.allowed |= u8::from(thread.allowed % (2 << at) != 0) << (at + 1);
+                }
+            }
             Step::Resize(size) => {
                 self.resize(id, size);
                 self.nodes[node].bounds = (least.min(size), size);
@@ -452,12 +501,29 @@ impl Pair {
             }
             Step::Refresh { .. } => {}
             Step::Hold(state) => self.lock.hold(masters, node, id, state),
+            Step::Announce(_) if self.sabotage == Some(Sabotage::LateExtension) => {}
+            Step::Announce(end) => {
+                let (_, most) = &mut self.nodes[node].bounds;
+                *most = end.max(*most);
+            }
+            Step::Extend(end) => {
+                let here = &mut self.nodes[node];
+                if here.bounds.0 < end {
+                    (here.bounds.1, here.is_right) = (here.bounds.1.max(end), false);
+                }
+            }
+            Step::DropAttributes if self.sabotage == Some(Sabotage::KeepsAttributes) => {}
+            Step::DropAttributes => {
+                self.await_answers(node)?;
+                self.touch(node, self.nodes[node].size);
+            }
             Step::AwaitLowering => {
                 only_if(self.nodes[node].is_right || self.threads[node].steps.is_empty())?;
             }
             Step::Correct { .. }
             | Step::Answer
             | Step::Store { .. }
+            | Step::StoreDirect(_)
             | Step::Resize(_)
             | Step::Lower => {
                 only_if(self.lock.is_held_by(id))?;

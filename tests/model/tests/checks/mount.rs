@@ -1,7 +1,9 @@
 //! Two mounts of one file. Cells 0 and 1 make up its first page.
 
+use glock_core::State::{Df, Ex};
 use glockwork_model::mount::Op::{
-    Add, Append, Close, Evict, Load, LoadAhead, Open, Stat, Store, Truncate, Write,
+    Add, Append, Close, Evict, Load, LoadAhead, Open, ReadDirect, Stat, Store, Truncate, Write,
+    WriteDirect,
 };
 use glockwork_model::mount::{Broken, Linux, Op, Sabotage, Scene, check};
 use glockwork_testing::effort::is_long;
@@ -60,6 +62,16 @@ fn truncation() -> Scene {
 fn zeroed_tail() -> Scene {
     let scene = scene(1, &[&[Add(0), Stat, Add(0), Load(1)]], &[Append(1, 7)]);
     on(Linux::V6_17, scene)
+}
+
+fn direct_write() -> Scene {
+    let here: [&[Op]; 2] = [&[WriteDirect(1, 2, 7, Df), Load(1)], &[Add(0), Add(0)]];
+    scene(2, &here, &[ReadDirect(1)])
+}
+
+fn direct_read() -> Scene {
+    let program = &[Write(2, 4, 7), Store(2, 8), ReadDirect(2)];
+    scene(4, &[program], &[ReadDirect(2)])
 }
 
 #[track_caller]
@@ -191,11 +203,32 @@ fn a_truncation_blocks_no_recall() {
 }
 
 #[test]
+fn direct_io_agrees_with_the_pages_of_both_nodes() {
+    let (write, other) = (WriteDirect(0, 2, 7, Df), WriteDirect(1, 3, 8, Ex));
+    for scene in [
+        direct_write(),
+        direct_read(),
+        scene(2, &[&[write, Load(0)], &[Write(0, 2, 8)], &[Load(1)]], &[]),
+        scene(2, &[&[write], &[Write(1, 2, 8), Load(1)]], &[Add(0)]),
+        scene(4, &[&[write], &[other, Load(1)]], &[Add(3), ReadDirect(1)]),
+        scene(4, &[&[write, Load(1)], &[Stat]], &[other, Load(1)]),
+    ] {
+        assert_always_clean(&scene);
+        assert_clean(&on(Linux::V6_1, scene));
+    }
+    let resized = scene(2, &[&[write, Load(0)], &[Truncate(4)]], &[Add(1)]);
+    assert_clean(&with(resized, |it| {
+        (it.pauses, it.is_remote) = (true, true)
+    }));
+}
+
+#[test]
 fn a_lost_node_drops_its_pages_and_answers_everything() {
     let whole = scene(2, &[&[Write(0, 2, 7)], &[Store(0, 8)]], &[Load(0)]);
     let partial = scene(2, &[&[Write(1, 2, 7)], &[Add(0)]], &[Load(1)]);
-    let count = if is_long() { 3 } else { 1 };
-    for scene in [partial, whole, partial_write()].into_iter().take(count) {
+    let direct = scene(2, &[&[WriteDirect(1, 2, 7, Df)], &[Add(0)]], &[Load(1)]);
+    let scenes = [partial, direct, whole, partial_write()];
+    for scene in scenes.into_iter().take(if is_long() { 4 } else { 2 }) {
         assert_clean(&with(scene, |it| it.loses = true));
     }
 }
@@ -222,6 +255,13 @@ fn every_sabotage_is_found() {
         (Sabotage::EarlyClose, opens(), Broken::DirtyWithoutEx),
         (Sabotage::HiddenAppend, split_appends(), Broken::TornAppend),
         (Sabotage::HiddenResize, truncation(), Broken::Deadlock),
+        (Sabotage::HiddenBypass, direct_write(), Broken::StaleValue),
+        (Sabotage::ShortBypass, direct_write(), Broken::StaleValue),
+        (
+            Sabotage::HiddenBypass,
+            on(Linux::V6_1, direct_read()),
+            Broken::StaleValue,
+        ),
     ] {
         assert_finds(&with(scene, |it| it.sabotage = Some(sabotage)), broken);
     }

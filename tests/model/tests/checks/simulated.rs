@@ -102,12 +102,16 @@ impl Node {
         let mut ops = Vec::from_iter(writes.then_some(Op::Open));
         for _ in 0..4 + below(12) {
             let from = 1 + below(CELLS - 2);
-            ops.push(match below(if writes { 12 } else { 4 }) {
+            let to = from + 1 + below(CELLS - 1 - from);
+            ops.push(match below(if writes { 15 } else { 4 }) {
                 0 => Op::Stat,
                 1 => Op::LoadAhead(below(CELLS)),
                 2..4 => Op::Load(below(CELLS)),
-                4..7 => Op::Write(from, from + 1 + below(CELLS - 1 - from), below(64) as u8),
+                4..7 => Op::Write(from, to, below(64) as u8),
                 7 if self.linux != Linux::V6_1 => Op::Truncate(CELLS),
+                8 => Op::ReadDirect(below(CELLS)),
+                9 => Op::WriteDirect(from, to, below(64) as u8, State::Df),
+                10 => Op::WriteDirect(from, to, below(64) as u8, State::Ex),
                 _ => Op::Add(below(2) * (CELLS - 1)),
             });
         }
@@ -177,7 +181,7 @@ impl Borrower for Node {
         self.with(|mount, file| mount.check(glock, file));
         let call = self.with(|mount, _| mount.take_call())?;
         match call {
-            Call::Hold(holder, _) => self.waiting.push(holder),
+            Call::Hold(holder, ..) => self.waiting.push(holder),
             Call::Lend(loan) => self.fence_others(loan),
             Call::Release(_) => {}
         }
@@ -198,7 +202,7 @@ impl Drop for Node {
         });
         loop {
             while let Some(call) = self.with(|mount, _| mount.take_call()) {
-                if let Call::Hold(holder, _) = call {
+                if let Call::Hold(holder, ..) = call {
                     self.with(|mount, _| mount.wake(holder));
                 }
             }

@@ -2,7 +2,7 @@
 
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::sizes::Op::{
-    Load, Lock, Open, Read, Record, Stat, Truncate, Unlock, Write,
+    Load, Lock, Open, Read, Record, Stat, Truncate, Unlock, Write, WriteDirect,
 };
 use glockwork_model::mount::sizes::{Op, Sabotage, Scene, check};
 
@@ -80,6 +80,25 @@ fn every_call_sees_another_nodes_truncation() {
         &[&[Truncate(3), Read], &[Write(1), Read]],
         &[Truncate(1), Read],
     ));
+}
+
+#[test]
+fn every_call_sees_the_size_that_a_direct_write_leaves() {
+    let (within, beyond) = (&[WriteDirect(1), Read], &[WriteDirect(2), Read]);
+    let shrunk = scene(2, &[within, &[Stat, Stat]], &[Truncate(0)]);
+    let grown = scene(2, &[beyond, &[Read]], &[Truncate(2), Read]);
+    for scene in [
+        shrunk.clone(),
+        grown.clone(),
+        scene(2, &[within, &[Truncate(0), Read]], &[Read]),
+        scene(2, &[within, &[Write(0), Read]], &[Truncate(0)]),
+        scene(1, &[beyond, within], &[WriteDirect(3), Read]),
+        scene(1, &[&[Lock, WriteDirect(1), Unlock, Read]], &[Stat, Read]),
+    ] {
+        assert_clean(&scene);
+    }
+    assert_found(shrunk, Some(Sabotage::KeepsAttributes), Fault::ShortRead);
+    assert_found(grown, Some(Sabotage::LateExtension), Fault::StaleSize);
 }
 
 #[test]

@@ -91,11 +91,9 @@ impl Requests {
         reply: impl Answer<T>,
         work: impl FnOnce(Call, Reply<T>) + Send + 'static,
     ) {
-        let reply = self.accept(request, kind, reply);
-        match self.0.call(caller(request), self.number(node)) {
-            Ok(call) => call.spawn(|call| work(call, reply)),
-            Err(errno) => reply(Err(errno)),
-        }
+        self.queue(request, kind, node, reply, |call, reply| {
+            call.spawn(|call| work(call, reply));
+        });
     }
 
     pub(super) fn serve<T: 'static>(
@@ -107,22 +105,6 @@ impl Requests {
         work: impl FnOnce(&Call) -> Result<T, Errno> + Send + 'static,
     ) {
         self.begin(request, kind, node, reply, |call, reply| reply(work(&call)));
-    }
-
-    /// Works like [`Self::serve`] for a request whose thread may not be waiting for it.
-    pub(super) fn serve_direct<T: 'static>(
-        &self,
-        request: &Request,
-        kind: &'static str,
-        node: INodeNo,
-        reply: impl Answer<T>,
-        work: impl FnOnce(&Call) -> Result<T, Errno> + Send + 'static,
-    ) {
-        let reply = self.accept_from(Caller::default(), kind, reply);
-        match self.0.call(caller(request), node.0) {
-            Ok(call) => call.spawn(|call| reply(work(&call))),
-            Err(errno) => reply(Err(errno)),
-        }
     }
 
     /// Serves a request on this thread if its glocks are cached, which saves waking another.
@@ -150,8 +132,30 @@ impl Requests {
         reply: impl Answer<T>,
         submit: impl FnOnce(Call, Reply<T>),
     ) {
-        let reply = self.accept(request, kind, reply);
-        match self.0.call(caller(request), node.0) {
+        self.pass_on(request, node, self.accept(request, kind, reply), submit);
+    }
+
+    /// Works like [`Self::queue`] for a request whose thread may not be waiting for it.
+    pub(super) fn queue_direct<T: 'static>(
+        &self,
+        request: &Request,
+        kind: &'static str,
+        node: INodeNo,
+        reply: impl Answer<T>,
+        submit: impl FnOnce(Call, Reply<T>),
+    ) {
+        let reply = self.accept_from(Caller::default(), kind, reply);
+        self.pass_on(request, node, reply, submit);
+    }
+
+    fn pass_on<T>(
+        &self,
+        request: &Request,
+        node: INodeNo,
+        reply: Reply<T>,
+        submit: impl FnOnce(Call, Reply<T>),
+    ) {
+        match self.0.call(caller(request), self.number(node)) {
             Ok(call) => submit(call, reply),
             Err(errno) => reply(Err(errno)),
         }

@@ -339,11 +339,14 @@ impl fuser::Filesystem for Requests {
         direct: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let past_cache = move |call: &Call| call.read_past_cache(offset, len as usize);
+        let bypasses = bypasses_cache(handle.0);
+        let past_cache = move |call: &Call| call.read_past_cache(offset, len as usize, bypasses);
         if direct.is_some() && self.0.options.async_direct_io {
-            return self.serve_direct(request, "direct_read", node, reply, past_cache);
+            return self.queue_direct(request, "direct_read", node, reply, |call, reply| {
+                call.spawn(move |call| reply(past_cache(&call)));
+            });
         }
-        if direct.is_some() && bypasses_cache(handle.0) {
+        if direct.is_some() && bypasses {
             return self.serve(request, "direct_read", node, reply, past_cache);
         }
         if direct.is_some() {
@@ -399,8 +402,8 @@ impl fuser::Filesystem for Requests {
             drops_privileges: how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
         if is_async && kind != WriteKind::WriteBack {
-            return self.serve_direct(request, name, node, reply, move |call| {
-                call.write_past_cache(&write)
+            return self.queue_direct(request, name, node, reply, |call, reply| {
+                call.write_past_cache(write, reply);
             });
         }
         self.0.submit_for(
