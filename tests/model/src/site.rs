@@ -74,6 +74,12 @@ impl Site {
         self.glock.useful_until(NOW)
     }
 
+    /// Lets the glock linger for a tick, in turns of two. The caller has a holder.
+    pub(crate) fn linger(&mut self, answers: &mut Vec<HolderResult>) {
+        self.glock.linger(NOW, HOLD, 2 * HOLD);
+        self.step(Input::Timer, answers);
+    }
+
     /// Fires the glock's timer.
     pub(crate) fn timer(&mut self, answers: &mut Vec<HolderResult>) {
         let patience = self.glock.patience_ends();

@@ -74,6 +74,18 @@ impl Lock {
         });
     }
 
+    pub(super) fn linger(&mut self, masters: &Masters, node: usize) {
+        self.step(masters, node, Site::linger);
+    }
+
+    pub(super) fn waits_for_time(&self, node: usize) -> bool {
+        self.sites[node].waits_for_time()
+    }
+
+    pub(super) fn fire_timer(&mut self, masters: &Masters, node: usize) {
+        self.step(masters, node, Site::timer);
+    }
+
     pub(super) fn hear(&mut self, masters: &Masters, node: usize) {
         self.step(masters, node, Site::hear);
     }

@@ -80,6 +80,8 @@ pub struct Scene {
     pub is_mutual: bool,
     /// Whether replies and callbacks take time to reach a glock.
     pub is_remote: bool,
+    /// Whether a directory has a hold time after each change.
+    pub lingers: bool,
     pub sabotage: Option<Sabotage>,
 }
 
@@ -103,6 +105,7 @@ pub fn check(scene: &Scene) -> Result<usize, Found> {
         locks: [1, 2].map(Lock::new),
         expiry: scene.expiry,
         is_mutual: scene.is_mutual,
+        lingers: scene.lingers,
         sabotage: scene.sabotage,
         has_detached: false,
     };
@@ -291,6 +294,7 @@ fn directories(one: Name, other: Name) -> impl Iterator<Item = usize> {
 enum Action {
     Thread(usize),
     Hear(usize, usize),
+    EndHoldTime(usize, usize),
     Recall(usize, usize),
     Confirm(usize, usize),
     Expire(usize, usize),
@@ -307,6 +311,7 @@ struct Pair {
     locks: [Lock; 2],
     expiry: Expiry,
     is_mutual: bool,
+    lingers: bool,
     sabotage: Option<Sabotage>,
     has_detached: bool,
 }
@@ -543,6 +548,9 @@ impl Pair {
             self.hide_change(masters, node, [from, to.unwrap_or(from)]);
         }
         for directory in directories(from, to.unwrap_or(from)) {
+            if self.lingers {
+                self.locks[directory].linger(masters, node);
+            }
             self.locks[directory].release(masters, node, id);
         }
     }
@@ -655,6 +663,8 @@ impl World for Pair {
         for (node, here) in self.nodes.iter().enumerate() {
             for (at, (directory, lock)) in here.directories.iter().zip(&self.locks).enumerate() {
                 all.extend(lock.has_news(node).then_some(Action::Hear(node, at)));
+                let lingers = lock.waits_for_time(node);
+                all.extend(lingers.then_some(Action::EndHoldTime(node, at)));
                 all.extend(lock.recalls[node].then_some(Action::Recall(node, at)));
                 all.extend((directory.awaited == Some(0)).then_some(Action::Confirm(node, at)));
                 all.extend(directory.cache.is_lent().then_some(Action::Tick(node, at)));
@@ -672,6 +682,7 @@ impl World for Pair {
         match action {
             Action::Thread(id) => self.advance(masters, id)?,
             Action::Hear(node, directory) => self.locks[directory].hear(masters, node),
+            Action::EndHoldTime(node, directory) => self.locks[directory].fire_timer(masters, node),
             Action::Recall(node, directory) => self.recall(masters, node, directory),
             Action::Confirm(node, directory) => {
                 self.nodes[node].edit().directories[directory].awaited = None;

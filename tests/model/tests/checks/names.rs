@@ -75,6 +75,19 @@ fn both_nodes_can_remove_at_once() {
 }
 
 #[test]
+fn a_directorys_hold_time_leaves_no_name_stale_and_no_call_waiting() {
+    let crossing = scene(&[&[Rename(0, 3)]], &[Rename(1, 4), Unlink(3)]);
+    let series = scene(&[&[Rename(1, 2), Unlink(2), Stat(0)]], &[Unlink(0)]);
+    for (scene, is_remote) in [(both_remove(), true), (crossing, false), (series, false)] {
+        assert_clean(&Scene {
+            lingers: true,
+            is_remote,
+            ..scene
+        });
+    }
+}
+
+#[test]
 fn a_lifetime_is_followed_within_a_directory() {
     assert_clean(&renamed(1));
 }
