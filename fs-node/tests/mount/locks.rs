@@ -3,6 +3,8 @@
 mod program;
 
 use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::thread::scope;
 
 use dlm_admin::inspect::{self, Lock};
@@ -41,6 +43,94 @@ fn programs_on_two_mounts_lock_as_on_one_machine() {
         case(&stage, [0, 1, 0].map(|at| Program::on(&stage, &mounts[at])));
         until("no lock is left", || locks_of_programs(&stage).is_empty());
     }
+    stage.finish(mounts);
+}
+
+/// Each case begins with a shared lock that the lock server does not know of.
+#[test]
+fn a_lock_that_a_node_grants_by_itself_holds_like_any_other() {
+    let Some(stage) = Stage::new() else { return };
+    let mounts = stage.pair(&[]);
+    let [mut one, mut far, mut near] = [0, 1, 0].map(|at| Program::on(&stage, &mounts[at]));
+    for (order, answer) in [
+        ("set f w 19 1", EAGAIN),
+        ("set f w 0 0", EAGAIN),
+        ("set f w 20 1", 0),
+        ("wait f w 20 0", 0),
+    ] {
+        for other in [&mut far, &mut near] {
+            lock_unseen(&stage, &mut one, "10 10");
+            other.gets(order, answer);
+            other.gets("set f w 10 1", EAGAIN);
+            one.gets("set f r 20 1", EAGAIN - answer);
+            other.does("set f u 0 0");
+        }
+    }
+    lock_unseen(&stage, &mut one, "10 10");
+    far.gets("get f w 0 0", "r 10 10 by 0");
+    // The first range is on the server now, and shrinks under a new delegation.
+    (0..40).for_each(|_| one.does("set f r 30 1, set f u 30 1"));
+    one.does("set f u 10 5, set f r 32 16");
+    far.gets("get f w 0 30", "r 15 5 by 0");
+    far.gets("get f w 20 0", "r 32 16 by 0");
+    // A refused upgrade keeps the lock, and a waiter gets it once both readers have gone.
+    far.does("set f r 10 1");
+    (0..40).for_each(|_| one.does("set f u 0 0, set f r 10 10"));
+    one.gets("set f w 10 10", EAGAIN);
+    near.begins("wait f w 0 0");
+    far.does("set f u 0 0");
+    far.gets("set f w 19 1", EAGAIN);
+    one.does("set f u 0 0");
+    near.ends("wait f w 0 0", 0);
+    near.does("set f u 0 0");
+    lock_unseen(&stage, &mut one, "10 10");
+    until("the server hears of a lasting lock", || {
+        !locks_of_programs(&stage).is_empty()
+    });
+    one.does("set f u 0 0");
+    lock_unseen(&stage, &mut one, "10 10");
+    drop(one);
+    far.does("set f w 0 0");
+    drop((far, near));
+    stage.finish(mounts);
+}
+
+/// Makes a shared lock the program's only one, until its node grants that by itself.
+fn lock_unseen(stage: &Stage, program: &mut Program, range: &str) {
+    until("the server has no lock of a program", || {
+        (0..20).for_each(|_| program.does(&format!("set f u 0 0, set f r {range}")));
+        locks_of_programs(stage).is_empty()
+    });
+}
+
+#[test]
+fn a_writer_among_busy_readers_is_refused_only_by_their_ranges() {
+    let Some(stage) = Stage::new() else { return };
+    let mounts = stage.pair(&[]);
+    let is_writing = AtomicBool::new(false);
+    let read = |reader: &mut Program, times| {
+        for _ in 0..times {
+            reader.does("wait f r 0 8");
+            assert!(!is_writing.load(SeqCst));
+            reader.does("set f u 0 8");
+        }
+    };
+    let [mut one, mut far, mut writer] = [0, 1, 0].map(|at| Program::on(&stage, &mounts[at]));
+    for round in 0..40 {
+        // The writer comes shortly before or after the nodes have earned their delegations.
+        read(&mut one, round / 2);
+        read(&mut far, round / 2);
+        scope(|threads| {
+            threads.spawn(|| read(&mut one, 10));
+            threads.spawn(|| read(&mut far, 10));
+            writer.does("set f w 8 1, set f u 8 1, wait f w 7 1");
+            is_writing.store(true, SeqCst);
+            writer.does("get f w 9 1");
+            is_writing.store(false, SeqCst);
+            writer.does("set f u 0 0");
+        });
+    }
+    drop((one, far, writer));
     stage.finish(mounts);
 }
 
@@ -218,6 +308,10 @@ fn tasks_of_the_library_and_programs_exclude_each_other() {
     ));
     let refused = task.lock_range(file, 9..20, Shared, Fail);
     assert!(matches!(refused, Err(IoError::WouldBlock)));
+    program.does("close f, open f");
+    lock_unseen(&stage, &mut program, "5 5");
+    let found = task.range_in_the_way(file, 0..99, Exclusive);
+    assert_eq!(found.expect("a listing").expect("a lock").range, 5..10);
     program.does("close f, open f");
     task.lock_range(file, 9..20, Shared, Fail).expect("free");
     program.gets("set f w 5 5", EAGAIN);

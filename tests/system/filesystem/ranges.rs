@@ -200,13 +200,15 @@ fn random_range_locks_of_four_tasks_match_the_model() {
         let mut random = StdRng::seed_from_u64(seed);
         let mut model = Model::default();
         let (mut given, mut kept) = (0, 0);
-        for _ in 0..300 {
+        for round in 0..900 {
             let at = random.random_range(0..tasks.len());
             let from = random.random_range(0..PLACES.len() - 1);
             let places = from..random.random_range(from + 1..PLACES.len());
             let range = PLACES[places.start]..PLACES[places.end];
+            // Without writers, the nodes soon grant shared locks by themselves.
+            let kinds = if round % 300 < 200 { 3 } else { 4 };
             let kind =
-                [None, Some(Shared), Some(Shared), Some(Exclusive)][random.random_range(0..4)];
+                [None, Some(Shared), Some(Shared), Some(Exclusive)][random.random_range(0..kinds)];
             let free = step(&mut model, at, places, kind);
             let done = match kind {
                 Some(kind) => tasks[at].lock_range(file, range.clone(), kind, Fail),
@@ -222,6 +224,12 @@ fn random_range_locks_of_four_tasks_match_the_model() {
                 free,
                 "task {at}, {range:x?}, {kind:?}: {model:?}"
             );
+            if round % 300 == 299 {
+                model = Model::default();
+                for task in &tasks {
+                    task.unlock_range(file, 0..END).expect("it unlocks");
+                }
+            }
         }
         assert!(given > 20 && kept > 20, "{given} {kept}");
     });

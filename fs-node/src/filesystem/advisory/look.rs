@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_admin::inspect::{self, InspectError};
@@ -11,6 +12,7 @@ use fs_core::ranges::{self, Access, Claim, LockKind, covered, gives_up};
 use tokio::time::sleep;
 
 use super::caller::Caller;
+use super::delegation::DELEGATE;
 use super::ranges::{DOOR, RangeLocks, named_block};
 use crate::filesystem::error::IoError;
 
@@ -37,7 +39,18 @@ pub struct RangeLock {
 }
 
 impl RangeLocks {
-    /// Finds the first lock of another owner that conflicts with the requested range.
+    /// Makes all nodes show the lock manager the locks that they have granted by themselves.
+    pub(crate) async fn end_delegations(
+        self: &Arc<Self>,
+        inode: u64,
+        owner: Owner,
+    ) -> Result<(), IoError> {
+        let asker = self.asker(inode, self.task(owner), false).await?;
+        asker.door(Mode::Ex).await.map(drop)
+    }
+
+    /// Finds the first lock of another owner that conflicts with the requested range. It misses those that a node has
+    /// granted by itself since the last probe or [`Self::end_delegations`].
     pub(crate) async fn in_the_way(
         &self,
         inode: u64,
@@ -50,6 +63,7 @@ impl RangeLocks {
         let note = |claim: Claim, node: String| {
             if let Some(held) = named_block(inode, &claim.name).zip(claim.held)
                 && claim.owner != me
+                && claim.owner.task != DELEGATE.0
             {
                 let (_, blocks) = owners.entry(claim.owner).or_insert((node, Vec::new()));
                 blocks.push(held);

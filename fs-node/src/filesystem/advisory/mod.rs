@@ -5,7 +5,9 @@
 //! ordinary locks in a second lockspace (see [`fs_core::ranges`]). So they need no recovery of their own: a dead node
 //! loses them like all its locks, after it is fenced.
 
+mod blocks;
 mod caller;
+mod delegation;
 mod flock;
 mod held;
 mod look;

@@ -1,5 +1,6 @@
 //! The lockspace for a node's range locks, and the names and modes of the locks in it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dlm_locks::{Client, ClusterOptions, Guard, LockError, Lockspace, Mode, Owner, RequestFlags};
@@ -8,6 +9,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
 
 use super::caller::Caller;
+use super::delegation::Delegations;
 use crate::filesystem::error::IoError;
 
 /// A trylock that ignores waiters.
@@ -37,14 +39,15 @@ pub(crate) struct RangeLocks {
     operations: Semaphore,
     /// Lets one waiter at a time look for a deadlock, because the servers allow few listings at once.
     pub(super) searching: Mutex<()>,
+    pub(super) delegations: Delegations,
     pub(crate) runtime: Handle,
 }
 
 /// Sends the requests of one owner for one file.
 pub(super) struct Asker<'a> {
-    pub(super) place: &'a RangeLocks,
-    lockspace: &'a Lockspace,
-    inode: u64,
+    pub(super) place: &'a Arc<RangeLocks>,
+    pub(super) lockspace: &'a Lockspace,
+    pub(super) inode: u64,
     pub(super) caller: Caller<'a>,
     /// Whether its waits can be interrupted.
     pub(super) interruptible: bool,
@@ -65,6 +68,7 @@ impl RangeLocks {
             interrupted: watch::channel(false).0,
             operations: Semaphore::new(RANGE_OPERATIONS_MAX),
             searching: Mutex::default(),
+            delegations: Delegations::default(),
             runtime: runtime.clone(),
         }
     }
@@ -86,7 +90,7 @@ impl RangeLocks {
 
     /// Prepares requests of `caller` for locks in `inode`. Opens the lockspace on first use.
     pub(super) async fn asker<'a>(
-        &'a self,
+        self: &'a Arc<Self>,
         inode: u64,
         caller: Caller<'a>,
         interruptible: bool,
@@ -116,17 +120,16 @@ impl Asker<'_> {
             .await
     }
 
-    /// Takes the file's door: a lock that serializes requests for several blocks.
+    /// Takes the file's door: a lock that serializes requests for several blocks. Those for shared locks take it in PR,
+    /// since they cannot refuse each other. EX also ends all delegations.
     ///
     /// Without it, two owners could each get some of the blocks and both fail. An owner never waits for a range while
-    /// it holds the door, so the door is free again after one or two round trips.
-    pub(super) async fn door(&self) -> Result<Guard, IoError> {
+    /// it holds the door, so the door is free again after a few round trips.
+    pub(super) async fn door(&self, mode: Mode) -> Result<Guard, IoError> {
         let name = format!("{:x}{DOOR}", self.inode);
         // If other threads of the owners wait for ranges, the lock manager may see a cycle that ends by itself.
         let flags = RequestFlags::NODLCKWT;
-        let asking = self
-            .lockspace
-            .request(name, Mode::Ex, flags, self.caller.owner);
+        let asking = self.lockspace.request(name, mode, flags, self.caller.owner);
         match self.interruptible {
             true => self.caller.unless_interrupted(DOOR_GRACE, asking).await,
             false => Ok(asking.await?),

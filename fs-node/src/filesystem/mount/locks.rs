@@ -1,7 +1,7 @@
 //! The fcntl(2) and flock(2) locks of a mount's programs.
 //!
-//! Each request is a task on the node's runtime, so a wait costs no thread and no method blocks. The caller must
-//! pass requests in the kernel's order: an interrupt after its request, and a release before later locks.
+//! A request that has to wait goes on as a task of the node's runtime, so it costs no thread and no method blocks. The
+//! caller must pass requests in the kernel's order: an interrupt after its request, and a release before later locks.
 
 mod call;
 mod owners;
@@ -9,6 +9,7 @@ mod owners;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Waker};
 
 use dlm_locks::Owner;
 use tokio::sync::watch;
@@ -158,7 +159,7 @@ impl FileLocks {
         done: Done<T>,
     ) {
         let (node, mut closed) = (self.table.node.clone(), self.closed.subscribe());
-        self.table.node.range_locks().runtime.spawn(async move {
+        let mut request = Box::pin(async move {
             let result = tokio::select! {
                 biased;
                 _ = closed.wait_for(|&closed| closed) => Err(libc::EIO),
@@ -167,6 +168,12 @@ impl FileLocks {
             // A grant is worth nothing if the lease has ended meanwhile.
             done(node.lease().map_err(|_| libc::EIO).and(result));
         });
+        // Waking the runtime's thread costs more than a lock that the node can grant by itself.
+        let runtime = &self.table.node.range_locks().runtime;
+        let (_entered, mut context) = (runtime.enter(), Context::from_waker(Waker::noop()));
+        if request.as_mut().poll(&mut context).is_pending() {
+            runtime.spawn(request);
+        }
     }
 }
 

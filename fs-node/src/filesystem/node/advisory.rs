@@ -1,6 +1,7 @@
 //! A task's calls for advisory locks: flock(2), and the byte ranges of fcntl(2).
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use dlm_locks::Lockspace;
 use fs_core::gfs2::Error;
@@ -12,7 +13,7 @@ use crate::filesystem::advisory::{
 use crate::filesystem::error::IoError;
 
 impl Node {
-    pub(crate) fn range_locks(&self) -> &RangeLocks {
+    pub(crate) fn range_locks(&self) -> &Arc<RangeLocks> {
         &self.inner.ranges
     }
 
@@ -103,6 +104,10 @@ impl Task {
     ) -> Result<Option<RangeLock>, IoError> {
         check(&range)?;
         let locks = self.range_locks();
+        if kind == LockKind::Exclusive {
+            let ending = locks.end_delegations(inode, self.owner());
+            locks.runtime.block_on(ending)?;
+        }
         let looking = locks.in_the_way(inode, self.owner(), &range, kind);
         locks.runtime.block_on(looking)
     }

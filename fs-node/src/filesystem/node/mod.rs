@@ -93,7 +93,7 @@ type Writers = (PeriodicThread, PeriodicThread);
 
 pub(crate) struct Inner {
     pub(crate) filesystem: Arc<Filesystem>,
-    pub(crate) ranges: RangeLocks,
+    pub(crate) ranges: Arc<RangeLocks>,
     client: Client,
     lockspace: Lockspace,
     store: Option<Arc<FaultyStore>>,

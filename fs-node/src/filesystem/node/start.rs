@@ -226,7 +226,7 @@ fn join(
         })?;
     recovery.mounted(&filesystem, mounted.found_unfinished());
     Ok(Inner {
-        ranges: RangeLocks::new(&client, lockspace.name(), config.fenced, runtime.handle()),
+        ranges: RangeLocks::new(&client, lockspace.name(), config.fenced, runtime.handle()).into(),
         filesystem,
         client,
         lockspace,

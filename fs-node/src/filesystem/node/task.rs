@@ -116,7 +116,7 @@ impl Task {
         &self.ranges
     }
 
-    pub(crate) fn range_locks(&self) -> &RangeLocks {
+    pub(crate) fn range_locks(&self) -> &Arc<RangeLocks> {
         &self.inner.ranges
     }
 

@@ -1,0 +1,227 @@
+//! The block locks of one owner in one file.
+//!
+//! A change acquires before it releases, so the owner never loses a range that it keeps. It tries all missing locks at
+//! once, and releases them if any is refused. **An owner never waits while it holds provisional locks**, since these
+//! would block others needlessly and cause false deadlocks. Instead it waits for one refused lock, releases it, and
+//! tries them all again. If it kept that lock, two owners could refuse each other forever.
+//!
+//! Requests overtake waiters (`NOORDER`), as in the kernel: only a granted lock blocks them.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::mem::take;
+use std::task::Poll;
+
+use dlm_locks::{Guard, LockError, Mode, RequestFlags};
+use fs_core::ranges::{Access, Block};
+
+use super::IfHeld;
+use super::ranges::{Asker, TRY, WAIT, mode};
+use crate::filesystem::error::IoError;
+
+#[derive(Default)]
+pub(super) struct Blocks {
+    /// The block locks that the owner's ranges need.
+    pub(super) cover: BTreeMap<Block, Access>,
+    /// The block locks that are held. During a change, this includes provisional locks. Under a delegation, some are
+    /// missing.
+    pub(super) guards: BTreeMap<Block, Guard>,
+}
+
+/// A block, and the access to lock it for.
+pub(super) type Want = (Block, Access);
+
+/// A request, the lock held after it, and its result.
+type Answered = (Want, Option<Guard>, Result<(), LockError>);
+
+impl Blocks {
+    /// Acquires what the cover lacks, under a delegation. Only locks that are about to go can be in the way.
+    pub(super) async fn complete(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
+        let wants = Vec::from_iter(self.cover.iter().map(|(&block, &access)| (block, access)));
+        self.ask_all(asker, &wants, WAIT).await.map(drop)
+    }
+
+    /// Acquires all of `wants`, or fails.
+    pub(super) async fn take(
+        &mut self,
+        asker: &Asker<'_>,
+        wants: &[Want],
+        if_held: IfHeld,
+    ) -> Result<(), IoError> {
+        // A single request is atomic, so it needs no door (see `Asker::door`).
+        let mut needs_door = wants.len() > 1;
+        let door_mode = match wants.iter().all(|&(_, access)| is_shared(access)) {
+            true => Mode::Pr,
+            false => Mode::Ex,
+        };
+        while wants.iter().any(|want| !self.has(want)) {
+            let door = match needs_door {
+                true => Some(asker.door(door_mode).await?),
+                false => None,
+            };
+            let Some(refused) = self.ask_all(asker, wants, TRY).await? else {
+                return Ok(());
+            };
+            // Release the provisional locks before the door, so that its next holder does not conflict with them.
+            self.settle(asker).await?;
+            // Release the door before waiting: a waiter that holds it would look like a deadlock.
+            if let Some(door) = door {
+                door.unlock().await?;
+            }
+            match if_held {
+                IfHeld::Wait => {
+                    self.wait(asker, refused).await?;
+                    if needs_door {
+                        self.settle(asker).await?;
+                    }
+                }
+                IfHeld::Fail if needs_door => return Err(IoError::WouldBlock),
+                // The conflict may be with a provisional lock or a delegation. Retry under the door, which excludes those.
+                IfHeld::Fail => needs_door = true,
+            }
+        }
+        Ok(())
+    }
+
+    fn has(&self, &(block, access): &Want) -> bool {
+        let guard = self.guards.get(&block);
+        guard.is_some_and(|guard| guard.mode() == mode(access))
+    }
+
+    /// Asks for all missing locks at once, and returns the first that was refused.
+    pub(super) async fn ask_all(
+        &mut self,
+        asker: &Asker<'_>,
+        wants: &[Want],
+        flags: RequestFlags,
+    ) -> Result<Option<Want>, LockError> {
+        let mut asked = Vec::new();
+        for &want in wants {
+            if self.has(&want) {
+                continue;
+            }
+            let guard = self.guards.remove(&want.0);
+            asked.push(asker.paced(ask(asker, want, guard, flags)));
+        }
+        let mut refused = None;
+        let mut failed = Ok(());
+        for ((block, access), guard, answer) in all(asked).await {
+            self.guards.extend(guard.map(|guard| (block, guard)));
+            match answer {
+                Ok(()) => {}
+                Err(LockError::TryFailed) => {
+                    refused.get_or_insert((block, access));
+                }
+                Err(error) => failed = Err(error),
+            }
+        }
+        failed.map(|()| refused)
+    }
+
+    /// Waits for one lock, with no provisional locks held.
+    async fn wait(&mut self, asker: &Asker<'_>, (block, access): Want) -> Result<(), IoError> {
+        let had = self.cover.get(&block).copied();
+        let waiting = async {
+            if let Some(guard) = self.guards.get_mut(&block) {
+                return guard.convert_with(mode(access), WAIT).await;
+            }
+            let guard = asker.request(block, mode(access), WAIT).await?;
+            self.guards.insert(block, guard);
+            Ok(())
+        };
+        if !asker.interruptible {
+            return Ok(waiting.await?);
+        }
+        let waited = tokio::select! {
+            biased;
+            waited = asker.caller.wait(waiting) => waited,
+            () = asker.place.deadlock(asker.caller) => Err(IoError::Deadlock),
+        };
+        if waited.is_err()
+            && let (Some(had), Some(guard)) = (had, self.guards.get_mut(&block))
+        {
+            // The conversion was cancelled, or granted before that.
+            guard.convert(mode(had)).await?;
+        }
+        waited
+    }
+
+    /// Releases or downgrades the locks that the ranges do not need. This never waits for another owner.
+    ///
+    /// Only the end of the session is an error. A downgrade that fails otherwise is left to the next change.
+    pub(super) async fn settle(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
+        let mut asked = Vec::new();
+        for (block, guard) in take(&mut self.guards) {
+            let access = self.cover.get(&block).copied();
+            // A lock in CR can be too weak under a delegation, but never too strong.
+            if access.is_some_and(|access| [mode(access), Mode::Cr].contains(&guard.mode())) {
+                self.guards.insert(block, guard);
+            } else {
+                asked.push(asker.paced(weaken(block, access, guard)));
+            }
+        }
+        let mut lost = Ok(());
+        for (block, guard, answer) in all(asked).await {
+            self.guards.extend(guard.map(|guard| (block, guard)));
+            if let Err(error @ (LockError::SessionLost(_) | LockError::Gone)) = answer {
+                lost = Err(error);
+            }
+        }
+        lost
+    }
+}
+
+async fn ask(asker: &Asker<'_>, want: Want, guard: Option<Guard>, flags: RequestFlags) -> Answered {
+    let (block, access) = want;
+    if let Some(mut guard) = guard {
+        let answer = guard.convert_with(mode(access), flags).await;
+        return (want, Some(guard), answer);
+    }
+    match asker.request(block, mode(access), flags).await {
+        Ok(guard) => (want, Some(guard), Ok(())),
+        Err(error) => (want, None, Err(error)),
+    }
+}
+
+async fn weaken(
+    block: Block,
+    access: Option<Access>,
+    mut guard: Guard,
+) -> (Block, Option<Guard>, Result<(), LockError>) {
+    match access {
+        Some(access) => {
+            let answer = guard.convert(mode(access)).await;
+            (block, Some(guard), answer)
+        }
+        None => (block, None, guard.unlock().await),
+    }
+}
+
+/// Runs the futures concurrently to completion, so that all requests are sent without waiting for a reply.
+async fn all<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
+    let mut running: Vec<_> = futures.into_iter().map(Box::pin).map(Some).collect();
+    let mut done: Vec<Option<F::Output>> = running.iter().map(|_| None).collect();
+    poll_fn(|context| {
+        let mut pending = false;
+        for (future, done) in running.iter_mut().zip(&mut done) {
+            let Some(polled) = future else { continue };
+            match polled.as_mut().poll(context) {
+                Poll::Ready(output) => {
+                    *done = Some(output);
+                    *future = None;
+                }
+                Poll::Pending => pending = true,
+            }
+        }
+        match pending {
+            true => Poll::Pending,
+            false => Poll::Ready(()),
+        }
+    })
+    .await;
+    done.into_iter().flatten().collect()
+}
+
+pub(super) const fn is_shared(access: Access) -> bool {
+    matches!(access, Access::Shared | Access::SharedWithin)
+}

@@ -1,0 +1,231 @@
+//! Lets a node grant the shared range locks of a file by itself, while no owner in the cluster needs an exclusive one.
+//!
+//! A *delegation* is two ordinary locks in PR: the file's door, and the block of the whole file. The second keeps every
+//! exclusive lock out. The first makes even a try wait, because no try fails without having had the door. On a blocking
+//! callback the node *publishes*: it takes the block locks that its owners would have had. Only then does it release
+//! the two. So a try still fails only for a real holder, and other nodes need not know of delegations.
+//!
+//! This file, `blocks.rs` and `ranges.rs` import each other, because the node's `RangeLocks` has the table.
+
+use std::collections::{BTreeMap, HashMap};
+use std::mem::take;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use dlm_locks::{Guard, LockError, Mode, Owner, RequestFlags};
+use fs_core::ranges::{Access, Block};
+use tokio::time::sleep;
+
+use super::blocks::Blocks;
+use super::caller::Caller;
+use super::ranges::{Asker, RangeLocks};
+use crate::filesystem::error::IoError;
+use crate::filesystem::locked;
+
+/// The owner of a delegation's own locks. No task or program has this number.
+pub(super) const DELEGATE: Owner = Owner(0);
+
+/// How many shared locks in a row earn a delegation. Ending one costs a writer three round trips.
+const STREAK_MIN: u32 = 16;
+
+/// Ends every delegation, so that the lock graph shows who keeps a lock for long, and an idle node holds none.
+const DELEGATION_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// The most files that have a delegation or are earning one.
+const DELEGATIONS_MAX: usize = 1024;
+
+/// The pause after the lock manager has refused to publish for one of its limits.
+const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Default)]
+pub(super) struct Delegations(Mutex<HashMap<u64, Delegation>>);
+
+enum Delegation {
+    Earning { streak: u32 },
+    Asking,
+    Held(Vec<Weak<tokio::sync::Mutex<Delegated>>>),
+}
+
+/// An owner whose locks a delegation covers. Dropping it unlocks them.
+pub(super) struct Member(Arc<tokio::sync::Mutex<Delegated>>);
+
+/// Nobody waits for the door with this locked, so it cannot keep a delegation from ending.
+struct Delegated {
+    owner: Owner,
+    blocks: Blocks,
+    is_published: bool,
+}
+
+impl Delegations {
+    pub(super) fn note_writer(&self, inode: u64) {
+        if let Some(Delegation::Earning { streak }) = locked(&self.0).get_mut(&inode) {
+            *streak = 0;
+        }
+    }
+
+    /// Counts a shared lock, and returns whether the caller is to ask for a delegation.
+    fn earn(&self, inode: u64) -> bool {
+        let mut files = locked(&self.0);
+        if files.len() >= DELEGATIONS_MAX && !files.contains_key(&inode) {
+            files.retain(|_, file| !matches!(file, Delegation::Earning { .. }));
+            return false;
+        }
+        let file = files
+            .entry(inode)
+            .or_insert(Delegation::Earning { streak: 0 });
+        let Delegation::Earning { streak } = file else {
+            return false;
+        };
+        *streak += 1;
+        let has_earned = *streak >= STREAK_MIN;
+        if has_earned {
+            *file = Delegation::Asking;
+        }
+        has_earned
+    }
+}
+
+impl Member {
+    /// Moves an owner's guards into the file's delegation, if the node has one or gets it now. The owner has only shared
+    /// locks, and asks for another.
+    pub(super) async fn join(asker: &Asker<'_>, blocks: &mut Blocks) -> Option<Self> {
+        let (locks, inode) = (asker.place, asker.inode);
+        if locks.delegations.earn(inode) {
+            // The owner's own request meets an error again.
+            let Ok(guards) = acquire(asker).await else {
+                locked(&locks.delegations.0).remove(&inode);
+                return None;
+            };
+            locked(&locks.delegations.0).insert(inode, Delegation::Held(Vec::new()));
+            locks.runtime.spawn(keep(Arc::clone(locks), inode, guards));
+        }
+        let mut files = locked(&locks.delegations.0);
+        let Some(Delegation::Held(members)) = files.get_mut(&inode) else {
+            return None;
+        };
+        if members.len() == members.capacity() {
+            members.retain(|member| member.strong_count() > 0);
+        }
+        let member = Arc::new(tokio::sync::Mutex::new(Delegated {
+            owner: asker.caller.owner,
+            blocks: Blocks {
+                cover: blocks.cover.clone(),
+                guards: take(&mut blocks.guards),
+            },
+            is_published: false,
+        }));
+        members.push(Arc::downgrade(&member));
+        Some(Self(member))
+    }
+
+    /// Gives the owner a new cover of shared locks. Returns false, and does nothing, if the delegation has ended.
+    pub(super) async fn change(
+        &self,
+        asker: &Asker<'_>,
+        cover: &BTreeMap<Block, Access>,
+    ) -> Result<bool, LockError> {
+        let mut delegated = self.0.lock().await;
+        if delegated.is_published {
+            return Ok(false);
+        }
+        asker.place.client.lease()?;
+        delegated.blocks.cover.clone_from(cover);
+        delegated.blocks.settle(asker).await.map(|()| true)
+    }
+
+    /// Publishes the owner's locks, and returns their guards.
+    pub(super) async fn leave(
+        &self,
+        asker: &Asker<'_>,
+    ) -> Result<BTreeMap<Block, Guard>, LockError> {
+        let mut delegated = self.0.lock().await;
+        delegated.publish(asker).await?;
+        Ok(take(&mut delegated.blocks.guards))
+    }
+}
+
+impl Delegated {
+    async fn publish(&mut self, asker: &Asker<'_>) -> Result<(), LockError> {
+        if !self.is_published {
+            self.blocks.complete(asker).await?;
+            self.is_published = true;
+        }
+        Ok(())
+    }
+}
+
+/// Takes the door and the whole file, unless an owner has an exclusive lock or waits for one.
+async fn acquire(asker: &Asker<'_>) -> Result<[Guard; 2], IoError> {
+    let caller = Caller {
+        owner: DELEGATE,
+        ..asker.caller
+    };
+    let asker = Asker { caller, ..*asker };
+    let door = asker.door(Mode::Pr).await?;
+    let whole = asker.request(Block::WHOLE, Mode::Pr, RequestFlags::NOQUEUE);
+    Ok([door, whole.await?])
+}
+
+/// Keeps a delegation until it is in somebody's way or its time is over, and then ends it.
+async fn keep(locks: Arc<RangeLocks>, inode: u64, [mut door, mut whole]: [Guard; 2]) {
+    tokio::select! {
+        _ = door.blocked() => {}
+        _ = whole.blocked() => {}
+        () = sleep(DELEGATION_TIME_MAX) => {}
+    }
+    let Some(Delegation::Held(members)) = locked(&locks.delegations.0).remove(&inode) else {
+        unreachable!("only this task ends it");
+    };
+    for member in members {
+        // The owner can unlock between two attempts, which makes room.
+        while publish(&locks, inode, &member, &whole).await.is_err() {
+            sleep(PUBLISH_PAUSE).await;
+        }
+    }
+    // The door's next holder must not find the whole file locked.
+    let _ = whole.unlock().await;
+    let _ = door.unlock().await;
+}
+
+async fn publish(
+    locks: &Arc<RangeLocks>,
+    inode: u64,
+    member: &Weak<tokio::sync::Mutex<Delegated>>,
+    whole: &Guard,
+) -> Result<(), IoError> {
+    let Some(member) = member.upgrade() else {
+        return Ok(());
+    };
+    let mut delegated = member.lock().await;
+    // The owner's locks are lost too, and it must get no more this way.
+    if whole.is_lost() {
+        delegated.is_published = true;
+    }
+    let asker = locks
+        .asker(inode, locks.task(delegated.owner), false)
+        .await?;
+    Ok(delegated.publish(&asker).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_writer_ends_a_streak_and_only_one_owner_asks() {
+        let delegations = Delegations::default();
+        assert!((1..STREAK_MIN).all(|_| !delegations.earn(7)));
+        delegations.note_writer(7);
+        let asking = (1..=3 * STREAK_MIN).filter(|_| delegations.earn(7));
+        assert_eq!(Vec::from_iter(asking), [STREAK_MIN]);
+    }
+
+    #[test]
+    fn a_node_follows_a_limited_number_of_files() {
+        let delegations = Delegations::default();
+        let earns = |inode: &u64| (0..=STREAK_MIN).any(|_| delegations.earn(*inode));
+        let files = 2 * DELEGATIONS_MAX as u64;
+        (files..2 * files).for_each(|inode| assert!(!delegations.earn(inode)));
+        assert_eq!((0..files).filter(earns).count(), DELEGATIONS_MAX);
+    }
+}
