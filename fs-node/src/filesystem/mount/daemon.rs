@@ -22,7 +22,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::caller::{Caller, is_asleep_in};
 use super::counters::Counters;
 use super::fuse::notify::{Abilities, Kernel};
-use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode, Inodes, locked};
+use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode, Inodes};
 use super::locks::FileLocks;
 use super::options::MountOptions;
 use super::own_calls::OwnCalls;
@@ -32,6 +32,7 @@ use super::users::Users;
 use super::walks::Walks;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
+use crate::filesystem::locked;
 use crate::filesystem::node::{Node, Sharing};
 use crate::filesystem::vfs::Filesystem;
 

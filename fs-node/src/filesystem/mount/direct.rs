@@ -9,10 +9,10 @@ use std::sync::mpsc::channel;
 use std::sync::{Arc, Once};
 
 use super::daemon::Call;
-use super::inodes::locked;
 use super::inodes::{EIO, Errno, Job, Reply, Write};
 use super::pages::InService;
 use super::sizes::Patience;
+use crate::filesystem::locked;
 use crate::filesystem::vfs::{WriteKind, WritePosition};
 
 impl Call {

@@ -8,8 +8,9 @@ use dlm_locks::{GlockName, State};
 use fs_core::name_cache::{Input, NameCache, Output};
 
 use super::daemon::{Call, Daemon, until};
-use super::inodes::{Errno, Inode, InodeState, locked};
+use super::inodes::{Errno, Inode, InodeState};
 use super::unapplied::Subject;
+use crate::filesystem::locked;
 
 /// The kernel counts a lifetime in ticks of up to 10 ms, and rounds up at both ends.
 const ROUNDING: Duration = Duration::from_millis(30);

@@ -11,10 +11,11 @@ use fs_core::kernel_cache::Input;
 
 use super::caller::Caller;
 use super::daemon::{Call, Daemon, WOULD_WAIT, until};
-use super::inodes::{ENOENT, ESTALE, Errno, Job, Reply, locked};
+use super::inodes::{ENOENT, ESTALE, Errno, Job, Reply};
 use super::names::Entry;
 use super::sizes::Patience;
 use crate::filesystem::cache::CachedInode;
+use crate::filesystem::locked;
 use crate::filesystem::vfs::SetAttributes;
 
 /// The low bits of a handle say how it was opened: for writing, past the kernel's cache, with `O_SYNC` or `O_DSYNC`, so

@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use dlm_locks::Owner;
@@ -21,6 +21,7 @@ use super::sizes::KernelSize;
 use super::users::Link;
 use crate::filesystem::cache::CachedInode;
 use crate::filesystem::error::IoError;
+use crate::filesystem::locked;
 use crate::filesystem::vfs::WriteKind;
 
 /// How long a lookup keeps its inode from being freed at least, and how many inodes may be kept so.
@@ -312,8 +313,4 @@ impl Inodes {
             }
         }
     }
-}
-
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -30,8 +30,9 @@ use fs_core::gfs2::disk::{Dinode, Inum};
 
 use super::caller::may_be_renaming;
 use super::daemon::{Call, WOULD_WAIT, until};
-use super::inodes::{Errno, Inode, InodeState, locked};
+use super::inodes::{Errno, Inode, InodeState};
 use super::own_calls::{OwnCall, look_up};
+use crate::filesystem::locked;
 
 /// How long a retry waits. The locks may belong to a call that waits for this very thread.
 const RETRY_MAX: Duration = Duration::from_secs(2);

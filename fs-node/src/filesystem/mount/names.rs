@@ -12,9 +12,10 @@ use fs_core::kernel_cache::Input;
 
 use super::caller::{Caller, NameUse};
 use super::daemon::{Call, Daemon, WOULD_WAIT};
-use super::inodes::{Errno, locked};
+use super::inodes::Errno;
 use super::sizes::Patience;
 use crate::filesystem::cache::CachedInode;
+use crate::filesystem::locked;
 
 /// Glocks end all caching, so this only has to be long.
 pub(super) const CACHED: Duration = Duration::from_secs(24 * 60 * 60);

@@ -22,7 +22,7 @@ use rustix::thread::gettid;
 
 use super::caller::{Caller, Progress, is_asleep_in};
 use super::daemon::{Daemon, LOOK};
-use super::inodes::locked;
+use crate::filesystem::locked;
 
 /// The handle of a file that the daemon has opened itself. Those of programs are greater.
 pub(super) const OWN_HANDLE: u64 = 0;

@@ -23,11 +23,11 @@ use fs_core::kernel_cache::Patch;
 
 use super::caller::{Caller, is_asleep_in};
 use super::daemon::{Call, Daemon, LOOK, WOULD_WAIT};
-use super::inodes::locked;
 use super::inodes::{Errno, Inode, Job, Reply, Write};
 use super::own_calls::{OwnCall, own_thread};
 use super::truncations::LOCKED_MAX;
 use super::unapplied::Subject;
+use crate::filesystem::locked;
 
 const PAGE: u64 = fs_core::limits::PAGE_BYTES as u64;
 

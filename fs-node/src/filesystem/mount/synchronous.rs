@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::inodes::locked;
+use crate::filesystem::locked;
 
 const TABLE: &str = "/proc/self/mountinfo";
 

@@ -25,9 +25,10 @@ use fs_core::kernel_cache::Patch;
 use fs_core::limits::PAGE_BYTES;
 
 use super::daemon::{ASLEEP_MAX, Daemon, until};
-use super::inodes::{Errno, Inode, InodeState, Job, Reply, locked};
+use super::inodes::{Errno, Inode, InodeState, Job, Reply};
 use super::own_calls::{OwnCall, ask_for_attributes, ask_for_size};
 use super::pages::InService;
+use crate::filesystem::locked;
 use crate::filesystem::vfs::WriteKind;
 
 /// How long a read waits for the size if a write may be waiting for its pages.

@@ -9,7 +9,7 @@ use std::thread::sleep;
 
 use super::caller::{Caller, Progress};
 use super::daemon::{ASLEEP_MAX, LOOK};
-use super::inodes::locked;
+use crate::filesystem::locked;
 
 /// What an answer changes in the kernel.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,8 @@ use dlm_locks::{GlockType, Owner};
 
 use super::caller::program_of;
 use super::daemon::Daemon;
-use super::inodes::{InodeState, locked};
+use super::inodes::InodeState;
+use crate::filesystem::locked;
 
 /// The most holders and waiters in a description. It bounds the reads of `/proc`.
 const DESCRIBED_MAX: usize = 1024;

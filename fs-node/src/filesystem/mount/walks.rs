@@ -11,7 +11,7 @@ use fs_core::gfs2::directory::{self, Found, Listed};
 use fs_core::gfs2::disk::FileType;
 
 use super::daemon::Call;
-use super::inodes::locked;
+use crate::filesystem::locked;
 
 /// The most inodes that are fetched for each one that is used.
 const CREDIT_PER_NAME: usize = 4;

@@ -11,8 +11,9 @@ use fs_core::kernel_cache::Input;
 use rustix::fs::{fstatfs, syncfs};
 
 use super::daemon::{Daemon, until};
-use super::inodes::{Inode, locked};
+use super::inodes::Inode;
 use super::own_calls::await_write_backs;
+use crate::filesystem::locked;
 
 /// How long the first probe for write-backs may take before the next one starts.
 const FIRST_PROBE: Duration = Duration::from_millis(2);

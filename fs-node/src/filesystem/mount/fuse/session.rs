@@ -10,8 +10,8 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, open, openat, statx};
 
 use super::dispatch::Requests;
 use super::notify::Kernel;
+use crate::filesystem::locked;
 use crate::filesystem::mount::daemon::Daemon;
-use crate::filesystem::mount::inodes::locked;
 use crate::filesystem::mount::synchronous::SyncOption;
 
 /// Larger reads suit the device, but a page fault reads as much again after each recall.
