@@ -7,7 +7,7 @@ use std::fs;
 use glockwork_testing::net::{free_address, get};
 
 use crate::site::{Site, together};
-use crate::stage::{Mounted, Stage};
+use crate::stage::{Mounted, Stage, run};
 
 const FILES: u64 = 600;
 
@@ -120,6 +120,25 @@ fn a_plain_listing_takes_no_file_from_the_other_node() {
                 assert_eq!(entry.unwrap().metadata().unwrap().len(), 5000);
             }
         });
+    });
+}
+
+#[test]
+fn a_listing_takes_four_files_at_most_for_each_that_it_uses() {
+    on_metered_mounts(&[], |site, _| {
+        fill(site, 0, "file");
+        let locks = || {
+            run(&mut site.stage.dlm(&["locks"]))
+                .matches("other")
+                .count()
+        };
+        let mut listing = fs::read_dir(site.path(1, "")).unwrap();
+        let (before, used) = (locks(), 30);
+        for entry in listing.by_ref().take(used) {
+            entry.unwrap().metadata().unwrap();
+        }
+        let taken = locks().saturating_sub(before);
+        assert!((2 * used..=5 * used).contains(&taken), "{taken}");
     });
 }
 

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
 use std::time::Duration;
 
+use glockwork_testing::effort::is_long;
 use glockwork_testing::needs::has_installed;
 use glockwork_testing::net::free_address;
 use rustix::fs::{self as sys, AtFlags, Dir, FlockOperation, Mode, OFlags};
@@ -268,6 +269,31 @@ fn both_nodes_exchange_the_same_directories_at_once() {
         }
         assert!((0..2).all(|side| site.path(side, "left/x/mark").exists()));
     });
+}
+
+/// A rename may lose its race, but must leave nothing behind that fails later ones.
+#[test]
+fn directories_can_be_renamed_after_a_burst_of_racing_exchanges() {
+    let Some(stage) = Stage::new() else { return };
+    let mounts = stage.pair(&["--hold-ms", "0"]);
+    let site = Site::new(&stage, &mounts, "site");
+    site.sh(0, "mkdir -p left/x right/x");
+    let paths = |side| ["left/x", "right/x"].map(|name| site.path(side, name));
+    let open = [0, 1].map(|side| paths(side).map(|path| File::open(path).unwrap()));
+    let exchange = |side| {
+        let [x, y] = paths(side);
+        sys::renameat_with(sys::CWD, x, sys::CWD, y, sys::RenameFlags::EXCHANGE)
+    };
+    for _ in 0..if is_long() { 2000 } else { 20 } {
+        together::<2, _>(|side, _| {
+            for result in (0..10).map(|_| exchange(side)) {
+                assert!(matches!(result, Ok(()) | Err(Errno::STALE)), "{result:?}");
+            }
+        });
+        (0..2).for_each(|side| exchange(side).unwrap());
+    }
+    drop(open);
+    stage.finish(mounts);
 }
 
 #[test]
