@@ -8,11 +8,12 @@ import io
 import json
 import os
 import random
+import sqlite3
 import tarfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -47,6 +48,9 @@ ROWS = {
     "append": "A appends while B tails, records/s",
     "append-ms": "... until B has a record, median ms",
     "fcntl": "A and B pass fcntl locks on, locks/s",
+    "sqlite": "A and B query one SQLite database, queries/s",
+    "sqlite-wal": "… with a write-ahead log",
+    "sqlite-ro": "… opened with `mode=ro`",
     "stale": "stale answers on B after a change on A, % of probes",
 }
 
@@ -58,7 +62,7 @@ def is_cost(row: str) -> bool:
 class Works:
     """Each group of works is a method. It runs in a new directory, which the two mounts see as `a` and `b`."""
 
-    GROUPS = ["tree", "create", "maildir", "large", "tail", "fcntl", "stale"]
+    GROUPS = ["tree", "create", "maildir", "large", "tail", "fcntl", "sqlite", "stale"]
     operations: int
 
     def __init__(self, peer: Peer, name: str) -> None:
@@ -228,6 +232,26 @@ class Works:
             fcntl.lockf(held, fcntl.LOCK_EX)
             expect(together(is_refused)[0], "a lock on A does not keep B out")
         self.repeat("fcntl", side(self.a / "lock", 0), side(self.b / "lock", 1))
+
+    def sqlite(self) -> None:
+        """Each side looks random rows up, each in a transaction of its own."""
+        rows = 5000
+
+        def side(uri: str) -> Step:
+            connect = cache(partial(sqlite3.connect, uri, uri=True, timeout=30))
+
+            def step(_: int) -> None:
+                found = connect().execute("select length(b) from t where rowid = ?", (random.randint(1, rows),))
+                expect(found.fetchall() == [(1000,)], "a row is wrong")
+            return step
+
+        for row, journal, mode in [("sqlite", "delete", "rw"), ("sqlite-wal", "wal", "rw"), ("sqlite-ro", "delete", "ro")]:
+            with contextlib.closing(sqlite3.connect(self.a / row)) as database, database:
+                database.execute(f"pragma journal_mode = {journal}")
+                database.execute("create table t(b)")
+                database.executemany("insert into t values (randomblob(?))", [(1000,)] * rows)
+            wait_for((self.b / row).exists, "database on B")
+            self.repeat(row, *(side(f"file:{place / row}?mode={mode}") for place in (self.a, self.b)))
 
     def stale(self) -> None:
         """B looks, A changes, and B looks again at once."""
