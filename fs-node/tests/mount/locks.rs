@@ -138,7 +138,11 @@ fn a_writer_among_busy_readers_is_refused_only_by_their_ranges() {
 fn programs_lock_without_a_lock_server() {
     let Some(stage) = Stage::new() else { return };
     let mount = stage.mount("one", &["--alone"]);
-    for case in [a_close_or_an_exit_unlocks, one_of_a_deadlock_is_told] {
+    for case in [
+        a_close_or_an_exit_unlocks,
+        one_of_a_deadlock_is_told,
+        a_busy_reader_excludes_a_writer,
+    ] {
         case(&stage, [(); 3].map(|()| Program::on(&stage, &mount)));
     }
     stage.finish([mount]);
@@ -159,6 +163,14 @@ fn ranges_exclude_and_are_shown(stage: &Stage, [mut one, mut far, mut near]: Thr
     until_waiting(stage, 1);
     one.does("set f u 0 0");
     far.ends("wait f w 0 0", 0);
+}
+
+fn a_busy_reader_excludes_a_writer(_: &Stage, [mut one, mut far, _]: Three) {
+    let mut read = || (0..40).for_each(|_| one.does("set f u 0 0, set f r 10 10"));
+    read();
+    far.gets("set f w 19 1", EAGAIN);
+    // The unmount finds a delegation.
+    read();
 }
 
 fn a_close_or_an_exit_unlocks(_: &Stage, [mut one, mut far, mut near]: Three) {
@@ -349,6 +361,24 @@ fn a_lost_session_fails_waits_and_frees_locks() {
     for order in ["set f w 0 1", "get f w 0 1", "flock f w"] {
         one.gets(order, later);
     }
+    drop((one, far));
+    lost.kill();
+    stage.finish([other]);
+}
+
+#[test]
+fn a_node_grants_no_lock_by_itself_after_its_lease() {
+    let Some(stage) = Stage::short_lease() else {
+        return;
+    };
+    let [lost, other] = stage.pair(&[]);
+    let [mut one, mut far] = [&lost, &other].map(|mount| Program::on(&stage, mount));
+    lock_unseen(&stage, &mut one, "10 10");
+    lost.signal(Signal::STOP);
+    far.does("wait f w 0 0");
+    one.begins("set f r 0 1");
+    lost.signal(Signal::CONT);
+    assert_ne!(one.answer("set f r 0 1"), "0");
     drop((one, far));
     lost.kill();
     stage.finish([other]);

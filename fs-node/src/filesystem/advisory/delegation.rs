@@ -56,6 +56,13 @@ struct Delegated {
     is_published: bool,
 }
 
+impl RangeLocks {
+    pub(crate) fn is_delegated(&self, inode: u64) -> bool {
+        let files = locked(&self.delegations.0);
+        matches!(files.get(&inode), Some(Delegation::Held(_)))
+    }
+}
+
 impl Delegations {
     pub(super) fn note_writer(&self, inode: u64) {
         if let Some(Delegation::Earning { streak }) = locked(&self.0).get_mut(&inode) {

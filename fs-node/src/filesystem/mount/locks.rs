@@ -1,7 +1,7 @@
 //! The fcntl(2) and flock(2) locks of a mount's programs.
 //!
-//! A request that has to wait goes on as a task of the node's runtime, so it costs no thread and no method blocks. The
-//! caller must pass requests in the kernel's order: an interrupt after its request, and a release before later locks.
+//! A request waits as a task of the node's runtime, so it costs no thread and no method blocks. The caller must
+//! pass requests in the kernel's order: an interrupt after its request, and a release before later locks.
 
 mod call;
 mod owners;
@@ -91,7 +91,7 @@ impl FileLocks {
             return done(Err(libc::EINVAL));
         };
         let call = Call::new(&self.table, request.inode, Who::Fcntl(request.owner));
-        self.spawn(call.test(range, kind), done);
+        self.spawn(request.inode, call.test(range, kind), done);
     }
 
     /// Ends a blocking request with `EINTR`, unless its grant comes first. Ignores all other requests.
@@ -107,7 +107,11 @@ impl FileLocks {
         if !self.table.owners().holds(inode, who) {
             return done(Ok(()));
         }
-        self.spawn(Call::new(&self.table, inode, who).unlock(0..END), done);
+        self.spawn(
+            inode,
+            Call::new(&self.table, inode, who).unlock(0..END),
+            done,
+        );
     }
 
     /// Drops the locks that are left at an open file's last close: its own, and those that a process was granted
@@ -116,7 +120,7 @@ impl FileLocks {
         let holders = self.table.owners().holding_through(inode, handle);
         for who in holders {
             let call = Call::new(&self.table, inode, who);
-            self.spawn(call.release(handle), Box::new(drop));
+            self.spawn(inode, call.release(handle), Box::new(drop));
         }
     }
 
@@ -134,12 +138,16 @@ impl FileLocks {
     fn change(&self, who: Who, range: Range<u64>, request: LockRequest, done: Done<()>) {
         let call = Call::new(&self.table, request.inode, who);
         let Some(kind) = request.kind else {
-            return self.spawn(call.unlock(range), done);
+            return self.spawn(request.inode, call.unlock(range), done);
         };
         self.table.owners().asks(request.inode, who, request.pid);
         let by = (request.handle, request.pid);
         if !request.wait {
-            return self.spawn(call.lock(range, kind, IfHeld::Fail, by), done);
+            return self.spawn(
+                request.inode,
+                call.lock(range, kind, IfHeld::Fail, by),
+                done,
+            );
         }
         let waits = self.waits.clone();
         if waits.lock().len() >= LOCK_WAITS_MAX {
@@ -150,11 +158,16 @@ impl FileLocks {
             waits.lock().remove(&request.id);
             done(result);
         };
-        self.spawn(call.lock(range, kind, IfHeld::Wait, by), Box::new(done));
+        self.spawn(
+            request.inode,
+            call.lock(range, kind, IfHeld::Wait, by),
+            Box::new(done),
+        );
     }
 
     fn spawn<T: Send + 'static>(
         &self,
+        inode: u64,
         work: impl Future<Output = Result<T, IoError>> + Send + 'static,
         done: Done<T>,
     ) {
@@ -168,11 +181,11 @@ impl FileLocks {
             // A grant is worth nothing if the lease has ended meanwhile.
             done(node.lease().map_err(|_| libc::EIO).and(result));
         });
-        // Waking the runtime's thread costs more than a lock that the node can grant by itself.
-        let runtime = &self.table.node.range_locks().runtime;
-        let (_entered, mut context) = (runtime.enter(), Context::from_waker(Waker::noop()));
-        if request.as_mut().poll(&mut context).is_pending() {
-            runtime.spawn(request);
+        let locks = self.table.node.range_locks();
+        let (_entered, mut context) = (locks.runtime.enter(), Context::from_waker(Waker::noop()));
+        // Waking the runtime's thread costs more than a lock that the node grants by itself. Other locks need it anyway.
+        if !locks.is_delegated(inode) || request.as_mut().poll(&mut context).is_pending() {
+            locks.runtime.spawn(request);
         }
     }
 }
