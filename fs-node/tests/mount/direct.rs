@@ -1,4 +1,4 @@
-//! Mounts with `--async-direct-io`.
+//! Direct I/O, mostly on mounts with `--async-direct-io`.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -149,11 +149,12 @@ fn an_asynchronous_read_finds_the_other_nodes_growth_after_fstat() {
 
 #[test]
 fn stores_into_the_rest_of_its_page_undo_no_direct_write() {
-    with_a_file(|site, _| {
+    let race = |site: &Site<'_>, writes: u64| {
+        site.sh(0, "head -c 4K /dev/zero >file");
         let file = open_direct(site, 0);
         let [_, stores] = together(|side, goes_on| {
             let (page, mut count) = (Page::map(&site.path(0, "file")), 0);
-            while goes_on(side == 1 || count >= 100) {
+            while goes_on(side == 1 || count >= writes) {
                 count += 1;
                 if side == 1 {
                     page.word().fetch_add(1, Ordering::SeqCst);
@@ -168,7 +169,9 @@ fn stores_into_the_rest_of_its_page_undo_no_direct_write() {
             count
         });
         assert_eq!(site.read("file")[..8], u64::to_ne_bytes(stores));
-    });
+    };
+    with_a_file(|site, _| race(site, 100));
+    on_metered_mounts(&[], |site, _| race(site, 1500));
 }
 
 /// Checks what the daemon has to do by itself on old kernels. The kernel has the page without having read it.

@@ -12,6 +12,7 @@
 //! | A recall parks new requests, and passes skip the pages of parked reads. | A busy reader could spoil every pass. |
 //! | A parked request that an invalidation may wait for is served after all. | The two would wait for each other. |
 //! | A write is suspect if its pages were read since an invalidation. They are dropped again, and patched until then. | The kernel copies a write into a page before it sends it. If that page is dropped and refilled in between, its write-back undoes the write. |
+//! | A write past the cache is suspect if its pages were read since the last such write that ended beyond them. | The kernel drops them once before a direct write, which it may send in parts. A store in between would save the old bytes. |
 //! | A write-back that ends before both its page and the file is repaired in the same way. | Since Linux 6.17 the kernel zeroes the page beyond the size that it knows, and with it what another node appended. |
 //! | While the driver keeps the loan, a recall neither begins nor parks a request. | The kernel zeroes the last page past a lowered size, and waits for a parked read to do so. By then another node may have appended there. |
 //! | Direct I/O that needs no loan ([`KernelCache::bypass`]) begins once the kernel has none of its pages, and recalls the loan if necessary. Overlapping requests wait for its end. | A page would keep the old bytes, and its write-back would undo a direct write. |
@@ -140,6 +141,8 @@ pub struct KernelCache {
     /// If an invalidation ran since the last write was answered: the pages read since. The kernel sends one write of a
     /// file at a time, so only the next one can have lost its pages.
     refilled: Option<PageSet>,
+    /// The pages that may have been read since the kernel dropped them for the next direct write.
+    read_lately: PageSet,
     timer: Tick,
     is_lost: bool,
 }
@@ -164,6 +167,7 @@ impl KernelCache {
             late_patches: Vec::new(),
             filled: PageSet::default(),
             refilled: None,
+            read_lately: PageSet::default(),
             timer: NEVER,
             is_lost: false,
         }
@@ -518,6 +522,7 @@ impl KernelCache {
         };
         if self.invalidations.is_empty() && self.requests.iter().all(can_wait) {
             (self.loan, self.is_recalled, self.has_passed) = (State::Un, false, false);
+            self.read_lately = PageSet::default();
             self.refilled = self.refilled.take().map(|_| PageSet::default());
             out.push(Output::Lend(State::Un));
         }
@@ -646,8 +651,13 @@ impl KernelCache {
         let pending = late.chain(running.flat_map(|one| &mut one.patches));
         match request.kind {
             Kind::Open => self.writers += 1,
-            Kind::Resize | Kind::Write { cached: false, .. } => {}
+            Kind::Resize => {}
+            Kind::Write { cached: false, .. } => {
+                suspect = self.read_lately.overlaps(&pages);
+                self.read_lately.remove(&(0..request.bytes.end / PAGE));
+            }
             Kind::Read => {
+                self.read_lately.add(pages.clone());
                 pending.for_each(|patch| patch.forget(&request.bytes));
                 if let Some(refilled) = &mut self.refilled {
                     refilled.add(pages);

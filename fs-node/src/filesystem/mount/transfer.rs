@@ -173,7 +173,7 @@ impl Daemon {
             self.kernel().drop_attributes(number);
         }
         let contents = |len: usize| self.contents(owner, file, offset, len);
-        // Around O_DIRECT the kernel drops the pages itself.
+        // Before O_DIRECT the kernel drops the pages itself, so only a later read makes that write suspect.
         let may_be_missed = suspect || (!cached && kind != WriteKind::Direct);
         let (at, mut old) = match append {
             true => (WritePosition::End, Vec::new()),

@@ -440,7 +440,7 @@ impl Mount {
         Input::Timer
     }
 
-    /// Returns the direct I/O that a job is for.
+    /// Returns the direct I/O that a job is for, if that needs no loan.
     fn direct_op(&self, id: u64) -> Option<Op> {
         let op = self.programs[self.jobs[self.position(id)].program?].op();
         op.filter(|op| matches!(op, Op::WriteDirect(..) | Op::ReadDirect(_)))

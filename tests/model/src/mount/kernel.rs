@@ -226,7 +226,18 @@ impl Kernel {
         self.flush(index).map(|()| false)
     }
 
-    /// Drops the clean pages of a direct write that has ended, as the newest kernels do without a lock on the file.
+    /// Writes one dirty page of these cells back, or drops them all. Returns whether they are gone.
+    pub(super) fn launder(&mut self, cells: &Range<usize>) -> Option<bool> {
+        if pages_of(cells).any(|index| self.flush(index).is_some()) {
+            return Some(false);
+        }
+        let mut pages = self.pages[pages_of(cells)].iter();
+        only_if(pages.all(|page| !page.is_locked && !page.is_saving))?;
+        pages_of(cells).for_each(|index| self.drop_page(index));
+        Some(true)
+    }
+
+    /// Drops the clean pages of an asynchronous direct write, as the newest kernels do without a lock on the file.
     pub(super) fn end_direct_write(&mut self, cells: &Range<usize>) {
         for index in pages_of(cells) {
             let page = self.pages[index];

@@ -18,8 +18,7 @@
 //!
 //! A page has two cells, each of which stands for half of its bytes. Requests arrive in any order that the kernel's own
 //! waits allow. The daemon works directly on the stored file, because the direct-I/O model covers a node's own cache.
-//! Direct I/O is that of `--async-direct-io`, and the kernel drops no page before it. Nor does it for a new size in an
-//! attribute reply.
+//! The kernel drops no page before I/O with `--async-direct-io`, nor for a new size in an attribute reply.
 //!
 //! On [`Linux::V6_1`] the model's driver reads the kernel's queue empty after each invalidation. That stands for the
 //! real one's wait for the write-backs that the invalidation has overtaken, including those that a truncation holds

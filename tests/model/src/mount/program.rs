@@ -27,7 +27,9 @@ pub enum Op {
     Add(usize),
     /// Fills the cells from the first place up to the second.
     Write(usize, usize, u8),
-    /// Works like `Write` with `--async-direct-io`, within the file's size. The daemon takes DF, or EX to change the
+    /// Works like `Write` with `O_DIRECT`, within the file's size. Each page is a request.
+    WriteThrough(usize, usize, u8),
+    /// Works like `WriteThrough` with `--async-direct-io`, in one request. The daemon takes DF, or EX to change the
     /// inode as well.
     WriteDirect(usize, usize, u8, State),
     /// Reads a cell with `--async-direct-io`, through a handle that can write.
@@ -90,11 +92,11 @@ impl Program {
     /// Returns the cells of a running write with a fixed place.
     pub(super) fn writing(&self) -> Range<usize> {
         match self.op() {
-            Some(Op::Write(from, to, _) | Op::WriteDirect(from, to, ..))
-                if self.stage != Stage::Begins =>
-            {
-                from..to
-            }
+            Some(
+                Op::Write(from, to, _)
+                | Op::WriteThrough(from, to, _)
+                | Op::WriteDirect(from, to, ..),
+            ) if self.stage != Stage::Begins => from..to,
             _ => 0..0,
         }
     }
@@ -118,6 +120,7 @@ impl Program {
                 self.touch(cell, kernel, judge)
             }
             Op::Write(from, to, value) => self.write(from..to, value, kernel, judge),
+            Op::WriteThrough(from, to, value) => self.write_through(from..to, value, kernel, judge),
             Op::WriteDirect(from, to, value, _) => {
                 self.write_direct(from..to, value, kernel, judge)
             }
@@ -192,6 +195,42 @@ impl Program {
         Some(Asks::Nothing)
     }
 
+    /// Drops the pages before and after the requests, all with the file locked.
+    fn write_through(
+        &mut self,
+        cells: Range<usize>,
+        value: u8,
+        kernel: &mut Kernel,
+        judge: Option<&mut File>,
+    ) -> Option<Asks> {
+        match self.stage {
+            Stage::Begins => {
+                only_if(!kernel.is_inode_locked)?;
+                (kernel.is_inode_locked, self.stage) = (true, Stage::Copies);
+                if let Some(file) = judge {
+                    cells.for_each(|cell| file.begin_write(cell, value));
+                }
+            }
+            Stage::Sends => {
+                let part = self.rest.start..self.rest.end.min(self.rest.start / 2 * 2 + 2);
+                let mut sent = Sent::new(DIRECT_WRITE, part.clone());
+                self.rest.start = part.end;
+                sent.data[part].fill(value);
+                return Some(self.ask(Asks::Request(sent)));
+            }
+            _ if !kernel.launder(&cells)? => {}
+            Stage::Copies => (self.rest, self.stage) = (cells, Stage::Sends),
+            _ => {
+                kernel.is_inode_locked = false;
+                if let Some(file) = judge {
+                    cells.for_each(|cell| file.end_write(cell));
+                }
+                return Some(self.finish(Asks::Nothing));
+            }
+        }
+        Some(Asks::Nothing)
+    }
+
     /// Submits a write and unlocks the file again, or completes it.
     fn write_direct(
         &mut self,
@@ -263,6 +302,13 @@ impl Program {
             Some(Op::Truncate(size)) => {
                 kernel.size = if is_ok { size } else { kernel.size };
                 self.stage = Stage::Truncates;
+                return;
+            }
+            Some(Op::WriteThrough(..)) => {
+                self.stage = match is_ok && !self.rest.is_empty() {
+                    true => Stage::Sends,
+                    false => Stage::Completes,
+                };
                 return;
             }
             Some(Op::WriteDirect(..)) if is_ok => {

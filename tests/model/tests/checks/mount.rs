@@ -3,7 +3,7 @@
 use glock_core::State::{Df, Ex};
 use glockwork_model::mount::Op::{
     Add, Append, Close, Evict, Load, LoadAhead, Open, ReadDirect, Stat, Store, Truncate, Write,
-    WriteDirect,
+    WriteDirect, WriteThrough,
 };
 use glockwork_model::mount::{Broken, Linux, Op, Sabotage, Scene, check};
 use glockwork_testing::effort::is_long;
@@ -62,6 +62,11 @@ fn truncation() -> Scene {
 fn zeroed_tail() -> Scene {
     let scene = scene(1, &[&[Add(0), Stat, Add(0), Load(1)]], &[Append(1, 7)]);
     on(Linux::V6_17, scene)
+}
+
+fn write_through() -> Scene {
+    let here: [&[Op]; 2] = [&[WriteThrough(1, 3, 7), Load(2)], &[Add(3), Add(0)]];
+    scene(4, &here, &[Load(1)])
 }
 
 fn direct_write() -> Scene {
@@ -203,6 +208,11 @@ fn a_truncation_blocks_no_recall() {
 }
 
 #[test]
+fn a_direct_write_survives_stores_to_its_pages() {
+    assert_always_clean(&write_through());
+}
+
+#[test]
 fn direct_io_agrees_with_the_pages_of_both_nodes() {
     let (write, other) = (WriteDirect(0, 2, 7, Df), WriteDirect(1, 3, 8, Ex));
     for scene in [
@@ -246,6 +256,7 @@ fn every_sabotage_is_found() {
             Broken::DirtyWithoutEx,
         ),
         (Sabotage::NoRepair, partial_write(), Broken::StaleValue),
+        (Sabotage::NoRepair, write_through(), Broken::StaleValue),
         (Sabotage::NoPatch, partial_write(), Broken::StaleValue),
         (
             Sabotage::NoPatch,

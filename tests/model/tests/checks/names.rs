@@ -3,6 +3,7 @@
 use glockwork_model::mount::Fault;
 use glockwork_model::mount::names::Op::{Mount, Rename, Stat, Unlink};
 use glockwork_model::mount::names::{Expiry, Op, Sabotage, Scene, check};
+use glockwork_testing::effort::is_long;
 
 /// Makes a scene in which names 0 and 1 exist, and node 0 has cached the first.
 fn scene(here: &[&[Op]], there: &[Op]) -> Scene {
@@ -78,10 +79,10 @@ fn both_nodes_can_remove_at_once() {
 fn a_directorys_hold_time_leaves_no_name_stale_and_no_call_waiting() {
     let crossing = scene(&[&[Rename(0, 3)]], &[Rename(1, 4), Unlink(3)]);
     let series = scene(&[&[Rename(1, 2), Unlink(2), Stat(0)]], &[Unlink(0)]);
-    for (scene, is_remote) in [(both_remove(), true), (crossing, false), (series, false)] {
+    for scene in [both_remove(), crossing, series] {
         assert_clean(&Scene {
             lingers: true,
-            is_remote,
+            is_remote: is_long(),
             ..scene
         });
     }

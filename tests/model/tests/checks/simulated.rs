@@ -103,7 +103,7 @@ impl Node {
         for _ in 0..4 + below(12) {
             let from = 1 + below(CELLS - 2);
             let to = from + 1 + below(CELLS - 1 - from);
-            ops.push(match below(if writes { 15 } else { 4 }) {
+            ops.push(match below(if writes { 16 } else { 4 }) {
                 0 => Op::Stat,
                 1 => Op::LoadAhead(below(CELLS)),
                 2..4 => Op::Load(below(CELLS)),
@@ -112,6 +112,7 @@ impl Node {
                 8 => Op::ReadDirect(below(CELLS)),
                 9 => Op::WriteDirect(from, to, below(64) as u8, State::Df),
                 10 => Op::WriteDirect(from, to, below(64) as u8, State::Ex),
+                11 => Op::WriteThrough(from, to, below(64) as u8),
                 _ => Op::Add(below(2) * (CELLS - 1)),
             });
         }
@@ -226,7 +227,7 @@ fn mounts_stay_coherent_under_faults() {
     const TEST: &str = "-p glockwork-model simulated::mounts_stay_coherent_under_faults";
     let (mut recalls, mut lost_loans) = (0, 0);
     // Few seeds lose a session that has a loan. If timing changes, the printed count finds others.
-    let losing = [23, 58].into_iter();
+    let losing = [46, 57].into_iter();
     let losing = losing.filter(|_| std::env::var_os(SEED).is_none());
     for seed in seeds(if is_long() { 300 } else { 3 }).chain(losing) {
         let mounts = Mounts::new(None);
