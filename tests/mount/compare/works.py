@@ -49,8 +49,8 @@ ROWS = {
     "append-ms": "... until B has a record, median ms",
     "fcntl": "A and B pass fcntl locks on, locks/s",
     "sqlite": "A and B query one SQLite database, queries/s",
-    "sqlite-wal": "… with a write-ahead log",
-    "sqlite-ro": "… opened with `mode=ro`",
+    "sqlite-wal": "... with a write-ahead log",
+    "sqlite-ro": "... opened with `mode=ro`",
     "stale": "stale answers on B after a change on A, % of probes",
 }
 
