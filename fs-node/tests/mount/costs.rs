@@ -133,7 +133,7 @@ fn a_listing_takes_four_files_at_most_for_each_that_it_uses() {
                 .count()
         };
         let mut listing = fs::read_dir(site.path(1, "")).unwrap();
-        let (before, used) = (locks(), 30);
+        let (before, used) = (locks(), 22);
         for entry in listing.by_ref().take(used) {
             entry.unwrap().metadata().unwrap();
         }

@@ -111,21 +111,26 @@ fn a_writer_among_busy_readers_is_refused_only_by_their_ranges() {
     let read = |reader: &mut Program, times| {
         for _ in 0..times {
             reader.does("wait f r 0 8");
-            assert!(!is_writing.load(SeqCst));
+            // The further calls keep the lock long enough for a writer to meet it.
+            for _ in 0..4 {
+                assert!(!is_writing.load(SeqCst));
+                reader.does("set f r 0 8");
+            }
             reader.does("set f u 0 8");
         }
     };
     let [mut one, mut far, mut writer] = [0, 1, 0].map(|at| Program::on(&stage, &mounts[at]));
     for round in 0..40 {
         // The writer comes shortly before or after the nodes have earned their delegations.
-        read(&mut one, round / 2);
-        read(&mut far, round / 2);
+        read(&mut one, round % 20);
+        read(&mut far, round % 20);
         scope(|threads| {
             threads.spawn(|| read(&mut one, 10));
             threads.spawn(|| read(&mut far, 10));
-            writer.does("set f w 8 1, set f u 8 1, wait f w 7 1");
+            writer.does(["set f w 8 1, set f u 8 1", "set f u 8 1"][round % 2]);
+            writer.does("wait f w 7 1");
             is_writing.store(true, SeqCst);
-            writer.does("get f w 9 1");
+            (0..4).for_each(|_| writer.does("set f w 7 1"));
             is_writing.store(false, SeqCst);
             writer.does("set f u 0 0");
         });

@@ -76,7 +76,7 @@ impl Blocks {
                     }
                 }
                 IfHeld::Fail if needs_door => return Err(IoError::WouldBlock),
-                // The conflict may be with a provisional lock or a delegation. Retry under the door, which excludes those.
+                // The conflict may be with a provisional lock or a delegation, both of which the door excludes.
                 IfHeld::Fail => needs_door = true,
             }
         }

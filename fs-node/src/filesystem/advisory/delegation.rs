@@ -93,8 +93,8 @@ impl Delegations {
 }
 
 impl Member {
-    /// Moves an owner's guards into the file's delegation, if the node has one or gets it now. The owner has only shared
-    /// locks, and asks for another.
+    /// Moves an owner's guards into the file's delegation, if the node has one or gets it now. The owner has only
+    /// shared locks, and asks for another.
     pub(super) async fn join(asker: &Asker<'_>, blocks: &mut Blocks) -> Option<Self> {
         let (locks, inode) = (asker.place, asker.inode);
         if locks.delegations.earn(inode) {

@@ -183,7 +183,7 @@ impl FileLocks {
         });
         let locks = self.table.node.range_locks();
         let (_entered, mut context) = (locks.runtime.enter(), Context::from_waker(Waker::noop()));
-        // Waking the runtime's thread costs more than a lock that the node grants by itself. Other locks need it anyway.
+        // Waking the runtime's thread costs more than a lock that the node grants by itself. Others need it anyway.
         if !locks.is_delegated(inode) || request.as_mut().poll(&mut context).is_pending() {
             locks.runtime.spawn(request);
         }

@@ -84,8 +84,8 @@ impl KernelSize {
         self.coming = Some((caller.pid, end));
     }
 
-    /// Notes a direct write up to `end` before it lands. It has no loan, so another node may truncate the file before the
-    /// kernel takes that for its size.
+    /// Notes a direct write up to `end` before it lands. It has no loan, so another node may truncate the file before
+    /// the kernel takes that for its size.
     pub(super) fn announce(&mut self, end: u64) {
         if let Some((least, _)) = self.bounds.filter(|&(_, most)| most < end) {
             self.set(least, end);

@@ -5,8 +5,8 @@
 //! cuts the page off there, later again. A write's bytes lie in that page until the daemon reads them.
 //!
 //! The glocks and the lock table are the real ones. The driver's rules have no pure machine, so they are **restated**
-//! here, from `sizes.rs`, `truncations.rs`, `direct.rs` and `invalidate` in `fs-node/src/filesystem/mount/`. Change both
-//! together.
+//! here, from `sizes.rs`, `truncations.rs`, `direct.rs` and `invalidate` in `fs-node/src/filesystem/mount/`. Change
+//! both together.
 //!
 //! # Abstractions
 //!
