@@ -308,6 +308,12 @@ fn a_node_that_dies_leaves_its_locks_to_others() {
     let whole = one.flock(file, Exclusive, Fail).expect("free");
     refused(other.lock_range(file, 0..END, Shared, Fail));
     refused(other.flock(file, Shared, Fail));
+    // The node grants the last of these by itself.
+    let read = a_file(&nodes[0], "read");
+    for _ in 0..20 {
+        one.unlock_range(read, 0..END).expect("its own");
+        one.lock_range(read, 3..9, Shared, Fail).expect("free");
+    }
     // It cannot write any more, and withdraws.
     let failed = nodes[0].fail_store(StoreFault::Fail, None);
     failed.expect("it may");
@@ -317,6 +323,10 @@ fn a_node_that_dies_leaves_its_locks_to_others() {
         sleep(Duration::from_millis(1));
     }
     one.lock_range(file, 3..9, Shared, Fail).expect_err("lost");
+    let taken = other.lock_range(read, 0..END, Exclusive, Wait);
+    taken.expect("fenced");
+    one.lock_range(read, 3..9, Shared, Fail).expect_err("lost");
+    one.unlock_range(read, 0..END).expect_err("lost");
     other
         .lock_range(file, 0..END, Shared, Wait)
         .expect("fenced");

@@ -147,6 +147,8 @@ impl Member {
     ) -> Result<BTreeMap<Block, Guard>, LockError> {
         let mut delegated = self.0.lock().await;
         delegated.publish(asker).await?;
+        // After a loss, the owner may have no guard that would report it.
+        asker.place.client.lease()?;
         Ok(take(&mut delegated.blocks.guards))
     }
 }
