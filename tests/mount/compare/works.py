@@ -245,7 +245,8 @@ class Works:
                 expect(found.fetchall() == [(1000,)], "a row is wrong")
             return step
 
-        for row, journal, mode in [("sqlite", "delete", "rw"), ("sqlite-wal", "wal", "rw"), ("sqlite-ro", "delete", "ro")]:
+        ways = [("sqlite", "delete", "rw"), ("sqlite-wal", "wal", "rw"), ("sqlite-ro", "delete", "ro")]
+        for row, journal, mode in ways:
             with contextlib.closing(sqlite3.connect(self.a / row)) as database, database:
                 database.execute(f"pragma journal_mode = {journal}")
                 database.execute("create table t(b)")
