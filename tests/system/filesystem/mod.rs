@@ -3,6 +3,7 @@
 mod alerts;
 mod inheritance;
 mod many_files;
+mod ordered;
 mod orphans;
 mod quotas;
 mod ranges;

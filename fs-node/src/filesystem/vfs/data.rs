@@ -84,7 +84,12 @@ impl Filesystem {
         // Zero everything beyond the smaller of the two sizes, in the cache and, after write-back, on the volume.
         let kept = size.min(dinode.size);
         self.zero_rest(owner, number, kept)?;
-        cached.cut(usize::try_from(kept).unwrap_or(usize::MAX));
+        let end = usize::try_from(kept).unwrap_or(usize::MAX);
+        if self.volume.log().has_uncommitted(GlockName::inode(number)) {
+            // A commit may still give the file these pages' blocks, and a crash may come before that of the truncation.
+            cached.write_back(end / fs_core::limits::PAGE_BYTES..ALL.end)?;
+        }
+        cached.cut(end);
         // The zeros must reach the volume before the new size does.
         let data_of = Some(number).filter(|_| crate::filesystem::volume::is_plain(&dinode));
         let truncate = |transaction: &mut Transaction<'_>| {

@@ -211,7 +211,7 @@ impl Log {
     }
 
     /// Returns whether the glock covers uncommitted changes.
-    pub(super) fn has_uncommitted(&self, name: GlockName) -> bool {
+    pub(crate) fn has_uncommitted(&self, name: GlockName) -> bool {
         self.state().machine.has_uncommitted(name)
     }
 

@@ -1,0 +1,60 @@
+//! No commit gives a file a block without its data, because a crash would then show the block's old contents.
+
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use fs_node::Policy::Ordered;
+use fs_node::{StoreFault, Task};
+use tests::cluster::{read_at, write_at};
+
+use super::{finish, new_cluster};
+
+const BYTES: usize = 8192;
+/// How long each access to the device takes during the commit. A late truncation only makes the test easier.
+const DELAY: Duration = Duration::from_millis(200);
+
+/// Takes a file's data away while a commit of its new blocks writes another file's, and crashes after that commit.
+fn crash_before_it_commits(take_away: fn(&Task, u64)) {
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let mut nodes = cluster.nodes(2, Ordered);
+    let (victim, task) = (&nodes[0], nodes[0].task("writes"));
+    let create = |name| task.create_file(task.root(), name).expect("a file");
+    let mut files = ["one", "other"].map(create);
+    files.sort_unstable();
+    for file in files {
+        write_at(&task, file, 0, &mut [7; BYTES]);
+    }
+    let empty = create("empty");
+    let fault = |fault| victim.fail_store(fault, None).expect("faults are allowed");
+    fault(StoreFault::Delay(DELAY));
+    scope(|threads| {
+        threads.spawn(|| victim.task("commits").sync(empty).expect("durable"));
+        sleep(DELAY / 2);
+        take_away(&task, files[1]);
+    });
+    fault(StoreFault::Fail);
+    drop(task);
+    nodes.remove(0).stop().expect_err("it cannot write");
+
+    let (reader, mut found) = (nodes[0].task("reads"), [0; BYTES]);
+    let size = reader.attributes(files[1]).expect("it is durable").size;
+    if size > 0 {
+        assert_eq!(read_at(&reader, files[1], 0, &mut found), BYTES);
+        let is_hole = reader.attributes(files[1]).expect("it is there").blocks == 1;
+        assert!(found == [if is_hole { 0 } else { 7 }; BYTES]);
+    }
+    drop(reader);
+    finish(&cluster, nodes);
+}
+
+#[test]
+fn a_truncation_takes_no_data_from_a_running_commit() {
+    crash_before_it_commits(|task, file| task.truncate(file, 0).expect("truncated"));
+}
+
+#[test]
+fn a_punched_hole_takes_no_data_from_a_running_commit() {
+    crash_before_it_commits(|task, file| task.punch_hole(file, 0..BYTES as u64).expect("punched"));
+}
