@@ -215,9 +215,16 @@ fn a_direct_write_survives_stores_to_its_pages() {
 #[test]
 fn direct_io_agrees_with_the_pages_of_both_nodes() {
     let (write, other) = (WriteDirect(0, 2, 7, Df), WriteDirect(1, 3, 8, Ex));
+    let uncached = WriteDirect(2, 4, 7, Df);
     for scene in [
         direct_write(),
         direct_read(),
+        // No recall comes before this write, so only the kernel drops the page.
+        scene(
+            4,
+            &[&[uncached], &[Write(2, 4, 8), Load(2)], &[Load(3)]],
+            &[],
+        ),
         scene(2, &[&[write, Load(0)], &[Write(0, 2, 8)], &[Load(1)]], &[]),
         scene(2, &[&[write], &[Write(1, 2, 8), Load(1)]], &[Add(0)]),
         scene(4, &[&[write], &[other, Load(1)]], &[Add(3), ReadDirect(1)]),
