@@ -1,10 +1,17 @@
 //! The lock server's page in a real browser: what it shows, that it is kept up to date without being loaded
 //! again, and that nothing of it comes from elsewhere.
 
-use std::net::SocketAddr;
+use std::io::{Write, read_to_string};
+use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
 
 use dlm_client::{Client, Lockspace, Mode};
 use dlm_server::embedded::{Server, Settings};
+use glockwork_testing::child::Process;
+use glockwork_testing::net::free_address;
+use glockwork_testing::programs::program;
+use glockwork_testing::wait::until;
+use rustix::process::Signal;
 use tests::browser::Browser;
 use tests::cluster::connect;
 use tokio::runtime::Runtime;
@@ -175,4 +182,51 @@ fn it_shows_everything_without_a_script_and_says_when_the_server_is_gone() {
     let server = stage.server.take().expect("it runs");
     stage.runtime.block_on(server.stop());
     browser.until("document.getElementById('live').className === 'lost'");
+}
+
+#[test]
+fn it_is_not_live_while_its_server_is_frozen() {
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    let (page, state) = (free_address().to_string(), tempfile::tempdir().unwrap());
+    let mut command = Command::new(program("dlm-server"));
+    command.args(["--listen", "127.0.0.1:0", "--http-listen", &page]);
+    let server = Process::start(command.env("XDG_STATE_HOME", state.path()));
+    until("the page is served", || TcpStream::connect(&page).is_ok());
+    browser.show(&format!("http://{page}/"));
+    let is_live = "document.getElementById('live')?.textContent === 'live'";
+    browser.until(is_live);
+    server.signal(Signal::STOP);
+    browser.until("document.getElementById('live').className === 'lost'");
+    server.signal(Signal::CONT);
+    browser.until(is_live);
+}
+
+#[test]
+fn no_path_shows_a_token() {
+    let stage = Stage::new(["node1", "node2"]);
+    let held = stage
+        .runtime
+        .block_on(stage.lockspaces[0].lock("r", Mode::Ex));
+    let token = held.as_ref().expect("it is free").token().0.to_string();
+    let get = |path| {
+        let at = stage.server.as_ref().and_then(Server::http_addr);
+        let mut stream = TcpStream::connect(at.expect("a page")).unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+        read_to_string(stream).unwrap()
+    };
+    let history = "/history?lockspace=jobs&name=r";
+    assert!(get(history).contains("granted"));
+    for path in [
+        "/",
+        history,
+        "/graph.json",
+        "/graph.svg",
+        "/status.json",
+        "/metrics",
+    ] {
+        let reply = get(path);
+        assert!(!reply.contains(&token), "{path}: {reply}");
+    }
 }

@@ -112,14 +112,7 @@ pub(super) fn address(object: &Object) -> String {
 }
 
 fn events_table<'a>(caption: &str, events: impl Iterator<Item = &'a Dated>) -> String {
-    let columns = [
-        "time (UTC)",
-        "event",
-        "resource",
-        "session",
-        "mode",
-        "token",
-    ];
+    let columns = ["time (UTC)", "event", "resource", "session", "mode"];
     table(
         caption,
         columns,
@@ -128,7 +121,8 @@ fn events_table<'a>(caption: &str, events: impl Iterator<Item = &'a Dated>) -> S
     )
 }
 
-fn row(dated: &Dated) -> [Cell; 6] {
+/// Leaves out the token: anybody may see the page, and storage takes a token for the right to write.
+fn row(dated: &Dated) -> [Cell; 5] {
     let event = &dated.event;
     let resource = match object(event) {
         None => Cell::from(format!(
@@ -141,17 +135,12 @@ fn row(dated: &Dated) -> [Cell; 6] {
             address: address(&object),
         },
     };
-    let token = match event.token.0 {
-        0 => Cell::from(""),
-        token => Cell::from(token),
-    };
     [
         clock(dated.at).into(),
         event.kind.name().into(),
         resource,
         event.session_name.clone().into(),
         what(event).into(),
-        token,
     ]
 }
 

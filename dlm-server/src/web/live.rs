@@ -12,7 +12,7 @@ use glockwork_views::graph::GraphSnapshot;
 use glockwork_views::graph::part::LeftOut;
 use hyper::body::Bytes;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::data::PageData;
 use super::feed::EventFeed;
@@ -36,8 +36,8 @@ const PAUSE_FACTOR: u32 = 4;
 /// How often an unchanged graph is resent to refresh its waiting times.
 const TIMES_ANEW_AFTER: Duration = Duration::from_secs(5);
 
-/// How often a comment is sent to detect closed connections.
-const SIGN_OF_LIFE_AFTER: Duration = Duration::from_secs(15);
+/// How often the server says that it is alive, which also detects closed connections. `page.js` depends on it.
+const SIGN_OF_LIFE_EVERY: Duration = Duration::from_secs(1);
 
 /// Sets how soon a browser reconnects, in milliseconds.
 const RETRY: &str = "retry: 2000\n\n";
@@ -152,10 +152,8 @@ impl Live {
         audience.latest.insert(part, event);
     }
 
-    /// Sends a comment, so that closed connections are detected.
     fn sign_of_life(&self) {
-        let comment = Bytes::from_static(b": nothing new\n\n");
-        self.give_all(&mut self.audience(), &comment);
+        self.give_all(&mut self.audience(), &event("alive", "yes"));
     }
 
     fn give_all(&self, audience: &mut Audience, event: &Bytes) {
@@ -176,23 +174,15 @@ impl Live {
         }
     }
 
-    /// Waits until there is a listener. Returns whether it had to wait.
-    async fn wait_for_listener(&self) -> bool {
-        let mut waited = false;
-        loop {
-            {
-                let mut audience = self.audience();
-                audience.listeners.retain(|one| !one.queue.is_closed());
-                self.metrics.listeners.set(audience.listeners.len() as i64);
-                if !audience.listeners.is_empty() {
-                    return waited;
-                }
-                // These events will be stale when the next listener arrives.
-                audience.latest.clear();
-            }
-            waited = true;
-            self.came.notified().await;
+    fn has_listeners(&self) -> bool {
+        let mut audience = self.audience();
+        audience.listeners.retain(|one| !one.queue.is_closed());
+        self.metrics.listeners.set(audience.listeners.len() as i64);
+        if audience.listeners.is_empty() {
+            // These events will be stale when the next listener arrives.
+            audience.latest.clear();
         }
+        !audience.listeners.is_empty()
     }
 
     fn audience(&self) -> MutexGuard<'_, Audience> {
@@ -232,25 +222,36 @@ impl SentGraph {
     }
 }
 
-/// Polls the cluster and updates the listeners, until the future is dropped.
+/// Serves the listeners, until the future is dropped.
 pub(super) async fn update<L: Look>(data: &PageData<L>, live: &Live) {
+    loop {
+        live.came.notified().await;
+        // A poll can take long. The connection to a frozen server stays open, so only silence shows that.
+        let showing_life = async {
+            while live.has_listeners() {
+                if data.health().await.is_ok() {
+                    live.sign_of_life();
+                }
+                sleep(SIGN_OF_LIFE_EVERY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = showing_life => {}
+            () = poll(data, live) => {}
+        }
+    }
+}
+
+async fn poll<L: Look>(data: &PageData<L>, live: &Live) {
     let mut sent = SentGraph::default();
     let mut feed = EventFeed::new();
-    let mut quiet_since = Instant::now();
     loop {
-        if live.wait_for_listener().await {
-            sent = SentGraph::default();
-            feed = EventFeed::new();
-        }
         let begun = Instant::now();
         live.publish(Part::Status, &page::status(data.status().await));
         match data.graph(String::new()).await {
             Ok((graph, left_out)) if !sent.is_news(&graph, left_out) => {}
             graph => live.publish(Part::Graph, &data.draw(|| page::graph(graph)).await),
-        }
-        if quiet_since.elapsed() >= SIGN_OF_LIFE_AFTER {
-            live.sign_of_life();
-            quiet_since = Instant::now();
         }
         let pause = LOOK_EVERY.max(begun.elapsed() * PAUSE_FACTOR);
         feed.follow(data, Instant::now() + pause).await;

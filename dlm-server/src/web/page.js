@@ -32,12 +32,23 @@ document.addEventListener("click", async (event) => {
   document.getElementById("history").focus();
 });
 
-events.addEventListener("open", () => {
-  live.textContent = "live";
-  live.className = "";
-});
+// The server sends "alive" every second. A frozen server, or a cut network, closes no connection.
+const SILENCE_MAX_MS = 3500;
+let silence;
 
-events.addEventListener("error", () => {
+function lost() {
   live.textContent = "the server does not answer; what is shown is old";
   live.className = "lost";
-});
+}
+
+function alive() {
+  if (live.textContent !== "live") {
+    live.textContent = "live";
+    live.className = "";
+  }
+  clearTimeout(silence);
+  silence = setTimeout(lost, SILENCE_MAX_MS);
+}
+
+events.addEventListener("alive", alive);
+events.addEventListener("error", lost);
