@@ -121,6 +121,35 @@ fn a_limit_holds_on_the_node_that_set_it_and_on_the_others() {
 }
 
 #[test]
+fn space_that_one_node_frees_is_the_users_on_the_other_at_once() {
+    let Some(cluster) = new_cluster(2) else {
+        return;
+    };
+    let nodes = ["node1", "node2"].map(|name| node_counting(&cluster, name, QuotaMode::On));
+    let [one, other] = nodes.each_ref().map(|node| node.task("writer"));
+    nodes[0].set_quota(USER, Some(LIMIT), None).unwrap();
+    let roots = SetAttributes {
+        uid: Some(0),
+        ..SetAttributes::default()
+    };
+    for way in ["unlink", "truncate", "chown"] {
+        let [big, next] = [(&one, way), (&other, "next")].map(|(task, name)| file(task, name));
+        assert!(fill(&one, big) > LIMIT / 2, "before {way}");
+        match way {
+            "unlink" => one.unlink(one.root(), way).map(drop),
+            "truncate" => one.truncate(big, 0).map(drop),
+            _ => one.set_attributes(big, &roots).map(drop),
+        }
+        .expect(way);
+        let taken = fill(&other, next);
+        assert!(taken >= LIMIT - 2 * PIECE as u64, "{taken} after {way}");
+        other.unlink(other.root(), "next").expect("a file");
+    }
+    drop((one, other));
+    finish(&cluster, nodes.into());
+}
+
+#[test]
 fn quota_check_detects_a_node_that_ran_with_quotas_off() {
     let Some(cluster) = new_cluster(1) else {
         return;

@@ -32,7 +32,7 @@ impl Change<'_> {
         Ok(false)
     }
 
-    /// Publishes the changes to quotas that are near a limit, since other nodes may be just as near.
+    /// Publishes the changes to quotas that other nodes need for their checks.
     pub(super) fn say_quotas(self) -> Result<(), IoError> {
         let filesystem = self.filesystem;
         let Some(quotas) = &filesystem.quotas else {

@@ -110,17 +110,17 @@ impl Quotas {
         }
     }
 
-    /// Lists the quotas to publish at once (gfs2's `need_sync`): those that would be at their limit if each of `nodes`
-    /// nodes had allocated as much as this one.
+    /// Lists the quotas to publish at once: those that would be at their limit if each of `nodes` nodes had allocated as
+    /// much as this one (gfs2's `need_sync`), and those of which this node has freed more than it has allocated. Other
+    /// nodes would refuse that space.
     pub(crate) fn urgent(&self, held: &BTreeMap<QuotaId, HeldQuota>, nodes: usize) -> Vec<QuotaId> {
         let pending = locked(&self.pending);
         let is_urgent = |(id, held): &(&QuotaId, &HeldQuota)| {
             let (record, change) = (held.record, pending.change(**id));
             let all = change.saturating_mul(nodes as i64);
-            record.limit != 0
-                && change > 0
-                && record.value < limit(&record)
-                && record.value.saturating_add(all) >= limit(&record)
+            let is_near =
+                record.value < limit(&record) && record.value.saturating_add(all) >= limit(&record);
+            record.limit != 0 && (change < 0 || is_near)
         };
         let urgent = held.iter().filter(is_urgent);
         urgent.map(|(&id, _)| id).collect()
