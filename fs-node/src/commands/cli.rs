@@ -205,7 +205,8 @@ pub(crate) struct ClusterArgs {
     /// Look for the volume's nodes in this lockspace [default: the filesystem's name]
     #[arg(long, env = "GLOCKWORK_LOCKSPACE")]
     pub(crate) lockspace: Option<String>,
-    /// Do not ask any lock server. Use this for a copy of a mounted volume, or if you know that all its nodes are down
+    /// Go on even if the lock servers list nodes of the volume, or cannot say. Use this for a copy of a mounted volume,
+    /// or if you know that all its nodes are down. A node that is seen to beat on it, or to hang, still stops the command
     #[arg(long)]
     pub(crate) no_cluster_check: bool,
     #[command(flatten)]
@@ -374,7 +375,7 @@ pub(crate) struct MountArgs {
     /// Keep trying for this many seconds, or "forever", if no lock server answers
     #[arg(long, value_name = "S", default_value_t = 0, value_parser = seconds_or_forever)]
     pub(crate) wait: u32,
-    /// With --alone or --read-only: do not ask lock servers whether other machines have the volume mounted
+    /// With --alone or --read-only: go on even if the lock servers list nodes of the volume, or cannot say
     #[arg(long)]
     pub(crate) no_cluster_check: bool,
     /// Use this node name in the cluster and for its fence command [default: HOST:PID]

@@ -113,14 +113,11 @@ pub(crate) fn lone_node(volume: &Path, quotas: QuotaMode) -> NodeConfig {
     }
 }
 
-/// Returns the given name, or `HOST:PID`, which is unique and which the servers' access rules allow.
+/// Returns the given name, or `HOST:PID`.
 pub(crate) fn mount_name(args: &MountArgs) -> String {
-    args.name.clone().unwrap_or_else(|| {
-        let system = rustix::system::uname();
-        let host = system.nodename().to_string_lossy();
-        // A name has at most 64 bytes, and a process id at most seven digits.
-        format!("{host:.56}:{}", std::process::id())
-    })
+    args.name
+        .clone()
+        .unwrap_or_else(fs_node::store::process_name)
 }
 
 /// Builds a mount's options. As with any filesystem, root's mounts allow other users, setuid and devices by default.

@@ -2,9 +2,11 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::process::Command;
 use std::thread;
 
 use fs_core::tenure::{BEAT_OFFSET, OWNER_OFFSET, Owner, SECTOR_BYTES};
+use glockwork_testing::needs::has_strace;
 use glockwork_testing::wait::until;
 
 use crate::stage::{LOCKSPACE, Mounted, Stage, run, succeeds, umount};
@@ -31,11 +33,18 @@ fn refusal(stage: &Stage, name: &str, volume: &str, flags: &[&str]) -> String {
         panic!("{name} was mounted");
     };
     let said = fs::read_to_string(stage.path(&format!("{name}.log"))).unwrap();
-    assert_eq!(
-        (status.code(), said.lines().count()),
-        (Some(1), 1),
-        "{said}"
-    );
+    let lines = Vec::from_iter(said.lines().filter(|line| !line.contains(": waiting: ")));
+    assert_eq!((status.code(), lines.len()), (Some(1), 1), "{said}");
+    lines[0].to_owned()
+}
+
+/// Checks that an offline command fails with one line. Returns that line.
+#[track_caller]
+fn failure(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let ending = (output.status.code(), said.lines().count());
+    assert_eq!(ending, (Some(1), 1), "{command:?}: {said}");
     said
 }
 
@@ -156,6 +165,8 @@ fn offline_commands_see_the_nodes_of_a_cluster_that_they_do_not_ask() {
         "quotacheck",
         "mkfs -O",
         "mount --foreground --alone",
+        "replay --no-cluster-check",
+        "mount --foreground --no-cluster-check --alone",
     ] {
         let mut command = second.fs_node(&words.split(' ').collect::<Vec<_>>());
         command.arg(stage.path("afar"));
@@ -209,10 +220,78 @@ fn silence_does_not_move_a_volume_that_needs_a_fence() {
         said.contains(&second.endpoints()) && said.contains("fs-node replay"),
         "{said}"
     );
+    let endpoints = second.endpoints();
+    let renamed = ["--lockspace", "renamed", "--endpoints", &endpoints];
+    thread::scope(|scope| {
+        let mounting = scope.spawn(|| refusal(&stage, "renamed", "volume", &renamed));
+        copy(&stage, "afar");
+        let replaying = failure(&mut stage.fs_node(&["replay", "afar"]));
+        for said in [replaying, mounting.join().unwrap()] {
+            assert!(said.contains("until it is fenced"), "{said}");
+        }
+    });
+    run(&mut second.dlm(&["fence", "confirm", "one"]));
     run(&mut stage.fs_node(&["replay", "volume"]));
     let moved = stage.mount("moved", &[]);
     assert_eq!(stage.sh(&moved.dir, "cat *"), "kept\n");
     stage.finish([moved]);
+}
+
+#[test]
+fn silence_does_not_move_a_volume_whose_node_waits_for_its_disk() {
+    let (Some(stage), Some(second), Some(third)) = (stage(), stage(), stage()) else {
+        return;
+    };
+    if !has_strace() {
+        return;
+    }
+    let one = stage.mount("one", &[]);
+    save(&stage, &one, "before");
+    let mut strace = stage.inject(one.pid(), "pwritev", "delay_enter=200s");
+    let hangs = |said: String| assert!(said.contains("device does not answer"), "{said}");
+    let (stage, endpoints) = (&stage, second.endpoints());
+    thread::scope(|scope| {
+        scope.spawn(|| hangs(refusal(stage, "label", "volume", &["--lockspace", "other"])));
+        scope.spawn(|| {
+            hangs(refusal(
+                stage,
+                "server",
+                "volume",
+                &["--endpoints", &endpoints],
+            ))
+        });
+        // Another machine sees only the volume's bytes.
+        for (name, flag) in [("afar", None), ("forced", Some("--no-cluster-check"))] {
+            copy(stage, name);
+            let mut replay = third.fs_node(&["replay"]);
+            scope.spawn(move || hangs(failure(replay.args(flag).arg(stage.path(name)))));
+        }
+    });
+    let said = failure(&mut stage.fs_node(&["replay", "afar"]));
+    assert!(said.contains("by one") && !said.contains("--no-"), "{said}");
+    strace.kill().unwrap();
+    strace.wait().unwrap();
+    save(stage, &one, "after");
+    assert_eq!(stage.sh(&one.dir, "cat *"), "after\nbefore\n");
+    stage.finish([one]);
+}
+
+#[test]
+fn a_copy_is_told_from_its_original_by_the_beat_that_goes_elsewhere() {
+    let (Some(stage), Some(second)) = (stage(), stage()) else {
+        return;
+    };
+    let one = stage.mount("one", &[]);
+    save(&stage, &one, "kept");
+    copy(&stage, "moved");
+    copy(&stage, "replayed");
+    let said = failure(&mut stage.fs_node(&["replay", "replayed"]));
+    assert!(said.contains("add --no-cluster-check"), "{said}");
+    run(&mut stage.fs_node(&["replay", "--no-cluster-check", "replayed"]));
+    let moved = second.mount_from("copy", &stage.path("moved"), &[]);
+    assert_eq!(stage.sh(&moved.dir, "cat *"), "kept\n");
+    moved.unmount();
+    stage.finish([one]);
 }
 
 #[test]

@@ -62,19 +62,7 @@ impl Scene {
     }
 
     fn delay(&self, call: &str, how: &str) -> Child {
-        let mut strace = self.stage.command("strace");
-        strace.args(["-fqq", "-e", &format!("trace={call}")]);
-        strace.args(["-p", &self.pid.to_string()]);
-        strace.arg("-o").arg(self.stage.path("trace"));
-        let strace = strace.arg(format!("--inject={call}:{how}")).spawn();
-        until("every thread is traced", || {
-            let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).unwrap();
-            threads.flatten().all(|thread| {
-                let status = fs::read_to_string(thread.path().join("status"));
-                !status.is_ok_and(|status| status.contains("TracerPid:\t0\n"))
-            })
-        });
-        strace.expect("strace starts")
+        self.stage.inject(self.pid, call, how)
     }
 
     /// Makes `one` write its inodes back, and returns once it has called for `writes` writes. The returned reader ends

@@ -244,6 +244,23 @@ impl Stage {
         }
     }
 
+    /// Makes each system call `call` of a process wait or fail as strace's `how` says, and logs it to the file `trace`.
+    pub(crate) fn inject(&self, pid: u32, call: &str, how: &str) -> Child {
+        let mut strace = self.command("strace");
+        strace.args(["-fqq", "-e", &format!("trace={call}")]);
+        strace.args(["-p", &pid.to_string()]);
+        strace.arg("-o").arg(self.path("trace"));
+        let strace = strace.arg(format!("--inject={call}:{how}")).spawn();
+        until("every thread is traced", || {
+            let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
+            threads.flatten().all(|thread| {
+                let status = fs::read_to_string(thread.path().join("status"));
+                !status.is_ok_and(|status| status.contains("TracerPid:\t0\n"))
+            })
+        });
+        strace.expect("strace starts")
+    }
+
     /// Kills a lock server, counted from 0, and starts it again after `meanwhile`.
     pub(crate) fn crash_server(&self, index: usize, meanwhile: impl FnOnce()) {
         let server = &mut self.servers.lock().unwrap()[index];

@@ -11,6 +11,9 @@
 //!
 //! A bidder writes the owner and then reads the beat; a node of the tenure writes the beat and then reads the owner. So
 //! however long either is delayed, one of them sees the other's write. The same holds for two bidders.
+//!
+//! That stops writes that have not begun. One that hangs on its way to the device can arrive at any time, so the bidder
+//! also asks the lock servers before it follows [`Output::WriteOwner`].
 
 mod sectors;
 #[cfg(test)]
@@ -27,7 +30,7 @@ pub enum Output {
     WatchBeat,
     /// Answer with [`Input::Owner`].
     ReadOwner,
-    /// Write the bidder's own [`Owner`], and answer with [`Input::Written`]. The volume has no writer at this point.
+    /// Write the bidder's own [`Owner`], and answer with [`Input::Written`]. No node begins a write at this point.
     WriteOwner,
     /// The bidder is a node of its tenure, and may write after its first beat has confirmed that.
     Won,

@@ -3,7 +3,7 @@
 mod journals;
 
 use std::os::unix::process::ExitStatusExt;
-use std::process::{self, ExitCode, ExitStatus};
+use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
@@ -12,7 +12,7 @@ use dlm_admin::nodes::nodes_lockspace;
 use dlm_admin::terminal::Stderr;
 use dlm_locks::{Client, ConnectOptions, Guard, LockError, Lockspace, Mode, Servers};
 use fs_node::node::freeze::{LIMIT, Step};
-use fs_node::store::is_lone_session;
+use fs_node::store::{is_lone_session, process_name};
 use glockwork_volume::{Access, Device};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
@@ -221,15 +221,10 @@ impl Session {
         if let Some(tls) = config::tls(&args.tls)? {
             servers = servers.with_tls(tls);
         }
-        let system = rustix::system::uname();
         let client = Client::connect(ConnectOptions {
             servers: servers.clone(),
             // As for `dlm lock`, which a fence command may leave running.
-            name: format!(
-                "{:.56}:{}",
-                system.nodename().to_string_lossy(),
-                process::id()
-            ),
+            name: process_name(),
         });
         let client = client.await?;
         match client.lockspace(&nodes_lockspace(&lockspace)).await {

@@ -8,14 +8,17 @@ use std::path::{Path, PathBuf};
 use std::process;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use dlm_admin::inspect::{self, ClusterSession, InspectError};
 use dlm_admin::terminal::Stderr;
 use dlm_locks::{
     Client, ConnectOptions, DEFAULT_ENDPOINT, GlockName, GlockType, Servers, SessionId,
 };
-use fs_node::gfs2::journal::{self, Journal};
-use fs_node::store::{LeaseTimer, Permit, is_lone_session, writer_name};
+use fs_node::gfs2::disk::LogFlags;
+use fs_node::gfs2::journal::{self, Head, Journal};
+use fs_node::store::{
+    LeaseTimer, Permit, Silence, is_copy, is_lone_session, live_owner_asking, writer_name,
+};
 use glockwork_volume::{Access, Device};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
@@ -52,11 +55,7 @@ pub(crate) struct Reservation {
 impl Inquiry {
     /// Returns `None` if no query is needed: the check is off, `path` has no volume, or nothing points to a cluster.
     pub(super) fn new(path: &Path, args: &ClusterArgs) -> anyhow::Result<Option<Self>> {
-        let is_pipe = path.metadata().is_ok_and(|file| file.file_type().is_fifo());
-        if args.no_cluster_check || is_pipe {
-            return Ok(None);
-        }
-        let Ok(device) = Device::find(path, Access::Read) else {
+        let Some(device) = find_volume(path).filter(|_| !args.no_cluster_check) else {
             return Ok(None);
         };
         let journals = owned_journals(&device);
@@ -111,7 +110,7 @@ impl Inquiry {
             return Ok(None);
         }
         reached.map_err(|error| self.unknown(&error.into()))?;
-        let client = self.runtime.block_on(self.join())?;
+        let client = self.join()?;
         let timer = LeaseTimer::start(&client)?;
         let permit = Some(timer.permit()?);
         let (watched, path) = (client.clone(), self.path);
@@ -138,21 +137,28 @@ impl Inquiry {
         }))
     }
 
-    async fn join(&self) -> anyhow::Result<Client> {
+    fn join(&self) -> anyhow::Result<Client> {
         let (servers, name) = (self.servers.clone(), self.writer.clone());
-        let client = Client::connect(ConnectOptions { servers, name }).await;
+        let client = self
+            .runtime
+            .block_on(Client::connect(ConnectOptions { servers, name }));
         let client = client.map_err(|error| self.unknown(&error.into()))?;
-        let refusal = match self.users(Some(client.id())).await {
-            Ok(None) => return Ok(client),
-            Ok(Some(who)) => {
-                let advice = "stop them first (a node that crashed counts until it is fenced), or add \
-                              --no-cluster-check if they use another volume, such as the original of this copy";
-                about(&self.path, format!("{who}; {advice}"))
-            }
-            Err(error) => self.unknown(&error),
+        let Some(users) = self
+            .runtime
+            .block_on(self.users(Some(client.id())))
+            .transpose()
+        else {
+            return Ok(client);
         };
-        client.close().await;
-        Err(refusal)
+        self.runtime.block_on(client.close());
+        let who = users.map_err(|error| self.unknown(&error))?;
+        let advice = match is_copy(&self.path, &self.servers, &self.lockspace) {
+            Ok(true) => {
+                "their beats go to another device, so this is a copy: add --no-cluster-check"
+            }
+            _ => "stop them first (a node that crashed counts until it is fenced)",
+        };
+        Err(about(&self.path, format!("{who}; {advice}")))
     }
 
     fn unknown(&self, error: &anyhow::Error) -> anyhow::Error {
@@ -209,12 +215,57 @@ impl Inquiry {
     }
 }
 
-/// Finds the dirty journals that name a session. Ignores damage: the command itself reports or overwrites it.
-fn owned_journals(device: &Device) -> BTreeMap<u64, u64> {
+/// Refuses a volume on which the nodes of any cluster beat, or may write again. Not even --no-cluster-check skips this
+/// if a journal shows a node, because the operator may have been wrong.
+pub(super) fn refuse_if_owned(path: &Path, args: &ClusterArgs) -> anyhow::Result<()> {
+    let Some(device) = find_volume(path) else {
+        return Ok(());
+    };
+    let is_frozen = heads(&device).any(|(head, _)| head.flags.contains(LogFlags::FREEZE));
+    let is_told_to_ask = args.endpoints.is_some() && !args.no_cluster_check;
+    if !is_told_to_ask && !is_frozen && owned_journals(&device).is_empty() {
+        return Ok(());
+    }
+    drop(device);
+    let tls = config::tls(&args.tls)?;
+    let servers = args.endpoints.clone();
+    let silence = Silence {
+        servers: servers.map(|one| tls.clone().into_iter().fold(one, Servers::with_tls)),
+        must_answer: false,
+        tls,
+        is_vouched_for: args.no_cluster_check,
+    };
+    match live_owner_asking(path, &silence) {
+        Ok(Some(owner)) => bail!(
+            "{}: {owner} has it mounted; unmount it there first",
+            path.display()
+        ),
+        Err(why) if why.kind() == io::ErrorKind::ResourceBusy => Err(about(path, why)),
+        // The command itself reports a device that cannot be opened.
+        Ok(None) | Err(_) => Ok(()),
+    }
+}
+
+fn find_volume(path: &Path) -> Option<Device> {
+    let is_pipe = path.metadata().is_ok_and(|file| file.file_type().is_fifo());
+    (!is_pipe).then(|| Device::find(path, Access::Read).ok())?
+}
+
+/// Reads the newest header of each journal, with its number. Ignores damage: the command itself reports or overwrites it.
+fn heads(device: &Device) -> impl Iterator<Item = (Head, u64)> {
     let journals = device.system().map(|system| system.journals);
     let journals = journals.into_iter().flatten().zip(0..);
-    let owned = journals.filter_map(|(files, number)| {
-        let head = journal::look(device, &Journal::find(device, files).ok()?).ok()?;
+    journals.filter_map(|(files, number)| {
+        Some((
+            journal::look(device, &Journal::find(device, files).ok()?).ok()?,
+            number,
+        ))
+    })
+}
+
+/// Finds the dirty journals that name a session.
+fn owned_journals(device: &Device) -> BTreeMap<u64, u64> {
+    let owned = heads(device).filter_map(|(head, number)| {
         let names_node = head.session != 0 && !is_lone_session(head.session);
         (!head.is_clean() && names_node).then_some((head.session, number))
     });

@@ -7,7 +7,6 @@ use std::io::stdout;
 use std::path::Path;
 use std::process::ExitCode;
 
-use fs_node::store::live_owner;
 use glockwork_volume::inspect::Inspect;
 use glockwork_volume::mkfs::Mkfs;
 use glockwork_volume::quotacheck::Quotacheck;
@@ -15,7 +14,7 @@ use glockwork_volume::replay::Replay;
 use glockwork_volume::{Usage, Use};
 
 pub(crate) use self::cluster::warn;
-use self::cluster::{Inquiry, Reservation, about};
+use self::cluster::{Inquiry, Reservation, about, refuse_if_owned};
 use crate::commands::cli::{ClusterArgs, Offline, ReservationsArgs};
 use crate::commands::host::daemons::await_unmounted;
 
@@ -154,15 +153,9 @@ fn reserve_in_cluster(
     cluster: &ClusterArgs,
     is_strict: bool,
 ) -> anyhow::Result<Option<Reservation>> {
-    let Some(inquiry) = Inquiry::new(path, cluster)? else {
-        return Ok(None);
-    };
-    let reserved = inquiry.reserve(is_strict)?;
-    // The command itself reports a device that cannot be opened.
-    if let Ok(Some(owner)) = live_owner(path) {
-        let why = format!("{owner} has it mounted; unmount it there first");
-        return Err(about(path, why));
-    }
+    let reserved = Inquiry::new(path, cluster)?.map(|inquiry| inquiry.reserve(is_strict));
+    let reserved = reserved.transpose()?.flatten();
+    refuse_if_owned(path, cluster)?;
     Ok(reserved)
 }
 

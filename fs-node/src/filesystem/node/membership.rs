@@ -13,7 +13,7 @@ use std::{io, mem};
 
 use dlm_admin::inspect::{self, ClusterSession};
 use dlm_admin::nodes::nodes_lockspace;
-use dlm_locks::{Client, Guard, LockError, Lockspace, Mode, RequestFlags, internal};
+use dlm_locks::{Client, Guard, LockError, Lockspace, Mode, internal};
 use fs_core::tenure::{Bid, Owner};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::Notify;
@@ -23,12 +23,11 @@ use tokio::time::{sleep, timeout};
 use super::{Cancel, NodeConfig, NodeError, device_size, recover};
 use crate::filesystem::error::IoError;
 use crate::filesystem::store::reservations::{Registration, SharedDisk};
+use crate::filesystem::store::silence::{ASKING, RESOURCE, Silence};
 use crate::filesystem::store::tenure::{self, Tenure};
 use crate::filesystem::store::{Door, LeaseTimer, Store, VolumeError};
 use crate::filesystem::vfs::Retirement;
 use crate::filesystem::volume::Volume;
-
-const RESOURCE: &str = "tenure";
 
 /// A newcomer's first pause between two looks for a beat. Each is that much longer than the one before.
 const PROOF_PAUSE: Duration = Duration::from_millis(2);
@@ -117,8 +116,7 @@ impl Newcomer<'_> {
         let mut silent: Option<(u64, Instant)> = None;
         loop {
             let mut last = tenure::read_beat(self.door()).map_err(|error| self.failed(error))?;
-            let flags = RequestFlags::NOQUEUE | RequestFlags::NOQUEUEBAST;
-            match self.wait(nodes.request(RESOURCE, Mode::Ex, flags, dlm_locks::Owner(0)))? {
+            match self.wait(nodes.request(RESOURCE, Mode::Ex, ASKING, dlm_locks::Owner(0)))? {
                 Ok(guard) => return self.begin(nodes, guard, bid),
                 Err(LockError::TryFailed) => {}
                 Err(error) => return Err(NodeError::Lockspace(error)),
@@ -197,8 +195,8 @@ impl Newcomer<'_> {
             return Ok(());
         }
         Err(self.refused(format!(
-            "{} has another volume mounted in the lockspace {}, or its device hangs; give a copy or a volume of the \
-             same name a lockspace of its own with --lockspace NAME, or read it with --read-only",
+            "{} has another volume mounted in the lockspace {}, or its device hangs; only if this is a copy or a \
+             volume of the same name, give it a lockspace of its own with --lockspace NAME, or use --read-only",
             node.name, self.lockspace
         )))
     }
@@ -245,7 +243,20 @@ impl Newcomer<'_> {
     /// Runs the bid, and returns whether it is won. With a key, the node has then fenced all former nodes.
     fn bid(&self, bid: Bid, owner: &Owner, key: Option<&Registration>) -> io::Result<bool> {
         let pause = |length| self.wait(sleep(length)).map_err(io::Error::other);
-        let run = |owner| tenure::run_bid(self.door(), bid, owner, pause);
+        let silence = Silence {
+            servers: Some(self.config.servers.clone()),
+            must_answer: true,
+            tls: self.config.servers.tls().cloned(),
+            is_vouched_for: false,
+        };
+        let ask = |silent: &Owner| {
+            // In the same lockspace, the former nodes' locks make this one wait for their fence.
+            if (&silent.servers, &silent.lockspace) == (&owner.servers, &owner.lockspace) {
+                return Ok(());
+            }
+            self.wait(silence.check(silent)).map_err(io::Error::other)?
+        };
+        let run = |owner| tenure::run_bid(self.door(), bid, owner, pause, ask);
         let Some(key) = key else {
             return run(Some(owner));
         };
@@ -319,23 +330,29 @@ struct Member {
 
 impl Member {
     async fn run(self, mut guard: Guard, stopping: Arc<Notify>) {
+        let mut is_asked = false;
         loop {
             tokio::select! {
                 () = stopping.notified() => break,
                 () = sleep(self.tenure.period()) => {}
-                asked = guard.blocked() => {
+                asked = guard.blocked(), if !is_asked => {
                     if asked.is_none() {
                         // The session has ended, which is reported elsewhere.
                         return;
                     }
-                    // Only after a grant does a lock get the next callback. The beats must not wait for it.
-                    let _ = timeout(self.tenure.period(), guard.convert(Mode::Pr)).await;
+                    is_asked = true;
                 }
             }
-            self.on_device(Tenure::beat).await;
+            let has_beaten = self.on_device(Tenure::beat).await;
             let fenced = self.volume.registration().and_then(Registration::lost);
             if let Some(why) = self.tenure.lost().or(fenced) {
                 return self.retirement.withdraw(&self.volume, why);
+            }
+            if is_asked && has_beaten {
+                // The conversion tells the asker that the beat is complete, and lets the lock get the next callback.
+                // The beats must not wait for it.
+                let converted = timeout(self.tenure.period(), guard.convert(Mode::Pr)).await;
+                is_asked = !matches!(converted, Ok(Ok(_)));
             }
         }
         let is_last = async {
@@ -347,11 +364,14 @@ impl Member {
         }
     }
 
-    /// Runs `work` on a thread that may block. A failure is left to the next write, which then has to beat itself.
-    async fn on_device(&self, work: fn(&Tenure, &dyn Store) -> io::Result<()>) {
+    /// Runs `work` on a thread that may block, and returns whether it has succeeded. After a failure, the next write has
+    /// to beat itself.
+    async fn on_device(&self, work: fn(&Tenure, &dyn Store) -> io::Result<()>) -> bool {
         let (tenure, volume) = (Arc::clone(&self.tenure), Arc::clone(&self.volume));
-        if let Ok(Err(error)) = spawn_blocking(move || work(&tenure, volume.door())).await {
+        let done = spawn_blocking(move || work(&tenure, volume.door())).await;
+        if let Ok(Err(error)) = &done {
             tracing::debug!(%error, "the node cannot write its tenure");
         }
+        matches!(done, Ok(Ok(())))
     }
 }

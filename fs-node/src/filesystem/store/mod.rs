@@ -11,6 +11,7 @@ pub(crate) mod lone_session;
 mod overlay;
 #[doc(hidden)]
 pub mod reservations;
+pub(crate) mod silence;
 pub(crate) mod tenure;
 mod valve;
 
@@ -23,7 +24,8 @@ pub use gate::writer_name;
 pub use lease_timer::{LeaseTimer, Permit};
 pub use lone_session::is_lone_session;
 pub(crate) use overlay::Overlay;
-pub use tenure::live_owner;
+pub use silence::{Silence, process_name};
+pub use tenure::{is_copy, live_owner, live_owner_asking};
 pub(crate) use valve::Valves;
 
 use std::io;

@@ -6,16 +6,21 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
 
-use dlm_locks::SessionId;
+use dlm_locks::{Servers, SessionId};
 use fs_core::gfs2::Block;
 use fs_core::tenure::{BEAT_OFFSET, Beat, Bid, Input, OWNER_OFFSET, Output, Owner, SECTOR_BYTES};
 use rustix::time::{ClockId, clock_gettime};
+use tokio::runtime::Builder;
 
+use super::silence::{self, Silence};
 use super::{DeviceFile, RawBuf, Store, read_block};
 use crate::filesystem::cache::AlignedBuf;
 
 /// The pause between two looks at the beat of a volume's recorded owner.
 const WATCH_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long the original's nodes have to show that a device is a copy.
+const PROOF_MAX: Duration = Duration::from_secs(5);
 
 /// A node's share in its cluster's tenure of the volume.
 pub(crate) struct Tenure {
@@ -110,15 +115,20 @@ pub(crate) fn begin_bid(device: &dyn Store) -> io::Result<Bid> {
 }
 
 /// Runs a bid, and returns whether the volume is free. Without an `owner` to record, it writes nothing. `pause` sleeps,
-/// and may fail to cancel the bid.
+/// and may fail to cancel the bid. `ask` is [`Silence::check`].
 pub(crate) fn run_bid(
     device: &dyn Store,
     mut bid: Bid,
     owner: Option<&Owner>,
     pause: impl Fn(Duration) -> io::Result<()>,
+    ask: impl Fn(&Owner) -> io::Result<()>,
 ) -> io::Result<bool> {
-    let mut output = Output::ReadBeat;
+    let (mut output, mut silent) = (Output::ReadBeat, None);
     loop {
+        if let Some(silent) = silent.take_if(|_| output == Output::WriteOwner) {
+            ask(&silent)?;
+            output = Output::ReadBeat;
+        }
         let input = match (output, owner) {
             (Output::Won, _) | (Output::WriteOwner, None) => return Ok(true),
             (Output::InUse, _) => return Ok(false),
@@ -127,7 +137,10 @@ pub(crate) fn run_bid(
                 pause(WATCH_PAUSE)?;
                 Input::Beat(read_beat(device)?)
             }
-            (Output::ReadOwner, _) => Input::Owner(read_owner(device)?.map(|one| one.lease_us)),
+            (Output::ReadOwner, _) => {
+                silent = read_owner(device)?;
+                Input::Owner(silent.as_ref().map(|one| one.lease_us))
+            }
             (Output::WriteOwner, Some(owner)) => {
                 write(device, OWNER_OFFSET, |sector| owner.encode(sector))?;
                 device.flush()?;
@@ -144,12 +157,39 @@ pub(crate) fn run_bid(
 /// If the device cannot be opened or read.
 #[doc(hidden)]
 pub fn live_owner(path: &Path) -> io::Result<Option<Owner>> {
+    find_owner(path, |_| Ok(()))
+}
+
+/// Works like [`live_owner`], and asks the lock servers before it believes silence.
+///
+/// # Errors
+/// `ResourceBusy` if they know a node that may still write.
+#[doc(hidden)]
+pub fn live_owner_asking(path: &Path, silence: &Silence) -> io::Result<Option<Owner>> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    find_owner(path, |owner| runtime.block_on(silence.check(owner)))
+}
+
+/// Returns whether the nodes of `lockspace` are seen to beat on another device than the one at `path`.
+///
+/// # Errors
+/// If the device cannot be opened or read.
+#[doc(hidden)]
+pub fn is_copy(path: &Path, servers: &Servers, lockspace: &str) -> io::Result<bool> {
+    let device = DeviceFile::open(path).map_err(io::Error::other)?;
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let before = read_beat(&device)?;
+    let has_beaten = runtime.block_on(silence::hears_beat(servers, lockspace, PROOF_MAX));
+    Ok(has_beaten && read_beat(&device)? == before)
+}
+
+fn find_owner(path: &Path, ask: impl Fn(&Owner) -> io::Result<()>) -> io::Result<Option<Owner>> {
     let device = DeviceFile::open(path).map_err(io::Error::other)?;
     let pause = |length| {
         thread::sleep(length);
         Ok(())
     };
-    if run_bid(&device, begin_bid(&device)?, None, pause)? {
+    if run_bid(&device, begin_bid(&device)?, None, pause, ask)? {
         return Ok(None);
     }
     read_owner(&device)

@@ -1,0 +1,250 @@
+//! Asks the lock servers why a volume has no beat. Its nodes may be gone, or their writes may hang on the way to it, and
+//! arrive later. Or the device is a copy, and they beat on the original.
+//!
+//! | the servers know | the device is |
+//! |---|---|
+//! | no node that is live or awaits its fence | free |
+//! | a node that completes a beat on request, which does not arrive here | a copy, and free |
+//! | only other nodes | in use |
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::{Duration, Instant};
+
+use dlm_admin::inspect::{self, ClusterSession, InspectError, Resource};
+use dlm_admin::nodes::nodes_lockspace;
+use dlm_locks::{Client, ConnectOptions, LockError, Lockspace, Mode, RequestFlags, Servers, Tls};
+use fs_core::tenure::Owner;
+use tokio::time::sleep;
+
+/// The lock that every node holds in PR, in the nodes' lockspace. A node answers its callback with a beat and a
+/// conversion.
+pub(crate) const RESOURCE: &str = "tenure";
+/// The flags of a try that sends that callback.
+pub(crate) const ASKING: RequestFlags = RequestFlags::NOQUEUE.union(RequestFlags::NOQUEUEBAST);
+
+/// A node's first conversion may follow a beat from before the question. The second cannot.
+const ANSWERS_NEEDED: u32 = 2;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Whom to ask about a silent volume, besides the servers that the volume names.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct Silence {
+    /// The caller's own servers.
+    pub servers: Option<Servers>,
+    /// Whether the caller relies on those anyway, so that their silence is a failure.
+    pub must_answer: bool,
+    pub tls: Option<Tls>,
+    /// Whether the operator has vouched for the nodes. Only one that is seen to hang then counts.
+    pub is_vouched_for: bool,
+}
+
+impl Silence {
+    /// Fails with `ResourceBusy` if a node of `owner` may still write. The result holds only if the device shows the
+    /// same beat before and after the call.
+    pub(crate) async fn check(&self, owner: &Owner) -> io::Result<()> {
+        let own = self.servers.as_ref();
+        let recorded = self.recorded(owner);
+        let recorded = recorded.filter(|one| Some(one.endpoints()) != own.map(Servers::endpoints));
+        for (servers, must_answer) in [(own, self.must_answer), (recorded.as_ref(), false)] {
+            let Some(servers) = servers else { continue };
+            let mut challenge = Challenge::new(servers, &owner.lockspace);
+            let objection = self.object(&mut challenge, owner, must_answer).await;
+            challenge.end().await;
+            if let Some(why) = objection {
+                return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
+            }
+        }
+        Ok(())
+    }
+
+    fn recorded(&self, owner: &Owner) -> Option<Servers> {
+        let list = &owner.servers;
+        // The record cuts a long list anywhere.
+        let servers = Servers::parse(list).ok();
+        let servers = servers.or_else(|| Servers::parse(list.rsplit_once(',')?.0).ok())?;
+        Some(
+            self.tls
+                .clone()
+                .into_iter()
+                .fold(servers, Servers::with_tls),
+        )
+    }
+
+    /// Returns why the volume must stay, if one cluster knows a reason.
+    async fn object(
+        &self,
+        challenge: &mut Challenge<'_>,
+        owner: &Owner,
+        mut must_answer: bool,
+    ) -> Option<String> {
+        let (servers, lockspace) = (challenge.servers, challenge.lockspace);
+        // The session of a crashed node outlasts its last beat, and a new leader starts its lease again.
+        let until = Instant::now() + 2 * Duration::from_micros(owner.lease_us);
+        loop {
+            let why = match nodes(servers, lockspace).await {
+                Err(error) if must_answer => {
+                    format!("the lock servers cannot say whether its nodes are fenced: {error}")
+                }
+                Err(_) => return None,
+                Ok(nodes) => {
+                    must_answer = !self.is_vouched_for;
+                    self.judge(challenge, &nodes).await?
+                }
+            };
+            if Instant::now() >= until {
+                return Some(why);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn judge(
+        &self,
+        challenge: &mut Challenge<'_>,
+        nodes: &[ClusterSession],
+    ) -> Option<String> {
+        let place = format!(
+            "the lockspace {} at {}",
+            challenge.lockspace, challenge.servers
+        );
+        let Some(live) = nodes.iter().find(|one| one.state == "live") else {
+            let dead = &nodes.first().filter(|_| !self.is_vouched_for)?.name;
+            return Some(format!(
+                "{dead} had it mounted in {place}, and may write until it is fenced; dlm status shows what the fence \
+                 waits for"
+            ));
+        };
+        let name = &live.name;
+        match challenge.is_met().await {
+            Ok(true) => None,
+            Ok(false) => Some(format!(
+                "{name} has it mounted in {place} and is alive, but its device does not answer; its writes may still \
+                 arrive, so repair its path to the disk, or power its machine off"
+            )),
+            Err(_) if self.is_vouched_for => None,
+            Err(error) => Some(format!(
+                "{name} is alive in {place}, and cannot be asked whether this device is its own: {error}"
+            )),
+        }
+    }
+}
+
+/// Returns whether a node of `lockspace` completes a beat, on whatever device, during this call and within `patience`.
+pub(crate) async fn hears_beat(servers: &Servers, lockspace: &str, patience: Duration) -> bool {
+    let (mut challenge, until) = (
+        Challenge::new(servers, lockspace),
+        Instant::now() + patience,
+    );
+    let is_met = loop {
+        match challenge.is_met().await {
+            Ok(false) if Instant::now() < until => sleep(PAUSE).await,
+            is_met => break is_met.unwrap_or(false),
+        }
+    };
+    challenge.end().await;
+    is_met
+}
+
+/// Lists the nodes of `lockspace` that are live or await their fence.
+async fn nodes(servers: &Servers, lockspace: &str) -> Result<Vec<ClusterSession>, InspectError> {
+    let mut sessions = inspect::cluster(servers).await?.sessions;
+    let beside = nodes_lockspace(lockspace);
+    sessions.retain(|one| {
+        let has_open = |name: &str| one.lockspaces.iter().any(|open| open == name);
+        // A live session without the nodes' lockspace only takes locks. Of a dead one, a server may remember no more.
+        has_open(lockspace) && (one.state == "dead" || one.state == "live" && has_open(&beside))
+    });
+    Ok(sessions)
+}
+
+/// Returns `HOST:PID`, a session name that is unique and that the servers' access rules allow.
+#[doc(hidden)]
+#[must_use]
+pub fn process_name() -> String {
+    let system = rustix::system::uname();
+    let host = system.nodename().to_string_lossy();
+    // A name has at most 64 bytes, and a process id at most seven digits.
+    format!("{host:.56}:{}", std::process::id())
+}
+
+/// Asks the nodes of a lockspace for beats, and counts their answers.
+struct Challenge<'a> {
+    servers: &'a Servers,
+    lockspace: &'a str,
+    nodes: Option<Lockspace>,
+    /// By epoch, session and lock. A new master forgets callbacks, which must not pass for an answer.
+    answers: BTreeMap<(u32, u64, u64), u32>,
+}
+
+impl<'a> Challenge<'a> {
+    const fn new(servers: &'a Servers, lockspace: &'a str) -> Self {
+        Self {
+            servers,
+            lockspace,
+            nodes: None,
+            answers: BTreeMap::new(),
+        }
+    }
+
+    /// Returns whether a node has completed a beat since the first call. Otherwise asks again.
+    async fn is_met(&mut self) -> anyhow::Result<bool> {
+        // These count only if the try below has marked their locks again.
+        let before = std::mem::take(&mut self.answers);
+        let beside = nodes_lockspace(self.lockspace);
+        let is_wanted = |one: &Resource| one.object.name.as_bytes() == RESOURCE.as_bytes();
+        let mut answers = BTreeMap::new();
+        for resource in inspect::search(self.servers, &beside, is_wanted).await? {
+            for lock in resource
+                .locks
+                .iter()
+                .filter(|one| one.granted == Some(Mode::Pr))
+            {
+                let key = (resource.epoch, lock.session, lock.lock);
+                // A callback marks the lock, and only a conversion takes the mark off.
+                let has_answered = u32::from(lock.told.is_none());
+                answers.insert(
+                    key,
+                    before.get(&key).map_or(0, |count| count + has_answered),
+                );
+            }
+        }
+        if answers.values().any(|&count| count >= ANSWERS_NEEDED) {
+            return Ok(true);
+        }
+        let nodes = self.open(&beside).await?;
+        match nodes
+            .request(RESOURCE, Mode::Ex, ASKING, dlm_locks::Owner(0))
+            .await
+        {
+            Err(LockError::TryFailed) => self.answers = answers,
+            granted => drop(granted?),
+        }
+        Ok(false)
+    }
+
+    async fn open(&mut self, name: &str) -> anyhow::Result<&Lockspace> {
+        if let Some(nodes) = self.nodes.take() {
+            return Ok(self.nodes.insert(nodes));
+        }
+        let options = ConnectOptions {
+            servers: self.servers.clone(),
+            name: process_name(),
+        };
+        let client = Client::connect(options).await?;
+        match client.lockspace(name).await {
+            Ok(nodes) => Ok(self.nodes.insert(nodes)),
+            Err(error) => {
+                client.close().await;
+                Err(error.into())
+            }
+        }
+    }
+
+    async fn end(self) {
+        if let Some(nodes) = self.nodes {
+            nodes.client().clone().close().await;
+        }
+    }
+}
