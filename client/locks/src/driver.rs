@@ -4,7 +4,7 @@
 //! longer than its lease sees the session's end before any event that arrived meanwhile. The driver reads the clock
 //! once a turn, after it has taken the turn's inputs, so none of them is newer than that reading.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use glock_core::session::{
     Action, Incoming, LockNotice, Loss, OPERATIONS_MAX, Outcome, Request, SessionMachine,
     SessionPhase, StreamId,
 };
+use glockwork_net::address;
 use glockwork_proto::spare;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -98,6 +99,9 @@ pub(crate) struct DriverParts {
 
 impl Driver {
     pub(crate) fn new(parts: DriverParts) -> Self {
+        for endpoint in parts.joining.servers.endpoints() {
+            address::prefetch(endpoint.as_str());
+        }
         Self {
             shared: parts.shared,
             machine: parts.machine,
@@ -330,6 +334,12 @@ impl Driver {
         }
         if let Err(why) = &answer {
             tracing::debug!(target: "dlm_client::driver", %endpoint, ?why, "a call failed");
+        }
+        if let Ok(CallAnswer::Map(map)) = &answer {
+            // Any of these may be the next leader.
+            let masters = map.slots.iter().filter_map(|slot| slot.master.as_ref());
+            let endpoints = BTreeSet::from_iter(masters.map(|one| one.endpoint.as_str()));
+            endpoints.into_iter().for_each(address::prefetch);
         }
         let answer = match answer {
             Ok(answer) => answer,

@@ -15,7 +15,7 @@ use crate::limits::CHANNELS_MAX;
 
 /// The progress of `Client::connect`.
 pub(crate) struct Joining {
-    servers: Servers,
+    pub(crate) servers: Servers,
     tried: Vec<(Endpoint, String)>,
     /// Servers whose transport has failed.
     unreachable: Vec<Endpoint>,

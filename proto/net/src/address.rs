@@ -10,9 +10,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use rustix::net::netdevice::{index_to_name, name_to_index};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+use crate::resolver;
 
 /// The addresses with a zone that the user gave. Global, because interfaces belong to the machine.
 static GIVEN: Mutex<Vec<(Ipv6Addr, String)>> = Mutex::new(Vec::new());
@@ -114,9 +116,16 @@ fn interface(zone: &str) -> io::Result<u32> {
     })
 }
 
+/// Looks the host of `HOST:PORT` up in the background, so that a failover to it does not depend on the resolver.
+pub fn prefetch(endpoint: &str) {
+    if let Some((host, _)) = split(endpoint).filter(|(host, _)| ipv6(host).is_none()) {
+        resolver::prefetch(host);
+    }
+}
+
 async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let Some((ip, zone)) = ipv6(host) else {
-        return Ok(lookup_host((host, port)).await?.collect());
+        return resolver::resolve(host, port).await;
     };
     if !ip.is_unicast_link_local() {
         return Ok(vec![(ip, port).into()]);

@@ -19,11 +19,11 @@ use tokio_rustls::TlsConnector;
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::address;
 use crate::greeting::{self, ACK, GOAWAY, HEADER_BYTES, OVERLOADED, PREFACE, Protocol, SETTINGS};
 use crate::greeting::{LINK_ALPN, LINK_PREFACE};
 use crate::socket::{Io, Socket};
 use crate::tls::{Credentials, cause};
+use crate::{address, resolver};
 
 /// The most that a server may send before it acknowledges our settings. Some fifty bytes are usual.
 const OPENING_BYTES_MAX: usize = 16 << 10;
@@ -171,6 +171,10 @@ impl Dialer {
     }
 
     async fn socket(&self) -> io::Result<Box<dyn Io>> {
+        // A slow resolver says nothing about the host, so the first lookup has only the resolver's own limits.
+        if address::ipv6(&self.host).is_none() {
+            resolver::learn(&self.host).await?;
+        }
         timeout(self.connect_max, (self.open)(self.host.clone(), self.port)).await?
     }
 

@@ -19,6 +19,7 @@ mod greeting;
 mod incoming;
 mod listener;
 mod places;
+mod resolver;
 mod socket;
 mod turns;
 

@@ -6,6 +6,7 @@ mod files;
 mod health;
 mod looking;
 mod plain_link;
+mod resolver;
 mod restarts;
 mod rights;
 mod rights_table;

@@ -1,0 +1,57 @@
+//! Servers with host names, and a resolver that stops answering.
+
+use std::time::Duration;
+
+use glockwork_testing::needs::has_netns;
+use tokio::time::sleep;
+
+use super::site::{Site, says};
+
+#[tokio::test]
+async fn a_failover_needs_no_resolver() {
+    if !has_netns() {
+        return;
+    }
+    let site = Site::new();
+    site.write("hosts", "127.0.0.1 dlm1 dlm2 dlm3\n");
+    let stay = "ip link set lo up; mount -n --bind hosts /etc/hosts; mkfifo silent; echo process $$; exec sleep 600";
+    site.write("stay", stay);
+    let mut host = site.start("unshare -mn sh -e stay");
+    let there = format!("nsenter -m -n -w -t {}", says(&mut host, "process ").await);
+    let peers = "--peer 1=dlm1:7171 --peer 2=dlm2:7172 --peer 3=dlm3:7173";
+    let server = |id| {
+        format!("{there} dlm-server --id {id} --data data{id} --listen 127.0.0.1:717{id} {peers}")
+    };
+    let mut servers = vec![
+        site.start(&server(1)),
+        site.start(&server(2)),
+        site.start(&server(3)),
+    ];
+    // The holder learns the other two names from the cluster.
+    let dlm = format!("{there} dlm --endpoints dlm1:7171");
+    site.succeeds(&format!("{dlm} lock ready -- true")).await;
+    for server in &mut servers {
+        says(server, "serving on").await;
+    }
+    site.write(
+        "work",
+        "echo holds it; while [ ! -e done ]; do sleep 0.1; done; echo kept it",
+    );
+    let mut holder = site.start(&format!("{dlm} lock held -- sh work"));
+    says(&mut holder, "holds ").await;
+    // To open a pipe without a writer is to wait for ever.
+    let silence = format!("{there} mount -n --bind silent /etc/hosts");
+    site.run(&silence).await.unwrap();
+    let leader = site
+        .command(&format!(
+            "{there} dlm --endpoints 127.0.0.1:7171 status --json"
+        ))
+        .output()
+        .await;
+    let leader: serde_json::Value = serde_json::from_slice(&leader.unwrap().stdout).unwrap();
+    drop(servers.remove(leader["leader"].as_u64().expect("a leader") as usize - 1));
+    // A session that could not reach the new leader would end within one lease.
+    sleep(Duration::from_secs(8)).await;
+    site.write("done", "");
+    says(&mut holder, "kept ").await;
+}
