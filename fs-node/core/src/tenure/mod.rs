@@ -6,6 +6,7 @@
 //! | a node | does |
 //! |---|---|
 //! | of the tenure | writes a beat, then reads the owner. If that is still its tenure, it may write for one lease, counted from before the beat |
+//! | whose beats take most of a lease | first marks the tenure as slow. Its later beats count for [`SLOW_FACTOR`] leases, and a bidder, which reads the mark after the beat, watches as long |
 //! | first in its lockspace | makes a [`Bid`] for a new tenure |
 //! | later in its lockspace | joins only after it has seen a beat of the lockspace's tenure appear on its own device |
 //!
@@ -19,7 +20,11 @@ mod sectors;
 #[cfg(test)]
 mod tests;
 
-pub use sectors::{BEAT_OFFSET, Beat, OWNER_OFFSET, Owner, SECTOR_BYTES};
+pub use sectors::{BEAT_OFFSET, Beat, OWNER_OFFSET, Owner, SECTOR_BYTES, SLOW_OFFSET};
+
+/// How many times longer the lease of a slow tenure is. With the usual lease, it allows for 15 s for each request, and a
+/// crashed volume can still be mounted within a minute.
+pub const SLOW_FACTOR: u64 = 10;
 
 /// What the bidder has to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,5 @@
-//! The two sectors of a tenure. They lie before the superblock, where gfs2 keeps nothing and `mkfs` writes zeros. Each
-//! has 4 KiB to itself, so that a write of one never rewrites the other. Numbers are big-endian, as in gfs2.
+//! The sectors of a tenure. They lie before the superblock, where gfs2 keeps nothing and `mkfs` writes zeros. Each
+//! has 4 KiB to itself, so that a write of one never rewrites another. Numbers are big-endian, as in gfs2.
 
 use alloc::string::String;
 
@@ -13,6 +13,8 @@ pub const SECTOR_BYTES: usize = 4096;
 pub const OWNER_OFFSET: u64 = SUPERBLOCK_OFFSET - 2 * SECTOR_BYTES as u64;
 /// The byte offset of the [`Beat`].
 pub const BEAT_OFFSET: u64 = SUPERBLOCK_OFFSET - SECTOR_BYTES as u64;
+/// The byte offset of a [`Beat`] whose tenure is slow.
+pub const SLOW_OFFSET: u64 = SUPERBLOCK_OFFSET - 4 * SECTOR_BYTES as u64;
 
 const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
 const MAGIC: &[u8; 16] = b"Glockwork owner1";

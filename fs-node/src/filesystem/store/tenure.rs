@@ -8,7 +8,10 @@ use std::{io, thread};
 
 use dlm_locks::{Servers, SessionId};
 use fs_core::gfs2::Block;
-use fs_core::tenure::{BEAT_OFFSET, Beat, Bid, Input, OWNER_OFFSET, Output, Owner, SECTOR_BYTES};
+use fs_core::tenure::{
+    BEAT_OFFSET, Beat, Bid, Input, OWNER_OFFSET, Output, Owner, SECTOR_BYTES, SLOW_FACTOR,
+    SLOW_OFFSET,
+};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Builder;
 
@@ -22,6 +25,9 @@ const WATCH_PAUSE: Duration = Duration::from_millis(50);
 /// How long the original's nodes have to show that a device is a copy.
 const PROOF_MAX: Duration = Duration::from_secs(5);
 
+/// After so many slow beats in a row, a node marks its tenure as slow. One may be a path's failover.
+const SLOW_BEATS: u64 = 2;
+
 /// A node's share in its cluster's tenure of the volume.
 pub(crate) struct Tenure {
     lease_us: u64,
@@ -29,6 +35,8 @@ pub(crate) struct Tenure {
     beat: Mutex<Beat>,
     /// The boot time from which a write needs a new beat first, in microseconds.
     due_us: AtomicU64,
+    /// How many beats in a row were slow. It stays at [`SLOW_BEATS`] once the tenure is marked.
+    slow_beats: AtomicU64,
     lost: OnceLock<String>,
 }
 
@@ -42,6 +50,7 @@ impl Tenure {
                 count: 0,
             }),
             due_us: AtomicU64::new(0),
+            slow_beats: AtomicU64::new(0),
             lost: OnceLock::new(),
         }
     }
@@ -59,7 +68,7 @@ impl Tenure {
     /// Checks that the node may write. Beats first if the last beat is too old, as it is after the device has hung.
     pub(super) fn confirm(&self, device: &dyn Store) -> io::Result<()> {
         let is_due = || now_us() >= self.due_us.load(Ordering::Acquire);
-        // A beat that took long itself proves nothing. On a device that is always so slow, the write waits.
+        // A beat that took long itself proves nothing. If the next one does too, the tenure becomes slow.
         while is_due() {
             let mut beat = self.last();
             if is_due() {
@@ -85,10 +94,7 @@ impl Tenure {
             write(device, BEAT_OFFSET, |sector| beat.encode(sector))?;
             let why = match read_owner(device)? {
                 Some(owner) if owner.tenure == beat.tenure => {
-                    // The last quarter is left for the way from the check to the device.
-                    let due_us = began_us + self.lease_us / 4 * 3;
-                    self.due_us.store(due_us, Ordering::Release);
-                    return Ok(());
+                    return self.extend(device, beat, began_us);
                 }
                 Some(owner) => format!("{owner} has taken the volume"),
                 None => "another program has overwritten the start of the volume".to_owned(),
@@ -97,6 +103,27 @@ impl Tenure {
             self.lost.get_or_init(|| why);
         }
         Err(io::Error::other(self.lost().unwrap_or_default()))
+    }
+
+    /// Lets the node write after a beat that began at `began_us` and has confirmed the tenure.
+    fn extend(&self, device: &dyn Store, beat: &Beat, began_us: u64) -> io::Result<()> {
+        let before = self.slow_beats.load(Ordering::Relaxed);
+        let factor = if before == SLOW_BEATS { SLOW_FACTOR } else { 1 };
+        // The last quarter is left for the way from the check to the device.
+        let due_us = began_us + self.lease_us * factor / 4 * 3;
+        self.due_us.store(due_us, Ordering::Release);
+        if before < SLOW_BEATS {
+            let is_slow = now_us() - began_us > self.lease_us / 2;
+            let slow_beats = if is_slow { before + 1 } else { 0 };
+            if slow_beats == SLOW_BEATS {
+                write(device, SLOW_OFFSET, |sector| beat.encode(sector))?;
+                tracing::warn!(
+                    "the device is so slow that the node's beats are late; it goes on with longer ones"
+                );
+            }
+            self.slow_beats.store(slow_beats, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Frees the volume, so that its next mount need not wait. No other node of the tenure may be left.
@@ -139,7 +166,9 @@ pub(crate) fn run_bid(
             }
             (Output::ReadOwner, _) => {
                 silent = read_owner(device)?;
-                Input::Owner(silent.as_ref().map(|one| one.lease_us))
+                let slow = Beat::decode(&read(device, SLOW_OFFSET)?).tenure;
+                let factor = |one: &Owner| if one.tenure == slow { SLOW_FACTOR } else { 1 };
+                Input::Owner(silent.as_ref().map(|one| one.lease_us * factor(one)))
             }
             (Output::WriteOwner, Some(owner)) => {
                 write(device, OWNER_OFFSET, |sector| owner.encode(sector))?;
@@ -224,4 +253,51 @@ pub(super) fn write(
 fn now_us() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
     now.tv_sec.unsigned_abs() * 1_000_000 + now.tv_nsec.unsigned_abs() / 1000
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
+
+    use super::*;
+    use crate::filesystem::store::{FaultyStore, StoreFault};
+
+    #[test]
+    fn on_a_slow_device_a_node_goes_on_writing_and_a_bidder_waits_for_it() {
+        let file =
+            tempfile::NamedTempFile::new_in(std::env::current_exe().unwrap().parent().unwrap())
+                .unwrap();
+        file.as_file().set_len(2 * SUPERBLOCK_OFFSET).unwrap();
+        let device = std::sync::Arc::new(DeviceFile::open(file.path()).unwrap());
+        let owner = Owner {
+            tenure: 7,
+            lease_us: 200_000,
+            fenced: false,
+            servers: String::new(),
+            lockspace: String::new(),
+            lock_table: String::new(),
+            node: String::new(),
+        };
+        write(&*device, OWNER_OFFSET, |sector| owner.encode(sector)).unwrap();
+        let slow = FaultyStore::new(device.clone());
+        slow.fail(
+            StoreFault::Delay(Duration::from_micros(owner.lease_us / 2)),
+            None,
+        );
+        let tenure = Tenure::new(&owner, SessionId(1));
+        tenure.confirm(&slow).unwrap();
+        let free_us = Cell::new(0);
+        let ask = |_: &Owner| {
+            free_us.set(now_us());
+            Ok(())
+        };
+        let pause = |length| {
+            thread::sleep(length);
+            Ok(())
+        };
+        assert!(run_bid(&*device, begin_bid(&*device).unwrap(), None, pause, ask).unwrap());
+        assert!(free_us.get() > tenure.due_us.load(Ordering::Acquire));
+    }
 }
