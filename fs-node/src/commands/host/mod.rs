@@ -6,10 +6,12 @@
 //! | `directory.rs` | what is mounted on a directory, and unmounting it |
 //! | `daemons.rs` | finds this machine's daemons, waits for them, and clears the mounts of dead ones |
 //! | `sentinel.rs` | keeps the mount of a killed daemon from hanging |
+//! | `hazards.rs` | guards the daemon against this machine's settings, or warns of them |
 //! | `kernel.rs` | system calls |
 
 pub(crate) mod background;
 pub(crate) mod daemons;
 pub(crate) mod directory;
+pub(crate) mod hazards;
 mod kernel;
 pub(crate) mod sentinel;

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::commands::host::background::Caller;
 use crate::commands::host::daemons::{Record, vacate};
-use crate::commands::host::{directory, sentinel};
+use crate::commands::host::{directory, hazards, sentinel};
 
 /// How long a failed node may take to unmount. Its threads may hang in the volume.
 const DETACHING_MAX: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ pub(crate) struct MountConfig {
     pub(crate) sharing: Sharing,
     /// Whether the node exists only for the mount. It then runs no workloads, and stays after a failure.
     pub(crate) is_dedicated: bool,
-    /// How long the node tries to reach the lock servers.
+    /// How long the node waits for the lock servers, a journal, or its predecessor's fence.
     pub(crate) patience: Duration,
     /// `None` in the foreground.
     pub(crate) caller: Option<Caller>,
@@ -113,6 +113,10 @@ impl Mounted {
         let (volume, at) = (&self.config.options.source, self.config.directory.display());
         let identity = directory::mounted_on(&self.config.directory).unwrap_or_default();
         self.config.record.mounted(&identity);
+        // The sentinel inherits the protection.
+        for warning in hazards::guard(self.config.caller.is_some()) {
+            Stderr::line(format_args!("fs-node: warning: {warning}"));
+        }
         if let Err(error) = sentinel::start(&identity) {
             tracing::warn!(%error, "the mount may hang if its daemon is killed; mount fusectl on /sys/fs/fuse/connections");
         }

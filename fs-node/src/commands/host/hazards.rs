@@ -1,0 +1,70 @@
+//! What this machine may do to a mount's daemon: kill it for memory, abort its connection, or stop it with a unit.
+
+use std::fs;
+
+/// As in `glockwork-mount@.service`. The OOM killer then takes the daemon only if that has over half of the memory.
+const OOM_SCORE_ADJUST: i32 = -500;
+const OOM_FILE: &str = "/proc/self/oom_score_adj";
+
+/// Makes other programs the OOM killer's prey first. Returns a warning for each hazard that remains.
+pub(crate) fn guard(is_background: bool) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let is_exposed = number(OOM_FILE).is_some_and(|adjust| adjust >= 0);
+    if is_exposed && fs::write(OOM_FILE, OOM_SCORE_ADJUST.to_string()).is_err() {
+        warnings.push(
+            "if memory runs short, the kernel may kill this mount's daemon like any program; give it \
+             CAP_SYS_RESOURCE, or start it with a negative oom_score_adj"
+                .into(),
+        );
+    }
+    // Linux 6.15 and later fix a connection's timeout when it begins. With both set, the shorter one applies.
+    for name in ["max_request_timeout", "default_request_timeout"] {
+        if let Some(seconds @ 1..) = number(&format!("/proc/sys/fs/fuse/{name}")) {
+            warnings.push(format!(
+                "the kernel aborts this mount if a call waits for {seconds} s, as for a lock or a fence; set the \
+                 sysctl fs.fuse.{name} to 0, and mount again"
+            ));
+        }
+    }
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    if let Some(unit) = service(&groups).filter(|_| is_background) {
+        warnings.push(format!(
+            "systemd ends this mount when {unit} stops; to keep it, use /etc/fstab or glockwork-mount@.service"
+        ));
+    }
+    warnings
+}
+
+fn number(path: &str) -> Option<i32> {
+    fs::read_to_string(path).ok()?.trim().parse().ok()
+}
+
+/// Finds the systemd service that a process belongs to, in its list of control groups.
+fn service(groups: &str) -> Option<&str> {
+    let mut innermost = groups.lines().filter_map(|line| line.rsplit('/').next());
+    innermost.find(|name| name.ends_with(".service"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_is_told_from_a_mount_unit_and_a_login() {
+        for (group, found) in [
+            ("0::/system.slice/backup.service", Some("backup.service")),
+            (
+                "2:cpu:/\n1:name=systemd:/system.slice/a.service",
+                Some("a.service"),
+            ),
+            ("0::/system.slice/srv-data.mount", None),
+            (
+                "0::/user.slice/user@0.service/app.slice/terminal.scope",
+                None,
+            ),
+            ("0::/", None),
+        ] {
+            assert_eq!(service(group), found);
+        }
+    }
+}
