@@ -372,7 +372,8 @@ pub(crate) struct MountArgs {
     /// quota=on
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     pub(crate) switches: Vec<Switch>,
-    /// Keep trying for this many seconds, or "forever", if no lock server answers
+    /// Keep trying for this many seconds, or "forever", if no lock server answers, no journal is free, or an earlier
+    /// mount of this name awaits its fence
     #[arg(long, value_name = "S", default_value_t = 0, value_parser = seconds_or_forever)]
     pub(crate) wait: u32,
     /// With --alone or --read-only: go on even if the lock servers list nodes of the volume, or cannot say

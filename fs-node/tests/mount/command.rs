@@ -273,6 +273,59 @@ fn alone_refuses_what_a_cluster_may_have_mounted() {
 }
 
 #[test]
+fn a_mount_evades_the_oom_killer_and_warns_of_what_else_may_end_it() {
+    let Some(stage) = Stage::new() else { return };
+    let steps = r#"
+        echo 0 > /proc/self/oom_score_adj
+        fs-node mount volume a 2> said
+        test "$(cat /proc/$(daemon)/oom_score_adj)" -lt 0 || grep 'memory runs short' said
+        fs-node umount a
+        setpriv --bounding-set -sys_resource fs-node mount volume a 2> said
+        test "$(cat /proc/$(daemon)/oom_score_adj)" -lt 0 || grep 'memory runs short' said
+        fs-node umount a
+        mount -nt tmpfs none /proc/sys/fs
+        mkdir /proc/sys/fs/fuse
+        echo 30 > /proc/sys/fs/fuse/max_request_timeout
+        fs-node mount volume a 2>&1 | grep '30 s.*fs.fuse.max_request_timeout'
+        fs-node umount a"#;
+    script(&stage, steps);
+}
+
+#[test]
+fn a_patient_mount_outwaits_its_predecessors_fence_and_says_so() {
+    let Some(stage) = Stage::short_lease() else {
+        return;
+    };
+    let [one, other] = stage.pair(&["--fenced"]);
+    other.kill();
+    // The first takes the last journal and waits for its name. The second waits for a journal.
+    let waiting = [("again", "other"), ("third", "third")].map(|(dir, name)| {
+        fs::create_dir(stage.path(dir)).unwrap();
+        let flags = ["--fenced", "--name", name, "--wait", "forever"];
+        let mut command = stage.mount_command(dir, &stage.volume, &flags);
+        let log = stage.path(&format!("{dir}.log"));
+        let daemon = command.stderr(appender(&log)).spawn().unwrap();
+        until("it says what it waits for", || {
+            fs::read_to_string(&log)
+                .unwrap()
+                .contains("dlm fence confirm")
+        });
+        (dir, daemon)
+    });
+    // Each of these waits ends after a minute.
+    std::thread::sleep(Duration::from_secs(65));
+    run(&mut stage.dlm(&["fence", "confirm", "other"]));
+    for (dir, _) in &waiting {
+        until("it mounts", || is_mounted(&stage.path(dir)));
+    }
+    for (dir, mut daemon) in waiting {
+        run(&mut stage.fs_node(&["umount", dir]));
+        assert!(daemon.wait().unwrap().success());
+    }
+    stage.finish([one]);
+}
+
+#[test]
 fn a_signal_saves_open_files() {
     let Some(stage) = Stage::new() else { return };
     for signal in [Signal::INT, Signal::TERM] {

@@ -1,6 +1,7 @@
 //! Runs the service from startup to shutdown.
 
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::future::pending;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -8,11 +9,15 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dlm_admin::inspect::{self, Blocked, ClusterSession};
 use dlm_admin::nodes::{Door, Name};
 use dlm_admin::terminal::Stderr;
 use dlm_locks::{ConnectError, Tls};
 use fs_node::node::{Cancel, Sharing};
+use fs_node::store::VolumeError;
 use fs_node::{Node, NodeConfig, NodeError, OnWithdraw, Presence};
+use glockwork_net::systemd::notify;
+use glockwork_volume::{Access, Device};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -25,6 +30,9 @@ use super::watch;
 
 /// How long shutdown waits for running tasks.
 const TASKS_END_MAX: Duration = Duration::from_secs(5);
+
+/// How often a node that has yet to join looks what it waits for.
+const EXPLAIN_EVERY: Duration = Duration::from_secs(2);
 
 /// How long a node waits for its name before it logs the wait.
 const QUIET_MAX: Duration = Duration::from_secs(1);
@@ -94,6 +102,7 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
         let mut joining = pin!(join(config, address.clone(), cancel.clone(), &gave_up));
         tokio::select! {
             joined = &mut joining => joined?,
+            never = explain_wait(config) => match never {},
             code = &mut told_to_end => {
                 cancel.cancel();
                 gave_up.set(true);
@@ -219,14 +228,62 @@ fn told_to_end() -> std::io::Result<impl Future<Output = ExitCode>> {
     })
 }
 
-/// Starts the node. That of a mount tries again while no lock server answers, until its patience ends or `gave_up`.
+/// Describes the fence of a dead session, if that takes a command or an operator.
+async fn awaited_fence(
+    node: &NodeConfig,
+    is_wanted: impl Fn(&ClusterSession) -> bool,
+) -> Option<String> {
+    let cluster = inspect::cluster(&node.servers).await.ok()?;
+    let mut wanted = cluster.sessions.iter().filter(|one| is_wanted(one));
+    wanted.find_map(|dead| {
+        let is_its_fence = |one: &&Blocked| {
+            matches!(one, Blocked::Fence { session, command: true, .. } if session.number == dead.session)
+        };
+        cluster.blocked.iter().find(is_its_fence).map(ToString::to_string)
+    })
+}
+
+/// Tells the log and systemd if a dead node of the volume awaits its fence, until the future is dropped.
+async fn explain_wait(config: &ServiceConfig) -> Infallible {
+    struct Status;
+    impl Drop for Status {
+        fn drop(&mut self) {
+            notify("STATUS=");
+        }
+    }
+    if config
+        .mount
+        .as_ref()
+        .is_some_and(|mount| mount.sharing != Sharing::Cluster)
+    {
+        return pending().await;
+    }
+    sleep(EXPLAIN_EVERY).await;
+    let node = config.node.clone();
+    let reading = spawn_blocking(move || {
+        let device = Device::find(&node.volume, Access::Read).ok()?;
+        Some(node.lockspace_of(device.superblock()))
+    });
+    let lockspace = or_never(reading.await.ok().flatten()).await;
+    let why = loop {
+        match awaited_fence(&config.node, |one| one.lockspaces.contains(&lockspace)).await {
+            Some(why) => break why,
+            None => sleep(EXPLAIN_EVERY).await,
+        }
+    };
+    Stderr::line(format_args!("fs-node: waiting: {why}"));
+    notify(&format!("STATUS=waiting: {}", why.replace('\n', " ")));
+    let _shown = Status;
+    pending().await
+}
+
+/// Starts the node. While `is_patient`, it tries again if no lock server answers or no journal is free.
 async fn start(
     config: &ServiceConfig,
     cancel: &Cancel,
-    gave_up: &Cell<bool>,
+    is_patient: &impl Fn() -> bool,
 ) -> anyhow::Result<Node> {
     let mount = config.mount.as_ref();
-    let until = Instant::now() + mount.map_or(Duration::ZERO, |mount| mount.patience);
     // Workloads need a userfaultfd, which only `start_unless` insists on.
     let sharing = mount
         .filter(|mount| mount.is_dedicated)
@@ -242,7 +299,7 @@ async fn start(
         match starting.await? {
             Err(NodeError::Connect(
                 error @ (ConnectError::Unreachable { .. } | ConnectError::Silent { .. }),
-            )) if Instant::now() < until && !gave_up.get() => {
+            )) if is_patient() => {
                 if std::mem::take(&mut is_first) {
                     Stderr::line(format_args!(
                         "fs-node: waiting for the lock servers: {error}"
@@ -250,6 +307,8 @@ async fn start(
                 }
                 sleep(RETRY).await;
             }
+            // It has waited for a minute, and said so.
+            Err(NodeError::Volume(VolumeError::Journals { .. })) if is_patient() => {}
             started => return Ok(started?),
         }
     }
@@ -262,27 +321,44 @@ async fn join(
     cancel: Cancel,
     gave_up: &Cell<bool>,
 ) -> anyhow::Result<(Node, Option<Presence>)> {
-    let node = start(config, &cancel, gave_up).await?;
+    let patience = config.mount.as_ref().map(|mount| mount.patience);
+    let until = Instant::now() + patience.unwrap_or_default();
+    let is_patient = || Instant::now() < until && !gave_up.get();
+    let node = start(config, &cancel, &is_patient).await?;
     let Some(address) = address else {
         return Ok((node, None));
     };
     let name = &config.node.name;
-    let (announcing, called) = (node.clone(), name.clone());
-    let mut announced =
-        spawn_blocking(move || announcing.announce_unless(&called, &address, &cancel));
-    let announced = match timeout(QUIET_MAX, &mut announced).await {
-        Ok(announced) => announced?,
-        Err(_) => {
-            Stderr::line(format_args!(
-                "waiting for the end of another session called {name}: a predecessor's lease, and its fence"
-            ));
-            announced.await?
+    let mut is_first = true;
+    let error = loop {
+        let (node_now, called, at, cancel) =
+            (node.clone(), name.clone(), address.clone(), cancel.clone());
+        let mut announced = spawn_blocking(move || node_now.announce_unless(&called, &at, &cancel));
+        let announced = match timeout(QUIET_MAX, &mut announced).await {
+            Ok(announced) => announced?,
+            Err(_) => {
+                if std::mem::take(&mut is_first) {
+                    Stderr::line(format_args!(
+                        "waiting for the end of another session called {name}: a predecessor's lease, and its fence"
+                    ));
+                }
+                announced.await?
+            }
+        };
+        match announced {
+            Ok(presence) => return Ok((node, Some(presence))),
+            // Another name would not help against a dead predecessor, whose locks stay in the way.
+            Err(taken @ NodeError::Claimed(_)) => {
+                match awaited_fence(&config.node, |one| one.name == *name).await {
+                    Some(_) if is_patient() => {}
+                    Some(why) => break anyhow::anyhow!("{why}"),
+                    None => break taken.into(),
+                }
+            }
+            Err(error) => break error.into(),
         }
     };
-    match announced {
-        Ok(presence) => Ok((node, Some(presence))),
-        Err(error) => leave(node, None).await.and(Err(error.into())),
-    }
+    leave(node, None).await.and(Err(error))
 }
 
 /// Waits until a start that was cancelled has left the cluster.

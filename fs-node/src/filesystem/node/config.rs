@@ -53,7 +53,8 @@ pub struct NodeConfig {
 
 impl NodeConfig {
     /// Returns the lockspace's name for the volume with this superblock.
-    pub(super) fn lockspace_of(&self, superblock: &Superblock) -> String {
+    #[must_use]
+    pub fn lockspace_of(&self, superblock: &Superblock) -> String {
         let own = || match superblock.filesystem() {
             "" => "glockwork".to_owned(),
             name => name.to_owned(),
