@@ -349,3 +349,28 @@ fn a_lone_mount_and_a_stopped_node_are_refused() {
     run(on_volume(&stage, &["freeze"]).args(["--", "true"]));
     stage.finish([one]);
 }
+
+#[test]
+fn freezes_kill_no_node_while_two_nodes_overwrite_one_file() {
+    let Some(stage) = Stage::small() else { return };
+    let mounts = stage.pair(&[]);
+    fs::write(mounts[0].path("db"), [0; 4 * PAGE_BYTES]).unwrap();
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _ending = Ending(&is_over);
+        for mount in &mounts {
+            let (db, is_over) = (File::options().write(true).open(mount.path("db")), &is_over);
+            scope.spawn(move || {
+                let db = db.unwrap();
+                while !is_over.load(SeqCst) {
+                    db.write_all_at(&[1; PAGE_BYTES], 0).unwrap();
+                    db.sync_data().unwrap();
+                }
+            });
+        }
+        for _ in 0..30 {
+            run(on_volume(&stage, &["freeze"]).args(["--", "true"]));
+        }
+    });
+    stage.finish(mounts);
+}

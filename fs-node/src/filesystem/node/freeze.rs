@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use dlm_admin::nodes::nodes_lockspace;
 use dlm_locks::{Client, Guard, LockError, Lockspace, Mode, Owner};
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Cancel, NodeError};
 use crate::filesystem::error::IoError;
@@ -157,7 +157,7 @@ impl Freezing {
                 stopped,
             };
             // The end of the session is reported elsewhere.
-            while let Ok(true) = runtime.block_on(member.take_part()) {}
+            while let Ok(true) = member.take_part(&runtime) {}
         })?;
         Ok(Self {
             thread,
@@ -171,6 +171,25 @@ impl Freezing {
     }
 }
 
+/// A node's request for the first step's lock, which it gets back when the freeze is over.
+struct Over<'a> {
+    request: Pin<&'a mut dyn Future<Output = Result<Guard, LockError>>>,
+    granted: Option<Result<Guard, LockError>>,
+}
+
+impl Over<'_> {
+    /// Runs `work`, unless the freeze ends or reaches its time limit first.
+    async fn or<T>(&mut self, until: Instant, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            granted = &mut self.request => self.granted = Some(granted),
+            () = sleep_until(until) => {}
+            done = work => return Some(done),
+        }
+        None
+    }
+}
+
 struct Member<'a> {
     filesystem: &'a Filesystem,
     journal: usize,
@@ -179,63 +198,78 @@ struct Member<'a> {
 }
 
 impl Member<'_> {
-    /// Waits for a freeze, and goes through it. Returns false if the node is leaving.
-    async fn take_part(&mut self) -> Result<bool, LockError> {
+    /// Waits for a freeze, and goes through it. Returns false if the node is leaving. The steps wait for glocks and the
+    /// device, so they run outside the runtime.
+    fn take_part(&mut self, runtime: &Runtime) -> Result<bool, LockError> {
+        let nodes = self.seat.nodes.clone();
+        let request = pin!(nodes.lock(Step::Gather.resource(), Mode::Pr));
+        let mut over = Over {
+            request,
+            granted: None,
+        };
+        if !runtime.block_on(self.gather(&mut over))? {
+            return Ok(false);
+        }
+        if over.granted.is_none() {
+            let until = Instant::now() + runtime.block_on(self.seat.limit())?;
+            self.take_steps(runtime, &mut over, until);
+            self.thaw();
+        }
+        runtime.block_on(async {
+            let first = match over.granted {
+                Some(first) => first,
+                None => tokio::select! {
+                    granted = over.request => granted,
+                    _ = self.stopped.changed() => return Ok(false),
+                },
+            };
+            self.seat.renew(first?).await.map(|()| true)
+        })
+    }
+
+    /// Takes the first step when it is asked for, and waits for the second or the freeze's end. Returns false if the
+    /// node is leaving.
+    async fn gather(&mut self, over: &mut Over<'_>) -> Result<bool, LockError> {
         tokio::select! {
             biased;
             _ = self.stopped.changed() => return Ok(false),
             asked = self.seat.asked() => asked?,
         }
-        let nodes = self.seat.nodes.clone();
-        let mut over = pin!(nodes.lock(Step::Gather.resource(), Mode::Pr));
         // This request goes out before the unlock, so that no second freezer can take the first one's steps for its own.
-        let mut first = poll_once(over.as_mut()).await;
-        if first.is_none() {
+        over.granted = poll_once(over.request.as_mut()).await;
+        if over.granted.is_none() {
             self.seat.guards.pop();
             tokio::select! {
                 biased;
-                granted = &mut over => first = Some(granted),
+                granted = &mut over.request => over.granted = Some(granted),
                 _ = self.stopped.changed() => return Ok(false),
                 asked = self.seat.asked() => asked?,
             }
         }
-        if first.is_none() {
-            let until = Instant::now() + self.seat.limit().await?;
-            let frozen = async {
-                tokio::select! {
-                    biased;
-                    granted = &mut over => Some(granted),
-                    _ = self.take_steps() => None,
-                }
-            };
-            first = timeout_at(until, frozen).await.ok().flatten();
-            self.thaw();
-        }
-        let first = match first {
-            Some(first) => first,
-            None => tokio::select! {
-                granted = over => granted,
-                _ = self.stopped.changed() => return Ok(false),
-            },
-        };
-        self.seat.renew(first?).await.map(|()| true)
+        Ok(true)
     }
 
-    /// Takes each step after the first when it is asked for. Returns only if that fails.
-    async fn take_steps(&mut self) -> Option<()> {
+    /// Takes each step after the first when it is asked for. Returns when the freeze is over, or has failed.
+    fn take_steps(&mut self, runtime: &Runtime, over: &mut Over<'_>, until: Instant) -> Option<()> {
         for &step in &Step::ALL[1..] {
             loop {
                 match self.attempt(step) {
                     Ok(true) => break,
-                    Ok(false) | Err(IoError::Interrupted) => sleep(Duration::from_millis(1)).await,
+                    Ok(false) | Err(IoError::Interrupted) => {
+                        let pause = async { sleep(Duration::from_millis(1)).await };
+                        runtime.block_on(over.or(until, pause))?;
+                    }
                     Err(error) => {
                         tracing::warn!(%error, "the node cannot freeze");
                         return None;
                     }
                 }
             }
-            self.seat.guards.pop()?.unlock().await.ok()?;
-            self.seat.asked().await.ok()?;
+            let next = async {
+                self.seat.guards.pop()?.unlock().await.ok()?;
+                self.seat.asked().await.ok()
+            };
+            runtime.block_on(over.or(until, next))??;
         }
         Some(())
     }
@@ -290,7 +324,7 @@ impl Member<'_> {
 }
 
 /// Runs a future as far as it goes without waiting.
-async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::Output> {
+async fn poll_once<F: Future + ?Sized>(mut future: Pin<&mut F>) -> Option<F::Output> {
     poll_fn(|context| match future.as_mut().poll(context) {
         Poll::Ready(output) => Poll::Ready(Some(output)),
         Poll::Pending => Poll::Ready(None),
