@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import functools
 import os
 import shutil
 import signal
@@ -18,7 +19,7 @@ import tempfile
 import textwrap
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -190,6 +191,112 @@ def test_hold_is_a_decorator_too(cluster: Cluster) -> None:
         return cluster.is_free("a")
 
     assert [blocking(), blocking(), asyncio.run(awaiting()), cluster.is_free("a")] == [False, False, False, True]
+
+
+def test_a_decorated_generator_or_context_manager_runs_under_the_lock(cluster: Cluster) -> None:
+    seen: list[bool] = []
+
+    def look() -> None:
+        seen.append(cluster.is_free("a"))
+
+    def rows() -> Iterator[None]:
+        look()
+        yield
+        look()
+
+    async def stream() -> AsyncIterator[None]:
+        look()
+        yield
+        look()
+
+    async def job() -> None:
+        look()
+
+    class Manager:
+        def __enter__(self) -> None:
+            look()
+
+        def __exit__(self, *_: object) -> None:
+            look()
+
+    def enter(made: Any) -> None:
+        with made():
+            look()
+
+    async def enter_async(made: Any) -> None:
+        async with made():
+            look()
+
+    async def drain(made: Any) -> None:
+        async for _ in made():
+            pass
+
+    async def twice(use: Any, made: Any) -> None:
+        await asyncio.gather(use(made), use(made))
+
+    hold = locks.hold("a")
+    disguises: list[Callable[[Any], Any]] = [
+        hold,
+        lambda function: hold(functools.partial(function)),
+        lambda function: hold(lambda: function()),
+        lambda function: hold(functools.wraps(function)(lambda: function())),
+        lambda function: hold(type("Callable", (), {"__call__": staticmethod(function)})()),
+        lambda function: type("Class", (), {"it": hold(staticmethod(function))})().it,
+        lambda function: type("Class", (), {"it": hold(classmethod(lambda _: function()))}).it,  # type: ignore
+    ]
+    for held in disguises:
+        list(held(rows)())
+        enter(contextlib.contextmanager(held(rows)))
+        enter(held(contextlib.contextmanager(rows)))
+        enter(held(functools.partial(Manager)))
+        asyncio.run(held(job)())
+        asyncio.run(drain(held(stream)))
+        asyncio.run(enter_async(contextlib.asynccontextmanager(held(stream))))
+        asyncio.run(enter_async(held(contextlib.asynccontextmanager(stream))))
+    asyncio.run(twice(enter_async, hold(contextlib.asynccontextmanager(stream))))
+    asyncio.run(twice(drain, hold(stream)))
+    assert seen == [False] * (20 * len(disguises) + 10) and cluster.is_free("a")
+    with open(os.devnull) as file:
+        assert hold(lambda: file)() is file
+    for refused in (Manager, property(lambda _: 0)):
+        with pytest.raises(TypeError):
+            hold(refused)  # type: ignore
+
+
+def test_a_decorated_generator_gets_what_is_sent_and_cleans_up_under_the_lock(cluster: Cluster) -> None:
+    seen: list[object] = []
+
+    @locks.hold("a")
+    def rows() -> Generator[None, int, None]:
+        try:
+            seen.append((yield))
+            yield
+        finally:
+            seen.append(cluster.is_free("a"))
+
+    @locks.hold("a")
+    async def stream() -> Any:
+        try:
+            seen.append((yield))
+            yield
+        except KeyError:
+            yield
+        finally:
+            await asyncio.sleep(0.05)
+            seen.append(cluster.is_free("a"))
+
+    async def abandon(generator: Any) -> None:
+        await generator.asend(None)
+        await generator.asend(2)
+        await generator.athrow(KeyError())
+
+    generator, unfinished = rows(), stream()
+    next(generator)
+    generator.send(1)
+    generator.close()
+    asyncio.run(abandon(unfinished))
+    assert seen == [1, False, 2, False]
+    until(lambda: cluster.is_free("a"))
 
 
 def test_a_forked_child_neither_has_nor_releases_nor_keeps_the_lock(cluster: Cluster) -> None:

@@ -17,7 +17,6 @@ import asyncio
 import contextlib
 import contextvars
 import functools
-import inspect
 import itertools
 import json
 import math
@@ -28,6 +27,8 @@ import threading
 import time
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
+
+from glockwork._decorator import decorate
 
 __all__ = ["AgentUnavailable", "Lock", "LockBusy", "LockError", "LockLost", "OwnLock", "hold"]
 
@@ -482,15 +483,8 @@ class hold:
         return another
 
     def __call__(self, function: _Function) -> _Function:
-        """Returns a function that holds the lock during each call of `function`."""
+        """Returns a function that holds the lock during each call of `function`.
 
-        def blocking(*arguments: object, **keywords: object) -> object:
-            with self._another():
-                return function(*arguments, **keywords)
-
-        async def awaiting(*arguments: object, **keywords: object) -> object:
-            async with self._another():
-                return await function(*arguments, **keywords)
-
-        wrapper = awaiting if inspect.iscoroutinefunction(function) else blocking
-        return cast(_Function, functools.wraps(function)(wrapper))
+        A coroutine or generator holds it from its first step to its end, and a context manager for its whole block.
+        """
+        return cast(_Function, decorate(self._another, function))
