@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use dlm_core::{Mode, RequestFlags, StatusFlags};
+use dlm_core::{Mode, RequestFlags, ResourceName, StatusFlags};
 use dlm_locks::Client;
 use dlm_socket::{Addresses, Call, Event, Kind, Reply};
 use glockwork_proto::wire::agent_server::Agent;
@@ -14,18 +14,16 @@ use glockwork_proto::wire::{HoldReply, HoldRequest};
 use rustix::io::Errno;
 use tokio::net::unix::UCred;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::callers::{self, Quota};
+use crate::waiters::{HeldLock, PAUSE_MIN, Waiters};
 
 /// How often a stream looks for a renewal of the lease.
 const RENEWAL_PERIOD: Duration = Duration::from_millis(100);
-
-/// How often a stream that others wait for asks whether they still do.
-const RECHECK_PERIOD: Duration = Duration::from_millis(500);
 
 /// Any address asks for the event.
 const ADDRESSES: Addresses = Addresses {
@@ -61,22 +59,36 @@ pub(crate) struct HoldCall {
 }
 
 pub(crate) struct HoldCaller {
-    /// Gets the last reply, the cause of a refusal, and the session.
-    pub(crate) reply: oneshot::Sender<(Reply, String, Option<Client>)>,
+    pub(crate) handle: u64,
+    pub(crate) reply: oneshot::Sender<Answer>,
     /// Gets the events of the handle that the call opens, and is dropped when that is gone.
     pub(crate) events: Option<mpsc::UnboundedSender<Event>>,
+}
+
+/// The desk's last reply to a call.
+pub(crate) struct Answer {
+    pub(crate) reply: Reply,
+    /// The cause of a refusal.
+    pub(crate) why: String,
+    pub(crate) session: Option<Client>,
+    /// The lockspace and the name of the stream's lock. A client with a ticket need not give them.
+    pub(crate) resource: Option<(String, ResourceName)>,
 }
 
 #[derive(Clone)]
 pub(crate) struct Service {
     desk: mpsc::Sender<HoldCall>,
     streams: Quota,
+    waiters: Arc<Waiters>,
 }
 
 impl Service {
     pub(crate) fn new(desk: mpsc::Sender<HoldCall>) -> Self {
-        let streams = Quota::of_streams();
-        Self { desk, streams }
+        Self {
+            desk,
+            streams: Quota::of_streams(),
+            waiters: Arc::default(),
+        }
     }
 
     /// Starts a stream for a task of the peer, or for 0 if that is unknown.
@@ -104,7 +116,10 @@ impl Service {
             state: HoldReply::default(),
             sent: None,
             value: None,
-            recheck: Recheck::Idle,
+            waiters: Arc::clone(&self.waiters),
+            held: None,
+            told: 0,
+            question: None,
         };
         tokio::spawn(async move {
             let _permit = permit;
@@ -135,14 +150,8 @@ impl Agent for Service {
     }
 }
 
-/// No server says that a waiter has left. But a conversion to the mode held makes it repeat the blocking callbacks for
-/// those that remain. The number is the strongest mode of the callbacks since then.
-#[derive(Clone, Copy)]
-enum Recheck {
-    Idle,
-    Converting(i32),
-    Listening(i32, Instant),
-}
+/// Ends with the answer of [`Waiters::ask`].
+type Question = Pin<Box<dyn Future<Output = (Option<i32>, Duration)> + Send>>;
 
 struct Hold {
     desk: mpsc::Sender<HoldCall>,
@@ -157,7 +166,11 @@ struct Hold {
     state: HoldReply,
     sent: Option<HoldReply>,
     value: Option<prost::bytes::Bytes>,
-    recheck: Recheck,
+    waiters: Arc<Waiters>,
+    held: Option<HeldLock>,
+    /// The strongest mode of the blocking callbacks. It counts as wanted if no server says otherwise.
+    told: i32,
+    question: Option<Question>,
 }
 
 fn lost() -> Status {
@@ -211,11 +224,29 @@ impl Hold {
             },
             peer: self.peer.clone(),
             task: self.task,
-            caller: HoldCaller { reply, events },
+            caller: HoldCaller {
+                handle: self.opened.handle,
+                reply,
+                events,
+            },
         };
         let stopping = || Status::unavailable("the agent is stopping");
         self.desk.send(call).await.map_err(|_| stopping())?;
-        let (reply, why, session) = replied.await.map_err(|_| stopping())?;
+        let Answer {
+            reply,
+            why,
+            session,
+            resource,
+        } = replied.await.map_err(|_| stopping())?;
+        if let (Some(session), Some((lockspace, name))) = (session.clone(), resource) {
+            let owner = self.opened.handle;
+            self.held = Some(HeldLock {
+                session,
+                lockspace,
+                name,
+                owner,
+            });
+        }
         match reply.errno {
             0 => Ok((reply, session)),
             errno => Err(refusal(errno, why)),
@@ -233,7 +264,7 @@ impl Hold {
         let mut waits = first.limit_ms != Some(0);
         if self.state.granted {
             // The callbacks went to the earlier agent.
-            self.convert().await;
+            self.ask_after(Duration::ZERO);
         } else {
             // Only a failed try tells that the request is going to wait.
             self.request(&first, RequestFlags::NOQUEUE).await?;
@@ -249,7 +280,7 @@ impl Hold {
                 biased;
                 message = self.requests.next() => match message.transpose()? {
                     Some(message) => self.value = message.value.or_else(|| self.value.take()),
-                    None => return self.give_back(&mut events).await,
+                    None => return self.give_back().await,
                 },
                 () = self.replies.closed() => return Ok(()),
                 event = events.recv() => {
@@ -261,7 +292,12 @@ impl Hold {
                     }
                     is_known = true;
                 }
-                _ = renewals.tick(), if self.state.granted || self.sent.is_none() => self.recheck().await,
+                Some((wanted, pause)) = async { Some(self.question.as_mut()?.await) } => {
+                    self.state.wanted = wanted.unwrap_or(self.told);
+                    self.told = self.told.max(self.state.wanted);
+                    self.ask_after(pause);
+                }
+                _ = renewals.tick(), if self.state.granted || self.sent.is_none() => {}
             }
         }
     }
@@ -310,29 +346,15 @@ impl Hold {
         Ok((session.ok_or_else(lost)?, events))
     }
 
-    async fn recheck(&mut self) {
-        match self.recheck {
-            Recheck::Listening(wanted, since) if since.elapsed() >= RECHECK_PERIOD => {
-                (self.state.wanted, self.recheck) = (wanted, Recheck::Idle);
-                if wanted != 0 {
-                    self.convert().await;
-                }
-            }
-            _ => {}
-        }
-    }
-
-    async fn convert(&mut self) {
-        let call = Call {
-            flags: RequestFlags::CONVERT.bits(),
-            addresses: ADDRESSES,
-            ..Call::of(Kind::Lock)
-        };
-        // A refusal leaves the lock as it is, and the loop finds out by itself if that is lost.
-        self.recheck = match self.call(call, None).await {
-            Ok(_) => Recheck::Converting(0),
-            Err(_) => Recheck::Listening(self.state.wanted, Instant::now()),
-        };
+    /// Starts the next question about the lock's waiters, in place of one whose answer would be out of date.
+    fn ask_after(&mut self, pause: Duration) {
+        let waiters = Arc::clone(&self.waiters);
+        self.question = self.held.clone().map(|lock| -> Question {
+            Box::pin(async move {
+                sleep(pause).await;
+                waiters.ask(&lock).await
+            })
+        });
     }
 
     async fn request(&mut self, first: &HoldRequest, flags: RequestFlags) -> Result<(), Status> {
@@ -354,18 +376,11 @@ impl Hold {
         if let Some(mode) = event.blocked_mode {
             let mode = mode.cast_signed() + 1;
             self.state.wanted = self.state.wanted.max(mode);
-            match &mut self.recheck {
-                Recheck::Idle => self.recheck = Recheck::Listening(mode, Instant::now()),
-                Recheck::Converting(wanted) | Recheck::Listening(wanted, _) => {
-                    *wanted = mode.max(*wanted)
-                }
-            }
+            self.told = self.told.max(mode);
+            self.ask_after(PAUSE_MIN);
             return Ok(());
         }
         if self.state.granted {
-            if let Recheck::Converting(wanted) = self.recheck {
-                self.recheck = Recheck::Listening(wanted, Instant::now());
-            }
             return Ok(());
         }
         match event.status {
@@ -400,20 +415,14 @@ impl Hold {
         Ok(())
     }
 
-    async fn give_back(
-        &mut self,
-        events: &mut mpsc::UnboundedReceiver<Event>,
-    ) -> Result<(), Status> {
+    async fn give_back(&mut self) -> Result<(), Status> {
         if !self.state.granted {
             return Ok(());
-        }
-        while matches!(self.recheck, Recheck::Converting(_)) {
-            self.hear(events.recv().await.ok_or_else(lost)?)?;
         }
         let unlock = Call {
             value: self.value.as_deref().map(<[u8]>::to_vec),
             waits: true,
-            // A conversion has cleared the request's flag.
+            // An older agent may have converted the lock, which clears the request's flag.
             flags: RequestFlags::VALBLK.bits(),
             ..Call::of(Kind::Unlock)
         };

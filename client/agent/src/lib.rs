@@ -9,6 +9,7 @@
 //! | `hold.rs` | the stream for one lock, and its gRPC service |
 //! | `hold_lines.rs` | the same stream as lines of JSON |
 //! | `hold_sockets.rs` | its sockets, for the machine and for containers |
+//! | `waiters.rs` | who waits for a stream's lock |
 //! | `callers.rs` | who is trusted, and the limits of each user |
 //! | `guard.rs`, `watchdog.rs` | what stops this machine's writing after a lost session |
 //! | `tree.rs` | the files that lvmlockd reads |
@@ -25,6 +26,7 @@ mod records;
 mod serve;
 mod sockets;
 mod tree;
+mod waiters;
 mod watchdog;
 
 pub use options::{AgentError, Options, Policy};

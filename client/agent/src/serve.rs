@@ -22,7 +22,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use crate::callers::{self, Quota};
 use crate::desk::{Action, Caller, Desk, Input, NO_RIGHT};
 use crate::guard::Guard;
-use crate::hold::{HoldCall, HoldCaller};
+use crate::hold::{Answer, HoldCall, HoldCaller};
 use crate::hold_sockets::{self, CONTAINERS_SOCKET, HOLD_SOCKET};
 use crate::journal::Journal;
 use crate::options::{AgentError, Options, at};
@@ -445,7 +445,13 @@ impl Agent {
                     Some(denial) if why.ends_with(NO_RIGHT) => format!("{why}: {denial}"),
                     _ => why.to_owned(),
                 };
-                let _ = caller.reply.send((reply, why, session));
+                let resource = self.desk.resource_of(Owner(caller.handle));
+                let _ = caller.reply.send(Answer {
+                    reply,
+                    why,
+                    session,
+                    resource,
+                });
                 return;
             }
         }

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+import json
 import os
 import shutil
 import signal
@@ -464,6 +465,25 @@ def test_wanted_follows_the_waiters(cluster: Cluster) -> None:
             until(lambda: lock.wanted == "EX")
             waiter.kill()
             until(lambda: lock.wanted is None)
+
+
+def test_a_waiter_changes_neither_the_holders_age_nor_its_history(cluster: Cluster) -> None:
+    with locks.hold("a") as lock:
+        granted = time.monotonic()
+        waiter = cluster.python("with locks.hold('a'): pass", "two")
+        until(lambda: lock.wanted)
+        agent(cluster).kill()
+        agent(cluster).wait()
+        cluster.start_agent("one")
+        waiter.kill()
+        until(lambda: not lock.wanted)
+        cluster.python("with locks.hold('a', mode='PR'): pass", "two")
+        until(lambda: lock.wanted == "PR")
+        age = time.monotonic() - granted
+        [resource] = json.loads(cluster.dlm("graph", "--json"))["resources"]
+        assert resource["locks"][0]["age_us"] >= age * 1e6
+        history = cluster.dlm("history", "default", "a")
+        assert "granted" in history and "converted" not in history
 
 
 def test_a_program_that_ends_inside_the_block_does_not_wait_for_its_lease(cluster: Cluster) -> None:

@@ -140,6 +140,18 @@ pub(super) async fn others<L: Look>(look: &L, local: bool) -> Result<Others, Loo
     Ok(others)
 }
 
+/// Returns the channel to the other server that is a resource's master.
+pub(super) async fn master<L: Look>(look: &L, master: ServerId) -> Result<Channel, LookError> {
+    let others = others(look, false).await?;
+    let found = others.all.into_iter().find(|other| other.server == master);
+    found.map(|other| other.channel).ok_or_else(|| {
+        let why = others.coverage.unreachable.get(&master);
+        let why = why.map_or_else(|| "it is down".to_owned(), |one| one.why.clone());
+        let server = master.0;
+        LookError::NotReached { server, why }
+    })
+}
+
 impl Other {
     /// Waits for an answer whose cost grows with the number of locks. Health probes distinguish a busy server from a
     /// stopped one.

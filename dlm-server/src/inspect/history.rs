@@ -3,7 +3,7 @@
 use glockwork_proto::{convert, render, wire};
 
 use super::Look;
-use super::ask::{in_time, others};
+use super::ask::{self, in_time};
 use crate::error::LookError;
 use crate::view::history::{history, place};
 
@@ -28,14 +28,7 @@ pub(super) async fn of_resource<L: Look>(
     let Some(master) = place.master.filter(|_| !request.local) else {
         return Err(LookError::NoMaster { slot });
     };
-    let others = others(look, false).await?;
-    let Some(other) = others.all.into_iter().find(|other| other.server == master) else {
-        let server = master.0;
-        let why = others.coverage.unreachable.get(&master);
-        let why = why.map_or_else(|| "it is down".to_owned(), |one| one.why.clone());
-        return Err(LookError::NotReached { server, why });
-    };
-    let mut client = wire::inspect_client::InspectClient::new(other.channel);
+    let mut client = wire::inspect_client::InspectClient::new(ask::master(look, master).await?);
     let local = wire::HistoryRequest {
         local: true,
         ..request

@@ -13,6 +13,7 @@
 //! | `caches.rs` | the sessions' glock counters |
 //! | `graph.rs` | the cluster's lock graph, confirmed by a second snapshot |
 //! | `programs.rs` | the programs and paths in a graph |
+//! | `queue.rs` | the locks of one resource |
 //! | `summary.rs` | trimming a large graph |
 //! | `watch.rs` | live events |
 //! | `cycles.rs` | deadlock detection for watchers |
@@ -32,6 +33,7 @@ mod locks;
 mod operate;
 mod pieces;
 mod programs;
+mod queue;
 mod room;
 mod search;
 mod service;

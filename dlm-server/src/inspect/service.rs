@@ -5,8 +5,8 @@ use std::sync::Arc;
 use dlm_core::deadlock::Victim;
 use dlm_core::{Epoch, LockId, SessionId, SlotId};
 use glockwork_proto::wire::inspect_client::InspectClient;
-use glockwork_proto::{WireError, render, wire};
-use glockwork_views::graph::part::{LEFT_OUT_KEY, RESOURCE_KEY, SUMMARY_KEY};
+use glockwork_proto::{WireError, convert, render, wire};
+use glockwork_views::graph::part::{LEFT_OUT_KEY, ONE_RESOURCE_KEY, RESOURCE_KEY, SUMMARY_KEY};
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -17,7 +17,7 @@ use super::ask::{others, programs};
 use super::cycles::Cycles;
 use super::graph::Scope;
 use super::room::{Reader, Rooms};
-use super::{Look, caches, glocks, graph, history, locks, pieces, watch};
+use super::{Look, caches, glocks, graph, history, locks, pieces, queue, watch};
 use crate::access::{Access, Caller};
 use crate::error::LookError;
 use crate::limits::{GRAPH_BYTES_MAX, PATTERN_BYTES_MAX};
@@ -108,7 +108,7 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
         let caller = self.caller(&request)?;
         let (metadata, _, request) = request.into_parts();
         caller.look_at(&request.lockspace)?;
-        let _place = self.rooms(&caller, request.local).graphs.enter().await?;
+        let rooms = self.rooms(&caller, request.local);
         let given = metadata.get_bin(RESOURCE_KEY);
         let given = given.map(|given| pattern(given.to_bytes().as_deref().ok()));
         let scope = Scope {
@@ -119,6 +119,14 @@ impl<L: Look> wire::inspect_server::Inspect for InspectService<L> {
             summary: metadata.contains_key(SUMMARY_KEY),
             paths: true,
         };
+        if let Some(name) = metadata.get_bin(ONE_RESOURCE_KEY) {
+            let _place = rooms.short.enter().await?;
+            let name = convert::resource_name(&name.to_bytes().unwrap_or_default());
+            let name = name.map_err(LookError::Wire)?;
+            let reply = queue::of_resource(&self.look, &scope, name, request.local).await?;
+            return Ok(Response::new(reply));
+        }
+        let _place = rooms.graphs.enter().await?;
         let (reply, left_out) = match request.if_waited_us {
             _ if !request.local => graph::whole(&self.look, &scope).await?,
             Some(us) if !pieces::somebody_waits(&self.look, us, request.anywhere).await? => {

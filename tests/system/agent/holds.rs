@@ -181,6 +181,25 @@ async fn the_package_keeps_its_lock_through_a_restart_and_reports_a_loss() {
     stage.until_dlm_says("locks", "no locks").await;
 }
 
+#[tokio::test]
+async fn a_holder_learns_that_its_waiter_has_left_whichever_server_is_the_master() {
+    let Some(line) = python("") else { return };
+    let stage = Stage::new(3, LONG_LEASE_MS).await;
+    let agent = stage.agent("one", &[]).await;
+    let script = "import socket, json, os, time
+from concurrent.futures import ThreadPoolExecutor
+from glockwork import locks
+def hold(name):
+    with locks.hold(bytes([name])) as lock, socket.socket(socket.AF_UNIX) as waiter:
+        waiter.connect(os.environ['GLOCKWORK_AGENT'] + '/hold')
+        waiter.sendall(json.dumps(dict(lockspace='', name=[name], mode=4, ticket=[], task=0)).encode() + b'\\n')
+        while lock.wanted != 'PR': time.sleep(0.05)
+        waiter.close()
+        while lock.wanted: time.sleep(0.05)
+list(ThreadPoolExecutor(12).map(hold, range(0, 252, 21)))";
+    run(stage.program(&agent, &line[0]).args(["-c", script])).await;
+}
+
 #[test]
 fn the_package_passes_its_own_tests() {
     let Some(line) = python("client/python/tests") else {

@@ -114,11 +114,7 @@ impl Desk {
             return Ok(Progress::Parked);
         }
         let is_stranger = !is_own && lock.owner % OWNER_STEP != u64::from(caller.process);
-        let mut op = self.operation(call, is_stranger);
-        if caller.is_hold {
-            // A stream converts only to hear its blocking callbacks again, and one with a ticket knows no mode.
-            op.mode = lock.grant.as_ref().map_or(0, |grant| grant.mode);
-        }
+        let op = self.operation(call, is_stranger);
         let mut lock = self.table.take(lock.id()).ok_or(Errno::NOENT)?;
         let outcome = match kind {
             Kind::Lock => self.convert(&mut lock, call, op),

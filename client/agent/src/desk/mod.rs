@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 
 use dlm_core::cluster::ClusterOptions;
-use dlm_core::{LockId, Owner, Tick};
+use dlm_core::{LockId, Owner, ResourceName, Tick};
 use dlm_locks::internal::Report;
 use dlm_socket::{Call, Event, Kind, Reply};
 use glock_core::session::Request;
@@ -249,6 +249,13 @@ impl Desk {
 
     pub(crate) fn handles(&self) -> &BTreeMap<Owner, Handle> {
         &self.handles
+    }
+
+    /// Returns the lockspace and the name of a `Hold` stream's lock.
+    pub(crate) fn resource_of(&self, owner: Owner) -> Option<(String, ResourceName)> {
+        let lock = self.table.get(self.table.owned_by(owner).next()?)?;
+        let name = ResourceName::new(&lock.name).ok()?;
+        Some((self.space(lock.space())?.name.clone(), name))
     }
 
     pub(crate) fn session(&self) -> Option<u64> {

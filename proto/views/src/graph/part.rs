@@ -4,6 +4,9 @@
 /// In a request: a pattern in UTF-8. Only resources whose names fit it are looked at.
 pub const RESOURCE_KEY: &str = "glockwork-resource-bin";
 
+/// In a request for one lockspace: a resource's name. The reply has only its locks, without names, tasks or edges.
+pub const ONE_RESOURCE_KEY: &str = "glockwork-one-resource-bin";
+
 /// In a request, with any value: a large graph is cut down, and never refused.
 pub const SUMMARY_KEY: &str = "glockwork-summary";
 
