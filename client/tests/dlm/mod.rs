@@ -1,6 +1,7 @@
 //! The `dlm` program against a server, as processes.
 
 mod caches;
+mod descendants;
 mod dump;
 mod engine;
 mod fault;

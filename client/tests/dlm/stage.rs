@@ -138,7 +138,7 @@ pub(crate) fn is_stopped(pid: Pid) -> bool {
     state(pid).is_some_and(|(state, _)| state == 'T')
 }
 
-fn children(of: Pid) -> Vec<Pid> {
+pub(crate) fn children(of: Pid) -> Vec<Pid> {
     let entries = fs::read_dir("/proc").unwrap();
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let pids = names.filter_map(|name| Pid::from_raw(name.parse().ok()?));

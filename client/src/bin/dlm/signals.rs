@@ -6,6 +6,8 @@ use std::io;
 use std::process::ExitCode;
 use std::task::Poll;
 
+use nix::sys::signal::SigSet;
+use nix::sys::signalfd::{SfdFlags, SignalFd};
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
 
@@ -43,8 +45,24 @@ impl Signals {
     }
 }
 
+/// Blocks those of the signals that are not ignored, and returns a descriptor to read them from without waiting.
+/// Threads and processes that this thread starts later inherit the mask.
+pub(crate) fn block(signals: &[Signal]) -> io::Result<SignalFd> {
+    let heard = set(&not_ignored(signals)?);
+    heard.thread_block()?;
+    Ok(SignalFd::with_flags(
+        &heard,
+        SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC,
+    )?)
+}
+
+pub(crate) fn set(signals: &[Signal]) -> SigSet {
+    let known = |signal: &Signal| nix::sys::signal::Signal::try_from(signal.as_raw()).ok();
+    signals.iter().filter_map(known).collect()
+}
+
 /// Leaves out the signals that this process ignores.
-pub(crate) fn not_ignored(signals: &[Signal]) -> io::Result<Vec<Signal>> {
+fn not_ignored(signals: &[Signal]) -> io::Result<Vec<Signal>> {
     let ignored = ignored(&fs::read_to_string("/proc/self/status")?);
     let is_heard = |each: &Signal| ignored >> (each.as_raw() - 1) & 1 == 0;
     Ok(signals.iter().copied().filter(is_heard).collect())

@@ -13,9 +13,9 @@ use rustix::process::Pid;
 use tokio::time::{sleep, timeout};
 
 use super::arguments::LockArguments;
-use super::processes::is_stopped;
 use crate::error::CommandError;
 use crate::joined;
+use crate::watchdog::processes::is_stopped;
 use crate::watchdog::watch::HEARTBEAT_INTERVAL;
 
 /// How long `--try` waits for the servers' answer: enough to get past two servers that are silent.

@@ -30,6 +30,10 @@ If the servers stop answering:
   when a quarter of that time is left, and SIGKILL at the end. If the command exits before that,
   dlm exits with its status and warns that the unlock was not confirmed.
 
+Processes that the command starts:
+  If the lock is lost or a signal ends the job, dlm ends them all first, and names any that it
+  cannot end. A command that finishes may leave a daemon outside its process group.
+
 On a terminal:
   Ctrl-Z, fg, bg, kill %1 and hang-ups work as they do without dlm. A stopped command keeps its
   lock. A job that is stopped while waiting leaves the queue, and asks again when it is continued.

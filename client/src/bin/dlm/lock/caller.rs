@@ -7,13 +7,13 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
 
 use rustix::net::sockopt::socket_peercred;
-use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process};
+use rustix::process::{Pid, Signal, getpgid, getpid, kill_process};
 use tokio::time::timeout;
 
-use super::processes::is_stopped;
 use crate::signals::{self, Signals};
 use crate::warning;
 use crate::watchdog::link::{self, Ending, Link, Order, Report};
+use crate::watchdog::processes::is_stopped;
 use crate::watchdog::watch::HEARTBEAT_INTERVAL;
 
 /// The signals that end the wait for the lock, and are passed on once the command runs.
@@ -48,7 +48,8 @@ impl Caller {
         signals::reset_for_children(&[Signal::CHILD])?;
         let mut caller = Self {
             signals: Signals::listen(&[&ENDING[..], &[Signal::CONT, Signal::TSTP]].concat())?,
-            job: getpgrp(),
+            // A group whose leader is outside this PID namespace has no id here.
+            job: Pid::from_raw(nix::unistd::getpgrp().as_raw()).unwrap_or_else(getpid),
             front: None,
         };
         if is_keeper {

@@ -14,8 +14,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 use std::{env, io};
 
-use nix::sys::signal::SigSet;
-use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::sys::signalfd::SignalFd;
 use rustix::fs::{FileType, fstat};
 use rustix::process::{
     Pid, Signal, getpgid, getpgrp, getpid, getsid, kill_current_process_group, kill_process,
@@ -24,11 +23,12 @@ use rustix::process::{
 use tokio::io::unix::AsyncFd;
 
 use super::caller::ENDING;
-use super::processes::{descends, is_stopped};
 use crate::error::CommandError;
 use crate::signals;
 use crate::watchdog::link::{self, Ending, Link, Order, Report};
+use crate::watchdog::processes::{descends, is_stopped, lineage};
 use crate::watchdog::terminal;
+use crate::watchdog::watch::INTERRUPTS;
 
 /// The name under which the front starts this program to hold the lock.
 pub(crate) const KEEPER: &str = "dlm-keeper";
@@ -100,11 +100,7 @@ pub(super) fn is_whole_job(front: Pid) -> bool {
 
 impl Front {
     fn new(keeper: UnixStream) -> io::Result<Self> {
-        let heard = set(&signals::not_ignored(
-            &[&ENDING[..], &JOB_CONTROL].concat(),
-        )?);
-        heard.thread_block()?;
-        let signals = SignalFd::with_flags(&heard, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
+        let signals = signals::block(&[&ENDING[..], &JOB_CONTROL].concat())?;
         #[allow(
             deprecated,
             reason = "it is sound for a type that owns its descriptor, and its successor needs unsafe code"
@@ -178,11 +174,18 @@ impl Front {
     }
 
     fn pass_on(&self, signal: Signal) {
-        match self.command {
-            // It fails only if the command has just ended.
-            Some(command) => kill_process_group(command, signal).unwrap_or_default(),
-            None => self.keeper.send(Order::Signal(signal).message()),
+        // The command's id is free once it has ended, while the watchdog may still be ending the rest.
+        let Some(command) = self.command.filter(|&it| descends(it, getpid())) else {
+            return self.keeper.send(Order::Signal(signal).message());
+        };
+        // These fail only if the command has just ended. The watchdog has to know why it ends, before it does.
+        if let Some(watchdog) = lineage(command)
+            .nth(1)
+            .filter(|_| INTERRUPTS.contains(&signal))
+        {
+            let _ = kill_process(watchdog, signal);
         }
+        let _ = kill_process_group(command, signal);
     }
 
     /// Acts on the report that the command was stopped, unless it has been continued since.
@@ -265,11 +268,6 @@ fn raise(signal: Signal, whole_job: bool) {
     } else {
         kill_process(getpid(), signal)
     };
-    let one = set(&[signal]);
+    let one = signals::set(&[signal]);
     let _ = one.thread_unblock().and_then(|()| one.thread_block());
-}
-
-fn set(signals: &[Signal]) -> SigSet {
-    let known = |signal: &Signal| nix::sys::signal::Signal::try_from(signal.as_raw()).ok();
-    signals.iter().filter_map(known).collect()
 }

@@ -20,7 +20,6 @@ mod acquire;
 mod arguments;
 mod caller;
 mod front;
-mod processes;
 mod supervise;
 
 const SESSION_NAME_BYTES_MAX: usize = 64;
@@ -93,6 +92,12 @@ async fn hold(
                  unlock: {why}; the cluster frees the lock after the session's lease"
             ));
             Ok(ending)
+        }
+        CommandOutcome::Outlived(why) => {
+            warning::say(format_args!(
+                "{why}, and not all of the command could be ended"
+            ));
+            Ok(Ending::Exited(1))
         }
         CommandOutcome::Silent => Err(CommandError::Silent),
         CommandOutcome::NotRenewed => {

@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use dlm_locks::{Client, Guard, Lease};
 use glock_core::session::Loss;
-use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use rustix::process::{Pid, Signal};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::caller::Caller;
 use super::front::{self, THIS_PROGRAM};
 use crate::error::CommandError;
+use crate::warning;
+use crate::watchdog::descendants::{self, DYING_MAX, Descendants, LOOK_INTERVAL, Reach};
 use crate::watchdog::link::{self, Ending, Link, Order, Report};
 use crate::watchdog::{self, terminal, watch};
 
@@ -35,12 +37,16 @@ pub(super) enum CommandOutcome {
     Silent,
     /// The session could not be renewed for too long, and the command was ended.
     NotRenewed,
+    /// The command had to be ended for this reason, but some of its processes are left, and have been named.
+    Outlived(&'static str),
 }
 
 /// A command under a watchdog.
 pub(super) struct Supervised<'a> {
     link: Link,
     watchdog: Child,
+    /// They become this process's if the watchdog dies.
+    descendants: Descendants,
     caller: &'a mut Caller,
     /// The command's process group.
     group: Option<Pid>,
@@ -54,6 +60,7 @@ pub(super) struct Supervised<'a> {
     lost: bool,
     silent: bool,
     not_renewed: bool,
+    outlived: bool,
     program: OsString,
 }
 
@@ -73,6 +80,7 @@ impl<'a> Supervised<'a> {
         let is_whole_job = caller.front().is_some_and(front::is_whole_job);
         let in_foreground = is_whole_job.then_some([THIS_PROGRAM, terminal::IN_FOREGROUND, &job]);
         let start = || -> io::Result<_> {
+            let descendants = Descendants::adopt()?;
             let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
             // Before the watchdog runs, so that it has something to receive.
             link::send_stdin(&ours, io::stdin().as_fd(), heartbeat(lease))?;
@@ -88,12 +96,13 @@ impl<'a> Supervised<'a> {
                 // The watchdog must not get the terminal's signals.
                 .process_group(0)
                 .spawn()?;
-            Ok((Link::new(ours)?, watchdog))
+            Ok((Link::new(ours)?, watchdog, descendants))
         };
-        let (link, watchdog) = start().map_err(CommandError::Watchdog)?;
+        let (link, watchdog, descendants) = start().map_err(CommandError::Watchdog)?;
         Ok(Self {
             link,
             watchdog,
+            descendants,
             caller,
             group: None,
             lease,
@@ -103,6 +112,7 @@ impl<'a> Supervised<'a> {
             lost: false,
             silent: false,
             not_renewed: false,
+            outlived: false,
             program: command.first().cloned().unwrap_or_default(),
         })
     }
@@ -160,7 +170,13 @@ impl<'a> Supervised<'a> {
         self.unanswered += 1;
         if self.lost && self.lease.left().is_zero() {
             // The watchdog does this too, unless it hangs.
-            let _ = kill_process_group(group, Signal::KILL);
+            let reach = if self.finished {
+                Reach::Group
+            } else {
+                Reach::All
+            };
+            let watchdog = Pid::from_child(&self.watchdog);
+            self.descendants.kill(group, reach, Some(watchdog));
             self.killed = true;
         }
         let is_ending = self.lost || self.silent || self.not_renewed;
@@ -204,10 +220,14 @@ impl<'a> Supervised<'a> {
             Report::Stopped(_) => self.caller.report(report),
             Report::Silence => self.silent = true,
             Report::NotRenewed => self.not_renewed = true,
+            Report::Outlived => self.outlived = true,
             Report::Ended(ending) => {
                 self.reap();
                 return Ok(Some(match () {
                     () if self.finished => CommandOutcome::Ended(ending),
+                    () if self.outlived && (self.lost || self.silent || self.not_renewed) => {
+                        CommandOutcome::Outlived("the lock was lost or could not be renewed")
+                    }
                     () if self.lost => CommandOutcome::Lost,
                     () if self.silent => CommandOutcome::Silent,
                     () if self.not_renewed => CommandOutcome::NotRenewed,
@@ -226,17 +246,29 @@ impl<'a> Supervised<'a> {
     /// Kills the command, which must not outlive a dead or hung watchdog.
     async fn abandoned(mut self) -> Result<CommandOutcome, CommandError> {
         let _ = self.watchdog.kill();
-        if let Some(group) = self.group {
-            // These fail only if the group is empty. The kernel reuses an ID only after all others, so no other group
-            // can have it yet.
-            let _ = kill_process_group(group, Signal::TERM);
-            let _ = kill_process_group(group, Signal::CONT);
-            sleep(self.lease.left().min(watch::TERM_TO_KILL)).await;
-            let _ = kill_process_group(group, Signal::KILL);
-            terminal::hand_over(group, self.caller.job);
+        // Without a report, no process is in this group, and each one gets its own signal.
+        let group = self
+            .group
+            .unwrap_or_else(|| Pid::from_child(&self.watchdog));
+        for signal in [Signal::TERM, Signal::CONT] {
+            self.descendants.signal(group, Reach::All, signal);
         }
-        let _ = self.watchdog.try_wait();
-        Err(CommandError::WatchdogDied)
+        sleep(self.lease.left().min(watch::TERM_TO_KILL)).await;
+        let give_up_at = Instant::now() + DYING_MAX;
+        let survivors = loop {
+            descendants::reap();
+            let survivors = self.descendants.kill(group, Reach::All, None);
+            if !survivors.are_dying || Instant::now() >= give_up_at {
+                break survivors;
+            }
+            sleep(LOOK_INTERVAL).await;
+        };
+        terminal::hand_over(group, self.caller.job);
+        if !survivors.are_any() {
+            return Err(CommandError::WatchdogDied);
+        }
+        warning::say(survivors);
+        Ok(CommandOutcome::Outlived("the watchdog was killed or hung"))
     }
 }
 

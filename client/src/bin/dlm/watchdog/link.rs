@@ -64,7 +64,9 @@ pub(crate) enum Report {
     Alive,
     /// The command exited before the watchdog began to terminate it.
     Finished,
-    /// The command has ended, and nothing of its group is left.
+    /// Some processes could not be ended, and the watchdog has named them.
+    Outlived,
+    /// The command has ended, and so have the processes that had to end with it.
     Ended(Ending),
 }
 
@@ -177,6 +179,7 @@ impl Report {
             Self::NotRenewed => number(b'u', 0),
             Self::Alive => number(b'a', 0),
             Self::Finished => number(b'f', 0),
+            Self::Outlived => number(b'v', 0),
             Self::Ended(Ending::Exited(status)) => number(b'e', status),
             Self::Ended(Ending::Killed(signal)) => number(b'k', signal),
         }
@@ -193,6 +196,7 @@ impl Report {
             b'u' => Self::NotRenewed,
             b'a' => Self::Alive,
             b'f' => Self::Finished,
+            b'v' => Self::Outlived,
             b'e' => Self::Ended(Ending::Exited(number)),
             b'k' => Self::Ended(Ending::Killed(number)),
             _ => return Err(unknown()),
@@ -292,6 +296,7 @@ mod tests {
             Report::Stopped(19),
             Report::Alive,
             Report::Finished,
+            Report::Outlived,
             Report::Silence,
             Report::NotRenewed,
             Report::Ended(Ending::Exited(255)),

@@ -4,8 +4,8 @@
 //! carries heartbeats and orders to the watchdog, and the command's state back. [`watch`] makes the decisions; this
 //! file has only the blocking threads and the system calls.
 //!
-//! The watchdog is the command's parent. So the group id cannot be reused until the watchdog reaps the command, and the
-//! watchdog misses no event if `dlm lock` is stopped or killed.
+//! The watchdog is the command's parent, and adopts its orphans ([`descendants`]). So it misses no event and no process
+//! if `dlm lock` is stopped or killed.
 
 use std::ffi::OsString;
 use std::io;
@@ -17,29 +17,31 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
 
+use nix::sys::signalfd::SignalFd;
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
 use rustix::time::{ClockId, clock_gettime};
 
+use self::descendants::{Descendants, LOOK_INTERVAL, Survivors};
 use self::link::{Ending, Order, Report};
 use self::watch::{Action, Input, Watch};
+use crate::{signals, warning};
 
+pub(crate) mod descendants;
 pub(crate) mod link;
+pub(crate) mod processes;
 pub(crate) mod terminal;
 pub(crate) mod watch;
 
 /// Started under this name, the program runs as the watchdog and skips the normal command-line parsing.
 pub(crate) const NAME: &str = "dlm-watchdog";
 
-/// How often the watchdog checks whether a signalled group is gone.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
-
 /// An event from the `read` or `wait` thread.
 enum ThreadEvent {
     Order(Order),
     Closed,
-    Stopped(i32),
-    Ended(Ending),
+    /// A child has stopped or ended. The thread waits until this is dropped.
+    Child(Sender<()>),
 }
 
 /// Runs the watchdog until the command ends. `arguments` are the process group of `dlm lock`, which gets the terminal
@@ -69,6 +71,7 @@ fn guard(mut command: Command, lender: Pid) -> io::Result<()> {
         return Err(io::ErrorKind::InvalidData.into());
     };
     let orders = link.try_clone()?;
+    let descendants = Descendants::adopt()?;
     // The command must not inherit this setting from the keeper.
     terminal::allow_from_background(false);
     let started = command.stdin(stdin).process_group(0).spawn();
@@ -84,6 +87,7 @@ fn guard(mut command: Command, lender: Pid) -> io::Result<()> {
     };
     let group = Pid::from_child(&child);
     end_on_panic(group);
+    let interrupts = signals::block(&watch::INTERRUPTS)?;
     // If `dlm lock` is gone, the reading thread detects that.
     let _ = Report::Running(group).send(&link);
 
@@ -91,11 +95,14 @@ fn guard(mut command: Command, lender: Pid) -> io::Result<()> {
     // Keep `sender` alive, so that `recv_timeout` still blocks after both threads have ended.
     let (reading, waiting) = (sender.clone(), sender.clone());
     thread::spawn(move || read(&orders, &reading));
-    thread::spawn(move || wait(group, &waiting));
+    thread::spawn(move || wait(&waiting));
     Guard {
         link,
         group,
         lender,
+        descendants,
+        interrupts,
+        survivors: None,
         ending: None,
         watch: Watch::new(now(), limits),
     }
@@ -107,7 +114,7 @@ fn guard(mut command: Command, lender: Pid) -> io::Result<()> {
 fn end_on_panic(group: Pid) {
     let say = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        let _ = process::kill_process_group(group, Signal::KILL);
+        descendants::signal_group(group, Signal::KILL);
         say(panic);
         std::process::exit(1);
     }));
@@ -129,29 +136,16 @@ fn read(link: &UnixStream, to: &Sender<ThreadEvent>) {
     let _ = to.send(ThreadEvent::Closed);
 }
 
-/// Reports when the command stops or ends. Does not reap it, so that its process and group id cannot be reused yet.
-fn wait(command: Pid, to: &Sender<ThreadEvent>) {
+/// Reports when a child stops or ends, until none is left. The main thread reaps it, so that no id becomes free while
+/// that thread sends a signal.
+fn wait(to: &Sender<ThreadEvent>) {
     let either = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
-    loop {
-        let status = match process::waitid(WaitId::Pid(command), either) {
-            Ok(Some(status)) => status,
-            Ok(None) | Err(Errno::INTR) => continue,
-            Err(error) => unreachable!("only this process waits for its child: {error}"),
-        };
-        let seen = if let Some(signal) = status.stopping_signal() {
-            let taken = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
-            // It may have been continued or killed meanwhile.
-            let _ = process::waitid(WaitId::Pid(command), taken);
-            ThreadEvent::Stopped(signal)
-        } else if let Some(status) = status.exit_status() {
-            ThreadEvent::Ended(Ending::Exited(status))
-        } else {
-            ThreadEvent::Ended(Ending::Killed(status.terminating_signal().unwrap_or(0)))
-        };
-        let last = matches!(seen, ThreadEvent::Ended(_));
-        if to.send(seen).is_err() || last {
+    while process::waitid(WaitId::All, either).err() != Some(Errno::CHILD) {
+        let (busy, done) = mpsc::channel();
+        if to.send(ThreadEvent::Child(busy)).is_err() {
             return;
         }
+        let _ = done.recv();
     }
 }
 
@@ -160,54 +154,86 @@ struct Guard {
     group: Pid,
     /// The group that has lent the command the terminal.
     lender: Pid,
+    descendants: Descendants,
+    /// They come from the front, or from whoever signals all of the job's processes.
+    interrupts: SignalFd,
+    /// What the last KILL has found.
+    survivors: Option<Survivors>,
     ending: Option<Ending>,
     watch: Watch,
 }
 
 impl Guard {
     fn run(mut self, seen: &Receiver<ThreadEvent>) {
-        let mut actions = Vec::new();
         while !self.watch.is_over() {
             // The channel's timeout excludes system sleep, so wait in short intervals.
-            let longest = if self.is_group_gone() {
-                Duration::ZERO
-            } else if self.ending.is_some() {
-                LOOK_INTERVAL
-            } else {
-                watch::HEARTBEAT_INTERVAL
+            let longest = match self.ending {
+                Some(_) => LOOK_INTERVAL,
+                None => watch::HEARTBEAT_INTERVAL,
             };
             let left = self.watch.deadline().saturating_sub(now());
-            let input = match seen.recv_timeout(left.min(longest)) {
+            match seen.recv_timeout(left.min(longest)) {
                 Ok(ThreadEvent::Order(order)) => {
                     if let Order::Heartbeat(_) = order {
                         self.report(Report::Alive);
                     }
-                    Input::Order(order)
+                    self.step(Input::Order(order));
                 }
-                Ok(ThreadEvent::Closed) => Input::Closed,
-                Ok(ThreadEvent::Stopped(signal)) => {
-                    self.report(Report::Stopped(signal));
-                    Input::Clock
-                }
-                Ok(ThreadEvent::Ended(ending)) => {
-                    self.ending = Some(ending);
-                    Input::CommandEnded
-                }
-                Err(_) if self.is_group_gone() => Input::GroupGone,
-                Err(_) => Input::Clock,
-            };
-            self.watch.step(now(), input, &mut actions);
-            for action in actions.drain(..) {
-                self.act(action);
+                Ok(ThreadEvent::Closed) => self.step(Input::Closed),
+                Ok(ThreadEvent::Child(_busy)) => self.reap(),
+                Err(_) => self.step(Input::Clock),
+            }
+            if self.ending.is_some() && descendants::are_gone(self.group, self.watch.reach()) {
+                self.survivors = None;
+                self.step(Input::Settled);
+            } else if self.survivors.as_ref().is_some_and(|it| !it.are_dying) {
+                self.step(Input::Settled);
             }
         }
         let ending = self.ending.expect("it is over only when the command is");
         self.report(Report::Ended(ending));
     }
 
-    fn act(&self, action: Action) {
+    fn reap(&mut self) {
+        for (child, status) in descendants::reap() {
+            if child != self.group || self.ending.is_some() {
+                continue;
+            }
+            if let Some(signal) = status.stopping_signal() {
+                self.report(Report::Stopped(signal));
+                continue;
+            }
+            if let Ok(Some(_)) = self.interrupts.read_signal() {
+                self.step(Input::Interrupted);
+            }
+            let killed = Ending::Killed(status.terminating_signal().unwrap_or(0));
+            let ending = status.exit_status().map_or(killed, Ending::Exited);
+            self.ending = Some(ending);
+            self.step(Input::CommandEnded(ending));
+        }
+        self.step(Input::Clock);
+    }
+
+    fn step(&mut self, input: Input) {
+        let mut actions = Vec::new();
+        self.watch.step(now(), input, &mut actions);
+        for action in actions {
+            self.act(action);
+        }
+    }
+
+    fn act(&mut self, action: Action) {
         match action {
-            Action::Signal(signal) => self.signal(signal),
+            Action::Signal(reach, signal) => self.descendants.signal(self.group, reach, signal),
+            Action::Kill(reach) => {
+                self.survivors = Some(self.descendants.kill(self.group, reach, None));
+            }
+            Action::NameSurvivors => {
+                if let Some(survivors) = self.survivors.take().filter(Survivors::are_any) {
+                    self.report(Report::Outlived);
+                    warning::say(survivors);
+                }
+            }
             Action::ReportSilence => self.report(Report::Silence),
             Action::ReportNotRenewed => self.report(Report::NotRenewed),
             Action::ReportFinished => self.report(Report::Finished),
@@ -215,23 +241,8 @@ impl Guard {
                 // The leader of a group cannot begin a session, so this process joins the keeper's group first.
                 let _ = process::setpgid(None, process::getppid()).and_then(|()| process::setsid());
             }
-            Action::WaitForCommand => {
-                terminal::hand_over(self.group, self.lender);
-                // The status is already known. Reaping frees the process id.
-                let _ = process::waitpid(Some(self.group), process::WaitOptions::empty());
-            }
+            Action::ReturnTerminal => _ = terminal::hand_over(self.group, self.lender),
         }
-    }
-
-    fn signal(&self, signal: Signal) {
-        // This fails only if no process is left to signal.
-        let _ = process::kill_process_group(self.group, signal);
-    }
-
-    /// Returns whether the command was reaped and its group is empty. The id stays reserved while the group has a
-    /// member. A freed id is reused only after ids wrap around, which takes longer than this polling lasts.
-    fn is_group_gone(&self) -> bool {
-        self.ending.is_some() && process::test_kill_process_group(self.group) == Err(Errno::SRCH)
     }
 
     fn report(&self, report: Report) {

@@ -13,12 +13,16 @@
 //!   a lease, even after an eviction, so the session's end is the deadline here too.
 //!
 //! After TERM the command has [`TERM_TO_KILL`] to exit, but never past the session's end.
+//!
+//! Both signals go to all descendants. Only a command that has finished undisturbed may leave processes behind, and
+//! only outside its process group.
 
 use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::link::{Limits, Order};
+use super::descendants::{DYING_MAX, LOOK_INTERVAL, Reach};
+use super::link::{Ending, Limits, Order};
 
 /// How often `dlm lock` sends a heartbeat.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
@@ -28,6 +32,9 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1300);
 
 /// The most time that a command gets to clean up between TERM and KILL.
 pub(crate) const TERM_TO_KILL: Duration = Duration::from_secs(2);
+
+/// The signals that ask a job to end.
+pub(crate) const INTERRUPTS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
 /// If the session cannot be renewed, TERM is sent with `1 / TERM_PART` of the lease left.
 const TERM_PART: u32 = 4;
@@ -53,8 +60,11 @@ pub(crate) struct Watch {
     /// The deadlines in the last heartbeat.
     limits: Limits,
     phase: Escalation,
-    /// The command itself has ended; others of its group may be left.
+    /// The command itself has ended; other processes may be left.
     command_ended: bool,
+    /// The job was asked to end.
+    interrupted: bool,
+    reach: Reach,
     /// A TERM for `dlm lock` was passed on.
     term_passed: bool,
 }
@@ -65,10 +75,10 @@ enum Escalation {
     Guarding,
     /// TERM was sent.
     Ending { kill_at: Duration },
-    /// KILL was sent.
-    Killed,
-    /// The process group is empty.
-    Gone,
+    /// KILL was sent, and is repeated for processes that were forked meanwhile.
+    Killing { again_at: Duration, until: Duration },
+    /// Nothing more can be done.
+    Settled,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,24 +87,28 @@ pub(crate) enum Input {
     Order(Order),
     /// `dlm lock` is gone.
     Closed,
+    /// One of [`INTERRUPTS`] has reached the command without an order.
+    Interrupted,
     /// The command has ended.
-    CommandEnded,
-    /// The command's process group is empty.
-    GroupGone,
+    CommandEnded(Ending),
+    /// No process is left within reach, or none that KILL can end.
+    Settled,
     /// Time has passed.
     Clock,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Signal the command's process group.
-    Signal(Signal),
+    Signal(Reach, Signal),
+    Kill(Reach),
+    /// Tell the user of the processes that KILL has not ended, if any.
+    NameSurvivors,
     /// Report to `dlm lock` that its heartbeats timed out.
     ReportSilence,
     /// Report to `dlm lock` that its session was not renewed in time.
     ReportNotRenewed,
-    /// Reap the command, which has ended.
-    WaitForCommand,
+    /// Take the terminal from the command, which has ended.
+    ReturnTerminal,
     /// Report to `dlm lock` that the command ended by itself.
     ReportFinished,
     /// Leave the terminal's session, which makes the command's group an orphaned one.
@@ -109,6 +123,8 @@ impl Watch {
             limits,
             phase: Escalation::Guarding,
             command_ended: false,
+            interrupted: false,
+            reach: Reach::All,
             term_passed: false,
         }
     }
@@ -118,13 +134,19 @@ impl Watch {
         match self.phase {
             Escalation::Guarding => self.limits.term_at.min(self.heard + SILENCE_MAX),
             Escalation::Ending { kill_at } => kill_at,
-            Escalation::Killed | Escalation::Gone => Duration::MAX,
+            Escalation::Killing { again_at, .. } => again_at,
+            Escalation::Settled => Duration::MAX,
         }
     }
 
-    /// Returns whether the command has ended and the rest of its group is gone or has been killed.
+    /// Returns which processes have to end with the command.
+    pub(crate) const fn reach(&self) -> Reach {
+        self.reach
+    }
+
+    /// Returns whether the command has ended, and the other processes have ended or been named.
     pub(crate) fn is_over(&self) -> bool {
-        self.command_ended && matches!(self.phase, Escalation::Killed | Escalation::Gone)
+        self.command_ended && self.phase == Escalation::Settled
     }
 
     pub(crate) fn step(&mut self, now: Duration, input: Input, actions: &mut Vec<Action>) {
@@ -135,28 +157,36 @@ impl Watch {
             }
             Input::Order(Order::Signal(signal)) => {
                 self.term_passed |= signal == Signal::TERM;
+                self.interrupted |= INTERRUPTS.contains(&signal);
                 if !self.command_ended {
-                    actions.push(Action::Signal(signal));
+                    actions.push(Action::Signal(Reach::Group, signal));
                 }
             }
             Input::Order(Order::Orphaned) => {
-                actions.extend([Action::LeaveSession, Action::Signal(Signal::CONT)]);
+                let wake = Action::Signal(Reach::Group, Signal::CONT);
+                actions.extend([Action::LeaveSession, wake]);
             }
-            Input::Order(Order::Suspended(_)) => {}
+            Input::Order(Order::Suspended(_)) | Input::Clock => {}
+            Input::Interrupted => self.interrupted = true,
             // The grace period is over: `dlm lock` may have been killed by the watchdog of an expired outer lock.
-            Input::Closed if self.term_passed => self.phase = Escalation::Ending { kill_at: now },
+            Input::Closed if self.term_passed => {
+                if matches!(self.phase, Escalation::Guarding | Escalation::Ending { .. }) {
+                    self.phase = Escalation::Ending { kill_at: now };
+                }
+            }
             Input::Order(Order::Lost) | Input::Closed => self.end(now, actions),
-            Input::CommandEnded => {
+            Input::CommandEnded(ending) => {
                 if self.phase == Escalation::Guarding {
                     actions.push(Action::ReportFinished);
+                    if !self.interrupted && !is_by_signal(ending) {
+                        self.reach = Reach::Group;
+                    }
                 }
-                // Other processes of its group would keep running without the lock.
                 self.command_ended = true;
                 self.end(now, actions);
-                actions.push(Action::WaitForCommand);
+                actions.push(Action::ReturnTerminal);
             }
-            Input::GroupGone => self.phase = Escalation::Gone,
-            Input::Clock => {}
+            Input::Settled => self.settle(actions),
         }
         if self.phase == Escalation::Guarding && now >= self.deadline() {
             actions.push(if now >= self.heard + SILENCE_MAX {
@@ -167,9 +197,8 @@ impl Watch {
             self.end(now, actions);
         }
         // After system sleep, TERM and KILL may be due in the same step.
-        if matches!(self.phase, Escalation::Ending { kill_at } if now >= kill_at) {
-            actions.push(Action::Signal(Signal::KILL));
-            self.phase = Escalation::Killed;
+        if now >= self.deadline() {
+            self.kill(now, actions);
         }
     }
 
@@ -177,10 +206,37 @@ impl Watch {
     fn end(&mut self, now: Duration, actions: &mut Vec<Action>) {
         if self.phase == Escalation::Guarding {
             // A stopped process handles TERM only after CONT.
-            actions.extend([Signal::TERM, Signal::CONT].map(Action::Signal));
+            let signals = [Signal::TERM, Signal::CONT];
+            actions.extend(signals.map(|signal| Action::Signal(self.reach, signal)));
             let kill_at = self.limits.kill_at.min(now + TERM_TO_KILL);
             self.phase = Escalation::Ending { kill_at };
         }
+    }
+
+    fn kill(&mut self, now: Duration, actions: &mut Vec<Action>) {
+        actions.push(Action::Kill(self.reach));
+        let until = match self.phase {
+            Escalation::Killing { until, .. } => until,
+            _ => now + DYING_MAX,
+        };
+        let again_at = now + LOOK_INTERVAL;
+        self.phase = Escalation::Killing { again_at, until };
+        if now >= until {
+            self.settle(actions);
+        }
+    }
+
+    fn settle(&mut self, actions: &mut Vec<Action>) {
+        actions.push(Action::NameSurvivors);
+        self.phase = Escalation::Settled;
+    }
+}
+
+/// Returns whether a signal has ended the command. One that handles Ctrl-C says so only by its status, as shells do.
+fn is_by_signal(ending: Ending) -> bool {
+    match ending {
+        Ending::Killed(_) => true,
+        Ending::Exited(status) => INTERRUPTS.iter().any(|it| status == 128 + it.as_raw()),
     }
 }
 
@@ -190,9 +246,10 @@ mod tests {
 
     use super::*;
 
-    const TERM: Action = Action::Signal(Signal::TERM);
-    const CONT: Action = Action::Signal(Signal::CONT);
-    const KILL: Action = Action::Signal(Signal::KILL);
+    const TERM: Action = Action::Signal(Reach::All, Signal::TERM);
+    const CONT: Action = Action::Signal(Reach::All, Signal::CONT);
+    const KILL: Action = Action::Kill(Reach::All);
+    const FINISHED: Input = Input::CommandEnded(Ending::Exited(3));
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
@@ -297,8 +354,15 @@ mod tests {
         assert_eq!(step(&mut watch, SILENCE_MAX, beat), []);
         assert_eq!(step(&mut watch, kill_at, Input::Clock), [KILL]);
         assert!(!watch.is_over());
-        let last = step(&mut watch, kill_at, Input::CommandEnded);
-        assert_eq!(last, [Action::WaitForCommand]);
+        let last = step(&mut watch, kill_at, FINISHED);
+        assert_eq!(last, [Action::ReturnTerminal]);
+        assert_eq!(
+            step(&mut watch, kill_at + LOOK_INTERVAL, Input::Clock),
+            [KILL]
+        );
+        assert!(!watch.is_over());
+        let last = step(&mut watch, kill_at + DYING_MAX, Input::Clock);
+        assert_eq!(last, [KILL, Action::NameSurvivors]);
         assert!(watch.is_over());
     }
 
@@ -316,10 +380,13 @@ mod tests {
             assert_eq!(step(&mut watch, ms(1), input), [TERM, CONT]);
             assert_eq!(step(&mut watch, ms(2), Input::Closed), []);
             assert_eq!(watch.deadline(), ms(1) + TERM_TO_KILL);
-            let ended = step(&mut watch, ms(3), Input::CommandEnded);
-            assert_eq!(ended, [Action::WaitForCommand]);
-            assert!(!watch.is_over(), "others of its group may be left");
-            assert_eq!(step(&mut watch, ms(4), Input::GroupGone), []);
+            let ended = step(&mut watch, ms(3), FINISHED);
+            assert_eq!(ended, [Action::ReturnTerminal]);
+            assert!(!watch.is_over(), "other processes may be left");
+            assert_eq!(
+                step(&mut watch, ms(4), Input::Settled),
+                [Action::NameSurvivors]
+            );
             assert!(watch.is_over());
         }
     }
@@ -330,7 +397,7 @@ mod tests {
         for input in [
             Input::Order(Order::Lost),
             Input::Closed,
-            Input::CommandEnded,
+            Input::CommandEnded(Ending::Killed(9)),
         ] {
             let mut watch = watch();
             step(&mut watch, ms(1), heartbeat(ms(0)));
@@ -341,17 +408,32 @@ mod tests {
     }
 
     #[test]
-    fn what_a_command_leaves_behind_is_ended_too() {
-        let mut watch = watch();
-        let ended = step(&mut watch, ms(1), Input::CommandEnded);
-        assert_eq!(
-            ended,
-            [Action::ReportFinished, TERM, CONT, Action::WaitForCommand]
-        );
-        assert!(!watch.is_over());
-        let kill_at = ms(1) + TERM_TO_KILL;
-        assert_eq!(step(&mut watch, kill_at, Input::Clock), [KILL]);
-        assert!(watch.is_over());
+    fn only_a_command_that_finishes_undisturbed_may_leave_a_daemon() {
+        let passed = |signal| Input::Order(Order::Signal(signal));
+        for (before, end, reach) in [
+            (Input::Clock, FINISHED, Reach::Group),
+            (passed(Signal::USR1), FINISHED, Reach::Group),
+            (passed(Signal::HUP), FINISHED, Reach::All),
+            (Input::Interrupted, FINISHED, Reach::All),
+            (
+                Input::Clock,
+                Input::CommandEnded(Ending::Exited(130)),
+                Reach::All,
+            ),
+            (
+                Input::Clock,
+                Input::CommandEnded(Ending::Killed(11)),
+                Reach::All,
+            ),
+        ] {
+            let mut watch = watch();
+            step(&mut watch, ms(1), before);
+            let [term, cont] = [Signal::TERM, Signal::CONT].map(|it| Action::Signal(reach, it));
+            let ended = [Action::ReportFinished, term, cont, Action::ReturnTerminal];
+            assert_eq!(step(&mut watch, ms(1), end), ended);
+            let killed = step(&mut watch, ms(1) + TERM_TO_KILL, Input::Closed);
+            assert_eq!(killed, [Action::Kill(reach)]);
+        }
     }
 
     #[test]
@@ -365,9 +447,9 @@ mod tests {
     fn signals_are_passed_on_while_there_is_somebody() {
         let mut watch = watch();
         let hangup = Input::Order(Order::Signal(Signal::HUP));
-        let passed = [Action::Signal(Signal::HUP)];
+        let passed = [Action::Signal(Reach::Group, Signal::HUP)];
         assert_eq!(step(&mut watch, ms(1), hangup), passed);
-        step(&mut watch, ms(2), Input::CommandEnded);
+        step(&mut watch, ms(2), FINISHED);
         assert_eq!(step(&mut watch, ms(3), hangup), []);
     }
 }

@@ -1,0 +1,164 @@
+//! Signals all that a command has started, whatever process group or session it is in.
+//!
+//! The process that does so is a subreaper (prctl(2)): it becomes the parent of each descendant whose own parent ends.
+//! So no descendant can leave its tree, and none is left once it has no child. Its children keep their ids, and those
+//! of their groups, until it reaps them.
+
+use std::collections::HashSet;
+use std::time::Duration;
+use std::{fmt, io};
+
+use rustix::io::Errno;
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpid, kill_process_group,
+    set_child_subreaper, test_kill_process_group, wait, waitid,
+};
+
+use super::processes::{self, Process};
+
+/// How often KILL is repeated, and an end is looked for.
+pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long a killed process may take to end, as in a write to a slow disk, before it is reported instead.
+pub(crate) const DYING_MAX: Duration = Duration::from_secs(10);
+
+/// The most children that are reaped in one go, since they may end as fast as they are reaped.
+const REAPED_MAX: usize = 4096;
+
+/// The most processes that a message names.
+const NAMED_MAX: usize = 16;
+
+/// Which processes a signal is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// The command's process group.
+    Group,
+    /// All descendants.
+    All,
+}
+
+/// The descendants of this process.
+pub(crate) struct Descendants {
+    /// Those that it had before it started the command, as after a shell's `exec`.
+    spared: Vec<Process>,
+}
+
+/// The processes that were still running when they were sent KILL.
+pub(crate) struct Survivors {
+    seen: Vec<Process>,
+    /// Some descendants are not in `/proc`.
+    are_hidden: bool,
+    /// Another KILL may find fewer or others.
+    pub(crate) are_dying: bool,
+}
+
+fn has_child(which: WaitId<'_>) -> bool {
+    let look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    waitid(which, look).is_ok()
+}
+
+/// Reaps the children that have ended, and lists them and those that have stopped.
+pub(crate) fn reap() -> Vec<(Pid, WaitStatus)> {
+    let next = || wait(WaitOptions::NOHANG | WaitOptions::UNTRACED).ok()?;
+    std::iter::from_fn(next).take(REAPED_MAX).collect()
+}
+
+/// Signals a group if a child of this process is in it. Otherwise its id may be another group's by now.
+pub(crate) fn signal_group(group: Pid, signal: Signal) -> bool {
+    has_child(WaitId::Pgid(Some(group))) && kill_process_group(group, signal).is_ok()
+}
+
+/// Returns whether nothing is left within reach, without a look into `/proc`.
+pub(super) fn are_gone(group: Pid, reach: Reach) -> bool {
+    !has_child(WaitId::All)
+        || (reach == Reach::Group && test_kill_process_group(group) == Err(Errno::SRCH))
+}
+
+impl Descendants {
+    /// Makes this process a subreaper. Call it before the command starts. Only one thread may reap and signal.
+    pub(crate) fn adopt() -> io::Result<Self> {
+        set_child_subreaper(Some(getpid()))?;
+        let spared = has_child(WaitId::All).then(|| processes::below(getpid()));
+        Ok(Self {
+            spared: spared.unwrap_or_default(),
+        })
+    }
+
+    /// Sends a signal once to each process within reach. `group` is the command's.
+    pub(crate) fn signal(&self, group: Pid, reach: Reach, signal: Signal) {
+        let has_group_got_it = signal_group(group, signal);
+        if (has_group_got_it && reach == Reach::Group) || are_gone(group, reach) {
+            return;
+        }
+        for process in self.find(group, reach).0 {
+            if !has_group_got_it || process.group != Some(group) {
+                // KILL finds those that this misses.
+                let _ = process.signal(signal);
+            }
+        }
+    }
+
+    /// Sends KILL to each process within reach, apart from `but`. Repeat it, and [`reap`], while some are dying.
+    pub(crate) fn kill(&self, group: Pid, reach: Reach, but: Option<Pid>) -> Survivors {
+        let are_dying = signal_group(group, Signal::KILL);
+        let (found, rest) = self.find(group, reach);
+        let are_hidden = reach == Reach::All
+            && found.is_empty()
+            && self.spared.is_empty()
+            && has_child(WaitId::All);
+        let mut survivors = Survivors {
+            seen: Vec::new(),
+            are_hidden,
+            are_dying,
+        };
+        let mut passed: HashSet<_> = rest.iter().map(|it| it.group).collect();
+        for process in found.into_iter().rev().filter(|it| Some(it.id) != but) {
+            if !process.has_ended {
+                let killed = process.signal(Signal::KILL);
+                survivors.are_dying |= killed != Err(Errno::PERM);
+                survivors
+                    .seen
+                    .extend((killed != Err(Errno::SRCH)).then_some(process));
+            } else if process.parent == Some(getpid()) {
+                survivors.are_dying = true;
+                // A process that keeps forking and exiting is gone before it is found, but cannot escape a signal
+                // to its group.
+                if let Some(group) = process.group.filter(|_| passed.insert(process.group)) {
+                    signal_group(group, Signal::KILL);
+                }
+            }
+        }
+        survivors
+    }
+
+    /// Returns the descendants within reach, and the processes that are not the command's.
+    fn find(&self, group: Pid, reach: Reach) -> (Vec<Process>, Vec<Process>) {
+        let (mut found, rest) = processes::split(processes::all(), getpid(), &self.spared);
+        found.retain(|it| reach == Reach::All || it.group == Some(group));
+        (found, rest)
+    }
+}
+
+impl Survivors {
+    pub(crate) const fn are_any(&self) -> bool {
+        !self.seen.is_empty() || self.are_hidden || self.are_dying
+    }
+}
+
+impl fmt::Display for Survivors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = |it: &Process| format!("{} ({})", it.id.as_raw_pid(), it.name.escape_debug());
+        let mut names = Vec::from_iter(self.seen.iter().take(NAMED_MAX).map(name));
+        match self.seen.len() {
+            0 => names.push("some that /proc does not show".into()),
+            1..=NAMED_MAX => {}
+            count => names.push(format!("and {} more", count - NAMED_MAX)),
+        }
+        write!(
+            f,
+            "processes of the command could not be ended, and may run beside the lock's next holder: {}; if they \
+             still run, end them as their user or as root",
+            names.join(", ")
+        )
+    }
+}

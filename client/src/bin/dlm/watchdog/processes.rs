@@ -1,0 +1,152 @@
+//! What `/proc` says about other processes.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::LazyLock;
+use std::{fs, iter};
+
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
+
+/// Bounds the walk up a tree of processes that may change meanwhile.
+const GENERATIONS_MAX: usize = 64;
+
+/// A process, as it was when it was read.
+#[derive(Clone, Debug)]
+pub(crate) struct Process {
+    pub(crate) id: Pid,
+    /// In clock ticks. It tells the process from a later one with the same id.
+    pub(crate) started: u64,
+    pub(super) name: String,
+    pub(super) parent: Option<Pid>,
+    pub(super) group: Option<Pid>,
+    is_stopped: bool,
+    /// All its threads have exited, and its parent has yet to reap it.
+    pub(super) has_ended: bool,
+}
+
+impl Process {
+    fn read(id: Pid) -> Option<Self> {
+        if !*IS_OURS {
+            return None;
+        }
+        let stat = fs::read(format!("/proc/{}/stat", id.as_raw_pid())).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        // The program's name may have any bytes in it. proc_pid_stat(5) numbers the fields after it from 3.
+        let (name, fields) = stat.split_once(" (")?.1.rsplit_once(") ")?;
+        let field = |number: usize| fields.split(' ').nth(number - 3);
+        let pid = |number| Pid::from_raw(field(number)?.parse::<i32>().ok()?.max(0));
+        Some(Self {
+            id,
+            started: field(22)?.parse().ok()?,
+            name: name.into(),
+            parent: pid(4),
+            group: pid(5),
+            is_stopped: field(3)? == "T",
+            has_ended: matches!((field(3)?, field(20)?), ("Z" | "X", "0" | "1")),
+        })
+    }
+
+    /// Sends a signal, but not to a later process with the same id.
+    pub(super) fn signal(&self, signal: Signal) -> Result<(), Errno> {
+        let handle = pidfd_open(self.id, PidfdFlags::empty());
+        if Self::read(self.id).is_none_or(|now| now.started != self.started) {
+            return Err(Errno::SRCH);
+        }
+        match handle {
+            Ok(handle) => pidfd_send_signal(handle, signal),
+            // Linux before 5.3 has no handles, and a sandbox may refuse them.
+            Err(_) => kill_process(self.id, signal),
+        }
+    }
+}
+
+/// Whether `/proc` belongs to this PID namespace. Otherwise its ids mean other processes, and none is read.
+static IS_OURS: LazyLock<bool> = LazyLock::new(|| {
+    fs::read_link("/proc/self").is_ok_and(|it| it == Path::new(&std::process::id().to_string()))
+});
+
+pub(super) fn all() -> Vec<Process> {
+    let id = |name: &str| Pid::from_raw(name.parse().ok()?);
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let read = entries.filter_map(|it| Process::read(id(it.file_name().to_str()?)?));
+    read.collect()
+}
+
+/// Splits `all` into the descendants of `root` and the rest, to which the `spared` and their descendants belong.
+pub(super) fn split(
+    all: Vec<Process>,
+    root: Pid,
+    spared: &[Process],
+) -> (Vec<Process>, Vec<Process>) {
+    let mut children: HashMap<Option<Pid>, Vec<Process>> = HashMap::new();
+    for process in all {
+        children.entry(process.parent).or_default().push(process);
+    }
+    let (mut found, mut rest, mut parents) = (Vec::new(), Vec::new(), vec![(root, 0)]);
+    while let Some((parent, started)) = parents.pop() {
+        for child in children.remove(&Some(parent)).unwrap_or_default() {
+            let is_it = |it: &Process| (it.id, it.started) == (child.id, child.started);
+            // A child that is older than its parent had an earlier one with the same id.
+            if child.started < started || spared.iter().any(is_it) {
+                rest.push(child);
+            } else {
+                parents.push((child.id, child.started));
+                found.push(child);
+            }
+        }
+    }
+    rest.extend(children.into_values().flatten());
+    (found, rest)
+}
+
+/// Returns the descendants of a process.
+pub(crate) fn below(root: Pid) -> Vec<Process> {
+    split(all(), root, &[]).0
+}
+
+/// Returns whether a signal has stopped the process, or `None` if the process is gone or hidden.
+pub(crate) fn is_stopped(process: Pid) -> Option<bool> {
+    Process::read(process).map(|it| it.is_stopped)
+}
+
+/// Lists the process, its parent, and so on.
+pub(crate) fn lineage(process: Pid) -> impl Iterator<Item = Pid> {
+    let parent = |&child: &Pid| Process::read(child)?.parent;
+    iter::successors(Some(process), parent).take(GENERATIONS_MAX)
+}
+
+/// Returns whether the process is `ancestor` or one of its descendants.
+pub(crate) fn descends(process: Pid, ancestor: Pid) -> bool {
+    lineage(process).any(|each| each == ancestor)
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::process::getpid;
+
+    use super::*;
+
+    #[test]
+    fn a_reused_id_makes_no_descendant() {
+        let this = Process::read(getpid()).unwrap();
+        let pid = |id| Pid::from_raw(id).unwrap();
+        let process = |(id, parent, started)| Process {
+            id: pid(id),
+            parent: Some(pid(parent)),
+            started,
+            ..this.clone()
+        };
+        let all = [(3, 2, 50), (4, 3, 49), (5, 3, 50), (6, 2, 9), (7, 6, 60)].map(process);
+        let (found, _) = split(all.into(), pid(2), &[process((6, 2, 9))]);
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|it| it.id)),
+            [3, 5].map(pid)
+        );
+        let earlier = Process {
+            started: this.started + 1,
+            ..this
+        };
+        assert_eq!(earlier.signal(Signal::KILL), Err(Errno::SRCH));
+    }
+}

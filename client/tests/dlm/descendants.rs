@@ -1,0 +1,158 @@
+//! What becomes of the processes that a command starts outside its process group.
+
+use std::fs::{self, File};
+
+use dlm_client::Mode;
+use glockwork_testing::needs::has_program;
+use rustix::fs::{FlockOperation, flock};
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+use tokio::process::Command;
+use tokio::task::JoinSet;
+
+use super::stage::{Held, children, is_alive, serve_allowing_faults, succeeds};
+use super::terminal::Terminal;
+use crate::{eventually, open, serve};
+
+const LOCK: [&str; 3] = ["lock", "nightly", "--"];
+
+/// Starts processes that are hard to find or to end. All share a lock on the file `held`, and end with the directory.
+const WORK: &str = r#"exec 9>held 8>&1 >/dev/null 2>&1; flock 9
+    work='echo >>started; while [ -e held ]; do sleep 0.2; done'
+    echo 'trap "" TERM; [ -e held ] || exit; sleep 0.02; setsid sh hop &' >hop
+    timeout 600 sh -c "$work" &
+    setsid sh -c "trap '' TERM; $work" &
+    (setsid sh -c "$work" &)
+    setsid sh -c "trap 'setsid sh hop & exit' TERM; $work" &
+    setsid timeout -s KILL 120 sh -c 'echo >>started; kill -STOP $$' &
+    until [ "$(wc -l <started)" = 5 ]; do sleep 0.05; done
+    trap 'exit 0' HUP QUIT TERM
+    echo ready >&8; wait"#;
+
+struct Work(TempDir);
+
+impl Work {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("work"), WORK).unwrap();
+        Self(directory)
+    }
+
+    fn script(&self) -> String {
+        format!("cd {}; . ./work", self.0.path().display())
+    }
+
+    fn has_ended(&self) -> bool {
+        let held = File::open(self.0.path().join("held")).unwrap();
+        flock(held, FlockOperation::NonBlockingLockExclusive).is_ok()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Trouble {
+    Partition,
+    ToDlm(Signal),
+    ToWatchdog(Signal),
+}
+
+async fn ends_before_the_next_holder(trouble: Trouble, is_nested: bool) {
+    let ((_server, endpoint), work) = (serve_allowing_faults().await, Work::new());
+    let inner = [env!("CARGO_BIN_EXE_dlm"), "lock", "inner", "--"];
+    let lock = [&LOCK[..], if is_nested { &inner } else { &[] }].concat();
+    let held = Held::run(&endpoint, &lock, &work.script()).await;
+    let next = open(&endpoint, "next", "default").await;
+    match trouble {
+        Trouble::Partition => {
+            let host = rustix::system::uname();
+            let sides = format!("1,{}:{}", host.nodename().to_string_lossy(), held.pid());
+            succeeds(&endpoint, &["fault", "partition", &sides]).await;
+        }
+        Trouble::ToDlm(signal) => held.signal(signal),
+        Trouble::ToWatchdog(signal) => kill_process(children(held.pid())[0], signal).unwrap(),
+    }
+    let _next = next.lock("nightly", Mode::Ex).await.unwrap();
+    assert!(work.has_ended(), "{trouble:?}, nested: {is_nested}");
+}
+
+#[tokio::test]
+async fn the_next_holder_finds_no_descendant_of_the_command() {
+    let to_dlm = [
+        Signal::TERM,
+        Signal::HUP,
+        Signal::INT,
+        Signal::KILL,
+        Signal::STOP,
+    ];
+    let to_watchdog = [Signal::KILL, Signal::STOP].map(Trouble::ToWatchdog);
+    let troubles = to_dlm.map(Trouble::ToDlm).into_iter().chain(to_watchdog);
+    let nested = [Trouble::Partition, Trouble::ToDlm(Signal::TERM)].map(|it| (it, true));
+    let plain = troubles.chain([Trouble::Partition]).map(|it| (it, false));
+    let cases = plain.chain(nested);
+    let cases = cases.map(|(trouble, is_nested)| ends_before_the_next_holder(trouble, is_nested));
+    JoinSet::from_iter(cases).join_all().await;
+}
+
+#[tokio::test]
+async fn a_job_on_a_terminal_ends_with_all_its_descendants() {
+    let (_server, endpoint) = serve().await;
+    for (by_key, code) in [(true, 130), (false, 0)] {
+        let work = Work::new();
+        let script = format!("exec $dlm lock a -- sh -c '{}'", work.script());
+        let mut terminal = Terminal::run(&endpoint, &script);
+        terminal.shows("ready").await;
+        match by_key {
+            true => terminal.types("\u{3}"),
+            false => terminal.terminate(),
+        }
+        assert_eq!(terminal.exit_code().await, Some(code));
+        assert!(work.has_ended(), "{code}");
+    }
+}
+
+fn pid_in(text: &[u8]) -> Pid {
+    Pid::from_raw(str::from_utf8(text).unwrap().trim().parse().unwrap()).unwrap()
+}
+
+/// Runs a script, in which `$0` is the program, and which prints a process that must survive. Returns standard error.
+async fn leaves_alive(script: &str) -> (Pid, String) {
+    let (_server, endpoint) = serve().await;
+    let mut shell = Command::new("setsid");
+    shell.args(["-w", "sh", "-c", script, env!("CARGO_BIN_EXE_dlm")]);
+    let output = shell.env("GLOCKWORK_ENDPOINTS", endpoint).output().await;
+    let output = output.unwrap();
+    let pid = pid_in(&output.stdout);
+    assert!(is_alive(pid), "{output:?}");
+    kill_process(pid, Signal::KILL).unwrap();
+    eventually("it ends", || !is_alive(pid)).await;
+    (pid, String::from_utf8(output.stderr).unwrap())
+}
+
+#[tokio::test]
+async fn a_finished_commands_daemon_lives_on() {
+    let script = r#"$0 lock a -- sh -c 'echo $(setsid -f sh -c "echo \$\$; exec sleep 100 >&- 2>&-"); exit 3'"#;
+    assert_eq!(leaves_alive(script).await.1, "");
+}
+
+#[tokio::test]
+async fn a_child_that_dlm_has_inherited_is_not_the_commands() {
+    let script =
+        "sleep 100 >&- 2>&- & echo $!; exec $0 lock a -- sh -c 'kill -9 $PPID; exec sleep 100'";
+    let (_, said) = leaves_alive(script).await;
+    assert!(said.contains("watchdog"), "{said}");
+}
+
+#[tokio::test]
+async fn a_descendant_that_dlm_may_not_signal_is_named() {
+    let powerless = "setpriv --bounding-set -kill";
+    let as_other = "setpriv --reuid 54321";
+    if !has_program("root", &format!("{powerless} {as_other} true")) {
+        return;
+    }
+    let other = format!(r#"setsid -f {as_other} sh -c "echo \$\$; exec sleep 100 >&- 2>&-""#);
+    let script = format!("{powerless} $0 lock a -- sh -c 'echo $({other}); kill $$'");
+    let (pid, said) = leaves_alive(&script).await;
+    assert!(
+        said.contains(&format!("next holder: {pid} (sleep);")),
+        "{said}"
+    );
+}
