@@ -73,6 +73,12 @@ pub fn local_locks(client: &Client, lockspace: &str) -> Option<Vec<LocalLock>> {
     Some(client.table.as_ref()?.list(lockspace))
 }
 
+/// Names owner 0 in the lock graph, for a session that takes all its locks as that owner and caches none.
+pub fn name_only_task(client: &Client, name: &str) {
+    let name = glockwork_proto::Name::lossy(name);
+    client.session.shared.tasks().insert(Owner(0), name);
+}
+
 impl Client {
     /// Joins the cluster. The session's driver runs on the tokio runtime that this is called in, and
     /// stops with it: call [`Client::close`] before the runtime ends, or the cluster takes the session for dead.

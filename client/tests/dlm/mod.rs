@@ -15,6 +15,7 @@ mod leaving;
 mod listings;
 mod lock;
 mod names;
+mod nesting;
 mod node;
 mod session;
 mod stage;

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 
 use super::ask::{holders, others};
 use super::programs::Notes;
-use super::{Look, pieces, summary};
+use super::{Look, nesting, pieces, summary};
 use crate::access::{Access, Caller};
 use crate::aside::compute;
 use crate::error::LookError;
@@ -251,14 +251,18 @@ fn node_report((session, report): (SessionId, HoldersReport)) -> Option<NodeRepo
 /// Returns the graph with only the cycles that two snapshots show. Servers and nodes answer at different moments, so a
 /// single snapshot could show a cycle that never existed.
 pub(super) async fn confirmed<L: Look>(look: &L, scope: &Scope) -> Result<Sight, Status> {
-    let first = sight(look, scope).await?;
-    scope.accepts(first.left_out)?;
+    let see = || async {
+        let mut seen = sight(look, scope).await?;
+        scope.accepts(seen.left_out)?;
+        compute(|| nesting::add(&mut seen.graph, &seen.reports, &seen.names));
+        Ok::<_, Status>(seen)
+    };
+    let first = see().await?;
     if first.graph.cycles.is_empty() {
         return Ok(first);
     }
     sleep(SECOND_LOOK_AFTER).await;
-    let mut second = sight(look, scope).await?;
-    scope.accepts(second.left_out)?;
+    let mut second = see().await?;
     second.graph = compute(|| deadlock::confirm(&first.graph, &second.graph));
     Ok(second)
 }

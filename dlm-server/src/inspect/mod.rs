@@ -13,6 +13,7 @@
 //! | `caches.rs` | the sessions' glock counters |
 //! | `graph.rs` | the cluster's lock graph, confirmed by a second snapshot |
 //! | `programs.rs` | the programs and paths in a graph |
+//! | `nesting.rs` | the waits of nested `dlm lock` commands |
 //! | `queue.rs` | the locks of one resource |
 //! | `summary.rs` | trimming a large graph |
 //! | `watch.rs` | live events |
@@ -30,6 +31,7 @@ mod glocks;
 mod graph;
 mod history;
 mod locks;
+mod nesting;
 mod operate;
 mod pieces;
 mod programs;

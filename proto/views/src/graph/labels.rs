@@ -6,7 +6,7 @@ use dlm_core::deadlock::{Reason, Role};
 use dlm_core::{Mode, ResourceName};
 use glock_core::{GlockName, GlockType, State};
 
-use super::{Edge, Object};
+use super::{Edge, Object, nesting};
 
 impl Object {
     /// Decodes the name as a glock's, if it has gfs2's layout: 24 bytes, with the type in columns 0 to 7 and the
@@ -114,17 +114,24 @@ impl fmt::Display for Edge {
                 let role = role(self.role, self.pins);
                 write!(f, "held by {holder} in {mode}, {role}")
             }
+            Reason::Queued if self.is_nested() => write!(f, "through its command {holder}"),
             Reason::Queued => write!(f, "queued behind {holder}, which wants {mode}"),
         }
     }
 }
 
 impl Edge {
+    /// Returns whether the edge leads from a `dlm lock` to one that its command has started.
+    fn is_nested(&self) -> bool {
+        nesting::outer(&self.holder.name) == Some(self.waiter.session)
+    }
+
     /// Describes the blocking lock, as a label for the edge's arrow.
     pub(super) fn obstacle(&self) -> String {
         let mode = self.object.mode(self.holds);
         match self.reason {
             Reason::Holds => format!("held in {mode}, {}", role(self.role, self.pins)),
+            Reason::Queued if self.is_nested() => "through its command".into(),
             Reason::Queued => format!("queued behind, wants {mode}"),
         }
     }

@@ -14,6 +14,7 @@ use crate::Coverage;
 pub mod dot;
 pub mod filter;
 pub mod json;
+pub mod nesting;
 pub mod part;
 pub mod svg;
 pub mod text;

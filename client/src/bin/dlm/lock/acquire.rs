@@ -4,6 +4,7 @@ use std::future::pending;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
+use dlm_locks::internal::name_only_task;
 use dlm_locks::{
     Client, CommandRefusal, ConnectError, ConnectOptions, Guard, LockError, Lockspace, Owner,
     RequestFlags, ResourceName,
@@ -13,6 +14,7 @@ use rustix::process::Pid;
 use tokio::time::{sleep, timeout};
 
 use super::arguments::LockArguments;
+use super::nesting;
 use crate::error::CommandError;
 use crate::joined;
 use crate::watchdog::processes::is_stopped;
@@ -31,6 +33,8 @@ struct Wanted<'a> {
     options: ConnectOptions,
     arguments: &'a LockArguments,
     front: Option<Pid>,
+    /// The task's name, if it runs within another `dlm lock`.
+    within: Option<String>,
     /// Whether to fail instead of waiting for other locks.
     tries: bool,
     /// Whether the current session has reached the lock request.
@@ -53,6 +57,7 @@ pub(super) async fn acquire(
         options,
         arguments,
         front,
+        within: nesting::within(),
         tries,
         asked: false,
     };
@@ -102,6 +107,9 @@ impl Wanted<'_> {
 
     async fn in_one_session(&mut self) -> Result<(Client, Guard), CommandError> {
         let client = joined::join(self.options.clone()).await?;
+        if let Some(name) = &self.within {
+            name_only_task(&client, name);
+        }
         let lockspace = joined::open(&client, &self.arguments.lockspace).await?;
         self.asked = true;
         Ok((client, self.request(&lockspace).await?))

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use dlm_locks::{ConnectError, ConnectOptions, Guard, LockError, Servers};
+use glockwork_views::graph::nesting::within;
 use rustix::process::{Pid, getpid};
 use tokio::time::timeout;
 
@@ -20,6 +21,7 @@ mod acquire;
 mod arguments;
 mod caller;
 mod front;
+mod nesting;
 mod supervise;
 
 const SESSION_NAME_BYTES_MAX: usize = 64;
@@ -64,9 +66,10 @@ async fn hold(
     caller: &mut Caller,
 ) -> Result<Ending, CommandError> {
     let (servers, front) = (servers?, caller.front());
+    let name = session_name(front.unwrap_or_else(getpid));
     let options = ConnectOptions {
         servers: servers.clone(),
-        name: session_name(front.unwrap_or_else(getpid)),
+        name: name.clone(),
     };
     let (client, mut guard) = tokio::select! {
         biased;
@@ -75,7 +78,8 @@ async fn hold(
     };
     let lease = client.lease().map_err(LockError::SessionLost)?;
     let environment = environment(&guard, arguments);
-    let supervised = Supervised::start(&arguments.command, &environment, lease, caller)?;
+    let session = within(client.id().0, &name);
+    let supervised = Supervised::start(&arguments.command, &environment, &session, lease, caller)?;
     match supervised.run(&client, &mut guard).await? {
         CommandOutcome::Ended(ending) => {
             // Servers that return within the lease still receive the unlock, and do not fence the session.

@@ -66,13 +66,14 @@ pub(super) struct Supervised<'a> {
 
 impl<'a> Supervised<'a> {
     /// Starts the command with `environment` added to this process's. Removes the value variables of an outer `dlm
-    /// lock`.
+    /// lock`. `session` is the task name for an inner one.
     ///
     /// # Errors
     /// The watchdog cannot be started. [`Self::run`] reports a command that cannot be started.
     pub(super) fn start(
         command: &[OsString],
         environment: &[(&str, OsString)],
+        session: &str,
         lease: Lease,
         caller: &'a mut Caller,
     ) -> Result<Self, CommandError> {
@@ -86,7 +87,7 @@ impl<'a> Supervised<'a> {
             link::send_stdin(&ours, io::stdin().as_fd(), heartbeat(lease))?;
             let watchdog = Command::new(THIS_PROGRAM)
                 .arg0(watchdog::NAME)
-                .arg(&job)
+                .args([session, &job])
                 .args(in_foreground.iter().flatten())
                 .args(command)
                 .env_remove(VALUE)

@@ -44,12 +44,12 @@ enum ThreadEvent {
     Child(Sender<()>),
 }
 
-/// Runs the watchdog until the command ends. `arguments` are the process group of `dlm lock`, which gets the terminal
-/// back, followed by the command.
+/// Runs the watchdog until the command ends. `arguments` are the task name for an inner `dlm lock`, the process group
+/// that gets the terminal back, and the command.
 pub(crate) fn main(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
     // Cosmetic: process listings would otherwise show the executable's name.
     let _ = rustix::thread::set_name(c"dlm-watchdog");
-    let group = arguments.next().and_then(|group| terminal::pid(&group));
+    let group = arguments.nth(1).and_then(|group| terminal::pid(&group));
     let (Some(group), Some(program)) = (group, arguments.next()) else {
         eprintln!("{NAME}: this is a part of dlm lock; do not start it directly");
         return ExitCode::from(2);

@@ -1,0 +1,34 @@
+//! Finds the `dlm lock` whose command has started this one, for the lock graph.
+//!
+//! The outer watchdog's command line names its session. Unlike a variable, that is still there after `sudo` or
+//! `env -i`.
+
+use std::fs;
+
+use glockwork_views::graph::nesting;
+use rustix::process::{Pid, getpid};
+
+use crate::watchdog::{self, processes};
+
+/// Returns this session's task name, if it runs within another `dlm lock`.
+pub(super) fn within() -> Option<String> {
+    let lineage = Vec::from_iter(processes::lineage(getpid()));
+    let pairs = lineage.iter().zip(&lineage[1..]);
+    let mut outers = pairs.filter_map(|(&child, &parent)| Some((child, parent, said_by(parent)?)));
+    let (child, watchdog, name) = outers.next()?;
+    // The watchdog's later children are orphans, which the command does not wait for.
+    let below = processes::below(watchdog);
+    let started = |id| below.iter().find(|it| it.id == id).map(|it| it.started);
+    let child = (started(child)?, child.as_raw_pid());
+    let is_command = below
+        .iter()
+        .all(|it| child <= (it.started, it.id.as_raw_pid()));
+    is_command.then_some(name)
+}
+
+fn said_by(process: Pid) -> Option<String> {
+    let line = fs::read(format!("/proc/{}/cmdline", process.as_raw_pid())).ok()?;
+    let mut words = line.split(|&byte| byte == 0).map(str::from_utf8);
+    let (program, name) = (words.next()?.ok()?, words.next()?.ok()?);
+    (program == watchdog::NAME && nesting::outer(name).is_some()).then(|| name.into())
+}

@@ -1,0 +1,69 @@
+//! Nested `dlm lock` commands in the lock graph.
+
+use std::time::Duration;
+
+use dlm_client::inspect;
+use rustix::process::Signal;
+use tokio::time::sleep;
+
+use super::stage::{Held, servers, succeeds};
+use crate::{serve, within};
+
+const DLM: &str = env!("CARGO_BIN_EXE_dlm");
+
+async fn graph_with_waits(endpoint: &str, waiting: u64) -> String {
+    within(async {
+        while inspect::status(&servers(endpoint)).await.unwrap().waiting != waiting {
+            sleep(Duration::from_millis(20)).await;
+        }
+        // A session that answers late is no part of the test.
+        loop {
+            let text = succeeds(endpoint, &["graph"]).await;
+            if !text.contains("did not report") {
+                return text;
+            }
+        }
+    })
+    .await
+}
+
+async fn end(jobs: impl IntoIterator<Item = Held>) {
+    for job in jobs {
+        job.signal(Signal::TERM);
+        job.wait().await;
+    }
+}
+
+#[tokio::test]
+async fn nested_commands_that_deadlock_are_a_cycle() {
+    let (_server, endpoint) = serve().await;
+    let script = |inner| format!("echo ready; read line; {DLM} lock {inner} -- true; sleep 100");
+    let two_deep = ["lock", "b", "--", DLM, "lock", "c", "--"];
+    let mut jobs = [
+        Held::run(&endpoint, &["lock", "a", "--"], &script("b")).await,
+        Held::run(&endpoint, &two_deep, &script("a")).await,
+        Held::run(&endpoint, &["lock", "own", "--"], &script("own")).await,
+    ];
+    for job in &mut jobs {
+        job.end_command().await;
+    }
+    let text = graph_with_waits(&endpoint, 3).await;
+    assert!(text.contains("DEADLOCK of 5 tasks"), "{text}");
+    assert!(text.contains("DEADLOCK of 2 tasks"), "{text}");
+    assert_eq!(text.matches("through its command").count(), 4, "{text}");
+    end(jobs).await;
+}
+
+#[tokio::test]
+async fn inner_commands_that_take_turns_or_are_detached_are_no_cycle() {
+    let (_server, endpoint) = serve().await;
+    let script = format!(
+        "{DLM} lock b -- sleep 100 & {DLM} lock b -- sleep 100 &
+        go=$(mktemp); (setsid sh -c \"while [ -e $go ]; do sleep 0.05; done; {DLM} lock a -- true\" &); rm $go
+        echo ready; wait"
+    );
+    let job = Held::run(&endpoint, &["lock", "a", "--"], &script).await;
+    let text = graph_with_waits(&endpoint, 2).await;
+    assert!(text.contains("no deadlock"), "{text}");
+    end([job]).await;
+}

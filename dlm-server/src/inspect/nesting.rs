@@ -1,0 +1,51 @@
+//! Adds to a graph that a `dlm lock` waits for those that its command has started.
+//!
+//! A command need not wait for its children, so these edges are only for readers, and never make a victim.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dlm_core::deadlock::{self, Edge, Graph, NodeReport, Reason, Task};
+use dlm_core::{Owner, SessionId};
+use glockwork_proto::Name;
+use glockwork_proto::render::Names;
+use glockwork_views::graph::nesting;
+
+/// Gives each outer session an edge to each of its inner ones that waits, and searches for cycles again.
+pub(super) fn add(graph: &mut Graph, reports: &[NodeReport], names: &Names) {
+    let outers = BTreeMap::from_iter(reports.iter().filter_map(|it| outer_of(it, names)));
+    let (mut added, mut linked) = (Vec::new(), BTreeSet::new());
+    for wait in &graph.edges {
+        let mut inner = wait.waiter.session;
+        while let Some(&outer) = outers.get(&inner)
+            && linked.insert(inner)
+        {
+            let owner = Owner(0);
+            let [waiter, holder] = [outer, inner].map(|session| Task { session, owner });
+            added.push(Edge {
+                waiter,
+                holder,
+                holds: wait.wants,
+                reason: Reason::Queued,
+                pins: 0,
+                holder_serial: wait.waiter_serial,
+                ..wait.clone()
+            });
+            inner = outer;
+        }
+    }
+    if !added.is_empty() {
+        graph.edges.append(&mut added);
+        graph.edges.sort_by_key(|edge| edge.waiter);
+        *graph = deadlock::confirm(graph, graph);
+    }
+}
+
+/// Returns the reporting session and its outer one. The name tells that from a session of another cluster.
+fn outer_of(report: &NodeReport, names: &Names) -> Option<(SessionId, SessionId)> {
+    let [(Owner(0), said)] = &report.tasks[..] else {
+        return None;
+    };
+    let outer = SessionId(nesting::outer(said)?);
+    let expected = nesting::within(outer.0, names.sessions.get(&outer)?.as_str());
+    (Name::lossy(&expected).as_str() == said).then_some((report.session, outer))
+}
