@@ -55,7 +55,7 @@ pub enum ConnectError {
     /// No server can be reached.
     #[error(
         "cannot reach a lock server at {tried}{}",
-        tried.advice("; start one with dlm-server, or name another endpoint")
+        tried.advice("; start one with dlm-server (with its --data, if it had any), or name another endpoint")
     )]
     Unreachable {
         /// The servers tried, with their transport errors.

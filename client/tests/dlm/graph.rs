@@ -94,7 +94,7 @@ async fn a_server_that_is_not_there_is_one_line_and_1() {
         let said = fails(&endpoint, &[command]).await;
         let start = format!("dlm: cannot reach a lock server at {endpoint}: ");
         assert!(said.starts_with(&start), "{said}");
-        let remedy = "; start one with dlm-server, or name another with --endpoints\n";
+        let remedy = "; start one with dlm-server (with its --data, if it had any), or name another with --endpoints\n";
         assert!(said.ends_with(remedy), "{said}");
     }
 }

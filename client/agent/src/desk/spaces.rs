@@ -491,7 +491,7 @@ impl Desk {
 }
 
 const NOT_FENCED: &str =
-    "it is in use without fencing; stop its users, or allow that with --unfenced";
+    "it is in use without fencing; stop its users or, if no storage depends on it, allow that with --unfenced";
 
 #[cfg(test)]
 mod tests {

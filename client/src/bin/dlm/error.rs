@@ -22,7 +22,7 @@ const NOT_AVAILABLE: u8 = 75;
 pub(crate) enum CommandError {
     #[error(
         "cannot reach a lock server at {tried}{}",
-        tried.advice("; start one with dlm-server, or name another with --endpoints")
+        tried.advice("; start one with dlm-server (with its --data, if it had any), or name another with --endpoints")
     )]
     Unreachable { tried: Tried },
     #[error(transparent)]
