@@ -146,8 +146,8 @@ fn force_single(arguments: &ForceSingle) -> ExitCode {
     if !arguments.yes {
         eprintln!(
             "dlm-server: this makes a new cluster from {}, may lose committed changes, and cannot be undone; make \
-             sure that no other server of the old cluster runs or ever will with its old storage, wait for one \
-             session lease, and repeat the command with --yes",
+             sure that no other server of the old cluster runs or ever will with its old storage, wait for the \
+             longest lease that a session may have, and repeat the command with --yes",
             dir.display()
         );
         return ExitCode::from(USAGE);

@@ -3439,8 +3439,8 @@ pub struct JoinReply {
     pub joined: u64,
     #[prost(uint32, tag = "4")]
     pub version: u32,
-    /// The lease duration, which is the same for all sessions. A lease lasts this long from the time that an acknowledged
-    /// keepalive was sent, minus a margin and the clock drift.
+    /// The duration of this session's lease, which never changes. A lease lasts this long from the time that an
+    /// acknowledged keepalive was sent, minus a margin and the clock drift.
     #[prost(uint64, tag = "5")]
     pub lease_us: u64,
 }
@@ -3563,10 +3563,10 @@ pub struct ClusterStatusReply {
     /// How far the other servers' logs are behind the leader's.
     #[prost(message, repeated, tag = "8")]
     pub lags: ::prost::alloc::vec::Vec<LogLag>,
-    /// The full duration of a session's lease.
+    /// The lease that `server` gives to a new session.
     #[prost(uint64, tag = "9")]
     pub session_lease_us: u64,
-    /// The full duration of a server's lease.
+    /// The full duration of the lease of `server`.
     #[prost(uint64, tag = "10")]
     pub server_lease_us: u64,
     /// Whether `server` has a fence command. Servers of earlier versions never set this.
@@ -3574,7 +3574,7 @@ pub struct ClusterStatusReply {
     pub fence_command: bool,
 }
 /// A server's report on its own state.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServerReport {
     #[prost(uint64, tag = "1")]
     pub server: u64,
@@ -3614,6 +3614,22 @@ pub struct ServerReport {
     pub locks: u64,
     #[prost(uint64, tag = "16")]
     pub waiting: u64,
+    /// The lease that the server gives to a new session, and its own. A server of an earlier version leaves them 0.
+    #[prost(uint64, tag = "17")]
+    pub session_lease_us: u64,
+    #[prost(uint64, tag = "18")]
+    pub server_lease_us: u64,
+    /// Its other settings that should be equal on all servers.
+    #[prost(message, repeated, tag = "19")]
+    pub settings: ::prost::alloc::vec::Vec<SharedSetting>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SharedSetting {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// For comparison with other servers' values. It may be a digest.
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseLeft {
@@ -3845,6 +3861,12 @@ pub struct SessionState {
     /// Not set if the session is alive.
     #[prost(message, optional, tag = "6")]
     pub dead: ::core::option::Option<DeadState>,
+    /// The full duration of its lease. Servers of earlier versions never set this.
+    #[prost(uint64, optional, tag = "7")]
+    pub lease_us: ::core::option::Option<u64>,
+    /// Whether `lease_us` is only assumed, because the session joined through a server of an earlier version.
+    #[prost(bool, tag = "8")]
+    pub lease_assumed: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeadState {
@@ -3941,6 +3963,9 @@ pub struct SlotState {
 /// An entry of the servers' replicated log.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogEntry {
+    /// With `join`: the lease of the new session. Servers of earlier versions neither set nor read this.
+    #[prost(uint64, optional, tag = "18")]
+    pub lease_us: ::core::option::Option<u64>,
     #[prost(
         oneof = "log_entry::Command",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
@@ -4001,6 +4026,7 @@ pub struct ServerAddedCommand {
 pub struct ServerStartedCommand {
     #[prost(uint64, tag = "1")]
     pub server: u64,
+    /// Identifies the process, and includes its lease settings.
     #[prost(bytes = "bytes", tag = "2")]
     pub nonce: ::prost::bytes::Bytes,
     #[prost(string, tag = "3")]

@@ -24,7 +24,7 @@ pub struct Joined {
     pub joined: LogIndex,
     /// The negotiated protocol version.
     pub version: u32,
-    /// How long each session's lease is, in microseconds.
+    /// How long this session's lease is, in microseconds.
     pub lease_us: u64,
 }
 

@@ -29,7 +29,7 @@ pub use call::{
     call_replayed, endpoint,
 };
 pub use cluster::{
-    command, join, join_reply, keepalive_reply, map_reply, open_lockspace_reply, plain_reply,
+    command, entry, join, join_reply, keepalive_reply, map_reply, open_lockspace_reply, plain_reply,
 };
 pub use cluster_state::{parts, snapshot};
 pub use enums::{mode, mode_or_none, queue, reason, role, status};

@@ -20,7 +20,7 @@ mod workload;
 
 pub use call::{call, call_answer};
 pub use cluster::{
-    command, join, join_reply, keepalive_reply, map_reply, open_lockspace_reply, plain_reply,
+    command, entry, join, join_reply, keepalive_reply, map_reply, open_lockspace_reply, plain_reply,
 };
 pub use cluster_state::{snapshot, status};
 pub use events::{event, event_kind, history};

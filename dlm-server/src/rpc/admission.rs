@@ -138,7 +138,7 @@ impl ServiceContext {
                 if machine.leader() != Some(machine.server()) {
                     return Room::Reserved;
                 }
-                let time = (now, machine.timing().session_lease_us);
+                let time = (now, machine.state().longest_lease_us(machine.timing()));
                 context
                     .owners()
                     .reserve((nonce, &owner, max), machine.state().sessions(), time)

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use dlm_core::cluster::SessionLease;
 use glockwork_proto::render;
 use tracing::{info, warn};
 
@@ -24,9 +25,16 @@ pub(super) fn found(settings: &Settings, bound: SocketAddr) -> Result<Found, Sto
         _ => Guarded::inherit(&dirs.readable, bound)?,
     };
     let (run, former) = take_over(settings, bound, dirs.writable.as_deref())?;
-    let state = guarded
+    let mut state = guarded
         .state(former.epoch)
         .map_err(|source| StorageError::io(format!("cannot take over {taken_over:?}"), source))?;
+    let lease = SessionLease {
+        us: former.wait_us.max(settings.timing.session_lease_us),
+        is_assumed: true,
+    };
+    for session in state.sessions().keys().copied().collect::<Vec<_>>() {
+        state.restore_lease(session, lease);
+    }
     if let Some(run) = &run {
         guarded.write(&run.guarded_path())?;
         for path in taken_over {

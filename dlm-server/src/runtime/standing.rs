@@ -14,6 +14,7 @@ const AGAIN_US: u64 = 60_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Standing {
     disk_lags: bool,
+    has_served: bool,
     warn_at: Option<Tick>,
 }
 
@@ -34,6 +35,10 @@ impl Standing {
             (true, false) => info!("the disk of {disk} has caught up"),
             _ => {}
         }
+        if !self.has_served && machine.incarnation().is_some() {
+            self.has_served = true;
+            report_assumed_leases(machine);
+        }
         let is_member = machine
             .replica()
             .members()
@@ -48,5 +53,20 @@ impl Standing {
                  `peer` has their addresses, and that they reach this one at {endpoint}"
             );
         }
+    }
+}
+
+/// Explains why the end of an older server's session may take longer than the setting says.
+fn report_assumed_leases(machine: &ServerMachine) {
+    let (state, timing) = (machine.state(), machine.timing());
+    let live = state.sessions().iter().filter(|(_, one)| one.is_live());
+    let leases = live.map(|(&session, _)| state.lease_of(session, timing));
+    let assumed_us = leases.filter(|one| one.is_assumed).map(|one| one.us).min();
+    if let Some(us) = assumed_us.filter(|&us| us != timing.session_lease_us) {
+        warn!(
+            "sessions that joined an older server have no lease in the log, and are assumed to have {} ms; if \
+             session-lease-ms was longer than that, release their locks and restart their clients now",
+            us / 1000
+        );
     }
 }

@@ -79,6 +79,9 @@ pub fn report(machine: &ServerMachine, now: Tick) -> wire::ServerReport {
         resources: sum(dlm_core::LockTable::resources),
         locks: sum(dlm_core::LockTable::locks),
         waiting: sum(dlm_core::LockTable::waiting),
+        session_lease_us: machine.timing().session_lease_us,
+        server_lease_us: machine.timing().server_lease_us,
+        settings: Vec::new(),
     }
 }
 

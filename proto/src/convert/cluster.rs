@@ -171,16 +171,29 @@ fn fence_outcome(wire: wire::FenceResultCommand) -> Result<FenceOutcome, WireErr
     })
 }
 
-/// Decodes a Raft log entry.
+/// Decodes the command of a Raft log entry.
+///
+/// # Errors
+/// As [`entry`].
+pub fn command(bytes: &[u8]) -> Result<Command, WireError> {
+    Ok(entry(bytes)?.0)
+}
+
+/// Decodes a Raft log entry: its command, and the lease of the session that it creates, in microseconds.
 ///
 /// # Errors
 /// [`WireError::Bytes`], or the error of an invalid field.
-pub fn command(bytes: &[u8]) -> Result<Command, WireError> {
-    use log_entry::Command as Wire;
-
+pub fn entry(bytes: &[u8]) -> Result<(Command, Option<u64>), WireError> {
     let what = "entry of the log";
     let entry = wire::LogEntry::decode(bytes).map_err(|_| WireError::Bytes { what })?;
-    Ok(match required("a command", entry.command)? {
+    let command = logged(required("a command", entry.command)?)?;
+    Ok((command, entry.lease_us))
+}
+
+fn logged(command: log_entry::Command) -> Result<Command, WireError> {
+    use log_entry::Command as Wire;
+
+    Ok(match command {
         Wire::ServerAdded(one) => Command::ServerAdded {
             server: ServerId(one.server),
             peer_endpoint: text("a server's address", one.peer_endpoint)?,

@@ -2,7 +2,7 @@
 
 use dlm_core::cluster::{
     ClusterState, Death, EndedLockspace, Fence, Fenced, Life, Lockspace, LockspaceNumbers, Master,
-    Origin, Parts, Phase, Process, Role, Server, Session, Slot, Versions,
+    Origin, Parts, Phase, Process, Role, Server, Session, SessionLease, Slot, Versions,
 };
 use dlm_core::{Epoch, Incarnation, LockspaceBase, LockspaceId, LogIndex, ServerId, SessionId};
 use prost::Message;
@@ -174,5 +174,15 @@ pub fn parts(wire: wire::ClusterSnapshot) -> Result<Parts, WireError> {
 pub fn snapshot(bytes: &[u8]) -> Result<ClusterState, WireError> {
     let what = "snapshot";
     let wire = wire::ClusterSnapshot::decode(bytes).map_err(|_| WireError::Bytes { what })?;
-    ClusterState::from_parts(parts(wire)?).map_err(|violation| WireError::State { violation })
+    let leases = wire.sessions.iter().filter_map(|one| {
+        let (us, is_assumed) = (one.lease_us?, one.lease_assumed);
+        Some((SessionId(one.session), SessionLease { us, is_assumed }))
+    });
+    let leases: Vec<_> = leases.collect();
+    let mut state = ClusterState::from_parts(parts(wire)?)
+        .map_err(|violation| WireError::State { violation })?;
+    for (session, lease) in leases {
+        state.restore_lease(session, lease);
+    }
+    Ok(state)
 }

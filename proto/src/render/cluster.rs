@@ -190,9 +190,15 @@ fn fence_result(session: SessionId, outcome: &FenceOutcome) -> wire::FenceResult
     }
 }
 
-/// Encodes a Raft log entry.
+/// Encodes a Raft log entry that has no lease.
 #[must_use]
 pub fn command(command: &Command) -> Vec<u8> {
+    entry(command, None)
+}
+
+/// Encodes a Raft log entry, with the lease of the session that it creates.
+#[must_use]
+pub fn entry(command: &Command, lease_us: Option<u64>) -> Vec<u8> {
     use log_entry::Command as Wire;
 
     let wire = match command {
@@ -245,7 +251,7 @@ pub fn command(command: &Command) -> Vec<u8> {
         Command::ForceNewEpochs => Wire::ForceNewEpochs(wire::ForceNewEpochsCommand {}),
     };
     let command = Some(wire);
-    wire::LogEntry { command }.encode_to_vec()
+    wire::LogEntry { command, lease_us }.encode_to_vec()
 }
 
 pub(super) fn started(started: &ServerStarted) -> wire::ServerStartedCommand {

@@ -2,7 +2,7 @@
 
 use dlm_core::cluster::{
     ClusterState, Death, Fenced, Life, Lockspace, LockspaceNumbers, Master, Origin, Phase, Replays,
-    Role, Server, Session, Slot, Versions,
+    Role, Server, Session, SessionLease, Slot, Versions,
 };
 use dlm_core::{LockspaceBase, ServerId};
 use prost::Message;
@@ -112,7 +112,7 @@ fn dead(phase: &Phase) -> Option<wire::DeadState> {
     })
 }
 
-fn session(id: u64, session: &Session) -> wire::SessionState {
+fn session(id: u64, session: &Session, lease: Option<SessionLease>) -> wire::SessionState {
     wire::SessionState {
         session: id,
         nonce: nonce(session.nonce),
@@ -120,6 +120,8 @@ fn session(id: u64, session: &Session) -> wire::SessionState {
         joined: session.joined.0,
         version: session.version,
         dead: dead(&session.phase),
+        lease_us: lease.map(|lease| lease.us),
+        lease_assumed: lease.is_some_and(|lease| lease.is_assumed),
     }
 }
 
@@ -161,7 +163,9 @@ fn state(state: &ClusterState) -> wire::ClusterSnapshot {
         session_next: state.session_next().0,
         lockspace_numbers: Some(lockspace_numbers(state.lockspace_numbers())),
         servers: servers.map(|(&id, one)| server(id, one)).collect(),
-        sessions: sessions.map(|(id, one)| session(id.0, one)).collect(),
+        sessions: sessions
+            .map(|(&id, one)| session(id.0, one, state.stored_lease(id)))
+            .collect(),
         lockspaces: lockspaces.map(|(id, one)| lockspace(id.0, one)).collect(),
         slots: state.slots().map(|(_, one)| slot(one)).collect(),
     }

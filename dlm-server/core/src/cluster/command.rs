@@ -87,7 +87,7 @@ pub enum Command {
     SlotEpochExhausted { slot: SlotId, epoch: Epoch },
     /// Recovers from the permanent loss of a majority, and thus of entries that this log never had. Every server
     /// process is lost, every session dies, and all ids and epochs jump far beyond any that may have been used. The
-    /// operator must ensure that no other server has been running for at least a session lease.
+    /// operator must ensure that no other server has been running for the longest lease of any session.
     ForceNewEpochs,
 }
 
@@ -95,7 +95,7 @@ pub enum Command {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerStarted {
     pub server: ServerId,
-    /// Chosen by the process to identify itself.
+    /// Chosen by the process to identify itself. It includes its [`LeaseSettings`](super::LeaseSettings).
     pub nonce: u128,
     /// The address for clients.
     pub endpoint: Endpoint,

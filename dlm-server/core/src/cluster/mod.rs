@@ -9,8 +9,8 @@
 //! same effects.
 //!
 //! Read [`Command`] and [`Effect`] first, then `servers`, `slots`, `sessions`, `fencing` and `lockspaces`, each of
-//! which applies its own commands. `numbers` remembers ended lockspaces, [`invariants`] checks the state, and
-//! [`timing`] has all durations.
+//! which applies its own commands. `numbers` remembers ended lockspaces, `leases` the length of each lease,
+//! [`invariants`] checks the state, and [`timing`] has all durations.
 //!
 //! Those files import each other because they are one `impl ClusterState`: each defines the part of the state
 //! that it changes, and the commands and effects name those parts.
@@ -42,6 +42,7 @@ mod effect;
 mod fencing;
 mod indexes;
 pub mod invariants;
+mod leases;
 pub mod limits;
 mod lockspaces;
 mod numbers;
@@ -60,6 +61,7 @@ use alloc::vec::Vec;
 pub use command::{Attest, Command, CommandRefusal, Join, NamedReplay, Reply, ServerStarted};
 pub use effect::Effect;
 pub use fencing::{Fence, FenceNeed, FenceOutcome, Fenced, Replay, ReplayOrder, Replays};
+pub use leases::{ASSUMED_LEASE_US_MIN, LeaseSettings, SessionLease};
 pub use lockspaces::{ClusterOptions, Lockspace};
 pub use numbers::{EndedLockspace, LockspaceNumbers};
 pub use servers::{Life, Process, Role, Server, Versions};
@@ -91,12 +93,14 @@ pub struct ClusterState {
     numbers: LockspaceNumbers,
     servers: BTreeMap<ServerId, Server>,
     sessions: BTreeMap<SessionId, Session>,
+    /// Lacks only the sessions of older servers, until a newer one has started.
+    leases: BTreeMap<SessionId, SessionLease>,
     lockspaces: BTreeMap<LockspaceId, Lockspace>,
     slots: Vec<Slot>,
     indexes: Indexes,
 }
 
-/// The parts of the state that a snapshot stores.
+/// The parts of the state that a snapshot stores, beside [`ClusterState::stored_lease`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parts {
     /// The last applied entry.
@@ -128,6 +132,7 @@ impl ClusterState {
             numbers: LockspaceNumbers::new(),
             servers: BTreeMap::new(),
             sessions: BTreeMap::new(),
+            leases: BTreeMap::new(),
             lockspaces: BTreeMap::new(),
             slots: vec![Slot::NEW; SLOTS.into()],
             indexes: Indexes::default(),
@@ -160,6 +165,7 @@ impl ClusterState {
             numbers: parts.numbers,
             servers: parts.servers,
             sessions: parts.sessions,
+            leases: BTreeMap::new(),
             lockspaces: parts.lockspaces,
             slots: parts.slots,
         };
@@ -201,15 +207,26 @@ impl ClusterState {
         &self.numbers
     }
 
-    /// Applies the entry at `at`, appends its effects, and returns the reply for the proposer. Entries must come in
-    /// order; one that was already applied changes nothing.
+    /// Applies an entry that has no lease; see [`apply_entry`](Self::apply_entry).
     pub fn apply(&mut self, at: LogIndex, command: Command, effects: &mut Vec<Effect>) -> Reply {
+        self.apply_entry(at, command, None, effects)
+    }
+
+    /// Applies the entry at `at`, appends its effects, and returns the reply for the proposer. Entries must come in
+    /// order; one that was already applied changes nothing. `lease_us` is for the session that the entry creates.
+    pub fn apply_entry(
+        &mut self,
+        at: LogIndex,
+        command: Command,
+        lease_us: Option<u64>,
+        effects: &mut Vec<Effect>,
+    ) -> Reply {
         if at <= self.applied {
             return Reply::Refused(CommandRefusal::Applied);
         }
         self.applied = at;
         let begun = effects.len();
-        let reply = self.dispatch(at, command, effects);
+        let reply = self.dispatch(at, command, lease_us, effects);
         if let Err(why) = &reply {
             assert!(
                 effects.len() == begun,
@@ -227,6 +244,7 @@ impl ClusterState {
         &mut self,
         at: LogIndex,
         command: Command,
+        lease_us: Option<u64>,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, CommandRefusal> {
         match command {
@@ -238,7 +256,7 @@ impl ClusterState {
             Command::ServerRemoved { server } => self.server_removed(at, server, effects),
             Command::ServerStarted(started) => self.server_started(at, started, effects),
             Command::ServerLost { incarnation } => self.server_lost(at, incarnation, effects),
-            Command::Join(join) => self.join(at, join, effects),
+            Command::Join(join) => self.join(at, join, lease_us, effects),
             Command::Goodbye { session } => self.goodbye(session, effects),
             Command::Expire { session, why } => self.expire(at, session, why, effects),
             Command::FenceResult { session, outcome } => {

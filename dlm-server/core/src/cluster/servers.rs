@@ -213,6 +213,7 @@ impl ClusterState {
             nonce: started.nonce,
             endpoint: started.endpoint,
         });
+        self.assume_leases();
         effects.push(Effect::MemberChanged { server });
         effects.push(Effect::IncarnationStarted {
             server,

@@ -7,6 +7,7 @@ use super::ClusterState;
 use super::command::{Attest, CommandRefusal, Join, Reply};
 use super::effect::Effect;
 use super::fencing::{Fence, Fenced, Replays};
+use super::leases::SessionLease;
 use super::limits::SESSIONS_MAX;
 use super::servers::Versions;
 use super::text::Name;
@@ -122,6 +123,7 @@ impl ClusterState {
         &mut self,
         at: LogIndex,
         join: Join,
+        lease_us: Option<u64>,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, CommandRefusal> {
         let Join {
@@ -159,6 +161,11 @@ impl ClusterState {
                 phase: SessionPhase::Live,
             },
         );
+        if let Some(us) = lease_us {
+            let is_assumed = false;
+            self.leases.insert(session, SessionLease { us, is_assumed });
+        }
+        self.assume_leases();
         self.indexes.by_nonce.insert(nonce, session);
         effects.push(Effect::SessionJoined { session });
         if let Some(earlier) = attested {
@@ -243,6 +250,7 @@ impl ClusterState {
         if let Some(purged) = self.sessions.remove(&session) {
             self.indexes.by_nonce.remove(&purged.nonce);
         }
+        self.leases.remove(&session);
         effects.push(Effect::SessionPurged { session, dirty });
         let open: Vec<LockspaceId> = self.lockspaces_of(session).collect();
         for lockspace in open {

@@ -4,6 +4,7 @@
 //! holder counts from when it *sent* the renewal, and subtracts a margin and the clock drift. The leader counts the
 //! full lease from when it *received* a server's renewal, or *acknowledged* a session's. So the holder stops at least
 //! the margin before the leader continues without it, however long the messages took. Leaders never compare clocks.
+//! Both count the holder's own lease, which is in the log, so the servers' settings may differ.
 //!
 //! **A server fails, but no client does.** The goal is to serve all its slots again within a second. For a follower,
 //! counted from its death:
@@ -64,7 +65,7 @@ pub struct Timing {
     pub server_renewal_us: u64,
     /// How long before its lease expires a server stops serving. It checks the time once per tick.
     pub server_margin_us: u64,
-    /// How long a session lives without another keepalive.
+    /// How long a new session lives without another keepalive. It keeps that lease for life.
     pub session_lease_us: u64,
     /// How often a session sends a keepalive.
     pub keepalive_us: u64,

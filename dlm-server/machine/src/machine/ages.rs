@@ -24,6 +24,7 @@ struct Known {
     seen: Tick,
     /// Its known age at that time.
     before_us: u64,
+    lease_us: u64,
     /// When this leader saw it dead first.
     dead: Option<Tick>,
     /// Whether its lease had run out then.
@@ -54,14 +55,17 @@ impl Ages {
                     Some(why == Death::LeaseRanOut)
                 }
             };
-            // The lease expired at an earlier leader, so the session is at least one lease old.
+            let lease = state.lease_of(session, timing);
+            // The lease expired at an earlier leader, so the session is at least one lease old. An older leader may
+            // have counted less than is assumed.
             let before_us = match ran_out {
-                Some(true) => timing.session_lease_us,
+                Some(true) if !lease.is_assumed => lease.us,
                 _ => 0,
             };
             let known = self.0.entry(session).or_insert(Known {
                 seen: now,
                 before_us,
+                lease_us: lease.us,
                 dead: None,
                 ran_out: false,
             });
@@ -73,11 +77,10 @@ impl Ages {
 
     /// Returns a session's age. An evicted session may still hold a lease from any leader.
     pub(super) fn of(&self, now: Tick, session: SessionId, timing: &Timing) -> SessionAge {
-        let lease_us = timing.session_lease_us;
         let Some(known) = self.0.get(&session) else {
             return SessionAge {
                 at_least_us: 0,
-                lease_left_us: lease_us,
+                lease_left_us: timing.session_lease_us,
             };
         };
         let dead_us = known.dead.map_or(0, |dead| now.since(dead));
@@ -86,7 +89,7 @@ impl Ages {
             lease_left_us: if known.ran_out {
                 0
             } else {
-                lease_us.saturating_sub(dead_us)
+                known.lease_us.saturating_sub(dead_us)
             },
         }
     }

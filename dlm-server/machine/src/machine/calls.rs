@@ -169,7 +169,7 @@ impl ServerMachine {
                 session,
                 joined,
                 version,
-                lease_us: self.config.timing.session_lease_us,
+                lease_us: self.promised_lease_us(session),
             },
             Reply::LockspaceOpened {
                 lockspace,
@@ -186,6 +186,16 @@ impl ServerMachine {
             Reply::Refused(why) => CallAnswer::Refused(why),
         };
         self.answer(to, answer, out);
+    }
+
+    /// Returns the lease to tell a client. A repeated `Join` may reach another leader than the one that admitted it.
+    fn promised_lease_us(&self, session: SessionId) -> u64 {
+        let timing = &self.config.timing;
+        match self.state.lease_of(session, timing) {
+            // An older leader would count less than was assumed.
+            lease if lease.is_assumed => lease.us.min(timing.session_lease_us),
+            lease => lease.us,
+        }
     }
 
     /// Confirms a renewal.

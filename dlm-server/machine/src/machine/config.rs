@@ -12,7 +12,7 @@ pub struct MachineConfig {
     pub endpoint: Endpoint,
     /// The address for other servers.
     pub peer_endpoint: Endpoint,
-    /// Must be the same on all servers.
+    /// Only the leases, and the durations that follow from them, may differ between servers.
     pub timing: Timing,
     /// The limits of each slot's table.
     pub limits: Limits,

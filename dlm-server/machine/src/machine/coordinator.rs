@@ -5,7 +5,7 @@
 //! since the previous one began. Rounds travel with Raft's heartbeats, because every frame wakes a server. Only a
 //! server's first or repeated renewal starts one at the next tick.
 //!
-//! Deadlines are local to this leader: a full lease from its election or the last renewal. The
+//! Deadlines are local to this leader: the holder's own lease, from the election or the last renewal. The
 //! previous leader gets only the rest of its old lease, unless it asks for a renewal in time. Deadlines count
 //! only time in which this process ran and could have read a renewal. So **a stopped or starved leader declares
 //! no server or session lost over renewals that it did not read**, least of all itself. A longer lease is
@@ -86,8 +86,10 @@ pub(super) struct Coordinator<R> {
     /// Whether a fence command is configured on this server.
     fences: bool,
     servers: BTreeMap<Incarnation, Tick>,
-    /// The previous leader, until it asks for a renewal.
-    suspect: Option<Incarnation>,
+    /// The renewal period of the running server with the shortest lease.
+    renewal_us: u64,
+    /// The previous leader and its lease, until it asks for a renewal.
+    suspect: Option<(Incarnation, u64)>,
     sessions: BTreeMap<SessionId, Tick>,
     /// No session's lease runs out before this time.
     sessions_safe_until: Tick,
@@ -138,6 +140,7 @@ impl<R: Copy> Coordinator<R> {
             counted: Tick(0),
             fences,
             servers: BTreeMap::new(),
+            renewal_us: timing.server_renewal_us,
             suspect: None,
             sessions: BTreeMap::new(),
             sessions_safe_until: Tick(0),
@@ -175,11 +178,23 @@ impl<R: Copy> Coordinator<R> {
 
     /// Gives the previous leader only the rest of its lease, if no round has begun for `quiet_us`. It still gets a
     /// heartbeat's time to show that it lives.
-    pub(super) fn suspect(&mut self, incarnation: Incarnation, quiet_us: u64) {
-        let left_us = self.timing.server_lease_us.saturating_sub(quiet_us);
+    pub(super) fn suspect(
+        &mut self,
+        incarnation: Incarnation,
+        quiet_us: u64,
+        state: &ClusterState,
+    ) {
+        let lease_us = self.server_lease_us(incarnation, state);
+        let left_us = lease_us.saturating_sub(quiet_us);
         let until = self.counted.plus(left_us.max(self.timing.heartbeat_us));
         self.servers.insert(incarnation, until);
-        self.suspect = Some(incarnation);
+        self.suspect = Some((incarnation, lease_us));
+    }
+
+    /// Returns a process's lease. That of an older server is the same as this one's.
+    fn server_lease_us(&self, incarnation: Incarnation, state: &ClusterState) -> u64 {
+        let announced_us = state.server_lease_us(incarnation);
+        announced_us.unwrap_or(self.timing.server_lease_us)
     }
 
     pub(super) fn renew(&mut self, now: Tick, renewal: Renewal<R>) {
@@ -191,12 +206,12 @@ impl<R: Copy> Coordinator<R> {
         let before = self.asked.insert(incarnation, now);
         // A lease that is shorter than the default has no time to wait for a heartbeat.
         self.hurries |= before.is_none_or(|before| before > self.began)
-            || self.timing.server_renewal_us < Timing::DEFAULT.server_renewal_us;
+            || self.renewal_us < Timing::DEFAULT.server_renewal_us;
         // A new leader's first round waits for the disks, which may take longer than a suspect has.
-        let was_suspect = self.suspect.take_if(|one| *one == incarnation).is_some();
-        if was_suspect && !self.ran_out(self.counted, &renewal) {
-            let until = self.timing.server_expires(now);
-            self.servers.insert(incarnation, until);
+        if let Some((_, lease_us)) = self.suspect.take_if(|(one, _)| *one == incarnation)
+            && !self.ran_out(self.counted, &renewal)
+        {
+            self.servers.insert(incarnation, now.plus(lease_us));
         }
     }
 
@@ -276,8 +291,9 @@ impl<R: Copy> Coordinator<R> {
                     let known = state.sessions().get(&session);
                     let lives = known.is_some_and(|one| one.is_live() && one.nonce == nonce);
                     lives && {
-                        self.sessions
-                            .insert(session, self.timing.session_expires(now));
+                        let until = now.plus(state.lease_of(session, &self.timing).us);
+                        self.sessions.insert(session, until);
+                        self.sessions_safe_until = self.sessions_safe_until.min(until);
                         true
                     }
                 }
@@ -285,8 +301,9 @@ impl<R: Copy> Coordinator<R> {
                     state.server_of(incarnation).is_some() && {
                         // The server counts from when it sent the renewal, which is earlier still.
                         let asked = self.asked.get(&incarnation).copied().unwrap_or(now);
+                        let renewed = asked.plus(self.server_lease_us(incarnation, state));
                         let until = self.servers.entry(incarnation).or_default();
-                        *until = self.timing.server_expires(asked).max(*until);
+                        *until = renewed.max(*until);
                         true
                     }
                 }
@@ -366,7 +383,7 @@ impl<R: Copy> Coordinator<R> {
 
     fn round_is_due(&self, now: Tick) -> bool {
         // A busy leader may send its heartbeats between ticks.
-        let has_waited = now.since(self.began) >= self.timing.server_renewal_us;
+        let has_waited = now.since(self.began) >= self.renewal_us;
         !self.arrived.is_empty() && (has_waited || self.hurries)
     }
 
@@ -396,19 +413,29 @@ impl<R: Copy> Coordinator<R> {
         let running: BTreeSet<Incarnation> = state.running().map(|one| one.incarnation).collect();
         self.servers.retain(|known, _| running.contains(known));
         self.asked.retain(|known, _| running.contains(known));
-        let fresh = self.timing.server_expires(now);
+        let mut shortest_us = self.timing.server_lease_us;
         for incarnation in running {
-            self.servers.entry(incarnation).or_insert(fresh);
+            let lease_us = self.server_lease_us(incarnation, state);
+            shortest_us = shortest_us.min(lease_us);
+            self.servers
+                .entry(incarnation)
+                .or_insert(now.plus(lease_us));
         }
+        let renewals = self.timing.server_lease_us / self.timing.server_renewal_us.max(1);
+        self.renewal_us = self
+            .timing
+            .server_renewal_us
+            .min(shortest_us / renewals.max(1));
         self.ages.look(now, state, &self.changed, &self.timing);
-        let fresh = self.timing.session_expires(now);
         for session in self.changed.drain(..) {
             if state
                 .sessions()
                 .get(&session)
                 .is_some_and(|one| one.is_live())
             {
+                let fresh = now.plus(state.lease_of(session, &self.timing).us);
                 self.sessions.entry(session).or_insert(fresh);
+                self.sessions_safe_until = self.sessions_safe_until.min(fresh);
             } else {
                 self.sessions.remove(&session);
             }
@@ -425,7 +452,6 @@ impl<R: Copy> Coordinator<R> {
         if now <= self.sessions_safe_until {
             return;
         }
-        // A lease that is given later ends later than all of these.
         self.sessions_safe_until = self.sessions.values().copied().min().unwrap_or(now);
         let over = self.sessions.iter().filter(|(_, until)| **until < now);
         let over = over.map(|(&session, _)| session).take(DEATHS_PER_TICK_MAX);
@@ -468,7 +494,7 @@ impl<R: Copy> Coordinator<R> {
                     why: Death::LeaseRanOut,
                     ..
                 }) => now,
-                _ => self.timing.session_expires(now),
+                _ => now.plus(state.lease_of(session, &self.timing).us),
             };
             let over = *self.fence_after.entry(session).or_insert(over);
             if over <= now {

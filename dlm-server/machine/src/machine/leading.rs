@@ -50,7 +50,7 @@ impl ServerMachine {
         let silent = self.last_leader.filter(|&last| last != self.config.server);
         if let Some(process) = silent.and_then(|last| self.state.servers().get(&last)?.process()) {
             let quiet_us = self.now.since(self.replica.last_round());
-            coordinator.suspect(process.incarnation, quiet_us);
+            coordinator.suspect(process.incarnation, quiet_us, &self.state);
         }
         coordinator
     }
@@ -129,7 +129,9 @@ impl ServerMachine {
         if let Some(whom) = whom {
             self.proposed.insert(context, whom);
         }
-        let bytes = glockwork_proto::render::command(&command);
+        let is_join = matches!(command, Command::Join(_));
+        let lease_us = is_join.then_some(self.config.timing.session_lease_us);
+        let bytes = glockwork_proto::render::entry(&command, lease_us);
         self.events.push_back(Event::Propose { context, bytes });
     }
 

@@ -56,10 +56,12 @@ impl ServerMachine {
         out: &mut Vec<Output>,
     ) {
         // Skipping an entry would make this server's state diverge from the others'.
-        let command = glockwork_proto::convert::command(bytes)
+        let (command, lease_us) = glockwork_proto::convert::entry(bytes)
             .unwrap_or_else(|why| panic!("entry {} of the log: {why}", index.0));
         let mut effects = Vec::new();
-        let reply = self.state.apply(index, command, &mut effects);
+        let reply = self
+            .state
+            .apply_entry(index, command, lease_us, &mut effects);
         if let Some(coordinator) = &mut self.coordinator {
             coordinator.applied(index, &effects);
         }
@@ -107,7 +109,7 @@ impl ServerMachine {
     /// Returns the number under which the state knows this process as running.
     fn known(&self) -> Option<dlm_core::Incarnation> {
         let process = self.state.servers().get(&self.config.server)?.process()?;
-        (process.nonce == self.nonce).then_some(process.incarnation)
+        (process.nonce == self.lease_settings.nonce(self.nonce)).then_some(process.incarnation)
     }
 
     /// Checks whether the state has just admitted this process, or has declared it lost.

@@ -436,10 +436,13 @@ impl ServerMachine {
         let index = self.state.applied();
         let made = self.begin.take().filter(|state| state.applied() == index);
         let state = made.unwrap_or_else(|| Arc::new(self.state.clone()));
+        let timing = &self.config.timing;
+        // A session may pause for its whole lease, and then needs a keepalive to learn of the recovery.
+        let lease_us = state.longest_lease_us(timing);
         let config = Config {
             limits: self.config.limits,
             seed: self.config.seed,
-            reassert_us_max: self.config.timing.reassert_us_max,
+            reassert_us_max: timing.reassert_us_max.max(lease_us + lease_us / 4),
             waiting_per_session_max: HELD_BACK_MAX,
         };
 

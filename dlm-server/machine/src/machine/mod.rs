@@ -73,7 +73,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use dlm_core::call::CallId;
-use dlm_core::cluster::{ClusterState, ReplayOrder};
+use dlm_core::cluster::{ClusterState, LeaseSettings, ReplayOrder};
 use dlm_core::recovery::{MasterOutputs, PhaseName, SlotInput, SlotMaster};
 use dlm_core::{Incarnation, LogIndex, ServerId, SessionId, Tick};
 
@@ -100,8 +100,9 @@ pub struct ServerMachine {
     ticked: Tick,
     replica: Replica,
     state: ClusterState,
-    /// Identifies this process in its announcement.
+    /// Identifies this process in its announcement, together with the lease settings.
     nonce: u128,
+    lease_settings: LeaseSettings,
     nonces: Nonces,
     incarnation: Option<Incarnation>,
     lease: Lease,
@@ -157,6 +158,7 @@ impl ServerMachine {
             replica,
             state: ClusterState::new(),
             nonce: config.nonce,
+            lease_settings: LeaseSettings::of(&config.timing),
             nonces: Nonces::new(config.nonce, config.seed),
             incarnation: None,
             lease: Lease::new(config.timing),
@@ -194,6 +196,12 @@ impl ServerMachine {
     /// Grants nothing before this time. Sessions can join, and their requests wait.
     pub const fn serve_from(&mut self, time: Tick) {
         self.lease.from = time;
+    }
+
+    /// Notes that an older server of the cluster runs with the same leases as this one, so that the sessions of such
+    /// servers have that lease. Call it before the first step.
+    pub const fn inherits_leases(&mut self) {
+        self.lease_settings.are_inherited = true;
     }
 
     /// Takes one input and appends what has to be done. `now` never goes back.

@@ -75,7 +75,7 @@ impl ServerMachine {
             let VersionRange { min, max } = VersionRange::OURS;
             return vec![Proposal::Started(ServerStarted {
                 server: self.config.server,
-                nonce: self.nonce,
+                nonce: self.lease_settings.nonce(self.nonce),
                 endpoint: self.config.endpoint.clone(),
                 peer_endpoint: self.config.peer_endpoint.clone(),
                 versions: Versions { min, max },

@@ -120,7 +120,7 @@ fn the_previous_leader_gets_the_rest_of_its_lease_unless_it_asks_for_more() {
         (2 * lease_us, true, lease_us),
     ] {
         let mut coordinator = Coordinator::new(TIMING, false);
-        coordinator.suspect(PROCESS, quiet_us);
+        coordinator.suspect(PROCESS, quiet_us, &state());
         if asks {
             coordinator.renew(Tick(0), SERVER_RENEWAL);
         }

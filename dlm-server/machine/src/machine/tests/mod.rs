@@ -9,17 +9,20 @@ mod leases;
 mod membership;
 mod operator;
 mod sessions;
+mod settings;
 mod world;
 
 use dlm_core::cluster::{
-    ClusterState, Command, Death, Endpoint, Join, Name, Role, ServerStarted, Versions,
+    ClusterState, Command, Death, Endpoint, Join, Name, Role, ServerStarted, Timing, Versions,
 };
 use dlm_core::{LogIndex, ServerId, SessionId};
 
 const VERSIONS: Versions = Versions { min: 1, max: 1 };
 
 fn apply(state: &mut ClusterState, command: Command) {
-    state.apply(LogIndex(state.applied().0 + 1), command, &mut Vec::new());
+    let at = LogIndex(state.applied().0 + 1);
+    let lease_us = Some(Timing::DEFAULT.session_lease_us);
+    state.apply_entry(at, command, lease_us, &mut Vec::new());
 }
 
 /// Returns a state with one running server, whose incarnation is 2, and with session 1, whose nonce is 2.

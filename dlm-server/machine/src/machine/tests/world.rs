@@ -10,7 +10,7 @@ use dlm_core::{Limits, ServerId, SessionId, SlotId, Tick};
 
 use super::client::Client;
 use crate::machine::{
-    Input, MachineConfig, Notice, OrderId, Ordered, Output, ServerMachine, StreamId,
+    Input, MachineConfig, Notice, OrderId, Ordered, Output, ServerMachine, SessionAge, StreamId,
 };
 use crate::members::{Member, Members, ServerIdentity};
 use crate::replica::{Config, Replica, Role};
@@ -99,9 +99,13 @@ pub(super) struct World {
     calls: BTreeMap<CallId, usize>,
     /// Clients that receive nothing over their streams.
     pub(super) deaf: BTreeSet<usize>,
+    /// The durations with which servers start from now on.
+    pub(super) timing: Timing,
     /// Whether a fence command is configured.
     pub(super) fences: bool,
     pub(super) fenced: Vec<SessionId>,
+    /// What the last fence was told.
+    pub(super) fenced_age: SessionAge,
     pub(super) fences_fail: bool,
     pub(super) notices: Vec<(usize, Notice)>,
     /// The operations whose replies were marked as lazy.
@@ -160,8 +164,10 @@ impl World {
             wires: BTreeMap::new(),
             calls: BTreeMap::new(),
             deaf: BTreeSet::new(),
+            timing: Timing::DEFAULT,
             fences: false,
             fenced: Vec::new(),
+            fenced_age: SessionAge::default(),
             fences_fail: false,
             notices: Vec::new(),
             lazy: Vec::new(),
@@ -229,7 +235,7 @@ impl World {
             nonce,
             endpoint: endpoint(server),
             peer_endpoint: Endpoint::new(format!("server{server}:7171")).expect("an address"),
-            timing: Timing::DEFAULT,
+            timing: self.timing,
             limits: Limits::DEFAULT,
             fence_command: self.fences,
             seed,
@@ -470,7 +476,8 @@ impl World {
                 self.down(stream, Some(FromServer::Refused { why }));
                 self.down(stream, None);
             }
-            Output::Fence { session, .. } => {
+            Output::Fence { session, age, .. } => {
+                self.fenced_age = age;
                 self.fenced.push(session);
                 let reason = || Reason::new("the switch does not answer").expect("a reason");
                 let outcome = if self.fences_fail {

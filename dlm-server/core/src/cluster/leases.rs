@@ -1,0 +1,148 @@
+//! How long each lease is. A holder keeps the length that it began with, so the leader takes that from the log and not
+//! from its own settings, which may have changed since.
+//!
+//! - A session's lease is in the entry of its `Join`.
+//! - A server process's lease is in its announcement.
+//!
+//! Older versions recorded neither, and required the same settings on all servers. A session that they admitted is
+//! assumed to have the lease that an older server has reported. If none could be asked, the setting may have been
+//! shortened together with the upgrade, so it gets at least [`ASSUMED_LEASE_US_MIN`].
+
+use super::ClusterState;
+use super::timing::Timing;
+use crate::ids::{Incarnation, SessionId};
+
+/// The shortest lease of a session whose lease nobody knows: three times what the largest cluster needs. A dead session
+/// blocks others for this long, so the hour that the settings allow would stop clusters that changed nothing.
+pub const ASSUMED_LEASE_US_MIN: u64 = 60_000_000;
+
+/// The length of a session's lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SessionLease {
+    pub us: u64,
+    /// Whether the log does not have it. The client's own may then be shorter.
+    pub is_assumed: bool,
+}
+
+/// The leases with which a server process runs.
+///
+/// They travel in the upper bits of the process's nonce, because that is the only part of an announcement that older
+/// leaders and their snapshots pass on without understanding it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseSettings {
+    /// What it gives to the sessions that it admits.
+    pub session_us: u64,
+    /// Its own.
+    pub server_us: u64,
+    /// Whether an older server of the cluster reported these.
+    pub are_inherited: bool,
+}
+
+/// From the lowest bit, a nonce has its random part, both leases in milliseconds, `are_inherited`, and [`MARK`].
+const RANDOM_BITS: u32 = 48;
+const LEASE_BITS: u32 = 24;
+const LEASE_MS_MAX: u128 = (1 << LEASE_BITS) - 1;
+const INHERITED_AT: u32 = RANDOM_BITS + 2 * LEASE_BITS;
+
+/// The 31 bits that tell such a nonce from an older server's random one.
+const MARK: u128 = 0x4c65_6173;
+
+impl LeaseSettings {
+    #[must_use]
+    pub const fn of(timing: &Timing) -> Self {
+        Self {
+            session_us: timing.session_lease_us,
+            server_us: timing.server_lease_us,
+            are_inherited: false,
+        }
+    }
+
+    /// Makes a process's nonce from the lowest bits of `random`. Leases are rounded up.
+    #[must_use]
+    pub fn nonce(self, random: u128) -> u128 {
+        let ms = |us: u64| u128::from(us.div_ceil(1000)).min(LEASE_MS_MAX);
+        (MARK << (INHERITED_AT + 1))
+            | (u128::from(self.are_inherited) << INHERITED_AT)
+            | (ms(self.session_us) << (RANDOM_BITS + LEASE_BITS))
+            | (ms(self.server_us) << RANDOM_BITS)
+            | (random & ((1 << RANDOM_BITS) - 1))
+    }
+
+    /// Reads a process's nonce. Returns `None` for that of an older server.
+    #[must_use]
+    pub fn in_nonce(nonce: u128) -> Option<Self> {
+        let us = |at: u32| ((nonce >> at) & LEASE_MS_MAX) as u64 * 1000;
+        (nonce >> (INHERITED_AT + 1) == MARK).then(|| Self {
+            session_us: us(RANDOM_BITS + LEASE_BITS),
+            server_us: us(RANDOM_BITS),
+            are_inherited: (nonce >> INHERITED_AT) & 1 == 1,
+        })
+    }
+}
+
+impl ClusterState {
+    /// Returns a session's lease. The caller's own `timing` counts only until a server of this version has started.
+    #[must_use]
+    pub fn lease_of(&self, session: SessionId, timing: &Timing) -> SessionLease {
+        self.stored_lease(session)
+            .unwrap_or_else(|| self.assumed_lease(timing.session_lease_us))
+    }
+
+    /// Returns the longest lease of any session, including one that a server with this `timing` would admit.
+    #[must_use]
+    pub fn longest_lease_us(&self, timing: &Timing) -> u64 {
+        let assumed = (self.leases.len() < self.sessions.len())
+            .then(|| self.assumed_lease(timing.session_lease_us));
+        let all = self.leases.values().chain(&assumed);
+        all.fold(timing.session_lease_us, |us, lease| us.max(lease.us))
+    }
+
+    /// Returns the lease of a running process, or `None` if it is an older server's.
+    #[must_use]
+    pub fn server_lease_us(&self, incarnation: Incarnation) -> Option<u64> {
+        let process = self.servers[&self.server_of(incarnation)?].process()?;
+        Some(LeaseSettings::in_nonce(process.nonce)?.server_us)
+    }
+
+    /// Returns what a snapshot stores of a session's lease, beside the [`Parts`](super::Parts).
+    #[must_use]
+    pub fn stored_lease(&self, session: SessionId) -> Option<SessionLease> {
+        self.leases.get(&session).copied()
+    }
+
+    /// Restores a session's lease after [`from_parts`](Self::from_parts). Ignores an unknown session.
+    pub fn restore_lease(&mut self, session: SessionId, lease: SessionLease) {
+        if self.sessions.contains_key(&session) {
+            self.leases.insert(session, lease);
+        }
+    }
+
+    /// Fixes the lease of each session that has none, so that later changes of the settings do not shorten it.
+    pub(super) fn assume_leases(&mut self) {
+        if self.leases.len() == self.sessions.len() || self.lease_settings().next().is_none() {
+            return;
+        }
+        let assumed = self.assumed_lease(0);
+        for &session in self.sessions.keys() {
+            self.leases.entry(session).or_insert(assumed);
+        }
+    }
+
+    fn assumed_lease(&self, setting_us: u64) -> SessionLease {
+        let inherited = self.lease_settings().filter(|one| one.are_inherited);
+        let reported_us = inherited.map(|one| one.session_us).max();
+        let guessed_us = self
+            .lease_settings()
+            .map(|one| one.session_us)
+            .fold(setting_us.max(ASSUMED_LEASE_US_MIN), u64::max);
+        SessionLease {
+            us: reported_us.unwrap_or(guessed_us),
+            is_assumed: true,
+        }
+    }
+
+    fn lease_settings(&self) -> impl Iterator<Item = LeaseSettings> {
+        let processes = self.servers.values().filter_map(|one| one.process());
+        processes.filter_map(|process| LeaseSettings::in_nonce(process.nonce))
+    }
+}
