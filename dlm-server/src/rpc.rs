@@ -1,6 +1,7 @@
 //! The gRPC services, each a thin layer between a stream and the loop.
 
 mod admission;
+mod agreement;
 mod cluster;
 mod context;
 mod fault_injection;

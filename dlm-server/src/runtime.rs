@@ -12,6 +12,7 @@
 //! | `http.rs` | the ports for a browser and for Prometheus |
 //! | `found.rs` | finding or founding the cluster |
 //! | `in_memory.rs` | restarts without a data directory |
+//! | `older.rs` | the leases of older servers, during an upgrade |
 //! | `server_loop.rs` | the loop: wait, step the machine, act |
 //! | `handle.rs` | commands to the loop |
 //! | `batching.rs` | the thread's scheduling policy under load |
@@ -35,6 +36,7 @@ mod found;
 mod handle;
 mod http;
 mod in_memory;
+mod older;
 mod peers;
 mod random;
 mod server;

@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 use super::context::{Running, ServiceContext, garbled};
 use crate::access::Caller;
 use crate::gate;
-use crate::inspect::{cluster_status, purge};
+use crate::inspect::purge;
 use crate::members::ServerIdentity;
 use crate::runtime::introduce;
 
@@ -195,7 +195,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         let caller = self.context.caller(&request)?;
         caller.look()?;
         let request = request.into_inner();
-        let mut reply = cluster_status(&self.context, request).await?;
+        let mut reply = self.context.status(request).await?;
         if !caller.sees_all() {
             hide_fence_failures(&mut reply);
         }

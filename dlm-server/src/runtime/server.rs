@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use dlm_core::cluster::Endpoint;
+use dlm_core::cluster::{Endpoint, Timing};
 use glockwork_net::{Incoming, Listener, Port, address};
 use glockwork_proto::frames::link_server::LinkServer;
 use glockwork_proto::peer::PeerHello;
@@ -35,7 +35,7 @@ use super::handle::Handle;
 use super::peers::Peers;
 use super::server_loop::{Begin, ServerLoop};
 use super::spans::{Export, Spans};
-use super::{clock, http, random};
+use super::{clock, http, older, random};
 use crate::aside::{self, Aside};
 use crate::error::ServeError;
 use crate::gate::{Gated, Gates};
@@ -353,10 +353,11 @@ impl Life {
             failure = vital.failure() => return Err(failure),
             _ = &mut stopped => return Ok(()),
         };
+        let inherited = older::timing(&self.settings, &found.stored, &self.context.channels).await;
         let (identity, keeps_fences) = (found.stored.identity, found.keeps_fences);
         let (handle, receiver) = Handle::new();
         let (searches, wanted) = watch::channel(false);
-        let server_loop = self.server_loop(found, handle.clone(), searches)?;
+        let server_loop = self.server_loop(found, inherited, handle.clone(), searches)?;
         self.context.runs(Running {
             identity,
             keeps_fences,
@@ -371,6 +372,10 @@ impl Life {
                 "counts sessions by certificate",
                 Arc::clone(&self.context).follow_owners(),
             );
+        }
+        if !self.settings.peers.is_empty() {
+            let compare = Arc::clone(&self.context).compare_settings();
+            vital.spawn("compares the servers' settings", aside::run(compare));
         }
         // Use a separate task, so that the loop does not poll these futures for every lock. Dropping the set aborts it.
         let (fail, mut failed) = oneshot::channel();
@@ -391,6 +396,7 @@ impl Life {
     fn server_loop(
         &mut self,
         found: Found,
+        inherited: Option<Timing>,
         handle: Handle,
         searches: watch::Sender<bool>,
     ) -> Result<ServerLoop, ServeError> {
@@ -403,30 +409,29 @@ impl Life {
             ..
         } = self;
         let identity = found.stored.identity;
-        let versions = VersionRange::OURS;
+        let timing = inherited.unwrap_or(settings.timing);
         let ours = PeerHello {
             cluster: identity.cluster.0,
             server: identity.server,
             identity: identity.server_identity.0,
-            versions,
+            versions: VersionRange::OURS,
             endpoint: endpoint.clone(),
         };
         let dial = Dial {
             ours,
             channels: context.channels.clone(),
-            timing: settings.timing,
+            timing,
         };
         let now = clock::now();
         let mut actions = Vec::new();
         let seed = random::number() as u64;
-        let config = Config::of(&settings.timing);
-        let replica = Replica::new(now, config, found.stored, seed, &mut actions)?;
+        let replica = Replica::new(now, Config::of(&timing), found.stored, seed, &mut actions)?;
         let config = MachineConfig {
             server: settings.server,
             nonce: random::number(),
             peer_endpoint: endpoint.clone(),
             endpoint: endpoint.clone(),
-            timing: settings.timing,
+            timing,
             limits: settings.limits,
             fence_command: settings.fence.is_some(),
             seed: random::number() as u64,
@@ -438,6 +443,9 @@ impl Life {
         let disk = Disk::new(found.storage, says).map_err(ServeError::Runtime)?;
         let mut first = Vec::new();
         let mut machine = ServerMachine::new(now, config, replica, actions, &mut first);
+        if inherited.is_some() {
+            machine.inherits_leases();
+        }
         let serves_from = now.plus(found.wait_us);
         machine.serve_from(serves_from);
         Ok(ServerLoop::new(Begin {

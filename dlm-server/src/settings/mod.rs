@@ -14,7 +14,7 @@
 //! | `effective.rs` | the output of `--check` |
 
 mod doubts;
-mod durations;
+pub(crate) mod durations;
 mod effective;
 mod file;
 mod layer;
@@ -61,7 +61,7 @@ pub struct Settings {
     pub data: Option<PathBuf>,
     /// The command that fences a dead session. Without one, the lease's margin is the only fence.
     pub fence: Option<FenceCommand>,
-    /// Must be the same on all servers.
+    /// Only the leases, and the durations that follow from them, may differ between servers.
     pub timing: Timing,
     /// The limits of each slot's lock table. No flag sets them.
     pub limits: Limits,

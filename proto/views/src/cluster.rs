@@ -17,7 +17,7 @@ pub struct ClusterStatus {
     pub server: u64,
     /// The last log entry that the server has applied.
     pub applied: u64,
-    /// The full length of a session's lease, in microseconds.
+    /// The lease that a new session gets, in microseconds. Earlier sessions keep theirs.
     pub session_lease_us: u64,
     pub server_lease_us: u64,
     pub servers: Vec<ClusterServer>,
@@ -112,6 +112,38 @@ pub struct ClusterSession {
     pub protocol: u32,
     /// The lockspaces that it has open.
     pub lockspaces: Vec<String>,
+}
+
+impl ClusterStatus {
+    /// Describes each setting that should be equal on all servers, and differs among those that have reported it.
+    #[must_use]
+    pub fn disagreements(reply: &wire::ClusterStatusReply) -> Vec<String> {
+        let mut settings: BTreeMap<&str, BTreeMap<String, Vec<String>>> = BTreeMap::new();
+        for report in &reply.reports {
+            let leases = [
+                ("session-lease-ms", report.session_lease_us),
+                ("server-lease-ms", report.server_lease_us),
+            ];
+            let leases = leases.into_iter().filter(|(_, us)| *us > 0);
+            let leases = leases.map(|(name, us)| (name, (us / 1000).to_string()));
+            let others = report.settings.iter();
+            let others = others.map(|one| (one.name.as_str(), one.value.clone()));
+            for (name, value) in leases.chain(others) {
+                let servers = settings.entry(name).or_default().entry(value);
+                servers.or_default().push(report.server.to_string());
+            }
+        }
+        settings.retain(|_, values| values.len() > 1);
+        let place = |(value, servers): (String, Vec<String>)| {
+            let plural = if servers.len() > 1 { "s" } else { "" };
+            format!("{value} on server{plural} {}", servers.join(", "))
+        };
+        let sentences = settings.into_iter().map(|(name, values)| {
+            let places: Vec<String> = values.into_iter().map(place).collect();
+            format!("{name} is {}", places.join(" and "))
+        });
+        sentences.collect()
+    }
 }
 
 impl TryFrom<wire::ClusterStatusReply> for ClusterStatus {

@@ -15,6 +15,13 @@ pub fn cluster(
     others: impl IntoIterator<Item = wire::ClusterStatusReply>,
 ) -> wire::ClusterStatusReply {
     let mut all: Vec<_> = std::iter::once(ours).chain(others).collect();
+    // An older server has its leases only outside its report.
+    for one in &mut all {
+        for report in &mut one.reports {
+            report.session_lease_us = one.session_lease_us;
+            report.server_lease_us = one.server_lease_us;
+        }
+    }
     // Who was deposed and does not know it yet counts leases, too; the one of the latest term leads.
     let leads = |one: &wire::ClusterStatusReply| one.leader == one.server && one.leader != 0;
     let term = |one: &wire::ClusterStatusReply| one.reports.first().map_or(0, |it| it.term);
