@@ -3,6 +3,7 @@
 mod crowd;
 mod large;
 mod looking;
+mod settings;
 
 use std::time::Duration;
 
