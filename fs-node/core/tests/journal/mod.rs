@@ -8,6 +8,7 @@ pub(crate) mod node;
 mod operation;
 mod sizes;
 mod tokens;
+mod unflushed;
 
 use glockwork_testing::effort::pick;
 use glockwork_testing::seeds::run_while;
@@ -37,4 +38,9 @@ fn a_volume_with_files_is_sound_after_a_crash() {
 #[test]
 fn a_journal_that_lies_is_refused_or_replayed() {
     seeds(20, "lies", damage::run);
+}
+
+#[test]
+fn a_replay_makes_the_header_durable_before_its_blocks() {
+    seeds(100, "header_durable", unflushed::run);
 }

@@ -21,6 +21,8 @@ pub fn recover<S: Store>(
     now: Time,
     flags: LogFlags,
 ) -> Result<Head, S::Error> {
+    // The node may have died before it flushed its last header. A power cut must not take that and leave its blocks.
+    store.flush()?;
     for number in replay.blocks() {
         let block = replay.read(store, number);
         if let Some(block) = block.map_err(|error| store.error(error))? {

@@ -1,0 +1,38 @@
+//! A node dies between the write of a header and its flush, and the power fails during the replay.
+
+use fs_core::gfs2::Blocks;
+use fs_core::gfs2::disk::{LogFlags, StatfsChange};
+use fs_core::gfs2::journal::{self, FragileDisk, Log};
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+
+use super::node::{NOW, repair};
+use super::operation::Operation;
+use super::tokens::{self, Way};
+
+pub(crate) fn run(seed: u64) -> bool {
+    let mut random = SmallRng::seed_from_u64(seed);
+    let (places, journal, before, state) = tokens::make(&mut random);
+    let (under, numbers) = (places.group(), places.bitmap()..places.bitmap() + 6);
+    let mut operation = Operation::new(places, 1, state);
+    for number in numbers.clone() {
+        operation.write(number, under, Way::Metadata);
+    }
+    let head = journal::look(&before, &journal).expect("a header");
+    let mut log = Log::new(journal.clone(), &head, StatfsChange::default());
+    log.add(operation.changes).expect("room");
+    let flush = log.begin_flush(NOW, LogFlags::NORMAL).expect("a flush");
+    let disk = FragileDisk::new(before.clone());
+    disk.cut_after(flush.blocks.len() as u64 + 2);
+    assert!(flush.write(&disk).is_err());
+
+    let head = journal::look(&disk, &journal).expect("a header");
+    let replay = journal::replay(&disk, &journal, &head, before.length()).expect("a replay");
+    disk.cut_after(4);
+    assert!(journal::recover(&disk, &replay, NOW, LogFlags::empty()).is_err());
+
+    let after = repair(disk.after_cut(seed), &journal, places.all, &mut random);
+    let changed = numbers.filter(|&number| after.read(number, under) != before.read(number, under));
+    assert!(matches!(changed.count(), 0 | 6), "a part of the operation");
+    true
+}
