@@ -2,6 +2,8 @@
 //!
 //! Each case has a kill of its own, because a commit for one file takes all earlier changes along.
 
+mod extension;
+
 use std::fs::{self, File};
 use std::io::{self, IoSlice, Write};
 use std::os::unix::fs::OpenOptionsExt;

@@ -90,6 +90,7 @@ impl Filesystem {
             cached.write_back(end / fs_core::limits::PAGE_BYTES..ALL.end)?;
         }
         cached.cut(end);
+        self.zero_tail(owner, &cached, &dinode, size)?;
         // The zeros must reach the volume before the new size does.
         let data_of = Some(number).filter(|_| crate::filesystem::volume::is_plain(&dinode));
         let truncate = |transaction: &mut Transaction<'_>| {
@@ -114,7 +115,7 @@ impl Filesystem {
         Ok(())
     }
 
-    /// Zeroes the rest of the block that contains `end`, because growing the file later would expose it.
+    /// Zeroes the rest of the block that contains `end`, which the kernel's gfs2 would expose if it grew the file.
     fn zero_rest(&self, owner: Owner, number: u64, end: u64) -> Result<(), IoError> {
         let block = 1 << self.block_shift();
         let dinode = self.inode(number)?;
@@ -167,6 +168,7 @@ impl Filesystem {
         if size > dinode.size {
             // A store into a mapping of the last page may have left data beyond the end.
             cached.cut(dinode.size as usize);
+            self.zero_tail(owner, &cached, &dinode, size)?;
             cached.forgive();
         }
         let glock = GlockName::inode(number);

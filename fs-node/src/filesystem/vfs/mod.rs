@@ -20,6 +20,7 @@ mod objects;
 mod orphans;
 mod pages;
 mod quotas;
+mod tail;
 mod through;
 mod times;
 mod trim;

@@ -148,6 +148,9 @@ impl Filesystem {
         if offset > dinode.size {
             // A store into a mapping of the last page may have left data beyond the end.
             cached.cut(dinode.size as usize);
+            // The write itself pads its first block.
+            let shift = self.block_shift();
+            self.zero_tail(owner, cached, dinode, offset >> shift << shift)?;
         }
         let written = match self.is_journaled(dinode, end) {
             true => self.write_journaled(owner, cached, offset, data)?,

@@ -64,6 +64,18 @@ impl Volume {
         Ok(())
     }
 
+    /// Reads whole blocks from byte `at` of the device into aligned memory.
+    pub(crate) fn read_at(&self, at: u64, to: &mut [u8]) -> io::Result<()> {
+        self.alive()?;
+        self.store.read_exact(at, to)
+    }
+
+    /// Queues whole blocks for byte `at` of the device. The caller holds `under` in EX.
+    pub(crate) fn queue_at(&self, under: GlockName, at: u64, data: &[u8]) -> io::Result<()> {
+        let _inside = self.valves.changes.enter();
+        self.store.put(under, at, data)
+    }
+
     /// Queues zeros for new blocks. The caller holds `under` in EX.
     pub(crate) fn queue_zeros(&self, under: GlockName, extents: &[file::Extent]) -> io::Result<()> {
         let shift = self.geometry().block_shift();

@@ -1,0 +1,94 @@
+//! What lies behind the end of a file: the rest of its last block, and blocks that were allocated ahead.
+//!
+//! An append writes there before its size is committed, so after a crash those bytes can be anything. Whatever moves
+//! the end over bytes that it does not write has to zero them first.
+
+use std::ops::Range;
+
+use dlm_locks::{GlockName, Owner};
+use fs_core::gfs2::disk::{Dinode, DinodeFlags};
+use fs_core::gfs2::limits::TRANSACTION_BLOCKS_MAX;
+use fs_core::gfs2::{Blocks, file};
+use fs_core::limits::PAGE_BYTES;
+
+use super::Filesystem;
+use crate::filesystem::cache::CachedInode;
+use crate::filesystem::error::IoError;
+use crate::filesystem::volume::{Buffer, is_plain};
+
+impl Filesystem {
+    /// Zeroes a file's blocks from its end up to the block that begins at or after byte `until`. The caller holds EX.
+    /// The zeros are durable no later than the caller's next change.
+    pub(super) fn zero_tail(
+        &self,
+        owner: Owner,
+        cached: &CachedInode,
+        dinode: &Dinode,
+        until: u64,
+    ) -> Result<(), IoError> {
+        // Data that are stuffed get their zeros in the transaction that extends them.
+        if until <= dinode.size || dinode.is_stuffed() {
+            return Ok(());
+        }
+        self.volume.writable()?;
+        let (shift, page) = (self.block_shift(), dinode.size as usize / PAGE_BYTES);
+        // The device may not have the last block yet.
+        cached.write_back(page..page + 1)?;
+        // An unfinished truncation frees the whole blocks before the file grows.
+        let end = match dinode.flags.contains(DinodeFlags::TRUNCATING) {
+            true => dinode.size,
+            false => until,
+        };
+        let blocks = dinode.size >> shift..end.div_ceil(1 << shift);
+        for extent in file::extents(&*self.volume, dinode, blocks) {
+            let extent = extent.map_err(|error| self.broken(error))?;
+            let Some(first) = extent.address else {
+                continue;
+            };
+            let mut kept = dinode.size.saturating_sub(extent.blocks.start << shift) as usize;
+            let end = first + extent.length();
+            for from in (first..end).step_by(TRANSACTION_BLOCKS_MAX) {
+                let run = from..end.min(from + TRANSACTION_BLOCKS_MAX as u64);
+                self.zero_blocks(owner, dinode, run, std::mem::take(&mut kept))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Zeroes consecutive blocks of the volume, but for the first `kept` bytes, which are less than a block.
+    fn zero_blocks(
+        &self,
+        owner: Owner,
+        dinode: &Dinode,
+        run: Range<u64>,
+        kept: usize,
+    ) -> Result<(), IoError> {
+        let glock = GlockName::inode(dinode.inum.address);
+        let is_zero = |bytes: &[u8]| bytes.iter().all(|&byte| byte == 0);
+        if !is_plain(dinode) {
+            return self.change(owner, dinode.goal_data, |transaction| {
+                for number in run.clone() {
+                    let from = if number == run.start { kept } else { 0 };
+                    if !is_zero(&transaction.read(number, glock)?[from..]) {
+                        transaction.edit_data(number, glock)?[from..].fill(0);
+                    }
+                }
+                Ok(())
+            });
+        }
+        let shift = self.block_shift();
+        let (at, len) = (
+            run.start << shift,
+            ((run.end - run.start) << shift) as usize,
+        );
+        let bytes = &mut Buffer::at_least(len)[..len];
+        // They are zeros unless there was a crash, and a read wears no disk.
+        self.volume.read_at(at, bytes)?;
+        if is_zero(&bytes[kept..]) {
+            return Ok(());
+        }
+        bytes[kept..].fill(0);
+        let queued = self.volume.queue_at(glock, at, bytes);
+        queued.map_err(|error| self.failed(&error))
+    }
+}

@@ -1,0 +1,229 @@
+//! A crash can leave a lost append's bytes behind a file's end. No way to extend the file may show them.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use dlm_locks::{HoldTime, Servers};
+use fs_node::gfs2::disk::Dinode;
+use fs_node::gfs2::{Blocks, file, inode};
+use fs_node::node::{Cancel, Sharing};
+use fs_node::{
+    AlignedBuf, CACHE_PAGES_DEFAULT, Node, NodeConfig, OnWithdraw, Policy, QuotaMode, Task, UserBuf,
+};
+use glockwork_volume::{Access, Device};
+use rustix::fs::{self as sys, FallocateFlags, IFlags};
+
+use crate::stage::{Stage, run};
+
+const ALONE: [&str; 2] = ["--alone", "--no-cluster-check"];
+
+/// A file's name, its size, the bytes that are allocated ahead, and whether its data are journaled.
+type Shape = (&'static str, usize, u64, bool);
+
+const SHAPES: [Shape; 6] = [
+    ("stuffed", 100, 0, false),
+    ("plain", 5000, 0, false),
+    ("ahead", 5000, 400_000, false),
+    ("ahead and empty", 0, 20_000, false),
+    ("journaled", 5000, 0, true),
+    ("journaled and ahead", 5000, 400_000, true),
+];
+
+/// Where a write behind the end begins, and how much it has. Other ways end at the same byte.
+const FAR: u64 = 300_032;
+const RECORD: [u8; 512] = [b'r'; 512];
+const END: u64 = FAR + RECORD.len() as u64;
+
+/// A way's name, whether it ends the file with [`RECORD`], and its calls.
+type Way<F> = (&'static str, bool, F);
+
+fn allocate(file: &File, flags: FallocateFlags, from: u64) {
+    sys::fallocate(file, flags, from, END - from).unwrap();
+}
+
+const ON_A_MOUNT: [Way<fn(&File, &Path)>; 9] = [
+    ("truncate", false, |file, _| file.set_len(END).unwrap()),
+    ("truncate in steps", false, |file, _| {
+        let size = file.metadata().unwrap().len();
+        for size in [size + 1, size + 200, 8192, 9000, END] {
+            file.set_len(size).unwrap();
+        }
+    }),
+    ("fallocate", false, |file, _| {
+        allocate(file, FallocateFlags::empty(), 0)
+    }),
+    ("fallocate far", false, |file, _| {
+        allocate(file, FallocateFlags::empty(), FAR)
+    }),
+    ("keep the size", false, |file, _| {
+        allocate(file, FallocateFlags::KEEP_SIZE, 0);
+        file.set_len(END).unwrap();
+    }),
+    ("punch", false, |file, _| {
+        allocate(
+            file,
+            FallocateFlags::KEEP_SIZE | FallocateFlags::PUNCH_HOLE,
+            10_000,
+        );
+        file.set_len(END).unwrap();
+    }),
+    ("write", true, |file, _| {
+        file.write_all_at(&[0], file.metadata().unwrap().len() + 100)
+            .unwrap();
+        file.write_all_at(&RECORD, FAR).unwrap();
+    }),
+    ("direct write", true, |_, path| {
+        let file = File::options()
+            .write(true)
+            .custom_flags(libc::O_DIRECT)
+            .open(path);
+        file.unwrap().write_all_at(&RECORD, FAR).unwrap();
+    }),
+    ("copy_file_range", true, |file, path| {
+        let from = File::open(path.with_file_name("record")).unwrap();
+        let copied = sys::copy_file_range(from, None, file, Some(&mut { FAR }), RECORD.len());
+        assert_eq!(copied, Ok(RECORD.len()));
+    }),
+];
+
+const IN_THE_LIBRARY: [Way<fn(&Task, u64)>; 5] = [
+    ("truncate", false, |task, file| {
+        task.truncate(file, END).unwrap()
+    }),
+    ("read and truncate", false, |task, file| {
+        task.read(file, 0, &[UserBuf::of(&mut [0; 8192])]).unwrap();
+        task.truncate(file, END).unwrap();
+    }),
+    ("allocate", false, |task, file| {
+        task.allocate(file, FAR..END, false).unwrap()
+    }),
+    ("write", true, |task, file| {
+        let size = task.attributes(file).unwrap().size;
+        task.write(file, size + 1100, &[UserBuf::of(&mut [0])])
+            .unwrap();
+        task.write(file, FAR, &[UserBuf::of(&mut { RECORD })])
+            .unwrap();
+    }),
+    ("direct write", true, |task, file| {
+        let record = &mut AlignedBuf::new(RECORD.len())[..RECORD.len()];
+        record.copy_from_slice(&RECORD);
+        task.direct_write(file, FAR, &[UserBuf::of(record)])
+            .unwrap();
+    }),
+];
+
+/// Pairs each way with each shape, under a file name.
+fn cases<F>(ways: &[Way<F>]) -> impl Iterator<Item = (String, &Way<F>, Shape)> {
+    ways.iter()
+        .flat_map(|way| SHAPES.map(|shape| (format!("{}, {}", way.0, shape.0), way, shape)))
+}
+
+/// Makes the files on a new volume, and fills all that lies behind their ends.
+fn prepare<F>(stage: &Stage, block_bytes: &str, ways: &[Way<F>]) {
+    fs::remove_file(&stage.volume).unwrap();
+    let mut mkfs = stage.fs_node(&["mkfs", "-q", "-j1", "-J8", "-b", block_bytes]);
+    run(mkfs.arg(&stage.volume).arg("64m"));
+    let mount = stage.mount("one", &ALONE);
+    fs::write(mount.path("record"), RECORD).unwrap();
+    let numbers = Vec::from_iter(
+        cases(ways).map(|(name, _, (_, size, ahead, is_journaled))| {
+            let file = File::create(mount.path(name)).unwrap();
+            if is_journaled {
+                sys::ioctl_setflags(&file, IFlags::JOURNALING).unwrap();
+            }
+            file.write_all_at(&vec![b'.'; size], 0).unwrap();
+            if ahead > 0 {
+                sys::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, ahead).unwrap();
+            }
+            file.metadata().unwrap().ino()
+        }),
+    );
+    mount.unmount();
+    let device = Device::find(&stage.volume, Access::Read).unwrap();
+    let volume = File::options().write(true).open(&stage.volume).unwrap();
+    let fill = |from: u64, to: u64| {
+        let lost = vec![b'!'; to.saturating_sub(from) as usize];
+        volume.write_all_at(&lost, from).unwrap();
+    };
+    let shift = device.geometry().block_shift();
+    for number in numbers {
+        let dinode = inode(&device, number).unwrap();
+        if dinode.is_stuffed() {
+            fill(
+                (number << shift) + Dinode::BYTES as u64 + dinode.size,
+                (number + 1) << shift,
+            );
+        }
+        for extent in file::extents(&device, &dinode, 0..1 << 20).map(Result::unwrap) {
+            let kept = dinode.size.saturating_sub(extent.blocks.start << shift);
+            if let Some(first) = extent.address {
+                fill((first << shift) + kept, (first + extent.length()) << shift);
+            }
+        }
+    }
+    volume.sync_all().unwrap();
+}
+
+fn check<F>(stage: &Stage, ways: &[Way<F>]) {
+    let mount = stage.mount("one", &ALONE);
+    let wrong = cases(ways).filter(|(name, (_, has_record, _), (_, size, ..))| {
+        let mut expected = vec![b'.'; *size];
+        expected.resize(FAR as usize, 0);
+        expected.extend(if *has_record {
+            RECORD
+        } else {
+            [0; RECORD.len()]
+        });
+        fs::read(mount.path(name)).unwrap() != expected
+    });
+    let wrong = Vec::from_iter(wrong.map(|(name, ..)| name));
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    stage.finish([mount]);
+}
+
+#[test]
+fn a_lost_append_stays_lost_however_a_mount_extends_the_file() {
+    let Some(stage) = Stage::small() else { return };
+    for block_bytes in ["4096", "1024"] {
+        prepare(&stage, block_bytes, &ON_A_MOUNT);
+        let mount = stage.mount("one", &ALONE);
+        for (name, (.., extend), _) in cases(&ON_A_MOUNT) {
+            let path = mount.path(name);
+            let file = File::options().write(true).open(&path).unwrap();
+            extend(&file, &path);
+            file.sync_all().unwrap();
+        }
+        mount.kill();
+        check(&stage, &ON_A_MOUNT);
+    }
+}
+
+#[test]
+fn a_lost_append_stays_lost_however_the_library_extends_the_file() {
+    let Some(stage) = Stage::small() else { return };
+    for block_bytes in ["4096", "1024"] {
+        prepare(&stage, block_bytes, &IN_THE_LIBRARY);
+        let config = NodeConfig {
+            name: "library".into(),
+            volume: stage.volume.clone(),
+            servers: Servers::parse(&stage.endpoints()).unwrap(),
+            lockspace: None,
+            fenced: false,
+            policy: Policy::Ordered,
+            hold: HoldTime::default(),
+            cache_pages_max: CACHE_PAGES_DEFAULT,
+            quotas: QuotaMode::Off,
+            allow_faults: false,
+            on_withdraw: OnWithdraw::default(),
+        };
+        let node = Node::start_for_mount(config, Sharing::Alone, &Cancel::default()).unwrap();
+        let task = node.task("extends");
+        for (name, (.., extend), _) in cases(&IN_THE_LIBRARY) {
+            extend(&task, task.look_up(task.root(), name).unwrap());
+        }
+        drop(task);
+        node.stop().unwrap();
+        check(&stage, &IN_THE_LIBRARY);
+    }
+}
