@@ -1,5 +1,7 @@
 //! Free space and memory after files are removed or a node dies.
 
+mod leftovers;
+
 use std::fs::{self, File};
 
 use glockwork_testing::wait::until;

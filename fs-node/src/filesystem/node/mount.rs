@@ -4,6 +4,10 @@
 //! if it is dirty. After the whole cluster went down, the first node replays the others too. One glock serializes all
 //! mounts. A node runs the replays assigned to it on opening the lockspace before it takes any lock
 //! ([`super::recover`]).
+//!
+//! A clean journal does not show that a dead node's removed files are freed: a tool or a kernel may have replayed it.
+//! Only a *settled* one does ([`journal::Head::is_settled`]). A node that finds any other takes the work over and
+//! settles that journal. Its own stays unsettled until it has done the work and leaves.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -14,18 +18,20 @@ use dlm_locks::{
     Client, ClusterOptions, GlockName, GlockType, HolderFlags, LockError, Lockspace, Owner, Role,
     SessionId, State, ValueLength,
 };
-use fs_core::gfs2::disk::{LogFlags, StatfsChange};
-use fs_core::gfs2::journal;
+use fs_core::gfs2::JournalFiles;
+use fs_core::gfs2::disk::StatfsChange;
+use fs_core::gfs2::journal::{self, Store};
+use fs_core::gfs2::quota::Pending;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use super::recover::MOUNT;
+use super::recover::{Clean, MOUNT};
 use super::{Cancel, NodeConfig, NodeError};
 use crate::filesystem::cache::{ALL, Cache};
 use crate::filesystem::error::IoError;
 use crate::filesystem::store::VolumeError;
-use crate::filesystem::vfs::{Filesystem, Groups, Hooks, Orphans, Quotas, Retirement};
-use crate::filesystem::volume::{Log, Uncached, Volume};
+use crate::filesystem::vfs::{Filesystem, Groups, Hooks, Orphans, QuotaMode, Quotas, Retirement};
+use crate::filesystem::volume::{Log, Uncached, Volume, now};
 
 /// Above this many glocks, a node drops the least recently used. A file has two, and each takes about 1 KiB.
 const GLOCKS_KEPT: usize = 1 << 18;
@@ -41,8 +47,7 @@ pub(super) struct Mounted {
     holders: Mutex<Option<Holders>>,
     /// Journals that were dirty and unowned at mount.
     found_dirty: u64,
-    /// Whether an unowned journal had unpublished statfs changes at mount: the node that replayed it left too soon.
-    /// Or whether it ended in a freeze, during which its node may have had removed files open.
+    /// Whether an unowned journal was unsettled at mount, or had unpublished statfs or quota changes.
     found_left: bool,
 }
 
@@ -111,12 +116,16 @@ pub(super) fn mount(
     let (mounted, quotas) = if volume.store().is_read_only() {
         (Mounted::default(), None)
     } else {
-        let mounted = claim(&volume, &glocks, cancel)?;
+        let (mounted, unsettled) = claim(&volume, &glocks, config.quotas, cancel)?;
         read_index(&volume, &glocks, cancel)?;
         let quotas = Quotas::new(config.quotas, &volume, mounted.number);
         let quotas = quotas.map_err(VolumeError::from)?;
         // This is the last step that can fail: until here the journal is clean, and the node can simply leave.
         open_log(&volume, mounted.number, retirement.client.id())?;
+        if mounted.found_unfinished() {
+            orphans.owe_search(true);
+        }
+        settle(&volume, &unsettled);
         (mounted, quotas)
     };
     let journals = volume.system().journals.len();
@@ -175,11 +184,18 @@ fn read_index(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<(), N
     Ok(())
 }
 
-/// Takes a journal, and replays all dirty journals that have no owner.
-fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, NodeError> {
+/// Takes a journal, and replays all dirty journals that have no owner. Also returns the other unowned journals that
+/// are unsettled.
+fn claim(
+    volume: &Volume,
+    glocks: &Glocks,
+    quotas: QuotaMode,
+    cancel: &Cancel,
+) -> Result<(Mounted, Vec<Clean>), NodeError> {
     let until = Instant::now() + JOURNAL_WAIT_MAX;
     let mut own: Option<Mounted> = None;
     let (mut found_dirty, mut found_left) = (0, false);
+    let mut unsettled = Vec::new();
     let mut has_warned = false;
     loop {
         let system = volume.find_system().map_err(VolumeError::from)?;
@@ -191,12 +207,12 @@ fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, N
                 Err(GlockError::TryFailed) => continue,
                 Err(error) => return Err(IoError::from(error).into()),
             };
-            let head = super::recover::replay(volume, number)?;
-            found_dirty += u64::from(!head.is_clean());
-            found_left |= head.is_clean() && head.flags.contains(LogFlags::FREEZE);
+            let clean = super::recover::replay(volume, number)?;
+            found_dirty += u64::from(clean.was_dirty);
+            found_left |= !clean.head.is_settled();
             if own.is_some() {
-                let left = journal::numbers(&Uncached::new(volume), files.statfs);
-                found_left |= left.is_ok_and(|left| left != StatfsChange::default());
+                found_left |= has_unpublished(volume, files, quotas);
+                unsettled.extend(Some(clean).filter(|clean| !clean.head.is_settled()));
             } else {
                 let hold = |file| {
                     let holder = lock(glocks, GlockName::inode(file), HolderFlags::empty(), cancel);
@@ -216,11 +232,12 @@ fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, N
         }
         match own {
             Some(own) => {
-                return Ok(Mounted {
+                let own = Mounted {
                     found_dirty,
                     found_left,
                     ..own
-                });
+                };
+                return Ok((own, unsettled));
             }
             None if Instant::now() < until => {
                 if !std::mem::replace(&mut has_warned, true) {
@@ -233,6 +250,25 @@ fn claim(volume: &Volume, glocks: &Glocks, cancel: &Cancel) -> Result<Mounted, N
                 Handle::current().block_on(cancel.or(sleep(JOURNAL_WAIT)))?;
             }
             None => return Err(VolumeError::Journals { journals }.into()),
+        }
+    }
+}
+
+/// Returns whether a journal's last owner has left changes that this node can publish.
+fn has_unpublished(volume: &Volume, files: &JournalFiles, quotas: QuotaMode) -> bool {
+    let raw = Uncached::new(volume);
+    journal::numbers(&raw, files.statfs).is_ok_and(|left| left != StatfsChange::default())
+        || quotas != QuotaMode::Off
+            && Pending::read(&raw, files.quota).is_ok_and(|left| left.changes().next().is_some())
+}
+
+/// Spares later mounts the search for what the last owners of these journals have left. The caller has claimed its own
+/// journal, and still holds the glock that keeps other nodes from taking these.
+fn settle(volume: &Volume, journals: &[Clean]) {
+    for Clean { journal, head, .. } in journals {
+        let (address, block) = head.settled(journal, now()).block(journal);
+        if let Err(error) = Uncached::new(volume).write(address, block) {
+            tracing::warn!(%error, "the next mount will search for removed files again");
         }
     }
 }
@@ -261,7 +297,7 @@ impl Mounted {
 
     /// Returns whether an unowned journal showed at mount that a dead node's work is unfinished.
     pub(super) const fn found_unfinished(&self) -> bool {
-        self.found_dirty > 0 || self.found_left
+        self.found_left
     }
 
     /// Writes everything back, publishes the node's quota and statfs changes, and leaves a clean journal.
@@ -275,7 +311,7 @@ impl Mounted {
             filesystem.publish_quotas()?;
             filesystem.publish_numbers(Owner(0), self.number, Duration::MAX)?;
             filesystem.sync_all()?;
-            let ended = volume.log().end(volume);
+            let ended = volume.log().end(volume, !filesystem.orphans.owes_search());
             if ended.map_err(|error| filesystem.failed(&error))? {
                 return Ok(());
             }

@@ -257,19 +257,29 @@ async fn journal_of(lockspace: &Lockspace, dead: SessionId) -> Option<usize> {
     }
 }
 
-/// Replays the journal `number` if it is dirty, and returns its head from before. The journal must have no writer: its owner
-/// is dead and fenced, or has left.
-pub(super) fn replay(volume: &Volume, number: usize) -> Result<Head, VolumeError> {
+/// A journal that needs no replay.
+pub(super) struct Clean {
+    pub(super) journal: journal::Journal,
+    pub(super) head: Head,
+    pub(super) was_dirty: bool,
+}
+
+/// Replays the journal `number` if it is dirty. It must have no writer: its owner is dead and fenced, or has left.
+pub(super) fn replay(volume: &Volume, number: usize) -> Result<Clean, VolumeError> {
     let raw = Uncached::new(volume);
     let files = volume.system().journals[number];
     let found = journal::Journal::find(&raw, files)?;
     let head = journal::look(&raw, &found)?;
     if head.is_clean() {
-        return Ok(head);
+        return Ok(Clean {
+            journal: found,
+            head,
+            was_dirty: false,
+        });
     }
     lone_session::check_ended(head.session)?;
     let replay = journal::replay(&raw, &found, &head, volume.length())?;
-    journal::recover(&raw, &replay, now(), LogFlags::USERSPACE)?;
+    let head = journal::recover(&raw, &replay, now(), LogFlags::USERSPACE)?;
     tracing::info!(
         journal = number,
         flushes = replay.flushes,
@@ -277,7 +287,11 @@ pub(super) fn replay(volume: &Volume, number: usize) -> Result<Head, VolumeError
         revoked = replay.revoked,
         "replayed a journal that was left dirty"
     );
-    Ok(head)
+    Ok(Clean {
+        journal: found,
+        head,
+        was_dirty: true,
+    })
 }
 
 /// Runs the replays assigned to this session when it opened the lockspace, before it takes a lock there. Returns the

@@ -15,6 +15,7 @@ use std::sync::Mutex;
 
 use dlm_locks::glocks::{GlockError, Holder, HolderRequest};
 use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
+use fs_core::gfs2::disk::DinodeFlags;
 use fs_core::gfs2::quota::{self, Pending, QuotaId};
 use fs_core::gfs2::space::Space;
 use fs_core::gfs2::{Changes, Error, Need, Progress, Transaction, file, inode};
@@ -115,6 +116,23 @@ impl Filesystem {
         then: impl FnOnce(&T),
     ) -> Result<T, IoError> {
         Change::new(self, owner, goal).run(data_of, operation, then)
+    }
+
+    /// Finishes a truncation that a crash interrupted, if there is one. The caller holds the inode in EX.
+    pub(super) fn finish_truncation(&self, owner: Owner, number: u64) -> Result<(), IoError> {
+        let step = |transaction: &mut Transaction<'_>| {
+            let mut dinode = inode(transaction, number)?;
+            if !dinode.flags.contains(DinodeFlags::TRUNCATING) {
+                return Ok(Progress::Done);
+            }
+            let (size, times) = (dinode.size, (dinode.modified, dinode.changed));
+            let progress = file::truncate(transaction, &mut dinode, size)?.progress;
+            // The contents changed before the crash.
+            (dinode.modified, dinode.changed) = times;
+            transaction.put_inode(&dinode).map(|()| progress)
+        };
+        while self.change(owner, number, step)? == Progress::More {}
+        Ok(())
     }
 }
 
@@ -312,22 +330,12 @@ impl<'a> Change<'a> {
                 || self.asking.wait(&filesystem.glocks, self.owner)?))
     }
 
-    /// Finishes a truncation that a crash interrupted. The caller holds the inode in EX.
     fn finish_truncation(&mut self, number: u64) -> Result<(), IoError> {
         // The truncation may need groups below those held, and quotas precede groups in the lock order.
         self.held.clear();
         self.source = None;
         self.quotas.clear();
-        let filesystem = self.filesystem;
-        let step = || {
-            filesystem.change(self.owner, self.goal, |transaction| {
-                let mut dinode = inode(transaction, number)?;
-                let size = dinode.size;
-                Ok(file::truncate(transaction, &mut dinode, size)?.progress)
-            })
-        };
-        while step()? == Progress::More {}
-        Ok(())
+        self.filesystem.finish_truncation(self.owner, number)
     }
 
     /// Locks the inodes that the operation created, because they can be looked up as soon as it commits. The glock of a

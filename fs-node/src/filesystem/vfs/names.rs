@@ -112,6 +112,7 @@ impl Filesystem {
         let dinode = self.certain_inode(number)?;
         let checked = found.check(directory, &dinode);
         checked.map_err(|corrupt| self.broken(corrupt.into()))?;
+        self.notice_truncation(&dinode);
         Ok(dinode)
     }
 
@@ -448,6 +449,7 @@ impl Filesystem {
     pub(crate) fn attributes(&self, owner: Owner, number: u64) -> Result<Dinode, IoError> {
         let _holder = self.hold(owner, number, State::Sh)?;
         let mut inode = self.inode_for(owner, number)?;
+        self.notice_truncation(&inode);
         if let Some(cached) = self.cache.cached(number) {
             cached.refresh(&mut inode);
         }

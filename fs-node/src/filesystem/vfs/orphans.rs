@@ -15,7 +15,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Weak};
 
 use dlm_locks::{Owner, State};
-use fs_core::gfs2::disk::Inum;
+use fs_core::gfs2::disk::{BlockState, Dinode, DinodeFlags, Inum};
 
 pub(super) use self::awaited::Asking;
 use self::queues::{BACKLOG_MAX, USERS_LOOK, Work, next};
@@ -105,6 +105,22 @@ impl Filesystem {
             self.orphans.unnamed().insert(number, cached);
         }
         Ok(exists)
+    }
+
+    /// Queues the rest of a truncation that a crash has interrupted. No list has such inodes, so as in gfs2 that waits
+    /// until a node comes across one. The caller holds the inode's glock.
+    pub(super) fn notice_truncation(&self, dinode: &Dinode) {
+        if dinode.flags.contains(DinodeFlags::TRUNCATING) && self.volume.writable().is_ok() {
+            self.orphans.tell(Work::Truncate(dinode.inum.address));
+        }
+    }
+
+    fn resume_truncation(&self, owner: Owner, number: u64) -> Result<(), IoError> {
+        let _holder = self.hold(owner, number, State::Ex)?;
+        match self.block_state(owner, number)? {
+            BlockState::Dinode => self.finish_truncation(owner, number),
+            _ => Ok(()),
+        }
     }
 
     /// Queues the work that a dead node left unfinished, once its journal is replayed and its locks are released. The

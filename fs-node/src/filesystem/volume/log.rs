@@ -400,8 +400,11 @@ impl Log {
 
     /// Writes all blocks in place and marks the journal clean. The statfs changes must already be published. Returns
     /// false if another thread has added anything meanwhile, even just statfs changes.
-    pub(crate) fn end(&self, volume: &Volume) -> io::Result<bool> {
-        self.end_with(volume, LogFlags::SHUTDOWN)
+    pub(crate) fn end(&self, volume: &Volume, is_settled: bool) -> io::Result<bool> {
+        match is_settled {
+            true => self.end_with(volume, journal::Head::SETTLED),
+            false => self.end_with(volume, LogFlags::SHUTDOWN),
+        }
     }
 
     /// Works like [`Self::end`], and then keeps all other threads from the device. The caller has shut the valves.

@@ -23,10 +23,37 @@ pub struct Head {
 }
 
 impl Head {
+    /// The flags of a clean header whose writer has left no work undone. No kernel, tool or earlier node sets both.
+    pub const SETTLED: LogFlags = LogFlags::SHUTDOWN.union(LogFlags::USERSPACE);
+
     /// Returns true if there is nothing to replay.
     #[must_use]
     pub const fn is_clean(&self) -> bool {
         self.flags.contains(LogFlags::UNMOUNT)
+    }
+
+    /// Returns whether the journal was never used, or has ended with [`Self::SETTLED`]. After any other header, a node
+    /// that died may have left removed files that nobody frees.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        let is_new = self.flags == LogFlags::UNMOUNT | LogFlags::USERSPACE && self.local.is_none();
+        is_new || self.flags.contains(LogFlags::UNMOUNT | Self::SETTLED)
+    }
+
+    /// Builds the header that follows this clean one once another journal's owner has taken its work over. It still
+    /// shows whose the journal was, and whether it was replayed.
+    #[must_use]
+    pub fn settled(&self, journal: &Journal, now: Time) -> Self {
+        let position = journal.after(self.position, 1);
+        Self {
+            sequence: self.sequence + 1,
+            session: self.session,
+            position,
+            tail: position,
+            flags: (self.flags & LogFlags::RECOVERY) | LogFlags::UNMOUNT | Self::SETTLED,
+            written: now,
+            local: None,
+        }
     }
 
     /// Encodes the header, and returns its volume address and its block.

@@ -1,6 +1,7 @@
 //! The work queues of the two threads that deal with unlinked inodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::thread::JoinHandle;
@@ -44,6 +45,8 @@ pub(crate) struct Orphans {
     /// Unlinked inodes that may leak, because each node that has them leaves them to another. This node tries them
     /// again when it unmounts.
     doubtful: Mutex<BTreeSet<u64>>,
+    /// Whether there may be unlinked inodes that only a search finds. If this node leaves so, the next mount searches.
+    owes_search: AtomicBool,
     pub(crate) awaited: Awaited,
     /// The open files that never had a name, and may still get one.
     unnamed: Mutex<BTreeMap<u64, Arc<CachedInode>>>,
@@ -95,6 +98,8 @@ pub(super) enum Work {
     Left(u64),
     /// Take over a dead node's unpublished statfs changes and unlinked inodes.
     Inherit,
+    /// A crash has interrupted the truncation of this inode.
+    Truncate(u64),
     /// Another attempt is due.
     Look,
     /// Stop the thread.
@@ -108,6 +113,7 @@ impl Orphans {
             backlog: OnceLock::new(),
             wanted: Worker::new(),
             doubtful: Mutex::default(),
+            owes_search: AtomicBool::new(false),
             awaited: Awaited::default(),
             unnamed: Mutex::default(),
         }
@@ -115,6 +121,14 @@ impl Orphans {
 
     pub(crate) fn unnamed(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<CachedInode>>> {
         locked(&self.unnamed)
+    }
+
+    pub(crate) fn owe_search(&self, owes: bool) {
+        self.owes_search.store(owes, Ordering::SeqCst);
+    }
+
+    pub(crate) fn owes_search(&self) -> bool {
+        self.owes_search.load(Ordering::SeqCst)
     }
 
     pub(crate) fn wanted(&self) -> Wanted {

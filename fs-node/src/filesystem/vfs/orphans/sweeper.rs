@@ -99,6 +99,11 @@ impl Sweeper {
                     continue;
                 }
                 Work::Inherit => on_duty(&filesystem, || self.inherit(&filesystem)),
+                Work::Truncate(number) => on_duty(&filesystem, || {
+                    if let Err(error) = filesystem.resume_truncation(self.owner, number) {
+                        tracing::debug!(inode = number, %error, "cannot finish a truncation");
+                    }
+                }),
                 // The search only fills gaps, because unlinks wait for this thread.
                 Work::Look => on_duty(&filesystem, || self.search(&filesystem)),
                 Work::End => return on_duty(&filesystem, || self.leave(&filesystem)),
@@ -242,15 +247,18 @@ impl Sweeper {
     fn inherit(&mut self, filesystem: &Filesystem) {
         self.inheritance = Inheritance::new(filesystem.volume.system().journals.len());
         self.inheritance.publish(filesystem);
+        filesystem.orphans.owe_search(true);
         self.searched = Some(0);
     }
 
     /// Searches the next group, if a search is under way.
     fn search(&mut self, filesystem: &Filesystem) {
-        let groups = filesystem.volume.index().groups().len();
-        let Some(at) = self.searched.take().filter(|&at| at < groups) else {
+        let Some(at) = self.searched.take() else {
             return;
         };
+        if at == filesystem.volume.index().groups().len() {
+            return filesystem.orphans.owe_search(false);
+        }
         match filesystem.find_orphans(self.owner, at) {
             Ok(found) => {
                 for number in found {
@@ -284,6 +292,10 @@ impl Sweeper {
         while let Some(pause) = self.pause() {
             sleep(pause);
             self.retry(filesystem);
+        }
+        // Their last user may be a task of this node, or a node that leaves them to this one.
+        if !filesystem.orphans.take_doubtful().is_empty() {
+            filesystem.orphans.owe_search(true);
         }
     }
 }
