@@ -1,11 +1,14 @@
 //! The judge of the data: three nodes write while faults strike, and nothing that was acknowledged may be lost.
 //!
-//! `GLOCKWORK_LONG=1` strikes 200 times. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
+//! `GLOCKWORK_LONG=1` strikes 200 times, and cuts the power 100 times. `GLOCKWORK_SEED=7` repeats the faults of a run,
+//! though not its timing.
 
+mod disk;
 mod faults;
 mod growth;
 mod ledger;
 mod nodes;
+mod power;
 
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
@@ -101,8 +104,14 @@ fn judge(
     with_all_mounted(&nodes, |root| ledger.check_all(root));
 
     let mounts: usize = nodes.iter().map(|node| node.mounts.load(SeqCst)).sum();
+    println!("the volume was mounted {mounts} times");
+    conclude(stage, &ledger, seed);
+}
+
+/// Fails if the ledger, a node's log or `fsck.gfs2` has a finding. No node may be mounted.
+fn conclude(stage: &Stage, ledger: &Ledger, seed: u64) {
     let (changes, errors) = (ledger.changes.load(SeqCst), ledger.errors.lock().unwrap());
-    println!("{changes} changes were acknowledged, in {mounts} mounts; errors: {errors:#?}");
+    println!("{changes} changes were acknowledged; errors: {errors:#?}");
     for name in NAMES {
         let log = fs::read_to_string(stage.path(&format!("{name}.log"))).unwrap();
         let is_alarming = |line: &&str| line.contains("panicked") || line.contains("is damaged");

@@ -1,9 +1,12 @@
 //! A device that fails on request: under test, or in a scenario.
 
+mod unflushed;
+
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use self::unflushed::Unflushed;
 use super::{RawBuf, Store};
 
 /// An injected failure of the storage.
@@ -40,16 +43,19 @@ pub struct FaultyStore {
     store: Arc<dyn Store>,
     state: Mutex<State>,
     changed: Condvar,
+    unflushed: Option<Unflushed>,
 }
 
 impl FaultyStore {
-    /// Wraps `store`, with no fault active.
+    /// Wraps `store`, with no fault active. If `GLOCKWORK_UNFLUSHED` names a directory, records there what a power cut
+    /// could undo.
     #[must_use]
     pub fn new(store: Arc<dyn Store>) -> Self {
         Self {
             store,
             state: Mutex::default(),
             changed: Condvar::new(),
+            unflushed: Unflushed::if_wanted(),
         }
     }
 
@@ -120,12 +126,17 @@ impl Store for FaultyStore {
 
     fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
         self.pass()?;
+        if let Some(unflushed) = &self.unflushed {
+            let len = bufs.iter().map(|buf| buf.len).sum();
+            unflushed.before_write(&*self.store, offset, len)?;
+        }
         self.store.write(offset, bufs)
     }
 
     fn flush(&self) -> io::Result<()> {
         self.pass()?;
-        self.store.flush()
+        self.store.flush()?;
+        self.unflushed.iter().try_for_each(Unflushed::after_flush)
     }
 
     fn alignment(&self) -> usize {

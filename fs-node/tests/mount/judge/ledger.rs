@@ -1,7 +1,7 @@
 //! The writers' calls, and the record of what was acknowledged, which the test keeps outside the volume.
 //!
 //! A file consists of sectors, each filled with a stamp that no other sector has ever had. So a wrong sector tells
-//! which write it came from.
+//! which write it came from. The stamp 0 is that of a hole.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -15,8 +15,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use rand::Rng;
 use rand::rngs::StdRng;
+use rustix::fs::{FallocateFlags, fallocate};
 
-const SECTOR_BYTES: usize = 512;
+pub(super) const SECTOR_BYTES: usize = 512;
+/// The sectors of the largest block.
+const BLOCK_SECTORS: usize = 8;
 /// What a sector reads as if it is cut short or has several stamps.
 const GARBAGE: u64 = u64::MAX;
 
@@ -24,6 +27,7 @@ const DIRECTORIES: usize = 3;
 /// Enough for the directories to outgrow their inodes.
 const SLOTS: usize = 240;
 const BATCH: usize = 16;
+const ENDS: usize = 10;
 const LOGS: usize = 2;
 
 /// The stamps of the files under a slot's two names.
@@ -44,6 +48,8 @@ pub(super) struct Ledger {
     slots: Vec<Mutex<Slot>>,
     /// Small files that only [`Self::rewrite_batch`] changes.
     batch: Vec<Mutex<Slot>>,
+    /// Files that only [`Self::extend_ends`] and [`Self::append_to_ends`] change.
+    ends: Vec<Mutex<Slot>>,
     logs: [Log; LOGS],
     stamps: AtomicU64,
     /// How many changes were acknowledged.
@@ -81,6 +87,14 @@ fn read(path: &Path) -> io::Result<Option<Vec<u64>>> {
     }
 }
 
+fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    Ok(fallocate(file, FallocateFlags::empty(), 0, bytes)?)
+}
+
+fn allocate_ahead(file: &File, end: u64) -> io::Result<()> {
+    Ok(fallocate(file, FallocateFlags::KEEP_SIZE, end, 16 << 10)?)
+}
+
 fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(path.parent().expect("a directory"))?.sync_all()
 }
@@ -104,7 +118,12 @@ impl Slot {
                 return false;
             };
             let old = before[name].as_deref().unwrap_or_default();
-            let is_known = |(at, stamp)| [old.get(at), new.get(at)].contains(&Some(stamp));
+            // A truncation zeroes the rest of its last block before its commit.
+            let cut = new.len()..new.len().next_multiple_of(BLOCK_SECTORS).min(old.len());
+            let is_known = |(at, stamp)| {
+                [old.get(at), new.get(at)].contains(&Some(stamp))
+                    || *stamp == 0 && cut.contains(&at)
+            };
             [&found[1 - name], &after[1 - name]] == [&before[1 - name]; 2]
                 && file.len() >= old.len()
                 && file.iter().enumerate().all(is_known)
@@ -120,7 +139,7 @@ impl Slot {
         Ok(())
     }
 
-    /// Writes from sector `at` on, which is not past the end. Creates the file if necessary.
+    /// Writes from sector `at` on. Creates the file if necessary.
     fn write(
         &mut self,
         root: &Path,
@@ -132,6 +151,7 @@ impl Slot {
         let (path, mut state) = (root.join(&self.names[name]), self.acknowledged.clone());
         let is_new = state[name].is_none();
         let file = state[name].get_or_insert_default();
+        file.resize(file.len().max(at), 0);
         file.splice(
             at..file.len().min(at + stamps.clone().count()),
             stamps.clone(),
@@ -144,6 +164,28 @@ impl Slot {
             sync(&file)?;
             if is_new { sync_parent(&path) } else { Ok(()) }
         })
+    }
+
+    /// Gives an existing file so many sectors, by a `call` that gets them in bytes.
+    fn resize(
+        &mut self,
+        root: &Path,
+        name: usize,
+        sectors: usize,
+        (flags, sync): Way,
+        call: impl FnOnce(&File, u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let (path, mut state) = (root.join(&self.names[name]), self.acknowledged.clone());
+        state[name].get_or_insert_default().resize(sectors, 0);
+        self.change(state, || {
+            let file = File::options().write(true).custom_flags(flags).open(path)?;
+            call(&file, (sectors * SECTOR_BYTES) as u64)?;
+            sync(&file)
+        })
+    }
+
+    fn sectors(&self, name: usize) -> Option<usize> {
+        self.acknowledged[name].as_ref().map(Vec::len)
     }
 
     /// Renames a file to the slot's other name, which may replace a file.
@@ -173,9 +215,11 @@ impl Ledger {
             [0, 1].map(|name| format!("shared{}/slot{slot}.{name}", directory(name)))
         };
         let batch = |slot: usize| [0, 1].map(|name| format!("batch/slot{slot}.{name}"));
+        let end = |slot: usize| [0, 1].map(|name| format!("batch/end{slot}.{name}"));
         Self {
             slots: (0..SLOTS).map(names).map(Slot::new).collect(),
             batch: (0..BATCH).map(batch).map(Slot::new).collect(),
+            ends: (0..ENDS).map(end).map(Slot::new).collect(),
             logs: Default::default(),
             stamps: AtomicU64::new(1),
             changes: AtomicUsize::new(0),
@@ -269,17 +313,73 @@ impl Ledger {
     ) -> io::Result<()> {
         self.check(root, slot)?;
         let name = random.random_range(0..2);
-        let sectors = slot.acknowledged[name].as_ref().map(Vec::len);
         // Within an inode, within a block or two, and across many.
         let most = [4, 4, 16, 16, 200][random.random_range(0..5)];
         let stamps = self.new_stamps(random.random_range(1..=most));
-        match (sectors, random.random_range(0..6)) {
+        match (slot.sectors(name), random.random_range(0..9)) {
             (None, _) => slot.write(root, name, 0, stamps, way),
             (Some(_), 0) => slot.remove(root, name),
             (Some(_), 1 | 2) => slot.rename(root, name),
             (Some(end), 3) => slot.write(root, name, end, stamps, way),
+            (Some(end), 4) => {
+                slot.resize(root, name, random.random_range(0..=end), way, File::set_len)
+            }
+            (Some(end), 5) => slot.resize(root, name, end, way, allocate_ahead),
+            (Some(end), 6) => self.extend(root, slot, (name, end), way, random),
             (Some(end), _) => slot.write(root, name, random.random_range(0..=end), stamps, way),
         }
+    }
+
+    /// Moves a file's end over sectors that must then be zeros.
+    fn extend(
+        &self,
+        root: &Path,
+        slot: &mut Slot,
+        (name, end): (usize, usize),
+        way: Way,
+        random: &mut StdRng,
+    ) -> io::Result<()> {
+        let end = end + random.random_range(1..=3 * BLOCK_SECTORS);
+        match random.random_range(0..3) {
+            0 => slot.resize(root, name, end, way, File::set_len),
+            1 => slot.resize(root, name, end, way, allocate),
+            _ => slot.write(root, name, end, self.new_stamps(1), way),
+        }
+    }
+
+    /// Extends some files over the place of any append that a crash has lost.
+    pub(super) fn extend_ends(&self, root: &Path, random: &mut StdRng) -> io::Result<()> {
+        for slot in &self.ends {
+            let slot = &mut slot.lock().unwrap();
+            self.check(root, slot)?;
+            match slot.sectors(0) {
+                Some(end) => self.extend(root, slot, (0, end), WAYS[0], random)?,
+                None => slot.write(
+                    root,
+                    0,
+                    0,
+                    self.new_stamps(random.random_range(9..=10)),
+                    WAYS[0],
+                )?,
+            }
+            if let Some(end) = slot.sectors(0).filter(|end| end % 2 == 0) {
+                slot.resize(root, 0, end, WAYS[0], allocate_ahead)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends to those files without a sync, and within their blocks. So the node that has just extended them needs
+    /// no other node for it, and the device gets the bytes before the journal gets the sizes.
+    pub(super) fn append_to_ends(&self, root: &Path) -> io::Result<()> {
+        for slot in &self.ends {
+            let slot = &mut slot.lock().unwrap();
+            let (before, end) = (slot.acknowledged.clone(), slot.sectors(0).expect("a file"));
+            let stamps = self.new_stamps([20, 1][end % 2]);
+            slot.write(root, 0, end, stamps, (libc::O_DIRECT, |_| Ok(())))?;
+            slot.attempted = Some(std::mem::replace(&mut slot.acknowledged, before));
+        }
+        Ok(())
     }
 
     fn append(&self, root: &Path, (flags, sync): Way, random: &mut StdRng) -> io::Result<()> {
@@ -311,7 +411,7 @@ impl Ledger {
     /// Compares the whole volume with the record. No writer may be at work.
     pub(super) fn check_all(&self, root: &Path) -> io::Result<()> {
         let (mut expected, mut listed) = (BTreeSet::new(), BTreeSet::new());
-        for slot in self.slots.iter().chain(&self.batch) {
+        for slot in self.slots.iter().chain(&self.batch).chain(&self.ends) {
             let slot = &mut slot.lock().unwrap();
             self.check(root, slot)?;
             let names = (0..2).filter(|&name| slot.acknowledged[name].is_some());

@@ -1,7 +1,8 @@
 //! A machine with a loop device of its own, whose administrator mounts the volume again whenever the mount has failed.
 
 use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{RwLock, RwLockReadGuard};
@@ -28,6 +29,8 @@ pub(super) struct Node<'a> {
     pub(super) rests: AtomicBool,
     /// Whether the administrator mounts the volume here.
     pub(super) is_wanted: AtomicBool,
+    /// Where the daemons record their writes, if the disk can forget them.
+    pub(super) records: Option<PathBuf>,
 }
 
 /// One mount, from its start to its failure.
@@ -53,6 +56,7 @@ impl<'a> Node<'a> {
             mounts: AtomicUsize::new(0),
             rests: AtomicBool::new(false),
             is_wanted: AtomicBool::new(true),
+            records: None,
         })
     }
 
@@ -72,6 +76,27 @@ impl<'a> Node<'a> {
         numbers.split_whitespace().nth(4).unwrap().parse().unwrap()
     }
 
+    pub(super) fn next_name(&self) -> String {
+        format!("{}{}", self.directory, self.mounts.fetch_add(1, SeqCst))
+    }
+
+    pub(super) fn mount_command(&self, name: &str) -> Command {
+        let mut flags = vec!["--allow-faults", "--wait", "30", "--name", name];
+        // Every second life of a node has it, and so does the first of one node.
+        if (self.mounts.load(SeqCst) % 2 == 1) == (self.directory == "b") {
+            flags.push("--async-direct-io");
+        }
+        let mut command = self
+            .stage
+            .mount_command(self.directory, &self.device.path, &flags);
+        command.envs(
+            self.records
+                .iter()
+                .map(|path| ("GLOCKWORK_UNFLUSHED", path)),
+        );
+        command
+    }
+
     /// Mounts the volume, unless it is mounted and answers. Only one thread calls this.
     pub(super) fn keep_mounted(&self) {
         if !self.is_wanted.load(SeqCst) || self.life().as_ref().is_some_and(Life::answers) {
@@ -79,15 +104,8 @@ impl<'a> Node<'a> {
         }
         self.unmount();
         for _ in 0..ATTEMPTS_MAX {
-            let name = format!("{}{}", self.directory, self.mounts.fetch_add(1, SeqCst));
-            let mut flags = vec!["--allow-faults", "--wait", "30", "--name", &name];
-            // Every second life of a node has it, and so does the first of one node.
-            if (self.mounts.load(SeqCst) % 2 == 1) == (self.directory == "b") {
-                flags.push("--async-direct-io");
-            }
-            let mut command = self
-                .stage
-                .mount_command(self.directory, &self.device.path, &flags);
+            let name = self.next_name();
+            let mut command = self.mount_command(&name);
             match self.stage.try_mount_by(self.directory, &mut command) {
                 Ok(mount) => return *self.life.write().unwrap() = Some(Life { mount, name }),
                 Err(status) => println!("{name} was not mounted: {status}"),
@@ -104,15 +122,22 @@ impl<'a> Node<'a> {
         };
         // After a mere unmount, the copy in another test's mount namespace would keep the daemon from ending.
         mount.signal(Signal::TERM);
-        let (dir, status) = (mount.dir.clone(), mount.wait());
-        let mut umount = self.stage.command("umount");
-        umount.arg("-cil").arg(&dir);
-        until("a dead daemon's mount is detached", || {
-            !is_mounted(&dir) || umount.status().unwrap().success()
-        });
+        let status = mount.wait();
+        self.detach();
         let is_expected =
             matches!(status.code(), Some(0 | 1)) || status.signal() == Some(libc::SIGKILL);
         assert!(is_expected, "{name} ended with {status}");
         status.success()
+    }
+
+    pub(super) fn detach(&self) {
+        let (dir, mut umount) = (
+            self.stage.path(self.directory),
+            self.stage.command("umount"),
+        );
+        umount.arg("-cil").arg(&dir);
+        until("a dead daemon's mount is detached", || {
+            !is_mounted(&dir) || umount.status().unwrap().success()
+        });
     }
 }

@@ -1,0 +1,218 @@
+//! The power fails for all nodes and their disk at once, again and again. The volume is judged after each cut.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::Stdio;
+use std::sync::Mutex;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use glockwork_testing::effort::is_long;
+use glockwork_testing::seeds;
+use glockwork_testing::wait::within;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use rustix::process::Signal;
+
+use super::disk::Disk;
+use super::faults::{LEASE_MS, PATIENCE, Striker};
+use super::ledger::Ledger;
+use super::nodes::Node;
+use super::{NAMES, conclude, with_all_mounted};
+use crate::stage::{LOCKSPACE, Plan, Stage, run, succeeds};
+
+/// What follows a power cut.
+#[derive(Clone, Copy, Debug)]
+enum Recovery {
+    /// A mount replays the journals.
+    Mount,
+    /// `fs-node replay` does, and then only one node mounts.
+    Replay,
+}
+
+#[test]
+fn no_acknowledged_byte_is_lost_in_power_cuts() {
+    let cuts = if is_long() { 100 } else { 4 };
+    with_site(cuts, |site, random| {
+        let start = Instant::now();
+        for (number, recovery) in (1..=cuts).zip([Recovery::Replay, Recovery::Mount].iter().cycle())
+        {
+            let seconds = start.elapsed().as_secs_f32();
+            println!("{seconds:5.1} s: power cut {number}, then {recovery:?}");
+            site.cut_under_writers(random);
+            site.disk.forget(random.random_range(2..=7), random);
+            if number % 3 == 0 {
+                site.cut_during_recovery(random);
+                site.disk.forget(random.random_range(2..=7), random);
+            }
+            site.recover(*recovery);
+            conclude(site.striker.stage, site.striker.ledger, site.seed);
+        }
+    });
+}
+
+#[test]
+fn the_judge_finds_a_disk_that_ignores_flushes() {
+    with_site(1, |site, random| {
+        site.disk.ignore_flushes();
+        site.cut_under_writers(random);
+        site.disk.forget(8, random);
+        site.recover(Recovery::Replay);
+        let findings = site.striker.ledger.findings.lock().unwrap();
+        let is_loss = |finding: &String| finding.contains("acknowledged");
+        assert!(findings.iter().any(is_loss), "{findings:#?}");
+    });
+}
+
+struct Site<'a> {
+    striker: Striker<'a>,
+    disk: Disk,
+    seed: u64,
+}
+
+fn with_site(cuts: u64, test: impl FnOnce(&Site<'_>, &mut StdRng)) {
+    let seed = seeds::one_or(std::process::id().into());
+    let Some(stage) = Stage::with(Plan {
+        session_lease_ms: LEASE_MS,
+        watchdog_seconds: 600 + 90 * cuts,
+        ..Plan::default()
+    }) else {
+        return;
+    };
+    let block_bytes = ["4096", "1024"][seed as usize % 2];
+    println!("GLOCKWORK_SEED={seed}: blocks of {block_bytes} bytes");
+    fs::remove_file(&stage.volume).unwrap();
+    let mut mkfs = stage.fs_node(&["mkfs", "-q", "-j3", "-J8", "-r32", "-b", block_bytes, "-t"]);
+    run(mkfs
+        .arg(format!("test:{LOCKSPACE}"))
+        .arg(&stage.volume)
+        .arg("256m"));
+    let [Some(a), Some(b), Some(c)] = NAMES.map(|name| Node::new(&stage, name)) else {
+        return;
+    };
+    let (mut nodes, ledger, disk) = ([a, b, c], Ledger::new(), Disk::new(&stage));
+    for node in &mut nodes {
+        node.records = Some(disk.records.clone());
+    }
+    with_all_mounted(&nodes, |root| ledger.prepare(root));
+    let striker = Striker {
+        stage: &stage,
+        nodes: &nodes,
+        ledger: &ledger,
+    };
+    test(
+        &Site {
+            striker,
+            disk,
+            seed,
+        },
+        &mut StdRng::seed_from_u64(seed),
+    );
+}
+
+impl Site<'_> {
+    fn want(&self, count: usize) {
+        for (nth, node) in self.striker.nodes.iter().enumerate() {
+            node.is_wanted.store(nth < count, SeqCst);
+        }
+    }
+
+    fn signal_all(&self, signal: Signal) {
+        for node in self.striker.nodes {
+            node.life()
+                .iter()
+                .for_each(|life| life.mount.signal(signal));
+        }
+    }
+
+    /// Looks for a moment at which the disk's cache has so many writes, and stops the nodes there. Most moments have none.
+    fn stop_with_unflushed(&self, count: usize) {
+        for _ in 0..200 {
+            self.signal_all(Signal::STOP);
+            if self.disk.unflushed().len() >= count {
+                return;
+            }
+            self.signal_all(Signal::CONT);
+            sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Ends all nodes while they write. One of them has a removed file open, and appends that it has not committed.
+    fn cut_under_writers(&self, random: &mut StdRng) {
+        let Striker { nodes, ledger, .. } = self.striker;
+        let (victim, seed) = (random.random_range(0..nodes.len()), random.random());
+        let removed = Mutex::new(None);
+        self.want(nodes.len());
+        super::run(&self.striker, seed, |_| {
+            let random = || StdRng::seed_from_u64(seed);
+            (0..3).for_each(|_| self.striker.await_progress());
+            // Its writers' commits would save the appends.
+            nodes[victim].rests.store(true, SeqCst);
+            self.striker.on_any(&[victim], |root| {
+                *removed.lock().unwrap() = Some(open_and_remove(root)?);
+                ledger.extend_ends(root, &mut random())
+            });
+            self.want(0);
+            self.stop_with_unflushed(random().random_range(1..=6));
+            if let Some(life) = nodes[victim].life().as_ref() {
+                life.mount.signal(Signal::CONT);
+                // The node may have lost its lease.
+                _ = ledger.append_to_ends(&life.mount.dir);
+            }
+            self.signal_all(Signal::KILL);
+        });
+        nodes[victim].rests.store(false, SeqCst);
+        // A mount may have been under way.
+        self.signal_all(Signal::KILL);
+        nodes.iter().for_each(|node| _ = node.unmount());
+    }
+
+    /// Ends a mount while it replays the journals, or cleans up after that.
+    fn cut_during_recovery(&self, random: &mut StdRng) {
+        let node = &self.striker.nodes[0];
+        let mut command = node.mount_command(&node.next_name());
+        let mut daemon = command.stderr(Stdio::null()).spawn().unwrap();
+        within(PATIENCE, "the replay begins", || {
+            self.disk.is_written() || daemon.try_wait().unwrap().is_some()
+        });
+        let most_ms = [10, 500][random.random_range(0..2)];
+        sleep(Duration::from_millis(random.random_range(0..most_ms)));
+        daemon.kill().unwrap();
+        daemon.wait().unwrap();
+        node.detach();
+    }
+
+    /// Recovers, and compares the volume with the ledger.
+    fn recover(&self, recovery: Recovery) {
+        let Striker {
+            stage,
+            nodes,
+            ledger,
+        } = self.striker;
+        match recovery {
+            Recovery::Mount => self.want(nodes.len()),
+            Recovery::Replay => {
+                within(
+                    PATIENCE,
+                    "the nodes are fenced, and their journals replayed",
+                    || {
+                        sleep(Duration::from_millis(500));
+                        succeeds(stage.fs_node(&["replay"]).arg(&stage.volume))
+                    },
+                );
+                self.want(1);
+            }
+        }
+        with_all_mounted(nodes, |root| ledger.check_all(root));
+    }
+}
+
+fn open_and_remove(root: &Path) -> io::Result<File> {
+    let path = root.join("removed");
+    let mut file = File::create(&path)?;
+    file.write_all(&vec![1; 1 << 16])?;
+    fs::remove_file(path)?;
+    File::open(root)?.sync_all().map(|()| file)
+}
