@@ -13,18 +13,14 @@
 //! **A node that leaves keeps its key.** The reservation would end with the last one, and a machine that was fenced
 //! while it was paused could then write again.
 
+mod setting;
 #[cfg(test)]
 mod tests;
 
 use alloc::vec::Vec;
 use core::fmt;
 
-use crate::tenure::{OWNER_OFFSET, SECTOR_BYTES};
-
-/// The byte offset of the sector that turns reservations on for a volume. It lies before those of the tenure.
-pub const SETTING_OFFSET: u64 = OWNER_OFFSET - SECTOR_BYTES as u64;
-/// How that sector starts if they are on.
-pub const SETTING_ON: &[u8; 16] = b"Glockwork keys 1";
+pub use self::setting::{COPY_AT, Marks, SEAL, SEAL_OFFSET, SETTING_OFFSET, SETTING_ON};
 
 /// How often [`remove`] tries. A victim that looks for new paths can bring its key back for a moment.
 const ROUNDS: usize = 3;
@@ -281,6 +277,13 @@ impl State {
         keys.sort_unstable();
         keys.dedup();
         keys
+    }
+
+    /// Returns whether the reservation is of the nodes' type, and all keys are such as [`Key::of`] makes.
+    #[must_use]
+    pub fn is_ours(&self) -> bool {
+        let is_ours = |&key: &Key| key == Key::of(key.0, 0);
+        self.reservation == Reservation::AllRegistrants && self.keys.iter().all(is_ours)
     }
 
     fn protects<E>(&self, own: Key) -> Result<(), Failure<E>> {

@@ -150,6 +150,38 @@ fn a_key_is_never_zero_and_belongs_to_one_session_of_one_tenure() {
 }
 
 #[test]
+fn the_setting_outlasts_an_erasure_but_not_an_earlier_versions_off() {
+    let marks = |setting, copy, seal| Marks { setting, copy, seal };
+    for (marks, is_reserved, is_on, are_complete) in [
+        (marks(false, false, false), false, false, true),
+        (marks(true, true, true), false, true, true),
+        // An earlier version has turned it on, and then off.
+        (marks(true, false, false), false, true, false),
+        (marks(false, true, true), true, false, false),
+        // `fsck.gfs2` has run, with and without a copy.
+        (marks(false, true, false), false, true, false),
+        (marks(false, false, false), true, true, false),
+    ] {
+        assert_eq!(marks.is_on(|| is_reserved), is_on, "{marks:?}");
+        assert_eq!(marks.are_complete(is_on), are_complete, "{marks:?}");
+    }
+}
+
+#[test]
+fn only_the_nodes_own_keys_and_reservation_stand_for_the_setting() {
+    let target = Target::default();
+    let is_ours = || state(&target.machine(&[1])).unwrap().is_ours();
+    assert!(!is_ours());
+    take(&target.machine(&[1]), Key::of(7, 1)).unwrap();
+    assert!(is_ours());
+    target.reservation.set(Reservation::Other);
+    assert!(!is_ours());
+    target.reservation.set(Reservation::AllRegistrants);
+    register(&target.machine(&[2]), A, &[]).unwrap();
+    assert!(!is_ours());
+}
+
+#[test]
 fn a_fence_closes_all_paths_of_the_victim_and_can_be_repeated() {
     let target = Target::shared();
     assert_eq!(target.writers(), [1, 2, 3, 4]);

@@ -6,13 +6,21 @@ use std::path::Path;
 use dlm_locks::internal;
 use fs_core::reservations::{self, Key, Reservation};
 use fs_node::store::DeviceFile;
-use fs_node::store::reservations::{Paths, SharedDisk, is_set, set, to_error};
+use fs_node::store::reservations::{Paths, SharedDisk, is_set, repair, repair_in_passing, set, to_error};
 use glockwork_volume::{Access, Device, Usage, Use};
+
+use super::cluster::{about, warn};
 
 /// Writes the setting, the reservation and the keys.
 pub(super) fn show(path: &Path, out: &mut impl Write) -> io::Result<()> {
     let setting = if is_set(path)? { "on" } else { "off" };
     writeln!(out, "setting      {setting}")?;
+    // Whoever looks here may be about to run `fsck.gfs2`, or an earlier version after it.
+    if let Err(error) = repair_in_passing(path) {
+        let why = "fsck.gfs2 or an earlier version may miss the setting until the next mount, because it cannot be \
+                   stored again";
+        warn(about(path, format!("{why}: {error}")));
+    }
     let found = paths(path).and_then(|paths| {
         let state = reservations::state(&paths).map_err(to_error)?;
         Ok((state, reservations::keys_here(&paths).map_err(to_error)?))
@@ -56,7 +64,7 @@ pub(super) fn turn_on(path: &Path) -> io::Result<()> {
         reservations::unregister(&paths, own);
     }
     taken.map_err(refusal)?;
-    set(&open(path)?, true)
+    set(path, true)
 }
 
 /// Undoes [`turn_on`], also on a copy whose device has no reservations.
@@ -68,7 +76,7 @@ pub(super) fn turn_off(path: &Path) -> io::Result<()> {
         return Ok(());
     }
     unless_unsupported(drop_keys(path))?;
-    set(&open(path)?, false)
+    set(path, false)
 }
 
 /// Drops all keys and the reservation. The device need not have a volume.
@@ -85,7 +93,8 @@ pub(super) fn take_if_on(path: &Path) -> io::Result<()> {
     }
     let _usage = Usage::begin(path, Use::Write)?;
     // A copy in a file has the setting too.
-    unless_unsupported(take(path))
+    unless_unsupported(take(path))?;
+    repair(path, &DeviceFile::open(path).map_err(io::Error::other)?)
 }
 
 /// Runs `mkfs`, which erases the setting, and sets it again: the reservation outlasts it.
@@ -96,7 +105,7 @@ pub(super) fn keep_setting(
     let was_on = is_set(path).unwrap_or(false) && SharedDisk::find(path).is_ok();
     mkfs()?;
     if was_on {
-        set(&open(path)?, true)?;
+        set(path, true)?;
     }
     Ok(())
 }
@@ -104,10 +113,6 @@ pub(super) fn keep_setting(
 fn check_volume(path: &Path) -> io::Result<()> {
     let found = Device::find(path, Access::Read);
     found.map(drop).map_err(io::Error::other)
-}
-
-fn open(path: &Path) -> io::Result<DeviceFile> {
-    DeviceFile::open(path).map_err(io::Error::other)
 }
 
 fn paths(path: &Path) -> io::Result<Paths> {

@@ -5,39 +5,18 @@ mod nvme;
 mod paths;
 mod registration;
 mod scsi;
+mod setting;
 
 use std::io;
 use std::path::Path;
 
-use fs_core::reservations::{self, Failure, SETTING_OFFSET, SETTING_ON};
+use fs_core::reservations::{self, Failure};
 
 pub use self::paths::{Paths, SharedDisk};
 pub(crate) use self::registration::Registration;
-use super::{DeviceFile, Store, tenure};
-
-/// Returns whether the volume at `path` is set to use reservations.
-///
-/// # Errors
-/// If it cannot be opened or read.
-pub fn is_set(path: &Path) -> io::Result<bool> {
-    is_on(&DeviceFile::open_to_look(path).map_err(io::Error::other)?)
-}
-
-fn is_on(device: &dyn Store) -> io::Result<bool> {
-    Ok(tenure::read(device, SETTING_OFFSET)?.starts_with(SETTING_ON))
-}
-
-/// Changes the setting. The volume must not be mounted.
-///
-/// # Errors
-/// The device's.
-pub fn set(device: &dyn Store, on: bool) -> io::Result<()> {
-    let text: &[u8] = if on { SETTING_ON } else { &[] };
-    tenure::write(device, SETTING_OFFSET, |sector| {
-        sector[..text.len()].copy_from_slice(text);
-    })?;
-    device.flush()
-}
+use self::setting::Setting;
+pub use self::setting::{is_set, repair, repair_in_passing, set};
+use super::Store;
 
 /// Returns the disk of a volume that is set to use reservations, and checks that it answers.
 pub(crate) fn disk_of(path: &Path, device: &dyn Store) -> io::Result<Option<SharedDisk>> {
@@ -46,7 +25,7 @@ pub(crate) fn disk_of(path: &Path, device: &dyn Store) -> io::Result<Option<Shar
         reservations::state(&disk.paths()?).map_err(to_error)?;
         Ok(disk)
     };
-    let disk = is_on(device)?.then(find).transpose();
+    let disk = Setting::read(path, device)?.is_on.then(find).transpose();
     disk.map_err(|error: io::Error| match error.kind() {
         io::ErrorKind::Unsupported => io::Error::other(format!(
             "it is set to use reservations, but {error}; give the shared disk, or for a copy run fs-node \

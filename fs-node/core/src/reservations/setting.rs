@@ -1,0 +1,43 @@
+//! Where a volume says that it uses reservations.
+//!
+//! The setting is a sector before the superblock, which is all that earlier versions know. But `fsck.gfs2` and
+//! `gfs2_edit restoremeta` zero that area and make the superblock anew. So there is a *copy* in the unused bytes of the
+//! inode `inum`, which they keep, and which no node changes or journals. A *seal* before the superblock tells their
+//! erasure from an earlier version's `--off`, which zeroes only the sector.
+
+use crate::tenure::{OWNER_OFFSET, SECTOR_BYTES};
+
+/// The byte offset of the sector that turns reservations on for a volume. It lies before those of the tenure.
+pub const SETTING_OFFSET: u64 = OWNER_OFFSET - SECTOR_BYTES as u64;
+/// How that sector starts if they are on, and what the copy is then.
+pub const SETTING_ON: &[u8; 16] = b"Glockwork keys 1";
+
+/// The copy's place in its inode: the end of `di_reserved`.
+pub const COPY_AT: usize = 216;
+
+/// The byte offset of the seal's sector.
+pub const SEAL_OFFSET: u64 = 32 << 10;
+/// How that sector starts.
+pub const SEAL: &[u8; 16] = b"Glockwork seal 1";
+
+/// Which of the three a volume has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Marks {
+    pub setting: bool,
+    pub copy: bool,
+    pub seal: bool,
+}
+
+impl Marks {
+    /// Returns whether the volume uses reservations. `is_reserved` asks the disk, which is the only evidence left if
+    /// the setting was erased before it had a copy.
+    pub fn is_on(self, is_reserved: impl FnOnce() -> bool) -> bool {
+        self.setting || !self.seal && (self.copy || is_reserved())
+    }
+
+    /// Returns whether the marks say `on` to all versions, and will say so after an erasure.
+    #[must_use]
+    pub const fn are_complete(self, on: bool) -> bool {
+        self.setting == on && self.copy == on && (self.seal || !on)
+    }
+}
