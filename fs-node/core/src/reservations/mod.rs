@@ -8,6 +8,7 @@
 //! | a tenure's first node, or a command for an unmounted volume | [`take`]s the disk from all others |
 //! | a later node | [`register`]s, in place of its machine's former keys |
 //! | a survivor | [`remove`]s the dead node's key before it replays |
+//! | a node that writes | [`check`]s now and then, because a disk without its reservation refuses nothing |
 //! | a node whose write is refused | [`mend`]s its paths, or learns that it is fenced |
 //!
 //! **A node that leaves keeps its key.** The reservation would end with the last one, and a machine that was fenced
@@ -115,8 +116,8 @@ impl<E: fmt::Display> fmt::Display for Failure<E> {
         match self {
             Self::Disk(error) => error.fmt(f),
             Self::Foreign => f.write_str(
-                "another program, such as fence_scsi, has reserved the device; stop it, and run fs-node \
-                 reservations --clear",
+                "another program, such as fence_scsi, has reserved the device; once no machine that it fences uses \
+                 the device, stop it, and run fs-node reservations --clear",
             ),
             Self::Fenced => f.write_str(
                 "the device no longer has this machine's key: another node has fenced it, or the keys were cleared",
@@ -126,7 +127,8 @@ impl<E: fmt::Display> fmt::Display for Failure<E> {
                  own initiator name or host ID",
             ),
             Self::NotReserved => f.write_str(
-                "the device has lost its reservation; unmount the volume on all nodes, and mount it again",
+                "the device has lost its reservation, as in a restart, and fences nobody; unmount the volume on all \
+                 nodes, and mount it again",
             ),
             Self::Stays(key) => write!(
                 f,
@@ -214,11 +216,18 @@ pub fn remove<D: Disk>(disk: &D, own: Key, victims: &[Key]) -> Outcome<(), D> {
     }
 }
 
+/// Succeeds only if the disk takes the writes of `own`, and none of a machine without a key.
+///
+/// A node must not reserve the disk again after a failure: it cannot know whether it was fenced before the keys went.
+pub fn check<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
+    state(disk)?.protects(own)
+}
+
 /// Gives `own` to the paths that have no key, unless it was removed.
 ///
 /// The disk lets a fenced machine register again. So **no write may be under way, nor follow a failure**.
 pub fn mend<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
-    state(disk)?.protects(own)?;
+    check(disk, own)?;
     let (none, new) = (Key::NONE, own);
     let mut added = 0;
     for path in 0..disk.paths() {
@@ -250,6 +259,36 @@ pub fn unregister<D: Disk>(disk: &D, own: Key) {
 pub fn try_fence<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
     let victim = Key(1);
     send(disk, Call::PreemptAndAbort { own, victim }).map_err(Failure::Disk)
+}
+
+/// When a node has to [`check`] before a write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Watch {
+    due_us: u64,
+}
+
+impl Watch {
+    /// How long a check counts, from its start.
+    pub const PERIOD_US: u64 = 500_000;
+
+    /// Runs `check` if it is due, and fails if the node must never write again.
+    ///
+    /// A disk that does not answer is asked again at the next write, which may go on: all paths of a multipath map can be
+    /// down for a while, and no journal is replayed without an answer.
+    pub fn before_write<E>(
+        &mut self,
+        now_us: u64,
+        check: impl FnOnce() -> Result<(), Failure<E>>,
+    ) -> Result<(), Failure<E>> {
+        if now_us >= self.due_us {
+            match check() {
+                Ok(()) => self.due_us = now_us + Self::PERIOD_US,
+                Err(Failure::Disk(_)) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Drops all keys and any reservation. Only a path with a key may ask for that, so this registers `own` if necessary.
@@ -288,8 +327,8 @@ impl State {
 
     fn protects<E>(&self, own: Key) -> Result<(), Failure<E>> {
         match self.reservation {
-            _ if !self.keys.contains(&own) => Err(Failure::Fenced),
             Reservation::None => Err(Failure::NotReserved),
+            _ if !self.keys.contains(&own) => Err(Failure::Fenced),
             Reservation::Other => Err(Failure::Foreign),
             Reservation::AllRegistrants => Ok(()),
         }

@@ -46,6 +46,12 @@ impl Target {
         (1..=6).filter(writes).collect()
     }
 
+    /// Restarts a disk that does not keep its keys.
+    fn forget(&self) {
+        self.keys.borrow_mut().clear();
+        self.reservation.set(Reservation::None);
+    }
+
     fn apply(&self, port: u8, call: Call) -> bool {
         let mut keys = self.keys.borrow_mut();
         let held = keys.get(&port).copied().unwrap_or(Key::NONE);
@@ -151,7 +157,11 @@ fn a_key_is_never_zero_and_belongs_to_one_session_of_one_tenure() {
 
 #[test]
 fn the_setting_outlasts_an_erasure_but_not_an_earlier_versions_off() {
-    let marks = |setting, copy, seal| Marks { setting, copy, seal };
+    let marks = |setting, copy, seal| Marks {
+        setting,
+        copy,
+        seal,
+    };
     for (marks, is_reserved, is_on, are_complete) in [
         (marks(false, false, false), false, false, true),
         (marks(true, true, true), false, true, true),
@@ -200,6 +210,8 @@ fn a_fence_that_the_disk_does_not_enforce_fails() {
     };
     let unreserved = fence(|target| target.reservation.set(Reservation::None));
     assert_eq!(unreserved, Failure::NotReserved);
+    // The victim's key is gone, and it can write.
+    assert_eq!(fence(Target::forget), Failure::NotReserved);
     let ignored = fence(|target| target.ignores_preemptions.set(true));
     assert_eq!(ignored, Failure::Stays(B));
     // The key is gone, but the victim's queued writes may not be.
@@ -207,6 +219,36 @@ fn a_fence_that_the_disk_does_not_enforce_fails() {
     assert_eq!(unanswered, Failure::Disk("lost"));
     let cut_off = fence(|target| target.down.borrow_mut().extend([1, 2]));
     assert_eq!(cut_off, Failure::Disk("down"));
+}
+
+#[test]
+fn keys_that_vanish_during_a_fence_are_no_fence() {
+    at_every_step(
+        &[1, 2],
+        |a| remove(a, A, &[B]),
+        Target::forget,
+        |_, result| assert_eq!(result, Err(Failure::NotReserved)),
+    );
+}
+
+#[test]
+fn a_node_stops_writing_once_the_disk_has_forgotten_its_reservation() {
+    let target = Target::shared();
+    let (machine, mut watch) = (target.machine(&[3, 4]), Watch::default());
+    let mut write = |now_us| watch.before_write(now_us, || check(&machine, B));
+    assert_eq!(write(0), Ok(()));
+    assert_eq!(write(Watch::PERIOD_US - 1), Ok(()));
+    assert_eq!(machine.steps.get(), 1, "the second write has not asked");
+
+    target.down.borrow_mut().extend([3, 4]);
+    assert_eq!(write(Watch::PERIOD_US), Ok(()));
+    target.forget();
+    target.down.borrow_mut().clear();
+    assert_eq!(write(Watch::PERIOD_US), Err(Failure::NotReserved));
+
+    take(&target.machine(&[1, 2]), C).unwrap();
+    assert_eq!(write(Watch::PERIOD_US), Err(Failure::Fenced));
+    assert_eq!(target.writers(), [1, 2]);
 }
 
 #[test]

@@ -5,8 +5,10 @@ use std::path::Path;
 
 use dlm_locks::internal;
 use fs_core::reservations::{self, Key, Reservation};
-use fs_node::store::DeviceFile;
-use fs_node::store::reservations::{Paths, SharedDisk, is_set, repair, repair_in_passing, set, to_error};
+use fs_node::store::reservations::{
+    Paths, SharedDisk, is_set, repair, repair_in_passing, set, to_error,
+};
+use fs_node::store::{DeviceFile, live_owner};
 use glockwork_volume::{Access, Device, Usage, Use};
 
 use super::cluster::{about, warn};
@@ -57,9 +59,11 @@ pub(super) fn turn_on(path: &Path) -> io::Result<()> {
     let _usage = Usage::begin(path, Use::Write)?;
     check_volume(path)?;
     let (paths, own) = (paths(path).map_err(refusal)?, new_key()?);
+    refuse_if_mounted(path)?;
+    let was_on = is_set(path)?;
     let taken = reservations::take(&paths, own).and_then(|()| reservations::try_fence(&paths, own));
-    let taken = taken.map_err(to_error);
-    if taken.as_ref().is_err_and(is_unsupported) {
+    let taken = taken.map_err(to_error).and_then(|()| check_lasting(&paths));
+    if taken.as_ref().is_err_and(is_unsupported) && !was_on {
         // Otherwise a key would keep the other machines from a volume that does not use keys.
         reservations::unregister(&paths, own);
     }
@@ -110,6 +114,20 @@ pub(super) fn keep_setting(
     Ok(())
 }
 
+fn check_lasting(paths: &Paths) -> io::Result<()> {
+    let why = "it does not keep its keys through a power cut (PTPL)";
+    let lasts = paths.keeps_keys()?.then_some(());
+    lasts.ok_or_else(|| io::Error::new(io::ErrorKind::Unsupported, why))
+}
+
+/// Asks the volume itself, even with `--no-cluster-check`: the keys of nodes that beat on this very disk must stay.
+fn refuse_if_mounted(path: &Path) -> io::Result<()> {
+    live_owner(path)?.map_or(Ok(()), |owner| {
+        let why = format!("{owner} has it mounted; unmount it there first");
+        Err(io::Error::other(why))
+    })
+}
+
 fn check_volume(path: &Path) -> io::Result<()> {
     let found = Device::find(path, Access::Read);
     found.map(drop).map_err(io::Error::other)
@@ -124,7 +142,9 @@ fn take(path: &Path) -> io::Result<()> {
 }
 
 fn drop_keys(path: &Path) -> io::Result<()> {
-    reservations::clear(&paths(path)?, new_key()?).map_err(to_error)
+    let paths = paths(path)?;
+    refuse_if_mounted(path)?;
+    reservations::clear(&paths, new_key()?).map_err(to_error)
 }
 
 fn new_key() -> io::Result<Key> {

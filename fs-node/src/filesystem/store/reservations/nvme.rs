@@ -23,16 +23,39 @@ const CONFLICT: u32 = 0x83;
 /// Room for 2,047 keys.
 const REPORT_BYTES: usize = 128 << 10;
 
+/// The size of an entry and the place of its key, which depend on the size of a host's ID. The header is as long.
+type Form = (usize, usize);
+const LONG_IDS: Form = (64, 8);
+const SHORT_IDS: Form = (24, 16);
+
 pub(super) fn read(disk: &File, namespace: u32) -> io::Result<State> {
+    let (data, form) = report(disk, namespace)?;
+    decode(&data, form)
+}
+
+/// Returns whether the disk has followed [`PERSIST`]. Linux's target accepts that request and ignores it.
+pub(super) fn keeps_keys(disk: &File, namespace: u32) -> io::Result<bool> {
+    Ok(persists(&report(disk, namespace)?.0))
+}
+
+fn report(disk: &File, namespace: u32) -> io::Result<(Vec<u8>, Form)> {
     let mut data = vec![0; REPORT_BYTES];
     let last_word = (REPORT_BYTES / 4 - 1) as u32;
     let mut report = |form| kernel::nvme(disk, namespace, REPORT, [last_word, form], &mut data);
-    // The header is as long as an entry, whose form depends on the size of a host's ID.
-    let (status, entry_bytes, key_at) = match report(1)? {
-        OTHER_HOST_ID_FORMAT => (report(0)?, 24, 16),
-        status => (status, 64, 8),
+    let (status, form) = match report(1)? {
+        OTHER_HOST_ID_FORMAT => (report(0)?, SHORT_IDS),
+        status => (status, LONG_IDS),
     };
     check(status)?;
+    Ok((data, form))
+}
+
+/// Reads the field PTPLS.
+const fn persists(data: &[u8]) -> bool {
+    data[9] == 1
+}
+
+fn decode(data: &[u8], (entry_bytes, key_at): Form) -> io::Result<State> {
     let count = u16::from_le_bytes([data[5], data[6]]).into();
     let entries = data.chunks_exact(entry_bytes).skip(1).take(count);
     let keys = entries.filter_map(|entry| entry[key_at..].first_chunk());
@@ -80,5 +103,30 @@ fn check(status: u32) -> io::Result<()> {
         _ => Err(io::Error::other(format!(
             "a reservation command failed with status {status:#x}; check the paths to the device"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_shows_the_keys_and_whether_they_outlast_a_power_cut() {
+        // GEN, RTYPE, REGCTL, two reserved bytes, and PTPLS.
+        let header = [7, 0, 0, 0, 5, 2, 0, 0, 0, 0];
+        for (form, places) in [(LONG_IDS, [72, 136]), (SHORT_IDS, [40, 64])] {
+            let mut data = vec![0; 4096];
+            assert_eq!(decode(&data, form).unwrap(), State::default());
+            data[..header.len()].copy_from_slice(&header);
+            (data[places[0]], data[places[1] + 7]) = (0xa, 0x80);
+            let state = State {
+                keys: vec![Key(0xa), Key(1 << 63)],
+                reservation: Reservation::AllRegistrants,
+            };
+            assert_eq!(decode(&data, form).unwrap(), state);
+            assert!(!persists(&data));
+            data[9] = 1;
+            assert!(persists(&data));
+        }
     }
 }

@@ -91,6 +91,22 @@ impl SharedDisk {
     }
 }
 
+impl Paths {
+    /// Returns whether the keys that are registered now would outlast a power cut.
+    ///
+    /// # Errors
+    /// If no path answers.
+    pub fn keeps_keys(&self) -> io::Result<bool> {
+        let ask = |path: &OpenPath| match path.namespace {
+            Some(namespace) => nvme::keeps_keys(&path.file, namespace),
+            // A SCSI disk that cannot keep a key refuses to register it with APTPL.
+            None => Ok(true),
+        };
+        let next = |asked: io::Result<_>, path| asked.or_else(|_| ask(path));
+        self.0[1..].iter().fold(ask(&self.0[0]), next)
+    }
+}
+
 impl OpenPath {
     fn new(device: &Path, sysfs: &Path) -> io::Result<Self> {
         let failed =

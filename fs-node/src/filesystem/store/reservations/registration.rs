@@ -4,12 +4,12 @@
 //! So a key whose lock is free belongs to no live node of the cluster, and never will again.
 
 use std::io;
-use std::sync::{OnceLock, PoisonError, RwLock};
-use std::time::Duration;
+use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
+use std::time::{Duration, Instant};
 
 use dlm_admin::nodes::NODE_KEY;
 use dlm_locks::{Guard, LockError, Lockspace, Mode, SessionId};
-use fs_core::reservations::{self, Key};
+use fs_core::reservations::{self, Failure, Key, Watch};
 use tokio::time::{sleep, timeout};
 
 use super::{SharedDisk, to_error};
@@ -34,6 +34,8 @@ pub(crate) struct Registration {
     _held: Guard,
     /// Each write shares this, and [`reservations::mend`] has it alone.
     writing: RwLock<()>,
+    /// Set once the disk protects the node, with the origin of its times.
+    watch: OnceLock<(Instant, Mutex<Watch>)>,
     /// Why no write may begin any more.
     lost: OnceLock<String>,
 }
@@ -50,6 +52,7 @@ impl Registration {
             nodes: nodes.clone(),
             _held: held.map_err(io::Error::other)?,
             writing: RwLock::new(()),
+            watch: OnceLock::new(),
             lost: OnceLock::new(),
         })
     }
@@ -63,7 +66,9 @@ impl Registration {
 
     /// Fences all other machines, once the node has won its bid.
     pub(crate) fn take(&self) -> io::Result<()> {
-        reservations::reserve_alone(&self.disk.paths()?, self.key).map_err(to_error)
+        reservations::reserve_alone(&self.disk.paths()?, self.key).map_err(to_error)?;
+        self.begin_watch();
+        Ok(())
     }
 
     /// Registers beside the tenure's other nodes.
@@ -78,7 +83,36 @@ impl Registration {
             }
         }
         reservations::register(&self.disk.paths()?, self.key, &former).map_err(to_error)?;
-        self.fence(None).await
+        self.fence(None).await?;
+        self.begin_watch();
+        Ok(())
+    }
+
+    fn begin_watch(&self) {
+        // An earlier version may have accepted such a disk, and its volume must still mount.
+        if let Ok(Ok(false)) = self.disk.paths().map(|paths| paths.keeps_keys()) {
+            tracing::warn!(
+                "the device forgets its keys in a power cut, so a machine that was fenced can then write again; \
+                 also set up a fence agent (docs/fencing.md)"
+            );
+        }
+        self.watch
+            .get_or_init(|| (Instant::now(), Mutex::default()));
+    }
+
+    /// Looks whether the reservation is still there, if that is due. The tenure's beats make an idle node look too.
+    fn watch(&self) {
+        let Some((origin, watch)) = self.watch.get() else {
+            return;
+        };
+        let mut watch = watch.lock().unwrap_or_else(PoisonError::into_inner);
+        let now_us = origin.elapsed().as_micros() as u64;
+        let check = || reservations::check(&self.disk.paths().map_err(Failure::Disk)?, self.key);
+        if self.lost().is_none()
+            && let Err(failure) = watch.before_write(now_us, check)
+        {
+            self.lost.get_or_init(|| failure.to_string());
+        }
     }
 
     /// Makes the disk refuse the writes of `dead`. Also removes the keys of all sessions that have ended, because a path
@@ -102,6 +136,7 @@ impl Registration {
 
     /// Runs `write`. If the disk refuses it only because it took a new path, registers that and runs it again.
     pub(crate) fn write<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        self.watch();
         for _ in 0..REPEATS_MAX {
             let writing = self.writing.read().unwrap_or_else(PoisonError::into_inner);
             if self.lost().is_some() {

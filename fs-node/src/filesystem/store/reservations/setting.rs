@@ -5,9 +5,7 @@ use std::path::Path;
 
 use dlm_locks::GlockName;
 use fs_core::gfs2::{self, Block, Blocks as _, directory, inode};
-use fs_core::reservations::{
-    self, COPY_AT, Marks, SEAL, SEAL_OFFSET, SETTING_OFFSET, SETTING_ON,
-};
+use fs_core::reservations::{self, COPY_AT, Marks, SEAL, SEAL_OFFSET, SETTING_OFFSET, SETTING_ON};
 use glockwork_volume::{Access, Device, Usage, Use, VolumeError};
 
 use super::paths::SharedDisk;
@@ -51,7 +49,10 @@ impl Setting {
     }
 
     fn look(path: &Path) -> io::Result<Self> {
-        Self::read(path, &DeviceFile::open_to_look(path).map_err(io::Error::other)?)
+        Self::read(
+            path,
+            &DeviceFile::open_to_look(path).map_err(io::Error::other)?,
+        )
     }
 
     fn needs_repair(&self) -> bool {
