@@ -59,7 +59,8 @@ pub(crate) enum Command {
     /// Try the machines' fence agents without harming any machine.
     ///
     /// Each agent of a `[[fence]]` table is asked whether its machine is on. The command exits with 0 if all agents know
-    /// their options and say so. Run it on every server, because any of them may have to fence.
+    /// their action and options and say so, and no two tables name one machine. Run it on every server, because any of
+    /// them may have to fence.
     #[command(after_long_help = TRY_FENCE_EXAMPLES)]
     TryFence(TryFence),
     /// Print the completion script for a shell

@@ -11,6 +11,8 @@
 //! This file and `fence/agents.rs` import each other, because the table of fence agents is one kind of fence command.
 
 mod agents;
+mod cause;
+mod options;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -32,8 +34,8 @@ use crate::machine::SessionAge;
 /// The default time limit of a fence command.
 pub const TIME_LIMIT: Duration = Duration::from_secs(60);
 
-/// How much of the end of standard error is kept: enough for a one-line reason.
-const TAIL_BYTES_MAX: usize = 1024;
+/// How much of the end of each output is kept: enough for an agent's metadata, which has up to 12 KiB in version 4.12.
+const TAIL_BYTES_MAX: usize = 64 << 10;
 
 /// How long to wait for the rest of standard error after the command has ended and its group is killed. Only a process
 /// that left the group can still hold the pipe open.
@@ -100,6 +102,7 @@ impl FenceCommand {
             .env("GLOCKWORK_CLUSTER_ID", format!("{:032x}", dead.cluster))
             .env("GLOCKWORK_AGE_MS", age_ms.to_string())
             .env("GLOCKWORK_LEASE_LEFT_MS", lease_left_ms.to_string());
+        command.stdout(Stdio::null());
         run_program(command, "", self.time_limit).await?.succeeded()
     }
 }
@@ -116,16 +119,21 @@ struct Ended {
     program: String,
     status: ExitStatus,
     tail: Tail,
+    /// Its standard output, if that was a pipe.
+    output: Tail,
 }
 
 impl Ended {
     /// Returns the program's last words as the error, unless it has exited with 0.
     fn succeeded(&self) -> Result<(), String> {
+        self.succeeded_or(self.tail.last_line())
+    }
+
+    fn succeeded_or(&self, why: Option<String>) -> Result<(), String> {
         if self.status.success() {
             return Ok(());
         }
-        let line = self.tail.last_line();
-        Err(line.unwrap_or_else(|| format!("{} {}", self.program, ending(self.status))))
+        Err(why.unwrap_or_else(|| format!("{} {}", self.program, ending(self.status))))
     }
 }
 
@@ -134,24 +142,22 @@ async fn run_program(mut command: Command, input: &str, limit: Duration) -> Resu
     let program = command.as_std().get_program().display().to_string();
     let mut child = command
         .stdin(Stdio::piped())
-        .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .process_group(0)
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| format!("cannot start {program}: {error}"))?;
     let group = Group(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
-    let (stdin, mut stderr) = (child.stdin.take(), child.stderr.take());
-    let mut tail = Tail::default();
+    let (stdin, mut stdout, mut stderr) =
+        (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let (mut output, mut tail) = (Tail::default(), Tail::default());
     let ended = {
         let talking = async {
             if let Some(mut stdin) = stdin {
                 // This fails only if the program has closed its input, and then its status tells why.
                 let _ = stdin.write_all(input.as_bytes()).await;
             }
-            if let Some(stderr) = &mut stderr {
-                tail.read(stderr).await;
-            }
+            tokio::join!(output.read(stdout.as_mut()), tail.read(stderr.as_mut()));
             // The program may close standard error and keep running.
             std::future::pending().await
         };
@@ -171,13 +177,13 @@ async fn run_program(mut command: Command, input: &str, limit: Duration) -> Resu
         ));
     };
     let status = ended.map_err(|error| format!("cannot wait for {program}: {error}"))?;
-    if let Some(stderr) = &mut stderr {
-        let _ = time::timeout(REST_WAIT_MAX, tail.read(stderr)).await;
-    }
+    let rest = async { tokio::join!(output.read(stdout.as_mut()), tail.read(stderr.as_mut())) };
+    let _ = time::timeout(REST_WAIT_MAX, rest).await;
     Ok(Ended {
         program,
         status,
         tail,
+        output,
     })
 }
 
@@ -195,13 +201,14 @@ impl Drop for Group {
     }
 }
 
-/// The last bytes of standard error.
+/// The last bytes of an output.
 #[derive(Debug, Default)]
 struct Tail(VecDeque<u8>);
 
 impl Tail {
     /// Reads until end of file. Keeps the bytes read so far if the future is dropped.
-    async fn read(&mut self, from: &mut (impl AsyncRead + Unpin)) {
+    async fn read(&mut self, from: Option<&mut (impl AsyncRead + Unpin)>) {
+        let Some(from) = from else { return };
         let mut bytes = [0; 512];
         while let Ok(count @ 1..) = from.read(&mut bytes).await {
             self.0.extend(&bytes[..count]);

@@ -6,6 +6,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::process::Stdio;
 use std::time::Duration;
 
 use dlm_core::SessionId;
@@ -16,6 +17,8 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use wildmatch::WildMatch;
 
+use super::cause::cause;
+use super::options::{Checked, Metadata};
 use super::{DeadSession, Ended, FenceCommand, outcome, run_program};
 
 /// The program of the [`FenceCommand`] that stands for a table. A new field in the settings would break programs that
@@ -57,8 +60,31 @@ impl Machine {
             || patterns.any(|pattern| WildMatch::new(pattern).matches(session))
     }
 
-    async fn ask(&self, action: &str, limit: Duration) -> Result<Ended, String> {
-        let lines = self.options.iter().map(|(name, value)| {
+    /// Asks for the agent's metadata, which harms nothing. That also finds an unknown option, which would otherwise
+    /// cost a reboot at every attempt.
+    async fn check(&self, limit: Duration) -> Result<(Metadata, Checked), String> {
+        let ended = self.ask("metadata", &self.options, limit).await?;
+        let metadata = Metadata::parse(&ended.output.text());
+        let checked = metadata.check(&self.options);
+        Ok((metadata, checked.map_err(|why| self.mistake(&why))?))
+    }
+
+    fn mistake(&self, why: &str) -> String {
+        let agent = self.agent.file_name().unwrap_or_default();
+        format!("in the table of {}, {} {why}", self.name, agent.display())
+    }
+
+    fn cause(&self, ended: &Ended) -> Option<String> {
+        cause(&ended.tail.text(), &self.options)
+    }
+
+    async fn ask(
+        &self,
+        action: &str,
+        options: &[(String, String)],
+        limit: Duration,
+    ) -> Result<Ended, String> {
+        let lines = options.iter().map(|(name, value)| {
             // An agent strips blanks, and then one pair of quotes.
             match value.trim() == value && !value.starts_with('"') {
                 true => format!("{name}={value}\n"),
@@ -67,15 +93,18 @@ impl Machine {
         });
         // The action comes first. An agent that got only a part of its input would take its default, a reboot.
         let input = format!("action={action}\n{}", lines.collect::<String>());
-        let ended = run_program(Command::new(&self.agent), &input, limit).await?;
+        let mut command = Command::new(&self.agent);
+        command.stdout(match action {
+            "metadata" => Stdio::piped(),
+            _ => Stdio::null(),
+        });
+        let ended = run_program(command, &input, limit).await?;
         // Without a misspelt `plug`, for example, the agent may have reported on another machine.
         match ended.tail.text().split_once(UNKNOWN_OPTION) {
-            Some((_, line)) => Err(format!(
-                "{} has no option `{}`; correct the table of {}",
-                ended.program,
-                line.split(['=', '\'']).next().unwrap_or_default(),
-                self.name
-            )),
+            Some((_, line)) => {
+                let name = line.split(['=', '\'']).next().unwrap_or_default();
+                Err(self.mistake(&format!("has no option `{name}`; correct it")))
+            }
             None => Ok(ended),
         }
     }
@@ -199,12 +228,13 @@ impl Fencer {
         if fenced.is_some_and(|began| asked <= began + age) {
             return Ok(());
         }
-        // This harmless action finds an unknown option. Found later, it would cost a reboot at every attempt.
-        machine.ask("metadata", self.time_limit).await?;
+        let (_, checked) = machine.check(self.time_limit).await?;
         let began = Instant::now();
         tracing::info!(session = dead.session.0, "{}: {machine:?}", machine.action);
-        let ended = machine.ask(&machine.action, self.time_limit).await?;
-        ended.succeeded()?;
+        let ended = machine
+            .ask(&machine.action, &checked.options, self.time_limit)
+            .await?;
+        ended.succeeded_or(machine.cause(&ended))?;
         *fenced = Some(began);
         Ok(())
     }
@@ -212,15 +242,54 @@ impl Fencer {
     /// Asks a machine's agent whether the machine is on, which harms nothing.
     ///
     /// # Errors
-    /// One line, unless the agent knows all options and says that the machine is on.
+    /// One line, unless the agent knows the action and all options, no other table names the same machine, and the
+    /// agent says that it is on.
     pub async fn try_out(&self, machine: &Machine) -> Result<(), String> {
-        let ended = machine.ask("status", self.time_limit).await?;
-        if ended.status.code() == Some(2) && ended.tail.last_line().is_none() {
-            let why =
-                "its agent says that it is off; if it is running, its options name another machine";
-            return Err(why.into());
+        let (metadata, checked) = machine.check(self.time_limit).await?;
+        if metadata.lacks(&machine.action) {
+            let advice = match ["off", "reboot"]
+                .into_iter()
+                .find(|one| !metadata.lacks(one))
+            {
+                Some(other) => format!("set action = \"{other}\""),
+                None => "use another agent".into(),
+            };
+            return Err(machine.mistake(&format!("has no action `{}`; {advice}", machine.action)));
         }
-        ended.succeeded()
+        if let Some(doubt) = checked.doubts.first() {
+            return Err(machine.mistake(doubt));
+        }
+        if let Some(twin) = self.twin_of(machine, &metadata) {
+            return Err(format!(
+                "its options name the same machine as those of {}, so a fence would hit the wrong one; correct them, \
+                 or give one machine's further names as `sessions`",
+                twin.name
+            ));
+        }
+        let ended = machine
+            .ask("status", &checked.options, self.time_limit)
+            .await?;
+        let why = match (ended.status.code(), machine.cause(&ended)) {
+            (Some(0), _) => return Ok(()),
+            _ if metadata.lacks("status") => {
+                "its agent has no action `status`, so only a real fence can try it"
+            }
+            (Some(2), None) => {
+                "its agent says that it is off; if it is running, its options name another machine"
+            }
+            (_, cause) => return ended.succeeded_or(cause),
+        };
+        Err(why.into())
+    }
+
+    /// Finds another table for the same machine. Different agents reach the same one only through an address.
+    fn twin_of(&self, machine: &Machine, metadata: &Metadata) -> Option<&Machine> {
+        let choice = metadata.choice(&machine.options);
+        self.machines().find(|other| {
+            other.name != machine.name
+                && (other.agent == machine.agent || choice.contains_key("ip"))
+                && metadata.choice(&other.options) == choice
+        })
     }
 }
 

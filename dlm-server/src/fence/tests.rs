@@ -119,7 +119,7 @@ async fn what_it_says_is_bounded() {
     assert!(reason.len() <= dlm_core::cluster::REASON_BYTES_MAX);
     assert!(reason.contains("000000"), "{reason}");
     let mut tail = Tail::default();
-    tail.read(&mut &[b'x'; 100_000][..]).await;
+    tail.read(Some(&mut &[b'x'; 100_000][..])).await;
     assert_eq!(tail.0.len(), TAIL_BYTES_MAX);
 }
 

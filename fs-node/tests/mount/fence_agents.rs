@@ -1,6 +1,8 @@
-//! One of `ClusterLabs`' fence agents, unmodified, fences a node.
+//! `ClusterLabs`' fence agents, unmodified, are tried and fence a node.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 
 use glockwork_testing::needs::has;
 use glockwork_testing::programs::program;
@@ -75,4 +77,84 @@ fn a_fence_agent_switches_off_a_dead_node_and_no_dead_lock_holder() {
         run(&mut stage.dlm(&["status"])).contains("1 live, 0 dead")
     });
     stage.finish([other]);
+}
+
+/// Runs `try-fence` for the first of some tables, each an agent and its options, and returns its status and words.
+/// `TOOL` in them is a script that stands for the agent's own tool, so that nothing is sent anywhere.
+fn trial(tool: &str, tables: &[(&str, &str)]) -> (Option<i32>, String) {
+    let dir = tempfile::tempdir().unwrap();
+    let (script, config) = (dir.path().join("tool"), dir.path().join("server.toml"));
+    fs::write(&script, format!("#!/bin/sh\n{tool}\n")).unwrap();
+    fs::set_permissions(&script, PermissionsExt::from_mode(0o755)).unwrap();
+    let tables = tables.iter().zip(1..).map(|((agent, options), number)| {
+        format!("[[fence]]\nmachine = 'm{number}'\nagent = '{agent}'\noptions = {{ {options} }}\n")
+    });
+    let tables = tables.collect::<String>();
+    fs::write(&config, tables.replace("TOOL", script.to_str().unwrap())).unwrap();
+    let mut command = Command::new(program("dlm-server"));
+    let output = command
+        .args(["try-fence", "m1", "--config"])
+        .arg(config)
+        .output()
+        .unwrap();
+    let said = String::from_utf8([output.stdout, output.stderr].concat());
+    (output.status.code(), said.unwrap())
+}
+
+const BOARD: &str = "ip = '127.0.0.1', ipmitool_path = 'TOOL'";
+const IS_ON: &str = "echo Chassis Power is on";
+
+#[test]
+fn false_turns_an_agents_switch_off() {
+    if !has("fence-agents", fs::metadata("/usr/sbin/fence_ipmilan")) {
+        return;
+    }
+    let tool = format!("case $* in *lanplus*) exit 1;; esac; {IS_ON}");
+    // The second is on by default.
+    for switches in [
+        "use_sudo = false, lanplus = false",
+        "sudo = 'No', lanplus = 0",
+    ] {
+        let options = format!("{BOARD}, sudo_path = '/bin/false', {switches}");
+        let (status, said) = trial(&tool, &[("fence_ilo4", &options)]);
+        assert_eq!(status, Some(0), "{said}");
+    }
+    let own = "case $(cat) in action=status*fast=0) ;; *) echo unknown >&2; exit 1;; esac";
+    let (status, said) = trial(own, &[("TOOL", "fast = false")]);
+    assert_eq!(status, Some(0), "an agent without metadata: {said}");
+}
+
+#[test]
+fn a_trial_finds_what_would_spoil_a_fence_and_says_why() {
+    if !has("fence-agents", fs::metadata("/usr/sbin/fence_ipmilan")) {
+        return;
+    }
+    let fails = |tool, tables: &[(&str, &str)], why| {
+        let (status, said) = trial(tool, tables);
+        assert!(
+            status == Some(1) && said.contains(why) && !said.contains("sesame"),
+            "{said}"
+        );
+    };
+    let port = "ip = '127.0.0.1', plug = 3, community = 'c', snmpget_path = 'TOOL', snmpwalk_path = 'TOOL'";
+    fails(
+        "echo .1.3.6.1.2.1.2.2.1.7.3 1",
+        &[("fence_ifmib", port)],
+        "no action `reboot`",
+    );
+    let same = "ipmitool-path = 'TOOL', ipaddr = '127.0.0.1', ipport = 623";
+    fails(
+        IS_ON,
+        &[("fence_ipmilan", BOARD), ("fence_idrac", same)],
+        "same machine as those of m2",
+    );
+    let absent = BOARD.replace("TOOL", "TOOL.absent");
+    fails("", &[("fence_ipmilan", &absent)], "pmitool not found");
+    let sudo = format!("{BOARD}, password = 'sesame', use_sudo = true, sudo_path = 'TOOL.absent'");
+    fails("", &[("fence_ipmilan", &sudo)], "Unable to run");
+    fails(
+        "echo Chassis Power is off",
+        &[("fence_ipmilan", BOARD)],
+        "says that it is off",
+    );
 }

@@ -1,0 +1,274 @@
+//! Checks a `[[fence]]` table against its agent's *metadata*, the XML that the action `metadata` prints.
+//!
+//! **An agent's switch is off only if it is left out.** Since version 4.7, `ClusterLabs`' library stores `name=0` like
+//! `name=1`, and nearly all agents only ask whether a switch is stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use roxmltree::{Document, Node};
+
+/// The library's switches with which a fence would trust a stranger, or succeed without the machine.
+const HARMFUL: [&str; 2] = ["ssl_insecure", "missing_as_off"];
+
+/// Further switches that the library's agents never turn off if they are on by default.
+const STUCK: [&str; 3] = ["ssl", "ssh", "instance_filtering"];
+
+/// With any of these, an agent exits with 0 and leaves the machine on.
+const NO_FENCE: [&str; 4] = ["action", "option", "help", "version"];
+
+/// Parts of the names of options that cannot choose a machine.
+const NO_CHOICE: [&str; 7] = [
+    "timeout", "_wait", "delay", "retry", "verbose", "debug", "_sleep",
+];
+
+type Options = [(String, String)];
+
+/// What an agent says about itself. It is empty for one that says nothing.
+#[derive(Default)]
+pub(super) struct Metadata {
+    parameters: Vec<Parameter>,
+    actions: BTreeSet<String>,
+}
+
+struct Parameter {
+    name: String,
+    /// The long flag, which an agent also takes as a name.
+    flag: Option<String>,
+    obsoletes: Option<String>,
+    is_switch: bool,
+    default: Option<String>,
+}
+
+/// A table's options as its agent has to get them.
+#[derive(Default)]
+pub(super) struct Checked {
+    pub(super) options: Vec<(String, String)>,
+    /// Mistakes that only fail a trial. The metadata may be incomplete, and a fence that works must not wait for that.
+    pub(super) doubts: Vec<String>,
+}
+
+impl Metadata {
+    pub(super) fn parse(text: &str) -> Self {
+        // A wrapper may print lines of its own around it.
+        let (start, end) = (
+            text.find("<resource-agent"),
+            text.rfind("</resource-agent>"),
+        );
+        let xml = start.zip(end).and_then(|(start, end)| text.get(start..end));
+        let xml = format!("{}</resource-agent>", xml.unwrap_or_default());
+        let Ok(document) = Document::parse(&xml) else {
+            return Self::default();
+        };
+        let all = |tag| {
+            document
+                .descendants()
+                .filter(move |node| node.has_tag_name(tag))
+        };
+        let actions = all("action").filter_map(|node| node.attribute("name"));
+        Self {
+            parameters: all("parameter").filter_map(Parameter::parse).collect(),
+            actions: actions.map(str::to_owned).collect(),
+        }
+    }
+
+    /// Returns whether the agent lists its actions, and not this one.
+    pub(super) fn lacks(&self, action: &str) -> bool {
+        !self.actions.is_empty() && !self.actions.contains(action)
+    }
+
+    /// Leaves out the switches that are off.
+    ///
+    /// # Errors
+    /// If a fence with these options might succeed and be none. No message has an option's value.
+    pub(super) fn check(&self, options: &Options) -> Result<Checked, String> {
+        let (mut checked, mut seen) = (Checked::default(), BTreeMap::new());
+        for (name, value) in options {
+            let (parameter, id) = self.find(name);
+            let is_switch = parameter.map_or(HARMFUL.contains(&&*id), |one| one.is_switch);
+            let switch = truth(value).filter(|_| is_switch);
+            let meaning = switch.ok_or(value);
+            if let Some((other, _)) = seen
+                .insert(id.clone(), (name, meaning))
+                .filter(|old| old.1 != meaning)
+            {
+                return Err(format!(
+                    "takes `{other}` and `{name}` for one option; remove one"
+                ));
+            }
+            if NO_FENCE.contains(&&*id) {
+                return Err(format!("would not fence with `{name}`; remove it"));
+            }
+            if parameter.is_none() && !self.parameters.is_empty() {
+                checked
+                    .doubts
+                    .push(format!("has no option `{name}`; correct it"));
+            } else if is_switch && switch.is_none() {
+                checked
+                    .doubts
+                    .push(format!("takes only true or false for `{name}`; correct it"));
+            }
+            let value = match switch {
+                Some(false) if !parameter.is_some_and(Parameter::is_on_by_default) => continue,
+                Some(false) => {
+                    // Only the library has this action.
+                    if self.actions.contains("manpage") {
+                        let why =
+                            format!("cannot turn `{name}` off; remove it, or use another agent");
+                        if HARMFUL.contains(&&*id) {
+                            return Err(why);
+                        }
+                        checked.doubts.extend(STUCK.contains(&&*id).then_some(why));
+                    }
+                    "0"
+                }
+                _ => value,
+            };
+            checked.options.push((name.clone(), value.into()));
+        }
+        Ok(checked)
+    }
+
+    /// Returns the options that can choose a machine, in a form that does not depend on how a table spells them.
+    pub(super) fn choice(&self, options: &Options) -> BTreeMap<String, String> {
+        let chooses = |(name, value): &(String, String)| {
+            let (parameter, id) = self.find(name);
+            let is_idle = parameter
+                .is_some_and(|one| one.is_switch || one.default.as_ref() == Some(value))
+                || NO_CHOICE.iter().any(|part| id.contains(part));
+            let value = match &*id {
+                "ip" => value.to_ascii_lowercase(),
+                _ => value.clone(),
+            };
+            (!is_idle).then_some((id, value))
+        };
+        options.iter().filter_map(chooses).collect()
+    }
+
+    /// Finds an option by any of its names, and returns it with its current one.
+    fn find(&self, name: &str) -> (Option<&Parameter>, String) {
+        let name = plain(name);
+        let by = |is_it: fn(&Parameter) -> Option<&String>| {
+            self.parameters.iter().find(|one| is_it(one) == Some(&name))
+        };
+        let found = by(|one| one.obsoletes.as_ref())
+            .or_else(|| by(|one| Some(&one.name)))
+            .or_else(|| by(|one| one.flag.as_ref()));
+        (
+            found,
+            found.map_or_else(|| name.clone(), |one| one.name.clone()),
+        )
+    }
+}
+
+impl Parameter {
+    fn parse(node: Node<'_, '_>) -> Option<Self> {
+        let of = |tag, name| {
+            node.children()
+                .find(|child| child.has_tag_name(tag))?
+                .attribute(name)
+        };
+        let flag = of("getopt", "mixed")
+            .and_then(|text| text.split_once("--")?.1.split(['=', ' ']).next());
+        Some(Self {
+            name: plain(node.attribute("name")?),
+            flag: flag.map(plain),
+            obsoletes: node.attribute("obsoletes").map(plain),
+            is_switch: of("content", "type") == Some("boolean"),
+            default: of("content", "default").map(str::to_owned),
+        })
+    }
+
+    fn is_on_by_default(&self) -> bool {
+        self.default.as_deref().and_then(truth) == Some(true)
+    }
+}
+
+/// Returns a name without the differences that agents ignore.
+fn plain(name: &str) -> String {
+    name.to_ascii_lowercase().replace('-', "_")
+}
+
+/// Reads the value of a switch.
+fn truth(value: &str) -> Option<bool> {
+    match value.to_ascii_lowercase().as_str() {
+        "1" | "yes" | "on" | "true" => Some(true),
+        text => ["0", "no", "off", "false", ""]
+            .contains(&text.trim())
+            .then_some(false),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const XML: &str = r#"starting
+        <?xml version="1.0" ?><resource-agent><parameters>
+        <parameter name="port"><content type="string"/></parameter>
+        <parameter name="plug" obsoletes="port"><content type="string"/></parameter>
+        <parameter name="ipport"><content type="integer" default="623"/></parameter>
+        <parameter name="sudo"><getopt mixed="-s, --use-sudo"/><content type="boolean"/></parameter>
+        <parameter name="lanplus"><content type="boolean" default="1"/></parameter>
+        <parameter name="ssl"><content type="boolean" default="True"/></parameter>
+        <parameter name="missing_as_off"><content type="boolean" default="1"/></parameter>
+        </parameters><actions><action name="off"/><action name="manpage"/></actions></resource-agent>"#;
+
+    fn options(text: &str) -> Vec<(String, String)> {
+        let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
+        pairs
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect()
+    }
+
+    #[test]
+    fn a_switch_that_is_off_is_left_out_unless_it_is_on_by_default() {
+        let own = XML.replace("manpage", "status");
+        for (xml, given, sent) in [
+            (XML, "plug=0,sudo=0", "plug=0"),
+            (XML, "use-sudo=False,use_sudo=NO,sudo= off,Sudo=", ""),
+            (XML, "sudo=yes,lanplus=Off", "sudo=yes,lanplus=0"),
+            (&own, "ssl=no,missing_as_off=no", "ssl=0,missing_as_off=0"),
+            (
+                "usage: agent",
+                "fast=0,ssl-insecure=0,missing_as_off=no",
+                "fast=0",
+            ),
+        ] {
+            let checked = Metadata::parse(xml).check(&options(given)).unwrap();
+            assert_eq!(
+                (checked.options, checked.doubts),
+                (options(sent), vec![]),
+                "{given}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_harmful_mistake_stops_a_fence() {
+        for (given, why, stops) in [
+            ("missing-as-off=0", "cannot turn", true),
+            ("plug=1,port=2", "one option", true),
+            ("ACTION=monitor", "would not fence", true),
+            ("ssl=0", "cannot turn", false),
+            ("nodename=two", "has no option", false),
+            ("sudo=never", "only true or false", false),
+        ] {
+            let checked = Metadata::parse(XML).check(&options(given));
+            assert_eq!(checked.is_err(), stops, "{given}");
+            let said = checked.map_or_else(|why| why, |checked| checked.doubts.concat());
+            assert!(said.contains(why), "{given}: {said}");
+        }
+    }
+
+    #[test]
+    fn spelling_and_tuning_do_not_choose_a_machine() {
+        let choice = |text| Metadata::parse(XML).choice(&options(text));
+        let one = choice("ip=Board,plug=1");
+        assert_eq!(
+            one,
+            choice("port=1,ip=board,ipport=623,sudo=1,power_timeout=9")
+        );
+        assert_ne!(one, choice("ip=board,plug=2"));
+        assert_ne!(one, choice("ip=board,plug=1,ipport=624"));
+    }
+}
