@@ -150,6 +150,7 @@ outlive() {
 }
 
 test_commands() {
+    local word
     new_cluster
     echo '-- devices without reservations'
     fs-node mkfs -qO -j 1 -J 8 /dev/vdc 64m
@@ -179,6 +180,7 @@ test_commands() {
     if grep 'has no fence' /run/a.log; then false; fi
     refused 'one node on a machine' fs-node mount $one /mnt/c
     refused 'it is mounted' fs-node reservations --clear --endpoints 127.0.0.1:7170 $map
+    for word in --on --off --clear; do refused 'has it mounted' fs-node reservations $word --no-cluster-check $map; done
 
     echo "-- a successor takes its machine's key"
     put b 'old '
@@ -260,6 +262,90 @@ test_multipath() {
     check_volume $map 'new '
     end_cluster
 }
+
+# Mounts the device $1, and runs the other arguments, which end its reservation. The node must stop, and lose nothing.
+lose_keys() {
+    mount_node a "$1"
+    local node=$!
+    put a 'old '
+    "${@:2}"
+    await grep -q 'lost its reservation' /run/a.log
+    if put a late 2>/dev/null; then false; fi
+    umount -l /mnt/a
+    wait "$node" || :
+    check_volume "$1" 'old '
+    shows "$1" 'only machines with a key' 1
+}
+
+clear_scsi() {
+    sg_turs $two >/dev/null || :
+    sg_persist -n --out --register --param-sark=0xf $two
+    sg_persist -n --out --clear --param-rk=0xf $two
+}
+
+# Writes the one sector that an earlier version's --on does.
+set_as_before() { printf 'Glockwork keys 1' | dd of="$1" bs=4k seek=13 conv=sync oflag=direct status=none; }
+
+# Checks that an earlier version finds the setting.
+is_set_as_before() { dd if="$1" bs=4k skip=13 count=1 iflag=direct status=none | grep -a 'Glockwork keys 1' >/dev/null; }
+
+test_losses() {
+    new_cluster
+    new_volume
+    fs-node reservations --on $one
+    echo '-- after fsck.gfs2, a mount on a machine without a key sets the volume again'
+    fs-node reservations --clear $one
+    fsck.gfs2 -y $one >/run/fsck.log
+    fs-node quotacheck $one
+    fsck.gfs2 -y $one >/run/fsck.log
+    mount_node b $two
+    is_set_as_before $two
+    fs-node umount /mnt/b
+
+    echo "-- if the volume has no mark left, the disk's reservation counts"
+    mkfs.gfs2 -qO -j 3 -J 8 -r 32 -p lock_dlm -t test:data $two
+    mount_node a $one
+    refused 'Invalid exchange' write_raw $two
+    is_set_as_before $one
+    fs-node umount /mnt/a
+
+    echo '-- a node whose keys are cleared stops'
+    lose_keys $one clear_scsi
+    end_cluster
+}
+
+test_nvme() {
+    local target=/sys/kernel/config/nvmet disk=/dev/nvme0n1 id
+    local system=$target/subsystems/disk
+    modprobe nvme-loop
+    truncate -s 256M /dev/shm/namespace
+    mkdir -p $system/namespaces/1 $target/ports/1
+    echo 1 >$system/attr_allow_any_host
+    losetup -f --show /dev/shm/namespace | tr -d '\n' >$system/namespaces/1/device_path
+    echo 1 >$system/namespaces/1/resv_enable
+    echo 1 >$system/namespaces/1/enable
+    echo loop >$target/ports/1/addr_trtype
+    ln -s $system $target/ports/1/subsystems/
+    id=$(</proc/sys/kernel/random/uuid)
+    nvme connect -t loop -n disk -q "nqn.2014-08.org.nvmexpress:uuid:$id" -I "$id"
+    await test -b $disk
+    udevadm settle
+    new_cluster
+    fs-node mkfs -qO -j 3 -J 8 -r 32 -t test:data $disk
+
+    echo '-- a disk that forgets its keys is refused, and left without any'
+    refused PTPL fs-node reservations --on $disk
+    shows $disk 'setting *off|reservation *none' 2
+    shows $disk '^key' 0
+
+    echo '-- a volume that an earlier version has set mounts, until the keys go'
+    set_as_before $disk
+    lose_keys $disk clear_nvme $disk
+    grep 'forgets its keys' /run/a.log
+    end_cluster
+}
+
+clear_nvme() { nvme resv-release "$1" -n 1 --rrela=1 --crkey="$(fs-node reservations "$1" | awk '/^key/ { print $2 }')"; }
 
 test_judge() {
     GLOCKWORK_DISKS=$one:$two:$map GLOCKWORK_PROGRAMS=/opt/bin GLOCKWORK_REQUIRE=fuse,gfs2-utils \
