@@ -83,6 +83,12 @@ async fn servers_that_disagree_say_so() {
             })
             .await;
         }
+        until("the same in the status", async || {
+            let output = servers.dlm(&servers.endpoint(1), &["status"]).await;
+            let said = output.map(|output| String::from_utf8(output.stdout).unwrap());
+            said.is_some_and(|said| expected.iter().all(|one| said.contains(one)))
+        })
+        .await;
     })
     .await;
 }

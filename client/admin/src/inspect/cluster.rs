@@ -43,6 +43,27 @@ pub async fn has_fence_command(servers: &Servers) -> Result<bool, InspectError> 
 pub async fn cluster_with_protection(
     servers: &Servers,
 ) -> Result<(ClusterStatus, Vec<Protection>), InspectError> {
+    let overview = overview(servers).await?;
+    Ok((overview.status, overview.protection))
+}
+
+/// All that a server says about its cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Overview {
+    /// The servers, sessions and slots.
+    pub status: ClusterStatus,
+    /// What protects each lockspace.
+    pub protection: Vec<Protection>,
+    /// A sentence for each setting that should be equal on all servers, and is not.
+    pub disagreements: Vec<String>,
+}
+
+/// Works like [`cluster_with_protection`], and also compares the servers' settings.
+///
+/// # Errors
+/// As [`cluster`].
+pub async fn overview(servers: &Servers) -> Result<Overview, InspectError> {
     let (endpoint, channel) = channel(servers).await?;
     let mut client = ClusterClient::new(channel);
     let asking = async {
@@ -54,8 +75,13 @@ pub async fn cluster_with_protection(
         .get(AGENTS_KEY)
         .and_then(|value| value.to_str().ok());
     let protection = protection::of(&reply, agents);
+    let disagreements = ClusterStatus::disagreements(&reply);
     let status = ClusterStatus::try_from(reply).map_err(|why| unreadable(&endpoint, why))?;
-    Ok((status, protection))
+    Ok(Overview {
+        status,
+        protection,
+        disagreements,
+    })
 }
 
 /// Declares a session dead. It keeps its locks until it is fenced.

@@ -31,6 +31,8 @@ struct Document<'a> {
     status: &'a ServerStatus,
     cluster: Option<&'a ClusterStatus>,
     protection: &'a [Protection],
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    disagreements: &'a [String],
     #[serde(skip_serializing_if = "<[Program]>::is_empty")]
     programs: &'a [Program],
 }
@@ -52,10 +54,10 @@ pub(crate) async fn run(
     arguments: &StatusArguments,
 ) -> Result<(), CommandError> {
     let status = inspect::status(servers).await?;
-    let (cluster, protection) = match inspect::cluster_with_protection(servers).await {
-        Ok((cluster, protection)) => (Some(cluster), protection),
+    let (cluster, protection, disagreements) = match inspect::overview(servers).await {
+        Ok(all) => (Some(all.status), all.protection, all.disagreements),
         // An older, standalone server does not have this method.
-        Err(InspectError::Unknown { .. }) => (None, Vec::new()),
+        Err(InspectError::Unknown { .. }) => (None, Vec::new(), Vec::new()),
         Err(error) => return Err(error.into()),
     };
     let live = status.sessions.iter().filter(|one| !one.dead);
@@ -66,12 +68,14 @@ pub(crate) async fn run(
             status: &status,
             cluster: cluster.as_ref(),
             protection: &protection,
+            disagreements: &disagreements,
             programs: &programs,
         })
     } else {
         text(&servers.to_string(), &status, cluster.as_ref())
             + &machines(&status, &programs)
             + &guards(&protection)
+            + &differences(&disagreements)
     };
     output::write(None, &rendered)?;
     warning::incomplete(&status.coverage);
@@ -253,6 +257,14 @@ fn guards(protection: &[Protection]) -> String {
         table.row([by, gap, lockspaces.join(", ")]);
     }
     format!("\n{table}")
+}
+
+fn differences(disagreements: &[String]) -> String {
+    if disagreements.is_empty() {
+        return String::new();
+    }
+    let lines = disagreements.join("\n  ");
+    format!("\nthe servers' settings differ:\n  {lines}\n")
 }
 
 fn machines(status: &ServerStatus, programs: &[Program]) -> String {
