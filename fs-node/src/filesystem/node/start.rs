@@ -20,7 +20,7 @@ use super::{
 use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Cache, OpenError, PageFaultHandler, ReadAhead, Userfaultfd};
 use crate::filesystem::store::{
-    DeviceFile, Door, FaultyStore, Store, VolumeError, gate, lone_session,
+    DeviceFile, Door, FaultyStore, Store, VolumeError, gate, lone_session, reservations,
 };
 use crate::filesystem::vfs::{Duties, Filesystem, Orphans, Retirement};
 use crate::filesystem::volume::Volume;
@@ -111,6 +111,11 @@ impl Node {
             Membership::enter(&config, &volume, disk, &retirement, cancel)
         });
         let membership = membership.transpose().inspect_err(say_goodbye)?;
+        if sharing == Sharing::Cluster
+            && let Err(error) = reservations::repair(&config.volume, volume.door())
+        {
+            tracing::warn!(%error, "cannot store the setting for reservations again");
+        }
         if sharing == Sharing::Cluster && volume.registration().is_none() {
             // The next wait reports a cancel.
             let _ = runtime.block_on(cancel.or(warn_if_unfenced(&config)));
