@@ -268,7 +268,9 @@ fn a_damaged_inode_is_in_nobodys_way() {
     let (shown, error) = failed(&image, part.clone(), true);
     let flaw = format!("block {number}: this is not a gfs2 metadata block");
     let name = image.display();
-    let wanted = format!("{name}: damaged in 1 place; run fsck.gfs2 on it: /flags/sync: {flaw}");
+    let wanted = format!(
+        "{name}: damaged in 1 place; unmount it everywhere and run fsck.gfs2: /flags/sync: {flaw}"
+    );
     assert_eq!(error, wanted);
     let shown = shown.lines().skip(1).zip(entries(&expected));
     let changed: Vec<_> = shown.filter(|(shown, wanted)| shown != wanted).collect();

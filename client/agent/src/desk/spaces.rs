@@ -490,8 +490,7 @@ impl Desk {
     }
 }
 
-const NOT_FENCED: &str =
-    "it is in use without fencing; stop its users or, if no storage depends on it, allow that with --unfenced";
+const NOT_FENCED: &str = "it is in use without fencing; stop its users or, if no storage depends on it, allow that with --unfenced";
 
 #[cfg(test)]
 mod tests {

@@ -153,7 +153,10 @@ impl fmt::Display for Error {
         f.write_str(match self {
             Self::Io { block } => return write!(f, "block {block} cannot be read"),
             Self::Corrupt(corrupt) => {
-                return write!(f, "the volume is damaged; run fsck.gfs2 on it: {corrupt}");
+                return write!(
+                    f,
+                    "the volume is damaged; unmount it everywhere and run fsck.gfs2: {corrupt}"
+                );
             }
             Self::Needs(_) => "a glock is needed first",
             Self::NotFound => "no such file or directory",

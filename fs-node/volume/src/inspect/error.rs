@@ -29,7 +29,7 @@ pub enum InspectError {
     },
     /// Everything readable was printed, but parts of the volume are damaged.
     #[error(
-        "{volume}: damaged in {count} {places}; run fsck.gfs2 on it: {first}",
+        "{volume}: damaged in {count} {places}; unmount it everywhere and run fsck.gfs2: {first}",
         volume = volume.display(),
         places = if *count == 1 { "place" } else { "places, the first one" },
     )]

@@ -34,11 +34,11 @@ impl fmt::Display for IndexError {
         match self {
             Self::Length(bytes) => write!(
                 f,
-                "the index of resource groups has {bytes} bytes, which is not a whole number of entries; run fsck.gfs2"
+                "the index of resource groups has {bytes} bytes, which is not a whole number of entries; unmount the volume everywhere and run fsck.gfs2"
             ),
             Self::Entry(at) => write!(
                 f,
-                "entry {at} of the index of resource groups is invalid; run fsck.gfs2"
+                "entry {at} of the index of resource groups is invalid; unmount the volume everywhere and run fsck.gfs2"
             ),
             Self::Cut { blocks, entry } => write!(
                 f,
