@@ -241,7 +241,7 @@ impl fmt::Display for CommandRefusal {
             Self::Servers => "the cluster has reached its limit of servers; remove one",
             Self::NoSuchSession => "no such session (any more); join again",
             Self::SessionDead => "the session is dead; join again with another nonce",
-            Self::SessionLives => "the session is alive; evict it first",
+            Self::SessionLives => "the session is alive; power its machine off, and repeat this once it is dead",
             Self::Fenced => "the session is fenced already",
             Self::Sessions => "the cluster has reached its limit of sessions; end one or try later",
             Self::NotYours => "that session joined with another nonce, or with another identity; use your own session",
