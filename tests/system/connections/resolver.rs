@@ -27,29 +27,29 @@ async fn a_failover_needs_no_resolver() {
         site.start(&server(2)),
         site.start(&server(3)),
     ];
-    // The holder learns the other two names from the cluster.
-    let dlm = format!("{there} dlm --endpoints dlm1:7171");
-    site.succeeds(&format!("{dlm} lock ready -- true")).await;
     for server in &mut servers {
         says(server, "serving on").await;
     }
+    let dlm = |id| format!("{there} dlm --endpoints dlm{id}:717{id}");
+    site.succeeds(&format!("{} lock ready -- true", dlm(1)))
+        .await;
+    let status = site
+        .command(&format!("{} status --json", dlm(1)))
+        .output()
+        .await;
+    let status: serde_json::Value = serde_json::from_slice(&status.unwrap().stdout).unwrap();
+    let leader = status["leader"].as_u64().expect("a leader") as usize;
     site.write(
         "work",
         "echo holds it; while [ ! -e done ]; do sleep 0.1; done; echo kept it",
     );
-    let mut holder = site.start(&format!("{dlm} lock held -- sh work"));
+    // The holder learns the other two names from the cluster, and calls neither.
+    let mut holder = site.start(&format!("{} lock held -- sh work", dlm(leader)));
     says(&mut holder, "holds ").await;
     // To open a pipe without a writer is to wait for ever.
     let silence = format!("{there} mount -n --bind silent /etc/hosts");
     site.run(&silence).await.unwrap();
-    let leader = site
-        .command(&format!(
-            "{there} dlm --endpoints 127.0.0.1:7171 status --json"
-        ))
-        .output()
-        .await;
-    let leader: serde_json::Value = serde_json::from_slice(&leader.unwrap().stdout).unwrap();
-    drop(servers.remove(leader["leader"].as_u64().expect("a leader") as usize - 1));
+    drop(servers.remove(leader - 1));
     // A session that could not reach the new leader would end within one lease.
     sleep(Duration::from_secs(8)).await;
     site.write("done", "");
