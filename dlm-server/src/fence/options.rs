@@ -84,7 +84,7 @@ impl Metadata {
         let (mut checked, mut seen) = (Checked::default(), BTreeMap::new());
         for (name, value) in options {
             let (parameter, id) = self.find(name);
-            let is_switch = parameter.map_or(HARMFUL.contains(&&*id), |one| one.is_switch);
+            let is_switch = parameter.map_or_else(|| HARMFUL.contains(&&*id), |one| one.is_switch);
             let switch = truth(value).filter(|_| is_switch);
             let meaning = switch.ok_or(value);
             if let Some((other, _)) = seen

@@ -419,7 +419,7 @@ impl<R: Copy> Coordinator<R> {
             shortest_us = shortest_us.min(lease_us);
             self.servers
                 .entry(incarnation)
-                .or_insert(now.plus(lease_us));
+                .or_insert_with(|| now.plus(lease_us));
         }
         let renewals = self.timing.server_lease_us / self.timing.server_renewal_us.max(1);
         self.renewal_us = self

@@ -37,12 +37,14 @@ const END: u64 = FAR + RECORD.len() as u64;
 
 /// A way's name, whether it ends the file with [`RECORD`], and its calls.
 type Way<F> = (&'static str, bool, F);
+type OnAMount = fn(&File, &Path);
+type InTheLibrary = fn(&Task, u64);
 
 fn allocate(file: &File, flags: FallocateFlags, from: u64) {
     sys::fallocate(file, flags, from, END - from).unwrap();
 }
 
-const ON_A_MOUNT: [Way<fn(&File, &Path)>; 9] = [
+const ON_A_MOUNT: [Way<OnAMount>; 9] = [
     ("truncate", false, |file, _| file.set_len(END).unwrap()),
     ("truncate in steps", false, |file, _| {
         let size = file.metadata().unwrap().len();
@@ -87,7 +89,7 @@ const ON_A_MOUNT: [Way<fn(&File, &Path)>; 9] = [
     }),
 ];
 
-const IN_THE_LIBRARY: [Way<fn(&Task, u64)>; 5] = [
+const IN_THE_LIBRARY: [Way<InTheLibrary>; 5] = [
     ("truncate", false, |task, file| {
         task.truncate(file, END).unwrap()
     }),
