@@ -4,10 +4,12 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::thread;
+use std::time::Duration;
 
 use fs_core::tenure::{BEAT_OFFSET, OWNER_OFFSET, Owner, SECTOR_BYTES};
 use glockwork_testing::needs::has_strace;
 use glockwork_testing::wait::until;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::stage::{LOCKSPACE, Mounted, Stage, run, succeeds, umount};
 
@@ -269,6 +271,20 @@ fn silence_does_not_move_a_volume_whose_node_waits_for_its_disk() {
     });
     let said = failure(&mut stage.fs_node(&["replay", "afar"]));
     assert!(said.contains("by one") && !said.contains("--no-"), "{said}");
+    // A command that loses its own session while it asks has got no answer either.
+    let sessions = || run(&mut stage.dlm(&["sessions"]));
+    let mut replay = third.fs_node(&["replay", "--no-cluster-check"]);
+    let mut replay = replay.arg(stage.path("forced")).spawn().unwrap();
+    let (pid, name) = (Pid::from_child(&replay), format!(":{} ", replay.id()));
+    until("the command has asked the node", || {
+        let is_asking = |line: &str| line.contains(&name) && line.contains(".nodes");
+        sessions().lines().any(is_asking)
+    });
+    thread::sleep(Duration::from_secs(1));
+    kill_process(pid, Signal::STOP).unwrap();
+    until("its session is over", || !sessions().contains(&name));
+    kill_process(pid, Signal::CONT).unwrap();
+    assert_eq!(replay.wait().unwrap().code(), Some(1));
     strace.kill().unwrap();
     strace.wait().unwrap();
     save(stage, &one, "after");

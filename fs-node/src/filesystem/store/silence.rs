@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use dlm_admin::inspect::{self, ClusterSession, InspectError, Resource};
 use dlm_admin::nodes::nodes_lockspace;
+use dlm_admin::rights::{self, Right};
 use dlm_locks::{Client, ConnectOptions, LockError, Lockspace, Mode, RequestFlags, Servers, Tls};
 use fs_core::tenure::Owner;
 use tokio::time::sleep;
@@ -36,7 +37,7 @@ pub struct Silence {
     /// Whether the caller relies on those anyway, so that their silence is a failure.
     pub must_answer: bool,
     pub tls: Option<Tls>,
-    /// Whether the operator has vouched for the nodes. Only one that is seen to hang then counts.
+    /// Whether the operator has vouched for the nodes. Only a live one that shows no beat then counts.
     pub is_vouched_for: bool,
 }
 
@@ -89,7 +90,8 @@ impl Silence {
                 }
                 Err(_) => return None,
                 Ok(nodes) => {
-                    must_answer = !self.is_vouched_for;
+                    // Servers that know a node must also say what has become of it.
+                    must_answer = true;
                     self.judge(challenge, &nodes).await?
                 }
             };
@@ -123,7 +125,8 @@ impl Silence {
                 "{name} has it mounted in {place} and is alive, but its device does not answer; its writes may still \
                  arrive, so repair its path to the disk, or power its machine off"
             )),
-            Err(_) if self.is_vouched_for => None,
+            // Without the right to ask, the operator's word has to do. Any other failure may be temporary.
+            Err(_) if self.is_vouched_for && challenge.is_denied().await => None,
             Err(error) => Some(format!(
                 "{name} is alive in {place}, and cannot be asked whether this device is its own: {error}"
             )),
@@ -222,6 +225,12 @@ impl<'a> Challenge<'a> {
             granted => drop(granted?),
         }
         Ok(false)
+    }
+
+    async fn is_denied(&self) -> bool {
+        let beside = nodes_lockspace(self.lockspace);
+        let asking = rights::require(self.servers, Right::Lock, &beside);
+        asking.await.is_err()
     }
 
     async fn open(&mut self, name: &str) -> anyhow::Result<&Lockspace> {
