@@ -1,6 +1,7 @@
 //! The client: joining a cluster, naming tasks, and closing the session.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dlm_core::cluster::{Attest, Name, Timing, Versions};
 use dlm_core::link::EverywhereKind;
@@ -39,6 +40,16 @@ pub enum Beginning {
     Resume(Box<SavedSession>),
 }
 
+/// What a session asks for beyond the usual. The default is that of [`Client::connect`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Terms {
+    /// How long the session waits after its lease for a leader to renew it. Meanwhile all its calls work or wait, and
+    /// [`Lease::left`] is zero. **Its owner must check that before it acts on a lock.**
+    pub pause_max: Duration,
+    /// The lease that it wants instead of the servers' default.
+    pub lease: Option<Duration>,
+}
+
 /// A session with a cluster of lock servers. Clones share the session.
 ///
 /// The session ends with [`Client::close`], when the last clone and everything created from it is dropped, or when its
@@ -67,6 +78,18 @@ pub fn alone(id: SessionId, seed: u64) -> Client {
     }
 }
 
+/// Joins like [`Client::connect`], on other terms, and may vouch for an earlier session.
+///
+/// # Errors
+/// [`ConnectError`].
+pub async fn connect(
+    options: ConnectOptions,
+    terms: Terms,
+    attests: Option<Attest>,
+) -> Result<Client, ConnectError> {
+    Client::begin(options, terms, Beginning::Join(attests), None).await
+}
+
 /// Lists a lockspace's locks, or returns `None` if the session has servers to ask.
 #[must_use]
 pub fn local_locks(client: &Client, lockspace: &str) -> Option<Vec<LocalLock>> {
@@ -90,11 +113,12 @@ impl Client {
     /// # Panics
     /// Outside of a tokio runtime, or in one without I/O and time.
     pub async fn connect(options: ConnectOptions) -> Result<Self, ConnectError> {
-        Self::begin(options, Beginning::Join(None), None).await
+        connect(options, Terms::default(), None).await
     }
 
     pub(crate) async fn begin(
         options: ConnectOptions,
+        terms: Terms,
         beginning: Beginning,
         reports: Option<mpsc::UnboundedSender<Report>>,
     ) -> Result<Self, ConnectError> {
@@ -127,10 +151,11 @@ impl Client {
         let (caller, mut joined) = oneshot::channel();
         let channels = Channels::new(servers.tls().cloned());
         let connect_us = u64::try_from(CONNECT_MAX.as_micros()).unwrap_or(u64::MAX);
-        let machine = match beginning {
+        let mut machine = match beginning {
             Beginning::Join(attests) => SessionMachine::new(now, Config { attests, ..config }),
             Beginning::Resume(saved) => SessionMachine::resume(now, config, *saved),
         };
+        machine.allow_pause(u64::try_from(terms.pause_max.as_micros()).unwrap_or(u64::MAX));
         let driver = Driver::new(DriverParts {
             shared: Arc::clone(&session.shared),
             machine,

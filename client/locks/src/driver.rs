@@ -145,8 +145,10 @@ impl Driver {
         let ends = self.machine.lease_ends();
         if self.lease_ends != ends {
             self.lease_ends = ends;
-            self.shared
-                .publish_lease(ends, self.machine.lease_held_us());
+            let (held_us, session_ends) = (self.machine.lease_held_us(), self.machine.ends_at());
+            if let (Some(ends), Some(held_us), Some(at)) = (ends, held_us, session_ends) {
+                self.shared.publish_lease(ends, held_us, at);
+            }
         }
         // The reason must be published before any waiter wakes.
         let loss = self.actions.iter().find_map(|action| match action {

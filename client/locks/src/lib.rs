@@ -86,7 +86,7 @@ pub use tls::Tls;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::alone::LocalLock;
-    pub use crate::client::{Beginning, alone, local_locks, name_only_task};
+    pub use crate::client::{Beginning, Terms, alone, connect, local_locks, name_only_task};
     pub use crate::command::Report;
     pub use crate::endpoints::transport;
     pub use crate::joining::{Drawn, draw};

@@ -9,7 +9,7 @@ use glock_core::session::Request;
 use glockwork_proto::Name;
 use tokio::sync::mpsc;
 
-use crate::client::{Beginning, Client, ConnectOptions};
+use crate::client::{Beginning, Client, ConnectOptions, Terms};
 use crate::command::{Command, ReplyTo, Report};
 use crate::error::ConnectError;
 use crate::limits::TASK_NAMES_MAX;
@@ -32,7 +32,7 @@ impl Line {
         beginning: Beginning,
     ) -> Result<Self, ConnectError> {
         let (sender, reports) = mpsc::unbounded_channel();
-        let client = Client::begin(options, beginning, Some(sender)).await?;
+        let client = Client::begin(options, Terms::default(), beginning, Some(sender)).await?;
         // A name for owner 0 tells the lock graph that each lock is its owner's, and not a cached one.
         let tasks = BTreeMap::from([(Owner(0), Name::lossy("agent"))]);
         *client.session.shared.tasks() = tasks;

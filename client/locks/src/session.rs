@@ -78,6 +78,8 @@ pub(crate) struct Shared {
     next_ticket: AtomicU64,
     /// The lease's end by the session's clock, in microseconds.
     lease_ends: AtomicU64,
+    /// The session's end, which is later only if it may pause.
+    ends_at: AtomicU64,
     /// The usable length of a lease, in microseconds.
     lease_held: AtomicU64,
     lost: OnceLock<SessionLost>,
@@ -104,6 +106,7 @@ impl Session {
             next_owner: AtomicU64::new(1),
             next_ticket: AtomicU64::new(1),
             lease_ends: AtomicU64::new(u64::MAX),
+            ends_at: AtomicU64::new(u64::MAX),
             lease_held: AtomicU64::new(u64::MAX),
             lost: OnceLock::new(),
             ended: watch::channel(false).0,
@@ -224,12 +227,11 @@ impl Shared {
         self.in_flight.fetch_sub(operations, Ordering::Relaxed);
     }
 
-    /// Publishes a renewal. The driver must then check whether another task has already seen the old lease expire.
-    pub(crate) fn publish_lease(&self, ends: Option<Tick>, held_us: Option<u64>) {
-        if let (Some(ends), Some(held_us)) = (ends, held_us) {
-            self.lease_held.store(held_us, Ordering::Relaxed);
-            self.lease_ends.store(ends.0, Ordering::Release);
-        }
+    /// Publishes a renewal. The driver must then check whether another task has already seen the session end.
+    pub(crate) fn publish_lease(&self, ends: Tick, held_us: u64, session_ends: Tick) {
+        self.lease_held.store(held_us, Ordering::Relaxed);
+        self.lease_ends.store(ends.0, Ordering::Release);
+        self.ends_at.store(session_ends.0, Ordering::Release);
     }
 
     /// Returns the lease, or why the session has ended.
@@ -254,7 +256,7 @@ impl Shared {
 
     #[inline]
     pub(crate) fn lost_at(&self, now: Tick) -> Option<&SessionLost> {
-        if self.lost.get().is_none() && now.0 >= self.lease_ends.load(Ordering::Acquire) {
+        if self.lost.get().is_none() && now.0 >= self.ends_at.load(Ordering::Acquire) {
             self.mark_lease_lost();
         }
         self.lost.get()
@@ -306,7 +308,8 @@ impl Shared {
     pub(crate) async fn watch_driver(self: Arc<Self>) {
         let overdue = async {
             while let Ok(lease) = self.lease() {
-                sleep(lease.left()).await;
+                let left_us = Tick(self.ends_at.load(Ordering::Acquire)).since(clock::now());
+                sleep(lease.whole.min(Duration::from_micros(left_us))).await;
             }
             // A healthy driver may still be sending its goodbye.
             sleep(CLOSE_MAX).await;
@@ -464,22 +467,29 @@ mod tests {
     fn a_lease_that_ran_out_is_found_by_whoever_asks_first() {
         let (session, _commands) = Session::new("a:1,b:2".into());
         let now = clock::now();
-        let publish_lease = |ends| session.shared.publish_lease(ends, Some(5_000_000));
-        publish_lease(Some(now.plus(1_000_000_000)));
-        assert!(session.room().is_ok());
-        publish_lease(None);
+        let publish_lease = |ends| session.shared.publish_lease(ends, 5_000_000, ends);
+        publish_lease(now.plus(1_000_000_000));
         assert!(session.room().is_ok());
         let lease = session.shared.lease().unwrap();
         assert_eq!(lease.whole, Duration::from_secs(5));
         assert!(lease.left() <= Duration::from_secs(1000));
-        publish_lease(Some(now));
+        publish_lease(now);
         assert!(session.shared.lease().is_err());
         let error = session.room().map_err(LockError::from).unwrap_err();
         assert!(error.to_string().contains("a:1,b:2"), "{error}");
         assert!(error.to_string().contains("lease"), "{error}");
         // It does not come back.
-        publish_lease(Some(now.plus(1_000_000_000)));
+        publish_lease(now.plus(1_000_000_000));
         assert!(session.room().is_err());
+    }
+
+    #[test]
+    fn a_paused_session_lives_without_a_lease() {
+        let (session, _commands) = Session::new("a:1".into());
+        let shared = &session.shared;
+        shared.publish_lease(clock::now(), 5_000_000, Tick(u64::MAX));
+        assert!(session.room().is_ok());
+        assert_eq!(shared.lease().unwrap().left(), Duration::ZERO);
     }
 
     #[test]

@@ -20,7 +20,7 @@ const STRETCH_MAX: u64 = 4;
 /// How long the session lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
-    /// When the lease expires unless another renewal is acknowledged.
+    /// The first moment without the lease, unless another renewal is acknowledged.
     pub(super) ends: Tick,
     /// When the last acknowledged renewal was sent.
     pub(super) renewed: Tick,
@@ -40,11 +40,6 @@ impl Lease {
         if sent > self.renewed {
             *self = Self::new(timing, sent);
         }
-    }
-
-    /// Returns whether the lease has expired, which includes the moment `ends` itself.
-    pub(super) fn is_over(&self, now: Tick) -> bool {
-        now >= self.ends
     }
 }
 
@@ -76,8 +71,7 @@ mod tests {
         lease.renewed(&timing, Tick(700));
         assert_eq!(lease.ends, Tick(1000 + held_us), "an old answer");
         lease.renewed(&timing, Tick(2000));
-        assert!(!lease.is_over(Tick(2000 + held_us - 1)));
-        assert!(lease.is_over(Tick(2000 + held_us)));
+        assert_eq!(lease.ends, Tick(2000 + held_us));
     }
 
     #[test]

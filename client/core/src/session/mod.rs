@@ -22,6 +22,10 @@
 //! before it joined. It numbers its messages, so that each is applied once. If a slot's master is lost, it sends the
 //! new master its held and waiting locks, and from then on ignores events of earlier epochs.
 //!
+//! **A pause.** With [`SessionMachine::allow_pause`], the session outlasts its lease, and keeps its locks and requests.
+//! Its caller must not act on any lock until the lease is renewed. The leader renews only a session that was never
+//! declared dead, so none of its locks was given away in between.
+//!
 //! **Sending to a master.** The session sends only to the process that the slot map names, and only after that process
 //! is known to have the log entry that names it. [`link::Event::NotMaster`] then always means that the slot has moved
 //! on, so it never causes a resend. A newer epoch of the slot does:
@@ -120,6 +124,8 @@ pub struct SessionMachine<T: Tag> {
     /// The log entry of the join, while the session waits for the keepalive that confirms it.
     unconfirmed: Option<LogIndex>,
     lease: Option<Lease>,
+    /// How long the session outlasts its lease.
+    pause_us_max: u64,
     /// When the next keepalive is due.
     keepalive_at: Tick,
     calls: Calls,
@@ -171,6 +177,7 @@ impl<T: Tag> SessionMachine<T> {
             begun: now,
             unconfirmed: None,
             lease: None,
+            pause_us_max: 0,
             keepalive_at: now,
             calls,
             callers: BTreeMap::new(),
@@ -191,6 +198,12 @@ impl<T: Tag> SessionMachine<T> {
             advanced_at: None,
             config,
         }
+    }
+
+    /// Lets the session wait for `us_max` after its lease for a leader to renew it. The caller must then check
+    /// [`Self::lease_ends`] before it acts on a lock.
+    pub const fn allow_pause(&mut self, us_max: u64) {
+        self.pause_us_max = us_max;
     }
 
     /// Handles one input. `now` must never go back, and must keep counting while the computer is suspended.
@@ -273,7 +286,7 @@ impl<T: Tag> SessionMachine<T> {
     #[must_use]
     pub fn wake_at(&self) -> Option<Tick> {
         let live = matches!(self.phase, SessionPhase::Live).then_some(self.keepalive_at);
-        let ends = self.lease.map(|lease| lease.ends);
+        let ends = self.ends_at();
         let calls = self.calls.wake_at(&self.timing);
         let streams = self.streams_wake_at();
         let times = [live, ends, calls, streams].into_iter().flatten();
@@ -297,10 +310,17 @@ impl<T: Tag> SessionMachine<T> {
         OpId(self.next_op)
     }
 
-    /// Returns when the session ends unless another keepalive is acknowledged; `None` before it has joined.
+    /// Returns when the lease ends unless another keepalive is acknowledged; `None` before the session has joined. In a
+    /// pause, that time has passed.
     #[must_use]
     pub fn lease_ends(&self) -> Option<Tick> {
         self.lease.map(|lease| lease.ends)
+    }
+
+    /// Returns when the session ends: with its lease, or after the longest pause.
+    #[must_use]
+    pub fn ends_at(&self) -> Option<Tick> {
+        self.lease.map(|lease| lease.ends.plus(self.pause_us_max))
     }
 
     /// Returns the time from sending the last acknowledged renewal to [`Self::lease_ends`]; `None` before joining.
@@ -315,10 +335,10 @@ impl<T: Tag> SessionMachine<T> {
         (self.book.len(), self.ops.len())
     }
 
-    /// Ends the session if its lease has expired, and returns whether it is over. Every step starts with this: after
+    /// Ends the session if its time has come, and returns whether it is over. Every step starts with this: after
     /// the process was stopped, other sessions may hold the locks.
     fn is_over(&mut self, now: Tick, out: &mut Vec<Action<T>>) -> bool {
-        if self.lease.is_some_and(|lease| lease.is_over(now)) {
+        if self.ends_at().is_some_and(|at| now >= at) {
             match self.phase {
                 SessionPhase::Leaving => self.end(Action::Ended, out),
                 _ => self.lose(Loss::Lease, out),

@@ -106,6 +106,43 @@ fn the_cluster_may_say_that_it_is_dead() {
     assert_eq!(lost(&stage), vec![Loss::Dead]);
 }
 
+/// Returns a session that holds a lock and awaits another, and its last keepalive after ten minutes without an answer.
+fn paused(us_max: u64) -> (Stage, CallId) {
+    let mut stage = Stage::ready();
+    stage.session.allow_pause(us_max);
+    stage.hold(1, Mode::Ex, RequestFlags::empty());
+    stage.operate(2, request(2, "a", Mode::Ex, RequestFlags::empty()));
+    stage.at(600_000).input(Input::Clock);
+    let (call, _) = stage.call(is_keepalive);
+    assert_eq!((lost(&stage), stage.answers()), (vec![], vec![]));
+    assert_eq!(stage.session.lease_ends(), Some(Tick(HELD_MS * 1000)));
+    (stage, call)
+}
+
+#[test]
+fn a_paused_session_goes_on_with_its_locks_once_a_leader_renews_it() {
+    let (mut stage, call) = paused(u64::MAX);
+    stage.at(600_100).answer(call, alive(10));
+    let ends = Tick((600_000 + HELD_MS) * 1000);
+    assert_eq!(stage.session.lease_ends(), Some(ends));
+    assert_eq!(stage.session.counts(), (2, 1));
+}
+
+#[test]
+fn a_pause_ends_the_session_if_it_was_declared_dead() {
+    let (mut stage, call) = paused(u64::MAX);
+    stage.answer(call, CallAnswer::Refused(CommandRefusal::NoSuchSession));
+    assert_eq!(lost(&stage), vec![Loss::Dead]);
+    assert_eq!(stage.answers(), vec![(2, Answer::Failed(Failure::Over))]);
+}
+
+#[test]
+fn a_renewal_after_the_longest_pause_comes_too_late() {
+    let (mut stage, call) = paused(600_000_000);
+    stage.at(600_000 + HELD_MS).answer(call, alive(10));
+    assert_eq!(lost(&stage), vec![Loss::Lease]);
+}
+
 #[test]
 fn an_operation_waits_for_a_master_that_knows_of_it() {
     let mut stage = Stage::ready();
