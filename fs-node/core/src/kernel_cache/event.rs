@@ -69,7 +69,7 @@ pub enum Input {
 pub enum Purpose {
     /// One pass of returning the loan.
     Pass,
-    /// Dropping pages that may lack this write.
+    /// Dropping pages that may lack this write. A sweep of a pause has a number that no request has.
     Repair(u64),
 }
 
@@ -89,7 +89,7 @@ pub enum Output {
     },
     /// Answer a write that was applied.
     Answer(u64),
-    /// Answer a request that was not served with EIO.
+    /// Answer a request that was not served with EIO. A write-back's stores are lost.
     Fail(u64),
     /// Invalidate these pages, on a thread that serves no request. A range that ends at `u64::MAX` is open.
     Invalidate(Purpose, Vec<Range<u64>>),

@@ -34,11 +34,15 @@
 //! Granted    ──►  serves the parked read, once the driver has corrected the kernel's size
 //! ```
 //!
+//! `pause.rs` has the rules for a node without a lease. It and this file import each other, because a pause holds the
+//! machine's requests back and adds to its invalidations.
+//!
 //! `tests/model/src/mount/` checks the rules against a model of the kernel.
 
 mod event;
 mod pages;
 mod patch;
+mod pause;
 #[cfg(test)]
 mod tests;
 
@@ -52,6 +56,7 @@ pub use glock_core::Tick;
 pub use self::event::{Input, Kind, Output, Purpose, Request};
 use self::pages::{ALL, PAGE, PageSet, covered, overlap, touched};
 pub use self::patch::Patch;
+use self::pause::Pause;
 
 /// Delays in microseconds. They decide how soon a recall ends, and no delay can cause a deadlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -131,8 +136,8 @@ pub struct KernelCache {
     /// In the order of arrival.
     requests: Vec<(Request, Stage)>,
     bypasses: Vec<Bypass>,
-    /// Whether there was one since the file last had no writer.
-    had_bypass: bool,
+    /// Whether there was a bypass or a pause since the file last had no writer.
+    may_lose_pages: bool,
     invalidations: Vec<Invalidation>,
     /// The patches of ended repairs, for write-backs that had arrived by then and are not yet served.
     late_patches: Vec<Patch>,
@@ -143,6 +148,7 @@ pub struct KernelCache {
     refilled: Option<PageSet>,
     /// The pages that may have been read since the kernel dropped them for the next direct write.
     read_lately: PageSet,
+    pause: Pause,
     timer: Tick,
     is_lost: bool,
 }
@@ -162,12 +168,13 @@ impl KernelCache {
             writers: 0,
             requests: Vec::new(),
             bypasses: Vec::new(),
-            had_bypass: false,
+            may_lose_pages: false,
             invalidations: Vec::new(),
             late_patches: Vec::new(),
             filled: PageSet::default(),
             refilled: None,
             read_lately: PageSet::default(),
+            pause: Pause::default(),
             timer: NEVER,
             is_lost: false,
         }
@@ -183,7 +190,7 @@ impl KernelCache {
     pub fn is_idle(&self) -> bool {
         self.loan == State::Un
             && self.acquiring.is_none()
-            && self.requests.is_empty()
+            && self.unanswered().next().is_none()
             && self.bypasses.is_empty()
             && self.invalidations.is_empty()
     }
@@ -197,11 +204,11 @@ impl KernelCache {
     /// Returns whether a write-back has arrived and is not yet answered.
     #[must_use]
     pub fn is_saving(&self) -> bool {
-        let mut requests = self.requests.iter();
-        requests.any(|(request, _)| request.kind == Kind::WriteBack)
+        self.unanswered().any(|one| one.kind == Kind::WriteBack)
     }
 
-    /// Returns whether a request has arrived and is not yet answered, apart from a write that waits for its repair.
+    /// Returns whether a request has arrived and is not yet answered, apart from a write that waits for its repair and
+    /// the backlog of a pause.
     #[must_use]
     pub const fn has_requests(&self) -> bool {
         !self.requests.is_empty()
@@ -212,7 +219,7 @@ impl KernelCache {
     ///
     /// It gets one [`Output::Serve`], whose holder may wait for other nodes, and ends with [`Input::Served`].
     pub fn bypass(&mut self, id: u64, bytes: &Range<u64>) {
-        self.had_bypass = true;
+        self.may_lose_pages = true;
         self.refilled.get_or_insert_default();
         self.bypasses.push(Bypass {
             id,
@@ -240,6 +247,7 @@ impl KernelCache {
     /// Handles one input. Each request gets one [`Output::Serve`] or [`Output::Fail`].
     pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
         match input {
+            Input::Arrived(request) if self.pause.holds_back() => self.hold_back(request),
             Input::Arrived(request) => self.arrive(now, request),
             Input::Granted => self.granted(now, out),
             Input::Refused => {
@@ -247,13 +255,17 @@ impl KernelCache {
                 self.fail(|stage| matches!(stage, Stage::Waiting { .. }), out);
             }
             Input::Served(id) => {
+                self.note_end(id);
                 self.requests.retain(|(one, _)| one.id != id);
                 self.bypasses.retain(|one| one.id != id);
             }
-            Input::Written { id, patches } => self.written(now, id, patches, out),
+            Input::Written { id, patches } => {
+                self.note_end(id);
+                self.written(now, id, patches, out);
+            }
             Input::Closed => {
                 self.writers = self.writers.saturating_sub(1);
-                self.had_bypass &= self.writers > 0;
+                self.may_lose_pages &= self.writers > 0;
             }
             Input::Recalled => self.is_recalled = self.loan != State::Un,
             Input::Invalidated(purpose) => self.invalidated(now, purpose, out),
@@ -267,6 +279,7 @@ impl KernelCache {
                 self.recall_now();
             }
         }
+        self.step_pause(now, out);
         if self.is_lost {
             self.fail(|stage| stage != Stage::Serving, out);
         }
@@ -439,7 +452,7 @@ impl KernelCache {
     }
 
     fn answer(&mut self, id: u64, out: &mut Vec<Output>) {
-        let may_drop = self.had_bypass || !self.invalidations.is_empty();
+        let may_drop = self.may_lose_pages || !self.invalidations.is_empty();
         self.refilled = may_drop.then(PageSet::default);
         out.push(Output::Answer(id));
     }
@@ -483,8 +496,8 @@ impl KernelCache {
     }
 
     fn is_kept(&self) -> bool {
-        let mut requests = self.requests.iter();
-        !self.is_lost && requests.any(|(request, stage)| keeps(request) && *stage == Stage::Serving)
+        let is_keeping = |(request, stage): &(_, _)| keeps(request) && *stage == Stage::Serving;
+        !self.is_lost && (self.pause.holds_back() || self.requests.iter().any(is_keeping))
     }
 
     fn is_passing(&self) -> bool {
@@ -687,8 +700,9 @@ impl KernelCache {
     fn adjust_loan(&mut self, out: &mut Vec<Output>) {
         let mut needs = self.requests.iter().map(|(request, _)| self.needs(request));
         let needs_ex = needs.any(|state| state == State::Ex);
+        let is_quiet = self.invalidations.is_empty() && !self.pause.has_backlog();
         let wanted = match self.loan {
-            State::Ex if !needs_ex && self.writers == 0 && self.invalidations.is_empty() => {
+            State::Ex if !needs_ex && self.writers == 0 && is_quiet => {
                 self.loan = State::Sh;
                 return out.push(Output::Lend(State::Sh));
             }
