@@ -135,6 +135,12 @@ impl Mount {
         self.daemon.failure.get().cloned()
     }
 
+    /// Returns how long programs have been waiting for a lease, if they are.
+    #[must_use]
+    pub fn paused_for(&self) -> Option<Duration> {
+        self.daemon.node.is_paused().then_some(Duration::ZERO)
+    }
+
     /// Withdraws the node, and returns once the kernel has dropped its caches. Dirty pages are lost. The mount calls
     /// this itself if the node loses its session or withdraws.
     pub fn fail(&self, why: &str) {

@@ -25,7 +25,7 @@ use crate::filesystem::error::IoError;
 use crate::filesystem::store::reservations::{Registration, SharedDisk};
 use crate::filesystem::store::silence::{ASKING, RESOURCE, Silence};
 use crate::filesystem::store::tenure::{self, Tenure};
-use crate::filesystem::store::{Door, LeaseTimer, Store, VolumeError};
+use crate::filesystem::store::{Door, Store, VolumeError};
 use crate::filesystem::vfs::Retirement;
 use crate::filesystem::volume::Volume;
 
@@ -53,12 +53,11 @@ impl Membership {
         cancel: &Cancel,
     ) -> Result<Self, NodeError> {
         let (client, door) = (&retirement.client, volume.door());
-        door.set_lease(
-            LeaseTimer::start(client).map_err(|source| NodeError::System {
+        door.start_lease(client)
+            .map_err(|source| NodeError::System {
                 what: "starting the lease's timer",
                 source,
-            })?,
-        );
+            })?;
         let newcomer = Newcomer {
             config,
             volume,

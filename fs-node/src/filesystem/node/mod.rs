@@ -47,7 +47,7 @@ use self::periodic::PeriodicThread;
 use self::recover::Recovery;
 use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Mapping, PageFaultHandler, Protection, ReadAhead, Share};
-use crate::filesystem::store::{FaultyStore, StoreFault};
+use crate::filesystem::store::{FaultyStore, StoreFault, has_time_for_a_write};
 use crate::filesystem::vfs::Filesystem;
 
 /// How full a volume is.
@@ -159,6 +159,12 @@ impl Node {
     /// The reason, if the session has ended. From then on every I/O fails, and the cluster gives the locks to others.
     pub fn lease(&self) -> Result<Lease, SessionLost> {
         self.inner.client.lease()
+    }
+
+    /// Returns whether the session lives, but so little is left of its lease that no write may begin.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.lease().is_ok_and(|lease| !has_time_for_a_write(lease))
     }
 
     /// Waits for the session to end, and returns the reason. Works in any tokio runtime.

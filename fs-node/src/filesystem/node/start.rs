@@ -7,7 +7,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dlm_admin::inspect;
-use dlm_locks::{Client, ConnectOptions, SessionId, internal};
+use dlm_locks::internal::{self, Terms};
+use dlm_locks::{Client, ConnectOptions, SessionId};
 use glockwork_volume::Usage;
 use tokio::runtime::{Builder, Handle, Runtime};
 
@@ -20,7 +21,7 @@ use super::{
 use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Cache, OpenError, PageFaultHandler, ReadAhead, Userfaultfd};
 use crate::filesystem::store::{
-    DeviceFile, Door, FaultyStore, Store, VolumeError, gate, lone_session, reservations,
+    DeviceFile, Door, FaultyStore, Store, gate, lone_session, reservations,
 };
 use crate::filesystem::vfs::{Duties, Filesystem, Orphans, Retirement};
 use crate::filesystem::volume::Volume;
@@ -44,7 +45,8 @@ impl Node {
     /// # Errors
     /// As [`Self::start`]; [`crate::IoError::Interrupted`] if a wait was cancelled.
     pub fn start_unless(config: NodeConfig, cancel: &Cancel) -> Result<Self, NodeError> {
-        Self::start_with(config, Sharing::Cluster, Userfaultfd::open, cancel)
+        let terms = Terms::default();
+        Self::start_with(config, Sharing::Cluster, terms, Userfaultfd::open, cancel)
     }
 
     /// Starts a node whose files the kernel maps, so that it needs no userfaultfd. If it gets none, [`Self::map`]
@@ -57,16 +59,38 @@ impl Node {
         sharing: Sharing,
         cancel: &Cancel,
     ) -> Result<Self, NodeError> {
-        Self::start_with(config, sharing, Userfaultfd::open_if_possible, cancel)
+        Self::start_on_terms(config, sharing, Terms::default(), cancel)
+    }
+
+    /// Works like [`Self::start_for_mount`]. A node that may pause must serve nothing but its mount, since its tasks
+    /// would use their cache without a lease.
+    ///
+    /// # Errors
+    /// As [`Self::start_unless`].
+    #[doc(hidden)]
+    pub fn start_on_terms(
+        config: NodeConfig,
+        sharing: Sharing,
+        terms: Terms,
+        cancel: &Cancel,
+    ) -> Result<Self, NodeError> {
+        Self::start_with(
+            config,
+            sharing,
+            terms,
+            Userfaultfd::open_if_possible,
+            cancel,
+        )
     }
 
     fn start_with(
         config: NodeConfig,
         sharing: Sharing,
+        terms: Terms,
         open_uffd: fn() -> Result<Userfaultfd, OpenError>,
         cancel: &Cancel,
     ) -> Result<Self, NodeError> {
-        let (device, usage) = open_device(&config.volume, sharing)?;
+        let (device, usage) = open_device(&config.volume, sharing, terms)?;
         let (mut device, door): (Arc<dyn Store>, _) = if sharing == Sharing::ReadOnly {
             (Arc::new(device), None)
         } else {
@@ -92,7 +116,7 @@ impl Node {
             .enable_all()
             .build()
             .map_err(system("starting the runtime"))?;
-        let client = runtime.block_on(connect(&config, sharing, cancel))?;
+        let client = runtime.block_on(connect(&config, sharing, terms, cancel))?;
         let retirement = Arc::new(Retirement {
             client: client.clone(),
             on_withdraw: config.on_withdraw.clone(),
@@ -135,9 +159,19 @@ impl Node {
     }
 }
 
-fn open_device(path: &Path, sharing: Sharing) -> Result<(DeviceFile, Usage), VolumeError> {
+fn open_device(
+    path: &Path,
+    sharing: Sharing,
+    terms: Terms,
+) -> Result<(DeviceFile, Usage), NodeError> {
     let open = match sharing {
-        Sharing::Cluster => return Ok((DeviceFile::open(path)?, gate::pass_here(path)?)),
+        Sharing::Cluster => {
+            let mut device = DeviceFile::open(path)?;
+            if !terms.pause_max.is_zero() {
+                device = device.with_bar().map_err(system("opening the volume"))?;
+            }
+            return Ok((device, gate::pass_here(path)?));
+        }
         Sharing::Alone => DeviceFile::open_alone,
         Sharing::ReadOnly => DeviceFile::open_read_only,
     };
@@ -149,16 +183,18 @@ fn open_device(path: &Path, sharing: Sharing) -> Result<(DeviceFile, Usage), Vol
 async fn connect(
     config: &NodeConfig,
     sharing: Sharing,
+    terms: Terms,
     cancel: &Cancel,
 ) -> Result<Client, NodeError> {
     if sharing != Sharing::Cluster {
         let drawn = internal::draw().map_err(system("getting a random number"))?;
         return Ok(internal::alone(SessionId(lone_session::here()), drawn.seed));
     }
-    let connecting = Client::connect(ConnectOptions {
+    let options = ConnectOptions {
         servers: config.servers.clone(),
         name: config.name.clone(),
-    });
+    };
+    let connecting = internal::connect(options, terms, None);
     Ok(cancel.or_within(ANSWER_WAIT_MAX, connecting).await??)
 }
 

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
+use dlm_locks::Client;
 use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
 
 use super::lease_timer::{LeaseTimer, Permit};
@@ -11,9 +12,10 @@ use super::tenure::Tenure;
 use super::valve::Valve;
 use super::{DeviceFile, RawBuf, Store};
 
-/// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume.
+/// The device of a node. In a cluster, a write needs the session's lease and the cluster's tenure of the volume. In a
+/// pause, no write begins and no operation ends.
 pub(crate) struct Door {
-    device: DeviceFile,
+    device: Arc<DeviceFile>,
     is_shared: bool,
     lease: OnceLock<Arc<LeaseTimer>>,
     tenure: OnceLock<Arc<Tenure>>,
@@ -25,10 +27,10 @@ pub(crate) struct Door {
 }
 
 impl Door {
-    /// Takes the device. If it `is_shared`, no write passes before [`Self::set_lease`] and [`Self::set_tenure`].
+    /// Takes the device. If it `is_shared`, no write passes before [`Self::start_lease`] and [`Self::set_tenure`].
     pub(crate) fn new(device: DeviceFile, is_shared: bool) -> Arc<Self> {
         Arc::new(Self {
-            device,
+            device: Arc::new(device),
             is_shared,
             lease: OnceLock::new(),
             tenure: OnceLock::new(),
@@ -38,8 +40,10 @@ impl Door {
         })
     }
 
-    pub(crate) fn set_lease(&self, lease: Arc<LeaseTimer>) {
+    pub(crate) fn start_lease(&self, client: &Client) -> io::Result<()> {
+        let lease = LeaseTimer::start_for(client, Some(Arc::clone(&self.device)))?;
         assert!(self.lease.set(lease).is_ok(), "a node has one session");
+        Ok(())
     }
 
     pub(crate) fn set_tenure(&self, tenure: Arc<Tenure>) {
@@ -73,11 +77,21 @@ impl Door {
     /// Runs `write`, which changes the device from byte `offset` on, if the node may.
     fn pass<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let _inside = (offset >= SUPERBLOCK_OFFSET).then(|| self.valve.enter());
-        let _permit = self.is_shared.then(|| self.permit(offset)).transpose()?;
-        if let Some(why) = self.closed.get() {
-            return Err(io::Error::other(format!("the volume was withdrawn: {why}")));
+        loop {
+            let permit = self.is_shared.then(|| self.permit(offset)).transpose()?;
+            self.check_open()?;
+            let result = self.with_key(&write);
+            if !permit.is_some_and(|permit| permit.was_revoked()) {
+                return self.under_lease(result);
+            }
         }
-        self.under_lease(self.with_key(write))
+    }
+
+    fn check_open(&self) -> io::Result<()> {
+        match self.closed.get() {
+            Some(why) => Err(io::Error::other(format!("the volume was withdrawn: {why}"))),
+            None => Ok(()),
+        }
     }
 
     fn with_key<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
@@ -95,17 +109,23 @@ impl Door {
     fn permit(&self, offset: u64) -> io::Result<Permit> {
         let early = || io::Error::other("the node has not joined the volume's cluster");
         // The tenure's own sectors lie before the superblock.
-        if offset >= SUPERBLOCK_OFFSET {
-            self.tenure.get().ok_or_else(early)?.confirm(self)?;
+        let tenure = (offset >= SUPERBLOCK_OFFSET).then(|| self.tenure.get().ok_or_else(early));
+        let (tenure, lease) = (tenure.transpose()?, self.lease.get().ok_or_else(early)?);
+        loop {
+            tenure.map_or(Ok(()), |tenure| tenure.confirm(self))?;
+            let permit = lease.permit_unless(|| self.check_open())?;
+            // A pause in between outlasts the beat.
+            if !tenure.is_some_and(|tenure| tenure.is_due()) {
+                return Ok(permit);
+            }
         }
-        self.lease.get().ok_or_else(early)?.permit()
     }
 
-    /// Fails an operation that ended after the lease. A read may then have found another file's data, and a write may
-    /// have missed the replay.
+    /// Holds the result of an operation back that ended after the lease, and fails it unless the lease is renewed. A
+    /// read may have found another file's data, and a write may have missed the replay.
     fn under_lease<T>(&self, result: io::Result<T>) -> io::Result<T> {
         if let Some(lease) = self.lease.get() {
-            lease.lease()?;
+            lease.confirm(|| self.check_open())?;
         }
         result
     }

@@ -5,11 +5,11 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, memfd_create};
+use rustix::fs::{FallocateFlags, MemfdFlags, Mode, OFlags, fallocate, memfd_create};
 
 use super::{RawBuf, Store, VolumeError};
 
@@ -29,9 +29,45 @@ pub struct DeviceFile {
     /// The size when it was opened.
     size: u64,
     alignment: usize,
+    bar: Option<Bar>,
+}
+
+/// A descriptor for writes alone, which can be made to fail them.
+#[derive(Debug)]
+struct Bar {
+    writer: OwnedFd,
+    /// Opened with `O_PATH`, so that every write fails with EBADF.
+    dead_end: OwnedFd,
 }
 
 impl DeviceFile {
+    /// Prepares [`Self::set_barred`].
+    pub(crate) fn with_bar(self) -> io::Result<Self> {
+        let bar = Some(Bar {
+            writer: self.file.as_fd().try_clone_to_owned()?,
+            dead_end: rustix::fs::open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?,
+        });
+        Ok(Self { bar, ..self })
+    }
+
+    /// Makes every write and discard fail that has not yet entered the kernel, wherever its thread is, or ends that.
+    /// Returns whether it has worked.
+    pub(super) fn set_barred(&self, is_barred: bool) -> bool {
+        self.bar.as_ref().is_some_and(|bar| {
+            let source = match is_barred {
+                true => bar.dead_end.as_raw_fd(),
+                false => self.file.as_raw_fd(),
+            };
+            // SAFETY: this owns both descriptors, and the kernel replaces the second in one step.
+            unsafe { libc::dup3(source, bar.writer.as_raw_fd(), libc::O_CLOEXEC) >= 0 }
+        })
+    }
+
+    fn writer(&self) -> BorrowedFd<'_> {
+        let bar = self.bar.as_ref();
+        bar.map_or_else(|| self.file.as_fd(), |bar| bar.writer.as_fd())
+    }
+
     /// Opens the file or device for direct reads and writes.
     ///
     /// # Errors
@@ -70,6 +106,7 @@ impl DeviceFile {
             file,
             size: 0,
             alignment: 1,
+            bar: None,
         })
     }
 
@@ -104,6 +141,7 @@ impl DeviceFile {
             file,
             size,
             alignment,
+            bar: None,
         })
     }
 
@@ -141,7 +179,8 @@ impl DeviceFile {
                 iov_len: buf.len,
             })
             .collect();
-        let (fd, count) = (self.file.as_raw_fd(), pieces.len() as libc::c_int);
+        let (reader, writer) = (self.file.as_raw_fd(), self.writer().as_raw_fd());
+        let count = pieces.len() as libc::c_int;
         let offset = offset as libc::off_t;
         loop {
             // SAFETY: the list is valid for the call, and the kernel checks the addresses in it. The memory either
@@ -149,8 +188,8 @@ impl DeviceFile {
             // pages.
             let result = unsafe {
                 match call {
-                    Call::Read => libc::preadv(fd, pieces.as_ptr(), count, offset),
-                    Call::Write => libc::pwritev(fd, pieces.as_ptr(), count, offset),
+                    Call::Read => libc::preadv(reader, pieces.as_ptr(), count, offset),
+                    Call::Write => libc::pwritev(writer, pieces.as_ptr(), count, offset),
                 }
             };
             if let Ok(bytes) = usize::try_from(result) {
@@ -190,11 +229,11 @@ impl Store for DeviceFile {
     fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
         if !self.file.metadata()?.file_type().is_block_device() {
             let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            return Ok(fallocate(&self.file, punch, offset, len)?);
+            return Ok(fallocate(self.writer(), punch, offset, len)?);
         }
         let range = [offset, len];
         // SAFETY: the kernel only reads the two numbers.
-        match unsafe { libc::ioctl(self.file.as_raw_fd(), BLKDISCARD as _, range.as_ptr()) } {
+        match unsafe { libc::ioctl(self.writer().as_raw_fd(), BLKDISCARD as _, range.as_ptr()) } {
             0 => Ok(()),
             _ => Err(io::Error::last_os_error()),
         }

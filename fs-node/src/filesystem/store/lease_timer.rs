@@ -4,6 +4,10 @@
 //! timer is set for the lease's end. It sends SIGKILL, which also ends a stopped process. A process that is not writing
 //! has no such gap, because its next write must look at the clock again. Its timer is off, and it outlives its lease.
 //!
+//! A node that may pause has to outlive a write that hangs, since one outage often cuts both the servers and the
+//! storage off. So if it still runs when no write may begin any more, it *bars* its descriptor and turns the timer off.
+//! That stops the same writes as SIGKILL: all that have not entered the kernel.
+//!
 //! The kernel drops a timer's SIGKILL if the process is the first of a container. There each writing thread also gets
 //! a timer of its own, whose signal the thread must handle before it runs any other code. The handler exits.
 
@@ -12,6 +16,8 @@ use std::time::Duration;
 use std::{io, mem, process, ptr, thread};
 
 use dlm_locks::{Client, Lease};
+
+use super::DeviceFile;
 
 /// No write begins in the last such part of a lease. Those under way can then finish, so that a node that is cut off
 /// is not killed.
@@ -23,16 +29,23 @@ const LOOKS: u32 = 16;
 /// How often a waiting thread looks at the lease or the writes again.
 const POLL: Duration = Duration::from_millis(5);
 
+/// The same after the lease's end, when hundreds of threads may wait for a long time.
+const PAUSED_POLL: Duration = Duration::from_millis(50);
+
 /// Ends the process if a write may still begin when a session's lease ends.
 #[doc(hidden)]
 pub struct LeaseTimer {
     client: Client,
+    device: Option<Arc<DeviceFile>>,
     is_init: bool,
     state: Mutex<State>,
 }
 
 struct State {
     writes: usize,
+    is_barred: bool,
+    /// How often the device was barred.
+    bars: u64,
     /// The boot time for which all timers are set, or zero if they are off.
     set_for: Duration,
     of_process: Timer,
@@ -44,6 +57,7 @@ struct State {
 pub struct Permit {
     timer: Arc<LeaseTimer>,
     of_thread: Option<usize>,
+    bars: u64,
 }
 
 impl LeaseTimer {
@@ -52,6 +66,14 @@ impl LeaseTimer {
     /// # Errors
     /// If the session has ended, or the process can have no more timers or threads.
     pub fn start(client: &Client) -> io::Result<Arc<Self>> {
+        Self::start_for(client, None)
+    }
+
+    /// Works like [`Self::start`], and spares the process if it can bar the `device` in time.
+    pub(super) fn start_for(
+        client: &Client,
+        device: Option<Arc<DeviceFile>>,
+    ) -> io::Result<Arc<Self>> {
         let whole = client.lease().map_err(io::Error::other)?.whole;
         let is_init = process::id() == 1;
         if is_init {
@@ -60,12 +82,15 @@ impl LeaseTimer {
         }
         let state = Mutex::new(State {
             writes: 0,
+            is_barred: false,
+            bars: 0,
             set_for: Duration::ZERO,
             of_process: Timer::new(libc::SIGEV_SIGNAL, libc::SIGKILL)?,
             of_threads: Vec::new(),
         });
         let this = Arc::new(Self {
             client: client.clone(),
+            device,
             is_init,
             state,
         });
@@ -76,46 +101,89 @@ impl LeaseTimer {
     }
 
     fn follow(this: &Weak<Self>, whole: Duration) {
+        let mut pause = whole / LOOKS;
         loop {
-            thread::sleep(whole / LOOKS);
+            thread::sleep(pause);
             let Some(this) = this.upgrade() else { return };
-            let mut state = this.state();
-            if state.writes > 0
-                && let Ok(lease) = this.client.lease()
-            {
+            let (mut state, lease) = (this.state(), this.client.lease().ok());
+            let usable = lease.map(time_for_writes).filter(|left| !left.is_zero());
+            pause = usable.unwrap_or(whole).min(whole / LOOKS);
+            if state.writes == 0 || state.is_barred {
+                continue;
+            }
+            if usable.is_none() && this.set_barred(true) {
+                (state.is_barred, state.bars) = (true, state.bars + 1);
+                state.set(Duration::ZERO);
+            } else if let Some(lease) = lease {
                 state.set(lease.ends);
             }
         }
+    }
+
+    fn set_barred(&self, is_barred: bool) -> bool {
+        let device = self.device.as_ref();
+        device.is_some_and(|device| device.set_barred(is_barred))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the lease by the clock, or fails if the session has ended.
-    pub(super) fn lease(&self) -> io::Result<Lease> {
-        self.client.lease().map_err(io::Error::other)
+    /// Waits until the lease is `enough`. Fails if the session ends or `check` does.
+    fn await_lease(
+        &self,
+        enough: fn(Lease) -> bool,
+        check: impl Fn() -> io::Result<()>,
+    ) -> io::Result<()> {
+        loop {
+            let lease = self.client.lease().map_err(io::Error::other)?;
+            if enough(lease) {
+                return Ok(());
+            }
+            check()?;
+            thread::sleep(if runs(lease) { POLL } else { PAUSED_POLL });
+        }
+    }
+
+    /// Waits until the lease runs, which proves that the node has had its locks until now. Fails as
+    /// [`Self::permit_unless`].
+    pub(super) fn confirm(&self, check: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        self.await_lease(runs, check)
     }
 
     /// Returns whether so little is left of the lease that no write may begin.
     #[must_use]
     pub fn is_ending(&self) -> bool {
-        !self.lease().is_ok_and(has_time_for_a_write)
+        !self.client.lease().is_ok_and(has_time_for_a_write)
     }
 
-    /// Permits one write. If the lease is about to end, waits for its renewal or its end.
+    /// Permits one write. If the lease is about to end, waits for its renewal or the session's end.
     ///
     /// # Errors
     /// If the session has ended.
     pub fn permit(self: &Arc<Self>) -> io::Result<Permit> {
-        let (mut state, lease) = loop {
-            let (state, lease) = (self.state(), self.lease()?);
-            if has_time_for_a_write(lease) {
-                break (state, lease);
+        self.permit_unless(|| Ok(()))
+    }
+
+    /// Works like [`Self::permit`], but stops waiting if `check` fails.
+    pub(super) fn permit_unless(
+        self: &Arc<Self>,
+        check: impl Fn() -> io::Result<()>,
+    ) -> io::Result<Permit> {
+        loop {
+            if let Some(permit) = self.try_permit()? {
+                return Ok(permit);
             }
-            drop(state);
-            thread::sleep(POLL);
-        };
+            self.await_lease(has_time_for_a_write, &check)?;
+        }
+    }
+
+    fn try_permit(self: &Arc<Self>) -> io::Result<Option<Permit>> {
+        let mut state = self.state();
+        let lease = self.client.lease().map_err(io::Error::other)?;
+        if !has_time_for_a_write(lease) {
+            return Ok(None);
+        }
         let mut of_thread = None;
         if self.is_init {
             let timer = Timer::new(libc::SIGEV_THREAD_ID, libc::SIGRTMAX())?;
@@ -125,11 +193,17 @@ impl LeaseTimer {
         }
         state.set(lease.ends);
         state.writes += 1;
+        // The process may have been stopped before the timer was set. Once it is, it covers barred writes again.
+        let is_in_time = self.client.lease().is_ok_and(runs);
+        state.is_barred = state.is_barred && !(is_in_time && self.set_barred(false));
+        let (timer, bars) = (Arc::clone(self), state.bars);
         drop(state);
-        let timer = Arc::clone(self);
-        let permit = Permit { timer, of_thread };
-        // The process may have been stopped before the timer was set.
-        self.lease().map(|_| permit)
+        let permit = Permit {
+            timer,
+            of_thread,
+            bars,
+        };
+        Ok(is_in_time.then_some(permit))
     }
 
     /// Waits until no write is under way, and thus the timer is off.
@@ -140,8 +214,23 @@ impl LeaseTimer {
     }
 }
 
-fn has_time_for_a_write(lease: Lease) -> bool {
-    lease.left() > lease.whole / PARTS
+fn runs(lease: Lease) -> bool {
+    !lease.left().is_zero()
+}
+
+fn time_for_writes(lease: Lease) -> Duration {
+    lease.left().saturating_sub(lease.whole / PARTS)
+}
+
+pub(crate) fn has_time_for_a_write(lease: Lease) -> bool {
+    !time_for_writes(lease).is_zero()
+}
+
+impl Permit {
+    /// Returns whether the write may have met a barred device, so that it has to be repeated.
+    pub(super) fn was_revoked(&self) -> bool {
+        self.timer.state().bars != self.bars
+    }
 }
 
 impl Drop for Permit {

@@ -21,6 +21,7 @@ pub use error::VolumeError;
 pub use fault_injection::{FaultyStore, StoreFault};
 pub use file::DeviceFile;
 pub use gate::writer_name;
+pub(crate) use lease_timer::has_time_for_a_write;
 pub use lease_timer::{LeaseTimer, Permit};
 pub use lone_session::is_lone_session;
 pub(crate) use overlay::Overlay;

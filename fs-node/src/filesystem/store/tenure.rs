@@ -65,13 +65,17 @@ impl Tenure {
         self.lost.get().map(String::as_str)
     }
 
+    /// Returns whether a write needs a new beat first.
+    pub(super) fn is_due(&self) -> bool {
+        now_us() >= self.due_us.load(Ordering::Acquire)
+    }
+
     /// Checks that the node may write. Beats first if the last beat is too old, as it is after the device has hung.
     pub(super) fn confirm(&self, device: &dyn Store) -> io::Result<()> {
-        let is_due = || now_us() >= self.due_us.load(Ordering::Acquire);
         // A beat that took long itself proves nothing. If the next one does too, the tenure becomes slow.
-        while is_due() {
+        while self.is_due() {
             let mut beat = self.last();
-            if is_due() {
+            if self.is_due() {
                 self.renew(device, &mut beat)?;
             }
         }
