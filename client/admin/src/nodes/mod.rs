@@ -6,6 +6,8 @@
 mod error;
 mod find;
 mod handle;
+#[doc(hidden)]
+pub mod here;
 mod mounts;
 mod service;
 

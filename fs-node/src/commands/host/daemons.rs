@@ -1,18 +1,20 @@
 //! Finds this machine's mount daemons, and waits for them: umount(2) returns before a daemon has closed its journal.
 //!
-//! A daemon keeps a *record* in a memory file, which others open through /proc and can still read after its end. So no
-//! user needs a writable directory, and a crash leaves nothing behind. The daemon locks the file for life, and appends
-//! four fields, each followed by a zero byte: the volume, the directory, the mount's identity, and its error or nothing.
+//! A daemon keeps a *record* in a memory file ([`here`]), and locks that for life. It appends four fields, each followed
+//! by a zero byte: the volume, the directory, the mount's identity, and its error or nothing. Readers count the zero
+//! bytes, so the state, which changes, has a file of its own.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use dlm_admin::nodes::here::{self, LINE_BYTES, STATE_NAME};
 use dlm_admin::terminal::Stderr;
+use dlm_locks::Servers;
 use rustix::fs::{FlockOperation, MemfdFlags, flock, memfd_create};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
@@ -31,19 +33,41 @@ const LOOK: Duration = Duration::from_millis(10);
 
 /// This process's record.
 #[derive(Clone, Copy)]
-pub(crate) struct Record(&'static File);
+pub(crate) struct Record {
+    fields: &'static File,
+    state: &'static File,
+}
 
 impl Record {
     /// Publishes the record until the process ends. Call it on the main thread, with resolved paths.
     pub(crate) fn new(volume: &Path, directory: &Path) -> io::Result<Self> {
         // As mount(8)'s helper, the process has the name of a link.
         rustix::thread::set_name(c"fs-node")?;
-        let file = File::from(memfd_create(RECORD_NAME, MemfdFlags::CLOEXEC)?);
-        flock(&file, FlockOperation::LockExclusive)?;
-        let record = Self(Box::leak(Box::new(file)));
+        let create = |name| {
+            let file = File::from(memfd_create(name, MemfdFlags::CLOEXEC)?);
+            io::Result::Ok(&*Box::leak(Box::new(file)))
+        };
+        let (fields, mut state) = (create(RECORD_NAME)?, create(STATE_NAME)?);
+        flock(fields, FlockOperation::LockExclusive)?;
+        let record = Self { fields, state };
         record.append(&volume.to_string_lossy());
         record.append(&directory.to_string_lossy());
+        state.write_all(&[0; LINE_BYTES])?;
+        write!(state, "{}\0", directory.display())?;
         Ok(record)
+    }
+
+    /// Names the cluster whose `dlm status` shows the state. Call it once.
+    pub(crate) fn belongs_to(mut self, servers: &Servers) {
+        let _ = write!(self.state, "{servers}\0");
+    }
+
+    /// Publishes the mount's present trouble, or that it has none.
+    pub(crate) fn state(self, line: Option<&str>) {
+        let mut bytes = line.unwrap_or_default().replace('\n', " ").into_bytes();
+        bytes.truncate(LINE_BYTES - 1);
+        bytes.push(0);
+        let _ = self.state.write_all_at(&bytes, 0);
     }
 
     pub(crate) fn mounted(self, identity: &str) {
@@ -56,7 +80,7 @@ impl Record {
 
     fn append(mut self, field: &str) {
         // A reader takes a record that is cut short for a crash.
-        let _ = self.0.write_all(format!("{field}\0").as_bytes());
+        let _ = self.fields.write_all(format!("{field}\0").as_bytes());
     }
 }
 
@@ -72,35 +96,16 @@ pub(crate) enum Field {
 pub(crate) struct Daemon {
     process: PathBuf,
     record: File,
-    /// Whether its main thread is gone. Another may hang in the kernel.
     is_killed: bool,
 }
 
 impl Daemon {
     /// Lists the daemons that this user may inspect.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
-        let link = PathBuf::from(format!("/memfd:{RECORD_NAME} (deleted)"));
-        entries("/proc".into()).filter_map(move |process| {
-            fs::read(process.join("comm"))
-                .ok()
-                .filter(|name| name == b"fs-node\n")?;
-            let is_record = |file: &PathBuf| file.read_link().is_ok_and(|to| to == link);
-            let record_of = |thread: &Path| entries(thread.join("fd")).find(is_record);
-            let is_killed = process.join("exe").read_link().is_err();
-            let path = match is_killed {
-                true => entries(process.join("task")).find_map(|thread| record_of(&thread))?,
-                false => record_of(&process)?,
-            };
-            let record = File::options()
-                .read(true)
-                .custom_flags(libc::O_NONBLOCK)
-                .open(path)
-                .ok()?;
-            Some(Self {
-                process,
-                record,
-                is_killed,
-            })
+        here::published(RECORD_NAME).map(|one| Self {
+            process: one.process,
+            record: one.file,
+            is_killed: one.is_killed,
         })
     }
 
@@ -196,9 +201,4 @@ pub(crate) fn is_dead(at: &Path, identity: &str) -> bool {
             }
         }
     }
-}
-
-fn entries(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path())
 }

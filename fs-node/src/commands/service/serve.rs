@@ -61,6 +61,9 @@ pub(crate) struct ServiceConfig {
 pub(crate) fn serve(mut config: ServiceConfig) -> anyhow::Result<ExitCode> {
     watch::end_on_panic();
     let record = config.mount.as_ref().map(|mount| mount.record);
+    if let Some(record) = record {
+        record.belongs_to(&config.node.servers);
+    }
     // A mount has to take the kernel's pages back before the process ends.
     if config.mount.is_none() {
         config.node.on_withdraw = OnWithdraw::new(|why| withdraw(why, None));
