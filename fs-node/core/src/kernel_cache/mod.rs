@@ -56,7 +56,7 @@ pub use glock_core::Tick;
 pub use self::event::{Input, Kind, Output, Purpose, Request};
 use self::pages::{ALL, PAGE, PageSet, covered, overlap, touched};
 pub use self::patch::Patch;
-use self::pause::Pause;
+use self::pause::{Pause, is_sweep};
 
 /// Delays in microseconds. They decide how soon a recall ends, and no delay can cause a deadlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -109,6 +109,19 @@ struct Invalidation {
     is_draining: bool,
 }
 
+impl Invalidation {
+    const fn new(purpose: Purpose, pages: PageSet, since: Tick) -> Self {
+        Self {
+            purpose,
+            pages,
+            since,
+            patches: Vec::new(),
+            answer_at: None,
+            is_draining: false,
+        }
+    }
+}
+
 /// Direct I/O that needs no loan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Bypass {
@@ -136,8 +149,8 @@ pub struct KernelCache {
     /// In the order of arrival.
     requests: Vec<(Request, Stage)>,
     bypasses: Vec<Bypass>,
-    /// Whether there was a bypass or a pause since the file last had no writer.
-    may_lose_pages: bool,
+    /// Whether there was one since the file last had no writer.
+    had_bypass: bool,
     invalidations: Vec<Invalidation>,
     /// The patches of ended repairs, for write-backs that had arrived by then and are not yet served.
     late_patches: Vec<Patch>,
@@ -168,7 +181,7 @@ impl KernelCache {
             writers: 0,
             requests: Vec::new(),
             bypasses: Vec::new(),
-            may_lose_pages: false,
+            had_bypass: false,
             invalidations: Vec::new(),
             late_patches: Vec::new(),
             filled: PageSet::default(),
@@ -190,7 +203,8 @@ impl KernelCache {
     pub fn is_idle(&self) -> bool {
         self.loan == State::Un
             && self.acquiring.is_none()
-            && self.unanswered().next().is_none()
+            && !self.has_requests()
+            && !self.pause.has_backlog()
             && self.bypasses.is_empty()
             && self.invalidations.is_empty()
     }
@@ -204,7 +218,8 @@ impl KernelCache {
     /// Returns whether a write-back has arrived and is not yet answered.
     #[must_use]
     pub fn is_saving(&self) -> bool {
-        self.unanswered().any(|one| one.kind == Kind::WriteBack)
+        let mut requests = self.requests.iter();
+        self.pause.is_saving() || requests.any(|(request, _)| request.kind == Kind::WriteBack)
     }
 
     /// Returns whether a request has arrived and is not yet answered, apart from a write that waits for its repair and
@@ -219,7 +234,7 @@ impl KernelCache {
     ///
     /// It gets one [`Output::Serve`], whose holder may wait for other nodes, and ends with [`Input::Served`].
     pub fn bypass(&mut self, id: u64, bytes: &Range<u64>) {
-        self.may_lose_pages = true;
+        self.had_bypass = true;
         self.refilled.get_or_insert_default();
         self.bypasses.push(Bypass {
             id,
@@ -237,8 +252,9 @@ impl KernelCache {
     }
 
     /// Notes that an invalidation has dropped its pages, and now waits for the write-backs that it has overtaken. No
-    /// locked page is in its way any more.
+    /// locked page is in its way any more. In a pause, the caller must then step the machine.
     pub fn drain(&mut self, purpose: Purpose) {
+        self.pause.note_dropped(purpose);
         for one in &mut self.invalidations {
             one.is_draining |= one.purpose == purpose;
         }
@@ -247,7 +263,7 @@ impl KernelCache {
     /// Handles one input. Each request gets one [`Output::Serve`] or [`Output::Fail`].
     pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
         match input {
-            Input::Arrived(request) if self.pause.holds_back() => self.hold_back(request),
+            Input::Arrived(request) if self.pause.holds_back() => self.pause.hold_back(request),
             Input::Arrived(request) => self.arrive(now, request),
             Input::Granted => self.granted(now, out),
             Input::Refused => {
@@ -255,17 +271,14 @@ impl KernelCache {
                 self.fail(|stage| matches!(stage, Stage::Waiting { .. }), out);
             }
             Input::Served(id) => {
-                self.note_end(id);
+                self.note_answer(id);
                 self.requests.retain(|(one, _)| one.id != id);
                 self.bypasses.retain(|one| one.id != id);
             }
-            Input::Written { id, patches } => {
-                self.note_end(id);
-                self.written(now, id, patches, out);
-            }
+            Input::Written { id, patches } => self.written(now, id, patches, out),
             Input::Closed => {
                 self.writers = self.writers.saturating_sub(1);
-                self.may_lose_pages &= self.writers > 0;
+                self.had_bypass &= self.writers > 0;
             }
             Input::Recalled => self.is_recalled = self.loan != State::Un,
             Input::Invalidated(purpose) => self.invalidated(now, purpose, out),
@@ -279,12 +292,13 @@ impl KernelCache {
                 self.recall_now();
             }
         }
-        self.step_pause(now, out);
+        self.step_backlog(now, out);
         if self.is_lost {
             self.fail(|stage| stage != Stage::Serving, out);
         }
         self.serve_bypasses(out);
         let due = self.end_patience(now, out).min(self.recall(now, out));
+        self.step_sweeps(now, out);
         // The recall may just have found that the kernel has no page.
         self.serve_bypasses(out);
         let was_kept = self.is_kept();
@@ -309,7 +323,7 @@ impl KernelCache {
     fn check(&self) {
         let mut begun = self.requests.iter();
         let has_begun = begun.any(|(_, stage)| !matches!(stage, Stage::Waiting { .. }));
-        let uses_loan = has_begun || self.is_recalled || !self.invalidations.is_empty();
+        let uses_loan = has_begun || self.is_recalled || !self.invalidations.iter().all(is_sweep);
         assert!(
             self.loan != State::Un || !uses_loan && self.filled.is_empty(),
             "pages, requests in service and invalidations need a loan"
@@ -325,8 +339,10 @@ impl KernelCache {
         assert!(
             self.is_recalled
                 || self.acquiring.is_some()
+                || self.loan == State::Un && !self.invalidations.is_empty()
+                || self.pause.has_backlog()
                 || self.bypasses.iter().all(|one| one.is_serving),
-            "a bypass waits only for a recall"
+            "a bypass waits only for a recall, or for what a pause has left"
         );
         let passes = self.invalidations.iter();
         let passes = passes.filter(|one| one.purpose == Purpose::Pass);
@@ -402,6 +418,7 @@ impl KernelCache {
             out.push(Output::Answer(id));
             None
         } else {
+            self.pause.note_lock(&write);
             self.appending_until = match may_continue(&write) {
                 true => now.plus(self.timing.append),
                 false => Tick(0),
@@ -415,12 +432,9 @@ impl KernelCache {
         };
         if !pages.is_empty() {
             let repair = Invalidation {
-                purpose: Purpose::Repair(id),
-                pages,
-                since: now,
                 patches,
                 answer_at,
-                is_draining: false,
+                ..Invalidation::new(Purpose::Repair(id), pages, now)
             };
             self.invalidate(repair, out);
         }
@@ -449,11 +463,15 @@ impl KernelCache {
         self.filled.overlaps(pages)
             || running.any(|one| one.pages.overlaps(pages))
             || self.requests.iter().any(saves)
+            || self.pause.saves(pages)
     }
 
     fn answer(&mut self, id: u64, out: &mut Vec<Output>) {
-        let may_drop = self.may_lose_pages || !self.invalidations.is_empty();
-        self.refilled = may_drop.then(PageSet::default);
+        let may_drop = self.had_bypass || !self.invalidations.is_empty();
+        // After an abandoned write, the kernel has already copied the next one.
+        if !self.note_answer(id) {
+            self.refilled = may_drop.then(PageSet::default);
+        }
         out.push(Output::Answer(id));
     }
 
@@ -470,6 +488,7 @@ impl KernelCache {
             return;
         };
         let ended = self.invalidations.remove(at);
+        self.pause.note_dropped(purpose);
         self.late_patches.extend(ended.patches);
         match (purpose, ended.answer_at) {
             (Purpose::Repair(id), Some(_)) => self.answer(id, out),
@@ -482,17 +501,16 @@ impl KernelCache {
 
     /// Answers a write whose repair seems to wait for the writer. Returns when to look again.
     fn end_patience(&mut self, now: Tick, out: &mut Vec<Output>) -> Tick {
-        let mut running = self.invalidations.iter_mut();
-        let Some(repair) = running.find(|one| one.answer_at.is_some()) else {
-            return NEVER;
-        };
-        if let Purpose::Repair(id) = repair.purpose
-            && repair.answer_at.take_if(|at| *at <= now).is_some()
-        {
-            self.answer(id, out);
-            return NEVER;
+        for at in 0..self.invalidations.len() {
+            let repair = &mut self.invalidations[at];
+            if let Purpose::Repair(id) = repair.purpose
+                && repair.answer_at.take_if(|at| *at <= now).is_some()
+            {
+                self.answer(id, out);
+            }
         }
-        repair.answer_at.unwrap_or(NEVER)
+        let waiting = self.invalidations.iter().filter_map(|one| one.answer_at);
+        waiting.min().unwrap_or(NEVER)
     }
 
     fn is_kept(&self) -> bool {
@@ -516,15 +534,7 @@ impl KernelCache {
         }
         let pages = self.pages_of_pass();
         if !pages.is_empty() {
-            let pass = Invalidation {
-                purpose: Purpose::Pass,
-                pages,
-                since: now,
-                patches: Vec::new(),
-                answer_at: None,
-                is_draining: false,
-            };
-            self.invalidate(pass, out);
+            self.invalidate(Invalidation::new(Purpose::Pass, pages, now), out);
             return NEVER;
         }
         if now < self.appending_until {
@@ -651,7 +661,7 @@ impl KernelCache {
         let is_late = |(request, stage): &(Request, Stage)| {
             request.kind == Kind::WriteBack && *stage != Stage::Serving
         };
-        if !self.requests.iter().any(is_late) {
+        if !self.requests.iter().any(is_late) && !self.pause.is_saving() {
             self.late_patches.clear();
         }
     }

@@ -8,32 +8,51 @@
 //! | New requests wait in a backlog, in their order. | A read would fill a page that another node has changed. |
 //! | The driver answers write-backs at once, and keeps their bytes. | A sweep would wait at the first dirty page. |
 //! | The loan stays until the backlog is empty. | Those bytes would land after another node's, or not at all. |
+//! | The backlog's write-backs count as pages, and get the patches of ended repairs. | They would undo a write. |
 //! | A sweep skips the pages of unanswered requests, and a request's end sweeps them. | It would wait for the pause's end, and leave the pages behind them. |
-//! | A request that arrives during an invalidation starts another sweep. | The first may have run into its page. |
+//! | If a request has locked a page of the running sweep, a new one takes over. | The first may have run into that page. |
+//! | The pages of a write or write-back are swept again, even without a loan. | The kernel makes whole pages valid before it sends a write, and may keep a page that it has saved. |
 //! | The last page of a write has a sweep of its own. | The kernel keeps that page locked only if it is not valid, which the machine cannot tell. |
+//! | The driver fails a truncation that holds up a sweep. | The kernel sends no write-back during a truncation, so the sweep would wait at the first dirty page. |
+//! | An abandoned request locks no page, and is withdrawn unless it is in service. | Its pages would stay, and it could land after a later write. |
+//! | The wait for the rest of an append starts again after the backlog. | Another node's record would land in between. |
 //!
 //! This file and `mod.rs` import each other.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::mem::take;
+use core::ops::Range;
 
 use glock_core::{State, Tick};
 
 use super::event::{Kind, Output, Purpose, Request};
 use super::pages::{ALL, PageSet, touched};
-use super::{Invalidation, KernelCache, locked};
+use super::{Invalidation, KernelCache, NEVER, Stage, locked};
 
 /// The most write-backs that leave the backlog at once. A large mapping leaves one for each page, and a step takes the
 /// square of the number of requests.
-const WRITE_BACKS_MAX: usize = 16;
+pub(super) const WRITE_BACKS_MAX: usize = 16;
+
+/// The first number of a sweep. Those of requests are lower.
+const FIRST_SWEEP: u64 = 1 << 63;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Pause {
     is_on: bool,
     backlog: VecDeque<Request>,
+    /// The pages of the backlog's write-backs.
+    unsaved: PageSet,
+    /// The unanswered requests that lock pages, if they are in the backlog or wait for their repair.
+    locking: Vec<Request>,
     /// The pages of the next sweep.
     unswept: PageSet,
+    /// The sweep that is dropping pages. Older ones may sleep until the pause ends.
+    sweep: Option<Purpose>,
+    /// Abandoned requests that are in service, or wait for their repair.
+    abandoned: Vec<u64>,
+    /// Abandoned requests that the next step fails.
+    withdrawn: Vec<u64>,
 }
 
 impl Pause {
@@ -44,101 +63,168 @@ impl Pause {
     pub(super) fn has_backlog(&self) -> bool {
         !self.backlog.is_empty()
     }
+
+    pub(super) const fn is_saving(&self) -> bool {
+        !self.unsaved.is_empty()
+    }
+
+    pub(super) fn saves(&self, pages: &Range<u64>) -> bool {
+        self.unsaved.overlaps(pages)
+    }
+
+    pub(super) fn hold_back(&mut self, request: Request) {
+        let is_write_back = request.kind == Kind::WriteBack;
+        if is_write_back {
+            self.unsaved.add(touched(&request.bytes));
+        }
+        let is_copied = matches!(request.kind, Kind::Write { cached: true, .. });
+        if self.is_on && (is_write_back || is_copied) {
+            self.unswept.add(touched(&request.bytes));
+        }
+        self.note_lock(&request);
+        self.backlog.push_back(request);
+    }
+
+    pub(super) fn note_lock(&mut self, request: &Request) {
+        if !locked(request).is_empty() {
+            self.locking.push(request.clone());
+        }
+    }
+
+    pub(super) fn note_dropped(&mut self, purpose: Purpose) {
+        self.sweep.take_if(|sweep| *sweep == purpose);
+    }
 }
 
 impl KernelCache {
     /// Begins or ends a pause. The caller must then step the machine, for example with [`super::Input::Timer`].
     pub fn set_paused(&mut self, is_paused: bool) {
-        if is_paused && !self.pause.is_on {
-            // The driver may answer a write before it is applied, after which the kernel copies the next one.
-            self.may_lose_pages |= self.writers > 0;
-            if self.may_have(&ALL) {
-                self.pause.unswept.add(ALL);
-            }
+        if is_paused && !self.pause.is_on && (self.loan != State::Un || self.has_requests()) {
+            self.pause.unswept.add(ALL);
         }
         self.pause.is_on = is_paused;
     }
 
-    /// Returns whether an invalidation is under way. In a pause, the kernel may then still have pages.
+    /// Returns whether a pause has yet to take pages from the kernel.
     #[must_use]
     pub const fn is_invalidating(&self) -> bool {
-        !self.invalidations.is_empty()
+        self.pause.sweep.is_some() || !self.pause.unswept.is_empty()
     }
 
-    pub(super) fn unanswered(&self) -> impl Iterator<Item = &Request> {
-        let requests = self.requests.iter().map(|(request, _)| request);
-        requests.chain(&self.pause.backlog)
-    }
-
-    pub(super) fn hold_back(&mut self, request: Request) {
-        if self.is_invalidating() && !locked(&request).is_empty() {
-            self.pause.unswept.add(ALL);
-        } else if matches!(request.kind, Kind::Write { cached: true, .. }) {
-            self.pause.unswept.add(touched(&request.bytes));
+    /// Notes that the driver is about to answer a read, write or resize with an error, because its program must not
+    /// wait any longer. The caller must then step the machine, which fails the request unless it is in service.
+    pub fn abandon(&mut self, id: u64) {
+        let is_it = |one: &Request| one.id == id && one.kind != Kind::WriteBack;
+        let pause = &mut self.pause;
+        let in_backlog = pause.backlog.iter().position(is_it);
+        let mut unserved = (self.requests)
+            .extract_if(.., |(one, stage)| is_it(one) && *stage != Stage::Serving)
+            .map(|(one, _)| one);
+        let withdrawn = (unserved.next()).or_else(|| pause.backlog.remove(in_backlog?));
+        drop(unserved);
+        if let Some(request) = withdrawn {
+            pause.withdrawn.push(id);
+            pause.locking.retain(|one| one.id != id);
+            if request.kind != Kind::Read {
+                // They may have bytes that will never be written.
+                pause.unswept.add(touched(&request.bytes));
+            }
+            pause.unswept.add(locked(&request));
+            return;
         }
-        self.pause.backlog.push_back(request);
-    }
-
-    /// Notes that a request which began before the pause no longer locks its pages.
-    pub(super) fn note_end(&mut self, id: u64) {
-        let mut requests = self.requests.iter().filter(|_| self.pause.is_on);
-        if let Some((request, _)) = requests.find(|(one, _)| one.id == id) {
-            self.pause.unswept.add(locked(request));
+        let is_repairing =
+            |one: &Invalidation| one.purpose == Purpose::Repair(id) && one.answer_at.is_some();
+        if self.requests.iter().any(|(one, _)| is_it(one))
+            || self.invalidations.iter().any(is_repairing)
+        {
+            self.note_answer(id);
+            self.pause.abandoned.push(id);
         }
     }
 
-    /// Sweeps during a pause, and takes requests from the backlog after it.
-    pub(super) fn step_pause(&mut self, now: Tick, out: &mut Vec<Output>) {
-        let unswept = take(&mut self.pause.unswept);
+    /// Notes that a request no longer locks its pages. Returns whether it was abandoned before.
+    pub(super) fn note_answer(&mut self, id: u64) -> bool {
+        let pause = &mut self.pause;
+        let mut requests = (self.requests.iter().map(|(one, _)| one)).chain(&pause.locking);
+        if let Some(request) = requests.find(|one| pause.is_on && one.id == id) {
+            pause.unswept.add(locked(request));
+        }
+        pause.locking.retain(|one| one.id != id);
+        pause.abandoned.extract_if(.., |one| *one == id).count() > 0
+    }
+
+    /// Fails the requests that nobody will serve, and takes others from the backlog once the pause is over.
+    pub(super) fn step_backlog(&mut self, now: Tick, out: &mut Vec<Output>) {
+        out.extend(self.pause.withdrawn.drain(..).map(Output::Fail));
         if self.is_lost {
             out.extend(self.pause.backlog.drain(..).map(|one| Output::Fail(one.id)));
-        } else if !self.pause.is_on {
-            self.end_backlog(now);
-        } else if self.loan != State::Un && !unswept.is_empty() {
-            self.sweep_around_requests(now, unswept, out);
+            self.pause = Pause::default();
         }
-    }
-
-    fn end_backlog(&mut self, now: Tick) {
+        if self.pause.holds_back() && now < self.appending_until {
+            self.appending_until = NEVER;
+        }
         let is_write_back = |(request, _): &&(Request, _)| request.kind == Kind::WriteBack;
-        while self.pause.has_backlog()
+        while !self.pause.is_on
             && self.requests.iter().filter(is_write_back).count() < WRITE_BACKS_MAX
             && let Some(request) = self.pause.backlog.pop_front()
         {
+            self.pause.locking.retain(|one| one.id != request.id);
             self.arrive(now, request);
         }
+        if !self.pause.has_backlog() {
+            self.pause.unsaved = PageSet::default();
+        }
+        if !self.pause.holds_back() && self.appending_until == NEVER {
+            self.appending_until = now.plus(self.timing.append);
+        }
     }
 
-    fn sweep_around_requests(&mut self, now: Tick, mut pages: PageSet, out: &mut Vec<Output>) {
-        let mut doubtful = Vec::new();
-        for request in self.unanswered() {
+    /// Starts the next sweep, once the running one has ended or may have run into a locked page.
+    pub(super) fn step_sweeps(&mut self, now: Tick, out: &mut Vec<Output>) {
+        if self.is_lost || !self.is_invalidating() {
+            return;
+        }
+        let mut running = self.invalidations.iter();
+        if let Some(sweep) = running.find(|one| Some(one.purpose) == self.pause.sweep) {
+            let is_in_the_way = |request| sweep.pages.overlaps(&locked(request));
+            if !self.pause.is_on || !self.locking().any(is_in_the_way) {
+                return;
+            }
+            for run in &sweep.pages.0 {
+                self.pause.unswept.add(run.clone());
+            }
+        }
+        let unswept = take(&mut self.pause.unswept);
+        let (mut pages, mut doubtful) = (unswept.clone(), Vec::new());
+        for request in self.locking() {
             let place = locked(request);
-            if request.kind != Kind::Read && pages.overlaps(&place) && self.may_have(&place) {
+            if request.kind != Kind::Read && unswept.overlaps(&place) && self.may_have(&place) {
                 doubtful.push(PageSet(Vec::from([place.clone()])));
             }
-            if !place.is_empty() {
-                pages.remove(&place);
-            }
+            pages.remove(&place);
         }
-        doubtful.retain(|page| self.invalidations.iter().all(|one| one.pages != *page));
-        for pages in doubtful.into_iter().chain([pages]) {
-            if !pages.is_empty() {
-                self.sweep(now, pages, out);
-            }
+        for page in doubtful {
+            self.sweep(now, page, out);
         }
+        self.pause.sweep = (!pages.is_empty()).then(|| self.sweep(now, pages, out));
     }
 
-    fn sweep(&mut self, now: Tick, pages: PageSet, out: &mut Vec<Output>) {
-        let mut purposes = (0..=u64::MAX).rev().map(Purpose::Repair);
-        let is_free = |purpose: &_| self.invalidations.iter().all(|one| one.purpose != *purpose);
-        let sweep = Invalidation {
-            purpose: purposes.find(is_free).expect("few sweeps run at once"),
-            pages,
-            since: now,
-            patches: Vec::new(),
-            answer_at: None,
-            is_draining: false,
-        };
-        self.invalidate(sweep, out);
+    /// Lists the requests whose pages the kernel may have locked.
+    fn locking(&self) -> impl Iterator<Item = &Request> {
+        let requests = self.requests.iter().map(|(request, _)| request);
+        let all = requests.chain(&self.pause.locking);
+        all.filter(|one| !locked(one).is_empty() && !self.pause.abandoned.contains(&one.id))
     }
+
+    fn sweep(&mut self, now: Tick, pages: PageSet, out: &mut Vec<Output>) -> Purpose {
+        let mut purposes = (FIRST_SWEEP..).map(Purpose::Repair);
+        let is_free = |purpose: &_| self.invalidations.iter().all(|one| one.purpose != *purpose);
+        let purpose = purposes.find(is_free).expect("few sweeps run at once");
+        self.invalidate(Invalidation::new(purpose, pages, now), out);
+        purpose
+    }
+}
+
+pub(super) const fn is_sweep(invalidation: &Invalidation) -> bool {
+    matches!(invalidation.purpose, Purpose::Repair(FIRST_SWEEP..))
 }

@@ -202,3 +202,81 @@ fn bypasses_run_at_once_and_recall_only_for_their_own_pages() {
     let out = play(cache, [Input::Timer]);
     assert_eq!(out, [Output::ArmTimer(Tick(Timing::DEFAULT.hold))]);
 }
+
+const WRITE: Kind = Kind::Write {
+    cached: true,
+    append: false,
+};
+
+const fn sweep(number: u64) -> Purpose {
+    Purpose::Repair((1 << 63) + number)
+}
+
+/// Returns a machine with a writer and the first page, whose first sweep is running.
+fn paused() -> KernelCache {
+    let mut cache = with_first_page();
+    let open = [arrived(2, Kind::Open, 0..0), Input::Granted];
+    play(&mut cache, open.into_iter().chain([Input::Served(2)]));
+    cache.set_paused(true);
+    let out = play(&mut cache, [Input::Timer]);
+    assert_eq!(out, [Output::Invalidate(sweep(0), vec![ALL])]);
+    cache
+}
+
+#[test]
+fn only_the_newest_sweep_counts() {
+    let cache = &mut paused();
+    let out = play(cache, [arrived(3, Kind::Read, PAGE..2 * PAGE)]);
+    let around = vec![0..1, 2..u64::MAX];
+    assert_eq!(out, [Output::Invalidate(sweep(1), around)]);
+    assert!(cache.is_invalidating());
+    cache.drain(sweep(1));
+    assert_eq!(play(cache, [arrived(4, Kind::Read, 0..PAGE)]), []);
+    assert!(!cache.is_invalidating());
+}
+
+#[test]
+fn a_page_that_was_saved_during_a_sweep_is_swept_again() {
+    let cache = &mut paused();
+    assert_eq!(play(cache, [arrived(3, Kind::WriteBack, 0..PAGE)]), []);
+    let out = play(cache, [Input::Invalidated(sweep(0))]);
+    assert_eq!(out, [Output::Invalidate(sweep(0), vec![touched(&(0..1))])]);
+}
+
+#[test]
+fn an_abandoned_write_is_withdrawn_and_a_write_back_is_not() {
+    let cache = &mut paused();
+    let saved = arrived(3, Kind::WriteBack, 0..PAGE);
+    play(cache, [saved, arrived(4, WRITE, 0..PAGE)]);
+    cache.abandon(3);
+    cache.abandon(4);
+    assert_eq!(play(cache, [Input::Timer]), [Output::Fail(4)]);
+    cache.set_paused(false);
+    let out = play(cache, [Input::Timer]);
+    assert!(matches!(out[..], [Output::Serve { id: 3, .. }]));
+    play(cache, [Input::Served(3)]);
+    assert!(!cache.has_requests());
+}
+
+/// No step sees more than a few requests, or starts more than one sweep. If a step read the backlog, this would take
+/// minutes.
+#[test]
+fn a_long_backlog_costs_linear_time() {
+    const IDS: Range<u64> = 10..100_010;
+    let cache = &mut paused();
+    for id in IDS {
+        let saved = arrived(id, Kind::WriteBack, 2 * id * PAGE..(2 * id + 1) * PAGE);
+        let out = play(cache, [saved, Input::Invalidated(sweep(0))]);
+        assert!(matches!(out[..], [Output::Invalidate(..)]) && cache.is_saving());
+    }
+    play(cache, [Input::Recalled, Input::Invalidated(sweep(0))]);
+    cache.set_paused(false);
+    let mut out = play(cache, [Input::Timer]);
+    for id in IDS {
+        assert!(cache.requests.len() <= pause::WRITE_BACKS_MAX);
+        assert!(matches!(out.remove(0), Output::Serve { id: it, .. } if it == id));
+        out.extend(play(cache, [Input::Served(id)]));
+        out.retain(|output| matches!(output, Output::Serve { .. }));
+    }
+    assert!(!cache.is_saving() && cache.loan() == State::Ex);
+}
