@@ -243,6 +243,11 @@ impl KernelCache {
         });
     }
 
+    /// Lets an idle machine go on after [`Input::Lost`], for a new node. It keeps its count of the open handles.
+    pub const fn revive(&mut self) {
+        self.is_lost = false;
+    }
+
     /// Cuts the hold time of a loan in SH to a fifth, from now. Call it before the next step if a program has caught up
     /// with a file's writer: it has nothing more to read, and the writer is waiting.
     pub fn shorten_hold(&mut self, now: Tick) {

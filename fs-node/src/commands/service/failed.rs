@@ -1,0 +1,196 @@
+//! A dedicated mount after its node has ended. It stays, so that programs get errors and do not write into the directory
+//! beneath. If the cluster has only let the session expire, it may join again.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::future::pending;
+use std::pin::Pin;
+use std::time::Duration;
+
+use anyhow::ensure;
+use dlm_admin::inspect;
+use dlm_admin::nodes::announce_mount;
+use dlm_admin::terminal::Stderr;
+use dlm_locks::{Client, ConnectOptions};
+use fs_node::Node;
+use fs_node::node::Sharing;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::member::{Member, ServiceConfig};
+use super::mounted::{Mounted, show_state};
+
+/// How often a failed mount tries to tell the cluster, and to join it.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// How often it looks whether programs have released their lost locks.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// As good as for ever.
+const PATIENCE: Duration = Duration::from_secs(u32::MAX as u64);
+
+struct Failed<'a> {
+    config: &'a ServiceConfig,
+    mounted: &'a Mounted,
+    node: Node,
+    why: &'a str,
+}
+
+/// Waits for `ending`, or returns the mount's new node. Takes the `old` one if it has stopped that.
+pub(super) async fn stay(
+    config: &ServiceConfig,
+    address: Option<&str>,
+    mounted: &Mounted,
+    old: &mut Option<Member>,
+    why: &str,
+    mut ending: Pin<&mut impl Future>,
+) -> Option<Member> {
+    if mounted.mount.is_ending() {
+        return None;
+    }
+    let failed = Failed {
+        config,
+        mounted,
+        node: mounted.mount.node(),
+        why,
+    };
+    let mut reporter = None;
+    let may_rejoin = tokio::select! {
+        _ = &mut ending => false,
+        () = failed.await_rejoin() => true,
+        never = failed.report(&mut reporter) => match never {},
+    };
+    if let Some(reporter) = reporter {
+        reporter.close().await;
+    }
+    let stopping = old.take_if(|_| may_rejoin)?.leave();
+    tokio::select! {
+        _ = &mut ending => return None,
+        // The log has said what is lost.
+        _ = stopping => {}
+    }
+    failed.rejoin(address, ending).await
+}
+
+impl Failed<'_> {
+    fn show(&self, until: &str) {
+        let mount = self.config.mount.as_ref();
+        let at = mount.map(|mount| mount.directory.display().to_string());
+        let (lockspace, why, at) = (self.node.lockspace(), self.why, at.unwrap_or_default());
+        let line = format!("fsid={lockspace}: withdrawn: {why}; {at} answers EIO until {until}");
+        show_state(mount, Some(&line));
+    }
+
+    async fn stay_out<T>(&self) -> T {
+        self.show("you unmount it and mount it again");
+        pending().await
+    }
+
+    /// Returns once the node may be replaced, if ever.
+    async fn await_rejoin(&self) {
+        let mut shown = None;
+        while self.mounted.mount.may_rejoin() {
+            let mount = self.mounted.mount.clone();
+            let awaited = spawn_blocking(move || mount.awaited()).await.ok().flatten();
+            let until = match &awaited {
+                Some(what) => format!("it has joined again, and waits for {what}"),
+                None => "it has joined again".to_owned(),
+            };
+            if shown.as_ref() != Some(&until) {
+                self.show(shown.insert(until));
+            }
+            if awaited.is_none() {
+                return;
+            }
+            sleep(LOOK).await;
+        }
+        self.stay_out().await
+    }
+
+    /// Starts nodes until one serves the mount.
+    async fn rejoin(&self, address: Option<&str>, mut ending: Pin<&mut impl Future>) -> Option<Member> {
+        let mut shown = String::new();
+        while self.mounted.mount.may_rejoin() {
+            match self.try_rejoin(address, ending.as_mut()).await {
+                Ok(new) => return new,
+                Err(error) if error.to_string() == shown => {}
+                Err(error) => {
+                    shown = error.to_string();
+                    self.show(&format!("it has joined again, which has failed so far: {shown}"));
+                }
+            }
+            if timeout(RETRY, &mut ending).await.is_ok() {
+                return None;
+            }
+        }
+        tokio::select! {
+            _ = ending => None,
+            never = self.stay_out() => never,
+        }
+    }
+
+    /// Returns `None` if `ending` comes first.
+    async fn try_rejoin(
+        &self,
+        address: Option<&str>,
+        mut ending: Pin<&mut impl Future>,
+    ) -> anyhow::Result<Option<Member>> {
+        let has_ended = Cell::new(false);
+        let ended = async {
+            ending.as_mut().await;
+            has_ended.set(true);
+        };
+        let new = match Member::join(self.config, address, PATIENCE, ended).await {
+            Ok(Ok(new)) => new,
+            Err(error) if !has_ended.get() => return Err(error),
+            _ => return Ok(None),
+        };
+        let handed = tokio::select! {
+            handed = self.mounted.hand_over(&new.node) => Some(handed),
+            _ = ending => None,
+        };
+        if let Some(Ok(())) = handed {
+            let (lockspace, session) = (new.node.lockspace(), new.node.session().0);
+            Stderr::line(format_args!("fs-node: fsid={lockspace}: joined again as session {session}"));
+            show_state(self.config.mount.as_ref(), None);
+            return Ok(Some(new));
+        }
+        // The handing may be waiting for a lock, and must not succeed any more.
+        if handed.is_none() {
+            self.mounted.detach().await;
+            new.node.interrupt(true);
+        }
+        let _ = new.leave().await;
+        handed.transpose().map(|_| None)
+    }
+
+    /// Shows the failure in `dlm node list`, through a session that has no lock on the volume.
+    async fn report(&self, reporter: &mut Option<Client>) -> Infallible {
+        while self.node.sharing() == Sharing::Cluster {
+            if let Err(error) = self.announce(reporter).await {
+                tracing::debug!(%error, "cannot report the mount's failure yet");
+            }
+            sleep(RETRY).await;
+        }
+        pending().await
+    }
+
+    /// Returns only if it fails. It does not join again if it loses this session, too, because the cluster fences each
+    /// one.
+    async fn announce(&self, reporter: &mut Option<Client>) -> anyhow::Result<()> {
+        let (servers, name) = (self.config.node.servers.clone(), self.config.node.name.clone());
+        // Until the fence is over, operators and fence agents must find only the old session under the name.
+        let mut sessions = inspect::cluster(&servers).await?.sessions.into_iter();
+        let old = sessions.find(|one| one.name == name && one.session == self.node.session().0);
+        ensure!(
+            old.is_none_or(|old| old.state == "fenced"),
+            "the node is not fenced"
+        );
+        let client = reporter.insert(Client::connect(ConnectOptions { servers, name }).await?);
+        let directory = self.config.mount.iter().map(|mount| mount.directory.to_string_lossy());
+        let directory = String::from_iter(directory);
+        let lockspace = self.node.lockspace();
+        let _announced = announce_mount(client, lockspace, &directory, Some(self.why)).await;
+        pending().await
+    }
+}

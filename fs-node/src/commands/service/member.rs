@@ -1,0 +1,239 @@
+//! Brings a node into its cluster, and out of it again.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::future::pending;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use dlm_admin::inspect::{self, Blocked, ClusterSession};
+use dlm_admin::terminal::Stderr;
+use dlm_locks::internal::has_expired;
+use dlm_locks::{ConnectError, Tls};
+use fs_node::node::{Cancel, Sharing};
+use fs_node::store::VolumeError;
+use fs_node::{Node, NodeConfig, NodeError, Presence};
+use glockwork_volume::{Access, Device};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::mounted::{MountConfig, show_state};
+
+/// How often a node that has yet to join looks what it waits for.
+const EXPLAIN_EVERY: Duration = Duration::from_secs(2);
+
+/// How long a node waits for its name before it logs the wait.
+const QUIET_MAX: Duration = Duration::from_secs(1);
+
+/// How long a cancelled start may take to leave the cluster. It may be finishing a replay or waiting for the volume.
+const LEAVING_MAX: Duration = Duration::from_secs(10);
+
+/// The pause between two attempts to reach the lock servers.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// The settings of a node that takes orders.
+pub(crate) struct ServiceConfig {
+    pub(crate) node: NodeConfig,
+    /// The gRPC address.
+    pub(crate) listen: SocketAddr,
+    /// The address to announce. `None` selects the bound address.
+    pub(crate) advertise: Option<String>,
+    /// The address for metrics and health, if any.
+    pub(crate) http_listen: Option<SocketAddr>,
+    /// `None` means plain text.
+    pub(crate) tls: Option<Tls>,
+    pub(crate) mount: Option<MountConfig>,
+}
+
+/// A node in its cluster.
+pub(super) struct Member {
+    pub(super) node: Node,
+    presence: Option<Presence>,
+}
+
+impl Member {
+    /// Joins, and announces the node if it has an address. If `ending` comes first, leaves and returns its result.
+    pub(super) async fn join<T>(
+        config: &ServiceConfig,
+        address: Option<&str>,
+        patience: Duration,
+        ending: impl Future<Output = T>,
+    ) -> anyhow::Result<Result<Self, T>> {
+        let (cancel, gave_up) = (Cancel::default(), Cell::new(false));
+        let until = Instant::now() + patience;
+        let is_patient = || Instant::now() < until && !gave_up.get();
+        let mut joining = pin!(join(config, address, &cancel, is_patient));
+        tokio::select! {
+            joined = &mut joining => joined.map(Ok),
+            never = explain_wait(config) => match never {},
+            ended = ending => {
+                cancel.cancel();
+                gave_up.set(true);
+                give_up(joining).await.map(|()| Err(ended))
+            }
+        }
+    }
+
+    pub(super) async fn leave(self) -> anyhow::Result<()> {
+        drop(self.presence);
+        Ok(spawn_blocking(move || self.node.stop()).await??)
+    }
+}
+
+pub(super) async fn or_never<T>(value: Option<T>) -> T {
+    match value {
+        Some(value) => value,
+        None => pending().await,
+    }
+}
+
+/// Describes the fence of a dead session, if that takes a command or an operator.
+async fn awaited_fence(
+    node: &NodeConfig,
+    is_wanted: impl Fn(&ClusterSession) -> bool,
+) -> Option<String> {
+    let cluster = inspect::cluster(&node.servers).await.ok()?;
+    let mut wanted = cluster.sessions.iter().filter(|one| is_wanted(one));
+    wanted.find_map(|dead| {
+        let is_its_fence = |one: &&Blocked| {
+            matches!(one, Blocked::Fence { session, command: true, .. } if session.number == dead.session)
+        };
+        cluster.blocked.iter().find(is_its_fence).map(ToString::to_string)
+    })
+}
+
+/// Tells the log and systemd if a dead node of the volume awaits its fence, until the future is dropped.
+async fn explain_wait(config: &ServiceConfig) -> Infallible {
+    struct Shown<'a>(Option<&'a MountConfig>);
+    impl Drop for Shown<'_> {
+        fn drop(&mut self) {
+            show_state(self.0, None);
+        }
+    }
+    if config
+        .mount
+        .as_ref()
+        .is_some_and(|mount| mount.sharing != Sharing::Cluster)
+    {
+        return pending().await;
+    }
+    sleep(EXPLAIN_EVERY).await;
+    let node = config.node.clone();
+    let reading = spawn_blocking(move || {
+        let device = Device::find(&node.volume, Access::Read).ok()?;
+        Some(node.lockspace_of(device.superblock()))
+    });
+    let lockspace = or_never(reading.await.ok().flatten()).await;
+    let why = loop {
+        match awaited_fence(&config.node, |one| one.lockspaces.contains(&lockspace)).await {
+            Some(why) => break why,
+            None => sleep(EXPLAIN_EVERY).await,
+        }
+    };
+    show_state(config.mount.as_ref(), Some(&format!("waiting: {why}")));
+    let _shown = Shown(config.mount.as_ref());
+    pending().await
+}
+
+/// Starts the node. While `is_patient`, it tries again if no lock server answers, no journal is free, or an outage
+/// has cost it its session.
+async fn start(
+    config: &ServiceConfig,
+    cancel: &Cancel,
+    is_patient: &impl Fn() -> bool,
+) -> anyhow::Result<Node> {
+    let mount = config.mount.as_ref();
+    // Workloads need a userfaultfd, which only `start_unless` insists on.
+    let dedicated = mount.filter(|mount| mount.is_dedicated);
+    let dedicated = dedicated.map(|mount| (mount.sharing, mount.terms));
+    let mut is_first = true;
+    loop {
+        let (config, cancel) = (config.node.clone(), cancel.clone());
+        // A node's calls block their thread.
+        let starting = spawn_blocking(move || match dedicated {
+            Some((sharing, terms)) => Node::start_on_terms(config, sharing, terms, &cancel),
+            None => Node::start_unless(config, &cancel),
+        });
+        match starting.await? {
+            Err(NodeError::Connect(
+                error @ (ConnectError::Unreachable { .. } | ConnectError::Silent { .. }),
+            )) if is_patient() => {
+                if std::mem::take(&mut is_first) {
+                    Stderr::line(format_args!(
+                        "fs-node: waiting for the lock servers: {error}"
+                    ));
+                }
+                sleep(RETRY).await;
+            }
+            // It has waited for a minute, and said so.
+            Err(NodeError::Volume(VolumeError::Journals { .. })) if is_patient() => {}
+            Err(error) if is_patient() && has_expired(&error.to_string()) => {}
+            started => return Ok(started?),
+        }
+    }
+}
+
+/// Starts the node, and announces it if it has an address. After an error it has left the cluster.
+async fn join(
+    config: &ServiceConfig,
+    address: Option<&str>,
+    cancel: &Cancel,
+    is_patient: impl Fn() -> bool,
+) -> anyhow::Result<Member> {
+    let node = start(config, cancel, &is_patient).await?;
+    let member = |node, presence| Member { node, presence };
+    let Some(address) = address else {
+        return Ok(member(node, None));
+    };
+    let name = &config.node.name;
+    let mut is_first = true;
+    let error = loop {
+        let (node_now, called, at, cancel) =
+            (node.clone(), name.clone(), address.to_owned(), cancel.clone());
+        let mut announced = spawn_blocking(move || node_now.announce_unless(&called, &at, &cancel));
+        let announced = match timeout(QUIET_MAX, &mut announced).await {
+            Ok(announced) => announced?,
+            Err(_) => {
+                if std::mem::take(&mut is_first) {
+                    Stderr::line(format_args!(
+                        "waiting for the end of another session called {name}: a predecessor's lease, and its fence"
+                    ));
+                }
+                announced.await?
+            }
+        };
+        match announced {
+            Ok(presence) => return Ok(member(node, Some(presence))),
+            // Another name would not help against a dead predecessor, whose locks stay in the way.
+            Err(taken @ NodeError::Claimed(_)) => {
+                match awaited_fence(&config.node, |one| one.name == *name).await {
+                    Some(_) if is_patient() => {}
+                    Some(why) => break anyhow::anyhow!("{why}"),
+                    None => break taken.into(),
+                }
+            }
+            Err(error) => break error.into(),
+        }
+    };
+    member(node, None).leave().await.and(Err(error))
+}
+
+/// Waits until a start that was cancelled has left the cluster.
+async fn give_up(
+    joining: impl Future<Output = anyhow::Result<Member>>,
+) -> anyhow::Result<()> {
+    let leaving = async {
+        // The start may have been past its last wait.
+        if let Ok(member) = joining.await {
+            member.leave().await?;
+        }
+        Ok(())
+    };
+    timeout(LEAVING_MAX, leaving).await.unwrap_or_else(|_| {
+        anyhow::bail!(
+            "the node could not leave within {} s, so the cluster fences its session; check the volume",
+            LEAVING_MAX.as_secs()
+        )
+    })
+}

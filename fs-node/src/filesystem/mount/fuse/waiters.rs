@@ -1,0 +1,212 @@
+//! The replies to all unanswered requests, so that a pause can answer some of them early.
+//!
+//! The kernel lets no program end while the daemon has its request, and drops no dirty page before its write-back is
+//! answered. A request that has begun still runs to its end after an early answer, when the node has its lease again.
+
+use std::any::Any;
+use std::collections::HashMap;
+use std::marker::PhantomData;
+use std::sync::{Arc, Mutex};
+
+use dlm_locks::Lease;
+use fuser::ReplyWrite;
+
+use super::answers::{Answer, Refuse};
+use crate::filesystem::locked;
+use crate::filesystem::mount::caller::Caller;
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::inodes::{EIO, Errno};
+
+const EINTR: Errno = Errno(libc::EINTR);
+
+/// What a request does, as far as it matters to an early answer or to a lost change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effect {
+    None,
+    /// Fills pages, perhaps ahead of a program that has ended.
+    Read,
+    Change,
+    /// The kernel holds the file's write-backs until the answer.
+    Truncation,
+    /// Has this many bytes.
+    WriteBack(u32),
+    Lock,
+    Sync,
+}
+
+struct Waiter {
+    /// `None` after an early answer.
+    reply: Option<Box<dyn Refuse>>,
+    caller: Caller,
+    inode: u64,
+    effect: Effect,
+    /// The most that the kernel's size of the file could be at an early answer.
+    size_max: u64,
+}
+
+/// By the kernel's numbers.
+#[derive(Default)]
+pub(in crate::filesystem::mount) struct Waiters(Mutex<HashMap<u64, Waiter>>);
+
+impl Waiters {
+    /// Counts the write-backs and the other changes that were answered early and have not ended.
+    pub(in crate::filesystem::mount) fn unapplied(&self) -> (usize, usize) {
+        let mut counts = (0, 0);
+        for waiter in locked(&self.0).values().filter(|one| one.reply.is_none()) {
+            match waiter.effect {
+                Effect::WriteBack(_) => counts.0 += 1,
+                Effect::Change | Effect::Truncation | Effect::Lock => counts.1 += 1,
+                Effect::None | Effect::Read | Effect::Sync => {}
+            }
+        }
+        counts
+    }
+}
+
+/// The right to answer a request with an `R`. Dropping it answers with EIO.
+pub(super) struct Pending<R> {
+    daemon: Arc<Daemon>,
+    id: u64,
+    /// Counts the changes before an `fsync`.
+    changes: u64,
+    reply: PhantomData<fn(R)>,
+}
+
+impl<R: Refuse> Pending<R> {
+    pub(super) fn new(
+        daemon: Arc<Daemon>,
+        caller: Caller,
+        inode: u64,
+        effect: Effect,
+        reply: R,
+    ) -> Self {
+        let waiter = Waiter {
+            reply: Some(Box::new(reply)),
+            caller,
+            inode,
+            effect,
+            size_max: 0,
+        };
+        let (id, changes) = (caller.request, daemon.changes.count());
+        locked(&daemon.waiters.0).insert(id, waiter);
+        daemon.look_at_lease();
+        if matches!(effect, Effect::WriteBack(_)) && daemon.pause.is_on() {
+            daemon.answer_write_back(id);
+        }
+        Self {
+            daemon,
+            id,
+            changes,
+            reply: PhantomData,
+        }
+    }
+
+    pub(super) fn answer<T>(self, result: Result<T, Errno>)
+    where
+        R: Answer<T>,
+    {
+        let daemon = &self.daemon;
+        let mut waiters = locked(&daemon.waiters.0);
+        let waiter = waiters.get_mut(&self.id).expect("it goes with this");
+        let (reply, inode, effect) = (waiter.reply.take(), waiter.inode, waiter.effect);
+        let size_max = waiter.size_max;
+        if reply.is_some() {
+            waiters.remove(&self.id);
+        }
+        drop(waiters);
+        match (effect, &result) {
+            (Effect::WriteBack(_), &Err(errno)) => daemon.note_lost(inode, errno, reply.is_none()),
+            (Effect::Change | Effect::Truncation | Effect::WriteBack(_), Ok(_)) => {
+                daemon.note_change(inode);
+            }
+            (Effect::Sync, Ok(_)) => daemon.note_sync(inode, self.changes),
+            _ => {}
+        }
+        match (reply, result) {
+            (Some(reply), result) => {
+                let reply = (reply as Box<dyn Any>).downcast::<R>();
+                (reply.expect("it was an R")).answer(result, daemon.filesystem.block_shift());
+                daemon.pause.note_answer();
+            }
+            (None, Ok(value)) if !matches!(effect, Effect::WriteBack(_)) => {
+                R::take_back(value, daemon, inode);
+                if let (Effect::Change | Effect::Truncation, Some(inode)) =
+                    (effect, daemon.inodes.get(inode))
+                {
+                    inode.state().size.doubt(size_max);
+                }
+            }
+            (None, _) => {}
+        }
+    }
+}
+
+impl<R> Drop for Pending<R> {
+    fn drop(&mut self) {
+        let waiter = locked(&self.daemon.waiters.0).remove(&self.id);
+        if let Some(reply) = waiter.and_then(|waiter| waiter.reply) {
+            reply.refuse(EIO);
+        }
+    }
+}
+
+impl Daemon {
+    /// Gives the early answers that are due.
+    pub(in crate::filesystem::mount) fn end_waits(self: &Arc<Self>, lease: Lease) {
+        let waiters = locked(&self.waiters.0);
+        let waiting = waiters.values().filter(|one| one.reply.is_some());
+        let waiting = Vec::from_iter(waiting.map(|one| (one.caller, one.inode, one.effect)));
+        drop(waiters);
+        let is_on = self.pause.is_on();
+        for (caller, inode, effect) in waiting {
+            let errno = match effect {
+                Effect::WriteBack(_) if is_on => {
+                    self.answer_write_back(caller.request);
+                    continue;
+                }
+                Effect::WriteBack(_) => continue,
+                _ if caller.is_killed() => EINTR,
+                Effect::Read if caller.has_ended() => EINTR,
+                // umount(8) looks at the mount first, and does without if that fails.
+                Effect::None if inode == self.filesystem.root() && caller.is_unmounting() => EIO,
+                // The kernel would go on showing the pages behind the first dirty one.
+                Effect::Truncation if lease.left().is_zero() && self.has_stuck_pages(inode) => EIO,
+                _ => continue,
+            };
+            self.refuse_early(caller, inode, errno);
+        }
+    }
+
+    fn has_stuck_pages(&self, number: u64) -> bool {
+        self.inodes.get(number).is_some_and(|inode| {
+            let state = inode.state();
+            state.mappers > 0 && state.pages.is_invalidating()
+        })
+    }
+
+    fn refuse_early(&self, caller: Caller, number: u64, errno: Errno) {
+        let inode = self.inodes.get(number);
+        let size_max = inode.map_or(0, |inode| inode.state().size.most());
+        let mut waiters = locked(&self.waiters.0);
+        let reply = waiters.get_mut(&caller.request).and_then(|waiter| {
+            waiter.size_max = size_max;
+            waiter.reply.take()
+        });
+        drop(waiters);
+        if let Some(reply) = reply {
+            self.pause.cancel(caller.request);
+            reply.refuse(errno);
+        }
+    }
+
+    fn answer_write_back(&self, id: u64) {
+        let mut waiters = locked(&self.waiters.0);
+        let waiter = waiters.get_mut(&id);
+        let found = waiter.and_then(|waiter| Some((waiter.reply.take()?, waiter.effect)));
+        drop(waiters);
+        if let Some((reply, Effect::WriteBack(bytes))) = found {
+            let reply = (reply as Box<dyn Any>).downcast::<ReplyWrite>();
+            reply.expect("it is a write").written(bytes);
+        }
+    }
+}

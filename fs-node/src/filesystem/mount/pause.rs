@@ -1,0 +1,280 @@
+//! What a mount does while its node has no lease, and does not know whether it was declared dead.
+//!
+//! | in a pause | so that |
+//! |---|---|
+//! | New requests wait at the *gate*. Those for pages wait in their file's machine, which has to know the locked pages. | Nothing is answered from the node's caches. |
+//! | The kernel loses its pages and attributes. Without a directory's attributes it uses none of its names. | Nothing is answered from the kernel's. |
+//! | Requests that began earlier go on until they need the device or a server. | Each has a result that was right while the lease ran. |
+//! | Write-backs and the requests of killed programs are answered early (`fuse/waiters.rs`). | Dirty pages can be dropped, and programs can end. |
+//! | The gate opens after a beat has shown that the volume is still the cluster's, and the early answers are applied. | No `fsync` or unlock overtakes them. |
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use dlm_locks::Lease;
+use fs_core::kernel_cache::Input;
+
+use super::daemon::Daemon;
+use super::inodes::{EIO, Errno};
+use crate::filesystem::locked;
+use crate::filesystem::store::time_for_writes;
+
+/// How often a paused mount looks at its lease, and at the waiting programs.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// How long after a pause all requests wait for those of killed programs. One of these may be waiting for a node that
+/// is not fenced, or for a request at the gate.
+const KILLED_MAX: Duration = Duration::from_secs(1);
+
+/// Which requests pass the gate.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Gate {
+    Shut,
+    /// All but those about file locks, which must not be released before a killed holder's last write has landed.
+    Ajar,
+    #[default]
+    Open,
+}
+
+/// A request at the gate.
+struct Held {
+    /// The kernel's number, if the request is to be dropped once it is answered early.
+    id: Option<u64>,
+    needs: Gate,
+    work: Box<dyn FnOnce(&Arc<Daemon>) + Send>,
+}
+
+#[derive(Default)]
+pub(super) struct Pause {
+    state: Mutex<State>,
+    /// Whether the files' machines are paused. It changes only under the mutex.
+    is_on: AtomicBool,
+    /// Whether the kernel may have cached something since its caches were dropped.
+    has_news: AtomicBool,
+    is_dropping: AtomicBool,
+    is_beating: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    gate: Gate,
+    /// Bounded by the programs that wait, and by their open files.
+    held: VecDeque<Held>,
+    /// When the gate was shut, and when the machines last went on.
+    shut_at: Option<Instant>,
+    resumed_at: Option<Instant>,
+    /// The end of the lease for which the changes were last saved.
+    saved_for: Duration,
+}
+
+impl Pause {
+    pub(super) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::SeqCst)
+    }
+
+    /// Returns how long requests have been waiting at the gate.
+    pub(super) fn length(&self) -> Option<Duration> {
+        locked(&self.state).shut_at.map(|at| at.elapsed())
+    }
+
+    pub(super) fn note_answer(&self) {
+        if self.is_on() {
+            self.has_news.store(true, Ordering::SeqCst);
+        }
+    }
+
+    /// Drops a request from the gate, if it is there.
+    pub(super) fn cancel(&self, id: u64) {
+        let mut state = locked(&self.state);
+        let at = state.held.iter().position(|held| held.id == Some(id));
+        let _held = at.and_then(|at| state.held.remove(at));
+        drop(state);
+    }
+}
+
+impl Daemon {
+    /// Begins a pause if the lease is about to end. The reading thread calls this for each request, because it may be
+    /// the first to run after the process was stopped.
+    pub(super) fn look_at_lease(&self) {
+        let pause = &self.pause;
+        if pause.is_on() || !self.node.is_paused() {
+            return;
+        }
+        let mut state = locked(&pause.state);
+        if self.failure.get().is_none() {
+            state.gate = Gate::Shut;
+            state.shut_at.get_or_insert_with(Instant::now);
+            pause.is_on.store(true, Ordering::SeqCst);
+            pause.has_news.store(true, Ordering::SeqCst);
+        }
+    }
+
+    /// Runs `work` now or in its turn, once the gate is as open as it `needs`. It must not block.
+    pub(super) fn admit(
+        self: &Arc<Self>,
+        id: Option<u64>,
+        needs: Gate,
+        work: impl FnOnce(&Arc<Self>) + Send + 'static,
+    ) {
+        let mut state = locked(&self.pause.state);
+        if state.gate < needs {
+            let work = Box::new(work);
+            return state.held.push_back(Held { id, needs, work });
+        }
+        drop(state);
+        work(self);
+    }
+
+    /// Takes the pause's next step, without a wait. Returns when to call this again at the latest.
+    pub(super) fn follow_lease(self: &Arc<Self>, lease: Lease) -> Duration {
+        self.look_at_lease();
+        self.save_if_unrenewed(lease);
+        if self.pause.length().is_none() {
+            return time_for_writes(lease);
+        }
+        self.end_waits(lease);
+        if self.pause.is_on() {
+            self.drop_kernel_caches();
+            self.resume_after_beat();
+        }
+        if !self.pause.is_on() {
+            self.open_after_early_answers();
+        }
+        LOOK
+    }
+
+    /// Saves all changes if half a lease has passed without a renewal, so that a death or an unmount loses little.
+    fn save_if_unrenewed(self: &Arc<Self>, lease: Lease) {
+        let saved_for = &mut locked(&self.pause.state).saved_for;
+        if lease.left() < lease.whole / 2 && lease.ends > *saved_for + lease.whole / 8 {
+            *saved_for = lease.ends;
+            self.spawn(&self.recalls, |daemon, _| {
+                daemon.save_changes();
+                daemon.save_stores();
+            });
+        }
+    }
+
+    /// Describes the answered changes that are not durable, if there are any.
+    pub(super) fn unsaved(&self) -> Option<String> {
+        let stores = match self.waiters.unapplied() {
+            (0, _) => None,
+            (count, _) => Some(format!("{count} write-backs of mapped pages")),
+        };
+        let parts = Vec::from_iter(self.node.unsaved().into_iter().chain(stores));
+        (!parts.is_empty()).then(|| parts.join(", and "))
+    }
+
+    /// Waits while the files' machines are paused, and fails if the mount has.
+    pub(super) fn await_resume(&self) -> Result<(), Errno> {
+        self.look_at_lease();
+        if !self.pause.is_on() {
+            return Ok(());
+        }
+        while self.pause.is_on() {
+            sleep(LOOK);
+        }
+        self.failure.get().map_or(Ok(()), |_| Err(EIO))
+    }
+
+    fn drop_kernel_caches(self: &Arc<Self>) {
+        let pause = &self.pause;
+        if pause.is_dropping.load(Ordering::SeqCst) || !pause.has_news.swap(false, Ordering::SeqCst)
+        {
+            return;
+        }
+        self.step_all();
+        pause.is_dropping.store(true, Ordering::SeqCst);
+        // An inode waits here if a thread has yet to apply an answer about it, and must not hold up the others.
+        self.spawn(&self.pausing, |daemon, _| {
+            for inode in daemon.inodes.all() {
+                let number = inode.number;
+                match daemon.unapplied.has_attributes_of(number) {
+                    true => daemon.spawn(&daemon.recalls, move |it, _| it.drop_attributes(number)),
+                    false => daemon.drop_attributes(number),
+                }
+            }
+            daemon.pause.is_dropping.store(false, Ordering::SeqCst);
+        });
+    }
+
+    /// Lets each file's machine see whether the mount is paused.
+    fn step_all(self: &Arc<Self>) {
+        for inode in self.inodes.all() {
+            let state = inode.state();
+            if !state.pages.is_idle() {
+                self.step_locked(&inode, state, Input::Timer);
+            }
+        }
+    }
+
+    /// Lets the machines go on if the lease runs again, and no other cluster or command has taken the silent volume.
+    fn resume_after_beat(self: &Arc<Self>) {
+        let mut state = locked(&self.pause.state);
+        if self.node.is_paused() {
+            return;
+        }
+        if self.filesystem.volume.door().has_recent_beat() {
+            self.pause.is_on.store(false, Ordering::SeqCst);
+            state.resumed_at = Some(Instant::now());
+            drop(state);
+            self.step_all();
+        } else if !self.pause.is_beating.swap(true, Ordering::SeqCst) {
+            self.spawn(&self.recalls, |daemon, _| {
+                if let Err(error) = daemon.filesystem.volume.door().beat() {
+                    daemon.filesystem.failed(&error);
+                }
+                daemon.pause.is_beating.store(false, Ordering::SeqCst);
+            });
+        }
+    }
+
+    fn open_after_early_answers(self: &Arc<Self>) {
+        let state = locked(&self.pause.state);
+        let (gate, resumed_at) = (state.gate, state.resumed_at);
+        drop(state);
+        let (write_backs, changes) = self.waiters.unapplied();
+        if write_backs > 0 {
+            return;
+        }
+        if changes == 0 {
+            if gate == Gate::Ajar {
+                // The kernel has not heard of those changes, and may have cached what they have outdated.
+                self.spawn(&self.recalls, |daemon, _| daemon.refresh());
+            }
+            self.open_gate(Gate::Open);
+        } else if resumed_at.is_some_and(|at| at.elapsed() > KILLED_MAX) {
+            self.open_gate(Gate::Ajar);
+        }
+    }
+
+    /// Lets the requests in, unless another pause begins. New ones queue behind them meanwhile.
+    fn open_gate(self: &Arc<Self>, to: Gate) {
+        loop {
+            self.look_at_lease();
+            let mut state = locked(&self.pause.state);
+            if self.pause.is_on() {
+                return;
+            }
+            let next = state.held.iter().position(|held| held.needs <= to);
+            let Some(held) = next.and_then(|at| state.held.remove(at)) else {
+                state.gate = to;
+                state.shut_at.take_if(|_| to == Gate::Open);
+                return;
+            };
+            drop(state);
+            (held.work)(self);
+        }
+    }
+
+    /// Ends the pause of a mount that has failed, and with it the requests at the gate.
+    pub(super) fn end_pause(self: &Arc<Self>) {
+        let state = locked(&self.pause.state);
+        self.pause.is_on.store(false, Ordering::SeqCst);
+        drop(state);
+        self.open_gate(Gate::Open);
+    }
+}
