@@ -5,7 +5,7 @@ use std::fmt;
 
 use dlm_core::cluster::{CommandRefusal, TextRefusal};
 use dlm_core::{Mode, Refusal};
-use glock_core::session::ENDPOINTS_MAX;
+use glock_core::session::{ENDPOINTS_MAX, Loss};
 use thiserror::Error;
 use tonic::{Code, Status};
 
@@ -123,6 +123,16 @@ pub struct SessionLost {
     pub servers: String,
     /// Why the session ended.
     pub why: String,
+}
+
+/// Returns whether an error's text says that a session's lease has run out or the cluster has declared it dead, and not
+/// that its owner has ended it.
+#[must_use]
+#[doc(hidden)]
+pub fn has_expired(why: &str) -> bool {
+    [Loss::Lease, Loss::Dead]
+        .iter()
+        .any(|loss| why.contains(&loss.to_string()))
 }
 
 /// Why a lock operation failed.

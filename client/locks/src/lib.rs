@@ -89,6 +89,7 @@ pub mod internal {
     pub use crate::client::{Beginning, Terms, alone, connect, local_locks, name_only_task};
     pub use crate::command::Report;
     pub use crate::endpoints::transport;
+    pub use crate::error::has_expired;
     pub use crate::joining::{Drawn, draw};
     pub use crate::line::Line;
     pub use crate::tls::listen;
