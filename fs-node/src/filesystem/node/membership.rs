@@ -255,7 +255,8 @@ impl Newcomer<'_> {
             }
             self.wait(silence.check(silent)).map_err(io::Error::other)?
         };
-        let run = |owner| tenure::run_bid(self.door(), bid, owner, pause, ask);
+        let run = |record| tenure::run_bid(self.door(), bid, record, pause, ask);
+        let owner: &dyn Fn(&mut [u8]) = &|sector| owner.encode(sector);
         let Some(key) = key else {
             return run(Some(owner));
         };

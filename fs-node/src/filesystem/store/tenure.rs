@@ -145,12 +145,12 @@ pub(crate) fn begin_bid(device: &dyn Store) -> io::Result<Bid> {
     Ok(Bid::new(now_us(), beat))
 }
 
-/// Runs a bid, and returns whether the volume is free. Without an `owner` to record, it writes nothing. `pause` sleeps,
+/// Runs a bid, and returns whether the volume is free. It writes nothing without a way to `record` the owner. `pause` sleeps,
 /// and may fail to cancel the bid. `ask` is [`Silence::check`].
 pub(crate) fn run_bid(
     device: &dyn Store,
     mut bid: Bid,
-    owner: Option<&Owner>,
+    record: Option<&dyn Fn(&mut [u8])>,
     pause: impl Fn(Duration) -> io::Result<()>,
     ask: impl Fn(&Owner) -> io::Result<()>,
 ) -> io::Result<bool> {
@@ -160,7 +160,7 @@ pub(crate) fn run_bid(
             ask(&silent)?;
             output = Output::ReadBeat;
         }
-        let input = match (output, owner) {
+        let input = match (output, record) {
             (Output::Won, _) | (Output::WriteOwner, None) => return Ok(true),
             (Output::InUse, _) => return Ok(false),
             (Output::ReadBeat, _) => Input::Beat(read_beat(device)?),
@@ -174,8 +174,8 @@ pub(crate) fn run_bid(
                 let factor = |one: &Owner| if one.tenure == slow { SLOW_FACTOR } else { 1 };
                 Input::Owner(silent.as_ref().map(|one| one.lease_us * factor(one)))
             }
-            (Output::WriteOwner, Some(owner)) => {
-                write(device, OWNER_OFFSET, |sector| owner.encode(sector))?;
+            (Output::WriteOwner, Some(record)) => {
+                write(device, OWNER_OFFSET, record)?;
                 device.flush()?;
                 Input::Written
             }
@@ -190,17 +190,18 @@ pub(crate) fn run_bid(
 /// If the device cannot be opened or read.
 #[doc(hidden)]
 pub fn live_owner(path: &Path) -> io::Result<Option<Owner>> {
-    find_owner(path, |_| Ok(()))
+    find_owner(path, false, |_| Ok(()))
 }
 
-/// Works like [`live_owner`], and asks the lock servers before it believes silence.
+/// Works like [`live_owner`] for a command that is about to write. It asks the lock servers before it believes silence,
+/// and then erases the record: its nodes may only be paused, and must not go on with what they have cached.
 ///
 /// # Errors
 /// `ResourceBusy` if they know a node that may still write.
 #[doc(hidden)]
 pub fn live_owner_asking(path: &Path, silence: &Silence) -> io::Result<Option<Owner>> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    find_owner(path, |owner| runtime.block_on(silence.check(owner)))
+    find_owner(path, true, |owner| runtime.block_on(silence.check(owner)))
 }
 
 /// Returns whether the nodes of `lockspace` are seen to beat on another device than the one at `path`.
@@ -216,16 +217,26 @@ pub fn is_copy(path: &Path, servers: &Servers, lockspace: &str) -> io::Result<bo
     Ok(has_beaten && read_beat(&device)? == before)
 }
 
-fn find_owner(path: &Path, ask: impl Fn(&Owner) -> io::Result<()>) -> io::Result<Option<Owner>> {
+fn find_owner(
+    path: &Path,
+    erases: bool,
+    ask: impl Fn(&Owner) -> io::Result<()>,
+) -> io::Result<Option<Owner>> {
     let device = DeviceFile::open(path).map_err(io::Error::other)?;
     let pause = |length| {
         thread::sleep(length);
         Ok(())
     };
-    if run_bid(&device, begin_bid(&device)?, None, pause, ask)? {
-        return Ok(None);
+    let (bid, owner) = (begin_bid(&device)?, read_owner(&device)?);
+    let erase: &dyn Fn(&mut [u8]) = &|_| {};
+    let record = (erases && owner.is_some()).then_some(erase);
+    match run_bid(&device, bid, record, pause, ask) {
+        Ok(true) => Ok(None),
+        Ok(false) => Ok(read_owner(&device)?.or(owner)),
+        // The device is reserved for other machines, and the command will remove their keys.
+        Err(error) if error.raw_os_error() == Some(libc::EBADE) => Ok(None),
+        Err(error) => Err(error),
     }
-    read_owner(&device)
 }
 
 pub(crate) fn read_owner(device: &dyn Store) -> io::Result<Option<Owner>> {
