@@ -376,6 +376,18 @@ pub(crate) struct MountArgs {
     /// mount of this name awaits its fence
     #[arg(long, value_name = "S", default_value_t = 0, value_parser = seconds_or_forever)]
     pub(crate) wait: u32,
+    /// If the lock servers are away for longer than the lease, let programs wait for this many seconds, or "forever".
+    /// Then the mount fails, and they get EIO
+    #[arg(long, value_name = "S", default_value = "forever", value_parser = seconds_or_forever)]
+    pub(crate) pause_max: u32,
+    /// Ask for a lease of this many seconds instead of the servers' shorter default. The node then outlasts a longer
+    /// outage of its own, and the others wait longer if it dies
+    #[arg(long, value_name = "S", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["alone", "read_only"])]
+    pub(crate) lease: Option<u32>,
+    /// If the cluster declares the node dead, join again and keep the mount. Open files that have lost changes or a
+    /// lock keep failing. A program that locks by creating a file may not notice that it has lost that lock
+    #[arg(long, conflicts_with_all = ["alone", "read_only"])]
+    pub(crate) rejoin: bool,
     /// With --alone or --read-only: go on even if the lock servers list nodes of the volume, or cannot say
     #[arg(long)]
     pub(crate) no_cluster_check: bool,

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
+use dlm_locks::internal::Terms;
 use fs_node::node::Sharing;
 use fs_node::store::reservations;
 use glockwork_volume::{Usage, Use};
@@ -30,10 +31,16 @@ pub(crate) fn mount(
     options.read_only |= args.read_only;
     options.name_cache &= !args.no_name_cache;
     options.async_direct_io = args.async_direct_io;
+    options.may_rejoin = args.rejoin;
+    let seconds = |count: u32| Duration::from_secs(count.into());
     let mount = config.mount.insert(MountConfig {
         sharing: args.sharing(),
+        terms: Terms {
+            pause_max: seconds(args.pause_max),
+            lease: args.lease.map(seconds),
+        },
         is_dedicated: true,
-        patience: Duration::from_secs(args.wait.into()),
+        patience: seconds(args.wait),
         caller,
         ..MountConfig::new(volume, &args.directory, options)?
     });

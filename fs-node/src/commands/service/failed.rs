@@ -108,7 +108,11 @@ impl Failed<'_> {
     }
 
     /// Starts nodes until one serves the mount.
-    async fn rejoin(&self, address: Option<&str>, mut ending: Pin<&mut impl Future>) -> Option<Member> {
+    async fn rejoin(
+        &self,
+        address: Option<&str>,
+        mut ending: Pin<&mut impl Future>,
+    ) -> Option<Member> {
         let mut shown = String::new();
         while self.mounted.mount.may_rejoin() {
             match self.try_rejoin(address, ending.as_mut()).await {
@@ -116,7 +120,9 @@ impl Failed<'_> {
                 Err(error) if error.to_string() == shown => {}
                 Err(error) => {
                     shown = error.to_string();
-                    self.show(&format!("it has joined again, which has failed so far: {shown}"));
+                    self.show(&format!(
+                        "it has joined again, which has failed so far: {shown}"
+                    ));
                 }
             }
             if timeout(RETRY, &mut ending).await.is_ok() {
@@ -151,7 +157,9 @@ impl Failed<'_> {
         };
         if let Some(Ok(())) = handed {
             let (lockspace, session) = (new.node.lockspace(), new.node.session().0);
-            Stderr::line(format_args!("fs-node: fsid={lockspace}: joined again as session {session}"));
+            Stderr::line(format_args!(
+                "fs-node: fsid={lockspace}: joined again as session {session}"
+            ));
             show_state(self.config.mount.as_ref(), None);
             return Ok(Some(new));
         }
@@ -178,7 +186,10 @@ impl Failed<'_> {
     /// Returns only if it fails. It does not join again if it loses this session, too, because the cluster fences each
     /// one.
     async fn announce(&self, reporter: &mut Option<Client>) -> anyhow::Result<()> {
-        let (servers, name) = (self.config.node.servers.clone(), self.config.node.name.clone());
+        let (servers, name) = (
+            self.config.node.servers.clone(),
+            self.config.node.name.clone(),
+        );
         // Until the fence is over, operators and fence agents must find only the old session under the name.
         let mut sessions = inspect::cluster(&servers).await?.sessions.into_iter();
         let old = sessions.find(|one| one.name == name && one.session == self.node.session().0);
@@ -187,7 +198,11 @@ impl Failed<'_> {
             "the node is not fenced"
         );
         let client = reporter.insert(Client::connect(ConnectOptions { servers, name }).await?);
-        let directory = self.config.mount.iter().map(|mount| mount.directory.to_string_lossy());
+        let directory = self
+            .config
+            .mount
+            .iter()
+            .map(|mount| mount.directory.to_string_lossy());
         let directory = String::from_iter(directory);
         let lockspace = self.node.lockspace();
         let _announced = announce_mount(client, lockspace, &directory, Some(self.why)).await;

@@ -189,8 +189,12 @@ async fn join(
     let name = &config.node.name;
     let mut is_first = true;
     let error = loop {
-        let (node_now, called, at, cancel) =
-            (node.clone(), name.clone(), address.to_owned(), cancel.clone());
+        let (node_now, called, at, cancel) = (
+            node.clone(),
+            name.clone(),
+            address.to_owned(),
+            cancel.clone(),
+        );
         let mut announced = spawn_blocking(move || node_now.announce_unless(&called, &at, &cancel));
         let announced = match timeout(QUIET_MAX, &mut announced).await {
             Ok(announced) => announced?,
@@ -220,9 +224,7 @@ async fn join(
 }
 
 /// Waits until a start that was cancelled has left the cluster.
-async fn give_up(
-    joining: impl Future<Output = anyhow::Result<Member>>,
-) -> anyhow::Result<()> {
+async fn give_up(joining: impl Future<Output = anyhow::Result<Member>>) -> anyhow::Result<()> {
     let leaving = async {
         // The start may have been past its last wait.
         if let Ok(member) = joining.await {

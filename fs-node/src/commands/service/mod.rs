@@ -3,14 +3,18 @@
 //! | file | job |
 //! |---|---|
 //! | `serve.rs` | startup and shutdown |
+//! | `member.rs` | joins and leaves the cluster |
 //! | `mounted.rs` | the node's mount, if it has one |
+//! | `failed.rs` | a mount whose node has ended, and which may join again |
 //! | `orders.rs` | carries out orders |
 //! | `runs.rs` | the current workload |
 //! | `space.rs` | how full the volume is, for the node's status |
 //! | `watch.rs` | detects threads that die or hang |
 //! | `http.rs`, `metrics.rs` | the HTTP port: metrics and health |
 
+mod failed;
 mod http;
+mod member;
 mod metrics;
 mod mounted;
 mod orders;
@@ -19,5 +23,6 @@ mod serve;
 mod space;
 mod watch;
 
+pub(crate) use member::ServiceConfig;
 pub(crate) use mounted::MountConfig;
-pub(crate) use serve::{ServiceConfig, serve};
+pub(crate) use serve::serve;

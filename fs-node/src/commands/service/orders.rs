@@ -13,7 +13,6 @@ use fs_node::gfs2::quota::QuotaId;
 use fs_node::mount::Mount;
 use fs_node::{Node, Policy, QuotaMode, StoreFault};
 
-use super::mounted::Mounted;
 use super::runs::Runs;
 use super::space::LastSpace;
 
@@ -35,15 +34,16 @@ pub(super) struct OrderHandler {
 impl OrderHandler {
     pub(super) fn new(
         node: Node,
-        mounted: Option<&Mounted>,
+        mount: Option<Mount>,
+        is_dedicated: bool,
         runs: Runs,
         name: Name,
         volume: String,
     ) -> Self {
         Self {
             node,
-            mount: mounted.map(|mounted| mounted.mount.clone()),
-            is_dedicated: mounted.is_some_and(|mounted| mounted.config.is_dedicated),
+            mount,
+            is_dedicated,
             runs,
             name,
             volume,

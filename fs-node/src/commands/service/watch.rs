@@ -1,12 +1,14 @@
-//! Detects node threads that die or hang.
+//! Detects node threads that die or hang, and a mount that pauses.
 
 use std::time::Duration;
-use std::{panic, process, thread};
+use std::{mem, panic, process, thread};
 
 use dlm_admin::terminal::Stderr;
 use fs_node::Node;
 use fs_node::mount::Mount;
 use tokio::time::timeout;
+
+use super::mounted::{MountConfig, show_state};
 
 /// A background job counts as stalled after this long, which is Linux's timeout for a SCSI command.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
@@ -28,7 +30,8 @@ pub(super) fn end_on_panic() {
 
 /// Describes the node's stall, if it has one.
 pub(super) fn stall(node: &Node) -> Option<String> {
-    let (what, age) = node.busy_with().filter(|&(_, age)| age >= STALLED_AFTER)?;
+    let is_stalled = |&(_, age): &(_, Duration)| age >= STALLED_AFTER && !node.is_paused();
+    let (what, age) = node.busy_with().filter(is_stalled)?;
     Some(format!(
         "stalled: the node has been {what} for {} s; check the volume, and dlm status for a node that is not fenced",
         age.as_secs()
@@ -42,10 +45,14 @@ pub(super) fn failure(node: &Node, mount: Option<&Mount>) -> Option<String> {
     mount.and_then(Mount::failure).or_else(lost)
 }
 
-/// Reports stalls until the session ends or the mount fails. A stalled node keeps running: a hung volume often recovers,
+/// Reports stalls and pauses until the session ends or the mount fails. A stalled node keeps running: a hung volume often recovers,
 /// and exiting would lose dirty data.
-pub(super) async fn until_lost(node: &Node, mount: Option<&Mount>) -> String {
-    let mut was_stalled = false;
+pub(super) async fn until_lost(
+    node: &Node,
+    mount: Option<&Mount>,
+    config: Option<&MountConfig>,
+) -> String {
+    let (mut was_stalled, mut paused, fsid) = (false, None, node.lockspace());
     loop {
         if let Ok(lost) = timeout(LOOK, node.lost()).await {
             return mount
@@ -55,7 +62,25 @@ pub(super) async fn until_lost(node: &Node, mount: Option<&Mount>) -> String {
         if let Some(why) = failure(node, mount) {
             return why;
         }
-        let stall = stall(node);
+        let now_paused = mount.and_then(Mount::paused_for);
+        match (now_paused, mem::replace(&mut paused, now_paused)) {
+            (Some(_), None) => {
+                let servers = node.client().servers();
+                let line = format!(
+                    "fsid={fsid}: paused: no leader of the lock servers at {servers} renews its lease; programs wait until one answers"
+                );
+                show_state(config, Some(&line));
+            }
+            (None, Some(length)) if failure(node, mount).is_none() => {
+                let seconds = length.as_secs();
+                Stderr::line(format_args!(
+                    "fs-node: fsid={fsid}: resumed after {seconds} s"
+                ));
+                show_state(config, None);
+            }
+            _ => {}
+        }
+        let stall = stall(node).filter(|_| paused.is_none());
         match (&stall, was_stalled) {
             (Some(stall), false) => Stderr::line(format_args!("fs-node: {stall}")),
             (None, true) => Stderr::line("fs-node: the stall is over"),

@@ -188,6 +188,27 @@ impl Caller {
         }
     }
 
+    /// Returns whether the thread is certainly about to end, or is closing its files in order to.
+    pub(super) fn is_killed(self) -> bool {
+        /// Linux's `PF_EXITING`, and the bit of SIGKILL. Every signal that ends a process without a dump sets that.
+        const EXITING: u64 = 4;
+        const KILL: u64 = 1 << (libc::SIGKILL - 1);
+        let stat = read(self.pid, "stat").filter(|_| *SEES_THREADS);
+        let fields = stat.as_ref().and_then(|stat| stat.rsplit_once(") "));
+        let field = |number: usize| fields?.1.split(' ').nth(number - 3)?.parse::<u64>().ok();
+        field(9).is_some_and(|flags| flags & EXITING != 0)
+            || field(31).is_some_and(|pending| pending & KILL != 0)
+    }
+
+    pub(super) fn has_ended(self) -> bool {
+        self.is_visible() && !Path::new(&format!("/proc/{}", self.pid)).exists()
+    }
+
+    pub(super) fn is_unmounting(self) -> bool {
+        let name = read(self.pid, "comm").filter(|_| *SEES_THREADS);
+        name.is_some_and(|name| ["umount\n", "fusermount3\n", "fusermount\n"].contains(&&*name))
+    }
+
     /// Returns whether [`Progress`] can follow the thread. `/proc` may hide those of other users.
     pub(super) fn is_visible(self) -> bool {
         static OWN: LazyLock<u32> = LazyLock::new(|| geteuid().as_raw());

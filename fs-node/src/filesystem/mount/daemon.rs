@@ -22,10 +22,13 @@ use tokio::runtime::{Builder, Runtime};
 use super::caller::{Caller, is_asleep_in};
 use super::counters::Counters;
 use super::fuse::notify::{Abilities, Kernel};
+use super::fuse::waiters::Waiters;
 use super::inodes::{EIO, ENOENT, ESTALE, Errno, Inode, Inodes};
 use super::locks::FileLocks;
 use super::options::MountOptions;
 use super::own_calls::OwnCalls;
+use super::pause::Pause;
+use super::rejoin::Changes;
 use super::synchronous::SyncOption;
 use super::unapplied::Unapplied;
 use super::users::Users;
@@ -38,6 +41,9 @@ use crate::filesystem::vfs::Filesystem;
 
 /// The most threads of a pool. Further work queues, bounded by the programs that wait for it.
 const THREADS_MAX: usize = 512;
+
+/// A sweep of a pause may sleep on the page of a waiting program until the pause ends, and no other may queue behind it.
+const SWEEPS_MAX: usize = 1 << 15;
 
 /// Ends an attempt on the reading thread.
 pub(super) const WOULD_WAIT: Errno = Errno(libc::EAGAIN);
@@ -69,17 +75,25 @@ impl Drop for Pool {
     }
 }
 
+/// The daemon that serves the kernel. A new one takes its place if the mount joins the cluster again.
+pub(super) type Current = Arc<Mutex<Arc<Daemon>>>;
+
 pub(super) struct Daemon {
     pub(super) node: Node,
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) options: MountOptions,
     /// Whether other nodes can change the volume.
     pub(super) is_shared: bool,
-    pub(super) inodes: Inodes,
+    pub(super) inodes: Arc<Inodes>,
     pub(super) locks: FileLocks,
     pub(super) users: Users,
     pub(super) walks: Walks,
-    pub(super) kernel: OnceLock<Kernel>,
+    pub(super) waiters: Waiters,
+    pub(super) pause: Pause,
+    pub(super) changes: Changes,
+    /// Lower handles are those of earlier daemons.
+    pub(super) first_handle: u64,
+    pub(super) kernel: OnceLock<Arc<Kernel>>,
     pub(super) abilities: OnceLock<Abilities>,
     /// The id of the thread that reads the requests.
     pub(super) reader: OnceLock<u32>,
@@ -87,8 +101,8 @@ pub(super) struct Daemon {
     pub(super) own_calls: Arc<OwnCalls>,
     /// Set once such a call has found that it cannot open the mount's files.
     pub(super) cannot_call: AtomicBool,
-    pub(super) sync_option: OnceLock<SyncOption>,
-    pub(super) counters: Counters,
+    pub(super) sync_option: OnceLock<Arc<SyncOption>>,
+    pub(super) counters: Arc<Counters>,
     pub(super) failure: OnceLock<String>,
     /// If set, only write-back is still served.
     pub(super) is_closing: AtomicBool,
@@ -102,6 +116,8 @@ pub(super) struct Daemon {
     pub(super) recalls: Pool,
     pub(super) freeing: Pool,
     pub(super) confirming: Pool,
+    pub(super) pausing: Pool,
+    pub(super) sweeps: Pool,
     /// Directories that wait until the answers with their names are applied.
     pub(super) to_confirm: Mutex<Vec<Arc<Inode>>>,
     /// Inodes without a name that the kernel has forgotten.
@@ -129,15 +145,20 @@ impl Daemon {
         let mut options = options.clone();
         options.read_only |= node.sharing() == Sharing::ReadOnly;
         options.atime &= !options.read_only;
+        let locks = FileLocks::new(node, options.may_rejoin);
         Ok(Self {
             node: node.clone(),
             walks: Walks::new(filesystem.glocks.task("read-ahead")),
             filesystem,
             options,
             is_shared,
-            inodes,
-            locks: FileLocks::new(node),
+            inodes: Arc::new(inodes),
+            locks,
             users: Users::default(),
+            waiters: Waiters::default(),
+            pause: Pause::default(),
+            changes: Changes::default(),
+            first_handle: 0,
             kernel: OnceLock::new(),
             abilities: OnceLock::new(),
             reader: OnceLock::new(),
@@ -145,7 +166,7 @@ impl Daemon {
             own_calls: Arc::default(),
             cannot_call: AtomicBool::new(false),
             sync_option: OnceLock::new(),
-            counters: Counters::default(),
+            counters: Arc::default(),
             failure: OnceLock::new(),
             is_closing: AtomicBool::new(false),
             has_write_backs: AtomicBool::new(false),
@@ -155,6 +176,8 @@ impl Daemon {
             recalls: Pool::new("mount-recall", THREADS_MAX)?,
             freeing: Pool::new("mount-free", 1)?,
             confirming: Pool::new("mount-confirm", 1)?,
+            pausing: Pool::new("mount-pause", 1)?,
+            sweeps: Pool::new("mount-sweep", SWEEPS_MAX)?,
             to_confirm: Mutex::default(),
             to_free: Mutex::default(),
             started: Instant::now(),
@@ -162,6 +185,27 @@ impl Daemon {
             busy: AtomicUsize::new(0),
             last_id: AtomicU64::new(0),
         })
+    }
+
+    /// Makes a daemon for a new node, with this one's connection to the kernel and its inodes.
+    pub(super) fn successor(&self, node: &Node) -> io::Result<Self> {
+        let new = Self {
+            inodes: Arc::clone(&self.inodes),
+            first_handle: self.new_handle(),
+            kernel: self.kernel.clone(),
+            abilities: self.abilities.clone(),
+            reader: self.reader.clone(),
+            own_calls: Arc::clone(&self.own_calls),
+            sync_option: self.sync_option.clone(),
+            counters: Arc::clone(&self.counters),
+            started: self.started,
+            last_id: self.new_id().into(),
+            ..Self::new(node, &self.options)?
+        };
+        if let Some(at) = self.users.mount_point.get() {
+            new.users.mount_point.get_or_init(|| at.clone());
+        }
+        Ok(new)
     }
 
     pub(super) fn kernel(&self) -> &Kernel {
@@ -370,6 +414,10 @@ impl Call {
         if let Some(pin) = self.inode.state().pins.last() {
             return Ok(Arc::clone(pin));
         }
+        self.new_pin()
+    }
+
+    pub(super) fn new_pin(&self) -> Result<Arc<CachedInode>, Errno> {
         if self.owner == Owner(0) {
             return Err(WOULD_WAIT);
         }
@@ -403,7 +451,7 @@ impl Call {
         let (seen, daemon) = (self.seen()?, &self.daemon);
         Ok(seen.has_sync_flag
             || seen.is_directory && daemon.options.dirsync
-            || daemon.sync_option.get().is_some_and(SyncOption::is_set))
+            || daemon.sync_option.get().is_some_and(|it| it.is_set()))
     }
 
     /// Makes the inode's changes durable, without its glock.

@@ -27,6 +27,9 @@ const MAPS: u64 = 8;
 const WRITES_AT_ONCE: u64 = 16;
 const HANDLE_BITS: u32 = 5;
 
+/// The handle of an open directory.
+pub(super) struct Directory(pub(super) u64);
+
 impl Call {
     /// Opens the file with the flags of `open(2)`, and answers with a handle.
     pub(super) fn open(&self, flags: i32, reply: Reply<u64>) {
@@ -70,7 +73,7 @@ impl Call {
     }
 
     fn open_pinned(&self, pin: Arc<CachedInode>, flags: i32, reply: Reply<u64>) {
-        let mut handle = self.daemon.new_id() << HANDLE_BITS;
+        let mut handle = self.daemon.new_handle();
         handle |= u64::from(can_write(flags)) * WRITES;
         handle |= u64::from(self.daemon.bypasses_cache(flags)) * BYPASSES_CACHE;
         // A reader keeps its cache, because only then does the kernel ask for the size before it reports the end.
@@ -221,10 +224,10 @@ impl Call {
     }
 
     /// Keeps a directory from being freed while it is open. Otherwise its block could become another inode.
-    pub(super) fn open_directory(&self) -> Result<(), Errno> {
+    pub(super) fn open_directory(&self) -> Result<Directory, Errno> {
         let pin = self.pin()?;
         self.inode.state().pins.push(pin);
-        Ok(())
+        Ok(Directory(self.daemon.new_handle()))
     }
 
     fn pin_child(
@@ -283,7 +286,9 @@ impl Call {
     /// Serves `fsync`, `fdatasync` and `msync`.
     pub(super) fn fsync(&self) -> Result<(), Errno> {
         let _pin = self.pin()?;
-        Ok(self.filesystem().sync_file(self.owner, self.inode.number)?)
+        self.filesystem().sync_file(self.owner, self.inode.number)?;
+        let error = self.inode.state().write_back_error.take();
+        error.map_or(Ok(()), Err)
     }
 
     /// Makes a truncation or an allocation durable if its handle was opened with `O_SYNC` or `O_DSYNC`.
@@ -306,13 +311,13 @@ impl Call {
             Err(WOULD_WAIT) => return self.spawn(|call| call.resize(operation, reply)),
             Err(errno) => return reply(Err(errno)),
         };
-        let (daemon, number) = (Arc::clone(&self.daemon), self.inode.number);
+        let (daemon, caller, number) = (Arc::clone(&self.daemon), self.caller, self.inode.number);
         let job = Job::Resize(Box::new(move |owner| {
             let result = owner.and_then(|owner| operation(&self.by(owner)));
             drop(pin);
             reply(result);
         }));
-        daemon.submit(number, job);
+        daemon.submit_for(caller, number, job);
     }
 
     pub(super) fn fallocate(&self, bytes: Range<u64>, mode: i32) -> Result<(), Errno> {
@@ -360,6 +365,17 @@ impl Call {
 }
 
 impl Daemon {
+    /// Returns a handle above all earlier ones.
+    pub(super) fn new_handle(&self) -> u64 {
+        self.new_id() << HANDLE_BITS
+    }
+
+    pub(super) fn release_directory(&self, number: u64, handle: u64) {
+        if let Some(inode) = self.inodes.get(number) {
+            inode.state().unpin(handle);
+        }
+    }
+
     /// Returns whether an open with these flags gets `FOPEN_DIRECT_IO`. A later `fcntl` does not change that.
     fn bypasses_cache(&self, flags: i32) -> bool {
         let mode = flags & libc::O_ACCMODE;
@@ -374,7 +390,7 @@ impl Daemon {
             return;
         };
         let mut state = inode.state();
-        state.pins.pop();
+        state.unpin(handle);
         state.handles = state.handles.saturating_sub(1);
         if state.handles == 0 {
             state.size.confirm(None);

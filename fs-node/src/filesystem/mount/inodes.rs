@@ -131,6 +131,14 @@ pub(super) struct InodeState {
     pub(super) append: Option<u64>,
     /// When a request last changed it.
     pub(super) changed_at: Option<Instant>,
+    /// The number of its last change that no `fsync` has covered, or 0.
+    pub(super) unsynced: u64,
+    /// Whether a write-back has failed with the node.
+    pub(super) has_lost_stores: bool,
+    /// The error of a write-back that was answered early, for the next `fsync`.
+    pub(super) write_back_error: Option<Errno>,
+    /// Its handles below this one are stale, and have no pin.
+    pub(super) first_handle: u64,
     /// When the node last gave up the inode's glock.
     pub(super) revoked_at: Option<Instant>,
     /// Whether it has done so since the last loan in EX.
@@ -154,6 +162,12 @@ pub(super) struct InodeState {
 impl InodeState {
     pub(super) fn is_contended(&self) -> bool {
         self.revoked_at.is_some_and(|at| at.elapsed() < CONTENDED)
+    }
+
+    pub(super) fn unpin(&mut self, handle: u64) {
+        if handle >= self.first_handle {
+            self.pins.pop();
+        }
     }
 
     /// Ends the append, unless a later request has continued it.
@@ -247,6 +261,10 @@ impl Inodes {
                     append: None,
                     first_read: None,
                     changed_at: None,
+                    unsynced: 0,
+                    has_lost_stores: false,
+                    write_back_error: None,
+                    first_handle: 0,
                     revoked_at: None,
                     is_revoked: false,
                     pages: KernelCache::new(self.timing),
@@ -296,7 +314,10 @@ impl Inodes {
     }
 
     pub(super) fn end_lingering_now(&self) {
-        locked(&self.lingering).clear();
+        let lingering = std::mem::take(&mut *locked(&self.lingering));
+        for (.., inode) in lingering {
+            inode.state().pins.pop();
+        }
     }
 
     /// Drops the pins of old lookups, unless their threads are starved.

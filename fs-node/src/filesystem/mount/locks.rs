@@ -3,6 +3,7 @@
 //! A request waits as a task of the node's runtime, so it costs no thread and no method blocks. The caller must
 //! pass requests in the kernel's order: an interrupt after its request, and a release before later locks.
 
+mod believed;
 mod call;
 mod owners;
 
@@ -10,18 +11,25 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
+use std::time::Duration;
 
 use dlm_locks::Owner;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
+use self::believed::Believed;
 use self::call::{Call, Table};
 use self::owners::{Conflict, Who};
 use crate::Node;
 use crate::filesystem::advisory::{END, IfHeld, LockKind};
 use crate::filesystem::error::IoError;
+use crate::filesystem::locked;
 
 /// Blocking requests in progress. Each takes one of the session's operations in flight, which the glocks need too.
 const LOCK_WAITS_MAX: usize = 4096;
+
+/// How often a result that is held back looks whether the pause is over.
+const PAUSED_LOOK: Duration = Duration::from_millis(50);
 
 pub(super) struct LockRequest {
     /// The number by which the kernel interrupts the request.
@@ -62,15 +70,29 @@ pub(super) struct FileLocks {
     table: Arc<Table>,
     waits: Waits,
     closed: watch::Sender<bool>,
+    believed: Arc<Mutex<Believed>>,
+    may_rejoin: bool,
 }
 
 impl FileLocks {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(super) fn new(node: &Node, may_rejoin: bool) -> Self {
         Self {
             table: Arc::new(Table::new(node)),
             waits: Waits::default(),
             closed: watch::Sender::default(),
+            believed: Arc::default(),
+            may_rejoin,
         }
+    }
+
+    /// Locks the programs' view of their locks, which is empty unless the mount may join again.
+    pub(super) fn believed(&self) -> MutexGuard<'_, Believed> {
+        locked(&self.believed)
+    }
+
+    /// Returns whether a process has a range of the file, so that its close is an unlock.
+    pub(super) fn holds(&self, inode: u64, owner: u64) -> bool {
+        self.table.owners().holds(inode, Who::Fcntl(owner))
     }
 
     /// Serves `F_SETLK`, `F_SETLKW` and their OFD forms.
@@ -104,7 +126,8 @@ impl FileLocks {
     /// Drops the ranges of a process that closes any descriptor of the file. As in Linux, its waits go on.
     pub(super) fn flush(&self, inode: u64, owner: u64, done: Done<()>) {
         let who = Who::Fcntl(owner);
-        if !self.table.owners().holds(inode, who) {
+        self.believed().unlock((inode, who), 0..END);
+        if !self.holds(inode, owner) {
             return done(Ok(()));
         }
         self.spawn(
@@ -117,6 +140,7 @@ impl FileLocks {
     /// Drops the locks that are left at an open file's last close: its own, and those that a process was granted
     /// after it had closed the descriptor.
     pub(super) fn release(&self, inode: u64, handle: u64) {
+        self.believed().release(inode, handle);
         let holders = self.table.owners().holding_through(inode, handle);
         for who in holders {
             let call = Call::new(&self.table, inode, who);
@@ -127,6 +151,7 @@ impl FileLocks {
     /// Drops all locks, and fails current and later requests with `EIO`. The kernel would take `EINTR` for a signal.
     pub(super) fn close(&self) {
         self.closed.send_replace(true);
+        self.believed().lose();
         self.table.owners().clear();
     }
 
@@ -135,13 +160,27 @@ impl FileLocks {
         self.table.owners().users(most)
     }
 
-    fn change(&self, who: Who, range: Range<u64>, request: LockRequest, done: Done<()>) {
+    fn change(&self, who: Who, range: Range<u64>, request: LockRequest, mut done: Done<()>) {
         let call = Call::new(&self.table, request.inode, who);
         let Some(kind) = request.kind else {
+            self.believed().unlock((request.inode, who), range.clone());
             return self.spawn(request.inode, call.unlock(range), done);
         };
         self.table.owners().asks(request.inode, who, request.pid);
         let by = (request.handle, request.pid);
+        if self.may_rejoin {
+            let (believed, key, range) = (
+                Arc::clone(&self.believed),
+                (request.inode, who),
+                range.clone(),
+            );
+            done = Box::new(move |result| {
+                if result.is_ok() {
+                    locked(&believed).grant(key, range, by);
+                }
+                done(result);
+            });
+        }
         if !request.wait {
             return self.spawn(
                 request.inode,
@@ -178,7 +217,10 @@ impl FileLocks {
                 _ = closed.wait_for(|&closed| closed) => Err(libc::EIO),
                 result = work => result.map_err(errno),
             };
-            // A grant is worth nothing if the lease has ended meanwhile.
+            // A grant is worth nothing unless the lease runs.
+            while result.is_ok() && node.is_paused() {
+                sleep(PAUSED_LOOK).await;
+            }
             done(node.lease().map_err(|_| libc::EIO).and(result));
         });
         let locks = self.table.node.range_locks();

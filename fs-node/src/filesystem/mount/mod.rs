@@ -18,6 +18,8 @@
 //! | `transfer.rs` | reads and writes, once that machine allows them |
 //! | `direct.rs` | reads and writes past the kernel's cache |
 //! | `synchronous.rs` | whether the mount has the option `sync` now |
+//! | `pause.rs` | what waits while the node has no lease |
+//! | `rejoin.rs` | hands a failed mount to a new node |
 //! | `users.rs` | the programs and paths in the lock graph |
 //! | `locks.rs` | `flock` and `fcntl` |
 //! | `growth.rs` | the ioctl that adds space or a journal |
@@ -39,6 +41,8 @@ mod names;
 mod options;
 mod own_calls;
 mod pages;
+mod pause;
+mod rejoin;
 mod sizes;
 mod synchronous;
 mod transfer;
@@ -49,20 +53,22 @@ mod walks;
 mod write_backs;
 
 use std::path::Path;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use dlm_locks::internal::has_expired;
 use fs_core::kernel_cache::Input;
 use fs_core::name_cache;
 use tokio::time::timeout;
 
 pub use self::counters::MountCounters;
-use self::daemon::{Daemon, until};
+use self::daemon::{Current, Daemon, until};
 use self::fuse::session::{self, Unmounter};
 pub use self::growth::grow;
 pub use self::options::MountOptions;
+use crate::filesystem::locked;
 use crate::filesystem::node::Node;
 use crate::filesystem::vfs::KernelCaches;
 
@@ -72,12 +78,25 @@ const LOOK: Duration = Duration::from_millis(250);
 /// The pause between two savings of the stores. It leaves a second of the promised five for the work.
 const SAVE: Duration = Duration::from_secs(4);
 
+/// How long an unmount waits for a pause to end. The default lease and an election fit in twice.
+const UNMOUNT_MAX: Duration = Duration::from_secs(10);
+
 /// A mounted volume. Clones are the same mount. All calls may block, so do not make them on a runtime's thread.
 #[derive(Clone)]
 pub struct Mount {
-    daemon: Arc<Daemon>,
+    current: Current,
     unmounter: Arc<Unmounter>,
     ended: Arc<OnceLock<Result<(), String>>>,
+    flags: Arc<Flags>,
+}
+
+#[derive(Default)]
+struct Flags {
+    /// [`Mount::fail`] was called.
+    stays_out: AtomicBool,
+    has_left_whole: AtomicBool,
+    /// [`Mount::wait`] has returned.
+    is_drained: AtomicBool,
 }
 
 impl Mount {
@@ -88,22 +107,32 @@ impl Mount {
     pub fn start(node: &Node, at: &Path, options: &MountOptions) -> io::Result<Self> {
         let daemon = Arc::new(Daemon::new(node, options)?);
         daemon.users.mount_point.get_or_init(|| at.into());
-        let caches: Weak<dyn KernelCaches> = Arc::<Daemon>::downgrade(&daemon);
-        let first = daemon.filesystem.retirement.kernel.set(caches);
-        first.map_err(|_| io::Error::other("a node serves one mount; start another node"))?;
+        attach(&daemon)?;
+        let current = Arc::new(Mutex::new(Arc::clone(&daemon)));
         let ended = Arc::new(OnceLock::new());
         let end = Arc::clone(&ended);
-        let unmounter = session::start(&daemon, at, move |result| {
+        let unmounter = session::start(&current, at, move |result| {
             let _ = end.set(result.map_err(|error| error.to_string()));
         })?;
         let mount = Self {
-            daemon,
+            current,
             unmounter: Arc::new(unmounter),
             ended,
+            flags: Arc::default(),
         };
-        let started = mount.watch(node).and_then(|()| mount.save_regularly());
+        let started = mount.start_threads(&daemon);
         started.inspect_err(|_| mount.unmount())?;
         Ok(mount)
+    }
+
+    fn daemon(&self) -> Arc<Daemon> {
+        Arc::clone(&locked(&self.current))
+    }
+
+    /// Returns the node that serves the mount now.
+    #[must_use]
+    pub fn node(&self) -> Node {
+        self.daemon().node.clone()
     }
 
     /// Waits until the volume is unmounted and the last request has ended. The node can then be stopped.
@@ -111,113 +140,216 @@ impl Mount {
     /// # Errors
     /// If the connection to the kernel broke.
     pub fn wait(&self) -> io::Result<()> {
-        let ended = self.ended.wait();
-        self.daemon.is_closing.store(true, Ordering::SeqCst);
-        self.daemon.locks.close();
-        until(|| self.daemon.is_idle());
-        self.take_caches_back(&Input::Evicted);
-        self.daemon.forget_all();
-        until(|| self.daemon.is_idle());
+        let (ended, daemon) = (self.ended.wait(), self.daemon());
+        daemon.is_closing.store(true, Ordering::SeqCst);
+        daemon.locks.close();
+        until(|| daemon.is_idle());
+        take_caches_back(&daemon, &Input::Evicted);
+        daemon.forget_all();
+        until(|| daemon.is_idle());
+        self.flags.is_drained.store(true, Ordering::SeqCst);
         ended.clone().map_err(io::Error::other)
     }
 
     /// Saves the pages that were changed through mappings, and detaches the mount. Programs that still use it get EIO.
     pub fn unmount(&self) {
-        let detached = self.unmounter.unmount();
-        self.daemon.is_closing.store(true, Ordering::SeqCst);
-        self.take_caches_back(&Input::Recalled);
+        let (detached, daemon) = (self.unmounter.unmount(), self.daemon());
+        daemon.is_closing.store(true, Ordering::SeqCst);
+        take_caches_back(&daemon, &Input::Recalled);
         let _ = self.ended.set(detached.map_err(|error| error.to_string()));
     }
 
     /// Returns why the mount answers EIO, if it has failed.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        self.daemon.failure.get().cloned()
+        self.daemon().failure.get().cloned()
     }
 
     /// Returns how long programs have been waiting for a lease, if they are.
     #[must_use]
     pub fn paused_for(&self) -> Option<Duration> {
-        self.daemon.node.is_paused().then_some(Duration::ZERO)
+        self.daemon().pause.length()
     }
 
-    /// Withdraws the node, and returns once the kernel has dropped its caches. Dirty pages are lost. The mount calls
-    /// this itself if the node loses its session or withdraws.
+    /// Returns whether the mount has failed only because it was unmounted in a pause, and had saved everything before.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_left_whole(&self) -> bool {
+        self.flags.has_left_whole.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether an unmount has begun.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_ending(&self) -> bool {
+        self.daemon().is_closing.load(Ordering::SeqCst)
+    }
+
+    /// Withdraws the node for good, and returns once the kernel has dropped its caches. Dirty pages are lost. The mount
+    /// fails by itself if the node loses its session or withdraws.
     pub fn fail(&self, why: &str) {
-        let _ = self.daemon.failure.set(why.to_owned());
-        let filesystem = &self.daemon.filesystem;
-        filesystem.volume.withdraw(why);
-        self.daemon.locks.close();
-        self.take_caches_back(&Input::Lost);
-        filesystem.retirement.client.abandon(why);
+        self.flags.stays_out.store(true, Ordering::SeqCst);
+        fail(&self.daemon(), why);
+    }
+
+    /// Works like [`Self::fail`] for a node that has ended by itself, and so may join again.
+    #[doc(hidden)]
+    pub fn lose(&self, why: &str) {
+        fail(&self.daemon(), why);
+    }
+
+    /// Returns whether the mount has [`MountOptions::may_rejoin`], and has failed only because its session expired.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_rejoin(&self) -> bool {
+        let daemon = self.daemon();
+        daemon.options.may_rejoin
+            && !self.flags.stays_out.load(Ordering::SeqCst)
+            && self.ended.get().is_none()
+            && daemon
+                .node
+                .lease()
+                .is_err_and(|lost| has_expired(&lost.why))
+    }
+
+    /// Says what a failed mount waits for before its node may be replaced, if anything.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaited(&self) -> Option<String> {
+        let daemon = self.daemon();
+        let is_idle = daemon.is_idle() && daemon.inodes.all().iter().all(|it| it.state().is_idle());
+        let busy = || (!is_idle).then(|| "its last requests to end".to_owned());
+        daemon.lost_lock().or_else(busy)
+    }
+
+    /// Lets another node serve a failed mount that awaits nothing. Its old node must have stopped.
+    ///
+    /// # Errors
+    /// If the mount may not join again. It then stays failed.
+    #[doc(hidden)]
+    pub fn hand_over(&self, node: &Node) -> io::Result<()> {
+        let old = self.daemon();
+        let new = Arc::new(old.successor(node)?);
+        attach(&new)?;
+        new.adopt_inodes(&old);
+        let mut current = locked(&self.current);
+        if self.ended.get().is_some() || self.flags.stays_out.load(Ordering::SeqCst) {
+            drop(current);
+            (new.inodes.all().iter()).for_each(|inode| inode.state().pins.clear());
+            return Err(io::Error::other("it was unmounted or told to withdraw"));
+        }
+        *current = Arc::clone(&new);
+        drop(current);
+        if let Err(error) = self.start_threads(&new) {
+            self.fail(&format!("it cannot start a thread: {error}"));
+        }
+        Ok(())
     }
 
     /// Makes the kernel drop its caches. The node's own tasks share the mount's glocks, so their changes cause no
     /// recall: call this after them.
     pub fn refresh(&self) {
-        for inode in self.daemon.inodes.all() {
-            self.daemon.step(&inode, Input::Recalled);
-            self.daemon.recall_names(&inode);
-            self.daemon.invalidate(inode.number);
-        }
+        self.daemon().refresh();
     }
 
     #[must_use]
     pub fn counters(&self) -> MountCounters {
-        self.daemon.counters.read(self.daemon.inodes.len())
+        let daemon = self.daemon();
+        daemon.counters.read(daemon.inodes.len())
     }
 
-    /// Steps every file with `input` until none has pages. The daemon must be refusing new requests.
-    fn take_caches_back(&self, input: &Input) {
-        let mut inodes = self.daemon.inodes.all();
-        until(|| {
-            inodes.retain(|inode| {
-                self.daemon.step(inode, input.clone());
-                // Without its attributes, the kernel has to ask before it searches a directory.
-                self.daemon.invalidate(inode.number);
-                self.daemon.step_names(inode, name_cache::Input::Evicted);
-                !inode.state().is_idle()
-            });
-            inodes.is_empty()
-        });
-    }
-
-    /// Starts the thread that fails the mount if the node is lost.
-    fn watch(&self, node: &Node) -> io::Result<()> {
+    fn start_threads(&self, daemon: &Arc<Daemon>) -> io::Result<()> {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().build()?;
-        let (mount, node) = (self.clone(), node.clone());
-        let watch = move || {
-            loop {
-                let lost = runtime.block_on(async { timeout(LOOK, node.lost()).await.ok() });
-                if mount.ended.get().is_some() {
-                    return;
-                }
-                if let Some(lost) = lost.or_else(|| node.lease().err()) {
-                    let withdrawn = mount.daemon.filesystem.volume.withdrawn();
-                    return mount.fail(&withdrawn.map_or_else(|| lost.to_string(), str::to_owned));
-                }
-                mount.daemon.inodes.end_lingering();
-                mount.daemon.unapplied.sweep();
-                mount.daemon.tick_names();
-            }
-        };
+        let (mount, watched) = (self.clone(), Arc::clone(daemon));
         let thread = thread::Builder::new().name("mount-watch".into());
-        thread.spawn(watch).map(drop)
+        thread.spawn(move || mount.watch(&watched, &runtime))?;
+        let daemon = Arc::downgrade(daemon);
+        let thread = thread::Builder::new().name("mount-save".into());
+        thread.spawn(move || save_regularly(&daemon)).map(drop)
     }
 
-    /// Starts the thread that saves the stores into mappings. The kernel alone would keep them for half a minute.
-    fn save_regularly(&self) -> io::Result<()> {
-        let daemon = Arc::downgrade(&self.daemon);
-        let save = move || {
-            thread::sleep(SAVE);
-            while let Some(daemon) = daemon.upgrade().filter(|it| it.check_serving().is_ok()) {
-                daemon.save_stores();
-                drop(daemon);
-                thread::sleep(SAVE);
+    /// Pauses and resumes the mount with its lease, and fails it if the node is lost.
+    fn watch(&self, daemon: &Arc<Daemon>, runtime: &tokio::runtime::Runtime) {
+        let (node, mut look, mut stuck_at) = (&daemon.node, Duration::ZERO, None);
+        loop {
+            let lost = runtime.block_on(async { timeout(look, node.lost()).await.ok() });
+            if self.flags.is_drained.load(Ordering::SeqCst) {
+                return;
             }
-        };
-        let thread = thread::Builder::new().name("mount-save".into());
-        thread.spawn(save).map(drop)
+            let lease = match lost.map_or_else(|| node.lease(), Err) {
+                Ok(lease) => lease,
+                Err(lost) => {
+                    let withdrawn = daemon.filesystem.volume.withdrawn();
+                    return fail(
+                        daemon,
+                        &withdrawn.map_or_else(|| lost.to_string(), str::to_owned),
+                    );
+                }
+            };
+            look = daemon.follow_lease(lease).min(LOOK);
+            let is_stuck = daemon.is_closing.load(Ordering::SeqCst) && daemon.pause.is_on();
+            stuck_at = is_stuck.then(|| stuck_at.unwrap_or_else(Instant::now));
+            if stuck_at.is_some_and(|at| at.elapsed() > UNMOUNT_MAX) {
+                let unsaved = daemon.unsaved();
+                (self.flags.has_left_whole).store(unsaved.is_none(), Ordering::SeqCst);
+                let loss = unsaved.map(|what| format!(", and could not save {what}"));
+                let loss = loss.unwrap_or_default();
+                return self.fail(&format!(
+                    "it was unmounted while the lock servers were away{loss}"
+                ));
+            }
+            daemon.inodes.end_lingering();
+            daemon.unapplied.sweep();
+            daemon.tick_names();
+        }
+    }
+}
+
+/// Gives a daemon its node's calls about the kernel's caches.
+fn attach(daemon: &Arc<Daemon>) -> io::Result<()> {
+    let caches: Weak<dyn KernelCaches> = Arc::<Daemon>::downgrade(daemon);
+    let first = daemon.filesystem.retirement.kernel.set(caches);
+    first.map_err(|_| io::Error::other("a node serves one mount; start another node"))
+}
+
+fn fail(daemon: &Arc<Daemon>, why: &str) {
+    let _ = daemon.failure.set(why.to_owned());
+    daemon.filesystem.volume.withdraw(why);
+    daemon.locks.close();
+    // In a pause, the requests that the kernel's pages wait for end only with the session.
+    if daemon.pause.length().is_some() {
+        daemon.filesystem.retirement.client.abandon(why);
+    }
+    for inode in daemon.inodes.all() {
+        daemon.step(&inode, Input::Lost);
+    }
+    daemon.end_pause();
+    take_caches_back(daemon, &Input::Lost);
+    daemon.filesystem.retirement.client.abandon(why);
+}
+
+/// Steps every file with `input` until none has pages. The daemon must be refusing new requests.
+fn take_caches_back(daemon: &Arc<Daemon>, input: &Input) {
+    let mut inodes = daemon.inodes.all();
+    until(|| {
+        inodes.retain(|inode| {
+            daemon.step(inode, input.clone());
+            // Without its attributes, the kernel has to ask before it searches a directory.
+            daemon.invalidate(inode.number);
+            daemon.step_names(inode, name_cache::Input::Evicted);
+            !inode.state().is_idle()
+        });
+        inodes.is_empty()
+    });
+}
+
+/// Saves the stores into mappings while the daemon serves. The kernel alone would keep them for half a minute.
+fn save_regularly(daemon: &Weak<Daemon>) {
+    thread::sleep(SAVE);
+    while let Some(daemon) = daemon.upgrade().filter(|it| it.check_serving().is_ok()) {
+        daemon.save_stores();
+        drop(daemon);
+        thread::sleep(SAVE);
     }
 }

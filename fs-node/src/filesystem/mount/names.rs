@@ -231,6 +231,7 @@ impl Call {
             let moved = self.change(|fs, owner, old| {
                 fs.move_name_leaving(owner, (old, from), to, mode, whiteout, &hide)
             })?;
+            self.daemon.note_change(to.0);
             let places = (self.place(from), target.place(to.1));
             self.note_renamed(places, [moved.forth, moved.back]);
             for (number, (directory, name)) in

@@ -34,6 +34,8 @@ pub struct MountOptions {
     /// How long a file's pages stay in the kernel at least, before another node gets the file. A directory stays that
     /// long at most, while its changes follow each other closely.
     pub hold: Duration,
+    /// Whether the mount keeps track of what it would lose with its session, so that it can be handed to a new node.
+    pub may_rejoin: bool,
 }
 
 impl Default for MountOptions {
@@ -51,6 +53,7 @@ impl Default for MountOptions {
             name_cache: true,
             async_direct_io: false,
             hold: Duration::from_micros(Timing::DEFAULT.hold),
+            may_rejoin: false,
         }
     }
 }

@@ -12,7 +12,7 @@ use dlm_locks::{GlockName, Owner, State};
 use fs_core::gfs2::disk::Dinode;
 use fs_core::kernel_cache::{Input, Kind, Output, Purpose, Request};
 
-use super::caller::is_asleep_in;
+use super::caller::{Caller, is_asleep_in};
 use super::daemon::{ASLEEP_MAX, Daemon, LOOK};
 use super::inodes::{EIO, Errno, Inode, InodeState, Job};
 use super::own_calls::own_thread;
@@ -42,11 +42,11 @@ impl Daemon {
 
     /// Hands a request to its file's machine.
     pub(super) fn submit(self: &Arc<Self>, number: u64, job: Job) {
-        self.submit_for(0, number, job);
+        self.submit_for(Caller::default(), number, job);
     }
 
-    /// Works like [`Self::submit`], and notes the program's thread unless that is 0.
-    pub(super) fn submit_for(self: &Arc<Self>, thread: u32, number: u64, job: Job) {
+    /// Works like [`Self::submit`] for the one job of a program's request.
+    pub(super) fn submit_for(self: &Arc<Self>, caller: Caller, number: u64, job: Job) {
         let (kind, bytes) = match &job {
             Job::Open(_) => (Kind::Open, 0..0),
             Job::Resize(_) => (Kind::Resize, 0..0),
@@ -70,8 +70,8 @@ impl Daemon {
             return job.end();
         };
         let mut state = inode.state();
-        if thread != 0 {
-            state.thread = thread;
+        if caller.pid != 0 {
+            state.thread = caller.pid;
         }
         let is_lent = state.pages.loan() == State::Ex;
         if self.check_serving().is_err() && !(kind == Kind::WriteBack && is_lent) {
@@ -96,7 +96,10 @@ impl Daemon {
         }
         let fills = matches!(kind, Kind::Read | Kind::Write { cached: true, .. });
         state.had_pages |= fills && !bytes.is_empty();
-        let id = self.new_id();
+        let id = match caller.request {
+            0 => self.new_id(),
+            request => job_of(request),
+        };
         let input = match &job {
             Job::Bypass(bytes, _) => {
                 state.pages.bypass(id, bytes);
@@ -106,6 +109,13 @@ impl Daemon {
         };
         state.jobs.insert(id, job);
         self.step_locked(&inode, state, input);
+    }
+
+    /// Tells a file's machine that a request is about to be refused early. It is dropped unless it is in service.
+    pub(super) fn abandon(self: &Arc<Self>, inode: &Arc<Inode>, request: u64) {
+        let mut state = inode.state();
+        state.pages.abandon(job_of(request));
+        self.step_locked(inode, state, Input::Timer);
     }
 
     pub(super) fn step(self: &Arc<Self>, inode: &Arc<Inode>, input: Input) {
@@ -119,6 +129,7 @@ impl Daemon {
         input: Input,
     ) {
         let mut outputs = Vec::new();
+        state.pages.set_paused(self.pause.is_on());
         state.pages.step(self.now(), input, &mut outputs);
         // Loans change under the inode's mutex, so that the glock sees them in the machine's order.
         for output in &outputs {
@@ -191,7 +202,11 @@ impl Daemon {
                     Purpose::Pass => None,
                 };
                 inode.state().repairs.extend(repair.map(|id| (id, None)));
-                self.spawn(&self.invalidations, move |daemon, _| {
+                let pool = match self.pause.is_on() {
+                    true => &self.sweeps,
+                    false => &self.invalidations,
+                };
+                self.spawn(pool, move |daemon, _| {
                     let begun = repair.map(|id| (id, Some(own_thread())));
                     inode.state().repairs.extend(begun);
                     daemon.drop_pages(&inode, purpose, &pages);
@@ -256,7 +271,26 @@ impl Daemon {
         }
     }
 
-    fn drop_pages(self: &Arc<Self>, inode: &Inode, purpose: Purpose, pages: &[Range<u64>]) {
+    /// Makes the kernel drop an inode's attributes, although the node keeps its glock.
+    pub(super) fn drop_attributes(&self, number: u64) {
+        let inode = self.inodes.get(number);
+        if inode.is_some_and(|inode| take(&mut inode.state().has_attributes)) {
+            self.await_attributes(number);
+            self.counters.invalidations.count("attributes");
+            self.kernel().drop_attributes(number);
+        }
+    }
+
+    /// Makes the kernel drop all its caches.
+    pub(super) fn refresh(self: &Arc<Self>) {
+        for inode in self.inodes.all() {
+            self.step(&inode, Input::Recalled);
+            self.recall_names(&inode);
+            self.invalidate(inode.number);
+        }
+    }
+
+    fn drop_pages(self: &Arc<Self>, inode: &Arc<Inode>, purpose: Purpose, pages: &[Range<u64>]) {
         self.counters.invalidations.count(match purpose {
             Purpose::Pass => "pages",
             Purpose::Repair(_) => "repair",
@@ -273,10 +307,15 @@ impl Daemon {
             if let Purpose::Repair(job) = purpose {
                 state.size.has_dropped(job);
             }
-            drop(state);
+            self.step_locked(inode, state, Input::Timer);
             self.await_overtaken(inode);
         });
     }
+}
+
+/// Returns the number of a request's job, which is above those of the daemon's own jobs.
+const fn job_of(request: u64) -> u64 {
+    1 << 62 | request
 }
 
 /// Returns how much later a timer fires after this many passes of one recall. On a slow machine a pass outlasts the

@@ -100,6 +100,12 @@ impl KernelSize {
         }
     }
 
+    /// Notes a change whose answer the kernel has not got. Its size was at most `most` before.
+    pub(super) fn doubt(&mut self, most: u64) {
+        self.set(0, self.most().max(most));
+        self.is_right = false;
+    }
+
     /// Notes that a thread has left its last call. `None` stands for all threads.
     pub(super) fn confirm(&mut self, pid: Option<u32>) {
         let is_done = |(by, _): &mut (u32, u64)| pid.is_none_or(|pid| pid == *by && pid != 0);

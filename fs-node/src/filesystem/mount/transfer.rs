@@ -100,7 +100,7 @@ impl Daemon {
             .filesystem
             .read_bytes(owner, file, bytes.start, len, |data| {
                 has_caught_up = bytes.start > 0 && data.len() < len;
-                answer(Ok(data));
+                answer(self.await_resume().map(|()| data));
             });
         if has_caught_up {
             inode.state().pages.shorten_hold(self.now());

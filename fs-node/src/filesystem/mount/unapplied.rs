@@ -63,6 +63,11 @@ impl Unapplied {
         }
     }
 
+    pub(super) fn has_attributes_of(&self, number: u64) -> bool {
+        let is_about_it = |answer: &Answer| answer.subject == Subject::Attributes(number);
+        locked(&self.0).values().any(is_about_it)
+    }
+
     /// Drops the answers of threads that have ended or sleep.
     pub(super) fn sweep(&self) {
         self.drop_applied(&mut self.select(|_| true));

@@ -117,7 +117,7 @@ impl Daemon {
     }
 
     /// Builds a path from the names that this mount has last seen, without a lock or a read.
-    fn path_of(&self, mut number: u64, mut link: Option<Link>) -> Option<String> {
+    pub(super) fn path_of(&self, mut number: u64, mut link: Option<Link>) -> Option<String> {
         let (root, mut names) = (self.filesystem.root(), Vec::new());
         while number != root && names.len() < DEPTH_MAX {
             let last = || self.inodes.get(number)?.state().link.clone();

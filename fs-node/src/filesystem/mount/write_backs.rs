@@ -70,9 +70,8 @@ impl Daemon {
         for inode in files {
             until(|| !inode.state().pages.is_saving());
         }
-        if self.has_write_backs.swap(false, Ordering::SeqCst) {
-            // A failure withdraws the node.
-            let _ = self.filesystem.commit_with_data();
+        if self.has_write_backs.swap(false, Ordering::SeqCst) || self.options.may_rejoin {
+            self.save_changes();
         }
     }
 }

@@ -60,6 +60,16 @@ impl Door {
         self.registration.get()
     }
 
+    /// Returns whether the volume is certainly still this cluster's.
+    pub(crate) fn has_recent_beat(&self) -> bool {
+        self.tenure.get().is_some_and(|tenure| !tenure.is_due())
+    }
+
+    /// Makes sure of that, or fails if it is not.
+    pub(crate) fn beat(&self) -> io::Result<()> {
+        self.tenure.get().map_or(Ok(()), |it| it.confirm(self))
+    }
+
     /// Lets no further write begin.
     pub(crate) fn close(&self, why: &str) {
         self.closed.get_or_init(|| why.to_owned());

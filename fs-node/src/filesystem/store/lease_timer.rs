@@ -218,7 +218,8 @@ fn runs(lease: Lease) -> bool {
     !lease.left().is_zero()
 }
 
-fn time_for_writes(lease: Lease) -> Duration {
+/// Returns how long writes may still begin.
+pub(crate) fn time_for_writes(lease: Lease) -> Duration {
     lease.left().saturating_sub(lease.whole / PARTS)
 }
 

@@ -1,7 +1,9 @@
 //! Turns the results of requests into FUSE replies, and converts times and device numbers.
 
+use std::any::Any;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fs_core::gfs2::directory::Listed;
@@ -15,20 +17,47 @@ use fuser::{
 };
 
 use crate::filesystem::advisory::LockKind;
-use crate::filesystem::mount::files::{bypasses_cache, writes_at_once};
+use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::files::{Directory, bypasses_cache, writes_at_once};
 use crate::filesystem::mount::inodes::Errno;
 use crate::filesystem::mount::names::{CACHED, Entry};
 
 const SECTOR_SHIFT: u32 = 9;
 const NANOS: i128 = 1_000_000_000;
 
+/// Any reply.
+pub(super) trait Refuse: Any + Send {
+    fn refuse(self: Box<Self>, errno: Errno);
+}
+
+macro_rules! refusals {
+    ($($type:ty),*) => {$(
+        impl Refuse for $type {
+            fn refuse(self: Box<Self>, errno: Errno) {
+                self.error(fuser::Errno::from_i32(errno.0));
+            }
+        }
+    )*};
+}
+
+refusals! {
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr
+}
+
 /// A reply that is made from a `T`.
-pub(super) trait Answer<T>: Send + 'static {
+pub(super) trait Answer<T>: Refuse {
     fn answer(self, result: Result<T, Errno>, block_shift: u32);
+
+    /// Ends the references that the kernel would have got with this result of a request about an inode.
+    fn take_back(_: T, _: &Arc<Daemon>, _inode: u64) {}
 }
 
 macro_rules! answers {
-    ($($type:ty, $value:ty, |$reply:pat_param, $ok:pat_param, $shift:pat_param| $body:expr;)*) => {$(
+    ($(
+        $type:ty, $value:ty, |$reply:pat_param, $ok:pat_param, $shift:pat_param| $body:expr
+        $(, |$given:pat_param, $daemon:pat_param, $inode:pat_param| $undo:expr)?;
+    )*) => {$(
         impl Answer<$value> for $type {
             fn answer(self, result: Result<$value, Errno>, $shift: u32) {
                 match (self, result) {
@@ -36,6 +65,9 @@ macro_rules! answers {
                     (reply, Err(errno)) => reply.error(fuser::Errno::from_i32(errno.0)),
                 }
             }
+            $(fn take_back($given: $value, $daemon: &Arc<Daemon>, $inode: u64) {
+                $undo
+            })?
         }
     )*};
 }
@@ -47,19 +79,21 @@ answers! {
     ReplyWrite, u32, |reply, count, _| reply.written(count);
     ReplyLseek, i64, |reply, offset, _| reply.offset(offset);
     ReplyIoctl, Vec<u8>, |reply, data, _| reply.ioctl(0, &data);
-    ReplyOpen, u64, |reply, handle, _| reply.opened(FileHandle(handle), open_flags(handle));
-    ReplyOpen, (), |reply, (), _| reply.opened(FileHandle(0), FopenFlags::empty());
+    ReplyOpen, u64, |reply, handle, _| reply.opened(FileHandle(handle), open_flags(handle)),
+        |handle, daemon, inode| daemon.release(inode, handle);
+    ReplyOpen, Directory, |reply, Directory(handle), _| reply.opened(FileHandle(handle), FopenFlags::empty()),
+        |Directory(handle), daemon, inode| daemon.release_directory(inode, handle);
     ReplyAttr, (Dinode, bool), |reply, (dinode, may_cache), shift| {
         reply.attr(&lifetime(may_cache), &attributes(&dinode, shift));
     };
     ReplyEntry, Entry, |reply, entry, shift| {
         let (kept, named, found, generation) = parts(&entry, shift);
         reply.entry_with_ttls(&kept, &named, &found, generation);
-    };
+    }, |entry, daemon, _| forget(&entry, None, daemon);
     ReplyCreate, (Entry, u64), |reply, (entry, handle), shift| {
         let (kept, named, found, generation) = parts(&entry, shift);
         reply.created_with_ttls(&kept, &named, &found, generation, FileHandle(handle), open_flags(handle));
-    };
+    }, |(entry, handle), daemon, _| forget(&entry, Some(handle), daemon);
     ReplyXattr, (Vec<u8>, u32), |reply, (value, room), _| match room {
         0 => reply.size(value.len() as u32),
         _ if value.len() > room as usize => reply.error(fuser::Errno::ERANGE),
@@ -83,6 +117,13 @@ answers! {
         Some((LockKind::Exclusive, first, last, pid)) => reply.locked(first, last, libc::F_WRLCK, pid),
         None => reply.locked(0, 0, libc::F_UNLCK, 0),
     };
+}
+
+fn forget(entry: &Entry, handle: Option<u64>, daemon: &Arc<Daemon>) {
+    if let Some(dinode) = &entry.dinode {
+        handle.inspect(|&handle| daemon.release(dinode.inum.address, handle));
+        daemon.forget(dinode.inum.address, 1);
+    }
 }
 
 fn open_flags(handle: u64) -> FopenFlags {

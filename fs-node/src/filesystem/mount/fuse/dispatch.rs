@@ -6,75 +6,134 @@ use fs_core::gfs2::namespace::New;
 use fuser::{FileHandle, INodeNo, LockOwner, ReplyAttr, ReplyCreate, ReplyEmpty, Request};
 
 use super::answers::Answer;
+use super::waiters::{Effect, Pending};
 use crate::filesystem::advisory::LockKind;
+use crate::filesystem::locked;
 use crate::filesystem::mount::caller::Caller;
-use crate::filesystem::mount::daemon::{Call, Daemon, WOULD_WAIT};
+use crate::filesystem::mount::daemon::{Call, Current, Daemon, WOULD_WAIT};
 use crate::filesystem::mount::inodes::{EIO, Errno, Reply};
-use crate::filesystem::mount::locks::{Done, LockRequest};
+use crate::filesystem::mount::locks::{Done, FileLocks, LockRequest};
 use crate::filesystem::mount::own_calls::own_thread;
+use crate::filesystem::mount::pause::Gate;
 
-pub(super) struct Requests(pub(super) Arc<Daemon>);
+pub(super) struct Requests(pub(super) Current);
+
+/// A request on the reading thread, with the daemon that serves it.
+pub(super) struct Arrival {
+    pub(super) daemon: Arc<Daemon>,
+    pub(super) caller: Caller,
+    /// The inode that it is about.
+    pub(super) number: u64,
+    kind: &'static str,
+    effect: Effect,
+    refusal: Option<Errno>,
+}
 
 impl Requests {
-    pub(super) fn number(&self, node: INodeNo) -> u64 {
-        if node == INodeNo::ROOT {
-            self.0.filesystem.root()
-        } else {
-            node.0
+    pub(super) fn daemon(&self) -> Arc<Daemon> {
+        Arc::clone(&locked(&self.0))
+    }
+
+    /// Takes a request that changes nothing. `kind` is its name in the counters.
+    pub(super) fn take(&self, request: &Request, kind: &'static str, node: INodeNo) -> Arrival {
+        let daemon = self.daemon();
+        Arrival {
+            caller: Caller {
+                uid: request.uid(),
+                gid: request.gid(),
+                pid: request.pid(),
+                request: request.request_id().0,
+            },
+            number: number(&daemon, node),
+            daemon,
+            kind,
+            effect: Effect::None,
+            refusal: None,
         }
     }
 
-    /// Counts a request for which its thread waits, and returns the function that answers it.
-    pub(super) fn accept<T>(
-        &self,
-        request: &Request,
-        kind: &'static str,
-        reply: impl Answer<T>,
-    ) -> Reply<T> {
-        self.accept_from(caller(request), kind, reply)
+    pub(super) fn change(&self, request: &Request, kind: &'static str, node: INodeNo) -> Arrival {
+        self.take(request, kind, node).with(Effect::Change)
+    }
+}
+
+pub(super) fn number(daemon: &Daemon, node: INodeNo) -> u64 {
+    match node {
+        INodeNo::ROOT => daemon.filesystem.root(),
+        _ => node.0,
+    }
+}
+
+impl Arrival {
+    pub(super) fn with(self, effect: Effect) -> Self {
+        Self { effect, ..self }
     }
 
-    pub(super) fn accept_from<T>(
-        &self,
-        caller: Caller,
-        kind: &'static str,
-        reply: impl Answer<T>,
-    ) -> Reply<T> {
-        self.0.counters.requests.count(kind);
-        self.0.reader.get_or_init(own_thread);
-        self.0.unapplied.arrived(caller);
-        let daemon = Arc::clone(&self.0);
+    /// Makes the request fail if its handle is stale.
+    pub(super) fn through(self, handle: FileHandle) -> Self {
+        let refusal = self.check(handle).err();
+        Self { refusal, ..self }
+    }
+
+    pub(super) fn check(&self, handle: FileHandle) -> Result<(), Errno> {
+        self.daemon.check_handle(self.number, handle.0)
+    }
+
+    /// Returns whether the daemon itself has caused the request.
+    pub(super) fn is_own(&self) -> bool {
+        self.daemon.own_calls.of(self.caller).is_some()
+    }
+
+    pub(super) fn pending<T, R: Answer<T>>(&self, reply: R) -> Pending<R> {
+        let daemon = Arc::clone(&self.daemon);
+        daemon.counters.requests.count(self.kind);
+        daemon.reader.get_or_init(own_thread);
+        Pending::new(daemon, self.caller, self.number, self.effect, reply)
+    }
+
+    /// Returns the function that answers a request for which its thread waits.
+    pub(super) fn accept<T>(&self, reply: impl Answer<T>) -> Reply<T> {
+        let (pending, daemon, caller) =
+            (self.pending(reply), Arc::clone(&self.daemon), self.caller);
+        daemon.unapplied.arrived(caller);
         Box::new(move |result| {
-            reply.answer(result, daemon.filesystem.block_shift());
+            pending.answer(result);
             daemon.unapplied.sent(caller);
         })
     }
 
-    /// Returns whether the daemon itself has caused a request.
-    pub(super) fn is_own(&self, request: &Request) -> bool {
-        self.0.own_calls.of(caller(request)).is_some()
+    /// Works like [`Self::accept`] for a request that says nothing about its thread, which may not be waiting for it.
+    pub(super) fn accept_async<T>(&self, reply: impl Answer<T>) -> Reply<T> {
+        let pending = self.pending(reply);
+        Box::new(move |result| pending.answer(result))
+    }
+
+    /// Runs `work` when no pause holds the request back. The daemon's own calls pass, since they serve other requests.
+    pub(super) fn admit(&self, work: impl FnOnce(&Arc<Daemon>) + Send + 'static) {
+        match self.daemon.pause.length().is_some() && self.is_own() {
+            true => work(&self.daemon),
+            false => (self.daemon).admit(Some(self.caller.request), Gate::Ajar, work),
+        }
     }
 
     /// Answers the daemon's own request for the root's attributes or for a size. Returns any other's reply.
-    pub(super) fn own_attributes(
-        &self,
-        request: &Request,
-        node: INodeNo,
-        reply: ReplyAttr,
-    ) -> Option<ReplyAttr> {
-        let Some(call) = self.0.own_calls.of(caller(request)) else {
+    pub(super) fn own_attributes(&self, reply: ReplyAttr) -> Option<ReplyAttr> {
+        let daemon = &self.daemon;
+        let Some(call) = daemon.own_calls.of(self.caller) else {
             return Some(reply);
         };
-        let Some(inode) = self.0.inodes.get(self.number(node)) else {
+        let Some(inode) = daemon.inodes.get(self.number) else {
             return Some(reply);
         };
-        if node == INodeNo::ROOT {
+        if self.number == daemon.filesystem.root() {
             let shown = inode.state().shown.clone().map(|dinode| (dinode, false));
-            reply.answer(shown.ok_or(EIO), self.0.filesystem.block_shift());
+            reply.answer(shown.ok_or(EIO), daemon.filesystem.block_shift());
         } else if call.lowers {
-            let reply = self.accept_from(Caller::default(), "own", reply);
-            self.0.spawn(&self.0.requests, move |daemon, owner| {
-                daemon.answer_lowering(owner, &inode, &call, reply);
+            daemon.counters.requests.count("own");
+            let (caller, number) = (self.caller, self.number);
+            let pending = Pending::new(Arc::clone(daemon), caller, number, Effect::None, reply);
+            daemon.spawn(&daemon.requests, move |daemon, owner| {
+                daemon.answer_lowering(owner, &inode, &call, Box::new(|it| pending.answer(it)));
             });
         } else {
             return Some(reply);
@@ -82,122 +141,99 @@ impl Requests {
         None
     }
 
-    /// Hands a request and its reply to a thread that may wait.
+    /// Hands the request and its reply to a thread that may wait.
     pub(super) fn begin<T: 'static>(
-        &self,
-        request: &Request,
-        kind: &'static str,
-        node: INodeNo,
+        self,
         reply: impl Answer<T>,
         work: impl FnOnce(Call, Reply<T>) + Send + 'static,
     ) {
-        self.queue(request, kind, node, reply, |call, reply| {
-            call.spawn(|call| work(call, reply));
-        });
+        self.queue(reply, |call, reply| call.spawn(|call| work(call, reply)));
     }
 
     pub(super) fn serve<T: 'static>(
-        &self,
-        request: &Request,
-        kind: &'static str,
-        node: INodeNo,
+        self,
         reply: impl Answer<T>,
         work: impl FnOnce(&Call) -> Result<T, Errno> + Send + 'static,
     ) {
-        self.begin(request, kind, node, reply, |call, reply| reply(work(&call)));
+        self.begin(reply, |call, reply| reply(work(&call)));
     }
 
-    /// Serves a request on this thread if its glocks are cached, which saves waking another.
+    /// Serves the request on this thread if its glocks are cached, which saves waking another.
     pub(super) fn serve_cached<T: 'static>(
-        &self,
-        request: &Request,
-        kind: &'static str,
-        node: INodeNo,
+        self,
         reply: impl Answer<T>,
         work: impl Fn(&Call) -> Result<T, Errno> + Send + 'static,
     ) {
-        let reply = self.accept(request, kind, reply);
-        let call = self.0.call(caller(request), self.number(node));
-        match call.map(|call| (work(&call), call)) {
-            Ok((Err(WOULD_WAIT), call)) => call.spawn(move |call| reply(work(&call))),
-            tried => reply(tried.and_then(|(result, _)| result)),
-        }
+        self.queue(reply, |call, reply| match work(&call) {
+            Err(WOULD_WAIT) => call.spawn(move |call| reply(work(&call))),
+            result => reply(result),
+        });
     }
 
+    /// Calls `submit`, which must not wait.
     pub(super) fn queue<T: 'static>(
-        &self,
-        request: &Request,
-        kind: &'static str,
-        node: INodeNo,
+        self,
         reply: impl Answer<T>,
-        submit: impl FnOnce(Call, Reply<T>),
+        submit: impl FnOnce(Call, Reply<T>) + Send + 'static,
     ) {
-        self.pass_on(request, node, self.accept(request, kind, reply), submit);
+        self.pass_on(self.accept(reply), submit);
     }
 
-    /// Works like [`Self::queue`] for a request whose thread may not be waiting for it.
-    pub(super) fn queue_direct<T: 'static>(
+    pub(super) fn pass_on<T: 'static>(
         &self,
-        request: &Request,
-        kind: &'static str,
-        node: INodeNo,
-        reply: impl Answer<T>,
-        submit: impl FnOnce(Call, Reply<T>),
-    ) {
-        let reply = self.accept_from(Caller::default(), kind, reply);
-        self.pass_on(request, node, reply, submit);
-    }
-
-    fn pass_on<T>(
-        &self,
-        request: &Request,
-        node: INodeNo,
         reply: Reply<T>,
-        submit: impl FnOnce(Call, Reply<T>),
+        submit: impl FnOnce(Call, Reply<T>) + Send + 'static,
     ) {
-        match self.0.call(caller(request), self.number(node)) {
+        let (caller, number) = (self.caller, self.number);
+        if let Some(errno) = self.refusal {
+            return reply(Err(errno));
+        }
+        self.admit(move |daemon| match daemon.call(caller, number) {
             Ok(call) => submit(call, reply),
             Err(errno) => reply(Err(errno)),
+        });
+    }
+
+    /// Passes a request about locks on, in its turn.
+    pub(super) fn lock_with<T: 'static>(
+        &self,
+        reply: Reply<T>,
+        submit: impl FnOnce(&FileLocks, Done<T>) + Send + 'static,
+    ) {
+        if let Some(errno) = self.refusal {
+            return reply(Err(errno));
         }
+        let done = Box::new(|result: Result<T, i32>| reply(result.map_err(Errno)));
+        let id = Some(self.caller.request);
+        (self.daemon).admit(id, Gate::Open, |daemon| submit(&daemon.locks, done));
     }
 
-    pub(super) fn accept_lock<T: 'static>(
-        &self,
-        request: &Request,
-        kind: &'static str,
-        reply: impl Answer<T>,
-    ) -> Done<T> {
-        let reply = self.accept(request, kind, reply);
-        Box::new(|result| reply(result.map_err(Errno)))
-    }
-
-    /// Works like [`Self::accept_lock`] for a request that may get a lock, and with it the file's size.
-    pub(super) fn accept_grant(
-        &self,
-        request: &Request,
-        kind: &'static str,
-        lock: &LockRequest,
+    /// Works like [`Self::lock_with`] for a request that may get a lock, and with it the file's size.
+    pub(super) fn set_lock(
+        self,
+        lock: LockRequest,
         reply: ReplyEmpty,
-    ) -> Done<()> {
-        let mut reply = self.accept(request, kind, reply);
+        submit: fn(&FileLocks, LockRequest, Done<()>),
+    ) {
+        let this = self.with(Effect::Lock).through(FileHandle(lock.handle));
+        let mut reply = this.accept(reply);
         if lock.kind.is_some() {
-            reply = self.0.after_size(lock.inode, reply);
+            reply = this.daemon.after_size(lock.inode, reply);
         }
-        Box::new(|result| reply(result.map_err(Errno)))
+        this.lock_with(reply, move |locks, done| submit(locks, lock, done));
     }
 
     /// Describes a lock on a whole file that does not wait.
-    pub(super) fn lock(
+    pub(super) const fn lock(
         &self,
-        request: &Request,
-        (node, handle): (INodeNo, FileHandle),
+        handle: FileHandle,
         owner: LockOwner,
         kind: i32,
         pid: u32,
     ) -> LockRequest {
         LockRequest {
-            id: request.request_id().0,
-            inode: self.number(node),
+            id: self.caller.request,
+            inode: self.number,
             handle: handle.0,
             owner: owner.0,
             pid,
@@ -213,25 +249,14 @@ impl Requests {
     }
 
     pub(super) fn create_file(
-        &self,
-        request: &Request,
-        parent: INodeNo,
+        self,
         name: Option<Vec<u8>>,
         new: New<'static>,
         (umask, flags): (u32, i32),
         reply: ReplyCreate,
     ) {
-        self.begin(request, "create", parent, reply, move |call, reply| {
+        self.begin(reply, move |call, reply| {
             call.create(name.as_deref(), &new, umask, flags, reply);
         });
-    }
-}
-
-pub(super) fn caller(request: &Request) -> Caller {
-    Caller {
-        uid: request.uid(),
-        gid: request.gid(),
-        pid: request.pid(),
-        request: request.request_id().0,
     }
 }

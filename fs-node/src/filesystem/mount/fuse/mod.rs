@@ -5,3 +5,4 @@ mod dispatch;
 pub(super) mod notify;
 mod requests;
 pub(super) mod session;
+pub(super) mod waiters;

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use fs_core::gfs2::attribute::SetMode;
+use fs_core::gfs2::disk::StatfsChange;
 use fs_core::gfs2::namespace::{Content, New, RenameMode};
 use fuser::{
     BsdFileFlags, FileHandle, FopenFlags, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner,
@@ -20,13 +21,16 @@ use fuser::{
 };
 
 use super::answers::{Answer, volume_time};
-use super::dispatch::{Requests, caller};
+use super::dispatch::{Requests, number};
 use super::notify::Abilities;
+use super::waiters::Effect;
 use crate::filesystem::mount::caller::Caller;
 use crate::filesystem::mount::daemon::Call;
-use crate::filesystem::mount::files::{asks_for_sync, bypasses_cache, must_sync};
+use crate::filesystem::mount::files::{Directory, asks_for_sync, bypasses_cache, must_sync};
 use crate::filesystem::mount::inodes::{ENOENT, Errno, Job, Write};
+use crate::filesystem::mount::locks::FileLocks;
 use crate::filesystem::mount::own_calls::OWN_HANDLE;
+use crate::filesystem::mount::pause::Gate;
 use crate::filesystem::vfs::{SetAttributes, WriteKind};
 
 /// Linux 6.1 has all of these. With `WRITEBACK_CACHE` the kernel would ignore another node's size. `ASYNC_DIO` is an
@@ -49,8 +53,8 @@ const LISTED_BYTES_MIN: usize = 32;
 
 impl fuser::Filesystem for Requests {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        let mut needed = CAPABILITIES;
-        needed.set(InitFlags::FUSE_ASYNC_DIO, self.0.options.async_direct_io);
+        let (daemon, mut needed) = (self.daemon(), CAPABILITIES);
+        needed.set(InitFlags::FUSE_ASYNC_DIO, daemon.options.async_direct_io);
         let added = config.add_capabilities(needed);
         added.map_err(|missing| {
             io::Error::other(format!(
@@ -58,7 +62,7 @@ impl fuser::Filesystem for Requests {
             ))
         })?;
         let mapping = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
-        self.0.abilities.get_or_init(|| Abilities {
+        daemon.abilities.get_or_init(|| Abilities {
             maps_any_handle: mapping.is_ok(),
             expires_names: config
                 .capabilities()
@@ -74,35 +78,39 @@ impl fuser::Filesystem for Requests {
     }
 
     fn interrupt(&self, _: &Request, id: RequestId) -> Result<(), fuser::Errno> {
-        // Programs expect EINTR only from a wait for a file lock.
-        self.0.locks.interrupt(id.0);
+        // Programs expect EINTR only from a wait for a file lock. That may have begun, or be behind a pause's gate.
+        let daemon = self.daemon();
+        daemon.locks.interrupt(id.0);
+        daemon.admit(None, Gate::Open, move |it| it.locks.interrupt(id.0));
         Ok(())
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let (name, caller) = (owned(name), caller(request));
+        let (name, it) = (owned(name), self.take(request, "lookup", parent));
         if name != b"." {
-            return self.serve_cached(request, "lookup", parent, reply, move |call| {
-                call.look_up(&name)
-            });
+            return it.serve_cached(reply, move |call| call.look_up(&name));
         }
         // Only a file handle asks for this name, of an inode that the kernel does not have.
-        let (number, reply) = (self.number(parent), self.accept(request, "lookup", reply));
-        match self.0.own_calls.of(caller) {
-            Some(_) => reply(Err(ENOENT)),
-            None => self.0.spawn(&self.0.requests, move |daemon, owner| {
-                reply(daemon.look_up_number(caller, owner, number));
-            }),
+        let (caller, number, reply) = (it.caller, it.number, it.accept(reply));
+        if it.is_own() {
+            return reply(Err(ENOENT));
         }
+        it.admit(move |daemon| {
+            daemon.spawn(&daemon.requests, move |daemon, owner| {
+                reply(daemon.look_up_number(caller, owner, number));
+            });
+        });
     }
 
     fn forget(&self, _: &Request, node: INodeNo, lookups: u64) {
-        self.0.forget(self.number(node), lookups);
+        let daemon = self.daemon();
+        daemon.forget(number(&daemon, node), lookups);
     }
 
     fn getattr(&self, request: &Request, node: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        if let Some(reply) = self.own_attributes(request, node, reply) {
-            self.serve_cached(request, "getattr", node, reply, Call::attributes);
+        let it = self.take(request, "getattr", node);
+        if let Some(reply) = it.own_attributes(reply) {
+            it.serve_cached(reply, Call::attributes);
         }
     }
 
@@ -125,9 +133,13 @@ impl fuser::Filesystem for Requests {
         drops_privileges: bool,
         reply: ReplyAttr,
     ) {
-        let Some(reply) = self.own_attributes(request, node, reply) else {
+        let mut it = self.change(request, "setattr", node);
+        let Some(reply) = it.own_attributes(reply) else {
             return;
         };
+        if let Some(handle) = handle {
+            it = it.through(handle);
+        }
         let names_a_time = [accessed, modified]
             .iter()
             .any(|time| matches!(time, Some(TimeOrNow::SpecificTime(_))));
@@ -152,15 +164,18 @@ impl fuser::Filesystem for Requests {
             ))
         };
         match size {
-            Some(_) => self.queue(request, "setattr", node, reply, |call, reply| {
-                call.resize(work, reply);
-            }),
-            None => self.serve(request, "setattr", node, reply, work),
+            Some(_) => it
+                .with(Effect::Truncation)
+                .queue(reply, move |call, reply| {
+                    call.resize(work, reply);
+                }),
+            None => it.serve(reply, work),
         }
     }
 
     fn readlink(&self, request: &Request, node: INodeNo, reply: ReplyData) {
-        self.serve(request, "readlink", node, reply, |call| {
+        let it = self.take(request, "readlink", node);
+        it.serve(reply, |call| {
             call.read(|fs, owner, number| fs.read_link(owner, number))
         });
     }
@@ -185,9 +200,8 @@ impl fuser::Filesystem for Requests {
             _ => Content::Regular,
         };
         let (name, new) = (owned(name), new(content, mode, owner));
-        self.serve(request, "mknod", parent, reply, move |call| {
-            call.make_child(Some(&name), &new, umask)
-        });
+        let it = self.change(request, "mknod", parent);
+        it.serve(reply, move |call| call.make_child(Some(&name), &new, umask));
     }
 
     fn mkdir(
@@ -201,9 +215,8 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let (name, new) = (owned(name), new(Content::Directory, mode, owner));
-        self.serve(request, "mkdir", parent, reply, move |call| {
-            call.make_child(Some(&name), &new, umask)
-        });
+        let it = self.change(request, "mkdir", parent);
+        it.serve(reply, move |call| call.make_child(Some(&name), &new, umask));
     }
 
     fn symlink(
@@ -216,7 +229,8 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let (name, target) = (owned(name), owned(target.as_os_str()));
-        self.serve(request, "symlink", parent, reply, move |call| {
+        let it = self.change(request, "symlink", parent);
+        it.serve(reply, move |call| {
             call.make_child(Some(&name), &new(Content::Link(&target), 0o777, owner), 0)
         });
     }
@@ -234,14 +248,8 @@ impl fuser::Filesystem for Requests {
         reply: ReplyCreate,
     ) {
         let new = new(Content::Regular, mode, owner);
-        self.create_file(
-            request,
-            parent,
-            Some(owned(name)),
-            new,
-            (umask, flags),
-            reply,
-        );
+        let it = self.change(request, "create", parent);
+        it.create_file(Some(owned(name)), new, (umask, flags), reply);
     }
 
     fn tmpfile(
@@ -256,21 +264,20 @@ impl fuser::Filesystem for Requests {
         reply: ReplyCreate,
     ) {
         let new = new(Content::Regular, mode, owner);
-        self.create_file(request, parent, None, new, (umask, flags), reply);
+        let it = self.change(request, "create", parent);
+        it.create_file(None, new, (umask, flags), reply);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
-        self.serve(request, "unlink", parent, reply, move |call| {
-            call.remove(&name, false)
-        });
+        let it = self.change(request, "unlink", parent);
+        it.serve(reply, move |call| call.remove(&name, false));
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
-        self.serve(request, "rmdir", parent, reply, move |call| {
-            call.remove(&name, true)
-        });
+        let it = self.change(request, "rmdir", parent);
+        it.serve(reply, move |call| call.remove(&name, true));
     }
 
     fn rename(
@@ -290,8 +297,9 @@ impl fuser::Filesystem for Requests {
             libc::RENAME_EXCHANGE => Ok(RenameMode::Exchange),
             _ => Err(Errno(libc::EINVAL)),
         };
-        let (from, new, to) = (owned(from), self.number(new), owned(to));
-        self.serve(request, "rename", old, reply, move |call| {
+        let it = self.change(request, "rename", old);
+        let (from, new, to) = (owned(from), number(&it.daemon, new), owned(to));
+        it.serve(reply, move |call| {
             let whiteout = whiteout.map(|Owner { uid, gid }| (uid, gid));
             call.move_child(&from, (new, &to), (mode?, whiteout))
         });
@@ -306,9 +314,8 @@ impl fuser::Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let name = owned(name);
-        self.serve(request, "link", parent, reply, move |call| {
-            call.link(node.0, &name)
-        });
+        let it = self.change(request, "link", parent);
+        it.serve(reply, move |call| call.link(node.0, &name));
     }
 
     fn open(
@@ -319,13 +326,12 @@ impl fuser::Filesystem for Requests {
         _: bool,
         reply: ReplyOpen,
     ) {
-        if self.is_own(request) {
+        let it = self.take(request, "open", node);
+        if it.is_own() {
             let flags = FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO;
             return reply.opened(FileHandle(OWN_HANDLE), flags | FopenFlags::FOPEN_NOFLUSH);
         }
-        self.begin(request, "open", node, reply, move |call, reply| {
-            call.open(flags, reply);
-        });
+        it.begin(reply, move |call, reply| call.open(flags, reply));
     }
 
     fn read(
@@ -339,29 +345,33 @@ impl fuser::Filesystem for Requests {
         direct: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        let it = self.take(request, direct.map_or("read", |_| "direct_read"), node);
         let bypasses = bypasses_cache(handle.0);
         let past_cache = move |call: &Call| call.read_past_cache(offset, len as usize, bypasses);
-        if direct.is_some() && self.0.options.async_direct_io {
-            return self.queue_direct(request, "direct_read", node, reply, |call, reply| {
+        if let Err(errno) = it.check(handle) {
+            return reply.answer(Err::<&[u8], _>(errno), 0);
+        }
+        if direct.is_some() && it.daemon.options.async_direct_io {
+            return it.pass_on(it.accept_async(reply), move |call, reply| {
                 call.spawn(move |call| reply(past_cache(&call)));
             });
         }
         if direct.is_some() && bypasses {
-            return self.serve(request, "direct_read", node, reply, past_cache);
+            return it.serve(reply, past_cache);
         }
         if direct.is_some() {
             // The buffer may be pinned pages of another file, which an invalidation takes away with the data in them.
             // After an empty answer the kernel unpins them, and copies from its cache with ordinary page faults.
-            self.0.counters.requests.count("direct_read");
+            it.daemon.counters.requests.count("direct_read");
             return reply.data(&[]);
         }
-        self.0.counters.requests.count("read");
-        let bytes = offset..offset + u64::from(len);
-        self.0.submit_for(
-            request.pid(),
-            node.0,
-            Job::Read(bytes, Box::new(|data| reply.answer(data, 0))),
+        let it = it.with(Effect::Read);
+        let (bytes, pending) = (
+            offset..offset + u64::from(len),
+            it.pending::<&[u8], _>(reply),
         );
+        let job = Job::Read(bytes, Box::new(|data| pending.answer(data)));
+        it.daemon.submit_for(it.caller, node.0, job);
     }
 
     fn write(
@@ -376,8 +386,9 @@ impl fuser::Filesystem for Requests {
         uncached: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let is_async =
-            self.0.options.async_direct_io && uncached.is_some() && flags & libc::O_APPEND == 0;
+        let is_async = uncached.is_some()
+            && flags & libc::O_APPEND == 0
+            && self.daemon().options.async_direct_io;
         let (name, kind) = if how.contains(WriteFlags::FUSE_WRITE_CACHE) {
             ("write_back", WriteKind::WriteBack)
         } else if must_sync(handle.0, flags) || is_async && asks_for_sync(flags) {
@@ -387,10 +398,15 @@ impl fuser::Filesystem for Requests {
         } else {
             ("write", WriteKind::Buffered)
         };
+        let it = self.change(request, name, node);
         // A write-back runs in the background, so it says nothing about the thread that began it.
-        let caller = match kind {
-            WriteKind::WriteBack => Caller::default(),
-            _ => caller(request),
+        let (caller, it) = match (kind, it.check(handle)) {
+            (WriteKind::WriteBack, _) => (
+                Caller::default(),
+                it.with(Effect::WriteBack(data.len() as u32)),
+            ),
+            (_, Ok(())) => (it.caller, it),
+            (_, Err(errno)) => return reply.answer(Err(errno), 0),
         };
         let write = Write {
             caller,
@@ -401,29 +417,35 @@ impl fuser::Filesystem for Requests {
             append: flags & libc::O_APPEND != 0,
             drops_privileges: how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
-        if is_async && kind != WriteKind::WriteBack {
-            return self.queue_direct(request, name, node, reply, |call, reply| {
-                call.write_past_cache(write, reply);
-            });
-        }
-        self.0.submit_for(
-            caller.pid,
-            node.0,
-            Job::Write(write, self.accept_from(caller, name, reply)),
-        );
+        let reply = match kind {
+            WriteKind::WriteBack => it.accept_async(reply),
+            _ if is_async => {
+                return it.pass_on(it.accept_async(reply), |call, reply| {
+                    call.write_past_cache(write, reply);
+                });
+            }
+            _ => it.accept(reply),
+        };
+        (it.daemon).submit_for(caller, node.0, Job::Write(write, reply));
     }
 
     fn flush(
         &self,
         request: &Request,
         node: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        self.0
-            .locks
-            .flush(node.0, owner.0, self.accept_lock(request, "flush", reply));
+        let it = self.take(request, "flush", node);
+        let (stale, reply) = (it.check(handle), it.accept(reply));
+        let done = Box::new(move |result: Result<(), i32>| reply(stale.and(result.map_err(Errno))));
+        // A close without locks need not wait in a pause, and that of a killed program still has to unlock.
+        let needs = match it.daemon.locks.holds(node.0, owner.0) {
+            true => Gate::Open,
+            false => Gate::Shut,
+        };
+        (it.daemon).admit(None, needs, move |it| it.locks.flush(node.0, owner.0, done));
     }
 
     fn release(
@@ -436,42 +458,51 @@ impl fuser::Filesystem for Requests {
         _: bool,
         reply: ReplyEmpty,
     ) {
+        let daemon = self.daemon();
         if handle.0 != OWN_HANDLE {
-            self.0.counters.requests.count("release");
-            self.0.release(node.0, handle.0);
+            daemon.counters.requests.count("release");
+            daemon.admit(None, Gate::Open, move |it| it.release(node.0, handle.0));
         }
         reply.ok();
     }
 
-    fn fsync(&self, request: &Request, node: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.serve(request, "fsync", node, reply, Call::fsync);
+    fn fsync(
+        &self,
+        request: &Request,
+        node: INodeNo,
+        handle: FileHandle,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        let it = self.take(request, "fsync", node).with(Effect::Sync);
+        it.through(handle).serve(reply, Call::fsync);
     }
 
     fn fsyncdir(
         &self,
         request: &Request,
         node: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         _: bool,
         reply: ReplyEmpty,
     ) {
-        self.serve(request, "fsyncdir", node, reply, |call| {
-            Ok(call.filesystem().commit()?)
-        });
+        let mut it = self.take(request, "fsyncdir", node).with(Effect::Sync);
+        it = it.through(handle);
+        it.serve(reply, |call| Ok(call.filesystem().commit()?));
     }
 
     fn syncfs(&self, request: &Request, node: INodeNo, reply: ReplyEmpty) {
-        self.serve(request, "syncfs", node, reply, |call| {
-            Ok(call.filesystem().sync_all()?)
-        });
+        let it = self.take(request, "syncfs", node);
+        it.serve(reply, |call| Ok(call.filesystem().sync_all()?));
     }
 
     fn opendir(&self, request: &Request, node: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        let it = self.take(request, "opendir", node);
         // The kernel fills its cache of a listing after the answer, when an invalidation may have come and gone.
         match node {
-            _ if !self.0.is_shared => reply.error(fuser::Errno::ENOSYS),
-            INodeNo::ROOT => reply.answer(Ok(()), 0),
-            _ => self.serve_cached(request, "opendir", node, reply, Call::open_directory),
+            _ if !it.daemon.is_shared => reply.error(fuser::Errno::ENOSYS),
+            INodeNo::ROOT => reply.answer(Ok(Directory(it.daemon.new_handle())), 0),
+            _ => it.serve_cached(reply, Call::open_directory),
         }
     }
 
@@ -479,13 +510,11 @@ impl fuser::Filesystem for Requests {
         &self,
         _: &Request,
         node: INodeNo,
-        _: FileHandle,
+        handle: FileHandle,
         _: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        if let Some(inode) = self.0.inodes.get(node.0) {
-            inode.state().pins.pop();
-        }
+        self.daemon().release_directory(node.0, handle.0);
         reply.ok();
     }
 
@@ -498,15 +527,20 @@ impl fuser::Filesystem for Requests {
         reply: ReplyDirectory,
     ) {
         let names_max = reply.remaining_capacity() / LISTED_BYTES_MIN;
-        self.serve(request, "readdir", node, reply, move |call| {
-            call.list(cookie, names_max)
-        });
+        let it = self.take(request, "readdir", node);
+        it.serve(reply, move |call| call.list(cookie, names_max));
     }
 
     fn statfs(&self, request: &Request, node: INodeNo, reply: ReplyStatfs) {
-        self.serve(request, "statfs", node, reply, |call| {
-            Ok(call.filesystem().numbers(call.owner)?)
-        });
+        let it = self.take(request, "statfs", node);
+        if it.is_own() {
+            // The daemon only wants to know that it has read all earlier requests.
+            return reply.answer(
+                Ok(StatfsChange::default()),
+                it.daemon.filesystem.block_shift(),
+            );
+        }
+        it.serve(reply, |call| Ok(call.filesystem().numbers(call.owner)?));
     }
 
     fn getxattr(
@@ -517,20 +551,18 @@ impl fuser::Filesystem for Requests {
         room: u32,
         reply: ReplyXattr,
     ) {
-        if self.is_own(request) {
+        let it = self.take(request, "getxattr", node);
+        if it.is_own() {
             // The kernel caches no error, and goes on to the daemon's capabilities.
             return reply.error(fuser::Errno::EACCES);
         }
         let name = owned(name);
-        self.serve_cached(request, "getxattr", node, reply, move |call| {
-            Ok((call.extended(&name)?, room))
-        });
+        it.serve_cached(reply, move |call| Ok((call.extended(&name)?, room)));
     }
 
     fn listxattr(&self, request: &Request, node: INodeNo, room: u32, reply: ReplyXattr) {
-        self.serve(request, "listxattr", node, reply, move |call| {
-            Ok((call.list_extended()?, room))
-        });
+        let it = self.take(request, "listxattr", node);
+        it.serve(reply, move |call| Ok((call.list_extended()?, room)));
     }
 
     fn setxattr(
@@ -549,14 +581,16 @@ impl fuser::Filesystem for Requests {
             _ => SetMode::Any,
         };
         let (name, value) = (owned(name), value.to_vec());
-        self.serve(request, "setxattr", node, reply, move |call| {
+        let it = self.change(request, "setxattr", node);
+        it.serve(reply, move |call| {
             call.set_extended(&name, Some(&value), mode)
         });
     }
 
     fn removexattr(&self, request: &Request, node: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = owned(name);
-        self.serve(request, "removexattr", node, reply, move |call| {
+        let it = self.change(request, "removexattr", node);
+        it.serve(reply, move |call| {
             call.set_extended(&name, None, SetMode::Any)
         });
     }
@@ -573,11 +607,10 @@ impl fuser::Filesystem for Requests {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let mut lock = self.lock(request, (node, handle), owner, kind, pid);
+        let it = self.take(request, "getlk", node).through(handle);
+        let mut lock = it.lock(handle, owner, kind, pid);
         (lock.first, lock.last) = (first, last);
-        self.0
-            .locks
-            .test(lock, self.accept_lock(request, "getlk", reply));
+        it.lock_with(it.accept(reply), |locks, done| locks.test(lock, done));
     }
 
     fn setlk(
@@ -593,10 +626,10 @@ impl fuser::Filesystem for Requests {
         wait: bool,
         reply: ReplyEmpty,
     ) {
-        let mut lock = self.lock(request, (node, handle), owner, kind, pid);
+        let it = self.take(request, "setlk", node);
+        let mut lock = it.lock(handle, owner, kind, pid);
         (lock.first, lock.last, lock.wait) = (first, last, wait);
-        let done = self.accept_grant(request, "setlk", &lock, reply);
-        self.0.locks.set(lock, done);
+        it.set_lock(lock, reply, FileLocks::set);
     }
 
     fn flock(
@@ -610,10 +643,10 @@ impl fuser::Filesystem for Requests {
         wait: bool,
         reply: ReplyEmpty,
     ) {
-        let mut lock = self.lock(request, (node, handle), owner, kind, pid);
+        let it = self.take(request, "flock", node);
+        let mut lock = it.lock(handle, owner, kind, pid);
         lock.wait = wait;
-        let done = self.accept_grant(request, "flock", &lock, reply);
-        self.0.locks.flock(lock, done);
+        it.set_lock(lock, reply, FileLocks::flock);
     }
 
     fn ioctl(
@@ -628,9 +661,8 @@ impl fuser::Filesystem for Requests {
         reply: ReplyIoctl,
     ) {
         let input = input.to_vec();
-        self.serve(request, "ioctl", node, reply, move |call| {
-            call.ioctl(command, &input)
-        });
+        let it = self.change(request, "ioctl", node);
+        it.serve(reply, move |call| call.ioctl(command, &input));
     }
 
     fn fallocate(
@@ -650,7 +682,8 @@ impl fuser::Filesystem for Requests {
             call.fallocate(offset..offset + len, mode)?;
             call.sync_for(handle.0)
         };
-        self.queue(request, "fallocate", node, reply, |call, reply| {
+        let it = self.change(request, "fallocate", node).through(handle);
+        it.queue(reply, move |call, reply| {
             let mut reply = call.daemon.after_overlong_reads(&call.inode, 0..0, reply);
             if mode & libc::FALLOC_FL_PUNCH_HOLE != 0 {
                 reply = call.daemon.after_lowering(&call.inode, reply);
@@ -668,7 +701,8 @@ impl fuser::Filesystem for Requests {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        self.serve(request, "lseek", node, reply, move |call| {
+        let it = self.take(request, "lseek", node);
+        it.serve(reply, move |call| {
             call.seek(offset, whence == libc::SEEK_HOLE)
         });
     }

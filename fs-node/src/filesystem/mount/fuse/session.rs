@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, open, openat, statx};
 use super::dispatch::Requests;
 use super::notify::Kernel;
 use crate::filesystem::locked;
-use crate::filesystem::mount::daemon::Daemon;
+use crate::filesystem::mount::daemon::Current;
 use crate::filesystem::mount::synchronous::SyncOption;
 
 /// Larger reads suit the device, but a page fault reads as much again after each recall.
@@ -58,11 +58,12 @@ fn device(from: impl AsFd, path: &Path) -> io::Result<(u32, u32)> {
 
 /// Mounts on `at`, and calls `ended` when the kernel closes the connection.
 pub(in crate::filesystem::mount) fn start(
-    daemon: &Arc<Daemon>,
+    current: &Current,
     at: &Path,
     ended: impl FnOnce(io::Result<()>) + Send + 'static,
 ) -> io::Result<Unmounter> {
     use MountOption as M;
+    let daemon = Arc::clone(&locked(current));
     let options = &daemon.options;
     let mut config = Config::default();
     config.mount_options = vec![
@@ -84,7 +85,7 @@ pub(in crate::filesystem::mount) fn start(
         config.acl = SessionACL::All;
     }
     let at = at.canonicalize()?;
-    let mut session = Session::new(Requests(Arc::clone(daemon)), &at, &config)?;
+    let mut session = Session::new(Requests(Arc::clone(current)), &at, &config)?;
     let device @ (major, minor) = device(CWD, &at)?;
     let place = Place { at, device };
     let kernel = Kernel {
@@ -93,10 +94,10 @@ pub(in crate::filesystem::mount) fn start(
         place: place.clone(),
         root: daemon.filesystem.root(),
     };
-    daemon.kernel.get_or_init(|| kernel);
+    daemon.kernel.get_or_init(|| kernel.into());
     daemon
         .sync_option
-        .get_or_init(|| SyncOption::new(device, options.sync));
+        .get_or_init(|| SyncOption::new(device, options.sync).into());
     // Only root may do this, and the default is merely slower.
     let _ = fs::write(
         format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb"),

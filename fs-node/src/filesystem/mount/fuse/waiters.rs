@@ -165,6 +165,8 @@ impl Daemon {
                     continue;
                 }
                 Effect::WriteBack(_) => continue,
+                // The error makes the kernel forget the write's pages, even if another program has stored into them.
+                Effect::Change if self.has_stuck_pages(inode) => continue,
                 _ if caller.is_killed() => EINTR,
                 Effect::Read if caller.has_ended() => EINTR,
                 // umount(8) looks at the mount first, and does without if that fails.
@@ -184,9 +186,9 @@ impl Daemon {
         })
     }
 
-    fn refuse_early(&self, caller: Caller, number: u64, errno: Errno) {
+    fn refuse_early(self: &Arc<Self>, caller: Caller, number: u64, errno: Errno) {
         let inode = self.inodes.get(number);
-        let size_max = inode.map_or(0, |inode| inode.state().size.most());
+        let size_max = inode.as_ref().map_or(0, |inode| inode.state().size.most());
         let mut waiters = locked(&self.waiters.0);
         let reply = waiters.get_mut(&caller.request).and_then(|waiter| {
             waiter.size_max = size_max;
@@ -195,6 +197,7 @@ impl Daemon {
         drop(waiters);
         if let Some(reply) = reply {
             self.pause.cancel(caller.request);
+            inode.inspect(|inode| self.abandon(inode, caller.request));
             reply.refuse(errno);
         }
     }
