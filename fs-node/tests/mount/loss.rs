@@ -144,7 +144,7 @@ fn an_evicted_node_has_no_page_left_when_the_other_writes() {
 #[test]
 fn a_node_without_lock_servers_drops_its_pages_by_itself() {
     let Some(stage) = stage() else { return };
-    let one = stage.mount("one", &[]);
+    let one = stage.mount("one", &["-o", "pause_max=1"]);
     let cached = Cached::on(&one);
     stage.crash_server(0, || {
         until("the pages are gone", || cached.read().is_err());

@@ -1,0 +1,281 @@
+//! A mount whose lease runs out waits for the cluster's word.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+use std::process::{Child, Stdio};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::thread;
+use std::time::Duration;
+
+use glockwork_testing::needs::has_installed;
+use glockwork_testing::wait::until;
+
+use crate::page::{PAGE_BYTES, Page};
+use crate::stage::{Mounted, Plan, Stage, appender, is_mounted, run};
+
+/// Returns a stage whose server keeps its sessions through a crash.
+pub(crate) fn stage() -> Option<Stage> {
+    has_installed("python3", "python3").then_some(())?;
+    Stage::with(Plan {
+        size: "64m",
+        session_lease_ms: 5_000,
+        server_flags: &["--data", "server", "--allow-faults"],
+        ..Plan::default()
+    })
+}
+
+pub(crate) fn await_log(mount: &Mounted, words: &str, count: usize) {
+    until(words, || mount.log().matches(words).count() >= count);
+}
+
+/// Waits until a mount has paused for the first time, and its kernel has lost its caches.
+pub(crate) fn await_pause(stage: &Stage, mount: &Mounted) {
+    await_log(mount, ": paused: ", 1);
+    // The attributes go after the pages.
+    until("a look at the root waits", || {
+        let mut stat = stage.command("timeout");
+        stat.args(["1", "stat"]).arg(&mount.dir);
+        stat.output().unwrap().status.code() == Some(124)
+    });
+}
+
+/// Starts a script, and returns when it waits for the daemon.
+fn start_waiting(stage: &Stage, script: &str, input: impl Into<Stdio>) -> Child {
+    let mut command = stage.command("sh");
+    command.args(["-c", &format!("exec {script}")]).stdin(input);
+    let child = command.stdout(Stdio::piped()).spawn().unwrap();
+    until(script, || waits_for_daemon(&child));
+    child
+}
+
+fn waits_for_daemon(child: &Child) -> bool {
+    let place = fs::read_to_string(format!("/proc/{}/wchan", child.id())).unwrap();
+    ["request_wait_answer", "fuse_", "folio_wait"]
+        .iter()
+        .any(|name| place.contains(name))
+}
+
+fn kill(mut child: Child) {
+    child.kill().unwrap();
+    until("a killed program ends", || {
+        child.try_wait().unwrap().is_some()
+    });
+    assert_eq!(child.wait().unwrap().signal(), Some(libc::SIGKILL));
+}
+
+/// Makes a file of 64 cached pages, and starts a program that keeps the first of them dirty.
+pub(crate) fn start_storer(stage: &Stage, mount: &Mounted, name: &str) -> Child {
+    const SCRIPT: &str = "import mmap, sys, time
+file = open(sys.argv[1], 'r+b')
+pages = mmap.mmap(file.fileno(), 0)
+while True:
+    pages[0] = 2
+    time.sleep(0.001)";
+    let path = mount.path(name);
+    fs::write(&path, [1; 64 * PAGE_BYTES]).unwrap();
+    File::open(&path).unwrap().sync_all().unwrap();
+    let storer = stage
+        .command("python3")
+        .args(["-c", SCRIPT])
+        .arg(&path)
+        .spawn();
+    until("it stores", || fs::read(&path).unwrap()[0] == 2);
+    storer.unwrap()
+}
+
+/// Stores into a mapping of `path` until `is_done`, and returns the last value.
+fn keep_storing(path: &Path, is_done: &AtomicBool) -> u64 {
+    let page = Page::map(path);
+    while !is_done.load(SeqCst) {
+        page.word().fetch_add(1, SeqCst);
+        thread::sleep(Duration::from_millis(1));
+    }
+    page.word().load(SeqCst)
+}
+
+#[test]
+fn programs_wait_through_an_outage_and_see_no_error() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&[]);
+    for name in ["mapped", "read"] {
+        fs::write(one.path(name), [0; PAGE_BYTES]).unwrap();
+    }
+    let cached = File::open(one.path("read")).unwrap();
+    cached.read_exact_at(&mut [0], 0).unwrap();
+    cached.lock().unwrap();
+    let (is_done, appended) = (&AtomicBool::new(false), &AtomicU64::new(0));
+    let append = |mount: &Mounted| {
+        let mut log = appender(&mount.path("log"));
+        while !is_done.load(SeqCst) {
+            log.write_all(b"a record\n").unwrap();
+            log.sync_all().unwrap();
+            appended.fetch_add(1, SeqCst);
+        }
+    };
+    let stored = thread::scope(|scope| {
+        let storer = scope.spawn(|| keep_storing(&one.path("mapped"), is_done));
+        scope.spawn(|| append(&one));
+        scope.spawn(|| append(&other));
+        until("both append", || appended.load(SeqCst) > 10);
+        let mut reader = None;
+        stage.crash_server(0, || {
+            await_pause(&stage, &one);
+            await_pause(&stage, &other);
+            let before = (fs::read(&stage.volume).unwrap(), appended.load(SeqCst));
+            reader = Some(start_waiting(
+                &stage,
+                "head -c 1",
+                cached.try_clone().unwrap(),
+            ));
+            thread::sleep(Duration::from_secs(2));
+            let after = (fs::read(&stage.volume).unwrap(), appended.load(SeqCst));
+            assert!(before == after, "a paused node has written");
+        });
+        assert_eq!(reader.unwrap().wait_with_output().unwrap().stdout, [0]);
+        let before = appended.load(SeqCst);
+        until("they go on", || appended.load(SeqCst) > before + 10);
+        is_done.store(true, SeqCst);
+        storer.join().unwrap()
+    });
+    let log = fs::read_to_string(other.path("log")).unwrap();
+    assert!(log == "a record\n".repeat(appended.load(SeqCst) as usize));
+    assert_eq!(
+        fs::read(other.path("mapped")).unwrap()[..8],
+        stored.to_ne_bytes()
+    );
+    let rival = File::open(other.path("read")).unwrap().try_lock();
+    assert!(matches!(rival, Err(fs::TryLockError::WouldBlock)));
+    await_log(&one, ": resumed after ", 1);
+    drop(cached);
+    stage.finish([one, other]);
+}
+
+#[test]
+fn waiting_programs_can_be_killed_and_leave_nothing_behind() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&[]);
+    stage.sh(&one.dir, "head -c 1000000 /dev/zero >read; : >locked");
+    let (held, read) = (File::open(other.path("locked")).unwrap(), one.path("read"));
+    held.lock().unwrap();
+    let start = |script: &str| start_waiting(&stage, script, Stdio::null());
+    // These have begun before the pause.
+    let mut programs = vec![
+        start("dd if=/dev/zero of=one/synced bs=512 oflag=sync"),
+        start("flock one/locked true"),
+    ];
+    let read = File::open(read).unwrap();
+    stage.crash_server(0, || {
+        // This one needs a server.
+        programs.push(start("touch one/late"));
+        await_pause(&stage, &one);
+        programs.push(start_waiting(&stage, "wc -l", read));
+        programs.push(start("mkdir one/never"));
+        programs.into_iter().for_each(kill);
+    });
+    await_log(&one, ": resumed after ", 1);
+    assert!(!one.path("never").exists());
+    drop(held);
+    stage.sh(&other.dir, "flock locked true");
+    let [here, there] = [&one, &other].map(|mount| fs::read(mount.path("synced")).unwrap());
+    assert_eq!(here.len(), there.len());
+    stage.sh(&one.dir, "rm -f *");
+    stage.finish([one, other]);
+}
+
+#[test]
+fn a_paused_node_that_is_declared_dead_shows_nothing_that_another_has_changed() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&[]);
+    let mut storer = start_storer(&stage, &one, "file");
+    let file = File::open(one.path("file")).unwrap();
+    run(&mut stage.dlm(&["fault", "partition", "1,one"]));
+    let changed = File::options().write(true).open(other.path("file"));
+    changed.unwrap().write_all(&[3; 64 * PAGE_BYTES]).unwrap();
+    let reader = start_waiting(&stage, "dd bs=4096 skip=63 count=1", file);
+    run(&mut stage.dlm(&["fault", "heal"]));
+    let read = reader.wait_with_output().unwrap();
+    assert!(!read.status.success() && read.stdout.is_empty());
+    assert_eq!(storer.wait().unwrap().signal(), Some(libc::SIGBUS));
+    await_log(&one, "declared the session dead", 1);
+    assert!(fs::read(other.path("file")).unwrap() == [3; 64 * PAGE_BYTES]);
+    one.kill();
+    stage.finish([other]);
+}
+
+#[test]
+fn a_write_that_hangs_in_the_outage_neither_ends_the_node_nor_begins_without_a_lease() {
+    let Some(stage) = stage().filter(|_| has_installed("strace", "strace")) else {
+        return;
+    };
+    let one = stage.mount("one", &[]);
+    let mut strace = stage.inject(one.pid(), "pwritev", "delay_enter=200s");
+    let mut writer = start_waiting(
+        &stage,
+        "dd if=/dev/zero of=one/file count=9 conv=fsync",
+        Stdio::null(),
+    );
+    stage.crash_server(0, || {
+        await_pause(&stage, &one);
+        let before = fs::read(&stage.volume).unwrap();
+        strace.kill().unwrap();
+        strace.wait().unwrap();
+        thread::sleep(Duration::from_secs(1));
+        assert!(fs::read(&stage.volume).unwrap() == before);
+    });
+    assert!(writer.wait().unwrap().success());
+    assert_eq!(fs::read(one.path("file")).unwrap(), [0; 9 * 512]);
+    stage.finish([one]);
+}
+
+#[test]
+fn an_unmount_in_a_pause_ends_and_says_what_it_could_not_save() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&[]);
+    let storer = start_storer(&stage, &other, "mapped");
+    fs::write(one.path("unsynced"), "saved in time").unwrap();
+    stage.crash_server(0, || {
+        await_pause(&stage, &one);
+        await_pause(&stage, &other);
+        kill(storer);
+        // Without `-c`, umount(8) looks at the mount first.
+        run(stage.command("umount").arg(&one.dir));
+        let said = stage.fs_node(&["umount"]).arg(&other.dir).output().unwrap();
+        let error = String::from_utf8_lossy(&said.stderr);
+        assert_eq!(said.status.code(), Some(1), "{error}");
+        assert!(
+            error.contains("could not save") && error.contains("mapped pages"),
+            "{error}"
+        );
+        assert!(!is_mounted(&one.dir) && !is_mounted(&other.dir));
+        assert!(one.wait().success());
+        assert_eq!(other.wait().code(), Some(1));
+    });
+    let again = stage.mount("again", &["--wait", "60"]);
+    assert_eq!(fs::read(again.path("unsynced")).unwrap(), b"saved in time");
+    stage.finish([again]);
+}
+
+#[test]
+fn a_paused_node_withdraws_if_a_command_has_taken_its_silent_volume() {
+    let Some(stage) = stage() else { return };
+    let Some((here, there)) = stage.device().zip(stage.device()) else {
+        return;
+    };
+    let one = stage.mount_from("one", &here.path, &["--rejoin"]);
+    stage.sh(&one.dir, "echo old >file; sync file");
+    stage.crash_server(0, || {
+        await_pause(&stage, &one);
+        let alone = stage.mount_from("alone", &there.path, &["--alone", "--no-cluster-check"]);
+        fs::write(alone.path("file"), "new").unwrap();
+        run(stage.fs_node(&["umount"]).arg(&alone.dir));
+    });
+    let error = fs::read(one.path("file")).unwrap_err();
+    assert_eq!(error.raw_os_error(), Some(libc::EIO));
+    await_log(&one, "until you unmount it", 1);
+    one.kill();
+    stage.fsck();
+}

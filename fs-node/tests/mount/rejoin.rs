@@ -1,0 +1,129 @@
+//! With `--rejoin`, a mount that was declared dead joins again by itself.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::process::Stdio;
+
+use glockwork_testing::wait::until;
+
+use crate::pause::{await_log, stage, start_storer};
+use crate::stage::{Stage, appender, run};
+
+/// Cuts the node `one` off until the cluster has replayed its journal and forgotten its session.
+fn lose(stage: &Stage, meanwhile: impl FnOnce()) {
+    run(&mut stage.dlm(&["fault", "partition", "1,one"]));
+    meanwhile();
+    until("the session is purged", || {
+        let sessions = run(&mut stage.dlm(&["sessions"]));
+        !sessions.split_whitespace().any(|word| word == "one")
+    });
+    run(&mut stage.dlm(&["fault", "heal"]));
+}
+
+#[track_caller]
+fn assert_fails<T>(result: io::Result<T>) {
+    assert_eq!(
+        result.err().and_then(|error| error.raw_os_error()),
+        Some(libc::EIO)
+    );
+}
+
+#[test]
+fn a_dead_mount_goes_on_and_only_the_files_that_lost_something_fail() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&["--rejoin"]);
+    stage.sh(
+        &one.dir,
+        "mkdir home; echo old >home/read; echo old >removed",
+    );
+    let mut shell = stage.command("sh");
+    shell
+        .args(["-c", "read _; cat read; echo made >made"])
+        .current_dir(one.path("home"));
+    let shell = shell
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let [read, removed] = ["home/read", "removed"].map(|name| File::open(one.path(name)).unwrap());
+    read.read_exact_at(&mut [0; 4], 0).unwrap();
+    let mut log = appender(&one.path("log"));
+    log.write_all(b"before\n").unwrap();
+    let mut storer = start_storer(&stage, &one, "mapped");
+    let mapped = File::options()
+        .write(true)
+        .open(one.path("mapped"))
+        .unwrap();
+    lose(&stage, || {
+        stage.sh(&other.dir, "echo newer >home/read; rm removed");
+    });
+    storer.wait().unwrap();
+    await_log(&one, ": joined again", 1);
+    assert_eq!(shell.wait_with_output().unwrap().stdout, b"newer\n");
+    assert_eq!(io::read_to_string(&read).unwrap(), "newer\n");
+    log.write_all(b"after\n").unwrap();
+    log.sync_all().unwrap();
+    assert_eq!(
+        stage.sh(&other.dir, "cat log home/made"),
+        "before\nafter\nmade\n"
+    );
+    for _ in 0..2 {
+        assert_fails(mapped.write_all_at(b"x", 0));
+        assert_fails(mapped.sync_all());
+        assert!(io::read_to_string(&removed).is_err());
+        fs::write(one.path("mapped"), "through a new handle").unwrap();
+    }
+    drop((mapped, removed));
+
+    // The second node dies as well as the first.
+    lose(&stage, || {});
+    await_log(&one, ": joined again", 2);
+    log.write_all(b"again\n").unwrap();
+    assert_eq!(
+        stage.sh(&other.dir, "cat mapped; tail -1 log"),
+        "through a new handleagain\n"
+    );
+    assert!(run(&mut stage.dlm(&["node", "glocks", "one"])).contains("G:"));
+    drop((log, read));
+    stage.finish([one, other]);
+}
+
+#[test]
+fn a_dead_mount_stays_out_while_a_program_believes_in_a_lost_lock() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&["--rejoin"]);
+    let held = File::create(one.path("lock")).unwrap();
+    held.lock().unwrap();
+    lose(&stage, || {});
+    await_log(
+        &one,
+        &format!("lost lock on {}", one.path("lock").display()),
+        1,
+    );
+    stage.sh(&other.dir, "flock lock sleep 2");
+    assert_fails(fs::write(one.path("guarded"), "by the lost lock"));
+    assert_fails(held.unlock());
+    await_log(&one, ": joined again", 1);
+    assert_fails(held.lock());
+    stage.sh(&one.dir, "flock lock touch guarded");
+    drop(held);
+    stage.finish([one, other]);
+}
+
+#[test]
+fn a_mount_that_was_evicted_or_told_to_withdraw_stays_out() {
+    let Some(stage) = stage() else { return };
+    let [one, other] = stage.pair(&["--rejoin"]);
+    let third = stage.mount("third", &[]);
+    // This one learns of its end only after the cluster has forgotten its session.
+    lose(&stage, || drop(run(&mut stage.dlm(&["evict", "one"]))));
+    run(&mut stage.dlm(&["node", "withdraw", "other"]));
+    for mount in [one, other] {
+        await_log(&mount, "until you unmount it", 1);
+        assert_fails(fs::metadata(mount.path("file")));
+        mount.kill();
+    }
+    stage.sh(&third.dir, "touch file");
+    third.unmount();
+}
