@@ -10,6 +10,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{error, info};
 
 use crate::runtime::batching;
+use crate::settings::Loaded;
+use crate::settings::durations::LEASE_US_MAX_DEFAULT;
 use crate::stall;
 use crate::tls::Tls;
 use crate::vital::Vital;
@@ -43,6 +45,28 @@ pub fn run_watched(
     ready: impl FnOnce(SocketAddr),
     stalled: Option<fn(Duration)>,
 ) -> Result<(), ServeError> {
+    run_limited(settings, LEASE_US_MAX_DEFAULT, ready, stalled)
+}
+
+/// Serves as [`run_watched`] does, and also applies `session-lease-ms-max`, for which [`Settings`] has no field.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_loaded(
+    loaded: &Loaded,
+    ready: impl FnOnce(SocketAddr),
+    stalled: Option<fn(Duration)>,
+) -> Result<(), ServeError> {
+    let lease_us_max = loaded.effective.lease_us_max();
+    run_limited(&loaded.settings, lease_us_max, ready, stalled)
+}
+
+fn run_limited(
+    settings: &Settings,
+    lease_us_max: u64,
+    ready: impl FnOnce(SocketAddr),
+    stalled: Option<fn(Duration)>,
+) -> Result<(), ServeError> {
     files::raise_limit();
     batching::allow();
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -65,7 +89,7 @@ pub fn run_watched(
             renewing.map_err(ServeError::Runtime)?,
         );
         let mut server = tokio::select! {
-            started = Server::start_with(settings) => started?,
+            started = Server::start_limited(settings, lease_us_max) => started?,
             () = &mut told => return Ok(()),
         };
         if let Some(stalled) = stalled {

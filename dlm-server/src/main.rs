@@ -9,7 +9,7 @@ use clap::{CommandFactory, Parser};
 use dlm_server::embedded;
 use dlm_server::fence::Fencer;
 use dlm_server::runtime;
-use dlm_server::settings::{Effective, Environment, LogFormat, Settings};
+use dlm_server::settings::{Effective, Environment, Loaded, LogFormat, Settings};
 use dlm_server::storage::Forced;
 use glockwork_manual::ManualArguments;
 use glockwork_views::terminal::Stderr;
@@ -53,9 +53,8 @@ fn main() -> ExitCode {
             return ExitCode::from(USAGE);
         }
     };
-    let settings = loaded.settings;
     if let Some(Command::TryFence(arguments)) = &cli.command {
-        return try_fence(&settings, arguments.machine.as_deref());
+        return try_fence(&loaded.settings, arguments.machine.as_deref());
     }
     if cli.check {
         for note in loaded.notes {
@@ -63,10 +62,11 @@ fn main() -> ExitCode {
         }
         return show(&loaded.effective, cli.json);
     }
-    serve(&settings, loaded.notes)
+    serve(&loaded)
 }
 
-fn serve(settings: &Settings, notes: Vec<String>) -> ExitCode {
+fn serve(loaded: &Loaded) -> ExitCode {
+    let settings = &loaded.settings;
     let log = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(&settings.log))
         .with_writer(Stderr::default)
@@ -77,7 +77,7 @@ fn serve(settings: &Settings, notes: Vec<String>) -> ExitCode {
         LogFormat::Text => log.init(),
         LogFormat::Json => log.json().flatten_event(true).init(),
     }
-    for note in notes {
+    for note in &loaded.notes {
         warn!("{note}");
     }
     if env::var_os("RUST_BACKTRACE").is_none() {
@@ -86,7 +86,7 @@ fn serve(settings: &Settings, notes: Vec<String>) -> ExitCode {
         }));
     }
     let ready = |addr| info!("serving on {}", glockwork_net::address::text(addr));
-    match embedded::run_watched(settings, ready, Some(stalled)) {
+    match embedded::run_loaded(loaded, ready, Some(stalled)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             Stderr::line(format_args!("dlm-server: {error}"));

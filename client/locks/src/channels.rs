@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use std::{env, io};
 
 use dlm_core::Tick;
@@ -45,6 +46,8 @@ pub(crate) struct Connection {
     dialer: Dialer,
     /// Attempts at a plain link since the last one that got an answer or a refusal.
     silent_links: AtomicU32,
+    /// The lease that a `Join` asks for, or 0.
+    lease_us: u64,
 }
 
 /// After this many silent attempts at a plain link, the next stream tries gRPC: a proxy may swallow the preface.
@@ -78,6 +81,7 @@ impl Connection {
 
 pub(crate) struct Channels {
     tls: Option<Tls>,
+    lease_us: u64,
     kept: HashMap<Endpoint, (Arc<Connection>, Health)>,
 }
 
@@ -85,8 +89,15 @@ impl Channels {
     pub(crate) fn new(tls: Option<Tls>) -> Self {
         Self {
             tls,
+            lease_us: 0,
             kept: HashMap::new(),
         }
+    }
+
+    /// Lets each `Join` ask for this lease.
+    pub(crate) const fn wanting(mut self, lease_us: u64) -> Self {
+        self.lease_us = lease_us;
+        self
     }
 
     /// Returns the connection to a server. An unreachable server shows only when the connection is used.
@@ -104,6 +115,7 @@ impl Channels {
             keepalives: Keepalives::default(),
             dialer,
             silent_links: AtomicU32::new(0),
+            lease_us: self.lease_us,
         });
         if self.kept.len() >= CHANNELS_MAX {
             // Streams and calls in progress keep their connections alive.
@@ -160,7 +172,22 @@ impl From<Status> for CallFailure {
 pub(crate) async fn call(to: &Connection, call: Call) -> Result<CallAnswer, CallFailure> {
     let mut client = ClusterClient::new(to.channel.clone());
     match render::call(call) {
-        Kind::Join(request) => answered(client.join(request).await, convert::join_reply),
+        Kind::Join(mut request) => {
+            request.lease_us = to.lease_us;
+            let answer = answered(client.join(request).await, convert::join_reply)?;
+            if let CallAnswer::Joined { lease_us, .. } = answer
+                && lease_us < to.lease_us
+            {
+                tracing::warn!(
+                    target: "dlm_client::connect",
+                    "the lease is {:?} instead of {:?}, because a lock server is of an earlier version or has never \
+                     run; upgrade or remove it, and join again",
+                    Duration::from_micros(lease_us),
+                    Duration::from_micros(to.lease_us),
+                );
+            }
+            Ok(answer)
+        }
         Kind::KeepAlive(request) => answered(
             to.keepalives.send(&to.channel, request).await,
             convert::keepalive_reply,

@@ -18,6 +18,7 @@ use crate::command::{Command, Report};
 use crate::driver::{Driver, DriverParts};
 use crate::endpoints::Servers;
 use crate::error::{ConnectError, LockError, SessionLost};
+use crate::eviction;
 use crate::joining::{Joining, draw};
 use crate::limits::{CLOSE_MAX, CONNECT_MAX, JOIN_TURN_MAX, JOINS_AT_ONCE_MAX, TASK_NAMES_MAX};
 use crate::session::{Counters, Lease, Session};
@@ -46,7 +47,7 @@ pub struct Terms {
     /// How long the session waits after its lease for a leader to renew it. Meanwhile all its calls work or wait, and
     /// [`Lease::left`] is zero. **Its owner must check that before it acts on a lock.**
     pub pause_max: Duration,
-    /// The lease that it wants instead of the servers' default.
+    /// The lease that it wants instead of a shorter default. One above the servers' limit is [`ConnectError::Tls`].
     pub lease: Option<Duration>,
 }
 
@@ -60,6 +61,7 @@ pub struct Client {
     pub(crate) session: Arc<Session>,
     servers: Arc<Servers>,
     id: SessionId,
+    nonce: u128,
     /// Stands in for the servers if the session has none.
     table: Option<LocalTable>,
 }
@@ -74,6 +76,7 @@ pub fn alone(id: SessionId, seed: u64) -> Client {
         session: Arc::new(session),
         servers: Arc::new(Servers::NONE),
         id,
+        nonce: 0,
         table: Some(table),
     }
 }
@@ -88,6 +91,19 @@ pub async fn connect(
     attests: Option<Attest>,
 ) -> Result<Client, ConnectError> {
     Client::begin(options, terms, Beginning::Join(attests), None).await
+}
+
+/// Asks the leader whether an operator has evicted this session, which may have ended long ago. Waits for as long as no
+/// leader answers. Returns `None` if the cluster cannot tell: its leader is of an earlier version, or denies the call.
+pub async fn was_evicted(client: &Client) -> Option<bool> {
+    match client.table {
+        Some(_) => Some(false),
+        None => eviction::ask(&client.servers, client.nonce).await,
+    }
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Lists a lockspace's locks, or returns `None` if the session has servers to ask.
@@ -149,13 +165,17 @@ impl Client {
         let now = clock::now();
         let (session, mailbox) = Session::new(servers.to_string());
         let (caller, mut joined) = oneshot::channel();
-        let channels = Channels::new(servers.tls().cloned());
-        let connect_us = u64::try_from(CONNECT_MAX.as_micros()).unwrap_or(u64::MAX);
+        let lease_us = terms.lease.map_or(0, micros);
+        let channels = Channels::new(servers.tls().cloned()).wanting(lease_us);
+        let nonce = match &beginning {
+            Beginning::Join(_) => drawn.nonce,
+            Beginning::Resume(saved) => saved.identity.nonce,
+        };
         let mut machine = match beginning {
             Beginning::Join(attests) => SessionMachine::new(now, Config { attests, ..config }),
             Beginning::Resume(saved) => SessionMachine::resume(now, config, *saved),
         };
-        machine.allow_pause(u64::try_from(terms.pause_max.as_micros()).unwrap_or(u64::MAX));
+        machine.allow_pause(micros(terms.pause_max));
         let driver = Driver::new(DriverParts {
             shared: Arc::clone(&session.shared),
             machine,
@@ -164,7 +184,7 @@ impl Client {
             alarm,
             channels,
             mailbox,
-            joining: Joining::new(servers.clone(), now.plus(connect_us), caller),
+            joining: Joining::new(servers.clone(), now.plus(micros(CONNECT_MAX)), caller),
         });
         tokio::spawn(driver.run());
         // The driver always sends a result, unless its runtime stops.
@@ -182,6 +202,7 @@ impl Client {
             session: Arc::new(session),
             servers: Arc::new(servers),
             id,
+            nonce,
             table: None,
         })
     }

@@ -12,7 +12,11 @@ use tonic::{Code, Status};
 use crate::limits::{CONNECT_MAX, OPERATIONS_IN_FLIGHT_MAX, OPERATIONS_QUEUED_MAX};
 
 /// How a server's denial begins.
-const DENIALS: [&str; 2] = ["the certificate of ", "the lock servers cannot fence "];
+const DENIALS: [&str; 3] = [
+    "the certificate of ",
+    "the lock servers cannot fence ",
+    "the lock servers allow ",
+];
 
 /// Why connecting failed.
 #[derive(Clone, Debug, Error)]
@@ -36,7 +40,7 @@ pub enum ConnectError {
     /// The client's name is invalid.
     #[error("the client's name is invalid: {0}")]
     Name(#[source] TextRefusal),
-    /// The certificates are unusable, or the servers' rules deny them a right.
+    /// The certificates are unusable, or the servers' rules deny them a right or a lease.
     #[error(
         "{}{why}{}",
         if is_denial(why) { "" } else { "TLS is not possible: " },

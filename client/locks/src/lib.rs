@@ -53,6 +53,7 @@ mod clock;
 mod command;
 mod driver;
 mod endpoints;
+mod eviction;
 mod guard;
 mod joining;
 mod line;
@@ -86,7 +87,9 @@ pub use tls::Tls;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::alone::LocalLock;
-    pub use crate::client::{Beginning, Terms, alone, connect, local_locks, name_only_task};
+    pub use crate::client::{
+        Beginning, Terms, alone, connect, local_locks, name_only_task, was_evicted,
+    };
     pub use crate::command::Report;
     pub use crate::endpoints::transport;
     pub use crate::error::has_expired;

@@ -2,4 +2,5 @@
 
 mod scripted;
 mod session;
+mod terms;
 mod tls;

@@ -15,6 +15,7 @@ use tracing::warn;
 use super::context::{Running, ServiceContext};
 use crate::access::Caller;
 use crate::access::owners::Room;
+use crate::settings::SESSION_LEASE_MS_MAX;
 
 /// How often a server looks for sessions whose owners it does not know, and how long the others have to answer.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -42,24 +43,43 @@ fn refuse_fenced(asked: &Call) -> Option<CallAnswer> {
     Some(CallAnswer::Refused(CommandRefusal::Options(possible)))
 }
 
+/// Refuses a lease. Clients know a denial by its first words.
+fn too_long(lease_us_max: u64, keeps_leases: bool) -> Status {
+    let remedy = match keeps_leases {
+        true => format!("raise {SESSION_LEASE_MS_MAX} in their settings files"),
+        false => {
+            "give the server --data, without which it would forget the lease at a restart".into()
+        }
+    };
+    let limit = Duration::from_micros(lease_us_max).as_secs_f64();
+    Status::permission_denied(format!(
+        "the lock servers allow a lease of at most {limit} s; ask for less, or {remedy}"
+    ))
+}
+
 impl ServiceContext {
-    /// Checks a call, and makes it on the caller's behalf.
+    /// Checks a call, and makes it on the caller's behalf. `lease_us` is what a `Join` wants, or 0.
     pub(super) async fn call_as(
         self: &Arc<Self>,
         caller: &Caller,
         asked: Call,
+        lease_us: u64,
     ) -> Result<CallAnswer, Status> {
         let Running {
             handle,
             keeps_fences,
+            lease_us_max,
             ..
         } = self.running()?;
+        if lease_us > lease_us_max {
+            return Err(too_long(lease_us_max, keeps_fences));
+        }
         if !keeps_fences && let Some(refusal) = refuse_fenced(&asked) {
             return Ok(refusal);
         }
         self.check_fence(caller, &asked).await?;
         let Some(owner) = caller.name() else {
-            return Ok(handle.call(asked).await?);
+            return Ok(handle.call(asked, lease_us).await?);
         };
         let mut asked = caller.of_its_own(asked);
         let mut shown = None;
@@ -76,7 +96,7 @@ impl ServiceContext {
             _ => {}
         }
         let is_join = matches!(asked, Call::Join { .. });
-        let answer = handle.call(asked).await?;
+        let answer = handle.call(asked, lease_us).await?;
         if let Some(nonce) = shown {
             let mut owners = self.owners();
             if matches!(answer, CallAnswer::Joined { .. } | CallAnswer::Alive { .. }) {

@@ -9,7 +9,7 @@ use dlm_core::cluster::Endpoint;
 use dlm_core::{ServerId, SessionId};
 use glockwork_net::Turns;
 use glockwork_proto::call::OtherCall;
-use glockwork_proto::cluster::Answer;
+use glockwork_proto::cluster::{Alive, Answer};
 use glockwork_proto::fault_injection::Member;
 use glockwork_proto::{Name, WireError, convert, render, wire};
 use glockwork_views::protection::{AGENTS_ALONE, AGENTS_KEY};
@@ -27,7 +27,7 @@ use crate::runtime::introduce;
 /// How long a call waits for a majority. Glockwork's own clients try another server sooner.
 const CALL_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// `glockwork.v1.Cluster`.
+/// `glockwork.v1.Cluster` and `glockwork.v1.Eviction`.
 #[derive(Debug)]
 pub(crate) struct ClusterService {
     context: Arc<ServiceContext>,
@@ -48,7 +48,20 @@ impl ClusterService {
     where
         Answer<T>: TryFrom<CallAnswer, Error = OtherCall>,
     {
-        let call = pin!(self.context.call_as(caller, asked.map_err(garbled)?));
+        self.call_wanting(caller, asked, 0).await
+    }
+
+    async fn call_wanting<T>(
+        &self,
+        caller: &Caller,
+        asked: Result<Call, WireError>,
+        lease_us: u64,
+    ) -> Result<Answer<T>, Status>
+    where
+        Answer<T>: TryFrom<CallAnswer, Error = OtherCall>,
+    {
+        let asked = asked.map_err(garbled)?;
+        let call = pin!(self.context.call_as(caller, asked, lease_us));
         let answered = timeout(CALL_WAIT_MAX, self.turns.pace(call)).await;
         let answer = answered.map_err(|_| {
             Status::unavailable("no majority of the servers is available; start more of them")
@@ -130,8 +143,9 @@ impl wire::cluster_server::Cluster for ClusterService {
             let sender = gate::Caller::of(&request);
             sender.is(Member::Session(name)).await?;
         }
+        let lease_us = request.get_ref().lease_us;
         let asked = convert::call_join(request.into_inner());
-        let answer = self.call(&caller, asked).await?;
+        let answer = self.call_wanting(&caller, asked, lease_us).await?;
         Ok(Response::new(render::join_reply(answer)))
     }
 
@@ -263,6 +277,35 @@ impl wire::cluster_server::Cluster for ClusterService {
         caller.operator("confirm a fence")?;
         let asked = Ok(convert::call_confirm_fence(request.into_inner()));
         self.plain_call(&caller, asked).await
+    }
+}
+
+#[tonic::async_trait]
+impl wire::eviction_server::Eviction for ClusterService {
+    async fn check(
+        &self,
+        request: Request<wire::CheckEvictionRequest>,
+    ) -> Result<Response<wire::CheckEvictionReply>, Status> {
+        let caller = self.context.member(&request)?;
+        // No session has this id. The refusal follows a quorum round, after which a leader has all earlier evictions.
+        let (session, nonce) = (0, request.into_inner().nonce);
+        let round = convert::call_keep_alive(wire::KeepAliveRequest { session, nonce });
+        let round = round.map_err(garbled)?;
+        let Call::KeepAlive { nonce, .. } = caller.of_its_own(round.clone()) else {
+            return Err(Status::internal("a keepalive has become another call"));
+        };
+        let answer: Answer<Alive> = self.call(&caller, Ok(round)).await?;
+        let is_fresh = matches!(answer, Answer::Refused(_));
+        let handle = self.context.handle()?;
+        let answer = handle.look(move |machine, _| {
+            if is_fresh && machine.replica().knows_all() {
+                return (Answer::Done(()), machine.state().was_evicted(nonce));
+            }
+            (Answer::Leader(machine.leaders_endpoint()), false)
+        });
+        let (answer, evicted) = answer.await?;
+        let head = render::plain_reply(answer).head;
+        Ok(Response::new(wire::CheckEvictionReply { head, evicted }))
     }
 }
 

@@ -55,6 +55,8 @@ pub(crate) struct Running {
     pub(crate) identity: Identity,
     /// Whether a `fenced` lockspace would stay closed after a restart.
     pub(crate) keeps_fences: bool,
+    /// The longest lease that a session may ask for.
+    pub(crate) lease_us_max: u64,
     pub(crate) handle: Handle,
 }
 

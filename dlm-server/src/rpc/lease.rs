@@ -60,7 +60,7 @@ impl wire::lease_server::Lease for LeaseService {
                     .heard_from(sender, SessionId(request.session))
                     .await?;
                 let asked = convert::call_keep_alive(request).map_err(garbled)?;
-                let answer = Answer::try_from(context.call_as(caller, asked).await?);
+                let answer = Answer::try_from(context.call_as(caller, asked, 0).await?);
                 let answer =
                     answer.map_err(|error: OtherCall| Status::internal(error.to_string()))?;
                 Ok(render::keepalive_reply(answer))

@@ -12,6 +12,7 @@ use tokio::net::TcpListener;
 use super::Server;
 use crate::error::ServeError;
 use crate::settings::Settings;
+use crate::settings::durations::LEASE_US_MAX_DEFAULT;
 
 /// Servers 1 to some number on loopback.
 #[derive(Debug)]
@@ -68,7 +69,7 @@ impl Cluster {
         };
         for (server, _, listener) in listeners {
             let settings = cluster.settings(server);
-            let started = Server::start_on(listener, &settings).await?;
+            let started = Server::start_on(listener, &settings, LEASE_US_MAX_DEFAULT).await?;
             cluster.servers.insert(server, started);
         }
         Ok(cluster)

@@ -40,6 +40,8 @@ pub(super) struct Promises {
     /// As last written.
     guarded: Guarded,
     applied: LogIndex,
+    /// The longest lease of any session.
+    lease_us: u64,
     /// The time from which a new lease would outlast the file's promise. `None` while there is no session.
     renew_at: Option<Tick>,
 }
@@ -57,6 +59,7 @@ impl Promises {
             has_fence_command,
             guarded,
             applied: LogIndex(0),
+            lease_us: timing.session_lease_us,
             renew_at: None,
         }
     }
@@ -67,6 +70,13 @@ impl Promises {
             self.applied = state.applied();
             let epoch = state.slots().map(|(_, slot)| slot.epoch).max();
             self.run.reach(epoch.unwrap_or_default())?;
+            let live = state.sessions().iter().filter(|(_, one)| one.is_live());
+            let leases = live.map(|(&session, _)| state.lease_of(session, &self.timing).us);
+            // It never shrinks, because an evicted client may trust its lease to the end.
+            if let Some(lease_us) = leases.max().filter(|&us| us > self.lease_us) {
+                self.run.allow(lease_us)?;
+                (self.lease_us, self.renew_at) = (lease_us, None);
+            }
             let guarded = Guarded::of(state, self.has_fence_command);
             if guarded != self.guarded {
                 guarded.write(&self.run.guarded_path())?;
@@ -79,7 +89,7 @@ impl Promises {
             }
         } else if self.renew_at.is_none_or(|at| at <= now) {
             let ahead_us = self.timing.keepalive_us;
-            self.run.held_for(ahead_us + self.timing.session_lease_us)?;
+            self.run.held_for(ahead_us + self.lease_us)?;
             self.renew_at = Some(now.plus(ahead_us));
         }
         Ok(())

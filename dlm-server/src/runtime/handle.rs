@@ -28,6 +28,8 @@ use crate::storage::StorageError;
 pub(super) enum Command {
     Call {
         asked: Call,
+        /// The lease that a `Join` wants, or 0.
+        lease_us: u64,
         answer: oneshot::Sender<CallAnswer>,
     },
     Opened {
@@ -198,9 +200,14 @@ impl Handle {
     }
 
     /// Makes a call to the cluster. It gets no answer while there is no quorum.
-    pub(crate) async fn call(&self, asked: Call) -> Result<CallAnswer, Stopping> {
+    pub(crate) async fn call(&self, asked: Call, lease_us: u64) -> Result<CallAnswer, Stopping> {
         let (answer, answered) = oneshot::channel();
-        self.tell(Command::Call { asked, answer }).await?;
+        let call = Command::Call {
+            asked,
+            lease_us,
+            answer,
+        };
+        self.tell(call).await?;
         answered.await.map_err(|_| Stopping)
     }
 

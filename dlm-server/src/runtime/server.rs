@@ -11,6 +11,7 @@ use glockwork_net::{Incoming, Listener, Port, address};
 use glockwork_proto::frames::link_server::LinkServer;
 use glockwork_proto::peer::PeerHello;
 use glockwork_proto::wire::cluster_server::ClusterServer;
+use glockwork_proto::wire::eviction_server::EvictionServer;
 use glockwork_proto::wire::fault_server::FaultServer;
 use glockwork_proto::wire::founding_server::FoundingServer;
 use glockwork_proto::wire::inspect_server::InspectServer;
@@ -48,6 +49,7 @@ use crate::rpc::{
     PeerService, RightsService, Running, ServiceContext,
 };
 use crate::settings::Settings;
+use crate::settings::durations::LEASE_US_MAX_DEFAULT;
 use crate::tls::Tls;
 use crate::vital::Vital;
 
@@ -75,10 +77,18 @@ impl Server {
     /// A standalone server is serving when this returns. That takes up to a lease if it has no data directory and its
     /// previous run had clients. A server with peers must find them first: see [`announced`](Self::announced).
     pub async fn start_with(settings: &Settings) -> Result<Self, ServeError> {
+        Self::start_limited(settings, LEASE_US_MAX_DEFAULT).await
+    }
+
+    /// Starts a server on which a session may ask for a lease of up to `lease_us_max`.
+    pub(crate) async fn start_limited(
+        settings: &Settings,
+        lease_us_max: u64,
+    ) -> Result<Self, ServeError> {
         let listen = settings.listen;
         let failed = |source| ServeError::listen(listen, source);
         let listener = TcpListener::bind(listen).await.map_err(failed)?;
-        Self::start_on(listener, settings).await
+        Self::start_on(listener, settings, lease_us_max).await
     }
 
     /// Starts a server on an existing listener.
@@ -87,11 +97,16 @@ impl Server {
     pub(super) fn start_on(
         listener: TcpListener,
         settings: &Settings,
+        lease_us_max: u64,
     ) -> Pin<Box<dyn Future<Output = Result<Self, ServeError>> + Send + '_>> {
-        Box::pin(Self::assemble(listener, settings))
+        Box::pin(Self::assemble(listener, settings, lease_us_max))
     }
 
-    async fn assemble(listener: TcpListener, settings: &Settings) -> Result<Self, ServeError> {
+    async fn assemble(
+        listener: TcpListener,
+        settings: &Settings,
+        lease_us_max: u64,
+    ) -> Result<Self, ServeError> {
         let failed = |source| ServeError::listen(settings.listen, source);
         let addr = listener.local_addr().map_err(failed)?;
         if !addr.ip().is_loopback() && settings.tls.is_none() {
@@ -111,6 +126,7 @@ impl Server {
             bound: addr,
             endpoint: settings.advertised(addr),
             settings: settings.clone(),
+            lease_us_max,
             context: Arc::clone(&context),
             announce,
             runs,
@@ -291,6 +307,7 @@ async fn router(
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
     let cluster = ClusterServer::new(ClusterService::new(Arc::clone(context)));
+    let eviction = EvictionServer::new(ClusterService::new(Arc::clone(context)));
     let lock = LockServer::new(LockService(Arc::clone(context)));
     let inspect = InspectServer::new(InspectService::new(Arc::clone(context)));
     let fault = FaultServer::new(FaultService(Arc::clone(context)));
@@ -303,6 +320,7 @@ async fn router(
         .add_service(link)
         .add_service(lease)
         .add_service(Aside::only("/Status", cluster))
+        .add_service(eviction)
         .add_service(lock)
         .add_service(Aside::all(inspect))
         .add_service(fault)
@@ -333,6 +351,7 @@ fn poll_apart<F: Future>(future: Pin<&mut F>, context: &mut Context<'_>) -> Poll
 /// The state of the task that runs a server from startup to shutdown.
 struct Life {
     settings: Settings,
+    lease_us_max: u64,
     bound: SocketAddr,
     endpoint: Endpoint,
     context: Arc<ServiceContext>,
@@ -358,9 +377,12 @@ impl Life {
         let (handle, receiver) = Handle::new();
         let (searches, wanted) = watch::channel(false);
         let server_loop = self.server_loop(found, inherited, handle.clone(), searches)?;
+        // A server that forgets its run waits only for the default lease at its next start.
+        let lease_us_max = if keeps_fences { self.lease_us_max } else { 0 };
         self.context.runs(Running {
             identity,
             keeps_fences,
+            lease_us_max: lease_us_max.max(self.settings.timing.session_lease_us),
             handle: handle.clone(),
         });
         report(&self.health, ServingStatus::Serving).await;

@@ -299,7 +299,11 @@ impl ServerLoop {
 
     fn command(&mut self, command: Command) {
         match command {
-            Command::Call { asked, answer } => {
+            Command::Call {
+                asked,
+                lease_us,
+                answer,
+            } => {
                 if self.calls.len() >= CALLS_MAX {
                     // The client tries another server.
                     let _ = answer.send(CallAnswer::NotLeader(None));
@@ -308,7 +312,10 @@ impl ServerLoop {
                 self.call += 1;
                 let call = CallId(self.call);
                 self.calls.insert(call, answer);
-                self.step(Input::Call { call, asked });
+                let (now, call) = (clock::now(), Input::Call { call, asked });
+                self.machine
+                    .step_wanting(now, call, lease_us, &mut self.out);
+                self.stepped(now);
             }
             Command::Opened {
                 stream,

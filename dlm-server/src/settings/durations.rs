@@ -7,6 +7,10 @@ use dlm_core::cluster::timing::TimingRule;
 /// durations from overflowing.
 pub(crate) const LEASE_MS_MAX: u64 = 3_600_000;
 
+/// The longest lease that a session may ask for, unless the settings say otherwise. A dead session blocks others for
+/// its lease, and every failover waits for it.
+pub(crate) const LEASE_US_MAX_DEFAULT: u64 = 120_000_000;
+
 /// Sets the session lease, and scales the durations that depend on it.
 pub(crate) fn with_session_lease(timing: Timing, lease_ms: u64) -> Timing {
     let session_lease_us = lease_ms * 1000;

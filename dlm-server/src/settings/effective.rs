@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
+use super::durations::LEASE_US_MAX_DEFAULT;
+use super::file::SESSION_LEASE_MS_MAX;
 use super::layer::{self, Layer};
 use super::value::HIDDEN;
 use super::{Key, Settings, Source};
@@ -17,17 +19,28 @@ pub struct Effective {
     settings: Vec<(Key, Option<Value>, Source)>,
     access: Access,
     machines: Vec<Machine>,
+    lease_us_max: Option<(u64, Source)>,
 }
 
 impl Effective {
-    pub(super) fn new(settings: &Settings, given: &Layer) -> Self {
+    pub(super) fn new(
+        settings: &Settings,
+        given: &Layer,
+        lease_us_max: Option<(u64, Source)>,
+    ) -> Self {
         let with_source = |key| (key, value(settings, key), layer::source(given, key));
         let fencer = settings.fence.as_ref().map(Fencer::of);
         Self {
             machines: fencer.iter().flat_map(Fencer::machines).cloned().collect(),
             settings: Key::ALL.map(with_source).to_vec(),
             access: settings.access.clone(),
+            lease_us_max,
         }
+    }
+
+    pub(crate) fn lease_us_max(&self) -> u64 {
+        let given = self.lease_us_max.as_ref();
+        given.map_or(LEASE_US_MAX_DEFAULT, |(us, _)| *us)
     }
 
     /// Returns one JSON document: `settings` has a value and its source under each name; `access`, `fence` and `servers` are
@@ -52,6 +65,10 @@ impl Effective {
             let machines = self.machines.iter().map(machine_parts);
             document["fence"] = machines.map(Value::from_iter).collect();
         }
+        if let Some((us, source)) = &self.lease_us_max {
+            let limit = json!({ "value": us / 1000, "source": source_of(source) });
+            document["settings"][SESSION_LEASE_MS_MAX] = limit;
+        }
         document
     }
 }
@@ -64,6 +81,9 @@ impl fmt::Display for Effective {
                 Some(value) => writeln!(f, "{key} = {value}  # {}", source_of(source))?,
                 None => writeln!(f, "# {key} is not set")?,
             }
+        }
+        if let Some((us, source)) = &self.lease_us_max {
+            writeln!(f, "{SESSION_LEASE_MS_MAX} = {}  # {source}", us / 1000)?;
         }
         let mut tables = Vec::new();
         if let Access::ByCertificate { rules, servers } = &self.access {

@@ -20,6 +20,7 @@ pub(crate) struct FileContents {
     pub(crate) servers: Vec<Pattern>,
     pub(crate) servers_at: Option<Source>,
     pub(crate) machines: Vec<Machine>,
+    pub(crate) lease_us_max: Option<(u64, Source)>,
     pub(crate) mistakes: Vec<Mistake>,
 }
 
@@ -30,6 +31,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const ACCESS: &str = "access";
 const SERVERS: &str = "servers";
 const FENCE: &str = "fence";
+pub(crate) const SESSION_LEASE_MS_MAX: &str = "session-lease-ms-max";
 const MACHINE: [&str; 5] = ["machine", "agent", "options", "action", "sessions"];
 const RULE: [&str; 7] = [
     "name",
@@ -117,6 +119,9 @@ impl Reader<'_> {
         } else if name == SERVERS {
             self.found.servers = patterns(name, value)?;
             self.found.servers_at = Some(self.source(at));
+        } else if name == SESSION_LEASE_MS_MAX {
+            let lease_ms = value::lease_ms(&strings(name, Kind::Number, value)?[0])?;
+            self.found.lease_us_max = Some((lease_ms * 1000, self.source(at)));
         } else if name == ACCESS {
             let no_array = "an access rule must be a table that begins with a line [[access]]";
             for rule in value.as_array().ok_or(no_array)?.iter() {
@@ -129,10 +134,12 @@ impl Reader<'_> {
                 self.record(machine.span().start, result);
             }
         } else {
-            let known = Key::ALL
-                .map(Key::name)
-                .into_iter()
-                .chain([ACCESS, SERVERS, FENCE]);
+            let known = Key::ALL.map(Key::name).into_iter().chain([
+                ACCESS,
+                SERVERS,
+                FENCE,
+                SESSION_LEASE_MS_MAX,
+            ]);
             return Err(unknown(
                 "setting",
                 name,
@@ -437,6 +444,15 @@ mod tests {
             for one in &found {
                 assert!(one.starts_with("a.toml:") && !one.contains('\n'), "{one}");
             }
+        }
+    }
+
+    #[test]
+    fn the_limit_of_leases_is_a_number_of_milliseconds() {
+        let limit = |text| parse("f", text).lease_us_max.map(|(us, _)| us);
+        assert_eq!(limit("session-lease-ms-max = 9000"), Some(9_000_000));
+        for bad in ["session-lease-ms-max = 0", "session-lease-ms-max = '9'"] {
+            assert_eq!((limit(bad), parse("f", bad).mistakes.len()), (None, 1));
         }
     }
 

@@ -27,6 +27,7 @@ mod tests;
 mod value;
 
 pub use effective::Effective;
+pub(crate) use file::SESSION_LEASE_MS_MAX;
 pub use glockwork_net::log_filter::log_filter;
 pub use layer::Environment;
 pub use mistake::{Mistake, Mistakes, Source};

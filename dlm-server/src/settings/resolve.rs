@@ -47,6 +47,7 @@ impl Settings {
                 && contents.machines.is_empty()
                 && contents.rules.is_empty()
                 && contents.servers.is_empty()
+                && contents.lease_us_max.is_none()
         }) {
             notes.push(format!(
                 "{} sets nothing; is it the right file?",
@@ -57,10 +58,11 @@ impl Settings {
         given.extend(layer::from_environment(environment));
         given.extend(flags.layer());
         notes.extend(doubts::of_rules(&contents.rules));
+        let lease_us_max = contents.lease_us_max.take();
         let (settings, given) = resolve(given, contents)?;
         notes.extend(doubts::of_settings(&settings, &given));
         Ok(Loaded {
-            effective: Effective::new(&settings, &given),
+            effective: Effective::new(&settings, &given, lease_us_max),
             settings,
             notes,
         })

@@ -189,6 +189,13 @@ impl LastRun {
         self.file.sync_data().map_err(failed(&self.path))
     }
 
+    /// Makes the length of a lease durable before a client learns of it.
+    pub(crate) fn allow(&mut self, lease_us: u64) -> Result<(), StorageError> {
+        self.line.lease_us = self.line.lease_us.max(lease_us);
+        self.write()?;
+        self.file.sync_data().map_err(failed(&self.path))
+    }
+
     /// Notes for how long from now clients may hold locks. It needs no sync: see [`Line::left_us`].
     pub(crate) fn held_for(&mut self, time_us: u64) -> Result<(), StorageError> {
         self.line.held_until_us = self.inherited_us.max(boot_us() + time_us);

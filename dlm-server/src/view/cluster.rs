@@ -82,6 +82,7 @@ pub fn report(machine: &ServerMachine, now: Tick) -> wire::ServerReport {
         session_lease_us: machine.timing().session_lease_us,
         server_lease_us: machine.timing().server_lease_us,
         settings: Vec::new(),
+        host: String::new(),
     }
 }
 

@@ -78,6 +78,7 @@ async fn join(client: &mut ClusterClient<Channel>, nonce: u8) -> wire::JoinReply
         version_min: 1,
         version_max: 1,
         attests: None,
+        lease_us: 0,
     };
     client.join(request).await.expect("an answer").into_inner()
 }

@@ -179,10 +179,17 @@ pub fn snapshot(bytes: &[u8]) -> Result<ClusterState, WireError> {
         Some((SessionId(one.session), SessionLease { us, is_assumed }))
     });
     let leases: Vec<_> = leases.collect();
+    let evicted = wire.evicted.iter().map(|one| nonce(one));
+    let evicted = evicted.collect::<Result<Vec<_>, _>>()?;
+    let readers: Vec<_> = wire.lease_readers.iter().copied().map(ServerId).collect();
     let mut state = ClusterState::from_parts(parts(wire)?)
         .map_err(|violation| WireError::State { violation })?;
     for (session, lease) in leases {
         state.restore_lease(session, lease);
+    }
+    state.restore_lease_readers(readers);
+    for nonce in evicted {
+        state.remember_eviction(nonce);
     }
     Ok(state)
 }

@@ -84,6 +84,7 @@ pub fn join(join: &Join) -> wire::JoinRequest {
         version_min: join.versions.min,
         version_max: join.versions.max,
         attests: join.attests.map(attests),
+        lease_us: 0,
     }
 }
 

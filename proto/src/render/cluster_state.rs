@@ -168,6 +168,8 @@ fn state(state: &ClusterState) -> wire::ClusterSnapshot {
             .collect(),
         lockspaces: lockspaces.map(|(id, one)| lockspace(id.0, one)).collect(),
         slots: state.slots().map(|(_, one)| slot(one)).collect(),
+        evicted: state.evictions().map(nonce).collect(),
+        lease_readers: state.lease_readers().map(|server| server.0).collect(),
     }
 }
 
@@ -185,6 +187,7 @@ pub fn status(
     server: ServerId,
 ) -> wire::ClusterStatusReply {
     let mut state = state(of);
+    state.evicted.clear();
     for session in &mut state.sessions {
         session.nonce.clear();
     }

@@ -10,7 +10,7 @@
 
 use super::ClusterState;
 use super::timing::Timing;
-use crate::ids::{Incarnation, SessionId};
+use crate::ids::{Incarnation, ServerId, SessionId};
 
 /// The shortest lease of a session whose lease nobody knows: three times what the largest cluster needs. A dead session
 /// blocks others for this long, so the hour that the settings allow would stop clusters that changed nothing.
@@ -115,6 +115,27 @@ impl ClusterState {
         if self.sessions.contains_key(&session) {
             self.leases.insert(session, lease);
         }
+    }
+
+    /// Lists the servers that, as leaders, count each session's own lease. An older one counts its setting for all.
+    pub fn lease_readers(&self) -> impl Iterator<Item = ServerId> {
+        self.lease_readers.iter().copied()
+    }
+
+    /// Restores the [`lease_readers`](Self::lease_readers) after [`from_parts`](Self::from_parts). The snapshot of an
+    /// older server lists none, but shows those that run.
+    pub fn restore_lease_readers(&mut self, stored: impl IntoIterator<Item = ServerId>) {
+        let running = self.servers.iter().filter_map(|(&server, known)| {
+            LeaseSettings::in_nonce(known.process()?.nonce).map(|_| server)
+        });
+        self.lease_readers = running.chain(stored).collect();
+    }
+
+    pub(super) fn note_lease_reader(&mut self, server: ServerId, nonce: u128) {
+        match LeaseSettings::in_nonce(nonce) {
+            Some(_) => self.lease_readers.insert(server),
+            None => self.lease_readers.remove(&server),
+        };
     }
 
     /// Fixes the lease of each session that has none, so that later changes of the settings do not shorten it.

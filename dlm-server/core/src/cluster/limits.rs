@@ -13,6 +13,9 @@ pub const SERVERS_MAX: usize = 64;
 /// tasks it has; each slot's recovery waits for all of them.
 pub const SESSIONS_MAX: usize = 4096;
 
+/// The most evicted sessions that are remembered. With more, the one that was evicted first is forgotten.
+pub const EVICTIONS_MAX: usize = 1024;
+
 /// The most lockspaces ([`CommandRefusal::Lockspaces`](super::CommandRefusal::Lockspaces)): a filesystem
 /// each, or a service.
 pub const LOCKSPACES_MAX: usize = 1024;

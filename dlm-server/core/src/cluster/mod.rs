@@ -9,8 +9,8 @@
 //! same effects.
 //!
 //! Read [`Command`] and [`Effect`] first, then `servers`, `slots`, `sessions`, `fencing` and `lockspaces`, each of
-//! which applies its own commands. `numbers` remembers ended lockspaces, `leases` the length of each lease,
-//! [`invariants`] checks the state, and [`timing`] has all durations.
+//! which applies its own commands. `numbers` remembers ended lockspaces, `evictions` evicted sessions, and
+//! `leases` the length of each lease. [`invariants`] checks the state, and [`timing`] has all durations.
 //!
 //! Those files import each other because they are one `impl ClusterState`: each defines the part of the state
 //! that it changes, and the commands and effects name those parts.
@@ -39,6 +39,7 @@
 
 mod command;
 mod effect;
+mod evictions;
 mod fencing;
 mod indexes;
 pub mod invariants;
@@ -54,7 +55,7 @@ mod tests;
 mod text;
 pub mod timing;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -95,12 +96,17 @@ pub struct ClusterState {
     sessions: BTreeMap<SessionId, Session>,
     /// Lacks only the sessions of older servers, until a newer one has started.
     leases: BTreeMap<SessionId, SessionLease>,
+    /// The servers whose last process announced its leases, and so reads the sessions' from the log.
+    lease_readers: BTreeSet<ServerId>,
+    /// The nonces of the last evicted sessions, oldest first. Unlike ids, they do not recur in another cluster.
+    evicted: VecDeque<u128>,
     lockspaces: BTreeMap<LockspaceId, Lockspace>,
     slots: Vec<Slot>,
     indexes: Indexes,
 }
 
-/// The parts of the state that a snapshot stores, beside [`ClusterState::stored_lease`].
+/// The parts of the state that a snapshot stores, beside [`ClusterState::stored_lease`],
+/// [`ClusterState::lease_readers`] and [`ClusterState::evictions`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parts {
     /// The last applied entry.
@@ -133,6 +139,8 @@ impl ClusterState {
             servers: BTreeMap::new(),
             sessions: BTreeMap::new(),
             leases: BTreeMap::new(),
+            lease_readers: BTreeSet::new(),
+            evicted: VecDeque::new(),
             lockspaces: BTreeMap::new(),
             slots: vec![Slot::NEW; SLOTS.into()],
             indexes: Indexes::default(),
@@ -166,6 +174,8 @@ impl ClusterState {
             servers: parts.servers,
             sessions: parts.sessions,
             leases: BTreeMap::new(),
+            lease_readers: BTreeSet::new(),
+            evicted: VecDeque::new(),
             lockspaces: parts.lockspaces,
             slots: parts.slots,
         };
@@ -258,6 +268,10 @@ impl ClusterState {
             Command::ServerLost { incarnation } => self.server_lost(at, incarnation, effects),
             Command::Join(join) => self.join(at, join, lease_us, effects),
             Command::Goodbye { session } => self.goodbye(session, effects),
+            Command::Expire {
+                session,
+                why: Death::Evicted,
+            } => self.evict(at, session, effects),
             Command::Expire { session, why } => self.expire(at, session, why, effects),
             Command::FenceResult { session, outcome } => {
                 self.fence_result(session, outcome, effects)

@@ -172,6 +172,7 @@ impl ClusterState {
         let Some(removed) = self.servers.remove(&server) else {
             return Err(CommandRefusal::NoSuchServer);
         };
+        self.lease_readers.remove(&server);
         if let Life::Running(process) = removed.life {
             self.incarnation_lost(at, server, process.incarnation, effects);
         }
@@ -213,6 +214,7 @@ impl ClusterState {
             nonce: started.nonce,
             endpoint: started.endpoint,
         });
+        self.note_lease_reader(server, started.nonce);
         self.assume_leases();
         effects.push(Effect::MemberChanged { server });
         effects.push(Effect::IncarnationStarted {

@@ -76,6 +76,9 @@ impl ServerMachine {
                 self.add_server(server, identity, peer_endpoint, from, out);
             }
             Call::RemoveServer { server } => self.remove_server(server, from, out),
+            Call::Join { .. } if self.lease_is_undecided() => {
+                self.answer(from, CallAnswer::NotLeader(None), out);
+            }
             asked => {
                 if let Some(command) = command(asked) {
                     self.propose(command, Some(from));
@@ -143,7 +146,8 @@ impl ServerMachine {
     }
 
     /// Returns where clients find the leader.
-    pub(super) fn leaders_endpoint(&self) -> Option<Endpoint> {
+    #[must_use]
+    pub fn leaders_endpoint(&self) -> Option<Endpoint> {
         let leader = self.state.servers().get(&self.leader?)?;
         Some(leader.process()?.endpoint.clone())
     }

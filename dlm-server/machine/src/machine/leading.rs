@@ -12,6 +12,9 @@ use super::membership::{LAG_MAX, role_of};
 use super::message::{Notice, Output, Proposal};
 use crate::replica::{self, Context, Event};
 
+/// How long after its own start a leader waits for the others' announcements. A client tries to join for longer.
+const ANNOUNCEMENTS_US: u64 = 5_000_000;
+
 impl ServerMachine {
     /// Handles a change of this server's role or of the known leader.
     pub(super) fn role_changed(
@@ -130,9 +133,32 @@ impl ServerMachine {
             self.proposed.insert(context, whom);
         }
         let is_join = matches!(command, Command::Join(_));
-        let lease_us = is_join.then_some(self.config.timing.session_lease_us);
+        let lease_us = is_join.then(|| self.new_lease_us());
         let bytes = glockwork_proto::render::entry(&command, lease_us);
         self.events.push_back(Event::Propose { context, bytes });
+    }
+
+    /// Returns the lease for a session that joins now. **It is longer than the default only if every member would count
+    /// that**: an older leader would give the locks away while the client still trusts them.
+    fn new_lease_us(&self) -> u64 {
+        let default_us = self.config.timing.session_lease_us;
+        if self.wanted_lease_us > default_us && self.all_read_leases() {
+            return self.wanted_lease_us;
+        }
+        default_us
+    }
+
+    fn all_read_leases(&self) -> bool {
+        let mut members = self.replica.members().iter();
+        members.all(|(server, _)| self.state.lease_readers().any(|one| one == server))
+    }
+
+    /// Returns whether a `Join` that wants a longer lease should come again, because the cluster is new and the other
+    /// servers are about to announce themselves.
+    pub(super) fn lease_is_undecided(&self) -> bool {
+        self.wanted_lease_us > self.config.timing.session_lease_us
+            && self.now.since(self.started) < ANNOUNCEMENTS_US
+            && !self.all_read_leases()
     }
 
     pub(super) fn context(&mut self) -> Context {

@@ -103,6 +103,8 @@ pub struct ServerMachine {
     /// Identifies this process in its announcement, together with the lease settings.
     nonce: u128,
     lease_settings: LeaseSettings,
+    /// The lease that the `Join` of the current step asks for.
+    wanted_lease_us: u64,
     nonces: Nonces,
     incarnation: Option<Incarnation>,
     lease: Lease,
@@ -159,6 +161,7 @@ impl ServerMachine {
             state: ClusterState::new(),
             nonce: config.nonce,
             lease_settings: LeaseSettings::of(&config.timing),
+            wanted_lease_us: 0,
             nonces: Nonces::new(config.nonce, config.seed),
             incarnation: None,
             lease: Lease::new(config.timing),
@@ -207,6 +210,14 @@ impl ServerMachine {
     /// Takes one input and appends what has to be done. `now` never goes back.
     pub fn step(&mut self, now: Tick, input: Input, out: &mut Vec<Output>) {
         self.step_all(now, [input], out);
+    }
+
+    /// Takes a call like [`step`](Self::step). If it is a `Join`, the session gets at least `lease_us`, unless the
+    /// cluster has a server that would not count that. The caller has checked the limit.
+    pub fn step_wanting(&mut self, now: Tick, call: Input, lease_us: u64, out: &mut Vec<Output>) {
+        self.wanted_lease_us = lease_us;
+        self.step(now, call, out);
+        self.wanted_lease_us = 0;
     }
 
     /// Takes a batch of inputs in order; see [`Replica::step_all`].

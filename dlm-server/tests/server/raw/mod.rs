@@ -60,6 +60,7 @@ pub(crate) fn join_request(nonce: u128, name: &str) -> wire::JoinRequest {
         version_min: VERSIONS.min,
         version_max: VERSIONS.max,
         attests: None,
+        lease_us: 0,
     }
 }
 

@@ -30,6 +30,7 @@ fn join_of(change: impl FnOnce(&mut wire::JoinRequest)) -> Result<Call, WireErro
         version_min: 1,
         version_max: 1,
         attests: None,
+        lease_us: 0,
     };
     change(&mut request);
     call_join(request)

@@ -81,3 +81,14 @@ fn an_older_servers_snapshot_keeps_what_it_has_reported() {
     cluster.state = ClusterState::from_parts(cluster.state.parts()).unwrap();
     assert_eq!(lease_s(&cluster, session), 600);
 }
+
+#[test]
+fn a_server_that_is_down_is_known_by_its_last_process() {
+    let mut cluster = Cluster::new(2);
+    let readers = |cluster: &Cluster| cluster.state.lease_readers().collect::<Vec<_>>();
+    cluster.start(2, settings(5, false).nonce(9));
+    cluster.lose(2);
+    assert_eq!(readers(&cluster), [ServerId(2)]);
+    cluster.start(2, 77);
+    assert_eq!(readers(&cluster), []);
+}

@@ -86,3 +86,36 @@ fn a_lockspace_that_ended_comes_back_under_another_number() {
     );
     assert!(cluster.open(session, "a", true).0 > first);
 }
+
+fn evict(cluster: &mut Cluster, session: SessionId) -> Reply {
+    let why = Death::Evicted;
+    cluster.apply(Command::Expire { session, why })
+}
+
+#[test]
+fn an_eviction_outlasts_the_purge_even_if_the_session_was_dead_before() {
+    let mut cluster = Cluster::new(1);
+    let [live, dead, spared] = [1, 2, 3].map(|nonce| cluster.join(nonce));
+    cluster.expire(dead);
+    cluster.expire(spared);
+    for session in [live, dead] {
+        assert_eq!(evict(&mut cluster, session), Reply::Done);
+        let again = evict(&mut cluster, session);
+        assert_eq!(again, refused(CommandRefusal::SessionDead));
+    }
+    for session in [live, dead, spared] {
+        cluster.fence(session);
+        assert!(cluster.purged(session));
+    }
+    let evicted = [1, 2, 3].map(|nonce| cluster.state.was_evicted(nonce));
+    assert_eq!(evicted, [true, true, false]);
+}
+
+#[test]
+fn the_oldest_eviction_is_forgotten() {
+    let mut state = ClusterState::new();
+    for nonce in 0..=limits::EVICTIONS_MAX as u128 {
+        state.remember_eviction(nonce);
+    }
+    assert!(!state.was_evicted(0) && state.was_evicted(1));
+}

@@ -131,3 +131,47 @@ fn each_server_is_given_up_after_its_own_lease_and_not_before() {
         }
     });
 }
+
+/// Lets a client join that asks for a lease, and returns the lease that it gets.
+fn join_wanting(world: &mut World, lease_us: u64) -> u64 {
+    world.wanted_lease_us = lease_us;
+    let client = world.client();
+    let session = world.clients[client].session().expect("it joined");
+    let leader = world.machine(world.leader().expect("a leader"));
+    leader.state().lease_of(session, &SHORT).us
+}
+
+#[test]
+fn a_session_gets_a_longer_lease_only_if_every_member_would_count_it() {
+    seeds(|seed| {
+        let (usual_us, long_us) = (SHORT.session_lease_us, LONG.session_lease_us);
+        let mut world = World::new(seed, &[0, 1]);
+        assert_eq!(join_wanting(&mut world, long_us), usual_us);
+        world.start(2);
+        world.settle();
+        world.kill(2);
+        assert_eq!(join_wanting(&mut world, long_us), long_us);
+        assert_eq!(join_wanting(&mut world, 1), usual_us);
+    });
+}
+
+#[test]
+fn a_session_that_is_away_for_less_than_its_own_lease_may_claim_late() {
+    seeds(|seed| {
+        let mut world = World::with_clients(seed, 0, ClusterOptions::default());
+        world.wanted_lease_us = LONG.session_lease_us;
+        world.open_space(1, ClusterOptions::default());
+        world.hold(0, 1, "a", Mode::Ex);
+        world.clients[0].silent = true;
+        world.deaf.insert(0);
+        world.kill(world.leader().expect("a leader"));
+        world.run(LONG.session_lease_us - 2 * SLACK_US);
+        world.deaf.clear();
+        world.clients[0].break_streams();
+        world.clients[0].ask(Call::Map);
+        world.clients[0].silent = false;
+        world.settle();
+        world.release(0, 1);
+        assert!(!world.clients[0].dead);
+    });
+}

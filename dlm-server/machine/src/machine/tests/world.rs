@@ -101,6 +101,8 @@ pub(super) struct World {
     pub(super) deaf: BTreeSet<usize>,
     /// The durations with which servers start from now on.
     pub(super) timing: Timing,
+    /// The lease that clients ask for from now on.
+    pub(super) wanted_lease_us: u64,
     /// Whether a fence command is configured.
     pub(super) fences: bool,
     pub(super) fenced: Vec<SessionId>,
@@ -165,6 +167,7 @@ impl World {
             calls: BTreeMap::new(),
             deaf: BTreeSet::new(),
             timing: Timing::DEFAULT,
+            wanted_lease_us: 0,
             fences: false,
             fenced: Vec::new(),
             fenced_age: SessionAge::default(),
@@ -410,7 +413,8 @@ impl World {
         let now = self.now;
         let mut out = Vec::new();
         let life = self.servers[server].life.as_mut().expect("it runs");
-        life.machine.step(now, input, &mut out);
+        life.machine
+            .step_wanting(now, input, self.wanted_lease_us, &mut out);
         for &position in life.machine.lazy_replies() {
             let Output::StreamSend {
                 message: FromServer::Event { event, .. },

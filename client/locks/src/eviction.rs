@@ -1,0 +1,63 @@
+//! Asks the cluster whether a session was evicted. The question needs no live session.
+
+use std::time::Duration;
+
+use dlm_core::cluster::Endpoint;
+use glockwork_proto::wire::eviction_client::EvictionClient;
+use glockwork_proto::wire::{CheckEvictionReply, CheckEvictionRequest};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
+
+use crate::endpoints::{Servers, transport};
+use crate::error::denial;
+use crate::limits::LATE_ANSWER_MAX;
+
+/// The pause after all servers were asked in vain.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
+
+/// Asks until the leader answers; see [`crate::internal::was_evicted`].
+pub(crate) async fn ask(servers: &Servers, nonce: u128) -> Option<bool> {
+    loop {
+        let (mut any_old, mut any_new) = (false, false);
+        for endpoint in servers.endpoints() {
+            let mut reply = check(servers, endpoint, nonce).await;
+            any_new |= reply.is_ok();
+            let head = reply.as_ref().ok().and_then(|reply| reply.head.as_ref());
+            let leader = head.and_then(|head| Endpoint::new(head.leader.clone()?).ok());
+            if let Some(leader) = &leader {
+                reply = check(servers, leader, nonce).await;
+            }
+            match reply {
+                Ok(reply) if reply.head.is_none() => return Some(reply.evicted),
+                Err(status) if denial(&status).is_some() => return None,
+                Err(status) if status.code() == Code::Unimplemented => match leader {
+                    Some(_) => return None,
+                    None => any_old = true,
+                },
+                Ok(_) | Err(_) => {}
+            }
+        }
+        if any_old && !any_new {
+            return None;
+        }
+        sleep(ASK_AGAIN).await;
+    }
+}
+
+async fn check(
+    servers: &Servers,
+    at: &Endpoint,
+    nonce: u128,
+) -> Result<CheckEvictionReply, Status> {
+    let dialer = transport(at, servers.tls());
+    let dialer = dialer.map_err(|error| Status::unavailable(error.to_string()))?;
+    let mut client = EvictionClient::new(dialer.connect_lazy());
+    let nonce = nonce.to_be_bytes().to_vec().into();
+    let reply = timeout(
+        LATE_ANSWER_MAX,
+        client.check(CheckEvictionRequest { nonce }),
+    )
+    .await;
+    let reply = reply.map_err(|_| Status::deadline_exceeded("it does not answer"))?;
+    Ok(reply?.into_inner())
+}

@@ -1,0 +1,69 @@
+//! What a mount asks of real servers beyond the usual: a longer lease, and whether it was evicted.
+
+use std::time::Duration;
+
+use dlm_client::{Client, ConnectError, ConnectOptions, Servers, inspect};
+use dlm_core::ServerId;
+use dlm_locks::internal::{Terms, connect, was_evicted};
+use dlm_server::embedded::Cluster;
+
+use super::scripted::Script;
+use crate::within;
+
+async fn join(servers: &Servers, lease_s: u64) -> Result<Client, ConnectError> {
+    let options = ConnectOptions {
+        servers: servers.clone(),
+        name: "node".into(),
+    };
+    let terms = Terms {
+        lease: Some(Duration::from_secs(lease_s)),
+        ..Terms::default()
+    };
+    connect(options, terms, None).await
+}
+
+#[tokio::test]
+async fn a_session_gets_a_longer_lease_within_the_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(3, dir.path()).await.unwrap();
+    cluster.ready().await;
+    let servers = Servers::parse(&cluster.endpoints()).unwrap();
+    for (wanted_s, usable_s) in [(120, 119), (1, 4)] {
+        let client = join(&servers, wanted_s).await.unwrap();
+        assert_eq!(client.lease().unwrap().whole.as_secs(), usable_s);
+    }
+    let refusal = join(&servers, 121).await.err().unwrap().to_string();
+    assert_eq!(
+        refusal,
+        "the lock servers allow a lease of at most 120 s; ask for less, or raise session-lease-ms-max in their \
+         settings files"
+    );
+}
+
+#[tokio::test]
+async fn a_purged_session_learns_of_its_eviction_from_any_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(3, dir.path()).await.unwrap();
+    cluster.ready().await;
+    let servers = Servers::parse(&cluster.endpoints()).unwrap();
+    let evicted = join(&servers, 60).await.unwrap();
+    let closed = join(&servers, 60).await.unwrap();
+    closed.clone().close().await;
+    inspect::evict(&servers, evicted.id().0).await.unwrap();
+    inspect::confirm_fence(&servers, evicted.id().0)
+        .await
+        .unwrap();
+    for server in [1, 2, 3].map(ServerId) {
+        cluster.stop_server(server).await;
+        assert_eq!(within(was_evicted(&evicted)).await, Some(true));
+        assert_eq!(within(was_evicted(&closed)).await, Some(false));
+        cluster.start_server(server).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn an_older_server_cannot_tell_whether_it_evicted_a_session() {
+    let script = Script::start().await;
+    let client = join(&script.servers(), 3600).await.unwrap();
+    assert_eq!(within(was_evicted(&client)).await, None);
+}

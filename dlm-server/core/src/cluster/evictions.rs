@@ -1,0 +1,53 @@
+//! Remembers which sessions an operator has evicted, so that a client that was away at the time stays out too.
+//!
+//! Servers of earlier versions remember nothing, so replicas may differ in this. No other part of the state may depend
+//! on it.
+
+use alloc::vec::Vec;
+
+use super::ClusterState;
+use super::command::{CommandRefusal, Reply};
+use super::effect::Effect;
+use super::limits::EVICTIONS_MAX;
+use super::sessions::Death;
+use crate::ids::{LogIndex, SessionId};
+
+impl ClusterState {
+    /// Returns whether the session that joined with this nonce is among the last that were evicted.
+    #[must_use]
+    pub fn was_evicted(&self, nonce: u128) -> bool {
+        self.evicted.contains(&nonce)
+    }
+
+    /// Returns the nonces that a snapshot stores beside the [`Parts`](super::Parts), oldest first.
+    pub fn evictions(&self) -> impl Iterator<Item = u128> {
+        self.evicted.iter().copied()
+    }
+
+    /// Adds an eviction, and forgets the oldest if there are too many.
+    pub fn remember_eviction(&mut self, nonce: u128) {
+        if self.evicted.len() >= EVICTIONS_MAX {
+            self.evicted.pop_front();
+        }
+        self.evicted.push_back(nonce);
+    }
+
+    /// Evicts a session. One that has died in another way keeps its cause and its fence.
+    pub(super) fn evict(
+        &mut self,
+        at: LogIndex,
+        session: SessionId,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Reply, CommandRefusal> {
+        let known = self.sessions.get(&session);
+        let known = known.ok_or(CommandRefusal::NoSuchSession)?;
+        let (nonce, is_live) = (known.nonce, known.is_live());
+        if is_live {
+            self.expire(at, session, Death::Evicted, effects)?;
+        } else if self.was_evicted(nonce) {
+            return Err(CommandRefusal::SessionDead);
+        }
+        self.remember_eviction(nonce);
+        Ok(Reply::Done)
+    }
+}
