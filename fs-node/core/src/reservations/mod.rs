@@ -227,24 +227,36 @@ pub fn check<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
 ///
 /// The disk lets a fenced machine register again. So **no write may be under way, nor follow a failure**.
 pub fn mend<D: Disk>(disk: &D, own: Key) -> Outcome<(), D> {
-    check(disk, own)?;
-    let (none, new) = (Key::NONE, own);
-    let mut added = 0;
-    for path in 0..disk.paths() {
-        if matches!(has(disk, path, own), Ok(false))
-            && disk
-                .send(path, Call::Register { own: none, new })
-                .map_err(Failure::Disk)?
-        {
-            added += 1;
+    Mending::default().run(disk, own)
+}
+
+/// A [`mend`] that can go on after [`Failure::Disk`]. A new one would take the keys that this one has added after a
+/// fence for proof that there was none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Mending {
+    /// Includes the calls that may have taken effect.
+    added: usize,
+}
+
+impl Mending {
+    /// Makes one attempt. No write may begin until one has succeeded.
+    pub fn run<D: Disk>(&mut self, disk: &D, own: Key) -> Outcome<(), D> {
+        check(disk, own)?;
+        let (none, new) = (Key::NONE, own);
+        for path in 0..disk.paths() {
+            if matches!(has(disk, path, own), Ok(false)) {
+                let sent = disk.send(path, Call::Register { own: none, new });
+                self.added += usize::from(!matches!(sent, Ok(false)));
+                sent.map_err(Failure::Disk)?;
+            }
         }
+        // A fence removes the key from all paths at once. If an older entry is left, there was none.
+        if state(disk)?.keys.iter().filter(|&&key| key == own).count() > self.added {
+            return Ok(());
+        }
+        unregister(disk, own);
+        Err(Failure::Fenced)
     }
-    // A fence removes the key from all paths at once. If an older entry is left, there was none.
-    if state(disk)?.keys.iter().filter(|&&key| key == own).count() > added {
-        return Ok(());
-    }
-    unregister(disk, own);
-    Err(Failure::Fenced)
 }
 
 /// Takes `own` from the paths that work. If one keeps it, the next mount or replay removes it.

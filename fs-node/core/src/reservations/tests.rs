@@ -322,6 +322,30 @@ fn new_paths_never_undo_a_fence() {
 }
 
 #[test]
+fn a_mend_goes_on_after_a_lost_answer_and_still_undoes_no_fence() {
+    let twice = |b: &Machine<'_>| {
+        let mut mending = Mending::default();
+        let first = mending.run(b, B);
+        b.target.loses_answers.set(false);
+        first.or_else(|_| mending.run(b, B))
+    };
+    let lose = |target: &Target| target.loses_answers.set(true);
+    at_every_step(&[3, 5], twice, lose, |target, result| {
+        assert_eq!((result, target.writers()), (Ok(()), vec![1, 2, 3, 4, 5]));
+    });
+    let fence_and_lose = |target: &Target| {
+        a_fences_b(target);
+        lose(target);
+    };
+    at_every_step(&[3, 5], twice, fence_and_lose, |target, result| {
+        assert_eq!(
+            (result, target.writers()),
+            (Err(Failure::Fenced), vec![1, 2])
+        );
+    });
+}
+
+#[test]
 fn the_paths_of_an_nvme_host_share_one_key() {
     let target = Target::shared();
     let host = target.machine(&[3, 3]);
