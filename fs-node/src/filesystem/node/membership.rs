@@ -264,10 +264,10 @@ impl Newcomer<'_> {
         if !run(None)? {
             return Ok(false);
         }
-        key.enter()?;
+        self.wait(key.enter()).map_err(io::Error::other)??;
         let is_won = run(Some(owner))?;
         if is_won {
-            key.take()?;
+            self.wait(key.take()).map_err(io::Error::other)??;
         }
         Ok(is_won)
     }

@@ -19,11 +19,13 @@ use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
-use super::NodeError;
-use crate::filesystem::store::reservations::Registration;
+use super::{Cancel, NodeError};
 use crate::filesystem::store::{VolumeError, lone_session};
 use crate::filesystem::vfs::{Filesystem, Retirement};
 use crate::filesystem::volume::{Uncached, Volume, now};
+
+/// How long a cancelled start goes on with a fence. A session that owes a replay cannot say goodbye.
+const FENCING_MAX: Duration = Duration::from_secs(5);
 
 const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
@@ -129,7 +131,8 @@ async fn wait(
         let _duty = retirement.duties.begin("replaying a journal");
         let (volume_of_dead, locks) = (Arc::clone(&volume), lockspace.clone());
         let done = spawn_blocking(move || {
-            fence(&volume_of_dead, order.dead).map_err(|error| error.to_string())?;
+            let fenced = Handle::current().block_on(fence(&volume_of_dead, order.dead));
+            fenced.map_err(|error| error.to_string())?;
             let heads = heads(&volume_of_dead);
             let heads = heads.map_err(|error| error.to_string())?;
             check_found(&heads, &locks, order.dead)?;
@@ -164,9 +167,12 @@ async fn wait(
 }
 
 /// Takes the key of the session `dead` away, if the volume uses reservations. Until then its journal can still change.
-fn fence(volume: &Volume, dead: SessionId) -> io::Result<()> {
-    let fence = |own: &Registration| Handle::current().block_on(own.fence(Some(dead)));
-    volume.registration().map_or(Ok(()), fence)
+/// It blocks its thread.
+async fn fence(volume: &Volume, dead: SessionId) -> io::Result<()> {
+    match volume.registration() {
+        Some(own) => own.fence(Some(dead)).await,
+        None => Ok(()),
+    }
 }
 
 /// Reports a replay, retrying while the session is busy: the dead node's locks stay blocked until the report arrives.
@@ -296,13 +302,18 @@ pub(super) fn replay(volume: &Volume, number: usize) -> Result<Clean, VolumeErro
 
 /// Runs the replays assigned to this session when it opened the lockspace, before it takes a lock there. Returns the
 /// number of journals replayed.
-pub(super) fn replay_owed(volume: &Volume, lockspace: &Lockspace) -> Result<u64, NodeError> {
+pub(super) fn replay_owed(
+    volume: &Volume,
+    lockspace: &Lockspace,
+    cancel: &Cancel,
+) -> Result<u64, NodeError> {
     let runtime = Handle::current();
     let mut replayed = 0;
     for _ in lockspace.replays() {
         // Each replay is also queued as an order, which must be consumed.
         let order = runtime.block_on(lockspace.replay_wanted())?;
-        fence(volume, order.dead).map_err(VolumeError::Write)?;
+        let fenced = runtime.block_on(cancel.or_within(FENCING_MAX, fence(volume, order.dead)))?;
+        fenced.map_err(VolumeError::Write)?;
         let heads = heads(volume)?;
         // No node is alive, so the volume may have been repaired or made anew. If this is a copy instead, the original
         // loses nothing: its first node replays every dirty journal.

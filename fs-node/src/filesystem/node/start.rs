@@ -21,9 +21,9 @@ use super::{
 use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Cache, OpenError, PageFaultHandler, ReadAhead, Userfaultfd};
 use crate::filesystem::store::{
-    DeviceFile, Door, FaultyStore, Store, gate, lone_session, reservations,
+    DeviceFile, Door, Duties, FaultyStore, Store, gate, lone_session, reservations,
 };
-use crate::filesystem::vfs::{Duties, Filesystem, Orphans, Retirement};
+use crate::filesystem::vfs::{Filesystem, Orphans, Retirement};
 use crate::filesystem::volume::Volume;
 
 /// How long a cancelled start still waits for the servers' reply. Only the reply identifies the session to close, and
@@ -255,7 +255,7 @@ fn join(
     if sharing != Sharing::ReadOnly {
         look_before_replay(volume)?;
     }
-    let replayed = replay_owed(volume, &lockspace)?;
+    let replayed = replay_owed(volume, &lockspace, cancel)?;
     let recovery = Recovery::start(replayed, volume, &retirement, &lockspace);
     let (filesystem, mounted) = mount::mount(&config, cache, retirement, &lockspace, cancel)
         .inspect_err(|_| recovery.stop(runtime))?;

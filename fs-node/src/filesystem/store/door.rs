@@ -1,6 +1,7 @@
 //! A node's only way to its device. Every write and discard passes the same checks here, one by one.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use std::{fmt, io};
 
 use dlm_locks::Client;
@@ -8,6 +9,7 @@ use fs_core::gfs2::disk::SUPERBLOCK_OFFSET;
 
 use super::lease_timer::{LeaseTimer, Permit};
 use super::reservations::Registration;
+use super::temporary::Requests;
 use super::tenure::Tenure;
 use super::valve::Valve;
 use super::{DeviceFile, RawBuf, Store};
@@ -22,6 +24,7 @@ pub(crate) struct Door {
     registration: OnceLock<Registration>,
     /// Why no write passes any more.
     closed: OnceLock<String>,
+    requests: Requests,
     /// Shut while the volume is frozen. The tenure's sectors bypass it.
     pub(crate) valve: Valve,
 }
@@ -36,6 +39,7 @@ impl Door {
             tenure: OnceLock::new(),
             registration: OnceLock::new(),
             closed: OnceLock::new(),
+            requests: Requests::default(),
             valve: Valve::default(),
         })
     }
@@ -70,6 +74,11 @@ impl Door {
         self.tenure.get().map_or(Ok(()), |it| it.confirm(self))
     }
 
+    /// Returns the oldest request that the device has yet to serve, and its age. A pause does not count.
+    pub(crate) fn oldest_request(&self) -> Option<(&'static str, Duration)> {
+        self.requests.oldest()
+    }
+
     /// Lets no further write begin.
     pub(crate) fn close(&self, why: &str) {
         self.closed.get_or_init(|| why.to_owned());
@@ -87,14 +96,16 @@ impl Door {
     /// Runs `write`, which changes the device from byte `offset` on, if the node may.
     fn pass<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let _inside = (offset >= SUPERBLOCK_OFFSET).then(|| self.valve.enter());
-        loop {
-            let permit = self.is_shared.then(|| self.permit(offset)).transpose()?;
-            self.check_open()?;
-            let result = self.with_key(&write);
-            if !permit.is_some_and(|permit| permit.was_revoked()) {
-                return self.under_lease(result);
+        self.requests.repeat(|| {
+            loop {
+                let permit = self.is_shared.then(|| self.permit(offset)).transpose()?;
+                self.check_open()?;
+                let result = self.with_key(&write);
+                if !permit.is_some_and(|permit| permit.was_revoked()) {
+                    return self.under_lease(result);
+                }
             }
-        }
+        })
     }
 
     fn check_open(&self) -> io::Result<()> {
@@ -105,6 +116,7 @@ impl Door {
     }
 
     fn with_key<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        let _request = self.requests.begin();
         if let Some(registration) = self.registration() {
             return registration.write(write);
         }
@@ -147,7 +159,11 @@ impl Store for Door {
     }
 
     fn read(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
-        self.under_lease(self.device.read(offset, bufs))
+        let read = || {
+            let _request = self.requests.begin();
+            self.device.read(offset, bufs)
+        };
+        self.requests.repeat(|| self.under_lease(read()))
     }
 
     fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
@@ -155,7 +171,8 @@ impl Store for Door {
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.under_lease(self.with_key(|| self.device.flush()))
+        let flush = || self.with_key(|| self.device.flush());
+        self.requests.repeat(|| self.under_lease(flush()))
     }
 
     fn alignment(&self) -> usize {

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use rustix::fs::{FallocateFlags, MemfdFlags, Mode, OFlags, fallocate, memfd_create};
 
+use super::temporary::is_path_error;
 use super::{RawBuf, Store, VolumeError};
 
 /// The kernel's limit on buffers in one call (`IOV_MAX`).
@@ -219,7 +220,15 @@ impl Store for DeviceFile {
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.file.sync_data().map_err(|error| {
+            let is_device = self.file.metadata();
+            let is_device = is_device.is_ok_and(|file| file.file_type().is_block_device());
+            // A filesystem reports a failed write-back once, so a second flush would succeed without the data.
+            match is_path_error(&error) && !is_device {
+                true => io::Error::other(error),
+                false => error,
+            }
+        })
     }
 
     fn alignment(&self) -> usize {

@@ -2,6 +2,7 @@
 
 mod aligned;
 mod door;
+mod duties;
 mod error;
 mod fault_injection;
 mod file;
@@ -12,11 +13,13 @@ mod overlay;
 #[doc(hidden)]
 pub mod reservations;
 pub(crate) mod silence;
+mod temporary;
 pub(crate) mod tenure;
 mod valve;
 
 pub(crate) use aligned::{Sectors, read_block, write_blocks};
 pub(crate) use door::Door;
+pub(crate) use duties::Duties;
 pub use error::VolumeError;
 pub use fault_injection::{FaultyStore, StoreFault};
 pub use file::DeviceFile;
@@ -26,6 +29,7 @@ pub(crate) use lease_timer::{has_time_for_a_write, time_for_writes};
 pub use lone_session::is_lone_session;
 pub(crate) use overlay::Overlay;
 pub use silence::{Silence, process_name};
+pub use temporary::is_temporary;
 pub use tenure::{is_copy, live_owner, live_owner_asking};
 pub(crate) use valve::Valves;
 

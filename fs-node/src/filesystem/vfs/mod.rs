@@ -9,7 +9,6 @@ mod attributes;
 mod change;
 mod damage;
 mod data;
-mod duties;
 mod flags;
 mod groups;
 mod growth;
@@ -36,7 +35,6 @@ use dlm_locks::{GlockName, HolderFlags, Owner, Role, State};
 use fs_core::gfs2::{Corrupt, Error, Flaw};
 
 pub use self::data::SetAttributes;
-pub(crate) use self::duties::Duties;
 pub(crate) use self::flags::check_writable;
 pub(crate) use self::groups::Groups;
 pub use self::growth::GrowthError;

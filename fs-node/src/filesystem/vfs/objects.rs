@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use dlm_locks::glocks::{Description, Objects, User};
 use dlm_locks::{Client, GlockName, GlockType, State};
 
-use super::Duties;
 use super::orphans::Wanted;
 use crate::filesystem::cache::{ALL, Cache};
+use crate::filesystem::store::Duties;
 use crate::filesystem::volume::Volume;
 
 /// The hooks of the node's glocks.

@@ -7,6 +7,8 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::{io, mem};
 
+use crate::filesystem::store::temporary::{is_path_error, temporary};
+
 /// From `scsi/sg.h`.
 const SG_IO: u32 = 0x2285;
 const SG_DXFER_TO_DEV: i32 = -2;
@@ -16,7 +18,7 @@ const SG_DXFER_FROM_DEV: i32 = -3;
 const NVME_IOCTL_IO_CMD: u32 = 0xc048_4e43;
 
 /// The kernel's default for a disk's commands.
-const TIMEOUT_MS: u32 = 30_000;
+pub(super) const TIMEOUT_MS: u32 = 30_000;
 
 /// `sg_io_hdr`.
 #[repr(C)]
@@ -80,7 +82,7 @@ pub(super) fn scsi(
     };
     // SAFETY: the three buffers have the given lengths, and outlive the call.
     if unsafe { libc::ioctl(disk.as_raw_fd(), SG_IO as _, &raw mut request) } < 0 {
-        return Err(io::Error::last_os_error());
+        return Err(undelivered(io::Error::last_os_error()));
     }
     Ok(ScsiResult {
         status: request.status,
@@ -125,7 +127,15 @@ pub(super) fn nvme(
     };
     // SAFETY: the buffer has the given length, and outlives the call.
     let status = unsafe { libc::ioctl(disk.as_raw_fd(), NVME_IOCTL_IO_CMD as _, &raw mut request) };
-    // The higher bits only say whether to retry.
-    let status = u32::try_from(status).map(|status| status & 0x7ff);
-    status.map_err(|_| io::Error::last_os_error())
+    u32::try_from(status).map_err(|_| undelivered(io::Error::last_os_error()))
+}
+
+/// Marks the kernel's error for a command or an `open` as temporary, if a device that is offline, being reset or without
+/// a path gives it. EIO is one, because a disk's own verdict on a command comes as a status.
+pub(super) fn undelivered(error: io::Error) -> io::Error {
+    let errno = error.raw_os_error();
+    match is_path_error(&error) || matches!(errno, Some(libc::EIO | libc::EINTR | libc::ENXIO)) {
+        true => temporary(format!("the device cannot be reached: {error}")),
+        false => error,
+    }
 }

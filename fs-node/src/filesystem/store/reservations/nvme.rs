@@ -6,6 +6,7 @@ use std::io;
 use fs_core::reservations::{Call, Key, Reservation, State};
 
 use super::kernel;
+use crate::filesystem::store::temporary::temporary;
 
 const REGISTER: u8 = 0x0d;
 const REPORT: u8 = 0x0e;
@@ -14,6 +15,13 @@ const RELEASE: u8 = 0x15;
 const ALL_REGISTRANTS: u8 = 5;
 /// Asks that keys outlast a power cut.
 const PERSIST: u32 = 3 << 30;
+
+/// The parts of a status: its code with its type, the type alone, and "do not retry".
+const CODE: u32 = 0x7ff;
+const TYPE: u32 = 0x700;
+const DNR: u32 = 0x4000;
+/// The type that blames a path, as in an ANA transition.
+const PATH_RELATED: u32 = 0x300;
 
 const INVALID_OPCODE: u32 = 1;
 const INVALID_FIELD: u32 = 2;
@@ -43,7 +51,7 @@ fn report(disk: &File, namespace: u32) -> io::Result<(Vec<u8>, Form)> {
     let last_word = (REPORT_BYTES / 4 - 1) as u32;
     let mut report = |form| kernel::nvme(disk, namespace, REPORT, [last_word, form], &mut data);
     let (status, form) = match report(1)? {
-        OTHER_HOST_ID_FORMAT => (report(0)?, SHORT_IDS),
+        status if status & CODE == OTHER_HOST_ID_FORMAT => (report(0)?, SHORT_IDS),
         status => (status, LONG_IDS),
     };
     check(status)?;
@@ -88,27 +96,42 @@ pub(super) fn send(disk: &File, namespace: u32, call: Call) -> io::Result<bool> 
     };
     let mut data: Vec<u8> = keys.iter().flat_map(|key| key.0.to_le_bytes()).collect();
     match kernel::nvme(disk, namespace, opcode, [action, 0], &mut data)? {
-        CONFLICT => Ok(false),
+        status if status & CODE == CONFLICT => Ok(false),
         status => check(status).map(|()| true),
     }
 }
 
 fn check(status: u32) -> io::Result<()> {
-    match status {
+    let why = || {
+        format!(
+            "a reservation command failed with status {status:#x}; check the paths to the device"
+        )
+    };
+    match status & CODE {
         0 => Ok(()),
         INVALID_OPCODE | INVALID_FIELD => Err(io::Error::new(
             io::ErrorKind::Unsupported,
             "it lacks reservations that outlast a power cut and can abort writes",
         )),
-        _ => Err(io::Error::other(format!(
-            "a reservation command failed with status {status:#x}; check the paths to the device"
-        ))),
+        _ if status & DNR == 0 || status & TYPE == PATH_RELATED => Err(temporary(why())),
+        _ => Err(io::Error::other(why())),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::filesystem::store::temporary::is_temporary;
+
+    #[test]
+    fn a_status_is_temporary_if_it_allows_a_retry_or_blames_a_path() {
+        let passes = |status| is_temporary(&check(status).unwrap_err());
+        // Internal error, aborted, interrupted with a delay, namespace not ready, and ANA's and the host's path errors.
+        let temporary = [0x6, 0x7, 0x821, 0x82, 0x302, 0x303, 0x370, DNR | 0x301];
+        assert!(temporary.into_iter().all(passes));
+        let lasting = [INVALID_OPCODE, DNR | INVALID_FIELD, DNR | 0x6, DNR | 0x82];
+        assert!(!lasting.into_iter().any(passes));
+    }
 
     #[test]
     fn a_report_shows_the_keys_and_whether_they_outlast_a_power_cut() {

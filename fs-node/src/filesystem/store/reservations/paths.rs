@@ -4,11 +4,13 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use fs_core::reservations::{Call, Disk, State};
 use rustix::fs::{major, minor};
 
-use super::{nvme, scsi};
+use super::{kernel, nvme, scsi};
+use crate::filesystem::store::temporary::{is_temporary, temporary};
 
 /// A whole SCSI or NVMe disk, or a multipath map of one.
 #[derive(Clone, Debug)]
@@ -20,7 +22,10 @@ pub struct SharedDisk {
 
 /// The paths that a [`SharedDisk`] had at one time.
 #[derive(Debug)]
-pub struct Paths(Vec<OpenPath>);
+pub struct Paths {
+    open: Vec<OpenPath>,
+    has_failed_to_preempt: AtomicBool,
+}
 
 #[derive(Debug)]
 struct OpenPath {
@@ -67,31 +72,45 @@ impl SharedDisk {
     /// If there is none.
     pub fn paths(&self) -> io::Result<Paths> {
         if !self.is_map {
-            return Ok(Paths(vec![OpenPath::new(&self.device, &self.sysfs)?]));
+            return Ok(Paths::new(vec![OpenPath::new(&self.device, &self.sysfs)?]));
         }
-        let (mut paths, mut error) = (Vec::new(), None);
+        let (mut paths, mut error, mut may_return) = (Vec::new(), None, false);
         for entry in fs::read_dir(self.sysfs.join("slaves"))? {
             let entry = entry?;
             // A call on a path that is reconnecting would wait for that.
             let state = text(&entry.path(), "device/state");
-            if state.is_some_and(|state| state != "running" && state != "live") {
+            let is_down = state.is_some_and(|state| state != "running" && state != "live");
+            if is_down || !entry.path().exists() {
+                may_return = true;
                 continue;
             }
             match OpenPath::new(&Path::new("/dev").join(entry.file_name()), &entry.path()) {
                 Ok(path) => paths.push(path),
+                Err(failed) if is_temporary(&failed) => may_return = true,
                 Err(failed) => error = Some(failed),
             }
         }
         if paths.is_empty() {
-            return Err(
-                error.unwrap_or_else(|| io::Error::other("all paths to the device are down"))
-            );
+            let lasting = error.filter(|_| !may_return);
+            return Err(lasting.unwrap_or_else(|| temporary("all paths to the device are down")));
         }
-        Ok(Paths(paths))
+        Ok(Paths::new(paths))
     }
 }
 
 impl Paths {
+    const fn new(open: Vec<OpenPath>) -> Self {
+        Self {
+            open,
+            has_failed_to_preempt: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns whether a preemption has ended with an error, so that the disk may still be working on it.
+    pub(super) fn has_failed_to_preempt(&self) -> bool {
+        self.has_failed_to_preempt.load(Ordering::Relaxed)
+    }
+
     /// Returns whether the keys that are registered now would outlast a power cut.
     ///
     /// # Errors
@@ -103,7 +122,7 @@ impl Paths {
             None => Ok(true),
         };
         let next = |asked: io::Result<_>, path| asked.or_else(|_| ask(path));
-        self.0[1..].iter().fold(ask(&self.0[0]), next)
+        self.open[1..].iter().fold(ask(&self.open[0]), next)
     }
 }
 
@@ -117,7 +136,10 @@ impl OpenPath {
             .read(true)
             .custom_flags(libc::O_NONBLOCK)
             .open(device);
-        let file = file.map_err(|error| failed(error.to_string()))?;
+        let file = file.map_err(|error| match kernel::undelivered(error) {
+            error if is_temporary(&error) => error,
+            error => failed(error.to_string()),
+        })?;
         // In a container, the name may be another disk's.
         if sysfs_of(file.metadata()?.rdev()).canonicalize().ok() != Some(sysfs.canonicalize()?) {
             return Err(failed("that is another device".into()));
@@ -140,11 +162,11 @@ impl Disk for Paths {
     type Error = io::Error;
 
     fn paths(&self) -> usize {
-        self.0.len()
+        self.open.len()
     }
 
     fn read(&self, path: usize) -> io::Result<State> {
-        let path = &self.0[path];
+        let path = &self.open[path];
         let read = match path.namespace {
             Some(namespace) => nvme::read(&path.file, namespace),
             None => scsi::read(&path.file),
@@ -153,11 +175,14 @@ impl Disk for Paths {
     }
 
     fn send(&self, path: usize, call: Call) -> io::Result<bool> {
-        let path = &self.0[path];
+        let path = &self.open[path];
         let sent = match path.namespace {
             Some(namespace) => nvme::send(&path.file, namespace, call),
             None => scsi::send(&path.file, call),
         };
+        if sent.is_err() && matches!(call, Call::PreemptAndAbort { .. }) {
+            self.has_failed_to_preempt.store(true, Ordering::Relaxed);
+        }
         sent.map_err(|error| path.explain(error))
     }
 }

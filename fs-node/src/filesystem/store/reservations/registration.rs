@@ -7,18 +7,27 @@ use std::io;
 use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use dlm_admin::nodes::NODE_KEY;
+use dlm_admin::nodes::{NODE_KEY, nodes_lockspace};
 use dlm_locks::{Guard, LockError, Lockspace, Mode, SessionId};
-use fs_core::reservations::{self, Failure, Key, Watch};
+use fs_core::reservations::{self, Failure, Key, Mending, Watch};
 use tokio::time::{sleep, timeout};
 
-use super::{SharedDisk, to_error};
+use super::{Paths, SharedDisk, kernel, to_error};
+use crate::filesystem::store::silence::hears_beat;
+use crate::filesystem::store::temporary::{is_temporary, outwait, temporary};
 
 /// The lock of the node that removes keys. A key vanishes before its writes have ended, so nobody may look meanwhile.
 const REMOVING: &str = "removing keys";
 
-/// How long a node waits for its machine's former session to end. Covers a lease and a slow fence command.
+/// How long a node waits for its machine's former session to end, before its caller decides whether to go on.
 const PREDECESSOR_MAX: Duration = Duration::from_secs(60);
+
+/// How long a disk may go on with a command whose answer is lost.
+const COMMAND_MAX: Duration = Duration::from_millis(kernel::TIMEOUT_MS as u64);
+
+/// How often a node whose fence keeps failing asks the nodes for a beat, and how long it waits for one.
+const COMPARE_EVERY: Duration = Duration::from_secs(30);
+const BEAT_MAX: Duration = Duration::from_secs(5);
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
@@ -32,8 +41,8 @@ pub(crate) struct Registration {
     key: Key,
     nodes: Lockspace,
     _held: Guard,
-    /// Each write shares this, and [`reservations::mend`] has it alone.
-    writing: RwLock<()>,
+    /// Each write shares this, and a mend has it alone. It keeps one that is unfinished, and no write begins then.
+    writing: RwLock<Option<Mending>>,
     /// Set once the disk protects the node, with the origin of its times.
     watch: OnceLock<(Instant, Mutex<Watch>)>,
     /// Why no write may begin any more.
@@ -51,41 +60,86 @@ impl Registration {
             key,
             nodes: nodes.clone(),
             _held: held.map_err(io::Error::other)?,
-            writing: RwLock::new(()),
+            writing: RwLock::default(),
             watch: OnceLock::new(),
             lost: OnceLock::new(),
         })
     }
 
     /// Registers in place of this machine's former keys, and fences nobody. The volume must have no live node.
-    pub(crate) fn enter(&self) -> io::Result<()> {
-        let paths = self.disk.paths()?;
-        let former = reservations::keys_here(&paths).map_err(to_error)?;
-        reservations::register(&paths, self.key, &former).map_err(to_error)
+    pub(crate) async fn enter(&self) -> io::Result<()> {
+        self.register(async |_| Ok(())).await
     }
 
     /// Fences all other machines, once the node has won its bid.
-    pub(crate) fn take(&self) -> io::Result<()> {
-        reservations::reserve_alone(&self.disk.paths()?, self.key).map_err(to_error)?;
+    pub(crate) async fn take(&self) -> io::Result<()> {
+        let taking = self.ask(|paths| reservations::reserve_alone(paths, self.key));
+        taking.await?;
         self.begin_watch();
         Ok(())
     }
 
-    /// Registers beside the tenure's other nodes.
+    /// Registers beside the tenure's other nodes. Its error is temporary if the machine's former node has yet to end.
     pub(crate) async fn join(&self) -> io::Result<()> {
-        let mut former = reservations::keys_here(&self.disk.paths()?).map_err(to_error)?;
-        for at in (0..former.len()).rev() {
-            // A key that stays in use is that of another machine with the same identity.
-            let ended = self.nodes.lock(lock_of(former[at]), Mode::Pr);
-            match timeout(PREDECESSOR_MAX, ended).await {
-                Ok(ended) => drop(ended.map_err(io::Error::other)?),
-                Err(_) => _ = former.remove(at),
-            }
-        }
-        reservations::register(&self.disk.paths()?, self.key, &former).map_err(to_error)?;
+        self.register(async |key| self.await_end(key).await).await?;
         self.fence(None).await?;
         self.begin_watch();
         Ok(())
+    }
+
+    /// Registers in place of this machine's keys, each of which has to pass `may_replace`.
+    async fn register(&self, may_replace: impl AsyncFn(Key) -> io::Result<()>) -> io::Result<()> {
+        let (mut former, mut is_refused) = (Vec::new(), false);
+        // A path that was failing during the search shows its key only in the next.
+        loop {
+            let mut found = self.ask(reservations::keys_here).await?;
+            found.retain(|key| *key != self.key && !former.contains(key));
+            if is_refused && found.is_empty() {
+                return Err(to_error(Failure::PathTaken));
+            }
+            for key in found {
+                may_replace(key).await?;
+                former.push(key);
+            }
+            let register = |paths: &Paths| match reservations::register(paths, self.key, &former) {
+                Err(Failure::PathTaken) => Ok(false),
+                done => done.map(|()| true),
+            };
+            if self.ask(register).await? {
+                return Ok(());
+            }
+            is_refused = true;
+        }
+    }
+
+    /// Waits for the end of the session that has `key`. One that stays is not fenced, or is that of another machine with
+    /// the same identity.
+    async fn await_end(&self, key: Key) -> io::Result<()> {
+        match timeout(PREDECESSOR_MAX, self.nodes.lock(lock_of(key), Mode::Pr)).await {
+            Ok(ended) => ended.map(drop).map_err(io::Error::other),
+            Err(_) => Err(temporary(to_error(Failure::PathTaken).to_string())),
+        }
+    }
+
+    /// Runs `call` on the present paths, and again after each temporary error, until the session ends.
+    async fn ask<T>(
+        &self,
+        call: impl Fn(&Paths) -> Result<T, Failure<io::Error>>,
+    ) -> io::Result<T> {
+        let attempt = async || {
+            let paths = self.disk.paths()?;
+            let result = call(&paths).map_err(to_error);
+            // The next attempt may find the key gone, and cannot see whether its writes have ended.
+            if result.as_ref().is_err_and(is_temporary) && paths.has_failed_to_preempt() {
+                sleep(COMMAND_MAX).await;
+            }
+            result
+        };
+        tokio::select! {
+            biased;
+            lost = self.nodes.client().ended() => Err(io::Error::other(lost)),
+            done = outwait(attempt) => done,
+        }
     }
 
     fn begin_watch(&self) {
@@ -120,8 +174,17 @@ impl Registration {
     pub(crate) async fn fence(&self, dead: Option<SessionId>) -> io::Result<()> {
         let removing = patiently(|| self.nodes.lock(REMOVING, Mode::Ex)).await;
         let _removing = removing.map_err(io::Error::other)?;
-        let paths = self.disk.paths()?;
-        let state = reservations::state(&paths).map_err(to_error)?;
+        tokio::select! {
+            biased;
+            removed = self.remove(dead) => removed,
+            () = self.until_others_write() => Err(io::Error::other(
+                "this machine cannot remove a key, although nodes can write to the device; check its paths",
+            )),
+        }
+    }
+
+    async fn remove(&self, dead: Option<SessionId>) -> io::Result<()> {
+        let state = self.ask(reservations::state).await?;
         // The dead node's lock may not be free yet.
         let mut victims = Vec::from_iter(dead.map(|dead| Key::of(self.tenure, dead.0)));
         for key in state.others(self.key) {
@@ -131,34 +194,59 @@ impl Registration {
                 Err(error) => return Err(io::Error::other(error)),
             }
         }
-        reservations::remove(&paths, self.key, &victims).map_err(to_error)
+        self.ask(|paths| reservations::remove(paths, self.key, &victims))
+            .await
+    }
+
+    /// Ends once nodes have beaten on the disk at two looks in a row. It is then not the array that is away, and another
+    /// node had better fence. One look may fall just after a failover.
+    async fn until_others_write(&self) {
+        let (name, servers) = (self.nodes.name(), self.nodes.client().servers());
+        let volume = name.strip_suffix(&nodes_lockspace("")).unwrap_or(name);
+        let mut heard = 0;
+        while heard < 2 {
+            sleep(COMPARE_EVERY).await;
+            let has_beaten = hears_beat(servers, volume, BEAT_MAX).await;
+            heard = if has_beaten { heard + 1 } else { 0 };
+        }
     }
 
     /// Runs `write`. If the disk refuses it only because it took a new path, registers that and runs it again.
+    /// After a temporary error, the caller should call this again.
     pub(crate) fn write<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         self.watch();
         for _ in 0..REPEATS_MAX {
-            let writing = self.writing.read().unwrap_or_else(PoisonError::into_inner);
+            let mending = self.writing.read().unwrap_or_else(PoisonError::into_inner);
             if self.lost().is_some() {
                 break;
             }
-            match write() {
-                Err(error) if error.raw_os_error() == Some(libc::EBADE) => drop(writing),
-                done => return done,
+            if mending.is_none() {
+                match write() {
+                    Err(error) if error.raw_os_error() == Some(libc::EBADE) => {}
+                    done => return done,
+                }
             }
-            let _alone = self.writing.write().unwrap_or_else(PoisonError::into_inner);
-            if self.lost().is_none()
-                && let Err(error) = self.mend()
-            {
-                self.lost.get_or_init(|| error.to_string());
-            }
+            drop(mending);
+            self.mend()?;
         }
-        let why = "the device refuses writes on a path that cannot get the node's key";
-        Err(io::Error::other(self.lost().unwrap_or(why)))
+        let refused =
+            || temporary("the device refuses writes on a path that cannot get the node's key");
+        Err(self.lost().map_or_else(refused, io::Error::other))
     }
 
+    /// Fails only with a temporary error. Any other ends the right to write.
     fn mend(&self) -> io::Result<()> {
-        reservations::mend(&self.disk.paths()?, self.key).map_err(to_error)
+        let mut mending = self.writing.write().unwrap_or_else(PoisonError::into_inner);
+        if self.lost().is_none() {
+            let begun = mending.get_or_insert_default();
+            let paths = self.disk.paths();
+            match paths.and_then(|paths| begun.run(&paths, self.key).map_err(to_error)) {
+                Ok(()) => *mending = None,
+                Err(error) if is_temporary(&error) => return Err(error),
+                Err(error) => _ = self.lost.get_or_init(|| error.to_string()),
+            }
+        }
+        Ok(())
     }
 
     /// Returns why the node has lost the right to write, if it has.

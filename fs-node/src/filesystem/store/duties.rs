@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 type Begun = (Instant, &'static str);
 
-/// The work under way that no caller waits for: one entry for each busy thread.
+/// The work under way: one entry for each busy thread.
 #[derive(Debug, Default)]
 pub(crate) struct Duties(Mutex<Vec<Begun>>);
 
