@@ -110,3 +110,36 @@ tests:
         exp_samples:
           - { labels: '{alertname="FenceFails"}', value: 1 }
           - { labels: '{alertname="NodeStalls"}', value: 1 }
+
+  # A mount pauses and resumes. Later it is declared dead, and joins again.
+  - interval: 1m
+    input_series:
+      - *leads
+      - *serves
+      - { series: 'glockwork_node_mount_paused_seconds', values: 0 3 63 0 0 0 0 0 0 }
+      - { series: 'glockwork_node_mount_failed', values: 0 0 0 0 0 1 0 0 0 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 1m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="MountPaused"}', value: 1 }
+      - { expr: *firing, eval_time: 3m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="MountFailed"}', value: 1 }
+      - { expr: *firing, eval_time: 8m, exp_samples: [] }
+
+  # A disk hangs.
+  - interval: 1m
+    input_series:
+      - *leads
+      - *serves
+      - { series: 'glockwork_node_disk_wait_seconds{instance="node1",disk="/dev/sdb"}', values: 0 0 50 }
+    alert_rule_test:
+      - alertname: DiskHangs
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { instance: node1, disk: /dev/sdb }
+            exp_annotations: { summary: the disk /dev/sdb of node1 does not answer }

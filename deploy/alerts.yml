@@ -28,6 +28,16 @@ groups:
       - alert: NodeStalls
         expr: glockwork_node_busy_seconds > 30
         annotations: { summary: "{{ $labels.instance }} hangs: its /health says in what" }
+      - alert: DiskHangs
+        expr: glockwork_node_disk_wait_seconds > 30
+        annotations: { summary: "the disk {{ $labels.disk }} of {{ $labels.instance }} does not answer" }
+      - alert: MountPaused
+        expr: glockwork_node_mount_paused_seconds > 10
+        annotations: { summary: "programs on {{ $labels.instance }} wait, because no leader renews its lease" }
+      # A mount that joins again may have failed for only one scrape.
+      - alert: MountFailed
+        expr: max_over_time(glockwork_node_mount_failed[1m]) > 0
+        annotations: { summary: "the mount of {{ $labels.instance }} answers EIO: its /health says why" }
       # A node that cannot write back ends at once and leaves a dirty journal. A survivor replays it, or a node that
       # starts does, or the lock servers still wait for one of these.
       - alert: NodeLosesData

@@ -22,7 +22,7 @@ pub use glockwork_proto::node::{
     Workload, WorkloadLedger, WorkloadPhase, WorkloadResult, nodes_lockspace,
 };
 pub use handle::{NodeCallError, NodeHandle, Reports};
-pub use mounts::{FoundMount, announce_mount, find_mounts};
+pub use mounts::{FoundMount, announce_mount, announce_stall, find_mounts, stalls};
 pub use service::{NodeService, Orders};
 #[doc(hidden)]
 pub use {error::NodeServiceError as DoorError, service::NodeService as Door};

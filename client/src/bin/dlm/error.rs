@@ -70,6 +70,8 @@ pub(crate) enum CommandError {
     FaultMissed { servers: String },
     #[error("there is no node \"{wanted}\"; known nodes: {there}")]
     NoNode { wanted: String, there: String },
+    #[error("{node} runs, but has not carried out the order in time: {why}")]
+    NodeWaits { node: String, why: String },
     #[error(transparent)]
     Node(#[from] NodeCallError),
     #[error(transparent)]

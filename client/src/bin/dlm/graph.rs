@@ -1,5 +1,6 @@
 //! `dlm graph`.
 
+use std::fmt::Display;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -86,20 +87,20 @@ enum Format {
 struct PartialGraph {
     graph: GraphSnapshot,
     left_out: LeftOut,
+    stalls: Vec<String>,
 }
 
 impl PartialGraph {
     fn complaints(&self) -> Vec<String> {
         let mut lines = self.graph.coverage.complaints();
         lines.extend(self.left_out.complaint().map(str::to_owned));
-        lines
+        let lines = lines.into_iter().map(incomplete);
+        lines.chain(self.stalls.iter().cloned()).collect()
     }
 }
 
-fn complain(complaints: &[String]) {
-    for complaint in complaints {
-        warning::say(format_args!("the output is incomplete: {complaint}"));
-    }
+fn incomplete(why: impl Display) -> String {
+    format!("the output is incomplete: {why}")
 }
 
 /// Clears the terminal and moves the cursor to the top.
@@ -120,7 +121,7 @@ pub(crate) async fn run(
     let Some(every) = arguments.watch else {
         let graph = arguments.look(servers).await?;
         output::write(arguments.output.as_deref(), &arguments.render(&graph))?;
-        complain(&graph.complaints());
+        graph.complaints().iter().for_each(warning::say);
         return Ok(ExitCode::SUCCESS);
     };
     let picture = matches!(arguments.format(), Format::Dot | Format::Svg);
@@ -172,11 +173,21 @@ impl GraphArguments {
             cycles_only: self.cycles_only,
             waits_longer_than_us: self.waits_longer_than.map(duration::micros),
         };
+        let stalls = dlm_admin::nodes::stalls(&graph);
         let graph = filter.apply(graph);
-        Ok(PartialGraph { graph, left_out })
+        Ok(PartialGraph {
+            graph,
+            left_out,
+            stalls,
+        })
     }
 
-    fn render(&self, PartialGraph { graph, left_out }: &PartialGraph) -> String {
+    fn render(
+        &self,
+        PartialGraph {
+            graph, left_out, ..
+        }: &PartialGraph,
+    ) -> String {
         match self.format() {
             Format::Text => text::render_part(graph, *left_out),
             Format::Json => json::render_part(graph, *left_out),
@@ -196,10 +207,10 @@ impl GraphArguments {
                     self.show(graph)?;
                     graph.complaints()
                 }
-                Err(error) => vec![error.to_string()],
+                Err(error) => vec![incomplete(error)],
             };
             if said != complaints {
-                complain(&said);
+                said.iter().for_each(warning::say);
                 complaints = said;
             }
             sleep(every).await;

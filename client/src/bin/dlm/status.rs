@@ -7,6 +7,8 @@ use std::time::Duration;
 use clap::Args;
 use dlm_admin::inspect::{self, ClusterServer, ClusterStatus, InspectError, Program};
 use dlm_admin::inspect::{SLOTS, ServerStatus};
+use dlm_admin::nodes::here::{self, Trouble};
+use dlm_admin::nodes::{FoundMount, find_mounts, nodes_lockspace};
 use dlm_locks::Servers;
 use glockwork_views::protection::{Guard, Protection};
 use serde::Serialize;
@@ -35,7 +37,14 @@ struct Document<'a> {
     disagreements: &'a [String],
     #[serde(skip_serializing_if = "<[Program]>::is_empty")]
     programs: &'a [Program],
+    #[serde(skip_serializing_if = "<[FoundMount]>::is_empty")]
+    mounts_in_trouble: &'a [FoundMount],
+    #[serde(skip_serializing_if = "<[Trouble]>::is_empty")]
+    mounts_here: &'a [Trouble],
 }
+
+/// How long the status waits for the mounts of all volumes.
+const MOUNTS_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// How long a listing waits for the names of programs. It is useful without them.
 const PROGRAMS_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -53,6 +62,51 @@ pub(crate) async fn run(
     servers: &Servers,
     arguments: &StatusArguments,
 ) -> Result<(), CommandError> {
+    // This comes first, because in a pause the servers are usually silent.
+    let here = here::troubles(servers);
+    let lines = here
+        .iter()
+        .map(|one| format!("{}: {}", one.directory, one.state));
+    let lines = Vec::from_iter(lines);
+    if !arguments.json && !lines.is_empty() {
+        let lines = lines.join("\n  ");
+        output::write(None, &format!("this machine's mounts:\n  {lines}\n\n"))?;
+    }
+    let shown = show_cluster(servers, arguments, &here).await;
+    if arguments.json && shown.is_err() {
+        lines.iter().for_each(warning::say);
+    }
+    shown
+}
+
+/// Lists the mounts that have failed or stall. Their locks say so, which only a cluster with all its slots can list.
+async fn mounts_in_trouble(servers: &Servers, status: &ServerStatus) -> Vec<FoundMount> {
+    if status.coverage.slots < SLOTS {
+        return Vec::new();
+    }
+    let (beside, mut mounts) = (nodes_lockspace(""), Vec::new());
+    let finding = async {
+        for volume in status
+            .lockspaces
+            .iter()
+            .filter_map(|name| name.strip_suffix(&beside))
+        {
+            // The caller may lack the right to look at a volume.
+            mounts.extend(find_mounts(servers, volume).await.unwrap_or_default());
+        }
+    };
+    if timeout(MOUNTS_WAIT_MAX, finding).await.is_err() {
+        warning::say("the output is incomplete: the servers did not list the mounts in time");
+    }
+    mounts.retain(|one| one.failure.is_some() || one.stall.is_some());
+    mounts
+}
+
+async fn show_cluster(
+    servers: &Servers,
+    arguments: &StatusArguments,
+    here: &[Trouble],
+) -> Result<(), CommandError> {
     let status = inspect::status(servers).await?;
     let (cluster, protection, disagreements) = match inspect::overview(servers).await {
         Ok(all) => (Some(all.status), all.protection, all.disagreements),
@@ -63,6 +117,7 @@ pub(crate) async fn run(
     let live = status.sessions.iter().filter(|one| !one.dead);
     let locking = live.filter(|one| one.locks + one.waiting > 0);
     let programs = programs(servers, locking.map(|one| one.session).collect()).await;
+    let mounts = mounts_in_trouble(servers, &status).await;
     let rendered = if arguments.json {
         output::json(&Document {
             status: &status,
@@ -70,9 +125,12 @@ pub(crate) async fn run(
             protection: &protection,
             disagreements: &disagreements,
             programs: &programs,
+            mounts_in_trouble: &mounts,
+            mounts_here: here,
         })
     } else {
         text(&servers.to_string(), &status, cluster.as_ref())
+            + &troubles(&mounts)
             + &machines(&status, &programs)
             + &guards(&protection)
             + &differences(&disagreements)
@@ -241,6 +299,19 @@ fn sessions(status: &ServerStatus) -> Table {
         ]);
     }
     table
+}
+
+fn troubles(mounts: &[FoundMount]) -> String {
+    if mounts.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(&[">NODE", ">MOUNTED ON", ">TROUBLE"]);
+    for mount in mounts {
+        let failure = mount.failure.as_ref().map(|why| format!("failed: {why}"));
+        let trouble = failure.or_else(|| mount.stall.clone()).unwrap_or_default();
+        table.row([mount.name.clone(), mount.directory.clone(), trouble]);
+    }
+    format!("\n{table}")
 }
 
 fn guards(protection: &[Protection]) -> String {

@@ -17,8 +17,10 @@ use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch::Receiver;
 use tokio::time::timeout;
 
+use super::disk;
 use super::metrics::scraper;
 use super::watch::{failure, stall};
 
@@ -49,8 +51,8 @@ impl Http {
         self.addr
     }
 
-    /// Answers requests until the future is dropped.
-    pub(super) async fn serve(self, node: Node, mount: Option<Mount>) -> Infallible {
+    /// Answers requests until the future is dropped. A mount that joins again gets another `node`.
+    pub(super) async fn serve(self, node: Receiver<Node>, mount: Option<Mount>) -> Infallible {
         let routes = routes(node, mount);
         let mut listener = Listener::new(self.listener, Port::Http).at_most(CONNECTIONS_MAX);
         loop {
@@ -77,12 +79,12 @@ async fn connection(stream: TcpStream, routes: Router) {
     }
 }
 
-fn routes(node: Node, mount: Option<Mount>) -> Router {
+fn routes(node: Receiver<Node>, mount: Option<Mount>) -> Router {
     let scrape = scraper(node.clone(), mount.clone());
     let metrics = move || reply(StatusCode::OK, METRICS_TYPE, scrape());
-    let health = move || match failure(&node, mount.as_ref()).or_else(|| stall(&node)) {
-        None => line(StatusCode::OK, "well"),
-        Some(why) => line(StatusCode::SERVICE_UNAVAILABLE, &why),
+    let health = move || match health(&node.borrow(), mount.as_ref()) {
+        Ok(well) => line(StatusCode::OK, &well),
+        Err(why) => line(StatusCode::SERVICE_UNAVAILABLE, &why),
     };
     let not_found = || line(StatusCode::NOT_FOUND, "not found; use /metrics or /health");
     let refusal = async || {
@@ -96,6 +98,25 @@ fn routes(node: Node, mount: Option<Mount>) -> Router {
         .route("/metrics", get(metrics).fallback(refusal))
         .route("/health", get(health).fallback(refusal))
         .fallback_service(get(not_found).fallback(refusal))
+}
+
+fn health(node: &Node, mount: Option<&Mount>) -> Result<String, String> {
+    if let Some(why) = failure(node, mount) {
+        return Err(why);
+    }
+    if let Some(age) = mount.and_then(Mount::paused_for) {
+        return Err(format!(
+            "paused: programs have been waiting {} s for a leader to renew the lease; check dlm status",
+            age.as_secs()
+        ));
+    }
+    match (stall(node), disk::hang(node)) {
+        (None, None) => Ok("well".into()),
+        // A probe that restarts the node would lose its changes over a path's failover.
+        (None, Some(hang)) => Ok(format!("slow: {hang}")),
+        (Some(_), Some(hang)) => Err(format!("stalled: {hang}; check its paths")),
+        (Some(stall), None) => Err(stall),
+    }
 }
 
 fn line(status: StatusCode, text: &str) -> Ready<Response> {

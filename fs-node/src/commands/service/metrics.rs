@@ -15,11 +15,12 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
+use tokio::sync::watch::Receiver;
 
 const PREFIX: &str = "glockwork_node";
 
 /// Registers a node's metrics. The result encodes their current values as OpenMetrics text.
-pub(super) fn scraper(node: Node, mount: Option<Mount>) -> impl Fn() -> String + Clone {
+pub(super) fn scraper(node: Receiver<Node>, mount: Option<Mount>) -> impl Fn() -> String + Clone {
     let mut registry = Registry::default();
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
     let started = since_epoch.unwrap_or_default().as_secs_f64();
@@ -42,11 +43,11 @@ struct Started(f64);
 impl Collector for Started {
     fn encode(&self, mut to: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let help = "Start time of the process, in seconds since 1970";
-        seconds(&mut to, "process_start_time", help, self.0)
+        seconds(&mut to, "process_start_time", help, Some(self.0))
     }
 }
 
-struct Counted(Node, Option<Mount>);
+struct Counted(Receiver<Node>, Option<Mount>);
 
 impl fmt::Debug for Counted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -56,22 +57,29 @@ impl fmt::Debug for Counted {
 
 impl Collector for Counted {
     fn encode(&self, mut to: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let (node, glocks) = (self.0.counters(), self.0.glock_counters());
-        let counts = counts_of_node(node)
-            .into_iter()
-            .chain(counts_of_glocks(glocks, self.0.glock_round_trips()));
-        for (name, help, count) in counts {
-            let metric = ConstCounter::new(count);
-            metric.encode(to.encode_descriptor(name, help, None, metric.metric_type())?)?;
-        }
-        let left = self.0.lease().map_or(Duration::ZERO, |lease| lease.left());
-        let busy = self.0.busy_with().map_or(Duration::ZERO, |(_, age)| age);
-        let help = "Remaining lease by the node's own clock; 0 if the session is over";
-        seconds(&mut to, "lease_left", help, left.as_secs_f64())?;
-        let help = "Age of the oldest work that one of the node's own threads has not finished";
-        seconds(&mut to, "busy", help, busy.as_secs_f64())?;
+        encode_node(&mut to, &self.0.borrow())?;
         encode_mount(&mut to, self.1.as_ref())
     }
+}
+
+fn encode_node(to: &mut DescriptorEncoder<'_>, node: &Node) -> fmt::Result {
+    let of_glocks = counts_of_glocks(node.glock_counters(), node.glock_round_trips());
+    for (name, help, count) in counts_of_node(node.counters()).into_iter().chain(of_glocks) {
+        let metric = ConstCounter::new(count);
+        metric.encode(to.encode_descriptor(name, help, None, metric.metric_type())?)?;
+    }
+    let left = node.lease().map_or(Duration::ZERO, |lease| lease.left());
+    let busy = node.busy_with().map_or(Duration::ZERO, |(_, age)| age);
+    let help = "Remaining lease by the node's own clock; 0 if the session is over";
+    seconds(to, "lease_left", help, Some(left.as_secs_f64()))?;
+    let help = "Age of the oldest work that one of the node's own threads has not finished";
+    seconds(to, "busy", help, Some(busy.as_secs_f64()))?;
+    let (path, age) = node.disk_wait();
+    let labels = [("disk", path.display().to_string())];
+    let help = "Age of the oldest request that the disk has not served";
+    let mut to =
+        to.encode_descriptor("disk_wait", help, Some(&Unit::Seconds), MetricType::Gauge)?;
+    ConstGauge::new(age.as_secs_f64()).encode(to.encode_family(&labels)?)
 }
 
 /// Encodes the mount's metrics. Without a mount they have no samples.
@@ -96,12 +104,19 @@ fn encode_mount(to: &mut DescriptorEncoder<'_>, mount: Option<&Mount>) -> fmt::R
         let to = to.encode_descriptor(name, help, None, MetricType::Gauge)?;
         value.map_or(Ok(()), |value| ConstGauge::new(value).encode(to))?;
     }
-    Ok(())
+    let paused = mount.map(|mount| mount.paused_for().unwrap_or_default().as_secs_f64());
+    let help = "How long programs have been waiting for a lease; 0 unless the mount is paused";
+    seconds(to, "mount_paused", help, paused)
 }
 
-fn seconds(to: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: f64) -> fmt::Result {
+fn seconds(
+    to: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    value: Option<f64>,
+) -> fmt::Result {
     let to = to.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
-    ConstGauge::new(value).encode(to)
+    value.map_or(Ok(()), |value| ConstGauge::new(value).encode(to))
 }
 
 fn by_kind(

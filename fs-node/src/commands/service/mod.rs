@@ -9,9 +9,11 @@
 //! | `orders.rs` | carries out orders |
 //! | `runs.rs` | the current workload |
 //! | `space.rs` | how full the volume is, for the node's status |
+//! | `disk.rs` | says that the disk hangs |
 //! | `watch.rs` | detects threads that die or hang |
 //! | `http.rs`, `metrics.rs` | the HTTP port: metrics and health |
 
+mod disk;
 mod failed;
 mod http;
 mod member;

@@ -11,8 +11,11 @@ use dlm_admin::nodes::{
 use dlm_admin::terminal::Stderr;
 use fs_node::gfs2::quota::QuotaId;
 use fs_node::mount::Mount;
+use fs_node::node::Sharing;
 use fs_node::{Node, Policy, QuotaMode, StoreFault};
+use tokio::task::JoinSet;
 
+use super::disk;
 use super::runs::Runs;
 use super::space::LastSpace;
 
@@ -29,6 +32,7 @@ pub(super) struct OrderHandler {
     space: Arc<LastSpace>,
     incarnation: u64,
     started: Instant,
+    _announcing: JoinSet<()>,
 }
 
 impl OrderHandler {
@@ -40,6 +44,10 @@ impl OrderHandler {
         name: Name,
         volume: String,
     ) -> Self {
+        let mut announcing = JoinSet::new();
+        if node.sharing() == Sharing::Cluster {
+            announcing.spawn(disk::announce(node.clone()));
+        }
         Self {
             node,
             mount,
@@ -50,15 +58,25 @@ impl OrderHandler {
             space: Arc::default(),
             incarnation: rand::random(),
             started: Instant::now(),
+            _announcing: announcing,
         }
     }
 
-    /// Fails if quotas are off on this node, because the other nodes' counts then miss its changes.
+    /// Fails if quotas are off on this node, because the other nodes' counts then miss its changes. Also fails if the
+    /// order would hang, so that no threads pile up behind it.
     fn has_quotas(&self) -> Result<(), OrderError> {
-        match self.node.quota_mode() {
-            QuotaMode::Off => Err(OrderError::NoQuotas),
-            QuotaMode::Account | QuotaMode::On => Ok(()),
+        if self.node.quota_mode() == QuotaMode::Off {
+            return Err(OrderError::NoQuotas);
         }
+        let why = match self.is_paused() {
+            true => Some("it is paused; check dlm status".into()),
+            false => disk::hang(&self.node).map(|hang| hang + "; check its paths"),
+        };
+        why.map_or(Ok(()), |why| Err(OrderError::Failed(why)))
+    }
+
+    fn is_paused(&self) -> bool {
+        self.mount.as_ref().and_then(Mount::paused_for).is_some()
     }
 }
 
@@ -67,13 +85,14 @@ impl Orders for OrderHandler {
         let (phase, run) = self.runs.phase();
         let space = self.space.refreshed(&self.node);
         let (counters, glocks) = (self.node.counters(), self.node.glock_counters());
+        let left = self.node.lease().ok().map(|lease| lease.left());
         NodeStatus {
             name: self.name.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             incarnation: self.incarnation,
             uptime_us: micros(self.started.elapsed()),
             session: self.node.session(),
-            lease_left_us: self.node.lease().ok().map(|lease| micros(lease.left())),
+            lease_left_us: left.map(|left| if self.is_paused() { 0 } else { micros(left) }),
             lockspace: Name::lossy(self.node.lockspace()),
             volume: self.volume.clone(),
             bytes_total: space.bytes_total,
@@ -92,7 +111,10 @@ impl Orders for OrderHandler {
                 glock_hits: glocks.cached,
                 demotions: glocks.demotions,
             },
-            store_fault: store_fault_name(self.node.store_fault()),
+            store_fault: match disk::hangs(&self.node) {
+                true => nodes::StoreFault::Stall,
+                false => store_fault_name(self.node.store_fault()),
+            },
         }
     }
 

@@ -13,6 +13,7 @@ use dlm_locks::Tls;
 use fs_node::node::Sharing;
 use fs_node::{Node, NodeConfig, OnWithdraw};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch::Sender;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -97,13 +98,14 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
             "{name} has joined the cluster at {servers} and takes orders at {address}; Ctrl-C ends it"
         ));
     }
+    let shown = Sender::new(member.node.clone());
     if let Some(http) = http {
         Stderr::line(format_args!(
             "metrics are at http://{}/metrics",
             http.addr()
         ));
         let mount = mounted.as_ref().map(|mounted| mounted.mount.clone());
-        tokio::spawn(http.serve(member.node.clone(), mount));
+        tokio::spawn(http.serve(shown.subscribe(), mount));
     }
     if let (Some(mounted), Some(mount)) = (&mounted, &mut config.mount)
         && let Err(error) = mount.report_ready()
@@ -116,6 +118,7 @@ async fn until_end(config: &mut ServiceConfig) -> anyhow::Result<ExitCode> {
         mounted: mounted.as_ref(),
         listen: door.as_ref().map(Door::addr),
         address: address.as_deref(),
+        shown,
     };
     let ended = service.work(member, door, told_to_end).await;
     ended.map(|()| ExitCode::SUCCESS)
@@ -127,6 +130,8 @@ struct Service<'a> {
     mounted: Option<&'a Mounted>,
     listen: Option<SocketAddr>,
     address: Option<&'a str>,
+    /// The node that the HTTP port reports on.
+    shown: Sender<Node>,
 }
 
 impl Service<'_> {
@@ -163,6 +168,7 @@ impl Service<'_> {
                 && let Some(new) =
                     failed::stay(self.config, self.address, mounted, &mut old, &why, ending).await
             {
+                self.shown.send_replace(new.node.clone());
                 member = new;
                 continue;
             }

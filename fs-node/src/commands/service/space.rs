@@ -2,12 +2,14 @@
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fs_node::{Node, Space};
 
 /// How long a status waits for new numbers if it has older ones.
 const WAIT_MAX: Duration = Duration::from_millis(500);
+/// How long it waits for the first. Its caller waits 5 s.
+const FIRST_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The numbers that were read last. At most one thread reads new ones.
 #[derive(Default)]
@@ -19,22 +21,25 @@ pub(super) struct LastSpace {
 #[derive(Default)]
 struct State {
     space: Option<Space>,
-    is_reading: bool,
+    reading_since: Option<Instant>,
 }
 
 impl LastSpace {
-    /// Reads the numbers anew, and returns the last ones if that fails or takes long.
+    /// Reads the numbers anew, and returns the last ones, or zeros, if that fails or takes long.
     pub(super) fn refreshed(self: &Arc<Self>, node: &Node) -> Space {
         let mut state = self.state();
-        if !state.is_reading {
+        if state.reading_since.is_none() {
             let (last, node) = (Arc::clone(self), node.clone());
             let reader = thread::Builder::new().name("space".into());
-            state.is_reading = reader.spawn(move || last.read(&node)).is_ok();
+            let reader = reader.spawn(move || last.read(&node));
+            state.reading_since = reader.is_ok().then(Instant::now);
         }
-        let patience = state.space.map_or(Duration::MAX, |_| WAIT_MAX);
+        let patience = state.space.map_or(FIRST_WAIT_MAX, |_| WAIT_MAX);
+        let spent = state.reading_since.map(|since| since.elapsed());
+        let patience = patience.saturating_sub(spent.unwrap_or_default());
         let waited = self
             .read
-            .wait_timeout_while(state, patience, |state| state.is_reading);
+            .wait_timeout_while(state, patience, |state| state.reading_since.is_some());
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         state.space.unwrap_or_default()
     }
@@ -43,7 +48,7 @@ impl LastSpace {
         let space = node.space().ok();
         let mut state = self.state();
         state.space = space.or(state.space);
-        state.is_reading = false;
+        state.reading_since = None;
         self.read.notify_all();
     }
 

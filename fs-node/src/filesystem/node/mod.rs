@@ -20,6 +20,7 @@ mod rescue;
 mod start;
 mod task;
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
@@ -96,6 +97,7 @@ pub(crate) struct Inner {
     pub(crate) ranges: Arc<RangeLocks>,
     client: Client,
     lockspace: Lockspace,
+    path: PathBuf,
     store: Option<Arc<FaultyStore>>,
     usage: Usage,
     faults: PageFaultHandler,
@@ -176,7 +178,20 @@ impl Node {
     /// means that the volume hangs, or that another node does not release a lock.
     #[must_use]
     pub fn busy_with(&self) -> Option<(&'static str, Duration)> {
-        self.inner.filesystem.retirement.duties.oldest()
+        let filesystem = &self.inner.filesystem;
+        let duty = filesystem.retirement.duties.oldest();
+        let all = duty.into_iter().chain(filesystem.volume.oldest_request());
+        all.max_by_key(|&(_, age)| age)
+    }
+
+    /// Returns the volume's file or device, and the age of the oldest request that this has yet to serve.
+    #[must_use]
+    pub fn disk_wait(&self) -> (&Path, Duration) {
+        let oldest = self.inner.filesystem.volume.oldest_request();
+        (
+            &self.inner.path,
+            oldest.map_or(Duration::ZERO, |(_, age)| age),
+        )
     }
 
     /// Returns the name of the volume's lockspace.

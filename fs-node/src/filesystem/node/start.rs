@@ -271,6 +271,7 @@ fn join(
         filesystem,
         client,
         lockspace,
+        path: config.volume,
         store: None,
         usage,
         faults,

@@ -17,6 +17,7 @@ mod uncached;
 
 use std::io;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
 use dlm_locks::GlockName;
 use fs_core::gfs2::disk::{Dinode, Geometry, LogFlags, SUPERBLOCK_OFFSET, Superblock, Time};
@@ -102,6 +103,11 @@ impl Volume {
     /// Returns the node's key, if it is fenced by reservations.
     pub(crate) fn registration(&self) -> Option<&Registration> {
         self.door.as_ref()?.registration()
+    }
+
+    /// See [`Door::oldest_request`].
+    pub(crate) fn oldest_request(&self) -> Option<(&'static str, Duration)> {
+        self.door.as_ref()?.oldest_request()
     }
 
     pub(crate) const fn valves(&self) -> &Valves {

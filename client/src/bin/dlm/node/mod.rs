@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use dlm_admin::nodes::{
-    FoundMount, FoundNode, NodeHandle, NodeStatus, QuotaLimits, STORE_DELAY_US_MAX, StoreFailure,
-    StoreFault, find, find_mounts, only_volume,
+    FoundMount, FoundNode, NodeCallError, NodeHandle, NodeStatus, QuotaLimits, STORE_DELAY_US_MAX,
+    StoreFailure, StoreFault, find, find_mounts, only_volume,
 };
 use dlm_admin::rights::{self, Right};
 use dlm_locks::Servers;
@@ -152,6 +152,25 @@ struct Status {
     io_errors: u64,
 }
 
+impl Status {
+    const fn is_paused(&self) -> bool {
+        matches!(self.lease_left_us, Some(0))
+    }
+
+    fn hang(&self) -> Option<String> {
+        let hangs = self.store_fault == StoreFault::Stall.to_string();
+        hangs.then(|| format!("the disk {} hangs", self.volume))
+    }
+
+    fn trouble(&self) -> Option<String> {
+        match self.lease_left_us {
+            None => Some("its session is over, and waits for its fence".into()),
+            Some(0) => Some("paused until a leader renews its lease".into()),
+            Some(_) => self.hang(),
+        }
+    }
+}
+
 impl From<NodeStatus> for Status {
     fn from(status: NodeStatus) -> Self {
         let counters = status.counters;
@@ -215,8 +234,8 @@ pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<
         }
         NodeCommand::Glocks { node } => handle(servers, &found, node)?.glocks().await?,
         NodeCommand::Quotas { node, json } => {
-            let quotas = handle(servers, &found, node)?.quotas().await?;
-            quotas::listed(&quotas, *json)
+            let node = handle(servers, &found, node)?;
+            quotas::listed(&explained(&node, node.quotas().await).await?, *json)
         }
         NodeCommand::SetQuota {
             node,
@@ -229,7 +248,7 @@ pub(crate) async fn run(servers: &Servers, arguments: &NodeArguments) -> Result<
                 bytes_warn: *warn,
             };
             let node = handle(servers, &found, node)?;
-            node.set_quota(owner.quota(), limits).await?;
+            explained(&node, node.set_quota(owner.quota(), limits).await).await?;
             String::new()
         }
         NodeCommand::Withdraw { node, why } => {
@@ -277,6 +296,24 @@ fn handle(servers: &Servers, found: &[FoundNode], name: &str) -> Result<NodeHand
     Ok(NodeHandle::new(&node.name, &node.address, servers.tls())?)
 }
 
+/// Says what a late order waits for, if the node still gives its status.
+async fn explained<T>(
+    node: &NodeHandle,
+    result: Result<T, NodeCallError>,
+) -> Result<T, CommandError> {
+    if let Err(NodeCallError::Late { .. }) = result
+        && let Ok(status) = node.status().await
+    {
+        let status = Status::from(status);
+        let why = status.trouble();
+        return Err(CommandError::NodeWaits {
+            node: node.name().into(),
+            why: why.unwrap_or_else(|| "dlm graph shows whether it waits for a lock".into()),
+        });
+    }
+    Ok(result?)
+}
+
 /// Fetches the status of all nodes concurrently.
 async fn listed(servers: &Servers, found: Vec<FoundNode>) -> Result<Vec<Listed>, CommandError> {
     let mut asking = Vec::new();
@@ -321,7 +358,10 @@ fn table(nodes: &[Listed]) -> String {
             found.name.clone(),
             found.address.clone(),
             found.session.to_string(),
-            of(&|status| status.lease_left_us.map_or_else(|| "over".into(), seconds)),
+            of(&|status| match status.is_paused() {
+                true => "paused".into(),
+                false => status.lease_left_us.map_or_else(|| "over".into(), seconds),
+            }),
             of(&|status| status.phase.into()),
             of(&|status| status.policy.into()),
             of(&|status| status.glock_requests.to_string()),
@@ -329,7 +369,7 @@ fn table(nodes: &[Listed]) -> String {
             of(&|status| status.page_faults.to_string()),
             of(&|status| match &status.store_fault[..] {
                 "none" => "works".into(),
-                fault => fault.into(),
+                fault => status.hang().unwrap_or_else(|| fault.into()),
             }),
         ]);
     }
@@ -346,13 +386,10 @@ fn mount_table(mounts: &[FoundMount], nodes: &[Listed]) -> String {
             .iter()
             .find(|node| node.found.session == mount.session);
         let status = node.and_then(|node| node.status.as_ref());
-        let failure = match (&mount.failure, status.map(|status| status.lease_left_us)) {
-            (Some(why), _) => why,
-            (None, Some(None)) => "its session is over, and waits for its fence",
-            (None, Some(Some(_))) => "none",
-            (None, None) => "-",
-        };
-        table.row([mount.name.clone(), mount.directory.clone(), failure.into()]);
+        let failure = mount.failure.clone().or_else(|| status?.trouble());
+        let failure = failure.or_else(|| mount.stall.clone());
+        let failure = failure.unwrap_or_else(|| status.map_or("-", |_| "none").into());
+        table.row([mount.name.clone(), mount.directory.clone(), failure]);
     }
     format!("\n{table}")
 }

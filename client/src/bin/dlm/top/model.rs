@@ -227,6 +227,7 @@ impl Model {
         let mut lines: Vec<String> = Vec::new();
         lines.extend(self.not_looked.clone());
         lines.extend(self.not_heard.clone());
+        lines.extend(dlm_admin::nodes::stalls(&self.graph));
         let heard = self.heard.iter().flat_map(Coverage::complaints);
         for complaint in self.graph.coverage.complaints().into_iter().chain(heard) {
             if !lines.contains(&complaint) {
