@@ -7,6 +7,7 @@ use fs_node::gfs2::disk::{LogFlags, LogHeader};
 use fs_node::gfs2::journal::{self, Journal};
 use fs_node::gfs2::{Blocks, Error};
 use glockwork_volume::{Access, Device};
+use tokio::task::spawn_blocking;
 
 /// The newest header of a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,11 +29,17 @@ impl Marks {
     /// Reads all journals from end to end.
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
         let (path, all) = (path.into(), Vec::new());
-        Self { path, all }.again()
+        Self { path, all }.follow()
     }
 
-    /// Reads what the journals have gained since, which keeps the freeze short.
-    pub(super) fn again(&self) -> anyhow::Result<Self> {
+    /// Reads what the journals have gained since, which keeps the freeze short. The runtime's only thread stays free to
+    /// renew the freezer's lease.
+    pub(super) async fn again(&self) -> anyhow::Result<Self> {
+        let known = self.clone();
+        spawn_blocking(move || known.follow()).await?
+    }
+
+    fn follow(&self) -> anyhow::Result<Self> {
         let device = Device::find(&self.path, Access::Read)?;
         let journals = device.system()?.journals;
         let marks = journals.into_iter().enumerate().map(|(number, files)| {

@@ -134,7 +134,7 @@ async fn hold(
             end => Ok(end),
         },
     };
-    let frozen = before.again()?;
+    let frozen = before.again().await?;
     if let Some(mark) = frozen.all.iter().find(|mark| !mark.is_clean) {
         return Err(session.explain_dirty(mark).await);
     }
@@ -161,7 +161,7 @@ async fn hold(
         },
     };
     ensure!(
-        frozen.again()? == frozen,
+        frozen.again().await? == frozen,
         "a node has written to it during the freeze; {DISTRUST}"
     );
     // The nodes come first, so that the next freeze finds them thawed.

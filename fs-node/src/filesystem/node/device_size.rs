@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use dlm_admin::inspect::{self, Resource};
 use dlm_admin::nodes::nodes_lockspace;
 use dlm_locks::{Guard, LockError, Lockspace, Mode, Owner, RequestFlags};
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::filesystem::volume::Volume;
@@ -38,11 +39,11 @@ pub(super) enum Obstacle {
 
 /// Shows the device's size for as long as the session lives.
 pub(super) async fn show(nodes: Lockspace, volume: Arc<Volume>) -> Result<(), LockError> {
-    let mut guard = lock(&nodes, volume.length()).await?;
+    let mut guard = lock(&nodes, &volume).await?;
     tokio::spawn(async move {
         while guard.blocked().await.is_some() {
             // Only a new grant gets the next callback.
-            match lock(&nodes, volume.length()).await {
+            match lock(&nodes, &volume).await {
                 Ok(new) => guard = new,
                 Err(error) => tracing::debug!(%error, "the node cannot show its device's size"),
             }
@@ -51,7 +52,11 @@ pub(super) async fn show(nodes: Lockspace, volume: Arc<Volume>) -> Result<(), Lo
     Ok(())
 }
 
-async fn lock(nodes: &Lockspace, blocks: u64) -> Result<Guard, LockError> {
+async fn lock(nodes: &Lockspace, volume: &Arc<Volume>) -> Result<Guard, LockError> {
+    // The kernel gives the size under the device's inode lock, or asks a file server. This thread renews the lease.
+    let volume = Arc::clone(volume);
+    let measured = spawn_blocking(move || volume.length()).await;
+    let blocks = measured.map_err(|_| LockError::Gone)?;
     nodes.lock(format!("{PREFIX}{blocks}"), Mode::Pr).await
 }
 
