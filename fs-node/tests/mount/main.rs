@@ -40,3 +40,4 @@ mod sizes;
 mod space;
 mod stage;
 mod unsynced;
+mod views;
