@@ -263,6 +263,31 @@ test_multipath() {
     end_cluster
 }
 
+test_failover() {
+    local state=/sys/kernel/config/target/core/fileio_0/disk/alua/default_tg_pt_gp/alua_access_state node
+    new_cluster
+    new_volume
+    fs-node reservations --on $one
+    mount_node b $two
+    mount_node c $map
+    mount_node a $one
+    node=$!
+    put a 'old '
+    kill -KILL $node
+    wait $node 2>/dev/null || :
+    umount -l /mnt/a
+
+    echo '-- a survivor repeats its fence while the array is "transitioning"'
+    echo 15 >$state
+    await grep -q 'tries again' /run/b.log /run/c.log
+    echo 0 >$state
+    for node in b c; do [ "$(head -c 4 /mnt/$node/file)" = 'old ' ]; done
+    refused 'Invalid exchange' write_raw $one
+    for node in b c; do fs-node umount /mnt/$node; done
+    check_volume $two 'old '
+    end_cluster
+}
+
 # Mounts the device $1, and runs the other arguments, which end its reservation. The node must stop, and lose nothing.
 lose_keys() {
     mount_node a "$1"
