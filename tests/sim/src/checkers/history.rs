@@ -155,6 +155,14 @@ pub enum Fact {
     },
     /// A client gave up its session, or the lease expired by its own clock. It no longer relies on any lock.
     Lost { client: ClientId },
+    /// The lease of a session that may pause expired by its own clock. It acts on no lock until it resumes.
+    Paused { client: ClientId },
+    /// A paused session has a lease again.
+    Resumed { client: ClientId },
+    /// A server applied the entry that ends a session.
+    Declared { session: SessionId },
+    /// A session that may pause ended before its longest pause had passed.
+    HeardDead { client: ClientId },
     /// A session's process died.
     Died { client: ClientId },
     /// A session released all its locks and ended.

@@ -1,6 +1,8 @@
 //! A client of the cluster: one real [`Session`] after the other, and an actor that uses it.
+//!
+//! In a pause the session goes on, but the actor and the glocks do nothing, and hear of nothing until it resumes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use dlm_core::call::{CallAnswer, CallId};
@@ -22,8 +24,8 @@ use super::setup::{In, Out};
 use super::{Borrowers, Message, Moved, Order, Setup, TIMING, Tally, endpoint, place_at};
 use crate::checkers::{ClientId, Fact, Lock, Ticket};
 
-/// The longest pause between two sessions.
-const PAUSE_US_MAX: u64 = 300_000;
+/// The longest time between two sessions.
+const GAP_US_MAX: u64 = 300_000;
 
 /// The longest time that a journal replay takes.
 const REPLAY_US_MAX: u64 = 400_000;
@@ -53,6 +55,11 @@ pub struct Client {
     /// The epoch of the last claims sent for each slot. Messages from older epochs are stale.
     floors: BTreeMap<SlotId, Epoch>,
     alarm: Option<Tick>,
+    pause_us_max: u64,
+    /// When the lease ended, if the session is paused.
+    paused_since: Option<Tick>,
+    /// What the session has said about locks and replays in its pause.
+    deferred: VecDeque<SessionOutput>,
 }
 
 impl Client {
@@ -77,6 +84,9 @@ impl Client {
             sent: BTreeMap::new(),
             floors: BTreeMap::new(),
             alarm: None,
+            pause_us_max: setup.pause_us_max,
+            paused_since: None,
+            deferred: VecDeque::new(),
         };
         client.begin(now, out);
         client.set_alarm(out);
@@ -104,6 +114,15 @@ impl Client {
         self.session.as_ref().and_then(Session::lease_ends)
     }
 
+    /// Returns what it means if the lease ends.
+    pub(super) const fn expiry(&self) -> Fact {
+        let client = self.id();
+        match self.pause_us_max {
+            0 => Fact::Lost { client },
+            _ => Fact::Paused { client },
+        }
+    }
+
     /// Returns the history's key for a lock of this session.
     #[must_use]
     pub const fn lock(&self, lock: dlm_core::LockId) -> Lock {
@@ -114,6 +133,7 @@ impl Client {
     }
 
     pub(super) fn step(&mut self, now: Tick, input: In, out: &mut Out) {
+        self.watch_lease(now, out);
         match input {
             Input::Wake => {
                 self.alarm = None;
@@ -146,7 +166,45 @@ impl Client {
             Input::Order(Order::Finish) => self.actor.finishing = true,
             _ => {}
         }
+        while self.paused_since.is_none()
+            && let Some(output) = self.deferred.pop_front()
+        {
+            self.act(now, output, out);
+        }
         self.set_alarm(out);
+    }
+
+    /// Begins or ends a pause.
+    fn watch_lease(&mut self, now: Tick, out: &mut Out) {
+        let Some(ends) = self.lease_ends().filter(|_| self.pause_us_max > 0) else {
+            return;
+        };
+        let client = self.id();
+        let since = (now >= ends).then_some(ends);
+        match (std::mem::replace(&mut self.paused_since, since), since) {
+            (None, Some(_)) => {
+                self.tally.saw(CoveragePoint::Paused);
+                out.push(Output::Fact(Fact::Paused { client }));
+            }
+            (Some(_), None) => {
+                if !self.book.locks.is_empty() {
+                    self.tally.saw(CoveragePoint::Resumed);
+                }
+                out.push(Output::Fact(Fact::Resumed { client }));
+            }
+            _ => {}
+        }
+    }
+
+    fn defers(&self, output: &SessionOutput) -> bool {
+        let is_news = matches!(
+            output,
+            SessionOutput::Answer { .. }
+                | SessionOutput::Blocking { .. }
+                | SessionOutput::Weakened { .. }
+                | SessionOutput::ReplayWanted(_)
+        );
+        is_news && (self.paused_since.is_some() || !self.deferred.is_empty())
     }
 
     fn stream(&self, key: StreamKey) -> Option<StreamId> {
@@ -156,9 +214,17 @@ impl Client {
 
     fn set_alarm(&mut self, out: &mut Out) {
         let wake = match &self.session {
+            Some(session) if self.paused_since.is_some() => {
+                session.wake_at().expect("it asks for a renewal")
+            }
             Some(session) => {
                 let replayed = self.replays.iter().map(|(at, _)| *at).min();
-                let all = [session.wake_at(), self.glocks.next(), replayed];
+                let all = [
+                    session.wake_at(),
+                    session.lease_ends(),
+                    self.glocks.next(),
+                    replayed,
+                ];
                 let others = all.into_iter().flatten();
                 others.fold(self.actor.next, Tick::min)
             }
@@ -177,6 +243,12 @@ impl Client {
         let wakes = self.session.as_ref().and_then(Session::wake_at);
         if wakes.is_some_and(|at| at <= now) {
             self.tell(now, SessionInput::Clock, out);
+        }
+        if self.paused_since.is_some() {
+            if let Some(state) = self.sabotage.uses_in_pause() {
+                self.with_glocks(now, out, |glocks, around| glocks.use_cached(state, around));
+            }
+            return;
         }
         if self.session.is_some() && self.actor.next <= now {
             let mut facts = Vec::new();
@@ -266,7 +338,8 @@ impl Client {
             timing: TIMING,
             seed: self.random.draw(),
         };
-        self.session = Some(Session::new(now, config));
+        let session = self.session.insert(Session::new(now, config));
+        session.allow_pause(self.pause_us_max);
         self.tell(now, SessionInput::Clock, out);
     }
 
@@ -276,6 +349,7 @@ impl Client {
         };
         let mut said = Vec::new();
         session.step(now, input, &mut said);
+        self.watch_lease(now, out);
         let mut refused = Vec::new();
         for output in said {
             match output {
@@ -290,6 +364,7 @@ impl Client {
                 } if !self.moved.client_reaches(&endpoint) => {
                     refused.push(SessionInput::Closed { stream });
                 }
+                output if self.defers(&output) => self.deferred.push_back(output),
                 output => self.act(now, output, out),
             }
         }
@@ -405,6 +480,15 @@ impl Client {
     fn lost(&mut self, now: Tick, why: &Loss, facts: &mut Vec<Fact>) {
         self.tally.saw(CoveragePoint::SessionLost);
         facts.push(Fact::Lost { client: self.id() });
+        let paused_us = self.paused_since.map(|since| now.since(since));
+        if paused_us.is_some_and(|us| us >= self.pause_us_max) {
+            self.tally.saw(CoveragePoint::PauseRanOut);
+        } else if self.pause_us_max > 0 && self.book.joined {
+            facts.push(Fact::HeardDead { client: self.id() });
+            if paused_us.is_some() {
+                self.tally.saw(CoveragePoint::DeadInPause);
+            }
+        }
         if *why == Loss::Numbers {
             facts.push(Fact::Miscounted { client: self.id() });
         }
@@ -412,8 +496,9 @@ impl Client {
     }
 
     fn over(&mut self, now: Tick) {
-        self.session = None;
-        self.begins = now.plus(self.random.below(PAUSE_US_MAX));
+        (self.session, self.paused_since) = (None, None);
+        self.deferred.clear();
+        self.begins = now.plus(self.random.below(GAP_US_MAX));
     }
 
     fn call(&self, call: CallId, to: ProcessId, asked: dlm_core::call::Call, out: &mut Out) {

@@ -73,6 +73,14 @@ pub enum CoveragePoint {
     Hoarded,
     /// A listing of all locks on a server completed.
     Listed,
+    /// A session outlasted its lease.
+    Paused,
+    /// A paused session got a lease again, and had locks.
+    Resumed,
+    /// A paused session heard that it was declared dead.
+    DeadInPause,
+    /// A session paused for as long as it may.
+    PauseRanOut,
 }
 
 impl CoveragePoint {

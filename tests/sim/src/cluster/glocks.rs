@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 
 use dlm_core::link::OperationKind;
-use dlm_core::{LockId, Mode, Owner, RequestFlags, StatusFlags, Tick, ValueBlock};
+use dlm_core::{LockId, Mode, Owner, RequestFlags, StatusFlags, Tick, Token, ValueBlock};
 use glock_core::glock::flags::HolderFlags;
 use glock_core::glock::name::GlockName;
 use glock_core::glock::state::State;
@@ -71,6 +71,8 @@ struct Cached {
     /// The hook that runs, and when it ends.
     hook: Option<(Tick, Input)>,
     timer: Option<Tick>,
+    /// The last holder's token, or 0 if the lock has changed since.
+    token: Token,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -199,6 +201,25 @@ impl Glocks {
         self.step(number, enqueue, around);
     }
 
+    /// Uses each glock that is cached in `state` and idle for a moment, without asking anybody.
+    pub(super) fn use_cached(&self, state: State, around: &mut Around<'_>) {
+        for (&number, one) in &self.all {
+            let is_asking = self.sent.values().any(|&glock| glock == number);
+            let is_held = self.holders.values().any(|holder| holder.glock == number);
+            if one.glock.state() == state && one.token != Token(0) && !is_asking && !is_held {
+                let what = format!("uses glock {number} in {state:?}");
+                let ticket = around.book.waits(what, around.facts);
+                let resource = Resource {
+                    lockspace: around.book.spaces[0],
+                    name: GlockName::inode(number).resource(),
+                };
+                let held = (resource, state.mode(), one.token);
+                around.book.holds(ticket, held, around.facts);
+                around.book.lets_go(ticket, around.facts);
+            }
+        }
+    }
+
     /// Passes a completion to its glock, if any. After a cancel, sends the operations queued behind it.
     pub(super) fn answered(
         &mut self,
@@ -207,6 +228,9 @@ impl Glocks {
         around: &mut Around<'_>,
     ) {
         if let Some(number) = self.sent.remove(&ticket) {
+            if let Some(one) = self.all.get_mut(&number) {
+                one.token = Token(0);
+            }
             let reply = Input::Reply {
                 status: completion.status,
                 mode: completion.mode,
@@ -252,6 +276,7 @@ impl Glocks {
             lock: LockId(0),
             hook: None,
             timer: None,
+            token: Token(0),
         });
         let mut said = Vec::new();
         one.glock.step(around.now, input, &mut said);
@@ -294,6 +319,7 @@ impl Glocks {
             }
             Output::Granted { holder, token } => {
                 let holding = self.holders.get_mut(&holder).expect("it waits");
+                one.token = token;
                 let held_us = around.random.between(HOLD_US.0, HOLD_US.1);
                 (holding.granted, holding.until) = (true, Some(around.now.plus(held_us)));
                 let resource = Resource {

@@ -27,6 +27,10 @@ pub enum Course {
     /// A session with very many locks ends, while the servers list all locks continuously. Odd seeds add a
     /// failover; even ones have no fault.
     Large,
+    /// Outages of all servers or links, which outlast a lease and end at once for all.
+    Outage,
+    /// One client after the other is cut off or suspended, for about a lease.
+    Alone,
 }
 
 impl Course {
@@ -65,6 +69,8 @@ pub(super) fn draw(seed: u64, course: Course, faults: &Faults) -> Plan {
         Course::Late => late,
         Course::Anew => anew,
         Course::Machines => machines,
+        Course::Outage => outage,
+        Course::Alone => alone,
         Course::Large if seed.is_multiple_of(2) => calm,
         Course::Large => failover,
     };
@@ -312,6 +318,56 @@ fn machines(plan: &mut Troubles<'_>, at: u64) -> u64 {
         plan.add(at + lasts_us / 2, Fault::Start(one));
         plan.add(at + lasts_us, Fault::DiskWorks(one));
         plan.add(at + lasts_us, Fault::Start(one));
+    }
+    at + plan.between(NEXT_US)
+}
+
+/// No server has a majority. Sometimes one has died just before, so that its slots still wait for claims.
+fn outage(plan: &mut Troubles<'_>, at: u64) -> u64 {
+    // How long an outage lasts, and the time until the next. That is enough for every session to be renewed.
+    const LASTS_US: (u64, u64) = (2_000_000, 9_000_000);
+    const WELL_US: (u64, u64) = (2_500_000, 4_000_000);
+    // How long before the outage a server dies.
+    const BEFORE_US: (u64, u64) = (0, 600_000);
+
+    let end = at + plan.between(LASTS_US);
+    let servers = plan.faults.servers.clone();
+    let all = [servers.clone(), plan.faults.clients.clone()].concat();
+    if plan.random.per_mille(400) {
+        let (one, before) = (plan.server(), plan.between(BEFORE_US));
+        plan.dies(one, at - before, end);
+    }
+    let mut each = |ids: &[ProcessId], begins: fn(_) -> _, ends: fn(_) -> _| {
+        for &one in ids {
+            plan.planned.extend([(at, begins(one)), (end, ends(one))]);
+        }
+    };
+    match plan.random.below(7) {
+        0 => each(&servers, Fault::Stop, Fault::Resume),
+        1 => each(&all, Fault::Stop, Fault::Resume),
+        2 => each(&servers, Fault::Crash, Fault::Start),
+        3 => each(&servers, Fault::PowerOff, Fault::Start),
+        4 => plan.shut(Kind::Isolate, links(&all, &all), Gate::Cut, at, end),
+        5 => plan.shut(Kind::Stall, links(&all, &all), Gate::Stalled, at, end),
+        _ => plan.shut(Kind::CutBoth, links(&servers, &servers), Gate::Cut, at, end),
+    }
+    end + plan.between(WELL_US)
+}
+
+/// A client is away while the cluster goes on, so that it resumes just in time or is declared dead.
+fn alone(plan: &mut Troubles<'_>, at: u64) -> u64 {
+    const AWAY_US: (u64, u64) = (2_200_000, 5_000_000);
+    // The time from one fault's start to the next one's. Faults may overlap.
+    const NEXT_US: (u64, u64) = (500_000, 2_500_000);
+
+    let (one, end) = (plan.client(), at + plan.between(AWAY_US));
+    let links = links(&[one], &plan.faults.servers);
+    match plan.random.below(4) {
+        0 => plan
+            .planned
+            .extend([(at, Fault::Stop(one)), (end, Fault::Resume(one))]),
+        1 => plan.shut(Kind::Stall, links, Gate::Stalled, at, end),
+        _ => plan.shut(Kind::Isolate, links, Gate::Cut, at, end),
     }
     at + plan.between(NEXT_US)
 }

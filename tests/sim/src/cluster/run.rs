@@ -16,14 +16,20 @@ use super::{
     Borrowers, Client, Course, CoveragePoint, Ending, Hoarder, Message, Moved, Order, Role,
     Sabotage, Server, Setup, TIMING, Tally, Taste, plan,
 };
-use crate::checkers::{Fact, Violation, check_safety, faultless, forgotten, progress, replays};
+use crate::checkers::{
+    Fact, Violation, check_safety, faultless, forgotten, pauses, progress, replays,
+};
 
 const SERVERS: u32 = 3;
 
 const CLIENTS: u32 = 4;
 
-/// The length of the fault phase.
+/// How long each client's sessions outlast their leases, in a scenario with pauses.
+const PAUSES_US_MAX: [u64; CLIENTS as usize] = [u64::MAX, u64::MAX, 2_000_000, 0];
+
+/// The length of the fault phase, and of one with general outages.
 const PHASE_US: u64 = 8_000_000;
+const OUTAGES_US: u64 = 16_000_000;
 
 /// How long the run continues after healing, and how long before its end clients stop requesting locks.
 const HEALED_US: u64 = 12_000_000;
@@ -97,10 +103,7 @@ impl Process for Part {
     fn expires(&self) -> Option<(Tick, Fact)> {
         match self {
             Self::Server(_) | Self::Hoarder(_) => None,
-            Self::Client(client) => {
-                let client_id = client.id();
-                Some((client.lease_ends()?, Fact::Lost { client: client_id }))
-            }
+            Self::Client(client) => Some((client.lease_ends()?, client.expiry())),
         }
     }
 }
@@ -114,6 +117,8 @@ pub struct Scenario {
     pub course: Option<Course>,
     /// The clients' mix of operations. `None` derives it from the seed.
     pub taste: Option<Taste>,
+    /// Most clients pause at the end of a lease.
+    pub pauses: bool,
     /// A deliberate bug.
     pub sabotage: Option<Sabotage>,
 }
@@ -156,6 +161,7 @@ fn world_with(
         moved: moved.clone(),
         role,
         servers: SERVERS,
+        pause_us_max: 0,
         taste: scenario.taste.unwrap_or_else(|| Taste::of(seed)),
         tally: tally.clone(),
         sabotage: scenario.sabotage,
@@ -166,8 +172,10 @@ fn world_with(
     for (identity, disk) in LogDisk::found(SERVERS) {
         world.add(setup(Role::Server(identity)), disk);
     }
-    for _ in 0..CLIENTS {
-        world.add(setup(Role::Client), LogDisk(None));
+    for pause_us_max in PAUSES_US_MAX {
+        let mut setup = setup(Role::Client);
+        setup.pause_us_max = if scenario.pauses { pause_us_max } else { 0 };
+        world.add(setup, LogDisk(None));
     }
     if large {
         let ending = [Ending::Goodbye, Ending::Death, Ending::Leave][(seed % 3) as usize];
@@ -197,27 +205,32 @@ fn run_with(seed: u64, scenario: Scenario, borrowers: Option<&Rc<dyn Borrowers>>
     let tally = Tally::default();
     let mut world = world_with(seed, scenario, &tally, borrowers);
     let (servers, clients) = world.ids().partition(|id| id.0 < SERVERS);
+    let course = scenario.course.unwrap_or_else(|| Course::of(seed));
+    let phase_us = match course {
+        Course::Outage => OUTAGES_US,
+        _ => PHASE_US,
+    };
     let faults = Faults {
         servers,
         clients,
-        phase_us: PHASE_US,
+        phase_us,
         pause_us: 250_000,
         lasts_us_max: 4_500_000,
     };
-    let course = scenario.course.unwrap_or_else(|| Course::of(seed));
     let mut plan = plan::draw(seed, course, &faults);
     if scenario.calm {
         plan.faults.drain(..plan.faults.len() - 1);
     }
     world.follow(&plan);
     for client in faults.clients {
-        world.order(PHASE_US + HEALED_US - FINISH_US, client, Order::Finish);
+        world.order(phase_us + HEALED_US - FINISH_US, client, Order::Finish);
     }
-    world.run(PHASE_US + HEALED_US);
+    world.run(phase_us + HEALED_US);
     read_tables(&mut world);
     let covered = tally.counts(&world.history);
     let kept = match (course, borrowers) {
         (Course::Large, _) => leases(&world, &covered),
+        (Course::Outage, _) => outlasted(&world),
         (_, Some(borrowers)) => borrowers
             .check()
             .map_err(|text| Violation::new("loans", world.now(), None, text)),
@@ -238,8 +251,9 @@ fn run_with(seed: u64, scenario: Scenario, borrowers: Option<&Rc<dyn Borrowers>>
 
 /// Checks a finished run and returns the number of answered operations.
 fn check(world: &World<Part>, journals: bool) -> Result<u64, Violation> {
-    let history = &world.history;
+    let history = &pauses::with_losses(&world.history);
     check_safety(history)?;
+    pauses::check(history)?;
     faultless::check(history)?;
     converged(world)?;
     progress::check(history, world.now(), ANSWER_US_MAX)?;
@@ -271,6 +285,16 @@ fn leases(world: &World<Part>, covered: &Covered) -> Result<(), Violation> {
             Err(Violation::new("leases", world.now(), None, text))
         }
     }
+}
+
+/// Checks that no session that may pause was declared dead.
+fn outlasted(world: &World<Part>) -> Result<(), Violation> {
+    let mut entries = world.history.entries().iter();
+    let dead = entries.find(|entry| matches!(entry.fact, Fact::HeardDead { .. }));
+    dead.map_or(Ok(()), |entry| {
+        let text = format!("{:?}, after an outage that ended for all", entry.fact);
+        Err(Violation::new("outages", entry.at, None, text))
+    })
 }
 
 fn servers(world: &World<Part>) -> impl Iterator<Item = &Server> {

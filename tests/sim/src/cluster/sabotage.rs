@@ -5,14 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dlm_core::call::{Call, CallAnswer};
-use dlm_core::link::{Event, FromServer, Hello, OperationKind, ToServer};
+use dlm_core::cluster::CommandRefusal;
+use dlm_core::link::{Event, FromServer, Hello, OperationKind, StreamRefusal, ToServer};
 use dlm_core::recovery::{Claim, Stands};
 use dlm_core::{
-    Epoch, Incarnation, LockId, LockspaceId, RequestFlags, ResourceName, ServerId, SessionId,
-    SlotId, Status, Tick, Token,
+    Epoch, Incarnation, LockId, LockspaceId, LogIndex, RequestFlags, ResourceName, ServerId,
+    SessionId, SlotId, Status, Tick, Token,
 };
 use dlm_server::machine::{Input as ServerInput, PeerMessage, ServerMachine, StreamId};
 use dlm_server::replica::Role;
+use glock_core::State;
 
 use super::super::ProcessId;
 use super::super::process::Birth;
@@ -42,10 +44,16 @@ pub enum Sabotage {
     LongStep,
     /// A server lists all its locks in one step.
     LongLook,
+    /// A paused client writes under the glocks that it has cached.
+    WritesInPause,
+    /// A paused client reads from its caches.
+    ReadsInPause,
+    /// Clients take the news of their death for a renewal.
+    ResumesDead,
 }
 
 impl Sabotage {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 14] = [
         Self::LongLease,
         Self::NoRound,
         Self::SameProcess,
@@ -57,6 +65,9 @@ impl Sabotage {
         Self::TokensAgain,
         Self::LongStep,
         Self::LongLook,
+        Self::WritesInPause,
+        Self::ReadsInPause,
+        Self::ResumesDead,
     ];
 }
 
@@ -197,7 +208,24 @@ impl AtClient {
         {
             *lease_us += TOO_LONG_US;
         }
+        let is_death = matches!(
+            answer,
+            CallAnswer::Refused(CommandRefusal::NoSuchSession | CommandRefusal::SessionDead)
+        );
+        if is_death && self.what == Some(Sabotage::ResumesDead) {
+            let (map_index, replays) = (LogIndex(0), Vec::new());
+            return CallAnswer::Alive { map_index, replays };
+        }
         answer
+    }
+
+    /// Returns the state in which a paused client uses its cached glocks.
+    pub(super) const fn uses_in_pause(&self) -> Option<State> {
+        match self.what {
+            Some(Sabotage::WritesInPause) => Some(State::Ex),
+            Some(Sabotage::ReadsInPause) => Some(State::Sh),
+            _ => None,
+        }
     }
 
     /// Tampers with an incoming message.
@@ -211,6 +239,11 @@ impl AtClient {
         ) = (self.what, &mut message)
         {
             *epoch = Epoch(u32::MAX);
+        }
+        if let (Some(Sabotage::ResumesDead), FromServer::Refused { why }) =
+            (self.what, &mut message)
+        {
+            *why = StreamRefusal::Full;
         }
         message
     }

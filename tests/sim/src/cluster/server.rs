@@ -69,6 +69,8 @@ pub struct Server {
     digested: LogIndex,
     slots: Vec<(Epoch, bool)>,
     sessions: Vec<SessionId>,
+    /// Those of them that are not dead.
+    live: Vec<SessionId>,
     leads: Option<u64>,
     large: bool,
     /// The units of work of its last step.
@@ -128,6 +130,7 @@ impl Server {
             digested: LogIndex(0),
             slots: vec![(Epoch(0), false); SlotId::all().count()],
             sessions: Vec::new(),
+            live: Vec::new(),
             leads: None,
             large: setup.large,
             work: 0,
@@ -435,6 +438,13 @@ impl Server {
             return;
         }
         self.applied = applied;
+        let known = self.node.state().sessions().iter();
+        let live = known.filter(|(_, one)| one.is_live()).map(|(&id, _)| id);
+        for session in std::mem::replace(&mut self.live, live.collect()) {
+            if self.live.binary_search(&session).is_err() {
+                out.push(Output::Fact(Fact::Declared { session }));
+            }
+        }
         let sessions: Vec<SessionId> = self.node.state().sessions().keys().copied().collect();
         let before = std::mem::replace(&mut self.sessions, sessions);
         for session in before {

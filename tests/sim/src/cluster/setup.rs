@@ -34,6 +34,8 @@ pub struct Setup {
     pub servers: u32,
     /// The clients' mix of operations.
     pub taste: Taste,
+    /// How long a client's sessions outlast their leases.
+    pub pause_us_max: u64,
     /// Whether the course is [`Course::Large`](super::Course::Large).
     pub large: bool,
     /// The coverage counters.

@@ -2,6 +2,7 @@
 
 mod large;
 mod machines;
+mod pauses;
 mod sabotage;
 
 use std::collections::BTreeMap;

@@ -15,6 +15,9 @@ const fn likely_seed(sabotage: Sabotage) -> u64 {
         Sabotage::NoFloor => 82,
         Sabotage::OldFrame => 97,
         Sabotage::OldMode => 93,
+        Sabotage::ResumesDead => 1,
+        Sabotage::WritesInPause => 3,
+        Sabotage::ReadsInPause => 4,
         _ => 0,
     }
 }
@@ -25,6 +28,7 @@ fn found(sabotage: Sabotage, course: Course, taste: Taste, properties: &[&str]) 
     let honest = Scenario {
         course: Some(course),
         taste: Some(taste),
+        pauses: course == Course::Alone,
         ..Scenario::default()
     };
     let broken = Scenario {
@@ -88,6 +92,23 @@ fn a_claim_in_the_mode_before_a_demotion_is_found() {
 #[test]
 fn a_lost_place_is_found() {
     found(Sabotage::NoPlace, Course::Masters, Taste::Any, &["order"]);
+}
+
+#[test]
+fn a_paused_client_that_writes_is_found() {
+    let (course, taste) = (Course::Alone, Taste::Glocks);
+    found(Sabotage::WritesInPause, course, taste, &["holders"]);
+}
+
+#[test]
+fn a_paused_client_that_reads_from_its_cache_is_found() {
+    let (course, taste) = (Course::Alone, Taste::Glocks);
+    found(Sabotage::ReadsInPause, course, taste, &["holders"]);
+}
+
+#[test]
+fn a_dead_session_that_resumes_is_found() {
+    found(Sabotage::ResumesDead, Course::Alone, Taste::Any, &HELD);
 }
 
 #[test]

@@ -1,0 +1,84 @@
+//! Checks that only the cluster's word ends a session that may pause, and tells the other checkers what a pause means.
+//!
+//! A session that resumes has relied on its locks throughout its pause, so none may have been lost or given away. One
+//! that never resumes has relied on none since its lease ended.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Fact, History, Violation};
+
+const PROPERTY: &str = "pauses";
+
+/// Returns the history with a loss at the start of each pause that never ends.
+#[must_use]
+pub fn with_losses(history: &History) -> History {
+    let mut open = BTreeMap::new();
+    for (place, entry) in history.entries().iter().enumerate() {
+        match entry.fact {
+            Fact::Paused { client } => drop(open.entry(client).or_insert(place)),
+            Fact::Resumed { client } => drop(open.remove(&client)),
+            _ => {}
+        }
+    }
+    let mut judged = History::default();
+    for (place, entry) in history.entries().iter().enumerate() {
+        let fact = match entry.fact {
+            Fact::Paused { client } if open.get(&client) == Some(&place) => Fact::Lost { client },
+            _ => entry.fact.clone(),
+        };
+        judged.push(entry.at, entry.by, fact);
+    }
+    judged
+}
+
+/// Reports the first session that took itself for dead although no server had declared that.
+pub fn check(history: &History) -> Result<(), Violation> {
+    let (mut sessions, mut dead) = (BTreeMap::new(), BTreeSet::new());
+    for entry in history.entries() {
+        match entry.fact {
+            Fact::Joined { client, session } => drop(sessions.insert(client, session)),
+            Fact::Declared { session } => drop(dead.insert(session)),
+            Fact::HeardDead { client }
+                if sessions.get(&client).is_some_and(|it| !dead.contains(it)) =>
+            {
+                let text = format!("{client:?} has ended, and no server has declared it dead");
+                return Err(Violation::new(PROPERTY, entry.at, None, text));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use dlm_core::{Mode, SessionId};
+
+    use super::super::tests::Story;
+    use super::super::{ClientId, exclusion};
+    use super::*;
+
+    #[test]
+    fn a_lock_may_go_to_another_only_if_its_paused_holder_never_resumes() {
+        let (mut story, client) = (Story::new(), ClientId(1));
+        story.granted(1, Mode::Ex, 1);
+        story.fact(Fact::Paused { client });
+        story.granted(2, Mode::Ex, 2);
+        assert_eq!(exclusion::check(&with_losses(&story.history)), Ok(()));
+        story.fact(Fact::Resumed { client });
+        story.fact(Fact::Paused { client });
+        assert!(exclusion::check(&with_losses(&story.history)).is_err());
+    }
+
+    #[test]
+    fn a_death_that_nobody_declared_is_found() {
+        for (declared, good) in [(7, true), (8, false)] {
+            let (mut story, client, session) = (Story::new(), ClientId(1), SessionId(7));
+            story.fact(Fact::Joined { client, session });
+            let session = SessionId(declared);
+            story.fact(Fact::Declared { session });
+            story.fact(Fact::HeardDead { client });
+            assert_eq!(check(&story.history).is_ok(), good);
+        }
+    }
+}
