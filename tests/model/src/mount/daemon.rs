@@ -36,6 +36,20 @@ pub enum Sabotage {
     HiddenBypass,
     /// Reports direct I/O as ended when it begins.
     ShortBypass,
+    /// Goes on writing in a pause.
+    OpenDoor,
+    /// Reports a sweep without running it.
+    NoSweep,
+    /// Ends a pause although the session was declared dead.
+    ResumesDead,
+    /// Tells the machine of no pause.
+    HiddenPause,
+    /// Tells the machine of no abandoned request.
+    HiddenKill,
+    /// Lets a truncation wait through a pause, whatever it holds up.
+    KeptTruncation,
+    /// Holds requests back only until the pause ends, and not until the write-backs are applied.
+    ShortHold,
 }
 
 /// What can happen next in a mount, apart from its timer. The numbers are positions in lists.
@@ -91,6 +105,10 @@ struct Job {
     is_ready: bool,
     /// The holder for which direct I/O has yet to ask. No loan covers it, so other requests may overtake it.
     unasked: Option<(State, HolderFlags)>,
+    /// Whether it has arrived in the running pause.
+    is_held_back: bool,
+    /// Whether the kernel got its answer early, in a pause.
+    is_answered: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -107,8 +125,11 @@ pub struct Mount {
     pub(super) is_lenient: bool,
     sabotage: Option<Sabotage>,
     is_recall_due: bool,
-    is_lost: bool,
+    pub(super) is_lost: bool,
     knows_loss: bool,
+    pub(super) is_paused: bool,
+    /// Whether the node was declared dead in a pause. Its glock hears nothing of that.
+    pub(super) is_dead: bool,
 }
 
 impl Mount {
@@ -131,6 +152,8 @@ impl Mount {
             is_recall_due: false,
             is_lost: false,
             knows_loss: false,
+            is_paused: false,
+            is_dead: false,
         }
     }
 
@@ -182,6 +205,12 @@ impl Mount {
                 cells_of(index).for_each(|cell| file.forgive(cell));
             }
         }
+        let early = self.jobs.iter().filter(|job| job.is_answered);
+        for sent in early.filter_map(|job| job.sent.as_ref()) {
+            if sent.kind == Kind::WriteBack {
+                sent.cells.clone().for_each(|cell| file.forgive(cell));
+            }
+        }
         for cell in self.programs.iter().flat_map(Program::writing) {
             file.forgive(cell);
             file.end_write(cell);
@@ -200,6 +229,8 @@ impl Mount {
         file.require(is_covered || self.is_lost, Broken::LoanWithoutLock);
         for page in self.kernel.pages.iter().filter(|page| !page.is_unasked) {
             file.require(!page.is_valid || loan != State::Un, Broken::PageWithoutLoan);
+            let is_stale = page.is_valid && self.is_dead && self.is_paused;
+            file.require(!is_stale, Broken::PageInPause);
             let is_clean = self.is_lost || !(page.is_dirty || page.is_saving);
             file.require(is_clean || loan == State::Ex, Broken::DirtyWithoutEx);
         }
@@ -224,10 +255,13 @@ impl Mount {
         let mut steps = Vec::with_capacity(16);
         steps.extend(places(&self.programs, Program::is_runnable).map(Step::Program));
         steps.extend(places(&self.kernel.queue, |_| true).map(Step::Receive));
-        steps.extend(places(&self.jobs, |job| job.is_ready).map(Step::Work));
+        let is_shut = self.is_paused && self.is_dead;
+        if !is_shut || self.has(Sabotage::OpenDoor) {
+            steps.extend(places(&self.jobs, |job| job.is_ready).map(Step::Work));
+        }
         steps.extend(places(&self.kernel.invalidations, |_| true).map(Step::Invalidate));
         steps.extend(self.is_recall_due.then_some(Step::Recall));
-        steps.extend((self.is_lost && !self.knows_loss).then_some(Step::NoticeLoss));
+        steps.extend((self.is_lost && !self.knows_loss && !is_shut).then_some(Step::NoticeLoss));
         steps.extend(places(&self.kernel.pages, |page| page.is_dirty).map(Step::Flush));
         steps
     }
@@ -247,6 +281,15 @@ impl Mount {
             }
             Step::Invalidate(at) if self.kernel.invalidations[usize::from(at)].pages != 0 => {
                 return self.kernel.invalidate(at.into());
+            }
+            // The wait for overtaken write-backs lasts until they are applied.
+            Step::Invalidate(at)
+                if self.is_paused && self.kernel.linux == Linux::V6_1 && self.cache.is_saving() =>
+            {
+                let one = &mut self.kernel.invalidations[usize::from(at)];
+                only_if(!std::mem::replace(&mut one.is_draining, true))?;
+                self.cache.drain(one.purpose);
+                Input::Timer
             }
             Step::Invalidate(at) => {
                 let drains = self.kernel.linux == Linux::V6_1 && !self.has(Sabotage::NoBarrier);
@@ -272,6 +315,98 @@ impl Mount {
         self.tell(now, Input::Timer, file);
     }
 
+    pub(super) fn set_paused(&mut self, now: Tick, is_paused: bool, file: &mut File) {
+        self.is_paused = is_paused;
+        for job in &mut self.jobs {
+            job.is_held_back = false;
+        }
+        self.tell(now, Input::Timer, file);
+    }
+
+    /// Returns whether a paused node's driver has nothing left to do, apart from the jobs that may wait at the door.
+    pub(super) fn is_settled(&self, now: Tick, file: &File) -> bool {
+        self.steps().into_iter().all(|step| match step {
+            Step::Work(_) | Step::Flush(_) => true,
+            Step::Program(at) if !self.programs[usize::from(at)].is_in_call() => true,
+            Step::Recall => false,
+            _ => self.clone().step(now, step, &mut file.clone()).is_none(),
+        })
+    }
+
+    /// Checks a settled node. Returns the truncation that its driver must first fail, if any.
+    pub(super) fn check_settled(&self, file: &mut File) -> Option<u8> {
+        // A write that has filled a page may wait for the next one before it is sent. The page has only its bytes.
+        let is_unsent = self.kernel.write.is_some();
+        let mut pages = self.kernel.pages.iter();
+        let has_page = pages.any(|page| page.is_valid && !(page.is_unasked && is_unsent));
+        let is_truncation =
+            |job: &Job| !job.is_answered && job.sent.iter().any(|sent| sent.kind == Kind::Resize);
+        let fails = self.cache.is_invalidating() && !self.has(Sabotage::KeptTruncation);
+        let truncation = self.jobs.iter().position(is_truncation).filter(|_| fails);
+        match truncation {
+            Some(_) => file.require(has_page, Broken::NeedlessError),
+            None => file.require(!has_page, Broken::PageInPause),
+        }
+        truncation.map(|at| at as u8)
+    }
+
+    /// Lists the jobs whose programs can be killed.
+    pub(super) fn killable(&self) -> impl Iterator<Item = u8> {
+        let is_clean = (self.kernel.pages.iter()).all(|page| !page.is_dirty && !page.is_saving);
+        (0..self.jobs.len() as u8).filter(move |&at| {
+            let job = &self.jobs[usize::from(at)];
+            let can_fail = job.sent.as_ref().is_some_and(|sent| match sent.kind {
+                Kind::Read | Kind::Resize => true,
+                Kind::Write { .. } => is_clean,
+                Kind::Open | Kind::WriteBack => false,
+            });
+            can_fail && !job.is_answered && self.direct_op(job.id).is_none()
+        })
+    }
+
+    /// Answers a job with an error, and tells the machine. A read's program tries again, and so stands for another.
+    pub(super) fn abandon(&mut self, now: Tick, at: usize, file: &mut File) {
+        if !self.has(Sabotage::HiddenKill) {
+            self.cache.abandon(self.jobs[at].id);
+        }
+        let job = &mut self.jobs[at];
+        let sent = job.sent.as_ref().expect("it is a request");
+        job.is_answered = true;
+        // Nobody knows whether or when a write lands, so for the judge it never ends. This kind would end by itself.
+        if let Some(Op::WriteThrough(from, to, value)) =
+            job.program.and_then(|at| self.programs[at].op())
+        {
+            (from..to).for_each(|cell| file.begin_write(cell, value));
+        }
+        match job.program.take() {
+            Some(program) => self.programs[program].answered(false, &mut self.kernel, None),
+            None => self.kernel.fill(&sent.cells, None),
+        }
+        self.tell(now, Input::Timer, file);
+    }
+
+    /// Returns whether a program's next request would wait outside the machine.
+    fn holds(&self, program: &Program) -> bool {
+        let is_applied =
+            self.has(Sabotage::ShortHold) || self.jobs.iter().all(|job| !job.is_answered);
+        let is_outside = matches!(
+            program.op(),
+            Some(Op::Open | Op::Close | Op::Stat | Op::ReadDirect(_) | Op::WriteDirect(..))
+        );
+        is_outside && !program.is_in_call() && (self.is_paused || !is_applied)
+    }
+
+    fn answer_write_backs(&mut self) {
+        for job in &mut self.jobs {
+            if let Some(sent) = &job.sent
+                && sent.kind == Kind::WriteBack
+                && !std::mem::replace(&mut job.is_answered, true)
+            {
+                self.kernel.saved(&sent.cells);
+            }
+        }
+    }
+
     /// Describes what a step is about to do.
     pub(super) fn describe(&self, step: Step) -> String {
         match step {
@@ -283,11 +418,12 @@ impl Mount {
         }
     }
 
-    fn has(&self, sabotage: Sabotage) -> bool {
+    pub(super) fn has(&self, sabotage: Sabotage) -> bool {
         self.sabotage == Some(sabotage)
     }
 
     fn run(&mut self, now: Tick, at: usize, file: &mut File) -> Option<()> {
+        only_if(!self.holds(&self.programs[at]))?;
         let mut running = self.kernel.invalidations.iter();
         let is_zeroing = self.kernel.linux == Linux::V6_17
             && self.kernel.pages.iter().any(|page| page.is_saving);
@@ -332,6 +468,8 @@ impl Mount {
             is_suspect: false,
             is_ready: false,
             unasked: None,
+            is_held_back: self.is_paused,
+            is_answered: false,
         });
         self.jobs.sort_by_key(|job| job.id);
         id
@@ -360,6 +498,11 @@ impl Mount {
 
     fn tell(&mut self, now: Tick, input: Input, file: &mut File) {
         let (mut outputs, mut ended) = (Vec::new(), Vec::new());
+        if self.is_paused {
+            self.answer_write_backs();
+        }
+        let is_hidden = self.has(Sabotage::HiddenPause);
+        self.cache.set_paused(self.is_paused && !is_hidden);
         self.cache.step(now, input, &mut outputs);
         for output in outputs {
             match output {
@@ -374,6 +517,8 @@ impl Mount {
                     suspect,
                     patches,
                 } => {
+                    let is_held_back = self.jobs[self.position(id)].is_held_back;
+                    file.require(!is_held_back, Broken::ServedInPause);
                     self.serve(id, suspect, &patches);
                     let op = self.direct_op(id);
                     let is_short = op.is_some() && self.has(Sabotage::ShortBypass);
@@ -381,17 +526,22 @@ impl Mount {
                 }
                 Output::Answer(id) => self.answer(id, file),
                 Output::Fail(id) => {
-                    assert!(self.is_lost, "only a lost node fails a request");
+                    let job = &self.jobs[self.position(id)];
+                    let can_fail = job.sent.iter().any(|sent| sent.kind != Kind::WriteBack);
+                    let is_abandoned = job.is_answered && can_fail;
+                    assert!(self.is_lost || is_abandoned, "a program sees an error");
                     self.answer(id, file);
                 }
                 Output::Invalidate(purpose, runs) => {
                     let is_named = |page: &u64| runs.iter().any(|run| run.contains(page));
-                    let skips = purpose == Purpose::Pass && self.has(Sabotage::NoPass);
+                    let skips = purpose == Purpose::Pass && self.has(Sabotage::NoPass)
+                        || self.is_paused && self.has(Sabotage::NoSweep);
                     let pages = (0..self.pages as u64).filter(|page| is_named(page) && !skips);
                     self.kernel.invalidations.push(Invalidation {
                         purpose,
                         pages: pages.map(|page| 1 << page).sum(),
                         launders: false,
+                        is_draining: false,
                     });
                 }
                 Output::ArmTimer(_) if self.has(Sabotage::NoTimer) => {}
@@ -464,10 +614,13 @@ impl Mount {
             return self.answer(id, file);
         };
         self.calls.push(release);
-        let mut patches = match self.is_lost {
+        let before = file.cells;
+        let mut patches = match self.is_lost && !self.is_paused {
             true => Vec::new(),
             false => apply(&sent, job.is_suspect, file),
         };
+        let is_late = self.is_dead && self.is_paused && file.cells != before;
+        file.require(!is_late, Broken::WriteInPause);
         if self.has(Sabotage::NoRepair) {
             patches.clear();
         }
@@ -489,6 +642,7 @@ impl Mount {
     fn answer(&mut self, id: u64, file: &mut File) {
         let (job, is_ok) = (self.jobs.remove(self.position(id)), !self.is_lost);
         match (job.program, job.sent) {
+            _ if job.is_answered => {}
             (Some(at), _) => {
                 self.programs[at].answered(is_ok, &mut self.kernel, is_ok.then_some(file))
             }

@@ -31,6 +31,15 @@ pub enum Broken {
     StaleValue,
     /// Another record lies between the parts of an append.
     TornAppend,
+    ConflictingLoans,
+    /// A paused node's driver has nothing left to do, and its kernel can still answer from a page.
+    PageInPause,
+    /// The machine has served a request that arrived in the same pause.
+    ServedInPause,
+    /// A paused node has changed the file after its lock went to the other.
+    WriteInPause,
+    /// The driver would fail a truncation although the kernel has no page.
+    NeedlessError,
     Glock(&'static str),
 }
 

@@ -58,6 +58,8 @@ pub(super) struct Invalidation {
     pub(super) pages: u8,
     /// Whether it has locked the first of them, and waits for its write-back.
     pub(super) launders: bool,
+    /// Whether the machine knows that no page is left.
+    pub(super) is_draining: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -9,7 +9,10 @@
 //! | `kernel.rs` | the kernel's pages, write-back and invalidation |
 //! | `program.rs` | system calls, loads and stores |
 //! | `daemon.rs` | the driver of the machine, and its sabotages |
-//! | `search.rs` | the exhaustive check |
+//! | `search.rs` | the exhaustive check, and random walks |
+//!
+//! Node 0 can pause. Its jobs may then still end from memory, or wait at the door. The other node gets its lock only
+//! once its driver has nothing else left to do, so no property rests on the length of a lease.
 //!
 //! [`names`] and [`sizes`] are smaller models beside it, in which a thread may apply its answer late. They share
 //! `lock.rs` and `faults.rs`.
@@ -18,7 +21,8 @@
 //!
 //! A page has two cells, each of which stands for half of its bytes. Requests arrive in any order that the kernel's own
 //! waits allow. The daemon works directly on the stored file, because the direct-I/O model covers a node's own cache.
-//! The kernel drops no page before I/O with `--async-direct-io`, nor for a new size in an attribute reply.
+//! The kernel drops no page before I/O with `--async-direct-io`, nor for a new size in an attribute reply. No write is
+//! killed while a page is dirty, because a failed write makes the kernel forget the stores in its pages.
 //!
 //! On [`Linux::V6_1`] the model's driver reads the kernel's queue empty after each invalidation. That stands for the
 //! real one's wait for the write-backs that the invalidation has overtaken, including those that a truncation holds
@@ -39,4 +43,4 @@ pub use faults::{Fault, Found};
 pub use file::{Broken, CELLS, File};
 pub use kernel::Linux;
 pub use program::Op;
-pub use search::{Counterexample, Scene, check};
+pub use search::{Counterexample, Scene, check, walk};

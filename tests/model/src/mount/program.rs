@@ -89,6 +89,10 @@ impl Program {
         !self.ops.is_empty() && self.stage != Stage::Waits
     }
 
+    pub(super) fn is_in_call(&self) -> bool {
+        self.stage != Stage::Begins
+    }
+
     /// Returns the cells of a running write with a fixed place.
     pub(super) fn writing(&self) -> Range<usize> {
         match self.op() {

@@ -5,7 +5,9 @@
 //! A glock's hooks and its messages to the lock table take no time.
 
 use std::cell::Cell;
+use std::collections::HashMap;
 use std::fmt::Write;
+use std::mem::discriminant;
 
 use fs_core::kernel_cache::Timing;
 use glock_core::{GlockName, Input, Message, Tick};
@@ -24,6 +26,9 @@ use crate::site::{HolderResult, Site};
 const NOW: Tick = Tick(0);
 const SHORT: u64 = 1;
 const LONG: u64 = 100;
+
+/// A walk with more steps counts as a livelock.
+const STEPS_MAX: usize = 100_000;
 
 /// The programs of two nodes, and their circumstances.
 #[derive(Clone, Debug, Default)]
@@ -44,10 +49,13 @@ pub struct Scene {
     pub is_lenient: bool,
     /// Whether node 0 can lose its session.
     pub loses: bool,
+    /// How often node 0 can pause, and how many of its waiting programs can then be killed.
+    pub outages: u8,
+    pub kills: u8,
     pub sabotage: Option<Sabotage>,
 }
 
-/// A violation, and the shortest way to it.
+/// A violation, and a way to it. That of [`check`] is the shortest.
 #[derive(Clone, Debug)]
 pub struct Counterexample {
     pub broken: Broken,
@@ -59,19 +67,45 @@ pub struct Counterexample {
 /// # Panics
 /// If there are more than [`STATES_MAX`].
 pub fn check(scene: &Scene) -> Result<usize, Counterexample> {
-    let search = Search {
-        scene,
-        masters: Masters::new(),
-        found: Cell::new(None),
-    };
+    let search = Search::new(scene);
     let graph = Graph::explore(&search, STATES_MAX).expect("the scene is small");
     match graph.trap() {
         None => Ok(graph.states()),
-        Some(trap) => Err(Counterexample {
-            broken: search.found.get().unwrap_or(Broken::Livelock),
-            trace: search.trace(&graph.path_to(trap)),
-        }),
+        Some(trap) => Err(search.counterexample(&graph.path_to(trap))),
     }
+}
+
+/// Takes one random way through a scene that is too large for [`check`]. `below` draws a number under its argument.
+pub fn walk(scene: &Scene, mut below: impl FnMut(u64) -> u64) -> Result<(), Counterexample> {
+    let search = Search::new(scene);
+    let (mut pair, mut path) = (search.init_states().remove(0), Vec::new());
+    // Some kinds of action are much slower than others, so that a job or an invalidation stays behind.
+    let (mut delays, mut actions) = (HashMap::new(), Vec::new());
+    while path.len() < STEPS_MAX {
+        search.actions(&pair, &mut actions);
+        if search.found.get().is_some() {
+            break;
+        }
+        actions.sort_by_cached_key(|&(node, action)| {
+            let (step, least) = match action {
+                Action::Mount(step) => (Some(discriminant(&step)), 1),
+                Action::Hear | Action::Timer => (None, 1),
+                _ => (None, 8),
+            };
+            let kind = (node, discriminant(&action), step);
+            let delay = *delays.entry(kind).or_insert_with(|| least << below(4));
+            below(1000 * delay)
+        });
+        let mut steps = actions.drain(..);
+        let Some((action, next)) =
+            steps.find_map(|one| Some((one, search.next_state(&pair, one)?)))
+        else {
+            return Ok(());
+        };
+        pair = next;
+        path.push(action);
+    }
+    Err(search.counterexample(&path))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,6 +114,12 @@ enum Action {
     Hear,
     Timer,
     Lose,
+    Pause,
+    Resume,
+    Kill(u8),
+    FailTruncation(u8),
+    /// Gives the paused node's lock away.
+    DeclareDead,
     /// Loops in a state with a violation, so that one search for traps finds it as well as a livelock.
     Stay,
 }
@@ -90,6 +130,9 @@ struct Pair {
     sites: [Shared<Site>; 2],
     master: Master,
     file: File,
+    /// What is left of the scene's.
+    outages: u8,
+    kills: u8,
 }
 
 struct Search<'a> {
@@ -98,7 +141,22 @@ struct Search<'a> {
     found: Cell<Option<Broken>>,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    fn new(scene: &'a Scene) -> Self {
+        Self {
+            scene,
+            masters: Masters::new(),
+            found: Cell::new(None),
+        }
+    }
+
+    fn counterexample(&self, path: &[(u8, Action)]) -> Counterexample {
+        Counterexample {
+            broken: self.found.get().unwrap_or(Broken::Livelock),
+            trace: self.trace(path),
+        }
+    }
+
     fn mount(&self, file: &File) -> Mount {
         let scene = self.scene;
         let pause = if scene.pauses { SHORT } else { 0 };
@@ -144,11 +202,17 @@ impl Search<'_> {
         if let Some(invariant) = site.violation {
             pair.file.require(false, Broken::Glock(invariant));
         }
-        for message in std::mem::take(&mut site.up) {
+        let up = std::mem::take(&mut site.up);
+        let is_heard = !pair.mounts[node].is_dead;
+        self.at_master(pair, node, up.into_iter().filter(|_| is_heard));
+    }
+
+    fn at_master(&self, pair: &mut Pair, node: usize, up: impl IntoIterator<Item = Message>) {
+        for message in up {
             let (master, news) = self.masters.step(pair.master, node, message);
             pair.master = master;
             for (to, news) in news {
-                if !pair.sites[to].glock.is_lost() {
+                if !pair.sites[to].glock.is_lost() && !pair.mounts[to].is_dead {
                     pair.sites[to].edit().down.push_back(news);
                 }
             }
@@ -204,11 +268,39 @@ fn candidates(pair: &Pair) -> Vec<(u8, Action)> {
     all
 }
 
+/// Lists what a pause of node 0 adds to the candidates, and checks the node if it has settled.
+///
+/// A dead node hears of its death only once nothing else can happen, so that the other has changed the file.
+fn in_outage(pair: &Pair, is_stuck: impl FnOnce() -> bool, file: &mut File) -> Vec<Action> {
+    let mount = &pair.mounts[0];
+    if !mount.is_paused {
+        return Vec::from_iter((pair.outages > 0 && !mount.is_lost).then_some(Action::Pause));
+    }
+    let mut all = Vec::new();
+    if mount.is_dead {
+        all.extend(is_stuck().then(|| match mount.has(Sabotage::ResumesDead) {
+            true => Action::Resume,
+            false => Action::Lose,
+        }));
+    } else {
+        all.push(Action::Resume);
+        let killable = mount.killable().filter(|_| pair.kills > 0);
+        all.extend(killable.map(Action::Kill));
+    }
+    if mount.is_settled(NOW, file) {
+        let truncation = mount.check_settled(file).map(Action::FailTruncation);
+        all.extend(truncation.or_else(|| (!mount.is_dead).then_some(Action::DeclareDead)));
+    }
+    all
+}
+
 /// Fires a mount's timer, and turns its clock back to zero.
 fn fire(mount: &mut Mount, file: &mut File) -> Option<()> {
     let then = mount.timer?;
     if then.0 == LONG {
-        let mut steps = mount.steps().into_iter();
+        let is_paused = mount.is_paused;
+        let may_wait = |step: &Step| is_paused && matches!(step, Step::Work(_));
+        let mut steps = mount.steps().into_iter().filter(|step| !may_wait(step));
         only_if(steps.all(|step| mount.step(NOW, step, file).is_none()))?;
     }
     mount.fire_timer(then, file);
@@ -232,6 +324,8 @@ impl Model for Search<'_> {
             sites: [(); 2].map(|()| Shared::new(Site::new(GlockName::inode(1), false))),
             master: Master::NEW,
             file,
+            outages: self.scene.outages,
+            kills: self.scene.kills,
         };
         for (node, ops) in &self.scene.before {
             pair.mounts[*node].edit().spawn(ops);
@@ -260,17 +354,20 @@ impl Model for Search<'_> {
                 Action::Hear | Action::Mount(Step::Work(_) | Step::Recall)
             )
         };
-        if !actions.iter().any(never_waits) && self.advance(pair, actions).is_none() {
+        let may_go_on = pair.mounts[0].is_paused || actions.iter().any(never_waits);
+        if !may_go_on && self.advance(pair, actions).is_none() {
             for (mount, site) in pair.mounts.iter().zip(&pair.sites) {
                 mount.check_end(&mut file);
                 file.require(site.glock.demand().is_none(), Broken::Deadlock);
             }
             file.check_stored();
         }
+        let outage = in_outage(pair, || self.advance(pair, actions).is_none(), &mut file);
+        actions.extend(outage.into_iter().map(|action| (0, action)));
         self.found.set(file.broken);
         if file.broken.is_some() {
             *actions = vec![(0, Action::Stay)];
-        } else if self.scene.loses && !pair.sites[0].glock.is_lost() {
+        } else if self.scene.loses && !pair.mounts[0].is_lost {
             actions.push((0, Action::Lose));
         }
     }
@@ -284,11 +381,32 @@ impl Model for Search<'_> {
             Action::Hear => self.at_glock(&mut pair, node, Site::hear),
             Action::Lose => {
                 mount.lose(&mut pair.file);
+                if mount.is_paused {
+                    mount.set_paused(NOW, false, &mut pair.file);
+                }
                 self.at_glock(&mut pair, node, |site, answers| {
                     site.step(Input::SessionLost, answers);
                     site.down.clear();
                     site.up.extend([Message::Cancel, Message::Unlock]);
                 });
+            }
+            Action::Pause => {
+                pair.outages -= 1;
+                mount.set_paused(NOW, true, &mut pair.file);
+            }
+            Action::Resume => {
+                mount.is_lost = false;
+                mount.set_paused(NOW, false, &mut pair.file);
+            }
+            Action::Kill(job) | Action::FailTruncation(job) => {
+                pair.kills -= u8::from(action == Action::Kill(job));
+                mount.abandon(NOW, job.into(), &mut pair.file);
+            }
+            Action::DeclareDead => {
+                mount.lose(&mut pair.file);
+                mount.is_dead = true;
+                pair.sites[node].edit().down.clear();
+                self.at_master(&mut pair, node, [Message::Cancel, Message::Unlock]);
             }
             Action::Stay => {}
         }
@@ -301,6 +419,9 @@ impl Model for Search<'_> {
         for (mount, site) in pair.mounts.iter().zip(&pair.sites) {
             mount.check(&site.glock, &mut pair.file);
         }
+        let [one, other] = &pair.mounts;
+        let is_shared = one.is_lost || one.loan().mode().compatible(other.loan().mode());
+        pair.file.require(is_shared, Broken::ConflictingLoans);
         pair.mounts.iter_mut().for_each(Shared::seal);
         pair.sites.iter_mut().for_each(Shared::seal);
         Some(pair)

@@ -4,6 +4,7 @@ mod families;
 mod mount;
 mod names;
 mod ordered;
+mod pause;
 mod policies;
 mod sabotage;
 mod simulated;
