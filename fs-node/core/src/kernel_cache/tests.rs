@@ -280,3 +280,45 @@ fn a_long_backlog_costs_linear_time() {
     }
     assert!(!cache.is_saving() && cache.loan() == State::Ex);
 }
+
+fn patch_of_first_byte() -> Vec<Patch> {
+    vec![Patch::new(0, vec![0], vec![1])]
+}
+
+/// Returns a paused machine with write 3 in service, whose kernel has no page.
+fn paused_in_a_write() -> KernelCache {
+    let mut cache = with_first_page();
+    let open = [
+        arrived(2, Kind::Open, 0..0),
+        Input::Granted,
+        Input::Served(2),
+    ];
+    play(
+        &mut cache,
+        open.into_iter().chain([arrived(3, WRITE, 0..1)]),
+    );
+    play(&mut cache, [Input::Evicted]);
+    cache.set_paused(true);
+    play(&mut cache, [Input::Timer, Input::Invalidated(sweep(0))]);
+    cache
+}
+
+#[test]
+fn a_write_back_in_the_backlog_does_not_undo_a_write() {
+    let cache = &mut paused_in_a_write();
+    let (id, patches) = (3, patch_of_first_byte());
+    let saved = arrived(4, Kind::WriteBack, 0..PAGE);
+    play(cache, [saved, Input::Invalidated(sweep(0))]);
+    let repaired = Input::Invalidated(Purpose::Repair(id));
+    play(cache, [Input::Written { id, patches }, repaired]);
+    cache.set_paused(false);
+    let (id, suspect, patches) = (4, false, patch_of_first_byte());
+    assert_eq!(
+        play(cache, [Input::Timer]),
+        [Output::Serve {
+            id,
+            suspect,
+            patches
+        }]
+    );
+}
