@@ -15,7 +15,7 @@ provide() {
     fi
 }
 
-# Unpacks Debian 12's Linux 6.1 into the file $1, and four of its modules beside it. Installing it would change how
+# Unpacks Debian 12's Linux 6.1 into the file $1, and some of its modules beside it. Installing it would change how
 # this machine boots.
 fetch_old_kernel() (
     download=$(mktemp -d)
@@ -25,7 +25,8 @@ fetch_old_kernel() (
         apt-get download -qq "$package" &&
         dpkg-deb --fsys-tarfile ./*.deb | tar -xO --wildcards './boot/vmlinuz-*' >kernel &&
         mkdir -p "$1.modules" && dpkg-deb --fsys-tarfile ./*.deb |
-        tar -x -C "$1.modules" --transform 's|.*/||' --wildcards '*/dm-mod.ko' '*/fuse.ko' '*/watchdog.ko' '*/softdog.ko' &&
+        tar -x -C "$1.modules" --transform 's|.*/||' --wildcards '*/dm-mod.ko' '*/fuse.ko' '*/watchdog.ko' '*/softdog.ko' \
+            '*/virtio.ko' '*/virtio_ring.ko' '*/virtio_pci*.ko' '*/virtio_blk.ko' &&
         install -D -m 644 kernel "$1"
 )
 
@@ -102,7 +103,7 @@ if [ "$(uname -m)" = x86_64 ]; then
     provide busybox busybox
     provide mkfs.ext4 e2fsprogs
     export GLOCKWORK_OLD_KERNEL="${GLOCKWORK_OLD_KERNEL:-$target/vmlinuz-6.1}"
-    [[ -f $GLOCKWORK_OLD_KERNEL && -f $GLOCKWORK_OLD_KERNEL.modules/fuse.ko ]] || fetch_old_kernel "$GLOCKWORK_OLD_KERNEL" ||
+    [[ -f $GLOCKWORK_OLD_KERNEL && -f $GLOCKWORK_OLD_KERNEL.modules/virtio.ko ]] || fetch_old_kernel "$GLOCKWORK_OLD_KERNEL" ||
         echo "Linux 6.1 cannot be downloaded: set GLOCKWORK_OLD_KERNEL to its vmlinuz" >&2
     required=$required,old-kernel,old-modules
 fi

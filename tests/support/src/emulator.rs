@@ -21,6 +21,8 @@ const BOOT_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 pub struct Emulator {
     pub kernel: PathBuf,
+    /// Further disks, as qemu's `-drive` takes them.
+    pub drives: Vec<String>,
     qemu: PathBuf,
     busybox: PathBuf,
     mkfs: PathBuf,
@@ -50,6 +52,7 @@ impl Emulator {
         let [kernel, qemu, busybox, mkfs] = needed.map(Result::unwrap);
         Some(Self {
             kernel: std::path::absolute(kernel).expect("the kernel"),
+            drives: Vec::new(),
             qemu,
             busybox,
             mkfs,
@@ -72,6 +75,7 @@ impl Emulator {
         let boot = "console=ttyS0 quiet panic=-1 mitigations=off root=/dev/nvme0n1 rootwait rw";
         let mut qemu = Command::new(&self.qemu);
         qemu.args(machine.split(' ')).current_dir(&directory);
+        qemu.args(self.drives.iter().flat_map(|drive| ["-drive", drive]));
         qemu.arg("-kernel").arg(&self.kernel).arg("-append");
         qemu.arg(format!(
             "{boot} init={} -- sh /init",
