@@ -288,14 +288,18 @@ impl Stage {
         start(&mut command, &self.path(&format!("server{id}.log")))
     }
 
+    pub(crate) fn logs(&self) -> impl Iterator<Item = PathBuf> {
+        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let paths = entries.map(|entry| entry.path());
+        paths.filter(|path| path.extension().is_some_and(|end| end == "log"))
+    }
+
     fn show_logs(&self) {
-        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
-            if entry.path().extension().is_some_and(|end| end == "log") {
-                let log = fs::read_to_string(entry.path()).unwrap_or_default();
-                let lines: Vec<&str> = log.lines().collect();
-                let last = lines[lines.len().saturating_sub(30)..].join("\n");
-                eprintln!("--- {}\n{last}", entry.file_name().display());
-            }
+        for path in self.logs() {
+            let log = fs::read_to_string(&path).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().collect();
+            let last = lines[lines.len().saturating_sub(30)..].join("\n");
+            eprintln!("--- {}\n{last}", path.display());
         }
     }
 }
