@@ -9,6 +9,7 @@ mod growth;
 mod ledger;
 mod nodes;
 mod power;
+mod service;
 
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
@@ -108,15 +109,15 @@ fn judge(
     conclude(stage, &ledger, seed);
 }
 
-/// Fails if the ledger, a node's log or `fsck.gfs2` has a finding. No node may be mounted.
+/// Fails if the ledger, a daemon's log or `fsck.gfs2` has a finding. No node may be mounted.
 fn conclude(stage: &Stage, ledger: &Ledger, seed: u64) {
     let (changes, errors) = (ledger.changes.load(SeqCst), ledger.errors.lock().unwrap());
     println!("{changes} changes were acknowledged; errors: {errors:#?}");
-    for name in NAMES {
-        let log = fs::read_to_string(stage.path(&format!("{name}.log"))).unwrap();
+    for path in stage.logs() {
+        let log = fs::read_to_string(&path).unwrap();
         let is_alarming = |line: &&str| line.contains("panicked") || line.contains("is damaged");
         if let Some(line) = log.lines().find(is_alarming) {
-            ledger.find(format!("{name} logged: {line}"));
+            ledger.find(format!("{} has: {line}", path.display()));
         }
     }
     let findings = ledger.findings.lock().unwrap();
@@ -155,7 +156,7 @@ fn run(striker: &Striker<'_>, seed: u64, faults: impl Fn(&dyn Fn() -> bool) + Sy
             }
             3..9 => {
                 while goes_on(true) {
-                    let works = |life: &Life| ledger.work(&life.mount.dir, &mut random);
+                    let works = |life: &Life| ledger.work(&life.mount.dir, &mut random).is_ok();
                     let has_worked =
                         !node.rests.load(SeqCst) && node.life().as_ref().is_some_and(works);
                     sleep(Duration::from_millis(if has_worked { 2 } else { 50 }));

@@ -12,10 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::thread::sleep;
+use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::StdRng;
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 
 pub(super) const SECTOR_BYTES: usize = 512;
 /// The sectors of the largest block.
@@ -29,6 +31,8 @@ const SLOTS: usize = 240;
 const BATCH: usize = 16;
 const ENDS: usize = 10;
 const LOGS: usize = 2;
+const DATABASES: usize = 3;
+const DATABASE_BLOCKS: usize = 8;
 
 /// The stamps of the files under a slot's two names.
 type State = [Option<Vec<u64>>; 2];
@@ -50,6 +54,8 @@ pub(super) struct Ledger {
     batch: Vec<Mutex<Slot>>,
     /// Files that only [`Self::extend_ends`] and [`Self::append_to_ends`] change.
     ends: Vec<Mutex<Slot>>,
+    /// Files that only [`Self::overwrite_database`] changes.
+    databases: Vec<Mutex<Slot>>,
     logs: [Log; LOGS],
     stamps: AtomicU64,
     /// How many changes were acknowledged.
@@ -216,10 +222,12 @@ impl Ledger {
         };
         let batch = |slot: usize| [0, 1].map(|name| format!("batch/slot{slot}.{name}"));
         let end = |slot: usize| [0, 1].map(|name| format!("batch/end{slot}.{name}"));
+        let database = |slot: usize| [0, 1].map(|name| format!("batch/database{slot}.{name}"));
         Self {
             slots: (0..SLOTS).map(names).map(Slot::new).collect(),
             batch: (0..BATCH).map(batch).map(Slot::new).collect(),
             ends: (0..ENDS).map(end).map(Slot::new).collect(),
+            databases: (0..DATABASES).map(database).map(Slot::new).collect(),
             logs: Default::default(),
             stamps: AtomicU64::new(1),
             changes: AtomicUsize::new(0),
@@ -287,8 +295,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Makes one random change through the mount on `root`, and returns whether it was acknowledged.
-    pub(super) fn work(&self, root: &Path, random: &mut StdRng) -> bool {
+    /// Makes one random change through the mount on `root`.
+    pub(super) fn work(&self, root: &Path, random: &mut StdRng) -> io::Result<()> {
         let way = WAYS[random.random_range(0..WAYS.len())];
         let result = match self.slots[random.random_range(0..SLOTS)].try_lock() {
             Ok(mut slot) if random.random_ratio(4, 5) => self.change(root, &mut slot, way, random),
@@ -301,7 +309,7 @@ impl Ledger {
                 *errors.entry(error.to_string()).or_default() += 1;
             }
         }
-        result.is_ok()
+        result
     }
 
     fn change(
@@ -408,10 +416,54 @@ impl Ledger {
         slots.try_for_each(|slot| self.check(root, &mut slot.lock().unwrap()))
     }
 
+    /// Opens and locks a database's file. Makes it if necessary.
+    pub(super) fn open_database(&self, root: &Path, number: usize) -> io::Result<File> {
+        let slot = &mut self.databases[number].lock().unwrap();
+        self.check(root, slot)?;
+        let sectors = DATABASE_BLOCKS * BLOCK_SECTORS;
+        if slot.sectors(0) != Some(sectors) {
+            slot.write(root, 0, 0, self.new_stamps(sectors as u64), WAYS[0])?;
+        }
+        let file = File::options()
+            .write(true)
+            .open(root.join(&slot.names[0]))?;
+        flock(&file, FlockOperation::LockExclusive)?;
+        Ok(file)
+    }
+
+    /// Checks a database, overwrites one of its blocks through its handle, and syncs that after a while.
+    pub(super) fn overwrite_database(
+        &self,
+        root: &Path,
+        (number, file): (usize, &File),
+        random: &mut StdRng,
+        before_sync: Duration,
+    ) -> io::Result<()> {
+        let slot = &mut self.databases[number].lock().unwrap();
+        self.check(root, slot)?;
+        let at = random.random_range(0..DATABASE_BLOCKS) * BLOCK_SECTORS;
+        let (mut state, stamps) = (
+            slot.acknowledged.clone(),
+            self.new_stamps(BLOCK_SECTORS as u64),
+        );
+        let sectors = state[0].as_mut().expect("a file");
+        sectors.splice(at..at + BLOCK_SECTORS, stamps.clone());
+        slot.change(state, || {
+            file.write_all_at(&bytes(stamps), (at * SECTOR_BYTES) as u64)?;
+            sleep(before_sync);
+            file.sync_data()
+        })?;
+        self.changes.fetch_add(1, SeqCst);
+        Ok(())
+    }
+
     /// Compares the whole volume with the record. No writer may be at work.
     pub(super) fn check_all(&self, root: &Path) -> io::Result<()> {
         let (mut expected, mut listed) = (BTreeSet::new(), BTreeSet::new());
-        for slot in self.slots.iter().chain(&self.batch).chain(&self.ends) {
+        for slot in [&self.slots, &self.batch, &self.ends, &self.databases]
+            .into_iter()
+            .flatten()
+        {
             let slot = &mut slot.lock().unwrap();
             self.check(root, slot)?;
             let names = (0..2).filter(|&name| slot.acknowledged[name].is_some());

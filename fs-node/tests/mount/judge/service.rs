@@ -1,0 +1,138 @@
+//! The judge of the service: three hosts, each with a lock server and a mount, come back from every fault without an
+//! operator, and no program sees an error unless its node was declared dead or its host went down.
+//!
+//! Together, the three clusters meet each kind of fault once. `GLOCKWORK_LONG=1` strikes each cluster 67 times, and
+//! `GLOCKWORK_STRIKES` as often as it says. `GLOCKWORK_SEED=7` repeats the faults of a run, though not its timing.
+
+mod faults;
+mod guest;
+mod hosts;
+mod network;
+mod programs;
+mod verdict;
+
+use std::env;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use glockwork_testing::effort::is_long;
+use glockwork_testing::needs::has_netns;
+use glockwork_testing::seeds;
+use glockwork_testing::wait::until;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use self::faults::{DEVICE_MIB, Fault, LEASE_MS, Striker};
+use self::hosts::{Cluster, Fence, Host, Unit};
+use self::programs::{PROGRAMS, Programs};
+use self::verdict::Judge;
+use super::ledger::Ledger;
+use crate::growth::enlarge;
+use crate::site::together;
+use crate::stage::{Plan, Stage};
+
+#[test]
+fn a_cluster_without_a_fence_comes_back() {
+    judge(Fence::None);
+}
+
+#[test]
+fn a_cluster_with_power_fences_comes_back() {
+    judge(Fence::Power);
+}
+
+#[test]
+fn a_cluster_with_confirmations_comes_back() {
+    judge(Fence::Confirmation);
+}
+
+fn judge(fence: Fence) {
+    let seed = seeds::one_or(std::process::id().into());
+    let random = |stream: usize| {
+        StdRng::seed_from_u64(seed ^ ((stream as u64) << 32) ^ ((fence as u64) << 40))
+    };
+    let given = env::var("GLOCKWORK_STRIKES").ok();
+    let given = given.map(|count| count.parse().expect("GLOCKWORK_STRIKES is a number"));
+    let rounds = faults::draw(
+        &mut random(0),
+        fence,
+        given.or_else(|| is_long().then_some(67)),
+    );
+    let Some(stage) = Stage::with(Plan {
+        servers: 0,
+        size: "128m",
+        watchdog_seconds: 600 + 90 * rounds.len() as u64,
+        ..Plan::default()
+    }) else {
+        return;
+    };
+    if stage.volume.is_file() {
+        enlarge(&stage.volume, DEVICE_MIB);
+    }
+    let lease = Duration::from_millis(LEASE_MS);
+    let Some(cluster) = has_netns()
+        .then(|| Cluster::new(&stage, fence, lease))
+        .flatten()
+    else {
+        return;
+    };
+    let (ledger, programs) = (Ledger::new(), <[Programs; 3]>::default());
+    let striker = Striker {
+        cluster: &cluster,
+        programs: &programs,
+        volume_mib: AtomicU64::new(DEVICE_MIB / 2),
+    };
+    together::<10, _>(|thread, goes_on| {
+        let (host, goes_on) = (thread % 3, || goes_on(true));
+        match thread {
+            0..3 => cluster.run(host, goes_on),
+            3..9 => {
+                let (program, place) = (PROGRAMS[thread / 3 - 1], (host, &cluster.hosts[host]));
+                programs[host].run(program, place, &ledger, &mut random(thread), goes_on);
+            }
+            _ => try_rounds(&striker, &ledger, &rounds),
+        }
+    });
+    super::conclude(&stage, &ledger, seed);
+}
+
+fn try_rounds(striker: &Striker<'_>, ledger: &Ledger, rounds: &[Vec<Fault>]) {
+    let Striker {
+        cluster, programs, ..
+    } = striker;
+    let (hosts, root) = (&cluster.hosts, &cluster.hosts[0].dir);
+    let want_programs = |on| {
+        programs
+            .iter()
+            .for_each(|one| one.are_wanted.store(on, SeqCst))
+    };
+    until("all hosts have mounted", || {
+        hosts.iter().all(Host::is_mounted) && ledger.prepare(root).is_ok()
+    });
+    want_programs(true);
+    let mut judge = Judge::new(striker, ledger);
+    judge.try_round(&[]);
+    for round in rounds.iter().take_while(|_| !ledger.has_findings()) {
+        judge.try_round(round);
+    }
+    want_programs(false);
+    let (counts, longest) = (&judge.counts, judge.longest_recovery);
+    cluster.note(&format!(
+        "the longest recovery took {longest:.1?}; {counts:#?}"
+    ));
+    if ledger.has_findings() {
+        return;
+    }
+    // The verdict on the data comes from the device, not from a cache.
+    let unmount = || hosts.each_ref().map(|host| host.stop(Unit::Mount, || ())) == [true; 3];
+    unmount();
+    until("the volume is checked and all journals are closed", || {
+        hosts.iter().for_each(|host| host.start(Unit::Mount));
+        until("all hosts have mounted", || {
+            hosts.iter().all(Host::is_mounted)
+        });
+        let checked = ledger.check_all(root);
+        unmount() && checked.is_ok()
+    });
+}

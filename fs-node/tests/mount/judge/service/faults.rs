@@ -1,0 +1,262 @@
+//! The faults of whole hosts and of their network, and the rounds in which a seed makes them strike.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread::sleep;
+use std::time::Duration;
+
+use glockwork_testing::programs::program;
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rustix::process::Signal;
+
+use super::hosts::{Cluster, Fence, Unit};
+use super::network::{Cut, HOSTS, name};
+use super::programs::Programs;
+
+pub(super) const LEASE_MS: u64 = 3000;
+/// The volume grows from half of this size on.
+pub(super) const DEVICE_MIB: u64 = 256;
+const GROWTH_MIB: u64 = 4;
+const FREEZES: usize = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    /// An outage cuts all hosts off from each other.
+    ShortOutage,
+    LeaseOutage,
+    LongOutage,
+    OutageWithHungDisk,
+    PartitionOfOne,
+    PowerCutOfAll,
+    PowerCutOfOne,
+    ShutdownOfAll,
+    KilledServer,
+    KilledMount,
+    Freeze,
+    Growth,
+    SlowDisk,
+}
+
+/// Each kind, the least and the most milliseconds that it lasts, and the clusters that begin with it.
+#[rustfmt::skip]
+const KINDS: [(Kind, u64, u64, &[Fence]); 13] = [
+    (Kind::ShortOutage, 200, LEASE_MS * 3 / 4, &[Fence::None]),
+    (Kind::LeaseOutage, LEASE_MS * 3 / 4, LEASE_MS * 3 / 2, &[Fence::Confirmation]),
+    (Kind::LongOutage, LEASE_MS * 2, LEASE_MS * 5, &[Fence::Power]),
+    (Kind::OutageWithHungDisk, LEASE_MS, LEASE_MS * 3, &[Fence::None]),
+    (Kind::PartitionOfOne, LEASE_MS, LEASE_MS * 3, &[Fence::None, Fence::Power, Fence::Confirmation]),
+    (Kind::PowerCutOfAll, 100, LEASE_MS, &[Fence::Power, Fence::Confirmation]),
+    (Kind::PowerCutOfOne, 100, LEASE_MS * 2, &[Fence::Power]),
+    (Kind::ShutdownOfAll, 100, 1000, &[Fence::Confirmation]),
+    (Kind::KilledServer, 0, 2000, &[Fence::Power]),
+    (Kind::KilledMount, 0, 2000, &[Fence::Confirmation]),
+    (Kind::Freeze, 0, 0, &[Fence::None]),
+    (Kind::Growth, 0, 0, &[Fence::None]),
+    (Kind::SlowDisk, LEASE_MS, LEASE_MS * 2, &[Fence::None]),
+];
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fault {
+    pub(super) kind: Kind,
+    /// The host that it strikes, or at which it begins.
+    victim: usize,
+    length: Duration,
+    cut: Cut,
+    /// Whether all hosts' disks are slow or hang.
+    all_disks: bool,
+    /// The time before it strikes.
+    calm: Duration,
+}
+
+impl Fault {
+    pub(super) const fn is_outage(&self) -> bool {
+        use Kind::{LeaseOutage, LongOutage, OutageWithHungDisk, ShortOutage};
+        matches!(
+            self.kind,
+            ShortOutage | LeaseOutage | LongOutage | OutageWithHungDisk
+        )
+    }
+
+    /// Returns whether it may cost this host its session.
+    pub(super) fn may_kill(&self, host: usize) -> bool {
+        match self.kind {
+            Kind::PowerCutOfAll | Kind::ShutdownOfAll => true,
+            Kind::PartitionOfOne | Kind::PowerCutOfOne | Kind::KilledMount => host == self.victim,
+            _ => false,
+        }
+    }
+
+    const fn needs_working_mounts(&self) -> bool {
+        use Kind::{Freeze, Growth, OutageWithHungDisk, SlowDisk};
+        matches!(self.kind, Freeze | Growth | SlowDisk | OutageWithHungDisk)
+    }
+}
+
+/// Draws so many faults, or else the cluster's share of all kinds. Within a round, a fault strikes while the cluster
+/// recovers from the last one.
+pub(super) fn draw(random: &mut StdRng, fence: Fence, count: Option<usize>) -> Vec<Vec<Fault>> {
+    let mut kinds: Vec<_> = KINDS
+        .into_iter()
+        .filter(|kind| kind.3.contains(&fence))
+        .collect();
+    kinds.shuffle(random);
+    let share = kinds.len();
+    let count = count.unwrap_or(share);
+    while kinds.len() < count {
+        let mut all = KINDS;
+        all.shuffle(random);
+        kinds.extend(all);
+    }
+    let mut rounds: Vec<Vec<Fault>> = Vec::new();
+    for (nth, (kind, least, most, _)) in kinds.into_iter().take(count).enumerate() {
+        let fault = Fault {
+            kind,
+            victim: random.random_range(0..HOSTS.len()),
+            length: Duration::from_millis(random.random_range(least..=most)),
+            cut: [Cut::Silent, Cut::Silent, Cut::LinkDown][random.random_range(0..3)],
+            all_disks: random.random(),
+            calm: Duration::from_millis(random.random_range(0..LEASE_MS / 2)),
+        };
+        let follows = nth >= share && !fault.needs_working_mounts() && random.random_ratio(1, 3);
+        match rounds.last_mut() {
+            Some(round) if follows => round.push(fault),
+            _ => rounds.push(vec![fault]),
+        }
+    }
+    rounds
+}
+
+pub(super) struct Striker<'a> {
+    pub(super) cluster: &'a Cluster<'a>,
+    pub(super) programs: &'a [Programs; 3],
+    pub(super) volume_mib: AtomicU64,
+}
+
+impl Striker<'_> {
+    /// Strikes, and returns when the fault is over. The error is that of a command.
+    pub(super) fn strike(&self, fault: Fault) -> Result<(), String> {
+        let Fault { victim, length, .. } = fault;
+        let (cluster, host) = (self.cluster, &self.cluster.hosts[victim]);
+        sleep(fault.calm);
+        cluster.note(&format!("at {}: {fault:?}", name(victim)));
+        match fault.kind {
+            Kind::ShortOutage | Kind::LeaseOutage | Kind::LongOutage => self.cut(&HOSTS, fault),
+            Kind::OutageWithHungDisk => {
+                self.spoil_disks("stall", fault)?;
+                self.cut(&HOSTS, fault);
+            }
+            Kind::PartitionOfOne => self.cut(&[victim], fault),
+            Kind::PowerCutOfAll => self.cut_power(&HOSTS, length),
+            Kind::PowerCutOfOne => self.cut_power(&[victim], length),
+            Kind::ShutdownOfAll => {
+                for step in HOSTS {
+                    self.shut_down((victim + step) % HOSTS.len());
+                }
+                self.cut_power(&HOSTS, length);
+                for programs in self.programs {
+                    programs.are_wanted.store(true, SeqCst);
+                }
+            }
+            Kind::KilledServer | Kind::KilledMount => {
+                let is_server = fault.kind == Kind::KilledServer;
+                host.signal(
+                    if is_server { Unit::Server } else { Unit::Mount },
+                    Signal::KILL,
+                );
+                sleep(length);
+            }
+            Kind::Freeze => {
+                let freeze = format!("fs-node freeze {} -- sleep 0.1", host.device.path.display());
+                self.under_load(|| {
+                    (0..FREEZES).try_for_each(|_| self.run(victim, &freeze).map(drop))
+                })?;
+            }
+            Kind::Growth => {
+                let mib = self.volume_mib.fetch_add(GROWTH_MIB, SeqCst) + GROWTH_MIB;
+                let grow = format!(
+                    "fs-node grow --size {}m {}",
+                    mib.min(DEVICE_MIB),
+                    name(victim)
+                );
+                self.under_load(|| self.run(victim, &grow))?;
+            }
+            Kind::SlowDisk => {
+                // That is up to two fifths of a lease for each request.
+                let delay_ms = (length.as_millis() - u128::from(LEASE_MS)) * 2 / 5 + 1;
+                self.spoil_disks(&format!("slow --delay {delay_ms}ms"), fault)?;
+                sleep(length);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a command line of one of our programs on a host, and returns its output.
+    pub(super) fn run(&self, host: usize, line: &str) -> Result<String, String> {
+        let mut words = line.split(' ');
+        let mut command = self.cluster.network.command(host, "timeout");
+        command.args(["--foreground", "90"]);
+        command.arg(program(words.next().expect("a program")));
+        let output = command.args(words).output().unwrap();
+        let [out, errors] =
+            [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+        match output.status.success() {
+            true => Ok(out.into_owned()),
+            false => Err(format!("{line}: {}: {out}{errors}", output.status)),
+        }
+    }
+
+    fn cut(&self, hosts: &[usize], fault: Fault) {
+        self.cluster.network.cut(hosts, Some(fault.cut));
+        sleep(fault.length);
+        self.cluster.network.cut(hosts, None);
+    }
+
+    fn cut_power(&self, hosts: &[usize], length: Duration) {
+        self.cluster.cut_power(hosts);
+        sleep(length);
+        for &host in hosts {
+            self.cluster.hosts[host].keep_down(false);
+        }
+    }
+
+    /// Stops the programs, the mount and the server in systemd's order. If a program still waits, `umount` refuses.
+    fn shut_down(&self, number: usize) {
+        let host = &self.cluster.hosts[number];
+        host.keep_down(true);
+        self.programs[number].are_wanted.store(false, SeqCst);
+        sleep(Duration::from_millis(300));
+        host.stop(Unit::Mount, || {
+            if let Err(said) = self.run(number, &format!("fs-node umount {}", name(number))) {
+                self.cluster.note(said.trim());
+            }
+        });
+        host.stop(Unit::Server, || ());
+        self.cluster.cut_power(&[number]);
+    }
+
+    fn spoil_disks(&self, how: &str, fault: Fault) -> Result<(), String> {
+        let mut hosts = HOSTS
+            .into_iter()
+            .filter(|&host| fault.all_disks || host == fault.victim);
+        hosts.try_for_each(|host| {
+            let (name, ms) = (name(host), fault.length.as_millis());
+            self.run(host, &format!("dlm node store {name} {how} --for {ms}ms"))
+                .map(drop)
+        })
+    }
+
+    fn under_load<T>(&self, work: impl FnOnce() -> T) -> T {
+        let hurry = |on| {
+            self.programs
+                .iter()
+                .for_each(|one| one.hurries.store(on, SeqCst))
+        };
+        hurry(true);
+        sleep(Duration::from_millis(200));
+        let result = work();
+        hurry(false);
+        result
+    }
+}

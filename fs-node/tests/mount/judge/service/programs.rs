@@ -1,0 +1,121 @@
+//! Each host's two programs: a writer that shares its files with the other hosts, and a database. They are threads,
+//! because the ledger has to outlive them. If their host goes down, their calls fail and they start anew.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::thread::sleep;
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+
+use super::hosts::Host;
+use crate::judge::ledger::Ledger;
+
+const PACE: Duration = Duration::from_millis(100);
+const HURRIED_PACE: Duration = Duration::from_millis(1);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Program {
+    Writer,
+    Database,
+}
+
+pub(super) const PROGRAMS: [Program; 2] = [Program::Writer, Program::Database];
+
+/// The programs of one host.
+#[derive(Default)]
+pub(super) struct Programs {
+    pub(super) are_wanted: AtomicBool,
+    /// Whether the database writes all the time.
+    pub(super) hurries: AtomicBool,
+    /// How many changes each has had acknowledged.
+    pub(super) changes: [AtomicUsize; 2],
+    pub(super) errors: Mutex<Vec<String>>,
+}
+
+impl Programs {
+    /// Runs a program in the host's mount whenever there is one. The calling thread loses all its descriptors.
+    pub(super) fn run(
+        &self,
+        program: Program,
+        (number, host): (usize, &Host),
+        ledger: &Ledger,
+        random: &mut StdRng,
+        goes_on: impl Fn() -> bool,
+    ) {
+        keep_descriptors_private();
+        while goes_on() {
+            let mounts = host.mounts.load(SeqCst);
+            let stays =
+                || goes_on() && self.are_wanted.load(SeqCst) && host.mounts.load(SeqCst) == mounts;
+            // Like a working directory, this handle has to outlast a pause and a new session.
+            if let Some((_handle, root)) = stays().then(|| open_mount(&host.dir)).flatten() {
+                while stays() {
+                    let worked = match program {
+                        Program::Writer => self.write(ledger, &root, random),
+                        Program::Database => self.serve(ledger, &root, number, random, stays),
+                    };
+                    if let Err(error) = worked {
+                        let error = format!("{program:?}: {error}");
+                        self.errors.lock().unwrap().push(error);
+                    }
+                    sleep(PACE);
+                }
+            }
+            sleep(PACE);
+        }
+    }
+
+    fn write(&self, ledger: &Ledger, root: &Path, random: &mut StdRng) -> io::Result<()> {
+        ledger.work(root, random)?;
+        self.changes[Program::Writer as usize].fetch_add(1, SeqCst);
+        Ok(())
+    }
+
+    /// Overwrites a file through one locked handle. Most of the time a write awaits its sync.
+    fn serve(
+        &self,
+        ledger: &Ledger,
+        root: &Path,
+        number: usize,
+        random: &mut StdRng,
+        stays: impl Fn() -> bool,
+    ) -> io::Result<()> {
+        let file = ledger.open_database(root, number)?;
+        while stays() {
+            let hurries = self.hurries.load(SeqCst);
+            let before_sync = if hurries { HURRIED_PACE } else { PACE };
+            ledger.overwrite_database(root, (number, &file), random, before_sync)?;
+            self.changes[Program::Database as usize].fetch_add(1, SeqCst);
+        }
+        Ok(())
+    }
+}
+
+/// Opens a mount, and returns a path that never leads to the directory beneath it.
+fn open_mount(dir: &Path) -> Option<(File, PathBuf)> {
+    let handle = File::open(dir).ok()?;
+    let is_mount = rustix::fs::fstatfs(&handle).ok()?.f_type == libc::FUSE_SUPER_MAGIC;
+    let path = format!("/proc/thread-self/fd/{}", handle.as_raw_fd());
+    is_mount.then(|| (handle, path.into()))
+}
+
+/// Gives this thread a table of descriptors of its own, with only the standard streams. Otherwise each process that
+/// the judge starts would close copies of the thread's files, and wait for a paused mount.
+fn keep_descriptors_private() {
+    // SAFETY: the other threads keep their descriptors, and this one uses none of theirs.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_close_range,
+            3,
+            u32::MAX,
+            libc::CLOSE_RANGE_UNSHARE,
+        )
+    };
+    assert_eq!(result, 0, "{}", io::Error::last_os_error());
+}

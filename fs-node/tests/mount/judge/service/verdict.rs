@@ -1,0 +1,194 @@
+//! What must hold after each round of faults.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::faults::{Fault, Striker};
+use super::hosts::Unit;
+use super::network::{HOSTS, name};
+use super::programs::PROGRAMS;
+use crate::judge::ledger::Ledger;
+
+const RECOVERY_MAX: Duration = Duration::from_secs(60);
+
+/// What has happened to a host.
+#[derive(Debug, Default, PartialEq)]
+struct Fate {
+    went_down: bool,
+    /// The servers' reasons for declaring its sessions dead.
+    deaths: Vec<String>,
+    errors: Vec<String>,
+}
+
+pub(super) struct Judge<'a> {
+    striker: &'a Striker<'a>,
+    ledger: &'a Ledger,
+    /// The sessions whose death is accounted for. Each server logs it, and does so again after a restart.
+    dead: BTreeSet<u64>,
+    pub(super) counts: BTreeMap<String, usize>,
+    pub(super) longest_recovery: Duration,
+}
+
+impl<'a> Judge<'a> {
+    pub(super) const fn new(striker: &'a Striker<'a>, ledger: &'a Ledger) -> Self {
+        Self {
+            striker,
+            ledger,
+            dead: BTreeSet::new(),
+            counts: BTreeMap::new(),
+            longest_recovery: Duration::ZERO,
+        }
+    }
+
+    /// Strikes, waits for the service, and adds what is wrong to the ledger's findings.
+    pub(super) fn try_round(&mut self, round: &[Fault]) {
+        let mut failures = Vec::new();
+        for &fault in round {
+            failures.extend(self.striker.strike(fault).err());
+            self.count(&format!("fault {:?}", fault.kind));
+        }
+        let (cluster, ended) = (self.striker.cluster, Instant::now());
+        cluster.note("the faults are over");
+        let mut fates = <[Fate; 3]>::default();
+        // An error and its cause belong to one round, so this ends only with a look that finds no news.
+        loop {
+            if let Err(lack) = self.await_service(ended + RECOVERY_MAX) {
+                let status = self.striker.run(0, "dlm status");
+                cluster.note(&status.unwrap_or_else(|error| error));
+                return self.find(round, &format!("after {RECOVERY_MAX:?}, {lack}"));
+            }
+            if !self.gather(&mut fates) {
+                break;
+            }
+        }
+        cluster.note("all mounts work");
+        self.longest_recovery = self.longest_recovery.max(ended.elapsed());
+        for (host, fate) in fates.iter().enumerate() {
+            self.weigh(round, host, fate);
+        }
+        for failure in failures {
+            cluster.note(failure.trim());
+            if fates.iter().all(|fate| fate.deaths.is_empty()) {
+                self.find(round, &failure);
+            }
+        }
+        let switched = fs::read_to_string(cluster.stage.path("switch.log")).unwrap_or_default();
+        self.counts
+            .insert("power fences".into(), switched.lines().count());
+        for name in HOSTS.map(name) {
+            if switched.contains(&format!("{name} switches {name} off")) {
+                self.find(round, &format!("{name} has switched itself off"));
+            }
+        }
+    }
+
+    fn weigh(&mut self, round: &[Fault], host: usize, fate: &Fate) {
+        let (cluster, name) = (self.striker.cluster, name(host));
+        for why in &fate.deaths {
+            cluster.note(&format!("{name} was declared dead: {why}"));
+            if round.iter().any(|fault| fault.may_kill(host)) {
+                self.count("deaths by a fault");
+            } else if round.iter().any(Fault::is_outage) {
+                self.find(round, &format!("an outage of all has killed {name}: {why}"));
+            } else {
+                self.count("DEATHS WITHOUT A CAUSE, as on a starved machine");
+            }
+        }
+        if !fate.errors.is_empty() && !fate.went_down && fate.deaths.is_empty() {
+            let errors: BTreeSet<_> = fate.errors.iter().collect();
+            self.find(
+                round,
+                &format!("{name} was never dead, but its programs saw {errors:?}"),
+            );
+        }
+    }
+
+    /// Waits until all hosts are up, each program has made a new change, and the cluster knows no dead session.
+    fn await_service(&self, deadline: Instant) -> Result<(), String> {
+        let Striker {
+            cluster, programs, ..
+        } = self.striker;
+        let changes = |host: usize| {
+            programs[host]
+                .changes
+                .each_ref()
+                .map(|count| count.load(SeqCst))
+        };
+        let before = HOSTS.map(changes);
+        let look = || {
+            if let Some(host) = HOSTS.into_iter().find(|&host| !cluster.hosts[host].is_up()) {
+                return Err(format!("{} is off", name(host)));
+            }
+            for (host, nth) in HOSTS.into_iter().flat_map(|host| [(host, 0), (host, 1)]) {
+                // The first change may have begun before.
+                if changes(host)[nth] < before[host][nth] + 2 {
+                    let (program, errors) = (PROGRAMS[nth], programs[host].errors.lock().unwrap());
+                    let (name, last) = (name(host), errors.last());
+                    return Err(format!(
+                        "the {program:?} on {name} does not work; last error: {last:?}"
+                    ));
+                }
+            }
+            let sessions = self.striker.run(0, "dlm sessions --json")?;
+            match sessions.contains("\"dead\"") || sessions.contains("\"fenced\"") {
+                true => Err(format!("a dead session is left: {sessions}")),
+                false => Ok(()),
+            }
+        };
+        loop {
+            sleep(Duration::from_millis(200));
+            match look() {
+                Ok(()) if Instant::now() < deadline => return Ok(()),
+                Ok(()) => return Err("errors or deaths go on".into()),
+                Err(lack) if Instant::now() >= deadline => return Err(lack),
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Adds what has happened since the last call, and returns whether there was anything.
+    fn gather(&mut self, fates: &mut [Fate; 3]) -> bool {
+        let Striker {
+            cluster, programs, ..
+        } = self.striker;
+        let mut has_news = false;
+        for (host, fate) in fates.iter_mut().enumerate() {
+            let errors = std::mem::take(&mut *programs[host].errors.lock().unwrap());
+            let went_down = cluster.hosts[host].went_down.swap(false, SeqCst);
+            has_news |= went_down || !errors.is_empty();
+            fate.errors.extend(errors);
+            fate.went_down |= went_down;
+        }
+        for server in HOSTS {
+            let log = fs::read_to_string(cluster.log(server, Unit::Server)).unwrap();
+            for (session, host, why) in log.lines().filter_map(death) {
+                if self.dead.insert(session) {
+                    fates[host].deaths.push(why.into());
+                    has_news = true;
+                }
+            }
+        }
+        has_news
+    }
+
+    fn count(&mut self, what: &str) {
+        *self.counts.entry(what.into()).or_default() += 1;
+    }
+
+    fn find(&self, round: &[Fault], finding: &str) {
+        let kinds: Vec<_> = round.iter().map(|fault| fault.kind).collect();
+        self.ledger.find(format!("{kinds:?}: {finding}"));
+    }
+}
+
+/// Reads the session, its host and the reason from a server's line about a death.
+fn death(line: &str) -> Option<(u64, usize, &str)> {
+    let (before, after) = line.split_once(" is dead: ")?;
+    let session = before.rsplit(' ').next()?.parse().ok()?;
+    let mut hosts = HOSTS.into_iter();
+    let host = hosts.find(|&host| after.contains(&format!("node={:?}", name(host))))?;
+    Some((session, host, after.split(';').next()?))
+}
