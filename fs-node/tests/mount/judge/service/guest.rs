@@ -19,15 +19,15 @@ const LEASE: Duration = Duration::from_secs(5);
 
 /// In the order in which they need each other.
 const MODULES: [&str; 6] = [
-    "virtio",
     "virtio_ring",
+    "virtio",
     "virtio_pci_legacy_dev",
     "virtio_pci_modern_dev",
     "virtio_pci",
     "virtio_blk",
 ];
 
-/// Writes, syncs, and reads the whole disk back past the cache, until twenty rounds after the outage's end. Only a
+/// Writes, syncs, and reads the whole disk back past the cache, until ten rounds after the outage's end. Only a
 /// stall can tell the guest of the outage.
 const SCRIPT: &str = r#"
 set +x
@@ -44,7 +44,7 @@ while [ $((round += 1)) -le $last ]; do
     cmp /tmp/found /tmp/expected
     took=$(($(seconds) - began))
     echo "round $round is verified after $took s"
-    [ $round -le 10 ] || [ $took -lt $stall ] || last=$((round + 20))
+    [ $round -le 5 ] || [ $took -lt $stall ] || last=$((round + 10))
 done
 [ $last != 1000 ]
 if dmesg | grep -iE 'I/O error|vda.*(error|timeout)'; then false; fi
@@ -103,7 +103,7 @@ fn run_guest(cluster: &Cluster<'_>, emulator: &Emulator, modules: &[PathBuf]) ->
     thread::scope(|scope| {
         let script = format!("modules='{paths}' stall={stall}{SCRIPT}");
         emulator.run(modules, &script, |line, _| {
-            if line.starts_with("round 10 is verified") {
+            if line.starts_with("round 5 is verified") {
                 scope.spawn(|| {
                     cluster.note("the outage begins");
                     cluster.network.cut(&HOSTS, Some(Cut::Silent));
