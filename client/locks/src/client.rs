@@ -106,6 +106,13 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
+/// Returns the secret with which another session can vouch for this one.
+#[must_use]
+pub const fn attestation(client: &Client) -> Attest {
+    let (session, nonce) = (client.id, client.nonce);
+    Attest { session, nonce }
+}
+
 /// Lists a lockspace's locks, or returns `None` if the session has servers to ask.
 #[must_use]
 pub fn local_locks(client: &Client, lockspace: &str) -> Option<Vec<LocalLock>> {

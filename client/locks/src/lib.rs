@@ -86,9 +86,11 @@ pub use tls::Tls;
 /// Shared with `dlm-admin`, `dlm-agent`, `fs-node` and the laboratory. May change in any version.
 #[doc(hidden)]
 pub mod internal {
+    pub use dlm_core::cluster::Attest;
+
     pub use crate::alone::LocalLock;
     pub use crate::client::{
-        Beginning, Terms, alone, connect, local_locks, name_only_task, was_evicted,
+        Beginning, Terms, alone, attestation, connect, local_locks, name_only_task, was_evicted,
     };
     pub use crate::command::Report;
     pub use crate::endpoints::transport;
