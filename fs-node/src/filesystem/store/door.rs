@@ -93,6 +93,16 @@ impl Door {
         }
     }
 
+    /// Gives the device up, and then makes one more write before the superblock. It does not wait for the lease.
+    pub(super) fn give_up_with(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<()> {
+        self.give_up();
+        let lease = self.lease.get().ok_or(io::ErrorKind::NotConnected)?;
+        let permit = lease.permit_unless(|| self.check_open())?;
+        self.with_key(|| self.device.write(offset, bufs))?;
+        drop(permit);
+        self.with_key(|| self.device.flush())
+    }
+
     /// Runs `write`, which changes the device from byte `offset` on, if the node may.
     fn pass<T>(&self, offset: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let _inside = (offset >= SUPERBLOCK_OFFSET).then(|| self.valve.enter());
