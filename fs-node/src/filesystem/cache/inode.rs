@@ -463,6 +463,10 @@ impl CachedInode {
             .expect("dropping pages of a memory file");
     }
 
+    pub(crate) fn is_unclean(&self) -> bool {
+        self.lock().pages.unclean(ALL)
+    }
+
     /// Drops every page, also from every mapping, before the glock is released. A page that is still dirty could not be
     /// written back, and is lost.
     pub(crate) fn invalidate(&self) {

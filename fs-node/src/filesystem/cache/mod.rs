@@ -50,6 +50,8 @@ pub(crate) struct CacheCounters {
     pub(crate) write_backs: AtomicU64,
     pub(crate) invalidations: AtomicU64,
     pub(crate) io_errors: AtomicU64,
+    /// Inodes whose dirty pages went with a lost glock.
+    pub(crate) losses: AtomicU64,
 }
 
 /// The page cache of one node: every inode in use, and every mapping of user space.
@@ -253,6 +255,12 @@ impl Cache {
             inode.write_back(ALL)?;
         }
         Ok(())
+    }
+
+    /// Returns whether there are dirty pages, or any were lost.
+    pub(crate) fn has_unsaved(&self) -> bool {
+        self.all().iter().any(|inode| inode.is_unclean())
+            || self.counters.losses.load(Ordering::SeqCst) > 0
     }
 
     /// Releases all iopen holders, so that no inode counts as in use on this node.

@@ -82,6 +82,11 @@ impl Objects for Hooks {
 
     fn invalidate(&self, name: GlockName, to: State) {
         if let Some(inode) = inode_of(name).and_then(|number| self.cache.cached(number)) {
+            let losses = &self.cache.counters.losses;
+            losses.fetch_add(
+                inode.is_unclean().into(),
+                std::sync::atomic::Ordering::SeqCst,
+            );
             inode.invalidate();
             let counter = &self.cache.counters.invalidations;
             counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);

@@ -9,7 +9,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -36,8 +36,8 @@ pub(super) struct WriteBehind {
     /// Flushes are numbered as they begin. `flushed` is the highest number among those that have ended.
     flushes: AtomicU64,
     flushed: AtomicU64,
-    /// Whether a write was queued or has ended since the last flush began.
-    is_written: AtomicBool,
+    /// The number of the first flush that covers all writes that were queued or have ended.
+    covering: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -117,7 +117,7 @@ impl WriteBehind {
             written: Condvar::new(),
             flushes: AtomicU64::new(0),
             flushed: AtomicU64::new(0),
-            is_written: AtomicBool::new(false),
+            covering: AtomicU64::new(0),
         })
     }
 
@@ -156,7 +156,7 @@ impl WriteBehind {
         let buffer = run.data.as_mut().expect("no thread writes it");
         buffer[(at - run.bytes.start) as usize..][..data.len()].copy_from_slice(data);
         run.bytes.end = run.bytes.end.max(bytes.end);
-        self.is_written.store(true, Ordering::SeqCst);
+        self.note_write();
         if queue.next_due().is_some() {
             self.call_writer(queue);
         }
@@ -274,7 +274,18 @@ impl WriteBehind {
 
     /// Returns whether there is a write that no flush covers, not even one under way.
     pub(super) fn is_written(&self) -> bool {
-        self.is_written.load(Ordering::SeqCst)
+        self.covering.load(Ordering::SeqCst) > self.flushes.load(Ordering::SeqCst)
+    }
+
+    fn note_write(&self) {
+        let next = self.flushes.load(Ordering::SeqCst) + 1;
+        self.covering.fetch_max(next, Ordering::SeqCst);
+    }
+
+    /// Returns how many bytes are queued, unless a flush has made all writes durable.
+    pub(super) fn unflushed_bytes(&self) -> Option<usize> {
+        let is_due = self.covering.load(Ordering::SeqCst) > self.flushed.load(Ordering::SeqCst);
+        is_due.then(|| self.lock().runs.iter().map(Run::len).sum())
     }
 
     pub(super) fn has(&self, under: GlockName) -> bool {
@@ -301,13 +312,12 @@ impl Store for WriteBehind {
     fn write(&self, offset: u64, bufs: &[RawBuf]) -> io::Result<usize> {
         self.drain_at(offset, bufs)?;
         let written = self.device.write(offset, bufs);
-        self.is_written.store(true, Ordering::SeqCst);
+        self.note_write();
         written
     }
 
     fn flush(&self) -> io::Result<()> {
         let number = self.flushes.fetch_add(1, Ordering::SeqCst) + 1;
-        self.is_written.store(false, Ordering::SeqCst);
         self.drain(|_| true)?;
         self.device.flush()?;
         self.flushed.fetch_max(number, Ordering::SeqCst);

@@ -208,6 +208,11 @@ impl Volume {
         }
     }
 
+    /// See [`WriteBehind::unflushed_bytes`].
+    pub(crate) fn unflushed_bytes(&self) -> Option<usize> {
+        self.store.unflushed_bytes()
+    }
+
     /// Waits until the device has the data that were queued under a glock.
     pub(crate) fn drain(&self, name: GlockName) -> io::Result<()> {
         self.store.drain_under(name)
