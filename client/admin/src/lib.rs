@@ -16,6 +16,8 @@ pub mod health;
 pub mod inspect;
 pub mod nodes;
 pub mod rights;
+#[doc(hidden)]
+pub mod vouching;
 
 mod service;
 

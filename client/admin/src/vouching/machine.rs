@@ -1,0 +1,86 @@
+//! Tells one machine from its clones, and one boot from the next.
+
+use std::fs;
+
+use serde::{Deserialize, Serialize};
+
+/// Where the firmware or the hypervisor names the machine. A copy of its disks carries neither.
+const HARDWARE: [&str; 2] = [
+    "/sys/class/dmi/id/product_uuid",
+    "/sys/firmware/devicetree/base/serial-number",
+];
+
+/// What vendors leave in a whole series of boards, without dashes.
+const PLACEHOLDERS: [&str; 6] = [
+    "03000200040005000006000700080009",
+    "00020003000400050006000700080009",
+    "123456781234567890abcddeefaabbcc",
+    "7856341234127856",
+    "0123456789",
+    "1234567890",
+];
+
+/// A number with fewer different digits, such as all zeros, is a placeholder too.
+const DIGITS_MIN: usize = 5;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Machine {
+    pub(super) boot: Option<String>,
+    /// The hardware's and the installation's numbers, if both are known.
+    pub(super) identity: Option<(String, String)>,
+}
+
+impl Machine {
+    pub(super) fn here() -> Self {
+        let read = |path: &str| number(&fs::read_to_string(path).ok()?);
+        let hardware = HARDWARE.into_iter().find_map(read);
+        Self {
+            boot: read("/proc/sys/kernel/random/boot_id"),
+            identity: hardware.zip(read("/etc/machine-id")),
+        }
+    }
+
+    pub(super) fn is_same_boot(&self, other: &Self) -> bool {
+        self.boot.is_some() && self.boot == other.boot
+    }
+
+    pub(super) fn is_other_boot(&self, other: &Self) -> bool {
+        let boots = self.boot.as_ref().zip(other.boot.as_ref());
+        let is_same = self.identity.is_some() && self.identity == other.identity;
+        is_same && boots.is_some_and(|(one, other)| one != other)
+    }
+}
+
+/// Returns the hexadecimal number in a file's text, unless other machines are likely to have the same.
+fn number(text: &str) -> Option<String> {
+    let text = text.trim_matches(['\0', '\n', ' ']);
+    let number = text.replace('-', "").to_ascii_lowercase();
+    let digits = "0123456789abcdef".matches(|digit| number.contains(digit));
+    let is_unique = number.chars().all(|digit| digit.is_ascii_hexdigit())
+        && digits.count() >= DIGITS_MIN
+        && !PLACEHOLDERS.iter().any(|one| number.starts_with(one));
+    is_unique.then_some(number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_placeholder_names_no_machine() {
+        for text in [
+            "",
+            "uninitialized\n",
+            "Not Settable\n",
+            "00000000-0000-0000-0000-000000000000\n",
+            "FFFFFFFF-FFFF-FFFF-FFFF-FFFFFFFFFFFF\n",
+            "03000200-0400-0500-0006-000700080009\n",
+            "12345678-1234-5678-90AB-CDDEEFAABBCC\n",
+            "0123456789ABCDEF\0",
+        ] {
+            assert_eq!(number(text), None, "{text}");
+        }
+        assert!(number("4c4c4544-0042-3510-8052-b4c04f564433\n").is_some());
+        assert!(number("10000000a3f29c41\0").is_some());
+    }
+}

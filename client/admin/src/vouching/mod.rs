@@ -1,0 +1,165 @@
+//! Spares sessions their fence if they have provably stopped writing. docs/restarts.md lists the proofs.
+//!
+//! The cluster takes the word of whoever knows a session's nonce, and releases its locks. **A wrong word corrupts
+//! data**, whereas a missing one only costs the fence. So every doubt and every error ends in silence.
+
+mod machine;
+mod record;
+
+use std::fs;
+use std::time::Duration;
+
+use dlm_locks::internal::{self, Attest, Terms};
+use dlm_locks::{Client, CommandRefusal, ConnectError, ConnectOptions, Guard, Mode};
+use dlm_locks::{Servers, SessionId};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{sleep, timeout};
+
+use self::record::Former;
+pub use self::record::{FOLDER_VARIABLE, Record, Writer};
+use crate::inspect::{self, ClusterSession, ClusterStatus, Resource};
+use crate::nodes::nodes_lockspace;
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A session is silent once it has missed its keepalives for a third of its lease, or for this long. That leaves the
+/// rest of the lease for vouching before a fence begins.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// A session lives if one leader has prolonged its lease this often. An election does so once.
+const RENEWALS_MIN: u32 = 2;
+/// How long the leader has to show one or the other.
+const WATCH_MAX: Duration = Duration::from_secs(30);
+
+/// A node holds this in its nodes' lockspace if it has vouched for a predecessor.
+const MARK: &str = "vouched";
+
+/// Vouches for the recorded sessions of this name that have stopped writing, and returns them. The caller has just
+/// joined, so the cluster has a leader.
+pub async fn for_former(options: &ConnectOptions) -> Vec<SessionId> {
+    let own = options.clone();
+    let found = spawn_blocking(move || record::former(&own)).await;
+    let found = found.unwrap_or_default().into_iter();
+    let all = JoinSet::from_iter(found.map(|former| for_recorded(options.clone(), former)));
+    all.join_all().await.into_iter().flatten().collect()
+}
+
+async fn for_recorded(options: ConnectOptions, former: Former) -> Option<SessionId> {
+    let session = former.attest.session;
+    // A clone that was given the hardware's number too looks like a later boot.
+    let is_alive = match former.before_boot {
+        Some(lease) => is_renewing(&options.servers, session, lease).await?,
+        None => false,
+    };
+    let is_accepted = !is_alive && attest(&options, former.attest).await.ok()?;
+    // A refusal means another cluster, or another certificate, whose holder needs the record.
+    if is_accepted || is_alive || options.servers.tls().is_none() {
+        let _ = fs::remove_file(former.path);
+    }
+    is_accepted.then_some(session)
+}
+
+/// Vouches for those of the `ended` sessions that the cluster still waits for. Returns false if no leader has answered.
+pub async fn for_ended(options: &ConnectOptions, ended: &[Attest]) -> bool {
+    let Some(status) = leaders_status(&options.servers).await else {
+        return false;
+    };
+    for &one in ended {
+        let is_awaited = find(&status, one.session).is_some_and(|it| it.state != "fenced");
+        if is_awaited && attest(options, one).await.is_err() {
+            return false;
+        }
+    }
+    true
+}
+
+/// Ends a session that has stopped writing, and returns whether the cluster knows that within `patience` after the
+/// goodbye. The goodbye may be lost, refused, or impossible because the session was abandoned.
+pub async fn leave(client: Client, options: &ConnectOptions, patience: Duration) -> bool {
+    let own = [internal::attestation(&client)];
+    client.close().await;
+    let trying = async {
+        while !for_ended(options, &own).await {
+            sleep(PAUSE).await;
+        }
+    };
+    timeout(patience, trying).await.is_ok()
+}
+
+/// Sends an attestation with a session of its own. Returns false if the nonce is not that session's.
+async fn attest(options: &ConnectOptions, attest: Attest) -> Result<bool, ConnectError> {
+    match internal::connect(options.clone(), Terms::default(), Some(attest)).await {
+        Ok(client) => client.close().await,
+        Err(ConnectError::Refused {
+            why: CommandRefusal::NotYours,
+            ..
+        }) => return Ok(false),
+        Err(error) => return Err(error),
+    }
+    Ok(true)
+}
+
+async fn leaders_status(servers: &Servers) -> Option<ClusterStatus> {
+    let status = inspect::cluster(servers).await.ok();
+    status.filter(|status| status.leader == Some(status.server))
+}
+
+fn find(status: &ClusterStatus, session: SessionId) -> Option<&ClusterSession> {
+    status.sessions.iter().find(|one| one.session == session.0)
+}
+
+/// Returns whether a session renews its `lease`, or `None` if no leader says.
+async fn is_renewing(servers: &Servers, session: SessionId, lease: Duration) -> Option<bool> {
+    let silent_below = lease - (lease / 3).min(SILENCE_MAX);
+    let watching = async {
+        let (mut last, mut renewals) = (None, 0);
+        while renewals < RENEWALS_MIN {
+            if let Some(status) = leaders_status(servers).await {
+                let Some(live) = find(&status, session).filter(|it| it.state == "live") else {
+                    return false;
+                };
+                let left = live.lease_left_us.map(Duration::from_micros);
+                if left.is_some_and(|left| left < silent_below) {
+                    return false;
+                }
+                renewals = match last.replace((status.server, left)) {
+                    Some((leader, before)) if leader == status.server => {
+                        renewals + u32::from(left > before)
+                    }
+                    _ => 0,
+                };
+            }
+            sleep(PAUSE).await;
+        }
+        true
+    };
+    timeout(WATCH_MAX, watching).await.ok()
+}
+
+/// Shows, until the guard is dropped, that a node of the volume `lockspace` has vouched for a predecessor.
+pub async fn mark(client: &Client, lockspace: &str) -> Option<Guard> {
+    let nodes = client.lockspace(&nodes_lockspace(lockspace)).await.ok()?;
+    nodes.lock(MARK, Mode::Nl).await.ok()
+}
+
+/// Returns whether a node is running, and has vouched for a predecessor. An operator who was about to confirm that
+/// one's fence is then too late, and not mistaken.
+pub async fn has_vouched(servers: &Servers, session: SessionId) -> bool {
+    let Some(status) = leaders_status(servers).await else {
+        return false;
+    };
+    let is_mark = |one: &Resource| {
+        one.object.name.as_bytes() == MARK.as_bytes()
+            && one.locks.iter().any(|lock| lock.session == session.0)
+    };
+    let beside = nodes_lockspace("");
+    let mut open = find(&status, session)
+        .into_iter()
+        .flat_map(|it| &it.lockspaces);
+    let Some(nodes) = open.find(|name| name.ends_with(&beside)) else {
+        return false;
+    };
+    let marks = inspect::search(servers, nodes, is_mark).await;
+    let lease = Duration::from_micros(status.session_lease_us);
+    marks.is_ok_and(|marks| !marks.is_empty())
+        && is_renewing(servers, session, lease).await == Some(true)
+}

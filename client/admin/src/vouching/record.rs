@@ -1,0 +1,336 @@
+//! The files in which a machine remembers its sessions: one line of JSON each, and a second once the session is over.
+//!
+//! The owner keeps its file locked. The kernel drops that lock when the process's last thread has ended, and a thread
+//! that waits for direct I/O cannot end. So a free lock also shows that no write is under way.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use std::{env, mem};
+
+use dlm_locks::internal::{self, Attest};
+use dlm_locks::{Client, ConnectOptions, SessionId};
+use rustix::fs::{FlockOperation, OFlags, flock};
+use serde::{Deserialize, Serialize};
+
+use super::machine::Machine;
+
+/// Names the folder of the records.
+pub const FOLDER_VARIABLE: &str = "GLOCKWORK_SESSIONS";
+
+/// The most records without an owner. The oldest go first, and with them those of clusters that are gone.
+const RECORDS_MAX: usize = 256;
+const RECORD_BYTES_MAX: u64 = 64 << 10;
+const EXTENSION: &str = "session";
+const OVER: &str = "over\n";
+
+/// Who writes under a session's locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Writer {
+    /// Only the process that has the session.
+    Process,
+    /// Other programs and the kernel, which outlast that process.
+    Machine,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Content {
+    session: u64,
+    nonce: u128,
+    name: String,
+    servers: Vec<String>,
+    lease: Duration,
+    writer: Writer,
+    machine: Machine,
+    /// The record's own device and inode, since the lock of a copy says nothing.
+    file: (u64, u64),
+}
+
+/// The record of a session that this process has.
+#[derive(Debug)]
+pub struct Record {
+    path: PathBuf,
+    writer: Writer,
+    locked: Mutex<Option<File>>,
+}
+
+/// A recorded session that has stopped writing.
+#[derive(Debug)]
+pub(super) struct Former {
+    pub(super) path: PathBuf,
+    pub(super) attest: Attest,
+    /// Its lease, if the only proof is that the machine has booted.
+    pub(super) before_boot: Option<Duration>,
+}
+
+fn folder() -> io::Result<PathBuf> {
+    let named = |variable| env::var_os(variable).filter(|value| !value.is_empty());
+    let below = |variable, rest| named(variable).map(|base| Path::new(&base).join(rest));
+    // The lock server's user owns /var/lib/glockwork.
+    let of_root = || {
+        rustix::process::geteuid()
+            .is_root()
+            .then(|| "/var/lib/glockwork-sessions".into())
+    };
+    named(FOLDER_VARIABLE)
+        .map(PathBuf::from)
+        .or_else(|| below("XDG_STATE_HOME", "glockwork-sessions"))
+        .or_else(of_root)
+        .or_else(|| below("HOME", ".local/state/glockwork-sessions"))
+        .ok_or_else(|| io::Error::other("this user has no home"))
+}
+
+impl Record {
+    /// Records a session durably, or takes over the record of one that is continued. It may block on the disk.
+    ///
+    /// # Errors
+    /// One line with advice. The session then needs a fence after a crash.
+    pub fn keep(client: &Client, name: &str, writer: Writer) -> Result<Self, String> {
+        let Attest { session, nonce } = internal::attestation(client);
+        let content = Content {
+            session: session.0,
+            nonce,
+            name: name.to_owned(),
+            servers: Vec::from_iter(client.servers().endpoints().iter().map(ToString::to_string)),
+            lease: client.lease().map_or(Duration::ZERO, |lease| lease.whole),
+            writer,
+            machine: Machine::here(),
+            file: (0, 0),
+        };
+        let kept = folder().and_then(|folder| {
+            let named = |error| io::Error::other(format!("{}: {error}", folder.display()));
+            Self::write(&folder, content).map_err(named)
+        });
+        kept.map_err(|error| {
+            format!(
+                "cannot record the session ({error}), so a crash costs a fence; name a folder in {FOLDER_VARIABLE}"
+            )
+        })
+    }
+
+    fn write(folder: &Path, mut content: Content) -> io::Result<Self> {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(folder)?;
+        // Other clusters have the same numbers.
+        let name = format!(
+            "{}-{:08x}.{EXTENSION}",
+            content.session, content.nonce as u32
+        );
+        let path = folder.join(name);
+        let mut options = OpenOptions::new();
+        let mut file = open(options.append(true).create(true).mode(0o600), &path)?;
+        // A reader has the lock only for a moment.
+        flock(&file, FlockOperation::LockExclusive)?;
+        let found = file.metadata()?;
+        if found.len() == 0 {
+            content.file = (found.dev(), found.ino());
+            file.write_all((serde_json::to_string(&content)? + "\n").as_bytes())?;
+            file.sync_all()?;
+            File::open(folder)?.sync_all()?;
+        }
+        Ok(Self {
+            path,
+            writer: content.writer,
+            locked: Mutex::new(Some(file)),
+        })
+    }
+
+    /// Notes that nothing writes under the session's locks, and nothing ever will. It may block on the disk.
+    pub fn end(&self) {
+        let file = self
+            .locked
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
+        if let Some(mut file) = file {
+            // Without the line, the other proofs remain.
+            let _ = file
+                .write_all(OVER.as_bytes())
+                .and_then(|()| file.sync_data());
+            // A child that is being started may share the descriptor.
+            let _ = flock(&file, FlockOperation::Unlock);
+        }
+    }
+
+    /// Removes the record of a session that the cluster has forgotten.
+    pub fn remove(&self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        // Other threads may still write, so the lock has to last as long as the process.
+        if self.writer == Writer::Process {
+            mem::forget(self.locked.get_mut().map(Option::take));
+        }
+    }
+}
+
+fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
+    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
+    options.custom_flags(flags.bits().cast_signed()).open(path)
+}
+
+/// Returns a session's name without the process id of `HOST:PID`.
+fn stem(name: &str) -> &str {
+    let parts = name.rsplit_once(':');
+    parts
+        .filter(|(_, id)| id.parse::<u32>().is_ok())
+        .map_or(name, |(host, _)| host)
+}
+
+/// Lists the sessions of this name and these servers that have stopped writing. Removes the excess of old records.
+pub(super) fn former(options: &ConnectOptions) -> Vec<Former> {
+    folder().map_or_else(
+        |_| Vec::new(),
+        |folder| former_in(&folder, options, &Machine::here()),
+    )
+}
+
+fn former_in(folder: &Path, options: &ConnectOptions, here: &Machine) -> Vec<Former> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let paths = entries.map(|entry| entry.path());
+    let paths = paths.filter(|path| path.extension().is_some_and(|it| it == EXTENSION));
+    let mut unowned = Vec::from_iter(paths.filter_map(|path| Some((read(&path).ok()?, path))));
+    unowned.sort_by_key(|((found, _), _)| -found.mtime());
+    for (_, path) in unowned.split_off(unowned.len().min(RECORDS_MAX)) {
+        let _ = fs::remove_file(path);
+    }
+    let judge = |((found, text), path): ((fs::Metadata, String), PathBuf)| {
+        let (line, rest) = text.split_once('\n')?;
+        let content: Content = serde_json::from_str(line).ok()?;
+        let mut servers = options.servers.endpoints().iter();
+        let is_ours = stem(&content.name) == stem(&options.name)
+            && servers.any(|one| content.servers.contains(&one.to_string()));
+        let has_ended = rest == OVER
+            || content.writer == Writer::Process
+                && here.is_same_boot(&content.machine)
+                && content.file == (found.dev(), found.ino());
+        // A boot may number the devices anew.
+        let has_booted = here.is_other_boot(&content.machine) && content.file.1 == found.ino();
+        let (session, nonce) = (SessionId(content.session), content.nonce);
+        (is_ours && (has_ended || has_booted)).then_some(Former {
+            path,
+            attest: Attest { session, nonce },
+            before_boot: (!has_ended).then_some(content.lease),
+        })
+    };
+    unowned.into_iter().filter_map(judge).collect()
+}
+
+/// Reads a record, unless its owner has it locked.
+fn read(path: &Path) -> io::Result<(fs::Metadata, String)> {
+    let file = open(OpenOptions::new().read(true), path)?;
+    flock(&file, FlockOperation::NonBlockingLockShared)?;
+    let mut bytes = Vec::new();
+    let read = (&file).take(RECORD_BYTES_MAX).read_to_end(&mut bytes);
+    flock(&file, FlockOperation::Unlock)?;
+    read?;
+    Ok((file.metadata()?, String::from_utf8_lossy(&bytes).into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use dlm_locks::Servers;
+
+    use super::*;
+
+    fn machine(boot: &str, hardware: Option<&str>) -> Machine {
+        Machine {
+            boot: Some(boot.into()),
+            identity: hardware.map(|hardware| (hardware.into(), "installed".into())),
+        }
+    }
+
+    fn record(folder: &Path, session: u64, writer: Writer, machine: Machine) -> Record {
+        let content = Content {
+            session,
+            nonce: u128::MAX - 7,
+            name: "host:12".into(),
+            servers: vec!["a:1".into(), "b:1".into()],
+            lease: Duration::from_secs(5),
+            writer,
+            machine,
+            file: (0, 0),
+        };
+        Record::write(folder, content).unwrap()
+    }
+
+    fn crash(record: &Record) {
+        let file = record.locked.lock().unwrap().take().unwrap();
+        flock(&file, FlockOperation::Unlock).unwrap();
+    }
+
+    fn count(folder: &Path, name: &str, servers: &str, here: &Machine) -> usize {
+        let (servers, name) = (Servers::parse(servers).unwrap(), name.into());
+        former_in(folder, &ConnectOptions { servers, name }, here).len()
+    }
+
+    #[test]
+    fn only_a_proof_lets_a_machine_vouch() {
+        let original = machine("first", Some("board"));
+        let places = [
+            original.clone(),
+            machine("second", Some("board")),
+            machine("second", Some("clone")),
+            machine("second", None),
+        ];
+        type End = fn(&Record);
+        let cases: [(Writer, End, _, _); 5] = [
+            (Writer::Process, |_| {}, [0, 0, 0, 0], [0, 0, 0, 0]),
+            (Writer::Process, crash, [1, 1, 0, 0], [0, 0, 0, 0]),
+            (Writer::Machine, crash, [0, 1, 0, 0], [0, 0, 0, 0]),
+            (Writer::Process, Record::end, [1, 1, 1, 1], [1, 1, 1, 1]),
+            (Writer::Machine, Record::end, [1, 1, 1, 1], [1, 1, 1, 1]),
+        ];
+        for (nth, (writer, end, of_file, of_copy)) in cases.into_iter().enumerate() {
+            let [folder, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let record = record(folder.path(), 1, writer, original.clone());
+            end(&record);
+            fs::copy(&record.path, copy.path().join("1.session")).unwrap();
+            drop(record);
+            let counts = |at| {
+                places
+                    .each_ref()
+                    .map(|here| count(at, "host:34", "b:1", here))
+            };
+            let found = (counts(folder.path()), counts(copy.path()));
+            assert_eq!(found, (of_file, of_copy), "case {nth}");
+        }
+    }
+
+    #[test]
+    fn machines_without_an_identity_are_not_the_same() {
+        let folder = tempfile::tempdir().unwrap();
+        crash(&record(
+            folder.path(),
+            1,
+            Writer::Process,
+            machine("first", None),
+        ));
+        let count = |boot| count(folder.path(), "host", "a:1", &machine(boot, None));
+        assert_eq!((count("first"), count("second")), (1, 0));
+    }
+
+    #[test]
+    fn records_of_others_are_ignored_and_limited() {
+        let (folder, here) = (tempfile::tempdir().unwrap(), machine("first", None));
+        let folder = folder.path();
+        let live = record(folder, 1, Writer::Process, here.clone());
+        record(folder, 2, Writer::Process, here.clone()).end();
+        assert_eq!(count(folder, "other:12", "a:1", &here), 0);
+        assert_eq!(count(folder, "host:12", "c:1", &here), 0);
+        for nth in 0..RECORDS_MAX + 9 {
+            fs::write(folder.join(format!("{nth}.session")), b"\xff torn").unwrap();
+        }
+        count(folder, "other", "a:1", &here);
+        assert_eq!(fs::read_dir(folder).unwrap().count(), RECORDS_MAX + 1);
+        assert!(live.path.exists());
+    }
+}
