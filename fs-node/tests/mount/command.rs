@@ -298,6 +298,8 @@ fn a_patient_mount_outwaits_its_predecessors_fence_and_says_so() {
     };
     let [one, other] = stage.pair(&["--fenced"]);
     other.kill();
+    // With its record, the successor would vouch for it.
+    fs::remove_dir_all(stage.path("sessions")).unwrap();
     // The first takes the last journal and waits for its name. The second waits for a journal.
     let waiting = [("again", "other"), ("third", "third")].map(|(dir, name)| {
         fs::create_dir(stage.path(dir)).unwrap();

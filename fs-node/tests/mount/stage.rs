@@ -136,6 +136,7 @@ impl Stage {
         let mut command = Command::new(program);
         command
             .env("GLOCKWORK_ENDPOINTS", self.endpoints())
+            .env("GLOCKWORK_SESSIONS", self.path("sessions"))
             .current_dir(&self.dir)
             .stdin(Stdio::null())
             .process_group(self.watchdog.id().cast_signed());

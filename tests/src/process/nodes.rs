@@ -58,6 +58,8 @@ impl Nodes {
         let name = format!("node{number}");
         let mut run = Command::new(program("fs-node"));
         run.args(["run", "--name", &name])
+            // Without records, a successor waits for the lease, as it would on another machine.
+            .env("GLOCKWORK_SESSIONS", "/dev/null")
             .args(["--endpoints", &self.endpoints])
             .args(&self.arguments)
             .arg("--volume")

@@ -18,7 +18,9 @@ mod raw_page;
 mod recover;
 mod rescue;
 mod start;
+mod stop;
 mod task;
+mod vouching;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,6 +48,7 @@ use self::membership::Membership;
 use self::mount::Mounted;
 use self::periodic::PeriodicThread;
 use self::recover::Recovery;
+use self::vouching::Vouching;
 use crate::filesystem::advisory::RangeLocks;
 use crate::filesystem::cache::{Mapping, PageFaultHandler, Protection, ReadAhead, Share};
 use crate::filesystem::store::{FaultyStore, StoreFault, has_time_for_a_write};
@@ -106,6 +109,8 @@ pub(crate) struct Inner {
     membership: Option<Membership>,
     /// `None` without a cluster.
     freezing: Option<Freezing>,
+    /// `None` without a cluster.
+    vouching: Option<Vouching>,
     recovery: Recovery,
     /// `None` on a read-only volume.
     writers: Option<Writers>,
@@ -322,35 +327,6 @@ impl Node {
     /// Writes back all of this node's changes, and makes them durable.
     pub fn sync(&self) -> Result<(), NodeError> {
         Ok(self.inner.filesystem.sync_all()?)
-    }
-
-    /// Writes back, releases all glocks and leaves the cluster with a clean journal. Drop tasks and mappings first: a
-    /// remaining mapping becomes inaccessible.
-    ///
-    /// # Errors
-    /// If the device fails, the session ends without a goodbye, and another node replays the journal.
-    pub fn stop(self) -> Result<(), NodeError> {
-        let inner = &self.inner;
-        let filesystem = &inner.filesystem;
-        inner.freezing.iter().for_each(Freezing::stop);
-        filesystem.cache.revoke_mappings();
-        if let Some((committer, publisher)) = &inner.writers {
-            publisher.stop();
-            committer.stop();
-        }
-        inner.read_ahead.stop();
-        inner.recovery.await_replay(inner.runtime());
-        let result = inner.mounted.leave(filesystem);
-        inner.faults.stop();
-        // Recovery stops last, because the steps above may wait for a dead node's lock.
-        inner.recovery.stop(inner.runtime());
-        if let Some(membership) = &inner.membership {
-            membership.leave(inner.runtime());
-        }
-        filesystem.volume.give_up();
-        inner.runtime().block_on(inner.client.clone().close());
-        inner.usage.end();
-        Ok(result?)
     }
 }
 

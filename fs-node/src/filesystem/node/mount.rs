@@ -306,6 +306,8 @@ impl Mounted {
         if volume.store().is_read_only() {
             return Ok(());
         }
+        let lease = filesystem.retirement.client.lease();
+        lease.map_err(|lost| IoError::SessionLost(lost.to_string()))?;
         loop {
             filesystem.settle_all(Owner(0))?;
             filesystem.publish_quotas()?;

@@ -15,6 +15,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use super::freeze::{Freezing, Seat};
 use super::membership::Membership;
 use super::recover::{Recovery, look_before_replay, replay_owed};
+use super::vouching::{self, Vouching};
 use super::{
     Cancel, Inner, Node, NodeConfig, NodeError, Sharing, Writers, mount, periodic, rescue,
 };
@@ -91,22 +92,7 @@ impl Node {
         cancel: &Cancel,
     ) -> Result<Self, NodeError> {
         let (device, usage) = open_device(&config.volume, sharing, terms)?;
-        let (mut device, door): (Arc<dyn Store>, _) = if sharing == Sharing::ReadOnly {
-            (Arc::new(device), None)
-        } else {
-            let door = Door::new(device, sharing == Sharing::Cluster);
-            (Arc::<Door>::clone(&door), Some(door))
-        };
-        let mut store = None;
-        if config.allow_faults {
-            let faulty = Arc::new(FaultyStore::new(device));
-            store = Some(Arc::clone(&faulty));
-            device = faulty;
-        }
-        let volume = Arc::new(match sharing {
-            Sharing::Cluster | Sharing::Alone => Volume::open(device, door)?,
-            Sharing::ReadOnly => rescue::open(device)?,
-        });
+        let (volume, store) = open_volume(device, sharing, config.allow_faults)?;
         let uffd = Arc::new(open_uffd()?);
         let pages_max = config.cache_pages_max.max(1);
         let cache = Arc::new(Cache::new(Arc::clone(&volume), uffd, pages_max));
@@ -123,9 +109,12 @@ impl Node {
             duties: Duties::default(),
             kernel: OnceLock::new(),
         });
+        let vouching = (sharing == Sharing::Cluster)
+            .then(|| Vouching::begin(&config, &volume, &client, &runtime, cancel));
         let say_goodbye = |_: &NodeError| {
             volume.give_up();
-            runtime.block_on(client.clone().close());
+            let patience = client.lease().map_or(Duration::ZERO, |_| ANSWER_WAIT_MAX);
+            vouching::end(vouching.as_ref(), &client, &runtime, patience);
         };
         let membership = (sharing == Sharing::Cluster).then(|| {
             let _entered = runtime.enter();
@@ -147,9 +136,8 @@ impl Node {
         let mut inner = join(config, sharing, usage, cache, retirement, &runtime, cancel)
             .inspect_err(|_| membership.iter().for_each(|one| one.leave(&runtime)))
             .inspect_err(say_goodbye)?;
-        inner.membership = membership;
-        inner.store = store;
-        inner.runtime = Some(runtime);
+        (inner.membership, inner.vouching) = (membership, vouching);
+        (inner.store, inner.runtime) = (store, Some(runtime));
         inner
             .messages_before
             .store(inner.messages(), Ordering::Relaxed);
@@ -178,6 +166,30 @@ fn open_device(
     // The gate comes first, because it waits for a predecessor that is ending, and names one that is not.
     let usage = gate::pass_alone(path, sharing == Sharing::Alone)?;
     Ok((open(path)?, usage))
+}
+
+fn open_volume(
+    device: DeviceFile,
+    sharing: Sharing,
+    allow_faults: bool,
+) -> Result<(Arc<Volume>, Option<Arc<FaultyStore>>), NodeError> {
+    let (mut device, door): (Arc<dyn Store>, _) = if sharing == Sharing::ReadOnly {
+        (Arc::new(device), None)
+    } else {
+        let door = Door::new(device, sharing == Sharing::Cluster);
+        (Arc::<Door>::clone(&door), Some(door))
+    };
+    let mut store = None;
+    if allow_faults {
+        let faulty = Arc::new(FaultyStore::new(device));
+        store = Some(Arc::clone(&faulty));
+        device = faulty;
+    }
+    let volume = match sharing {
+        Sharing::Cluster | Sharing::Alone => Volume::open(device, door)?,
+        Sharing::ReadOnly => rescue::open(device)?,
+    };
+    Ok((Arc::new(volume), store))
 }
 
 async fn connect(
@@ -278,6 +290,7 @@ fn join(
         mounted,
         membership: None,
         freezing,
+        vouching: None,
         recovery,
         writers,
         sharing,

@@ -7,6 +7,7 @@ mod error;
 mod fault_injection;
 mod file;
 pub(crate) mod gate;
+pub(crate) mod last_words;
 mod lease_timer;
 pub(crate) mod lone_session;
 mod overlay;

@@ -1,0 +1,170 @@
+//! Stopping a node, with or without its lock servers.
+//!
+//! Saving the programs' changes needs only the lease, so it comes first. The rest may wait for the servers. If they
+//! stay away, a second thread cuts it short: the journal then stays dirty, and the node's last words on the volume
+//! spare it the fence before the replay.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use dlm_locks::{Lease, Owner, internal};
+
+use super::freeze::Freezing;
+use super::{Inner, Node, NodeError, vouching};
+use crate::filesystem::error::IoError;
+use crate::filesystem::store::{has_time_for_a_write, last_words};
+
+const LOOK: Duration = Duration::from_millis(20);
+
+/// The servers count as away if they have not renewed the lease for two thirds of it, or for this long.
+const UNRENEWED_MAX: Duration = Duration::from_secs(10);
+
+/// How long a node waits for the end of a pause, and then for a leader who hears of its end. Each outlasts an election.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+const GOODBYE_MAX: Duration = Duration::from_secs(3);
+
+impl Node {
+    /// Writes back, releases all glocks and leaves the cluster with a clean journal. Drop tasks and mappings first: a
+    /// remaining mapping becomes inaccessible.
+    ///
+    /// If the lock servers are away, it ends within a lease and 10 s, and another node replays the journal. It also
+    /// ends a node that has lost its session, so that this process can start another.
+    ///
+    /// # Errors
+    /// What could not be saved. If the device fails, the session ends without a goodbye, and another node replays the
+    /// journal.
+    pub fn stop(self) -> Result<(), NodeError> {
+        let inner = &*self.inner;
+        let was_lost = inner.client.lease().is_err();
+        let is_saved = &AtomicBool::new(false);
+        let (left, was_cut_short) = thread::scope(|scope| {
+            let (leaving, left) = channel();
+            let warden = thread::Builder::new().name("stop".into());
+            let warden = warden.spawn_scoped(scope, move || inner.cut_short(&left, is_saved));
+            let left = inner.leave(is_saved);
+            drop(leaving);
+            (left, warden.is_ok_and(|it| it.join().unwrap_or(true)))
+        });
+        let is_live = inner.client.lease().is_ok();
+        let has_failed = !was_lost && inner.filesystem.volume.withdrawn().is_some();
+        inner.give_up();
+        // After an eviction or a failure of the device, the fence takes its course.
+        let patience = match was_cut_short || is_live && !has_failed {
+            true => GOODBYE_MAX,
+            false => Duration::ZERO,
+        };
+        vouching::end(
+            inner.vouching.as_ref(),
+            &inner.client,
+            inner.runtime(),
+            patience,
+        );
+        inner.usage.end();
+        if !was_cut_short && (is_live || has_failed) {
+            return Ok(left?);
+        }
+        let unsaved = self.unsaved().filter(|_| !is_saved.load(Ordering::SeqCst));
+        unsaved.map_or(Ok(()), |what| {
+            Err(NodeError::System {
+                what: "the node has stopped without its lease, and could not save",
+                source: io::Error::other(what),
+            })
+        })
+    }
+
+    /// Describes the changes that calls have acknowledged and that are not durable, if there are any. It never waits
+    /// for the device, and knows nothing of a mount's pages in the kernel.
+    #[must_use]
+    pub fn unsaved(&self) -> Option<String> {
+        let (volume, cache) = (&self.inner.filesystem.volume, &self.inner.filesystem.cache);
+        if volume.store().is_read_only() {
+            return None;
+        }
+        let data = match volume.unflushed_bytes() {
+            Some(bytes @ 1..) => Some(format!("at least {bytes} bytes of data")),
+            Some(0) => Some("writes that the device has not flushed".into()),
+            None => None,
+        };
+        let pages = cache.has_unsaved().then(|| "changed pages of files".into());
+        let pending = volume.log().has_pending();
+        let metadata = pending.then(|| "the latest changes to names, sizes or attributes".into());
+        let parts: Vec<String> = [data, pages, metadata].into_iter().flatten().collect();
+        (!parts.is_empty()).then(|| parts.join(", and "))
+    }
+}
+
+impl Inner {
+    /// Ends the node's threads, and releases all that it holds.
+    fn leave(&self, is_saved: &AtomicBool) -> Result<(), IoError> {
+        let filesystem = &self.filesystem;
+        filesystem.cache.revoke_mappings();
+        let writes = || self.writers.is_some() && self.client.lease().is_ok();
+        let mut result = Ok(());
+        if writes() {
+            result = filesystem.sync_all();
+            is_saved.store(result.is_ok(), Ordering::SeqCst);
+        }
+        self.freezing.iter().for_each(Freezing::stop);
+        if writes() && filesystem.settle_all(Owner(0)).is_ok() {
+            result = result.and_then(|()| filesystem.commit_with_data());
+        }
+        if let Some((committer, publisher)) = &self.writers {
+            publisher.stop();
+            committer.stop();
+        }
+        self.read_ahead.stop();
+        self.recovery.await_replay(self.runtime());
+        let left = self.mounted.leave(filesystem);
+        self.faults.stop();
+        // Recovery stops last, because the steps above may wait for a dead node's lock.
+        self.recovery.stop(self.runtime());
+        if let Some(membership) = &self.membership {
+            membership.leave(self.runtime());
+        }
+        result.and(left)
+    }
+
+    /// Gives the device up, with last words if the node still has its lease.
+    fn give_up(&self) {
+        let volume = &self.filesystem.volume;
+        if self.vouching.is_none() || volume.withdrawn().is_some() {
+            return volume.give_up();
+        }
+        let own = internal::attestation(&self.client);
+        if let Err(error) = last_words::write(volume.door(), self.mounted.journal(), own) {
+            tracing::debug!(%error, "the node has left no last words");
+        }
+    }
+
+    /// Ends all waits of [`Self::leave`] if the servers are away, and returns whether it came to that before the node
+    /// had `left`.
+    fn cut_short(&self, left: &Receiver<()>, is_saved: &AtomicBool) -> bool {
+        let mut could_write = Instant::now();
+        loop {
+            if left.recv_timeout(LOOK) != Err(RecvTimeoutError::Timeout) {
+                return false;
+            }
+            let Ok(lease) = self.client.lease() else {
+                return false;
+            };
+            if has_time_for_a_write(lease) {
+                could_write = Instant::now();
+                if is_unrenewed(lease) && is_saved.load(Ordering::SeqCst) {
+                    break self.give_up();
+                }
+            } else if could_write.elapsed() > PAUSE_MAX {
+                break;
+            }
+        }
+        let why = "it had to stop while its lock servers were away";
+        self.filesystem.volume.withdraw(why);
+        self.client.abandon(why);
+        true
+    }
+}
+
+fn is_unrenewed(lease: Lease) -> bool {
+    lease.whole.saturating_sub(lease.left()) > (lease.whole / 3 * 2).min(UNRENEWED_MAX)
+}

@@ -1,0 +1,122 @@
+//! A node's part in [`dlm_admin::vouching`]: it vouches for its predecessors and for nodes that have left their last
+//! words on the volume, and lets others vouch for it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dlm_admin::vouching::{self, Record, Writer};
+use dlm_locks::internal::Attest;
+use dlm_locks::{Client, ConnectOptions, Guard};
+use tokio::runtime::Runtime;
+use tokio::task::{AbortHandle, spawn_blocking};
+use tokio::time::sleep;
+
+use super::{Cancel, NodeConfig};
+use crate::filesystem::store::last_words;
+use crate::filesystem::volume::Volume;
+
+/// A node writes its last words with a third of its lease left, so they are read before its fence begins.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Last words are usually followed by a goodbye, which is cheaper for the cluster.
+const GOODBYE_WAIT: Duration = Duration::from_millis(250);
+
+pub(super) struct Vouching {
+    options: ConnectOptions,
+    record: Option<Record>,
+    reader: AbortHandle,
+    _mark: Option<Guard>,
+}
+
+impl Vouching {
+    /// Vouches for others, and records the session. It must not have opened a lockspace yet. The next wait reports a
+    /// cancel.
+    pub(super) fn begin(
+        config: &NodeConfig,
+        volume: &Arc<Volume>,
+        client: &Client,
+        runtime: &Runtime,
+        cancel: &Cancel,
+    ) -> Self {
+        let options = ConnectOptions {
+            servers: config.servers.clone(),
+            name: config.name.clone(),
+        };
+        let mut reader = Reader {
+            volume: Arc::clone(volume),
+            options: options.clone(),
+            known: Vec::new(),
+        };
+        let others =
+            async { tokio::join!(vouching::for_former(&options), reader.look(Duration::ZERO)).0 };
+        let former = runtime.block_on(cancel.or(others)).unwrap_or_default();
+        for session in &former {
+            tracing::info!(
+                session = session.0,
+                "vouched for a former session of this machine"
+            );
+        }
+        let record = match Record::keep(client, &config.name, Writer::Process) {
+            Ok(record) => Some(record),
+            Err(why) if config.fenced => {
+                tracing::warn!("{why}");
+                None
+            }
+            Err(why) => {
+                tracing::info!("{why}");
+                None
+            }
+        };
+        let lockspace = config.lockspace_of(volume.superblock());
+        let marking = (!former.is_empty()).then(|| vouching::mark(client, &lockspace));
+        Self {
+            _mark: marking.and_then(|marking| runtime.block_on(cancel.or(marking)).ok()?),
+            options,
+            record,
+            reader: runtime.spawn(reader.run()).abort_handle(),
+        }
+    }
+}
+
+/// Ends the session of a node that has given its device up, and makes sure for `patience` that the cluster knows.
+/// Otherwise the record stays for the machine's next node.
+pub(super) fn end(own: Option<&Vouching>, client: &Client, runtime: &Runtime, patience: Duration) {
+    let Some(own) = own else {
+        return runtime.block_on(client.clone().close());
+    };
+    own.reader.abort();
+    own.record.iter().for_each(Record::end);
+    if runtime.block_on(vouching::leave(client.clone(), &own.options, patience)) {
+        own.record.iter().for_each(Record::remove);
+    }
+}
+
+/// Passes the last words on the volume on to the cluster.
+struct Reader {
+    volume: Arc<Volume>,
+    options: ConnectOptions,
+    known: Vec<Attest>,
+}
+
+impl Reader {
+    async fn run(mut self) {
+        loop {
+            sleep(LOOK_EVERY).await;
+            self.look(GOODBYE_WAIT).await;
+        }
+    }
+
+    async fn look(&mut self, wait: Duration) {
+        let volume = Arc::clone(&self.volume);
+        let Ok(Ok(all)) = spawn_blocking(move || last_words::read(volume.door())).await else {
+            return;
+        };
+        let new = Vec::from_iter(all.iter().copied().filter(|one| !self.known.contains(one)));
+        if !new.is_empty() {
+            sleep(wait).await;
+            if vouching::for_ended(&self.options, &new).await {
+                self.known = all;
+            }
+        }
+    }
+}
