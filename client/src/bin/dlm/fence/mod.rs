@@ -4,9 +4,9 @@ mod agent;
 mod call;
 
 use clap::{Args, Subcommand};
-use dlm_admin::inspect;
 use dlm_admin::rights::{self, Right};
-use dlm_locks::Servers;
+use dlm_admin::{inspect, vouching};
+use dlm_locks::{Servers, SessionId};
 
 use crate::error::CommandError;
 use crate::{output, purge};
@@ -60,8 +60,17 @@ async fn confirm(servers: &Servers, arguments: &ConfirmArguments) -> Result<(), 
         Err(CommandError::NoSession { .. }) => purge::find(&arguments.node, &status.sessions)?,
         found => found?,
     };
-    inspect::confirm_fence(servers, session.session).await?;
     let (name, number) = (&session.name, session.session);
+    if !session.dead
+        && *name == arguments.node
+        && vouching::has_vouched(servers, SessionId(number)).await
+    {
+        let said = format!(
+            "{name} is running again, and has vouched for its former session; nothing is left to confirm.\n"
+        );
+        return output::write(None, &said);
+    }
+    inspect::confirm_fence(servers, number).await?;
     let said = format!("{name} ({number}) is fenced, and its locks are released.\n");
     output::write(None, &said)
 }
